@@ -89,26 +89,25 @@ impl Access {
     }
 
     /// Any other name may be that of a site which has pointed its DNS record here. The port differs behind a tunnel.
-    fn is_own(&self, host: &str) -> bool {
-        let Some(authority) = host
-            .parse::<Authority>()
-            .ok()
-            .filter(|_| !host.contains('@'))
-        else {
+    fn is_known_host(&self, host: &str) -> bool {
+        if host.contains('@') {
+            return false;
+        }
+        let Ok(authority) = host.parse::<Authority>() else {
             return false;
         };
+
         let name = authority.host();
-        let is_own_address =
-            |ip: IpAddr| ip.is_loopback() || ip == self.address || self.address.is_unspecified();
-        name.trim_matches(['[', ']'])
-            .parse()
-            .is_ok_and(is_own_address)
+        if let Ok(ip) = name.trim_matches(['[', ']']).parse::<IpAddr>()
+            && (ip.is_loopback() || ip == self.address || self.address.is_unspecified())
+        {
+            return true;
+        }
+        name.eq_ignore_ascii_case("localhost")
             || self
                 .names
                 .iter()
-                .map(String::as_str)
-                .chain(["localhost"])
-                .any(|own| own.eq_ignore_ascii_case(name))
+                .any(|allowed| allowed.eq_ignore_ascii_case(name))
     }
 
     fn has_cookie(&self, headers: &HeaderMap) -> bool {
@@ -126,11 +125,12 @@ impl Access {
         let Some(host) = headers
             .get(header::HOST)
             .and_then(|host| host.to_str().ok())
-            .filter(|host| self.is_own(host))
+            .filter(|host| self.is_known_host(host))
         else {
             let advice = "The console doesn't have this name. If it should, start it with --allow-host NAME.\n";
             return Some((StatusCode::MISDIRECTED_REQUEST, advice).into_response());
         };
+
         let is_from_here = match headers.get(header::ORIGIN) {
             Some(origin) => ["http", "https"]
                 .iter()
@@ -138,21 +138,15 @@ impl Access {
             None => matches!(*request.method(), Method::GET | Method::HEAD),
         };
         if !is_from_here {
-            return Some(
-                (
-                    StatusCode::FORBIDDEN,
-                    "This request doesn't come from a page of the console.\n",
-                )
-                    .into_response(),
-            );
+            let advice = "This request doesn't come from a page of the console.\n";
+            return Some((StatusCode::FORBIDDEN, advice).into_response());
         }
-        match Query::try_from_uri(request.uri())
-            .ok()
-            .map(|Query(SignIn { token })| token)
-        {
-            Some(token) if self.token.is_meant_by(&token) => Some(self.sign_in(request)),
-            Some(_) => Some(ask_for_token(true)),
-            None => (!self.has_cookie(headers)).then(|| ask_for_token(false)),
+
+        match Query::<SignIn>::try_from_uri(request.uri()) {
+            Ok(Query(query)) if self.token.is_meant_by(&query.token) => Some(self.sign_in(request)),
+            Ok(_) => Some(ask_for_token(true)),
+            Err(_) if self.has_cookie(headers) => None,
+            Err(_) => Some(ask_for_token(false)),
         }
     }
 
@@ -167,6 +161,7 @@ impl Access {
                 percent_encoding::NON_ALPHANUMERIC,
             ));
         }
+
         let cookie = format!("{}; Path=/; HttpOnly; SameSite=Lax", self.cookie);
         ([(header::SET_COOKIE, cookie)], Redirect::to(&target)).into_response()
     }
@@ -202,14 +197,15 @@ pub async fn guard(State(access): State<Arc<Access>>, request: Request, next: Ne
         Some(response) => (response, "no-referrer"),
         None => (next.run(request).await, "same-origin"),
     };
-    for (name, value) in HEADERS
-        .into_iter()
-        .chain([(header::REFERRER_POLICY, referrer_policy)])
-    {
-        response
-            .headers_mut()
-            .insert(name, HeaderValue::from_static(value));
+
+    let headers = response.headers_mut();
+    for (name, value) in HEADERS {
+        headers.insert(name, HeaderValue::from_static(value));
     }
+    headers.insert(
+        header::REFERRER_POLICY,
+        HeaderValue::from_static(referrer_policy),
+    );
     response
 }
 

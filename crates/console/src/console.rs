@@ -20,9 +20,9 @@ pub type LoadConfig = Box<dyn Fn() -> Result<Config, String> + Send + Sync>;
 pub struct Options {
     pub store: Store,
     pub key_prefix: String,
-    /// Without one, records can be released and forgotten, but not resolved.
+    /// Without a configuration, records can be released and forgotten, but not resolved.
     pub config: Option<LoadConfig>,
-    /// Without them, there is no chart.
+    /// Without statistics, there is no chart.
     pub stats: Option<ReadStats>,
     /// The address of a trace, with [`TRACE_ID`].
     pub trace_url: Option<String>,
@@ -52,6 +52,7 @@ impl Console {
             audit,
         } = options;
         let surveys = Surveys::new(store.clone(), key_prefix.clone());
+
         Self {
             store,
             key_prefix,
@@ -75,10 +76,11 @@ impl Console {
     }
 
     pub fn link_to_trace(&self, trace_id: &str) -> Option<String> {
-        let url = self.trace_url.as_ref().filter(|_| !trace_id.is_empty())?;
-        Some(url.replace(
-            TRACE_ID,
-            &utf8_percent_encode(trace_id, NON_ALPHANUMERIC).to_string(),
-        ))
+        if trace_id.is_empty() {
+            return None;
+        }
+        let url = self.trace_url.as_ref()?;
+        let trace_id = utf8_percent_encode(trace_id, NON_ALPHANUMERIC).to_string();
+        Some(url.replace(TRACE_ID, &trace_id))
     }
 }

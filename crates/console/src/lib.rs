@@ -38,15 +38,16 @@ pub fn serve(
 ) -> io::Result<()> {
     let console = Arc::new(Console::start(options, access.csrf_token().to_owned()));
     let routes = pages::routes(console).layer(from_fn_with_state(Arc::new(access), access::guard));
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .max_blocking_threads(MAX_PAGES)
         .enable_all()
         .build()?;
     listener.set_nonblocking(true)?;
+
     runtime.block_on(async {
-        tokio::spawn(
-            axum::serve(tokio::net::TcpListener::from_std(listener)?, routes).into_future(),
-        );
+        let listener = tokio::net::TcpListener::from_std(listener)?;
+        tokio::spawn(axum::serve(listener, routes).into_future());
         stop.await;
         Ok(())
     })

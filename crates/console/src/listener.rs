@@ -18,11 +18,18 @@ impl Listener {
     pub fn bind(address: SocketAddr, token: Option<Token>, names: Vec<String>) -> io::Result<Self> {
         let listener = TcpListener::bind(address)?;
         let address = listener.local_addr()?;
+
         let mut url = format!("http://{}/", reachable(address));
         let token = match token {
             Some(token) => token,
-            None => Token::random().inspect(|token| url.extend(["?token=", token.as_str()]))?,
+            None => {
+                let token = Token::random()?;
+                url.push_str("?token=");
+                url.push_str(token.as_str());
+                token
+            }
         };
+
         Ok(Self {
             listener,
             access: Access::new(token, address, names)?,

@@ -1,6 +1,7 @@
 //! Samples the filter's counters in one Envoy, and draws their rates.
 
 use std::collections::VecDeque;
+use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -10,7 +11,7 @@ use idempotency_records::clock;
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The time that the chart shows grows from the first to the second.
 const MIN_SPAN: Duration = Duration::from_secs(10);
-const SPAN: Duration = Duration::from_secs(300);
+const MAX_SPAN: Duration = Duration::from_secs(300);
 /// The size of the chart in the units of its SVG.
 const WIDTH: f64 = 300.0;
 const HEIGHT: f64 = 100.0;
@@ -64,6 +65,15 @@ pub struct Line {
     pub points: String,
 }
 
+/// The growth of one line between two samples.
+struct Step {
+    /// The time of the later sample.
+    at: Instant,
+    growth: u64,
+    /// The growth per second.
+    rate: f64,
+}
+
 impl Traffic {
     /// Takes samples until the result is dropped.
     pub fn watch(read: ReadStats) -> Arc<Self> {
@@ -82,54 +92,50 @@ impl Traffic {
         let counts = stats.and_then(|text| {
             counts(&text).ok_or_else(|| "it has no counters of the filter".to_owned())
         });
+
         let mut samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         samples
             .counts
-            .retain(|(at, _)| now.duration_since(*at) < SPAN);
-        samples.failure = counts
-            .map(|counts| samples.counts.push_back((now, counts)))
-            .err();
+            .retain(|(at, _)| now.duration_since(*at) < MAX_SPAN);
+        match counts {
+            Ok(counts) => {
+                samples.counts.push_back((now, counts));
+                samples.failure = None;
+            }
+            Err(why) => samples.failure = Some(why),
+        }
     }
 
     pub fn chart(&self, now: Instant) -> Chart {
         let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let pairs = || samples.counts.iter().zip(samples.counts.iter().skip(1));
-        let steps_of = |line: usize| {
-            pairs().filter_map(move |((from, before), (to, after))| {
-                let (before, after) = (*before.get(line)?, *after.get(line)?);
-                // Counters restart with Envoy.
-                let growth = after.checked_sub(before).unwrap_or(after);
-                Some((
-                    *to,
-                    growth,
-                    growth as f64 / to.duration_since(*from).as_secs_f64(),
-                ))
-            })
-        };
         let top = (0..LINES.len())
-            .flat_map(steps_of)
-            .map(|(.., rate)| rate.ceil())
+            .flat_map(|line| samples.steps(line))
+            .map(|step| step.rate.ceil())
             .fold(1.0, f64::max);
-        let span = samples.counts.get(1).map_or(MIN_SPAN, |(first, _)| {
-            now.duration_since(*first).max(MIN_SPAN)
-        });
-        let point = |(at, _, rate): (Instant, u64, f64)| {
-            let age = now.duration_since(at).div_duration_f64(span);
-            format!(
-                "{:.1},{:.1} ",
-                WIDTH * (1.0 - age),
-                HEIGHT * (1.0 - rate / top)
-            )
+        let span = match samples.counts.get(1) {
+            Some((first, _)) => now.duration_since(*first).max(MIN_SPAN),
+            None => MIN_SPAN,
         };
-        let line = |(index, (name, _)): (usize, (&'static str, _))| Line {
-            name,
-            total: steps_of(index)
-                .map(|(_, growth, _)| growth)
-                .fold(0, u64::saturating_add),
-            points: steps_of(index).map(point).collect(),
-        };
+
+        let mut lines = Vec::new();
+        for (index, (name, _)) in LINES.into_iter().enumerate() {
+            let mut line = Line {
+                name,
+                total: 0,
+                points: String::new(),
+            };
+            for step in samples.steps(index) {
+                let age = now.duration_since(step.at).div_duration_f64(span);
+                let x = WIDTH * (1.0 - age);
+                let y = HEIGHT * (1.0 - step.rate / top);
+                let _ = write!(line.points, "{x:.1},{y:.1} ");
+                line.total = line.total.saturating_add(step.growth);
+            }
+            lines.push(line);
+        }
+
         Chart {
-            lines: LINES.into_iter().enumerate().map(line).collect(),
+            lines,
             top: top as u64,
             span,
             failure: samples.failure.clone(),
@@ -137,31 +143,54 @@ impl Traffic {
     }
 }
 
+impl Samples {
+    /// The steps of the line that has this index in [`LINES`].
+    fn steps(&self, line: usize) -> impl Iterator<Item = Step> {
+        let pairs = self.counts.iter().zip(self.counts.iter().skip(1));
+        pairs.filter_map(move |((from, before), (to, after))| {
+            let before = *before.get(line)?;
+            let after = *after.get(line)?;
+            // Counters restart with Envoy.
+            let growth = after.checked_sub(before).unwrap_or(after);
+            Some(Step {
+                at: *to,
+                growth,
+                rate: growth as f64 / to.duration_since(*from).as_secs_f64(),
+            })
+        })
+    }
+}
+
 /// Reads the counters of both builds. `None` if there are none.
 fn counts(stats: &str) -> Option<Counts> {
-    let counters: Vec<(&str, u64)> = stats
-        .lines()
-        .filter_map(|line| {
-            let (name, value) = line.split_once(": ")?;
-            let name = ["wasmcustom.", "dynamicmodulescustom."]
-                .iter()
-                .find_map(|build| name.strip_prefix(build))?;
-            Some((name.strip_prefix("idempotency.")?, value.parse().ok()?))
-        })
-        .collect();
-    let sum = |(_, parts): (&str, &[&str])| {
-        let is_part = |name: &str| {
-            parts
-                .iter()
-                .any(|part| name == *part || (part.ends_with('.') && name.starts_with(part)))
-        };
-        counters
+    let counters: Vec<(&str, u64)> = stats.lines().filter_map(parse_counter).collect();
+    if counters.is_empty() {
+        return None;
+    }
+    Some(LINES.map(|(_, parts)| sum(&counters, parts)))
+}
+
+/// The name, without its prefixes, and the value of one of the filter's counters.
+fn parse_counter(line: &str) -> Option<(&str, u64)> {
+    let (name, value) = line.split_once(": ")?;
+    let name = ["wasmcustom.", "dynamicmodulescustom."]
+        .iter()
+        .find_map(|build| name.strip_prefix(build))?;
+    Some((name.strip_prefix("idempotency.")?, value.parse().ok()?))
+}
+
+/// The sum of the counters that `parts` name, as in [`LINES`].
+fn sum(counters: &[(&str, u64)], parts: &[&str]) -> u64 {
+    let mut total = 0_u64;
+    for (name, value) in counters {
+        let is_part = parts
             .iter()
-            .filter(|(name, _)| is_part(name))
-            .map(|(_, value)| *value)
-            .fold(0, u64::saturating_add)
-    };
-    (!counters.is_empty()).then(|| LINES.map(sum))
+            .any(|part| name == part || (part.ends_with('.') && name.starts_with(part)));
+        if is_part {
+            total = total.saturating_add(*value);
+        }
+    }
+    total
 }
 
 #[cfg(test)]

@@ -16,13 +16,13 @@ use crate::survey::Row;
 
 pub enum Outcome {
     Done(Notice),
-    /// It is done, and the notice has the audit line that could not be written.
+    /// The change is made, and the notice has the audit line that could not be written.
     Unaudited(Notice),
-    /// The record doesn't allow it, or has changed.
+    /// The record doesn't allow the change, or has changed.
     Refused(Error),
-    /// The store doesn't allow it.
+    /// The store doesn't allow the change.
     Denied(Notice),
-    /// It may have been made.
+    /// The change may have been made.
     Unconfirmed(Notice),
 }
 
@@ -49,10 +49,11 @@ pub fn change(
                 let title = format!("{} doesn't allow this change", console.store.kind().name());
                 return Outcome::Denied(Notice::new(StatusCode::FORBIDDEN, title, text));
             }
-            // It may have been made, so it gets its line.
+            // The change may have been made, so it gets its line.
             ErrorKind::Denied | ErrorKind::Store => {}
         }
     }
+
     let decision = Decision {
         at_ms: clock::unix_ms(),
         done: change.done(),
@@ -68,23 +69,23 @@ pub fn change(
     };
     let line = audit::line(&console.store, change, found, signature, applied.is_ok());
     console.decisions.add(decision);
-    let unwritten = (console.audit)(&line).err().map(|error| {
+    let audit_failure = (console.audit)(&line).err().map(|error| {
         format!("The audit line could not be written ({error}), so keep it yourself: {line}")
     });
-    match (applied, unwritten) {
-        (Err(error), unwritten) => {
-            let message = [Some(error.to_string()), unwritten]
-                .into_iter()
-                .flatten()
-                .collect::<Vec<_>>()
-                .join(". ");
+
+    match (applied, audit_failure) {
+        (Err(error), audit_failure) => {
+            let message = match audit_failure {
+                Some(audit_failure) => format!("{error}. {audit_failure}"),
+                None => error.to_string(),
+            };
             Outcome::Unconfirmed(Notice::of(Error { message, ..error }, console))
         }
         (Ok(()), None) => Outcome::Done(Notice::new(StatusCode::OK, "Done", change.result())),
-        (Ok(()), Some(unwritten)) => Outcome::Unaudited(Notice::new(
+        (Ok(()), Some(audit_failure)) => Outcome::Unaudited(Notice::new(
             StatusCode::INTERNAL_SERVER_ERROR,
             "Done, but without an audit line",
-            format!("{} {unwritten}", change.result()),
+            format!("{} {audit_failure}", change.result()),
         )),
     }
 }

@@ -27,7 +27,7 @@ pub struct Batch {
 
 /// What has become of a chosen record.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum EntryState {
     Ready,
     Released,
     Changed,
@@ -39,7 +39,7 @@ enum Fate {
 
 struct Entry<'a> {
     digits: &'a str,
-    fate: Fate,
+    state: EntryState,
     /// The record as it was last read.
     row: Option<Row>,
 }
@@ -72,51 +72,56 @@ struct Reader<'a> {
 }
 
 pub fn preview(console: &Console, batch: &Batch) -> Page {
-    ask(console, batch, None)
+    render_preview(console, batch, None)
 }
 
 pub fn apply(console: &Console, batch: &Batch) -> Page {
     let signature = match batch.fields.signature() {
         Ok(signature) => signature,
-        Err(error) => return ask(console, batch, Some(Notice::of(error, console))),
+        Err(error) => return render_preview(console, batch, Some(Notice::of(error, console))),
     };
     let mut reader = Reader::open(console)?;
+
     // What stops one release would stop the next, after another time-out, or leave it without its audit line.
-    let mut trouble = None;
+    let mut failure = None;
     let mut entries = Vec::new();
     for (digits, seen) in &batch.chosen {
         let mut entry = Entry {
             digits,
-            fate: Fate::Untried,
+            state: EntryState::Untried,
             row: None,
         };
-        if trouble.is_none() {
-            trouble = reader.release(&mut entry, seen, signature).err();
+        if failure.is_none() {
+            failure = reader.release(&mut entry, seen, signature).err();
         }
         entries.push(entry);
     }
+
     let (released, others): (Vec<_>, Vec<_>) = entries
         .into_iter()
-        .partition(|entry| entry.fate == Fate::Released);
-    let notice = trouble.unwrap_or_else(|| {
-        if others.is_empty() {
-            return Notice::new(StatusCode::OK, "Done", "The next request with each of these keys runs.");
+        .partition(|entry| entry.state == EntryState::Released);
+    let notice = match failure {
+        Some(notice) => notice,
+        None if others.is_empty() => Notice::new(
+            StatusCode::OK,
+            "Done",
+            "The next request with each of these keys runs.",
+        ),
+        None => {
+            let text = "Those were left as they are. If you have sent the form twice, the first one may have counted.";
+            Notice::new(StatusCode::CONFLICT, "Records have changed meanwhile", text)
         }
-        let text =
-            "Those were left as they are. If you have sent the form twice, the first one may have counted.";
-        Notice::new(StatusCode::CONFLICT, "Records have changed meanwhile", text)
-    });
-    Ok(render(
-        notice.status,
-        &Results {
-            notice,
-            released,
-            others,
-        },
-    ))
+    };
+
+    let page = Results {
+        notice,
+        released,
+        others,
+    };
+    Ok(render(page.notice.status, &page))
 }
 
-fn ask(console: &Console, batch: &Batch, notice: Option<Notice>) -> Page {
+fn render_preview(console: &Console, batch: &Batch, notice: Option<Notice>) -> Page {
     let mut reader = Reader::open(console)?;
     let mut entries = Vec::new();
     for (digits, seen) in &batch.chosen {
@@ -125,42 +130,42 @@ fn ask(console: &Console, batch: &Batch, notice: Option<Notice>) -> Page {
             .map_err(|error| Notice::of(error, console))?;
         entries.push(Entry {
             digits,
-            fate: Fate::of(found.as_ref(), seen),
+            state: EntryState::of(found.as_ref(), seen),
             row: found.as_ref().map(Row::of),
         });
     }
+
     let (ready, others): (Vec<_>, Vec<_>) = entries
         .into_iter()
-        .partition(|entry| entry.fate == Fate::Ready);
+        .partition(|entry| entry.state == EntryState::Ready);
     let has_earlier_attempts = ready
         .iter()
         .flat_map(|entry| &entry.row)
         .any(|row| row.attempt > 1);
-    let plain = if ready.is_empty() {
-        StatusCode::CONFLICT
-    } else {
-        StatusCode::OK
+
+    let status = match &notice {
+        Some(notice) => notice.status,
+        None if ready.is_empty() => StatusCode::CONFLICT,
+        None => StatusCode::OK,
     };
-    let status = notice.as_ref().map_or(plain, |notice| notice.status);
-    let (store, fields, csrf_token) = (&console.store, &batch.fields, &console.csrf_token);
-    Ok(render(
-        status,
-        &Preview {
-            notice,
-            ready,
-            others,
-            has_earlier_attempts,
-            store,
-            fields,
-            csrf_token,
-        },
-    ))
+    let page = Preview {
+        notice,
+        ready,
+        others,
+        has_earlier_attempts,
+        store: &console.store,
+        fields: &batch.fields,
+        csrf_token: &console.csrf_token,
+    };
+    Ok(render(status, &page))
 }
 
 impl Batch {
     /// A field whose name is a record's digits chooses it.
     pub fn of(console: &Console, form: Vec<(String, String)>) -> Result<Self, Notice> {
-        let (mut fields, mut chosen, mut known) = (Fields::default(), Vec::new(), BTreeSet::new());
+        let mut fields = Fields::default();
+        let mut chosen = Vec::new();
+        let mut known = BTreeSet::new();
         for (name, value) in form {
             match name.as_str() {
                 "csrf" => fields.csrf = value,
@@ -175,6 +180,7 @@ impl Batch {
                 _ => {}
             }
         }
+
         fields.check_token(console)?;
         if !(1..=MAX_MATCHES).contains(&chosen.len()) {
             let advice = format!(
@@ -191,7 +197,7 @@ impl Batch {
     }
 }
 
-impl Fate {
+impl EntryState {
     fn of(found: Option<&Found>, seen: &str) -> Self {
         match found {
             None => Self::Gone,
@@ -232,9 +238,9 @@ impl<'a> Reader<'a> {
         let mut found = self
             .records
             .read(&[&self.console.key_prefix, digits].concat())?;
-        found
-            .iter_mut()
-            .for_each(|found| seal::reveal_labels(found, &self.keys));
+        if let Some(found) = &mut found {
+            seal::reveal_labels(found, &self.keys);
+        }
         Ok(found)
     }
 
@@ -245,36 +251,45 @@ impl<'a> Reader<'a> {
         seen: &str,
         signature: Signature<'_>,
     ) -> Result<(), Notice> {
-        let (console, digits) = (self.console, entry.digits);
+        let console = self.console;
+        let digits = entry.digits;
         let found = self
             .read(digits)
             .map_err(|error| Notice::of(error, console))?;
-        (entry.fate, entry.row) = (Fate::of(found.as_ref(), seen), found.as_ref().map(Row::of));
-        let Some(found) = found.as_ref().filter(|_| entry.fate == Fate::Ready) else {
-            console.surveys.refresh(digits, found.as_ref());
-            return Ok(());
+
+        entry.state = EntryState::of(found.as_ref(), seen);
+        entry.row = found.as_ref().map(Row::of);
+        let found = match &found {
+            Some(found) if entry.state == EntryState::Ready => found,
+            _ => {
+                console.surveys.refresh(digits, found.as_ref());
+                return Ok(());
+            }
         };
-        let (fate, trouble) = match apply::change(
+
+        let outcome = apply::change(
             console,
             &mut *self.records,
             found,
             &Change::Release,
             signature,
-        ) {
-            Outcome::Done(_) => (Fate::Released, None),
-            Outcome::Unaudited(notice) => (Fate::Released, Some(notice)),
-            Outcome::Refused(_) => (Fate::Changed, None),
-            Outcome::Denied(notice) => (Fate::Denied, Some(notice)),
-            Outcome::Unconfirmed(notice) => (Fate::Unconfirmed, Some(notice)),
+        );
+        let (state, result) = match outcome {
+            Outcome::Done(_) => (EntryState::Released, Ok(())),
+            Outcome::Unaudited(notice) => (EntryState::Released, Err(notice)),
+            Outcome::Refused(_) => (EntryState::Changed, Ok(())),
+            Outcome::Denied(notice) => (EntryState::Denied, Err(notice)),
+            Outcome::Unconfirmed(notice) => (EntryState::Unconfirmed, Err(notice)),
         };
-        entry.fate = fate;
-        if fate == Fate::Released {
+        entry.state = state;
+
+        if state == EntryState::Released {
             console.surveys.refresh(digits, None);
-        } else if fate != Fate::Denied {
+        } else if state != EntryState::Denied {
             // It is no longer known what the record is.
             entry.row = None;
             console.surveys.invalidate(digits);
         }
-        trouble.map_or(Ok(()), Err)
+        result
     }
 }

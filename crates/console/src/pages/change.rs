@@ -27,10 +27,16 @@ struct Plan<'a> {
 }
 
 enum Action {
-    /// The last says whether it replaces a resolution.
-    Resolve(Box<(Answer, Protection, bool)>),
+    Resolve(Box<Resolution>),
     Release,
     Forget,
+}
+
+struct Resolution {
+    answer: Answer,
+    protection: Protection,
+    /// Whether an earlier resolution is replaced.
+    replaces: bool,
 }
 
 #[derive(Template)]
@@ -53,6 +59,7 @@ pub fn preview(console: &Console, digits: &str, fields: &Fields) -> Page {
         Ok(plan) => plan,
         Err(error) => return Ok(subject.page(Some(Notice::of(error, console)), fields)),
     };
+
     let (verb, answer) = match plan.change() {
         Change::Resolve {
             answer, replaces, ..
@@ -63,30 +70,27 @@ pub fn preview(console: &Console, digits: &str, fields: &Fields) -> Page {
         Change::Release => ("Release", None),
         Change::Forget { .. } => ("Forget", None),
     };
-    Ok(render(
-        StatusCode::OK,
-        &Preview {
-            digits,
-            plan: &plan,
-            row: Row::of(&plan.found),
-            verb,
-            store: &console.store,
-            answer,
-            fields,
-            csrf_token: &console.csrf_token,
-        },
-    ))
+
+    let page = Preview {
+        digits,
+        plan: &plan,
+        row: Row::of(&plan.found),
+        verb,
+        store: &console.store,
+        answer,
+        fields,
+        csrf_token: &console.csrf_token,
+    };
+    Ok(render(StatusCode::OK, &page))
 }
 
 /// Returns from the preview to the form.
 pub fn edit(console: &Console, digits: &str, fields: &Fields) -> Page {
     let subject = Subject::read(console, digits)?;
-    Ok(subject.page(
-        unchanged(&subject, fields)
-            .err()
-            .map(|error| Notice::of(error, console)),
-        fields,
-    ))
+    let notice = unchanged(&subject, fields)
+        .err()
+        .map(|error| Notice::of(error, console));
+    Ok(subject.page(notice, fields))
 }
 
 pub fn apply(console: &Console, digits: &str, fields: &Fields) -> Page {
@@ -96,6 +100,7 @@ pub fn apply(console: &Console, digits: &str, fields: &Fields) -> Page {
         .and_then(|plan| plan.apply(&mut subject));
     let is_applied = applied.is_ok();
     let (Ok(notice) | Err(notice)) = applied;
+
     let after = Subject::read(console, digits);
     if is_applied {
         match &after {
@@ -103,6 +108,7 @@ pub fn apply(console: &Console, digits: &str, fields: &Fields) -> Page {
             Err(_) => console.surveys.invalidate(digits),
         }
     }
+
     // What has become of the change matters more than that the store has failed since.
     let Ok(after) = after else { return Err(notice) };
     let blank = Fields::signed_by(&fields.by);
@@ -118,25 +124,38 @@ fn unchanged<'a>(subject: &'a Subject<'_>, fields: &Fields) -> Result<&'a Found,
     found.ok_or_else(|| Error::changed("the record is no longer the one that was shown"))
 }
 
+impl Resolution {
+    fn of(subject: &Subject<'_>, fields: &Fields) -> Result<Self, Error> {
+        let config = subject.config.as_ref().map_err(Error::refused)?;
+        let chosen_rule = || subject.rules().iter().find(|rule| rule.name == fields.rule);
+        let Some(rule) = subject.own_rule().or_else(chosen_rule) else {
+            return Err(Error::invalid(
+                "Rule: choose the one that says what is kept, and how long",
+            ));
+        };
+
+        let protection =
+            seal::keys(config.protect.as_ref()).map_err(|error| Error::refused(error.message))?;
+        let answer = fields.answer(rule)?;
+        if answer.rule.mode == Mode::Off {
+            return Err(Error::refused(
+                "the rule is off: its responses are not replayed",
+            ));
+        }
+
+        Ok(Self {
+            answer,
+            protection,
+            replaces: fields.action == "replace",
+        })
+    }
+}
+
 impl<'a> Plan<'a> {
     fn of(subject: &Subject<'_>, fields: &'a Fields) -> Result<Self, Error> {
         let found = unchanged(subject, fields)?.clone();
         let action = match fields.action.as_str() {
-            "resolve" | "replace" => {
-                let config = subject.config.as_ref().map_err(Error::refused)?;
-                let chosen = || subject.rules().iter().find(|rule| rule.name == fields.rule);
-                let rule = subject.own_rule().or_else(chosen);
-                let rule = rule.ok_or_else(|| {
-                    Error::invalid("Rule: choose the one that says what is kept, and how long")
-                })?;
-                let keys = seal::keys(config.protect.as_ref())
-                    .map_err(|error| Error::refused(error.message))?;
-                Action::Resolve(Box::new((
-                    fields.answer(rule)?,
-                    keys,
-                    fields.action == "replace",
-                )))
-            }
+            "resolve" | "replace" => Action::Resolve(Box::new(Resolution::of(subject, fields)?)),
             "release" => Action::Release,
             "forget" => Action::Forget,
             _ => {
@@ -145,11 +164,7 @@ impl<'a> Plan<'a> {
                 ));
             }
         };
-        if matches!(&action, Action::Resolve(parts) if parts.0.rule.mode == Mode::Off) {
-            return Err(Error::refused(
-                "the rule is off: its responses are not replayed",
-            ));
-        }
+
         let plan = Self {
             found,
             action,
@@ -161,10 +176,10 @@ impl<'a> Plan<'a> {
 
     fn change(&self) -> Change<'_> {
         match &self.action {
-            Action::Resolve(parts) => Change::Resolve {
-                answer: &parts.0,
-                protection: &parts.1,
-                replaces: parts.2,
+            Action::Resolve(resolution) => Change::Resolve {
+                answer: &resolution.answer,
+                protection: &resolution.protection,
+                replaces: resolution.replaces,
             },
             Action::Release => Change::Release,
             Action::Forget => Change::Forget { force: false },
@@ -172,13 +187,15 @@ impl<'a> Plan<'a> {
     }
 
     fn apply(&self, subject: &mut Subject<'_>) -> Result<Notice, Notice> {
-        match apply::change(
+        let records = &mut *subject.records;
+        let outcome = apply::change(
             subject.console,
-            &mut *subject.records,
+            records,
             &self.found,
             &self.change(),
             self.signature,
-        ) {
+        );
+        match outcome {
             Outcome::Done(notice) | Outcome::Unaudited(notice) => Ok(notice),
             Outcome::Refused(error) => Err(Notice::of(error, subject.console)),
             Outcome::Denied(notice) | Outcome::Unconfirmed(notice) => Err(notice),

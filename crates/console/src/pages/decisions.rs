@@ -14,10 +14,8 @@ struct DecisionsPage {
 }
 
 pub fn show(console: &Console) -> Page {
-    Ok(render(
-        StatusCode::OK,
-        &DecisionsPage {
-            latest: console.decisions.latest(),
-        },
-    ))
+    let page = DecisionsPage {
+        latest: console.decisions.latest(),
+    };
+    Ok(render(StatusCode::OK, &page))
 }

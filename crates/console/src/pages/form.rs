@@ -90,7 +90,8 @@ impl Fields {
     }
 
     pub fn signature(&self) -> Result<Signature<'_>, Error> {
-        let (by, note) = (self.by.trim(), self.note.trim());
+        let by = self.by.trim();
+        let note = self.note.trim();
         if by.is_empty() || note.is_empty() {
             return Err(Error::invalid(
                 "Who and Why: both are needed for the audit line",
@@ -108,20 +109,17 @@ impl Fields {
 
     pub fn answer(&self, rule: &Rc<Rule>) -> Result<Answer, Error> {
         let grpc_status = self.grpc_status(rule)?;
-        let (status, body) = (self.status(grpc_status)?, self.body(grpc_status)?);
-        let lines = |text: &str| {
-            text.lines()
-                .filter(|line| !line.trim().is_empty())
-                .map(str::to_owned)
-                .collect::<Vec<_>>()
-        };
+        let status = self.status(grpc_status)?;
+        let body = self.body(grpc_status)?;
+        let has_body = !body.is_empty() || grpc_status == Some(Code::Ok);
+
         let draft = Draft {
             status,
             grpc_status,
             grpc_message: Some(self.grpc_message.as_str()).filter(|text| !text.is_empty()),
-            headers: &lines(&self.headers),
-            trailers: &lines(&self.trailers),
-            body: Some(body).filter(|body| !body.is_empty() || grpc_status == Some(Code::Ok)),
+            headers: &non_blank_lines(&self.headers),
+            trailers: &non_blank_lines(&self.trailers),
+            body: has_body.then_some(body),
             labels: LABELS,
         };
         Answer::of(draft, rule)
@@ -131,6 +129,7 @@ impl Fields {
         if self.kind == PLAIN_HTTP || (self.kind.is_empty() && rule.grpc_calls.is_none()) {
             return Ok(None);
         }
+
         let advice = "gRPC status: choose one, or plain HTTP. A record doesn't show whether its request was a gRPC call";
         grpc_answer::parse_code(&self.kind)
             .map(Some)
@@ -155,13 +154,22 @@ impl Fields {
         if !self.base64.is_empty() {
             return decoded.map_err(|_| Error::invalid("Body: expected base64"));
         }
+
         // Some texts in base64 also pass for protobuf, and would be replayed as they are.
         if grpc_status == Some(Code::Ok) && decoded.is_ok_and(|message| !message.is_empty()) {
             return Err(Error::invalid(
                 "Body: this looks like base64, so tick the box below it",
             ));
         }
+
         // A browser sends each line break as CR LF.
         Ok(self.body.replace("\r\n", "\n").into_bytes())
     }
+}
+
+fn non_blank_lines(text: &str) -> Vec<String> {
+    text.lines()
+        .filter(|line| !line.trim().is_empty())
+        .map(str::to_owned)
+        .collect()
 }

@@ -19,7 +19,7 @@ use crate::traffic::Chart;
 /// The query of the address.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub struct Asked {
+pub struct Params {
     pub q: String,
     pub state: String,
     pub reason: String,
@@ -61,12 +61,12 @@ pub struct Choices<'a> {
 
 /// How far a survey is.
 pub struct Status {
-    /// `None` once it has ended.
+    /// `None` once the survey has ended.
     pub percent: Option<u64>,
     pub failure: Option<Notice>,
 }
 
-impl Asked {
+impl Params {
     pub const fn visit(&self) -> Visit {
         match (&self.poll, &self.again) {
             (Some(_), _) => Visit::Poll,
@@ -125,34 +125,32 @@ impl Status {
     }
 }
 
-pub fn overview(console: &Console, asked: &Asked) -> Page {
+pub fn overview(console: &Console, params: &Params) -> Page {
     let findings = console
         .surveys
-        .findings(None, asked.visit(), || console.config().ok());
+        .findings(None, params.visit(), || console.config().ok());
+
     // Otherwise a reload would start over again.
-    if asked.visit() == Visit::Again {
+    if params.visit() == Visit::Again {
         return Ok(Redirect::to("/").into_response());
     }
-    let of_state = |wanted: &'static str| {
-        let groups = findings
-            .tally
-            .groups
-            .iter()
-            .filter(move |((state, ..), _)| *state == wanted);
-        groups.map(|((state, reason, rule), count)| Group {
-            state,
-            reason,
-            rule: rule.clone(),
-            count: *count,
-        })
-    };
-    let totals = STATES.map(|state| (state, of_state(state).map(|group| group.count).sum()));
-    let groups = STATES.into_iter().flat_map(of_state).collect();
+
+    let totals = STATES.map(|state| {
+        let total = groups_in_state(&findings, state)
+            .map(|group| group.count)
+            .sum();
+        (state, total)
+    });
+    let groups = STATES
+        .into_iter()
+        .flat_map(|state| groups_in_state(&findings, state))
+        .collect();
     let chart = console
         .traffic
         .as_ref()
         .map(|traffic| traffic.chart(clock::now()));
     let survey = Status::of(&findings, console);
+
     let rules = findings
         .tally
         .groups
@@ -167,17 +165,29 @@ pub fn overview(console: &Console, asked: &Asked) -> Page {
         },
         rules,
     };
-    let csrf_token = &console.csrf_token;
-    Ok(render(
-        survey.code(),
-        &Overview {
-            survey,
-            findings,
-            totals,
-            groups,
-            chart,
-            choices,
-            csrf_token,
-        },
-    ))
+
+    let page = Overview {
+        survey,
+        findings,
+        totals,
+        groups,
+        chart,
+        choices,
+        csrf_token: &console.csrf_token,
+    };
+    Ok(render(page.survey.code(), &page))
+}
+
+fn groups_in_state(findings: &Findings, wanted: &'static str) -> impl Iterator<Item = Group> {
+    findings
+        .tally
+        .groups
+        .iter()
+        .filter(move |((state, ..), _)| *state == wanted)
+        .map(|((state, reason, rule), count)| Group {
+            state,
+            reason,
+            rule: rule.clone(),
+            count: *count,
+        })
 }

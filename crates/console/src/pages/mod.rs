@@ -6,10 +6,11 @@ mod change;
 mod decisions;
 mod form;
 mod lists;
-mod outlook;
+mod next_retry;
 mod record;
 mod response;
 mod search;
+mod time_line;
 mod words;
 
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use axum::Router;
 use axum::extract::{Form, Path, Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{Html, IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::{MethodRouter, get, post};
 use idempotency_records::{Error, ErrorKind};
 
 use crate::console::Console;
@@ -30,39 +31,17 @@ type Shared = State<Arc<Console>>;
 type Page = Result<Response, Notice>;
 
 pub fn routes(console: Arc<Console>) -> Router {
-    let asset =
-        |kind, content| get(move || async move { ([(header::CONTENT_TYPE, kind)], content) });
-    let of_form = |page: fn(&Console, &str, &form::Fields) -> Page| {
-        post(
-            move |State(console): Shared,
-                  Path(digits): Path<String>,
-                  Form(fields): Form<form::Fields>| {
-                blocking(move || {
-                    fields
-                        .check_token(&console)
-                        .and_then(|()| page(&console, &digits, &fields))
-                })
-            },
-        )
-    };
-    let of_batch = |page: fn(&Console, &batch::Batch) -> Page| {
-        post(
-            move |State(console): Shared, Form(fields): Form<Vec<(String, String)>>| {
-                blocking(move || page(&console, &batch::Batch::of(&console, fields)?))
-            },
-        )
-    };
     Router::new()
         .route(
             "/",
-            get(|State(console): Shared, Query(asked)| {
-                blocking(move || lists::overview(&console, &asked))
+            get(|State(console): Shared, Query(params)| {
+                blocking(move || lists::overview(&console, &params))
             }),
         )
         .route(
             "/search",
-            get(|State(console): Shared, Query(asked)| {
-                blocking(move || search::show(&console, &asked))
+            get(|State(console): Shared, Query(params)| {
+                blocking(move || search::show(&console, &params))
             }),
         )
         .route(
@@ -71,11 +50,11 @@ pub fn routes(console: Arc<Console>) -> Router {
                 blocking(move || record::show(&console, &digits))
             }),
         )
-        .route("/records/{digits}/preview", of_form(change::preview))
-        .route("/records/{digits}/edit", of_form(change::edit))
-        .route("/records/{digits}/change", of_form(change::apply))
-        .route("/release/preview", of_batch(batch::preview))
-        .route("/release/change", of_batch(batch::apply))
+        .route("/records/{digits}/preview", form_route(change::preview))
+        .route("/records/{digits}/edit", form_route(change::edit))
+        .route("/records/{digits}/change", form_route(change::apply))
+        .route("/release/preview", batch_route(batch::preview))
+        .route("/release/change", batch_route(batch::apply))
         .route(
             "/decisions",
             get(|State(console): Shared| blocking(move || decisions::show(&console))),
@@ -102,18 +81,45 @@ pub fn routes(console: Arc<Console>) -> Router {
         .with_state(console)
 }
 
+fn asset(content_type: &'static str, content: &'static str) -> MethodRouter<Arc<Console>> {
+    get(move || async move { ([(header::CONTENT_TYPE, content_type)], content) })
+}
+
+/// The route of a page that takes the form of one record, after a check of its CSRF token.
+fn form_route(page: fn(&Console, &str, &form::Fields) -> Page) -> MethodRouter<Arc<Console>> {
+    post(
+        move |State(console): Shared,
+              Path(digits): Path<String>,
+              Form(fields): Form<form::Fields>| {
+            blocking(move || {
+                fields.check_token(&console)?;
+                page(&console, &digits, &fields)
+            })
+        },
+    )
+}
+
+/// The route of a page that takes the form of several records.
+fn batch_route(page: fn(&Console, &batch::Batch) -> Page) -> MethodRouter<Arc<Console>> {
+    post(
+        move |State(console): Shared, Form(fields): Form<Vec<(String, String)>>| {
+            blocking(move || {
+                let batch = batch::Batch::of(&console, fields)?;
+                page(&console, &batch)
+            })
+        },
+    )
+}
+
 async fn blocking(page: impl FnOnce() -> Page + Send + 'static) -> Page {
-    let failed = |_| {
-        let text = "If you were changing a record, look at it again.";
-        Err(Notice::new(
+    match tokio::task::spawn_blocking(page).await {
+        Ok(page) => page,
+        Err(_) => Err(Notice::new(
             StatusCode::INTERNAL_SERVER_ERROR,
             "The console has failed",
-            text,
-        ))
-    };
-    tokio::task::spawn_blocking(page)
-        .await
-        .unwrap_or_else(failed)
+            "If you were changing a record, look at it again.",
+        )),
+    }
 }
 
 fn render(status: StatusCode, page: &impl Template) -> Response {

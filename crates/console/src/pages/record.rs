@@ -5,7 +5,7 @@ use std::rc::Rc;
 use askama::Template;
 use axum::http::StatusCode;
 use axum::response::Response;
-use idempotency::config::{Config, Rule};
+use idempotency::config::{Config, ProtectConfig, Rule};
 use idempotency::http::grpc::Code;
 use idempotency_records::change::Change;
 use idempotency_records::record::{Found, State};
@@ -14,9 +14,9 @@ use idempotency_records::seal;
 use idempotency_records::store::{Records, Store};
 
 use super::form::{self, Fields};
-use super::outlook::{self, Event};
 use super::response::Stored;
-use super::{Notice, Page, render, words};
+use super::time_line::{self, Event};
+use super::{Notice, Page, next_retry, render, words};
 use crate::console::Console;
 use crate::fence;
 
@@ -26,7 +26,7 @@ pub struct Subject<'a> {
     pub digits: &'a str,
     pub records: Box<dyn Records>,
     pub found: Option<Found>,
-    /// Or why there is none.
+    /// The configuration, or why there is none.
     pub config: Result<Config, String>,
 }
 
@@ -71,21 +71,19 @@ impl<'a> Subject<'a> {
         if digits.len() != DIGITS || !is_hexadecimal(digits) {
             return Err(Notice::no_page());
         }
+
         let failed = |error| Notice::of(error, console);
         let mut records = console.store.open().map_err(failed)?;
         let mut found = records
             .read(&[&console.key_prefix, digits].concat())
             .map_err(failed)?;
+
         let config = console.config();
-        let keys = seal::label_keys(
-            config
-                .as_ref()
-                .ok()
-                .and_then(|config| config.protect.as_ref()),
-        );
-        found
-            .iter_mut()
-            .for_each(|found| seal::reveal_labels(found, &keys));
+        let keys = seal::label_keys(protect(&config));
+        if let Some(found) = &mut found {
+            seal::reveal_labels(found, &keys);
+        }
+
         Ok(Self {
             console,
             digits,
@@ -106,50 +104,50 @@ impl<'a> Subject<'a> {
 
     /// The page, whose form has `fields`.
     pub fn page(&self, notice: Option<Notice>, fields: &Fields) -> Response {
-        let plain = if self.found.is_some() {
-            StatusCode::OK
-        } else {
-            StatusCode::NOT_FOUND
+        let status = match &notice {
+            Some(notice) => notice.status,
+            None if self.found.is_some() => StatusCode::OK,
+            None => StatusCode::NOT_FOUND,
         };
-        let status = notice.as_ref().map_or(plain, |notice| notice.status);
-        let record = self.found.as_ref().map(|found| self.describe(found));
-        render(
-            status,
-            &RecordPage {
-                store: &self.console.store,
-                digits: self.digits,
-                notice,
-                record,
-                fields,
-                csrf_token: &self.console.csrf_token,
-            },
-        )
+
+        let page = RecordPage {
+            store: &self.console.store,
+            digits: self.digits,
+            notice,
+            record: self.found.as_ref().map(|found| self.describe(found)),
+            fields,
+            csrf_token: &self.console.csrf_token,
+        };
+        render(status, &page)
     }
 
     fn describe<'b>(&'b self, found: &'b Found) -> Record<'b> {
-        let (rule, response) = (self.own_rule(), self.response(found));
-        let candidates = rule.map_or(self.rules(), std::slice::from_ref);
-        let may_be_grpc = candidates.iter().any(|rule| rule.grpc_calls.is_some());
+        let rule = self.own_rule();
+        let response = self.response(found);
         let can_release = Change::Release.check(found).is_ok();
+
+        let other_rules = match rule {
+            Some(_) => Vec::new(),
+            None => self.rules().iter().map(|rule| rule.name.as_str()).collect(),
+        };
+        let candidates = rule.map_or(self.rules(), std::slice::from_ref);
+        let grpc_statuses = if candidates.iter().any(|rule| rule.grpc_calls.is_some()) {
+            Code::ALL.map(Code::name).to_vec()
+        } else {
+            Vec::new()
+        };
+
         Record {
             found,
             seen: fence::seen(found),
             status: status(&found.state),
-            time_line: outlook::time_line(found),
-            next_retry: outlook::next_retry(found, response.as_ref(), rule.map(Rc::as_ref)),
+            time_line: time_line::events(found),
+            next_retry: next_retry::describe(found, response.as_ref(), rule.map(Rc::as_ref)),
             response,
             trace_link: self.console.link_to_trace(&found.trace),
             has_rule: rule.is_some(),
-            other_rules: candidates
-                .iter()
-                .filter(|_| rule.is_none())
-                .map(|rule| rule.name.as_str())
-                .collect(),
-            grpc_statuses: Code::ALL
-                .into_iter()
-                .filter(|_| may_be_grpc)
-                .map(Code::name)
-                .collect(),
+            other_rules,
+            grpc_statuses,
             without_config: self.config.as_ref().err().map(String::as_str),
             can_release,
             can_replace: found.state == State::Completed && found.resolved.is_some(),
@@ -160,12 +158,7 @@ impl<'a> Subject<'a> {
     /// A sealed response stays so unless the console's environment has its key.
     fn response(&self, found: &Found) -> Option<Stored> {
         let mut opened = found.clone();
-        if let Ok(keys) = seal::keys(
-            self.config
-                .as_ref()
-                .ok()
-                .and_then(|config| config.protect.as_ref()),
-        ) {
+        if let Ok(keys) = seal::keys(protect(&self.config)) {
             let _ = seal::reveal(&mut opened, &keys);
         }
         opened.response.as_deref().map(Stored::of)
@@ -176,8 +169,12 @@ fn status(state: &State) -> Option<String> {
     let State::Failed { reason } = state else {
         return None;
     };
-    Some(state.status().map_or_else(
-        || format!("Not known. {}", words::cause(*reason)),
-        |status| status.to_string(),
-    ))
+    Some(match state.status() {
+        Some(status) => status.to_string(),
+        None => format!("Not known. {}", words::cause(*reason)),
+    })
+}
+
+fn protect(config: &Result<Config, String>) -> Option<&ProtectConfig> {
+    config.as_ref().ok()?.protect.as_ref()
 }

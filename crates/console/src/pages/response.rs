@@ -36,6 +36,7 @@ impl Stored {
                 };
             }
         };
+
         let status = response.status;
         if let Some(key) = sealed_with(&response) {
             return Self::Sealed {
@@ -43,18 +44,18 @@ impl Stored {
                 key: text(key.as_bytes()),
             };
         }
+
         let whole = show_response::body(&response);
         let body: Option<String> = whole
             .as_ref()
             .map(|body| body.chars().take(MAX_BODY_CHARACTERS).collect());
-        let (grpc_status, lines) = (
-            show_response::grpc_status(&response),
-            show_response::lines(&response),
-        );
+        let grpc_status = show_response::grpc_status(&response);
+        let lines = show_response::lines(&response);
         // Only gRPC can do without a body in front of its trailers.
         let is_replayed = response.body.is_some_and(|body| {
             !body.is_empty() || response.trailers.is_empty() || grpc_status.is_some()
         });
+
         Self::Open(Open {
             status,
             grpc_status,

@@ -8,7 +8,7 @@ use idempotency_records::scan::DIGITS;
 use idempotency_records::store::Kind;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::lists::{Asked, Choices, Status};
+use super::lists::{Choices, Params, Status};
 use super::{Notice, Page, render, words};
 use crate::console::Console;
 use crate::survey::filter::Filter;
@@ -30,21 +30,21 @@ struct Search<'a> {
     csrf_token: &'a str,
 }
 
-pub fn show(console: &Console, asked: &Asked) -> Page {
-    let query = read(asked, &console.key_prefix).map_err(|advice| {
+pub fn show(console: &Console, params: &Params) -> Page {
+    let query = parse_query(params, &console.key_prefix).map_err(|advice| {
         Notice::new(
             StatusCode::UNPROCESSABLE_ENTITY,
             "Nothing to search for",
             advice,
         )
     })?;
-    if let Some(digits) = query
-        .digits
-        .as_ref()
-        .filter(|digits| query.is_only_digits() && digits.len() == DIGITS)
+    if let Some(digits) = &query.digits
+        && query.is_only_digits()
+        && digits.len() == DIGITS
     {
         return Ok(Redirect::to(&format!("/records/{digits}")).into_response());
     }
+
     let config = console.config().ok();
     let rules = config
         .iter()
@@ -53,16 +53,17 @@ pub fn show(console: &Console, asked: &Asked) -> Page {
         .collect();
     let findings = console
         .surveys
-        .findings(Some(query.clone()), asked.visit(), || config);
+        .findings(Some(query.clone()), params.visit(), || config);
+
     let survey = Status::of(&findings, console);
     let page = Search {
         text: query.text(),
         kind: console.store.kind(),
         gaps: gaps(&query, &findings),
-        thorough: (findings.reach != Reach::All).then(|| thorough(asked)),
+        thorough: (findings.reach != Reach::All).then(|| thorough_url(params)),
         is_only_digits: query.is_only_digits(),
         choices: Choices {
-            text: &asked.q,
+            text: &params.q,
             filter: query.filter.clone(),
             rules,
         },
@@ -73,35 +74,28 @@ pub fn show(console: &Console, asked: &Asked) -> Page {
     Ok(render(page.survey.code(), &page))
 }
 
-fn read(asked: &Asked, key_prefix: &str) -> Result<Query, &'static str> {
-    let filter = Filter::parse(&asked.state, &asked.reason, &asked.rule)?;
-    let is_only_filter = asked.q.trim().is_empty() && !filter.is_empty();
+fn parse_query(params: &Params, key_prefix: &str) -> Result<Query, &'static str> {
+    let filter = Filter::parse(&params.state, &params.reason, &params.rule)?;
+    let is_only_filter = params.q.trim().is_empty() && !filter.is_empty();
     let query = if is_only_filter {
         Query::default()
     } else {
-        Query::parse(&asked.q, key_prefix)?
+        Query::parse(&params.q, key_prefix)?
     };
+
     Ok(Query {
         filter,
-        is_thorough: asked.all.is_some(),
+        is_thorough: params.all.is_some(),
         ..query
     })
 }
 
-fn thorough(
-    Asked {
-        q,
-        state,
-        reason,
-        rule,
-        ..
-    }: &Asked,
-) -> String {
+fn thorough_url(params: &Params) -> String {
     let pairs = [
-        ("q", q),
-        ("state", state),
-        ("reason", reason),
-        ("rule", rule),
+        ("q", &params.q),
+        ("state", &params.state),
+        ("reason", &params.reason),
+        ("rule", &params.rule),
     ];
     let pairs = pairs
         .map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC)));
@@ -111,29 +105,26 @@ fn thorough(
 fn gaps(query: &Query, findings: &Findings) -> Vec<String> {
     let is_only_open = findings.reach == Reach::Open;
     if query.clues.is_empty() {
-        return is_only_open
-            .then(|| "completed records".to_owned())
-            .into_iter()
-            .collect();
+        return if is_only_open {
+            vec!["completed records".to_owned()]
+        } else {
+            Vec::new()
+        };
     }
-    let mut spots = findings
+
+    let spots = findings
         .tally
         .search
         .blind_spots(findings.moved, is_only_open);
-    if findings.reach != Reach::Computed {
-        for spot in spots
-            .iter_mut()
-            .filter(|spot| **spot == BlindSpot::OtherRules)
-        {
-            *spot = BlindSpot::Completed { were_read: true };
+    let mut gaps = Vec::new();
+    for mut spot in spots {
+        if spot == BlindSpot::OtherRules && findings.reach != Reach::Computed {
+            spot = BlindSpot::Completed { were_read: true };
         }
+        if matches!(spot, BlindSpot::Completed { .. }) && query.filter.admits_only_open() {
+            continue;
+        }
+        gaps.push(spot.to_string());
     }
-    let is_relevant = |spot: &&BlindSpot| {
-        !(matches!(spot, BlindSpot::Completed { .. }) && query.filter.admits_only_open())
-    };
-    spots
-        .iter()
-        .filter(is_relevant)
-        .map(BlindSpot::to_string)
-        .collect()
+    gaps
 }

@@ -21,10 +21,10 @@ pub fn reason(state: &State) -> String {
     let State::Failed { reason } = state else {
         return String::new();
     };
-    state.status().map_or_else(
-        || reason.as_str().to_owned(),
-        |status| format!("status {status}"),
-    )
+    match state.status() {
+        Some(status) => format!("status {status}"),
+        None => reason.as_str().to_owned(),
+    }
 }
 
 /// Such as `1 record` or `1,000 records`.
@@ -57,19 +57,14 @@ pub fn time(at_ms: &u64) -> String {
 
 /// The two largest units of a duration, such as `2 days 3h`.
 pub fn duration(duration: &Duration) -> String {
-    let spaced = |part: &str| {
-        ["day", "month", "year"]
-            .iter()
-            .fold(part.to_owned(), |part, unit| {
-                part.replace(unit, &format!(" {unit}"))
-            })
-    };
-    span(*duration)
-        .split(' ')
-        .take(2)
-        .map(spaced)
-        .collect::<Vec<_>>()
-        .join(" ")
+    let exact = span(*duration);
+    let largest: Vec<&str> = exact.split(' ').take(2).collect();
+
+    let mut text = largest.join(" ");
+    for unit in ["day", "month", "year"] {
+        text = text.replace(unit, &format!(" {unit}"));
+    }
+    text
 }
 
 /// With a comma between thousands.

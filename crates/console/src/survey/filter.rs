@@ -34,9 +34,10 @@ impl Filter {
             .into_iter()
             .chain([""])
             .find(|known| *known == reason);
-        let (state, reason) = state
-            .zip(reason)
-            .ok_or("Choose a state and a reason from the lists.")?;
+        let (Some(state), Some(reason)) = (state, reason) else {
+            return Err("Choose a state and a reason from the lists.");
+        };
+
         Ok(Self {
             state,
             reason,
@@ -52,15 +53,18 @@ impl Filter {
         let is_unknown = matches!(state, State::Failed { .. } | State::Abandoned { .. });
         let has_reason =
             matches!(state, State::Failed { reason } if reason.as_str() == self.reason);
-        (self.state.is_empty()
+
+        let admits_state = self.state.is_empty()
             || self.state == state.word()
-            || (self.state == UNKNOWN && is_unknown))
-            && (self.reason.is_empty() || has_reason)
-            && (self.rule.is_empty() || self.rule == rule)
+            || (self.state == UNKNOWN && is_unknown);
+        let admits_reason = self.reason.is_empty() || has_reason;
+        let admits_rule = self.rule.is_empty() || self.rule == rule;
+        admits_state && admits_reason && admits_rule
     }
 
     pub fn admits_only_open(&self) -> bool {
-        !self.reason.is_empty() || !(self.state.is_empty() || self.admits_no_open())
+        let names_open_state = !self.state.is_empty() && !self.admits_no_open();
+        !self.reason.is_empty() || names_open_state
     }
 
     pub fn admits_no_open(&self) -> bool {

@@ -17,35 +17,35 @@ pub use self::query::Query;
 pub use self::row::Row;
 pub use self::tally::MAX_MATCHES;
 pub use self::walk::{Findings, Progress, Reach};
-use self::walk::{Ground, Survey};
+use self::walk::{Shared, Survey};
 
 /// The most surveys that are kept. A further one replaces the search that was asked for longest ago.
 const MAX_SURVEYS: usize = 8;
 /// How long a page waits for the end of its survey, before it shows what there is.
-const PATIENCE: Duration = Duration::from_millis(700);
+const PAGE_WAIT: Duration = Duration::from_millis(700);
 /// An overview that stays open beside its chart is repeated after this many times as long as it took.
 const RECOUNT_FACTOR: u32 = 10;
 
 /// Why a page asks for a survey.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Visit {
-    /// It is opened. A survey is repeated once it has been over for as long as it took, so a small store is always read anew.
+    /// The page is opened. A survey is repeated once it has been over for as long as it took, so a small store is always read anew.
     Load,
-    /// It is open, and fills itself in.
+    /// The page is open, and fills itself in.
     Poll,
     /// The operator wants a new survey.
     Again,
 }
 
 pub struct Surveys {
-    ground: Arc<Ground>,
+    shared: Arc<Shared>,
     kept: Mutex<Vec<Arc<Survey>>>,
 }
 
 impl Surveys {
     pub fn new(store: Store, key_prefix: String) -> Self {
         Self {
-            ground: Arc::new(Ground {
+            shared: Arc::new(Shared {
                 store,
                 key_prefix,
                 pace: Mutex::default(),
@@ -61,7 +61,7 @@ impl Surveys {
         visit: Visit,
         config: impl FnOnce() -> Option<Config>,
     ) -> Findings {
-        self.survey(query, visit, config).ask(PATIENCE)
+        self.survey(query, visit, config).ask(PAGE_WAIT)
     }
 
     /// Tells the surveys that list a record what it is after a change: `None` if it is gone.
@@ -83,17 +83,21 @@ impl Surveys {
 
     /// Discards the tallies of earlier surveys, and returns the surveys that list this record.
     fn outdate(&self, digits: &str) -> Vec<Arc<Survey>> {
+        for survey in self.kept().iter() {
+            survey.findings().previous = None;
+        }
+
         self.kept()
             .iter()
-            .for_each(|survey| survey.findings().previous = None);
-        let lists_it = |survey: &&Arc<Survey>| {
-            survey
-                .findings()
-                .tally
-                .rows()
-                .any(|row| row.digits == digits)
-        };
-        self.kept().iter().filter(lists_it).cloned().collect()
+            .filter(|survey| {
+                survey
+                    .findings()
+                    .tally
+                    .rows()
+                    .any(|row| row.digits == digits)
+            })
+            .cloned()
+            .collect()
     }
 
     fn survey(
@@ -104,32 +108,38 @@ impl Surveys {
     ) -> Arc<Survey> {
         let mut kept = self.kept();
         let mut outdated = None;
-        if let Some(at) = kept.iter().position(|survey| survey.query == query) {
-            let survey = kept.remove(at);
-            if serves(&survey, visit) {
+        if let Some(index) = kept.iter().position(|survey| survey.query == query) {
+            let survey = kept.remove(index);
+            if is_reusable(&survey, visit) {
                 kept.push(Arc::clone(&survey));
                 return survey;
             }
             survey.end(Progress::Dropped);
             outdated = Some(survey.findings().clone());
         }
+
         if kept.len() >= MAX_SURVEYS
-            && let Some(at) = kept.iter().position(|survey| survey.query.is_some())
+            && let Some(index) = kept.iter().position(|survey| survey.query.is_some())
         {
-            kept.remove(at).end(Progress::Dropped);
+            kept.remove(index).end(Progress::Dropped);
         }
+
         // A database has an index of what the overview lists.
-        let is_slow = self.ground.store.kind() == Kind::Redis;
-        let hints = query
-            .as_ref()
-            .filter(|_| is_slow)
-            .map(|query| hints(&kept, query, &self.ground.key_prefix))
-            .unwrap_or_default();
-        let survey = Survey::start(Arc::clone(&self.ground), query, config().as_ref(), hints);
+        let is_slow = self.shared.store.kind() == Kind::Redis;
+        let hints = match &query {
+            Some(query) if is_slow => hints(&kept, query, &self.shared.key_prefix),
+            _ => Vec::new(),
+        };
+        let survey = Survey::start(Arc::clone(&self.shared), query, config().as_ref(), hints);
+
         // The lists of an open page don't empty for a count that nobody has asked for.
-        survey.findings().previous = outdated
-            .filter(|old| visit == Visit::Poll && matches!(old.progress, Progress::Done { .. }))
-            .map(|old| (old.tally, old.began_ms));
+        if visit == Visit::Poll
+            && let Some(old) = outdated
+            && matches!(old.progress, Progress::Done { .. })
+        {
+            survey.findings().previous = Some((old.tally, old.began_ms));
+        }
+
         kept.push(Arc::clone(&survey));
         survey
     }
@@ -151,7 +161,7 @@ fn hints(surveys: &[Arc<Survey>], query: &Query, key_prefix: &str) -> Vec<String
         .collect()
 }
 
-fn serves(survey: &Survey, visit: Visit) -> bool {
+fn is_reusable(survey: &Survey, visit: Visit) -> bool {
     let findings = survey.findings();
     match (&findings.progress, visit) {
         (Progress::Dropped, _) | (_, Visit::Again) | (Progress::Failed { .. }, Visit::Load) => {
@@ -160,11 +170,11 @@ fn serves(survey: &Survey, visit: Visit) -> bool {
         (Progress::Running { .. }, _) | (Progress::Failed { .. }, Visit::Poll) => true,
         (Progress::Done { at }, Visit::Load) => {
             let took = findings.took(*at);
-            took > PATIENCE && at.elapsed() < took
+            took > PAGE_WAIT && at.elapsed() < took
         }
         (Progress::Done { at }, Visit::Poll) => {
             survey.query.is_some()
-                || at.elapsed() < findings.took(*at).max(PATIENCE) * RECOUNT_FACTOR
+                || at.elapsed() < findings.took(*at).max(PAGE_WAIT) * RECOUNT_FACTOR
         }
     }
 }

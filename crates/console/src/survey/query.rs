@@ -35,23 +35,18 @@ pub struct Query {
 impl Query {
     /// An error is advice for the operator.
     pub fn parse(text: &str, key_prefix: &str) -> Result<Self, &'static str> {
-        let word = text
-            .trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\'' | ',' | '<' | '>'));
-        // The last quote of `key="…"` has its partner inside.
-        let word = if word.contains("=\"") {
-            text.trim()
-        } else {
-            word
+        let word = unquoted(text);
+        let prefixed_digits = match word.strip_prefix(key_prefix) {
+            Some(rest) if !key_prefix.is_empty() => as_digits(rest),
+            _ => None,
         };
-        let prefixed = word
-            .strip_prefix(key_prefix)
-            .filter(|_| !key_prefix.is_empty());
-        if let Some(digits) = named_record(word)?.or_else(|| prefixed.and_then(as_digits)) {
+        if let Some(digits) = named_record(word)?.or(prefixed_digits) {
             return Ok(Self {
                 digits: Some(digits),
                 ..Self::default()
             });
         }
+
         let is_json = word.starts_with('{') && word.contains("\":");
         if word.is_empty() || word.len() > MAX_TEXT_BYTES || is_json {
             let id = request_id_in(word).ok_or(ADVICE)?;
@@ -61,15 +56,8 @@ impl Query {
                 ..Self::default()
             });
         }
-        let id = match word.split('-').collect::<Vec<_>>().as_slice() {
-            // A `traceparent`.
-            [version, trace, parent, _]
-                if (version.len(), trace.len(), parent.len()) == (2, TRACE_ID_DIGITS, 16) =>
-            {
-                trace
-            }
-            _ => word,
-        };
+
+        let id = traceparent_id(word).unwrap_or(word);
         Ok(Self {
             digits: as_digits(word.rsplit_once("key=").map_or(word, |(_, digits)| digits)),
             id: Some(id.to_owned()),
@@ -79,7 +67,7 @@ impl Query {
         })
     }
 
-    /// What a page calls it. A pasted refusal is not repeated.
+    /// What a page calls the search. A pasted refusal is not repeated.
     pub fn text(&self) -> &str {
         [&self.value, &self.id, &self.digits]
             .into_iter()
@@ -131,38 +119,67 @@ impl Query {
     }
 }
 
+/// The text without the quotes and the punctuation that were pasted around it.
+fn unquoted(text: &str) -> &str {
+    let word =
+        text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\'' | ',' | '<' | '>'));
+    // The last quote of `key="…"` has its partner inside.
+    if word.contains("=\"") {
+        text.trim()
+    } else {
+        word
+    }
+}
+
+/// The trace id, if `word` is a `traceparent`.
+fn traceparent_id(word: &str) -> Option<&str> {
+    let parts: Vec<&str> = word.split('-').collect();
+    let &[version, trace, parent, _] = parts.as_slice() else {
+        return None;
+    };
+    (version.len() == 2 && trace.len() == TRACE_ID_DIGITS && parent.len() == 16).then_some(trace)
+}
+
 /// The digits in a refusal or in a line of a log. There, `key=` is the store key, and not the idempotency key.
 fn named_record(text: &str) -> Result<Option<String>, &'static str> {
-    let none =
+    const NO_RECORD: &str =
         "This names no record: the request was refused before it got one, or no rule covers it.";
-    let leading = |rest: &str| as_digits(rest.split(|c: char| !c.is_ascii_hexdigit()).next()?);
+
     // Some encoders of JSON escape the slash.
-    let marks = [INSTANCE, &INSTANCE.replace('/', "\\/"), "\"record\":\""];
-    if let Some(rest) = marks
-        .iter()
-        .find_map(|mark| Some(text.rsplit_once(mark)?.1))
-    {
-        return leading(rest).map(Some).ok_or(none);
+    let markers = [INSTANCE, &INSTANCE.replace('/', "\\/"), "\"record\":\""];
+    if let Some(rest) = after_marker(text, &markers) {
+        return leading_digits(rest).map(Some).ok_or(NO_RECORD);
     }
-    let is_line = text
+
+    let is_log_line = text
         .split([' ', '"'])
         .any(|word| word.starts_with("rule=") || word.starts_with("attempt="));
-    let field = [" record=", " key="]
-        .iter()
-        .find_map(|mark| Some(text.rsplit_once(mark)?.1));
-    match field.filter(|_| is_line) {
-        Some(rest) => leading(rest).map(Some).ok_or(none),
-        None => Ok(text.strip_prefix("record=").and_then(as_digits)),
+    if is_log_line && let Some(rest) = after_marker(text, &[" record=", " key="]) {
+        return leading_digits(rest).map(Some).ok_or(NO_RECORD);
     }
+
+    Ok(text.strip_prefix("record=").and_then(as_digits))
+}
+
+/// What follows the last occurrence of the first of `markers` that `text` contains.
+fn after_marker<'a>(text: &'a str, markers: &[&str]) -> Option<&'a str> {
+    let (_, rest) = markers.iter().find_map(|marker| text.rsplit_once(marker))?;
+    Some(rest)
+}
+
+fn leading_digits(text: &str) -> Option<String> {
+    as_digits(text.split(|c: char| !c.is_ascii_hexdigit()).next()?)
 }
 
 fn request_id_in(problem: &str) -> Option<String> {
     let problem: serde_json::Value = serde_json::from_str(problem).ok()?;
-    Some(problem.get("request_id")?.as_str()?.to_owned())
-        .filter(|id| (1..MAX_TEXT_BYTES).contains(&id.len()))
+    let id = problem.get("request_id")?.as_str()?;
+    (1..MAX_TEXT_BYTES)
+        .contains(&id.len())
+        .then(|| id.to_owned())
 }
 
-/// One for each word, but the value of a named label goes on until the next name.
+/// One clue for each word, but the value of a named label goes on until the next name.
 fn clues(text: &str) -> Vec<Clue> {
     let mut clues = Vec::new();
     for clue in text.split_whitespace().filter_map(Clue::parse) {
@@ -175,8 +192,9 @@ fn clues(text: &str) -> Vec<Clue> {
 }
 
 fn as_digits(text: &str) -> Option<String> {
-    Some(text.to_ascii_lowercase())
-        .filter(|text| (MIN_DIGITS..=DIGITS).contains(&text.len()) && is_hexadecimal(text))
+    let digits = text.to_ascii_lowercase();
+    let is_valid = (MIN_DIGITS..=DIGITS).contains(&digits.len()) && is_hexadecimal(&digits);
+    is_valid.then_some(digits)
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ pub struct Row {
     pub rule: String,
     pub attempt: u64,
     pub created_ms: u64,
-    /// Its age when it was read.
+    /// The record's age when it was read.
     pub age: Duration,
     pub request: String,
     pub trace: String,

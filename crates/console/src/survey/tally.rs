@@ -34,7 +34,7 @@ pub struct Tally {
     pub running: Shortlist,
     /// Newest first: the records whose digits merely begin like a value, as some do for any order number.
     pub alike: Shortlist,
-    /// It notes the records of which it can't tell whether they match.
+    /// The search, which notes the records of which it can't tell whether they match.
     pub search: Search,
 }
 
@@ -59,6 +59,7 @@ impl Shortlist {
             self.left_out += 1;
             return;
         }
+
         self.remove(digits);
         self.rows.insert((rank, digits.to_owned()), Row::of(found));
         if self.rows.len() > limit {
@@ -106,18 +107,21 @@ impl Tally {
     /// Puts a listed record's present state in place of its row. For any other record, it is unknown how it was counted.
     pub fn replace(&mut self, digits: &str, present: Option<&Found>, query: Option<&Query>) {
         if let Some(query) = query {
-            // It stays a match, although a resolution drops its labels.
+            // The record stays a match, although a resolution drops its labels.
             let present = present.filter(|found| query.filter.admits(&found.state, &found.rule));
             for (list, limit) in [
                 (&mut self.listed, MAX_MATCHES),
                 (&mut self.alike, MAX_LISTED),
             ] {
-                if let Some((_, found)) = list.remove(digits).zip(present) {
+                if list.remove(digits).is_some()
+                    && let Some(found) = present
+                {
                     list.add_by_newest(found, limit);
                 }
             }
             return;
         }
+
         let Some(row) = self
             .listed
             .remove(digits)
@@ -125,14 +129,15 @@ impl Tally {
         else {
             return;
         };
-        if let Entry::Occupied(mut group) = self.groups.entry(self.group_of(&row.state, &row.rule))
-        {
+        let group = self.group_of(&row.state, &row.rule);
+        if let Entry::Occupied(mut count) = self.groups.entry(group) {
             self.records -= 1;
-            *group.get_mut() -= 1;
-            if *group.get() == 0 {
-                group.remove();
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
             }
         }
+
         if let Some(found) = present {
             self.count(found);
         }
@@ -142,12 +147,14 @@ impl Tally {
         if !query.filter.admits(&found.state, &found.rule) {
             return;
         }
+
         let has_digits = query.has_digits_of(digits_of(found));
         let is_match = if query.is_only_digits() {
             has_digits
         } else {
             query.is_text_of(found) || fits(&mut self.search)
         };
+
         if is_match {
             self.listed.add_by_newest(found, MAX_MATCHES);
         } else if has_digits {
@@ -157,10 +164,9 @@ impl Tally {
 
     fn count(&mut self, found: &Found) {
         self.records += 1;
-        *self
-            .groups
-            .entry(self.group_of(&found.state, &found.rule))
-            .or_default() += 1;
+        let group = self.group_of(&found.state, &found.rule);
+        *self.groups.entry(group).or_default() += 1;
+
         match found.state {
             State::Failed { .. } | State::Abandoned { .. } => {
                 self.listed.add_by_newest(found, MAX_LISTED)
@@ -176,9 +182,10 @@ impl Tally {
         } else {
             ""
         };
-        let mut group = (state.word(), reason, shortened(rule));
+
+        let group = (state.word(), reason, shortened(rule));
         if self.groups.len() >= MAX_GROUPS && !self.groups.contains_key(&group) {
-            "(others)".clone_into(&mut group.2);
+            return (state.word(), reason, "(others)".to_owned());
         }
         group
     }

@@ -24,7 +24,7 @@ const END_AFTER: Duration = Duration::from_secs(300);
 const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What all surveys of a console share.
-pub struct Ground {
+pub struct Shared {
     pub store: Store,
     pub key_prefix: String,
     pub pace: Mutex<Pace>,
@@ -78,11 +78,11 @@ pub enum Progress {
     Failed {
         why: String,
     },
-    /// It is given up, and starts again if a page asks.
+    /// The survey is given up, and starts again if a page asks.
     Dropped,
 }
 
-impl Ground {
+impl Shared {
     /// Reads one record at once. The surveys make up for the time.
     pub fn read(&self, records: &mut dyn Records, key: &str) -> Result<Option<Found>, Error> {
         let (found, load) = records.read_with_load(key)?;
@@ -105,26 +105,24 @@ impl Ground {
 impl Survey {
     /// `hints` are the keys of the records to read first.
     pub fn start(
-        ground: Arc<Ground>,
+        shared: Arc<Shared>,
         query: Option<Query>,
         config: Option<&Config>,
         hints: Vec<String>,
     ) -> Arc<Self> {
-        let (now, progress, mut tally) = (
-            clock::now(),
-            Progress::Running { percent: 0 },
-            Tally::default(),
-        );
+        let now = clock::now();
+        let mut tally = Tally::default();
         if let Some(query) = &query {
             let rules = config
                 .map(|config| config.rules.as_slice())
                 .unwrap_or_default();
-            tally.search = Search::new(query.clues.clone(), rules, &ground.key_prefix);
+            tally.search = Search::new(query.clues.clone(), rules, &shared.key_prefix);
         }
+
         let keys = seal::label_keys(config.and_then(|config| config.protect.as_ref()));
         let findings = Findings {
             tally,
-            progress,
+            progress: Progress::Running { percent: 0 },
             reach: Reach::All,
             moved: 0,
             began_ms: clock::unix_ms(),
@@ -139,12 +137,14 @@ impl Survey {
             findings: Mutex::new(findings),
             changed: Condvar::new(),
         });
+
         let walker = Arc::clone(&survey);
         thread::spawn(move || {
-            walker.end(match walker.walk(&ground, &hints) {
+            let end = match walker.walk(&shared, &hints) {
                 Ok(()) => Progress::Done { at: clock::now() },
                 Err(error) => Progress::Failed { why: error.message },
-            });
+            };
+            walker.end(end);
         });
         survey
     }
@@ -153,17 +153,22 @@ impl Survey {
         self.findings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets the survey go on, and returns its findings when it ends or `patience` is over.
-    pub fn ask(&self, patience: Duration) -> Findings {
+    /// Lets the survey go on, and returns its findings when it ends or `timeout` is over.
+    pub fn ask(&self, timeout: Duration) -> Findings {
         let mut findings = self.findings();
         findings.asked = clock::now();
         self.changed.notify_all();
+
         let waited = self
             .changed
-            .wait_timeout_while(findings, patience, |findings| findings.is_running());
+            .wait_timeout_while(findings, timeout, |findings| findings.is_running());
         let mut findings = waited.unwrap_or_else(PoisonError::into_inner).0.clone();
-        if let Some(previous) = findings.previous.take().filter(|_| findings.is_running()) {
-            (findings.tally, findings.began_ms) = previous;
+
+        if let Some((tally, began_ms)) = findings.previous.take()
+            && findings.is_running()
+        {
+            findings.tally = tally;
+            findings.began_ms = began_ms;
         }
         findings
     }
@@ -177,52 +182,58 @@ impl Survey {
         self.changed.notify_all();
     }
 
-    fn walk(&self, ground: &Ground, hints: &[String]) -> Result<(), Error> {
+    fn walk(&self, shared: &Shared, hints: &[String]) -> Result<(), Error> {
         let Some(query) = &self.query else {
-            return self.read_all(ground, |percent| percent);
+            return self.read_all(shared, |percent| percent);
         };
+
         let search = self.findings().tally.search.clone();
-        self.offer_each(ground, &search.store_keys())?;
+        self.offer_each(shared, &search.store_keys())?;
         if !query.is_thorough && !search.needs_scan() {
             self.findings().reach = Reach::Computed;
             return Ok(());
         }
-        self.offer_each(ground, hints)?;
+
+        self.offer_each(shared, hints)?;
+
         // Digits get a pass of their own, which is several times as quick: the store compares the keys, and few records are read.
-        let is_redis = ground.store.kind() == Kind::Redis;
+        let is_redis = shared.store.kind() == Kind::Redis;
         let digits = if is_redis {
             query.likely_digits()
         } else {
             query.digits.as_deref()
         };
         let Some(digits) = digits else {
-            return self.read_all(ground, |percent| percent);
+            return self.read_all(shared, |percent| percent);
         };
+
         let passes = if query.is_only_digits() { 1 } else { 2 };
         let selection = Selection {
             beginnings: &[digits],
-            ..Selection::all(&ground.key_prefix)
+            ..Selection::all(&shared.key_prefix)
         };
-        let scans = ground.store.open()?.scans(selection)?;
-        self.pass(ground, scans, Priority::Urgent, Self::offer, |percent| {
+        let scans = shared.store.open()?.scans(selection)?;
+        self.pass(shared, scans, Priority::Urgent, Self::offer, |percent| {
             percent / passes
         })?;
         if query.is_only_digits() || !self.findings().is_running() {
             return Ok(());
         }
+
         // The next pass finds them again, and would count twice those that are left out.
         self.findings().tally.listed.left_out = 0;
         self.findings().tally.alike.left_out = 0;
-        self.read_all(ground, |percent| 50 + percent / 2)
+        self.read_all(shared, |percent| 50 + percent / 2)
     }
 
-    fn offer_each(&self, ground: &Ground, keys: &[String]) -> Result<(), Error> {
+    fn offer_each(&self, shared: &Shared, keys: &[String]) -> Result<(), Error> {
         if keys.is_empty() {
             return Ok(());
         }
-        let mut records = ground.store.open()?;
+
+        let mut records = shared.store.open()?;
         for key in keys {
-            if let Some(mut found) = ground.read(&mut *records, key)? {
+            if let Some(mut found) = shared.read(&mut *records, key)? {
                 seal::reveal_labels(&mut found, &self.keys);
                 self.offer(&mut self.findings().tally, &found);
             }
@@ -230,17 +241,18 @@ impl Survey {
         Ok(())
     }
 
-    fn read_all(&self, ground: &Ground, percent: fn(u64) -> u64) -> Result<(), Error> {
-        let all = Selection::all(&ground.key_prefix);
-        let scans = ground.store.open()?.scans(Selection {
+    fn read_all(&self, shared: &Shared, percent: fn(u64) -> u64) -> Result<(), Error> {
+        let all = Selection::all(&shared.key_prefix);
+        let scans = shared.store.open()?.scans(Selection {
             only_open: true,
             ..all
         })?;
         if !scans.iter().any(|scan| scan.is_only_open()) {
-            return self.pass(ground, scans, Priority::Usual, Self::add, percent);
+            return self.pass(shared, scans, Priority::Usual, Self::add, percent);
         }
+
         // An index gives those that need an operator at once. A search waits for the others only if asked to.
-        self.pass(ground, scans, Priority::Usual, Self::add, |_| percent(0))?;
+        self.pass(shared, scans, Priority::Usual, Self::add, |_| percent(0))?;
         match &self.query {
             Some(query) if query.filter.admits_only_open() => Ok(()),
             Some(query) if !query.is_thorough && !query.filter.admits_no_open() => {
@@ -248,9 +260,9 @@ impl Survey {
                 Ok(())
             }
             Some(_) | None => {
-                let scans = ground.store.open()?.scans(all)?;
+                let scans = shared.store.open()?.scans(all)?;
                 self.pass(
-                    ground,
+                    shared,
                     scans,
                     Priority::Usual,
                     Self::add_unless_open,
@@ -263,14 +275,14 @@ impl Survey {
     /// Always steps on the server that is free first. `percent` turns the progress of this pass into that of the survey.
     fn pass(
         &self,
-        ground: &Ground,
+        shared: &Shared,
         mut scans: Vec<Box<dyn Scan>>,
         priority: Priority,
         take: fn(&Self, &mut Tally, &Found),
         percent: impl Fn(u64) -> u64,
     ) -> Result<(), Error> {
         let wait_for = |scan: &dyn Scan| {
-            ground
+            shared
                 .pace()
                 .wait_for(scan.server(), priority, clock::now())
         };
@@ -283,37 +295,34 @@ impl Survey {
             let Some(pause) = self.wait_until_wanted() else {
                 break;
             };
+
             // Longer keys belong to another prefix that begins like this one.
-            let step = scan.step(&mut |key| key.len() == ground.key_prefix.len() + DIGITS);
+            let step = scan.step(&mut |key| key.len() == shared.key_prefix.len() + DIGITS);
             if step.is_err() && pause > MIN_IDLE_TIMEOUT {
                 // The server may be well, and have closed an idle connection.
                 self.end(Progress::Dropped);
             }
             let mut read = step?;
-            read.found
-                .iter_mut()
-                .for_each(|found| seal::reveal_labels(found, &self.keys));
-            ground.charge(&mut **scan);
+            for found in &mut read.found {
+                seal::reveal_labels(found, &self.keys);
+            }
+
+            shared.charge(&mut **scan);
             match priority {
-                Priority::Urgent if scan.is_done() => ground.pace().release(scan.server()),
-                Priority::Urgent => ground.pace().reserve(scan.server()),
+                Priority::Urgent if scan.is_done() => shared.pace().release(scan.server()),
+                Priority::Urgent => shared.pace().reserve(scan.server()),
                 Priority::Usual => {}
             }
-            let passed: u64 = scans.iter().map(|scan| scan.progress().0).sum();
-            let of_pass = 100 * passed
-                / scans
-                    .iter()
-                    .map(|scan| scan.progress().1)
-                    .sum::<u64>()
-                    .max(1);
+
+            let pass_percent = percent_passed(&scans);
             let mut findings = self.findings();
-            read.found
-                .iter()
-                .for_each(|found| take(self, &mut findings.tally, found));
+            for found in &read.found {
+                take(self, &mut findings.tally, found);
+            }
             findings.moved = findings.moved.saturating_add(read.moved);
             if findings.is_running() {
                 findings.progress = Progress::Running {
-                    percent: percent(of_pass).min(99),
+                    percent: percent(pass_percent).min(99),
                 };
             }
         }
@@ -330,6 +339,7 @@ impl Survey {
             .changed
             .wait_timeout_while(self.findings(), END_AFTER, is_paused);
         let (mut findings, wait) = waited.unwrap_or_else(PoisonError::into_inner);
+
         if wait.timed_out() {
             findings.progress = Progress::Dropped;
         }
@@ -364,4 +374,16 @@ impl Findings {
     pub const fn is_running(&self) -> bool {
         matches!(self.progress, Progress::Running { .. })
     }
+}
+
+/// How far these scans are together.
+fn percent_passed(scans: &[Box<dyn Scan>]) -> u64 {
+    let mut passed = 0;
+    let mut total = 0;
+    for scan in scans {
+        let (scan_passed, scan_total) = scan.progress();
+        passed += scan_passed;
+        total += scan_total;
+    }
+    100 * passed / total.max(1)
 }
