@@ -201,6 +201,25 @@ fn every_crate_ships_and_depends_only_on_those_below_it() {
     );
 }
 
+#[test]
+fn the_linter_and_insert_build_without_database_clients() {
+    let printed = process::run(
+        Command::new(env!("CARGO"))
+            .args(["tree", "--offline", "--edges", "normal", "--prefix", "none"])
+            .args(["-p", "idempotency-lint", "-p", "idempotency-insert"])
+            .current_dir(project("")),
+    );
+    let packages: BTreeSet<&str> = printed
+        .lines()
+        .filter_map(|line| line.split(' ').next())
+        .collect();
+
+    assert!(packages.contains("idempotency-manifest"), "{printed}");
+    for client in ["rusqlite", "libsqlite3-sys", "tokio-postgres"] {
+        assert!(!packages.contains(client), "they depend on {client}");
+    }
+}
+
 fn imports_in_circles(modules: &[Module]) -> Vec<String> {
     let mut edges = BTreeMap::new();
     for module in modules {

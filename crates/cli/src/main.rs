@@ -11,6 +11,7 @@ mod output;
 mod progress;
 mod records;
 mod rule_args;
+mod run_store;
 mod wasm;
 
 use std::process::ExitCode;

@@ -23,6 +23,7 @@ mod model;
 mod paths;
 mod report;
 mod rules;
+mod run_store;
 mod spelling;
 
 use std::path::PathBuf;
@@ -49,6 +50,7 @@ pub use crate::report::print::Styles;
 pub use crate::report::{Finding, Severity};
 pub use crate::rules::change;
 pub use crate::rules::envoy::native::{NEEDS_URL, NEEDS_URL_ADVICE};
+pub use crate::run_store::{CompareRunStores, RunFile, RunStoreChange};
 
 /// What to check, and how. The fields are the arguments of `idempotency validate`.
 #[derive(Debug, Clone, Default)]
@@ -59,8 +61,8 @@ pub struct Options {
     pub allow: Vec<String>,
     pub separately: bool,
     pub require_module: bool,
-    /// Whether `--store` or `--redis` replaces the store under `run`, in the old files and in the new ones.
-    pub is_store_given: bool,
+    /// With `None`, the stores under `run` are not compared.
+    pub compare_run_stores: Option<CompareRunStores>,
 }
 
 /// The files that were checked, and their findings.
@@ -123,7 +125,7 @@ pub fn validate_with(
         presence::check_duplicates(&set, &mut reports);
     }
     if let Some(old) = &old {
-        against::check(&set, old, options.is_store_given, &mut reports);
+        against::check(&set, old, options.compare_run_stores, &mut reports);
     }
     let outcome = Outcome::new(&set, reports, &options.allow);
     Ok(Validation {

@@ -103,7 +103,8 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
         allow: args.allow.clone(),
         separately: args.separately,
         require_module: args.require_module,
-        is_store_given: store.is_named(),
+        // A flag replaces the store under `run`, in the old files and in the new ones.
+        compare_run_stores: (!store.is_named()).then_some(crate::run_store::compare),
     };
     // They are about the command line, so they are no findings that could fail a check of the file.
     let mut warnings = BTreeSet::new();

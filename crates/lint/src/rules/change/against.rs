@@ -5,12 +5,12 @@ use std::path::PathBuf;
 
 use idempotency::config::{self, Config};
 use idempotency_manifest::{Filter, Host, InputError, Manifest, Set, Span};
-use idempotency_options::{RunSection, Store};
 
 use super::{Change, Kind, Surroundings, Version};
 use crate::codes::Code;
 use crate::report::{Finding, Report, Severity};
 use crate::rules::change;
+use crate::run_store::{CompareRunStores, RunFile, RunStoreChange};
 
 /// A filter of either side.
 struct Instance<'a> {
@@ -41,7 +41,12 @@ pub fn read(old: &[PathBuf], new: &[PathBuf], separately: bool) -> Result<Option
 }
 
 /// `reports` has one for each group of `new`.
-pub fn check(new: &Set, old: &Set, is_store_given: bool, reports: &mut [Report]) {
+pub fn check(
+    new: &Set,
+    old: &Set,
+    compare_run_stores: Option<CompareRunStores>,
+    reports: &mut [Report],
+) {
     let (new, old) = (instances(new), instances(old));
     let pairs = pair(&old, &new);
     for (old, new) in pairs
@@ -49,12 +54,9 @@ pub fn check(new: &Set, old: &Set, is_store_given: bool, reports: &mut [Report])
         .filter_map(|(one, other)| old.get(*one).zip(new.get(*other)))
     {
         if let Some(report) = reports.get_mut(new.group) {
-            let stores = if is_store_given {
-                (None, None)
-            } else {
-                run_stores(old, new)
-            };
-            compare(old, new, stores, report);
+            let run_store =
+                compare_run_stores.and_then(|compare| compare(run_file(old), run_file(new)));
+            compare(old, new, run_store, report);
         }
     }
     let (replaced, replacing): (BTreeSet<usize>, BTreeSet<usize>) = pairs.into_iter().unzip();
@@ -227,7 +229,7 @@ fn pair(old: &[Instance<'_>], new: &[Instance<'_>]) -> BTreeSet<(usize, usize)> 
 fn compare(
     old: &Instance<'_>,
     new: &Instance<'_>,
-    (old_store, new_store): (Option<Store>, Option<Store>),
+    run_store: Option<RunStoreChange>,
     report: &mut Report,
 ) {
     let Filter { path, plugin, .. } = new.filter;
@@ -242,10 +244,9 @@ fn compare(
         );
         return;
     };
-    let old_surroundings =
-        Surroundings::new(old.manifest, old.filter, before).with_run_store(old_store);
+    let old_surroundings = Surroundings::new(old.manifest, old.filter, before);
     let new_surroundings =
-        Surroundings::new(new.manifest, new.filter, after).with_run_store(new_store);
+        Surroundings::new(new.manifest, new.filter, after).with_run_store(run_store);
     let changes = change::compare(
         Version {
             config: before,
@@ -304,28 +305,11 @@ fn compare(
     }
 }
 
-/// The stores that the two name under `run`. The old file is often a copy in another folder, so its paths may also be meant
-/// for the folder of the new one.
-fn run_stores(old: &Instance<'_>, new: &Instance<'_>) -> (Option<Store>, Option<Store>) {
-    let store = |instance: &Instance<'_>, file: &str| {
-        RunSection::read(&instance.filter.plugin, file)
-            .ok()??
-            .store()
-            .ok()
-            .filter(Store::is_named)
-    };
-    let after = store(new, new.file);
-    let is_kept = |before: &Store| {
-        after
-            .as_ref()
-            .is_some_and(|after| before.has_address_of(after))
-    };
-    (
-        store(old, old.file)
-            .filter(is_kept)
-            .or_else(|| store(old, new.file)),
-        after,
-    )
+fn run_file<'a>(instance: &Instance<'a>) -> RunFile<'a> {
+    RunFile {
+        name: instance.file,
+        plugin: &instance.filter.plugin,
+    }
 }
 
 const fn code(kind: Kind) -> Code {

@@ -7,6 +7,7 @@ use idempotency::store::embedded::Geometry;
 
 use super::surroundings::Server;
 use super::{Change, Kind, Version, pause};
+use crate::run_store::RunStoreChange;
 
 /// The setting by which the records are lost, and what would keep them after all, if anything.
 type Loss = (&'static str, Option<&'static str>);
@@ -160,11 +161,10 @@ fn redis(
     after: &RedisConfig,
 ) -> Option<Loss> {
     const SAME: Option<&str> = Some("both lead to the same data");
-    if let (Some(one), Some(other)) = (&old.surroundings.run_store, &new.surroundings.run_store) {
-        return other
-            .named_by()
-            .filter(|_| !one.has_address_of(other))
-            .map(|setting| (setting, SAME));
+    match new.surroundings.run_store {
+        Some(RunStoreChange::Same) => return None,
+        Some(RunStoreChange::Moved { setting }) => return Some((setting, SAME)),
+        None => {}
     }
     let server = |version: Version<'_>, redis: &RedisConfig| match &redis.server {
         Some(server) => Server::from_urls(

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Host, Manifest, filter_name, namespace};
-use idempotency_options::Store;
 use idempotency_redis_client::RedisUrl;
 
 use super::{Change, Kind, Version};
 use crate::model::envoy::{Cluster, ConnectionManager, Listener, ModuleSettings, RouteTable};
 use crate::model::kubernetes::Resource;
+use crate::run_store::RunStoreChange;
 
 /// What a file doesn't show is empty.
 #[derive(Default)]
@@ -17,8 +17,8 @@ pub struct Surroundings {
     pub(super) plugin: Option<Plugin>,
     /// The Redis behind the link or the store service.
     pub(super) redis: Option<Server>,
-    /// The store that the member `run` names.
-    pub(super) run_store: Option<Store>,
+    /// How the store under `run` differs from that of the old version. Only the new version has it.
+    pub(super) run_store: Option<RunStoreChange>,
     /// The addresses of the store's cluster.
     pub(super) endpoints: BTreeSet<String>,
     /// The VM's environment, as far as the file has the values.
@@ -73,7 +73,7 @@ impl Surroundings {
         surroundings
     }
 
-    pub(super) fn with_run_store(self, run_store: Option<Store>) -> Self {
+    pub(super) fn with_run_store(self, run_store: Option<RunStoreChange>) -> Self {
         Self { run_store, ..self }
     }
 

@@ -1,0 +1,29 @@
+//! Compares the stores that two files name under `run`, for `validate --against`.
+
+use idempotency_lint::{RunFile, RunStoreChange};
+use idempotency_manifest::Plugin;
+use idempotency_options::{RunSection, Store};
+
+/// Returns `None` unless both files name a valid store.
+pub fn compare(old: RunFile<'_>, new: RunFile<'_>) -> Option<RunStoreChange> {
+    let after = named_store(new.plugin, new.name)?;
+
+    if named_store(old.plugin, old.name).is_some_and(|before| before.has_address_of(&after)) {
+        return Some(RunStoreChange::Same);
+    }
+
+    // The old file is often a copy in another folder, so its paths may also be meant for the folder of the new one.
+    let before = named_store(old.plugin, new.name)?;
+    if before.has_address_of(&after) {
+        return Some(RunStoreChange::Same);
+    }
+
+    let setting = after.named_by()?;
+    Some(RunStoreChange::Moved { setting })
+}
+
+/// The store under `run`, with paths that are relative to the file of this name.
+fn named_store(plugin: &Plugin, file_name: &str) -> Option<Store> {
+    let run = RunSection::read(plugin, file_name).ok()??;
+    run.store().ok().filter(Store::is_named)
+}
