@@ -24,7 +24,8 @@ pub fn envoy_address(text: &str) -> Result<Address, &'static str> {
 
 pub fn parse_for_envoy(text: &str) -> Result<RedisUrl, &'static str> {
     let url = RedisUrl::parse(text).map_err(|_| MALFORMED)?;
-    for_envoy(&url).map(|_| url)
+    for_envoy(&url)?;
+    Ok(url)
 }
 
 pub fn for_envoy(url: &RedisUrl) -> Result<Address, &'static str> {
@@ -35,8 +36,10 @@ pub fn for_envoy(url: &RedisUrl) -> Result<Address, &'static str> {
     if !url.has_default_database() {
         return Err("Envoy's Redis client can only use database 0: leave out the database");
     }
+
     let mut address = Address::new(Protocol::Redis, url.is_tls(), &host, port).ok_or(MALFORMED)?;
-    (address.user, address.password) = (url.user(), url.password());
+    address.user = url.user();
+    address.password = url.password();
     Ok(address)
 }
 
@@ -45,6 +48,7 @@ pub fn check_store_for_file(text: &str, folder: &Path) -> Result<(), String> {
     if is_redis(text) {
         return check_redis_for_file(text);
     }
+
     match Location::parse(text, folder).map_err(|error| error.message)? {
         Location::Postgres(server) if server.has_password() => Err(password_in_file(PASSWORD)),
         Location::Postgres(_) | Location::File(_) => Ok(()),

@@ -16,7 +16,7 @@ use crate::invalid_option::InvalidOption;
 use crate::proxy::Proxy;
 
 /// Room for thousands of keys.
-const KEY_SET_KIB: usize = 4096;
+const MAX_KEY_SET_KIB: usize = 4096;
 /// A key of RSA with 2,048 bits has more than these.
 const SHORT_RSA_BYTES: usize = 256;
 
@@ -25,6 +25,7 @@ pub fn check_files(proxy: &Proxy) -> Result<(), InvalidOption> {
     if let Some(certificate) = &proxy.tls {
         check_pair(certificate)?;
     }
+
     match proxy.tokens.as_ref().map(|tokens| &tokens.keys) {
         Some(Keys::File(path)) => read_key_set(path)
             .map(drop)
@@ -35,35 +36,43 @@ pub fn check_files(proxy: &Proxy) -> Result<(), InvalidOption> {
 
 pub fn check_pair(Certificate { chain, key }: &Certificate) -> Result<(), InvalidOption> {
     let public = read_public_key(chain).map_err(|why| InvalidOption::new("tls_cert", why))?;
-    let private = check_for_envoy(key).and_then(|()| read_private_key(key));
-    let private = private.map_err(|why| InvalidOption::new("tls_key", why))?;
+    let private = check_for_envoy(key)
+        .and_then(|()| read_private_key(key))
+        .map_err(|why| InvalidOption::new("tls_key", why))?;
+
     // Envoy knows more kinds of keys and certificates than this check.
-    let private = provider().key_provider.load_private_key(private).ok();
-    let pair = public
-        .and_then(|it| it.to_der().ok())
-        .zip(private.as_ref().and_then(|it| it.public_key()));
-    if pair.is_some_and(|(public, of_private)| public != of_private.as_ref()) {
+    if let Ok(private) = provider().key_provider.load_private_key(private)
+        && let Some(of_private) = private.public_key()
+        && let Some(public) = public
+        && let Ok(of_certificate) = public.to_der()
+        && of_certificate != of_private.as_ref()
+    {
         let why = format!(
             "{}: it is not the key of the first certificate",
             key.display()
         );
         return Err(InvalidOption::new("tls_key", why));
     }
+
     Ok(())
 }
 
-/// That of the first certificate.
+/// The public key of the first certificate, or `None` if that certificate can't be parsed.
 fn read_public_key(chain: &Path) -> Result<Option<PublicKey>, String> {
     check_for_envoy(chain)?;
-    let first = read_certificates(chain)?
+    let certificates = read_certificates(chain)?;
+    let first = certificates
         .first()
-        .and_then(|it| x509_cert::Certificate::from_der(it).ok());
-    let public = first.map(|it| it.tbs_certificate.subject_public_key_info);
-    if public.as_ref().is_some_and(|key| !is_for_envoy(key)) {
+        .and_then(|der| x509_cert::Certificate::from_der(der).ok());
+    let Some(first) = first else { return Ok(None) };
+
+    let public = first.tbs_certificate.subject_public_key_info;
+    if !is_for_envoy(&public) {
         let why = "Envoy needs a key of RSA with at least 2,048 bits, or of P-256, P-384 or P-521";
         return Err(format!("{}: {why}", chain.display()));
     }
-    Ok(public)
+
+    Ok(Some(public))
 }
 
 fn is_for_envoy(key: &PublicKey) -> bool {
@@ -71,7 +80,8 @@ fn is_for_envoy(key: &PublicKey) -> bool {
         .algorithm
         .parameters
         .as_ref()
-        .and_then(|it| it.decode_as().ok());
+        .and_then(|parameters| parameters.decode_as().ok());
+
     match key.algorithm.oid {
         RSA_ENCRYPTION => key.subject_public_key.raw_bytes().len() > SHORT_RSA_BYTES,
         ID_EC_PUBLIC_KEY => {
@@ -83,22 +93,21 @@ fn is_for_envoy(key: &PublicKey) -> bool {
 
 /// The text of a JSON Web Key Set, as Envoy can read it.
 pub fn read_key_set(path: &Path) -> Result<Vec<u8>, String> {
-    let text = read_text(path, KEY_SET_KIB)?;
+    let text = read_text(path, MAX_KEY_SET_KIB)?;
+
     let set = serde_json::from_slice::<Value>(&text).unwrap_or_default();
-    if !set
-        .get("keys")
-        .and_then(Value::as_array)
-        .is_some_and(|keys| keys.iter().any(is_whole_key))
-    {
+    let keys = set.get("keys").and_then(Value::as_array);
+    if !keys.is_some_and(|keys| keys.iter().any(is_whole_key)) {
         return Err(format!(
             "{}: expected a JSON Web Key Set, such as {{\"keys\": [{{\"kty\": \"RSA\", \"n\": …, \"e\": …}}]}}",
             path.display()
         ));
     }
+
     Ok(text)
 }
 
-/// RFC 7518 section 6, and RFC 8037.
+/// Whether a key has the fields that its type needs: RFC 7518 section 6, and RFC 8037.
 fn is_whole_key(key: &Value) -> bool {
     let needed: &[&str] = match key.get("kty").and_then(Value::as_str) {
         Some("RSA") => &["n", "e"],
@@ -107,6 +116,7 @@ fn is_whole_key(key: &Value) -> bool {
         Some("oct") => &["k"],
         Some(_) | None => return false,
     };
+
     needed
         .iter()
         .all(|name| key.get(name).is_some_and(Value::is_string))

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use url::Url;
 
-/// It is shown without its path and its query, which may hold a token.
+/// A URL that is displayed without its path and its query, which may hold a token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Endpoint(Url);
 
@@ -14,29 +14,28 @@ impl Endpoint {
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         let url = Url::parse(text)
             .ok()
-            .filter(|url| matches!(url.scheme(), "http" | "https"));
-        let url = url.ok_or(
-            "expected a URL with http:// or https://, such as http://127.0.0.1:8080/settle",
-        )?;
+            .filter(|url| matches!(url.scheme(), "http" | "https"))
+            .ok_or(
+                "expected a URL with http:// or https://, such as http://127.0.0.1:8080/settle",
+            )?;
+
         if !url.username().is_empty() || url.password().is_some() {
             return Err("expected a URL without a user or a password: the signature says who asks");
         }
+
         Ok(Self(url))
     }
 
     /// Fails if the questions would come to this listener of the filter, which would take them for requests of clients.
     pub fn check_not(&self, listen: SocketAddr) -> Result<(), String> {
-        let is_own = |address: &SocketAddr| {
-            let ip = address.ip().to_canonical();
-            ip == listen.ip()
-                || ip.is_unspecified()
-                || (listen.ip().is_unspecified() && is_local(ip))
-        };
-        if self.0.port_or_known_default() == Some(listen.port())
-            && self
-                .0
-                .socket_addrs(|| None)
-                .is_ok_and(|addresses| addresses.iter().any(is_own))
+        if self.0.port_or_known_default() != Some(listen.port()) {
+            return Ok(());
+        }
+
+        let addresses = self.0.socket_addrs(|| None).unwrap_or_default();
+        if addresses
+            .iter()
+            .any(|address| reaches(address.ip(), listen.ip()))
         {
             return Err(format!(
                 "{self} is the listener of `run`: give an address of the service itself"
@@ -50,6 +49,12 @@ impl Endpoint {
     }
 }
 
+/// Whether a connection to `target` would arrive at a listener that is bound to `listener`.
+fn reaches(target: IpAddr, listener: IpAddr) -> bool {
+    let target = target.to_canonical();
+    target == listener || target.is_unspecified() || (listener.is_unspecified() && is_local(target))
+}
+
 /// The route to an address of this machine begins at that address. Asking for it sends nothing.
 fn is_local(ip: IpAddr) -> bool {
     let any = if ip.is_ipv4() {
@@ -59,6 +64,7 @@ fn is_local(ip: IpAddr) -> bool {
     };
     let source = UdpSocket::bind((any, 0))
         .and_then(|socket| socket.connect((ip, 1)).and_then(|()| socket.local_addr()));
+
     ip.is_loopback() || source.is_ok_and(|source| source.ip() == ip)
 }
 

@@ -6,14 +6,14 @@ use idempotency::config::{ConfigError, ConfigWarning};
 use idempotency_manifest::{File, InputError, Node, Plugin};
 
 use crate::completion::unused_memory;
-use crate::member::Member;
 use crate::options::{Handling, ProxyOptions, StoreArgs, StoreOptions};
+use crate::reader::Reader;
 use crate::store::{Client, Store};
 
 pub struct ConfigFile {
     pub file: File,
     pub plugin: Plugin,
-    /// `None` if the file has no member `run`.
+    /// `None` if the file has no field `run`.
     pub run: Option<RunSection>,
 }
 
@@ -44,46 +44,44 @@ impl ConfigFile {
         self.file.mistakes(&self.plugin, errors)
     }
 
-    /// What the file says about its store in vain.
+    /// A warning if the file has settings of a store that have no effect.
     pub fn warning(&self) -> Option<ConfigWarning> {
         unused_memory(&self.plugin)
     }
 }
 
 impl RunSection {
-    /// Its paths are relative to the file of this name. `None` if the configuration has no such member.
+    /// Reads the options under `run`, whose paths are relative to the file of this name. `None` if the configuration has no field `run`.
     pub fn read(plugin: &Plugin, file_name: &str) -> Result<Option<Self>, Vec<ConfigError>> {
         let Some(node) = plugin.run() else {
             return Ok(None);
         };
-        let mut member = Member::new(node, Path::new(file_name).parent().unwrap_or("".as_ref()));
-        let options = Self::from_member(&mut member);
-        member.finish().map(|()| Some(options))
+
+        let mut reader = Reader::new(node, Path::new(file_name).parent().unwrap_or("".as_ref()));
+        let options = Self::from_reader(&mut reader);
+        reader.finish().map(|()| Some(options))
     }
 
-    /// The names that the member may have, each with the comment that `init` writes above it.
+    /// The names that `run` may have, each with the comment that `init` writes above it.
     pub fn names() -> Vec<(&'static str, &'static str)> {
-        let mut member = Member::new(&Node::NULL, "".as_ref());
-        Self::from_member(&mut member);
-        member.known
+        let mut reader = Reader::new(&Node::NULL, "".as_ref());
+        Self::from_reader(&mut reader);
+        reader.known
     }
 
-    /// The store that it names, whatever a flag or a variable says.
+    /// The store that the file names, whatever a flag or a variable says.
     pub fn store(&self) -> Result<Store, InputError> {
-        let chosen = Store::choose(
-            &StoreArgs::default(),
-            Some((&self.store, &self.folder)),
-            Client::Envoy,
-        );
-        chosen.map(|(store, _)| store)
+        let file = (&self.store, self.folder.as_path());
+        let (store, _warnings) = Store::choose(&StoreArgs::default(), Some(file), Client::Envoy)?;
+        Ok(store)
     }
 
-    fn from_member(member: &mut Member<'_>) -> Self {
+    fn from_reader(reader: &mut Reader<'_>) -> Self {
         Self {
-            proxy: ProxyOptions::read(member),
-            store: StoreOptions::read(member),
-            handling: Handling::read(member),
-            folder: member.folder().to_owned(),
+            proxy: ProxyOptions::read(reader),
+            store: StoreOptions::read(reader),
+            handling: Handling::read(reader),
+            folder: reader.folder().to_owned(),
         }
     }
 }

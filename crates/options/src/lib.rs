@@ -3,8 +3,8 @@
 //! For `run --config idempotency.yaml --redis redis://127.0.0.1`:
 //!
 //! 1. `options/` declares each option once: its flag, its help, and its form under `run` in a file.
-//! 2. [`ConfigFile`] reads the file: its rules, and its member `run`.
-//! 3. [`Settings::resolve`] lets flags and variables override that member, and `store/` decides which [`Store`] is meant.
+//! 2. [`ConfigFile`] reads the file: its rules, and its field `run`.
+//! 3. [`Settings::resolve`] lets flags and variables override that field, and `store/` decides which [`Store`] is meant.
 //! 4. `completion/` adds to the rules what the command provides, such as that store.
 //!
 //! The crate prints nothing and asks no server.
@@ -17,9 +17,9 @@ mod credentials;
 mod endpoint;
 mod file;
 mod invalid_option;
-mod member;
 mod options;
 mod proxy;
+mod reader;
 mod resolved;
 mod store;
 mod values;

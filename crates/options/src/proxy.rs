@@ -43,35 +43,18 @@ pub struct Tokens {
 }
 
 impl ProxyOptions {
-    /// Checks that the options fit together. It reads no file.
+    /// Checks that the options fit together, without reading a file.
     pub(crate) fn check(&self, handling: &Handling) -> Result<Proxy, InvalidOption> {
+        let tls = self.certificate()?;
         let upstream = self
             .upstream
             .as_deref()
-            .ok_or("missing: give the service's URL, such as http://127.0.0.1:8080");
-        let tls = match (&self.tls_cert, &self.tls_key) {
-            (Some(chain), Some(key)) => Some(Certificate {
-                chain: chain.clone(),
-                key: key.clone(),
-            }),
-            (None, None) => None,
-            (Some(_), None) => {
-                return Err(InvalidOption::new(
-                    "tls_key",
-                    "missing: a certificate needs its key",
-                ));
-            }
-            (None, Some(_)) => {
-                return Err(InvalidOption::new(
-                    "tls_cert",
-                    "missing: a key needs its certificate",
-                ));
-            }
-        };
+            .ok_or("missing: give the service's URL, such as http://127.0.0.1:8080")
+            .and_then(Address::parse_upstream)
+            .map_err(|why| InvalidOption::new("upstream", why))?;
+
         Ok(Proxy {
-            upstream: upstream
-                .and_then(Address::parse_upstream)
-                .map_err(|why| InvalidOption::new("upstream", why))?,
+            upstream,
             listen: self.listen.unwrap_or(LISTEN),
             tls,
             trust: self.trust()?,
@@ -87,76 +70,97 @@ impl ProxyOptions {
         })
     }
 
+    fn certificate(&self) -> Result<Option<Certificate>, InvalidOption> {
+        match (&self.tls_cert, &self.tls_key) {
+            (Some(chain), Some(key)) => Ok(Some(Certificate {
+                chain: chain.clone(),
+                key: key.clone(),
+            })),
+            (None, None) => Ok(None),
+            (Some(_), None) => Err(InvalidOption::new(
+                "tls_key",
+                "missing: a certificate needs its key",
+            )),
+            (None, Some(_)) => Err(InvalidOption::new(
+                "tls_cert",
+                "missing: a key needs its certificate",
+            )),
+        }
+    }
+
     fn endpoint(&self) -> Result<Option<Endpoint>, String> {
         let Some(url) = &self.settle else {
             return Ok(None);
         };
+
         let endpoint = Endpoint::parse(url)?;
         endpoint.check_not(self.listen.unwrap_or(LISTEN))?;
         Ok(Some(endpoint))
     }
 
     fn trust(&self) -> Result<Trust, InvalidOption> {
-        let range = |peers: &Peers| {
-            if let Peers::Range(range) = peers {
-                Some(*range)
-            } else {
-                None
-            }
-        };
-        match (
-            self.trusted_proxy.as_slice(),
-            self.trusted_proxy.iter().map(range).collect(),
-        ) {
-            ([], _) => Ok(Trust::Unstated),
-            ([Peers::None], _) => Ok(Trust::Nobody),
-            (_, Some(ranges)) => Ok(Trust::LoopbackAnd(ranges)),
-            (_, None) => Err(InvalidOption::new("trusted_proxy", "`none` stands alone")),
+        match self.trusted_proxy.as_slice() {
+            [] => return Ok(Trust::Unstated),
+            [Peers::None] => return Ok(Trust::Nobody),
+            _ => {}
         }
+
+        let ranges = self.trusted_proxy.iter().map(|peers| match peers {
+            Peers::Range(range) => Ok(*range),
+            Peers::None => Err(InvalidOption::new("trusted_proxy", "`none` stands alone")),
+        });
+        Ok(Trust::LoopbackAnd(ranges.collect::<Result<_, _>>()?))
     }
 
     fn tokens(&self) -> Result<Option<Tokens>, InvalidOption> {
-        let lists = [
-            ("jwt_audience", &self.jwt_audience),
-            ("jwt_client", &self.jwt_client),
-        ];
-        let has_none = lists.iter().all(|(_, list)| list.is_empty());
-        if has_none
+        let has_no_recipient = self.jwt_audience.is_empty() && self.jwt_client.is_empty();
+        if has_no_recipient
             && self.jwks.is_none()
             && self.jwt_issuer.is_none()
             && self.jwt_clock_skew.is_none()
         {
             return Ok(None);
         }
-        let missing = |setting| {
-            InvalidOption::new(
-                setting,
-                "missing: a token is verified only with its keys, its issuer and its audience or client",
-            )
-        };
-        // Envoy takes an empty issuer for any.
-        let is_blank = |value: &String| value.trim().is_empty();
-        let needed = |setting, value: &Option<String>| {
-            value
-                .clone()
-                .filter(|it| !is_blank(it))
-                .ok_or_else(|| missing(setting))
-        };
-        let keys = Keys::parse(&needed("jwks", &self.jwks)?)
-            .map_err(|why| InvalidOption::new("jwks", why))?;
-        let issuer = needed("jwt_issuer", &self.jwt_issuer)?;
-        if let Some((setting, _)) = lists
-            .into_iter()
-            .find(|(_, list)| has_none || list.iter().any(is_blank))
-        {
-            return Err(missing(setting));
+
+        let jwks = required_for_tokens("jwks", self.jwks.as_deref())?;
+        let keys = Keys::parse(jwks).map_err(|why| InvalidOption::new("jwks", why))?;
+        let issuer = required_for_tokens("jwt_issuer", self.jwt_issuer.as_deref())?;
+
+        if has_no_recipient || self.jwt_audience.iter().any(|audience| is_blank(audience)) {
+            return Err(missing_for_tokens("jwt_audience"));
         }
+        if self.jwt_client.iter().any(|client| is_blank(client)) {
+            return Err(missing_for_tokens("jwt_client"));
+        }
+
         Ok(Some(Tokens {
             keys,
-            issuer,
+            issuer: issuer.to_owned(),
             audiences: self.jwt_audience.clone(),
             clients: self.jwt_client.clone(),
             clock_skew: self.jwt_clock_skew.unwrap_or(Duration::from_secs(1)),
         }))
     }
+}
+
+/// A blank value counts as missing, because Envoy takes an empty issuer for any.
+fn required_for_tokens<'a>(
+    setting: &'static str,
+    value: Option<&'a str>,
+) -> Result<&'a str, InvalidOption> {
+    match value {
+        Some(value) if !is_blank(value) => Ok(value),
+        _ => Err(missing_for_tokens(setting)),
+    }
+}
+
+fn missing_for_tokens(setting: &'static str) -> InvalidOption {
+    InvalidOption::new(
+        setting,
+        "missing: a token is verified only with its keys, its issuer and its audience or client",
+    )
+}
+
+fn is_blank(value: &str) -> bool {
+    value.trim().is_empty()
 }

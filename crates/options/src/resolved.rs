@@ -26,7 +26,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// It reads no file that an option names.
+    /// Merges the flags, the variables and the file. It reads no file that an option names.
     pub fn resolve(
         given: &Given,
         file: Option<&RunSection>,
@@ -41,55 +41,56 @@ impl Settings {
         })
     }
 
-    /// For a subcommand that needs the rules, and connects to no store. A mistake in the file's store is only a warning.
+    /// For a subcommand that needs the rules, and connects to no store. An error in the file's store is only a warning.
     pub fn for_rules(given: &StoreArgs, file: &ConfigFile) -> Result<Self, InputError> {
-        let (given, run) = (Given::from(given), file.run.as_ref());
+        let given = Given::from(given);
+        let run = file.run.as_ref();
+
         let of_flags = Self::resolve(&given, None, Client::Envoy)?;
         of_flags.store.check_files()?;
-        Ok(
-            Self::resolve(&given, run, Client::Envoy).unwrap_or_else(|InputError(why)| {
+
+        match Self::resolve(&given, run, Client::Envoy) {
+            Ok(settings) => Ok(settings),
+            Err(InputError(why)) => {
                 let warning = ConfigWarning {
                     path: "run".to_owned(),
                     message: format!("its store is left out: {why}"),
                 };
-                Self {
+                Ok(Self {
                     store: of_flags.store,
                     warnings: vec![warning],
                     ..Self::without_store(&given, run)
-                }
-            }),
-        )
+                })
+            }
+        }
     }
 
     fn without_store(given: &Given, file: Option<&RunSection>) -> Self {
-        let none = RunSection::default();
-        let file = file.unwrap_or(&none);
+        let empty = RunSection::default();
+        let file = file.unwrap_or(&empty);
+
         let in_file = [
             file.proxy.given(),
             file.store.given(),
             file.handling.given(),
-        ]
-        .concat();
-        let mut origins: BTreeMap<_, _> = in_file
-            .into_iter()
-            .map(|name| (name, Origin::File))
-            .collect();
-        for name in [
+        ];
+        let overrides = [
             given.proxy.given(),
             given.store.options.given(),
             given.handling.given(),
-        ]
-        .concat()
-        {
+        ];
+
+        let mut origins = BTreeMap::new();
+        for name in in_file.concat() {
+            origins.insert(name, Origin::File);
+        }
+        for name in overrides.concat() {
             origins.insert(name, given.store.origin(name).unwrap_or(Origin::Flag));
         }
-        let (options, handling) = (
-            given.proxy.or(&file.proxy),
-            given.handling.or(&file.handling),
-        );
+
         Self {
-            options,
-            handling,
+            options: given.proxy.or(&file.proxy),
+            handling: given.handling.or(&file.handling),
             origins,
             ..Self::default()
         }
@@ -109,36 +110,39 @@ impl Settings {
     pub fn proxy(&self) -> Result<Proxy, InvalidOption> {
         self.handling.check()?;
         let proxy = self.options.check(&self.handling)?;
-        let reader = proxy
-            .console
-            .map(|_| "console")
-            .or(proxy.settle.as_ref().map(|_| "settle"));
-        if let Some(reader) = reader.filter(|_| !self.store.is_named()) {
-            return Err(InvalidOption::new(
-                reader,
-                "it can't read the records in Envoy's memory: add --store records.db",
-            ));
+
+        if !self.store.is_named() {
+            let why = "it can't read the records in Envoy's memory: add --store records.db";
+            if proxy.console.is_some() {
+                return Err(InvalidOption::new("console", why));
+            }
+            if proxy.settle.is_some() {
+                return Err(InvalidOption::new("settle", why));
+            }
         }
+
         Ok(proxy)
     }
 
-    /// The same, and checks the certificate and the keys of tokens.
+    /// Like [`Self::proxy`], and also checks the certificate and the keys of tokens.
     pub fn check_proxy(&self) -> Result<Proxy, InvalidOption> {
         let proxy = self.proxy()?;
-        check_files(&proxy).map(|()| proxy)
+        check_files(&proxy)?;
+        Ok(proxy)
     }
 
-    /// Words a mistake for the place where its option was given. One that is missing belongs where the others are.
-    pub fn locate(&self, mistake: &InvalidOption, file: &ConfigFile) -> InputError {
+    /// Words an error for the place where its option was given. An option that is missing belongs where the others are.
+    pub fn locate(&self, error: &InvalidOption, file: &ConfigFile) -> InputError {
         let has_flags = self
             .options
             .given()
             .iter()
             .any(|name| self.origin(name) == Some(Origin::Flag));
-        match self.origin(mistake.setting) {
-            Some(Origin::File) => file.mistakes(&[mistake.in_file()]),
-            None if file.run.is_some() && !has_flags => file.mistakes(&[mistake.in_file()]),
-            Some(Origin::Flag | Origin::Variable) | None => mistake.on_command_line(),
+
+        match self.origin(error.setting) {
+            Some(Origin::File) => file.mistakes(&[error.in_file()]),
+            None if file.run.is_some() && !has_flags => file.mistakes(&[error.in_file()]),
+            Some(Origin::Flag | Origin::Variable) | None => error.on_command_line(),
         }
     }
 
@@ -172,7 +176,7 @@ impl Settings {
         })
     }
 
-    /// The same, and checks that it can work under `run`. It looks at nothing but the text.
+    /// Like [`Self::complete`], and also checks that the configuration can work under `run`. It looks at nothing but the text.
     pub fn judge(&self, plugin: &Plugin) -> Result<Completed, Vec<ConfigError>> {
         let upstream = self
             .options
@@ -180,6 +184,7 @@ impl Settings {
             .as_deref()
             .and_then(|url| Address::parse_upstream(url).ok());
         let is_upstream_tls = upstream.is_some_and(|address| address.is_tls);
+
         Provided {
             is_upstream_tls,
             passes_server: true,
@@ -189,12 +194,11 @@ impl Settings {
     }
 
     fn provided(&self) -> Provided<'_> {
-        let (timeouts, verifies_tokens) = (self.handling.timeouts(), self.options.jwks.is_some());
         Provided {
             store: &self.store,
-            timeouts,
+            timeouts: self.handling.timeouts(),
             is_upstream_tls: false,
-            verifies_tokens,
+            verifies_tokens: self.options.jwks.is_some(),
             passes_server: false,
         }
     }

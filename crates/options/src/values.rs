@@ -8,6 +8,7 @@ pub fn parse_local(text: &str) -> Result<SocketAddr, String> {
     if let Ok(port) = text.trim_start_matches(':').parse() {
         return Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
     }
+
     let addresses = text
         .trim_start_matches("http://")
         .trim_end_matches('/')

@@ -37,7 +37,7 @@ pub struct Provided<'a> {
 pub struct Completed {
     pub json: String,
     pub config: Config,
-    /// Those that hold under `run`.
+    /// The warnings that hold under `run`.
     pub warnings: Vec<ConfigWarning>,
 }
 
@@ -54,12 +54,15 @@ impl Provided<'_> {
         if self.passes_server {
             keep_server(&mut top);
         }
+
         let json = Value::Object(top.clone()).to_string();
         let (mut config, mut warnings) =
             config::load_with_warnings(json.as_bytes()).map_err(|errors| errors.0)?;
         raise_timeout(&mut top, &mut config);
+
         // The command raises that buffer itself.
         warnings.retain(|warning| *warning != buffer_warning(&warning.path));
+
         Ok(Completed {
             json: Value::Object(top).to_string(),
             config,
@@ -67,7 +70,7 @@ impl Provided<'_> {
         })
     }
 
-    /// The same, and checks that it can work under `run`. It looks at nothing but the text.
+    /// Like [`Self::complete`], and also checks that the configuration can work under `run`. It looks at nothing but the text.
     pub fn judge(self, source: &Plugin) -> Result<Completed, Vec<ConfigError>> {
         let Completed {
             json,
@@ -77,17 +80,20 @@ impl Provided<'_> {
         if self.verifies_tokens {
             metadata_key(&config).map_err(|why| vec![invalid("run.jwks", why)])?;
         }
+
         let unworkable = scopes::unworkable(&config, self.verifies_tokens);
         // The other rules of a file without `run` may be in use, so it starts.
         if source.run().is_some() && !unworkable.is_empty() {
             return Err(unworkable
                 .into_iter()
-                .map(|it| invalid(&it.path, it.message))
+                .map(|warning| invalid(&warning.path, warning.message))
                 .collect());
         }
+
         warnings.extend(unworkable);
         warnings.extend(unused_memory(source));
         warnings.extend(timeouts::unheeded(self.timeouts, &config));
+
         Ok(Completed {
             json,
             config,
@@ -96,15 +102,17 @@ impl Provided<'_> {
     }
 }
 
-/// Only the text as it is written shows a syntax error, a repeated field, or a mistake in what the command replaces.
+/// Only the text as it is written shows a syntax error, a repeated field, or an error in what the command replaces.
 fn as_written(source: &Plugin) -> Result<Object, Vec<ConfigError>> {
     let written = manifest::plain_json(source);
-    let mut errors = config::load(&written)
-        .err()
-        .map_or_else(Vec::new, |errors| errors.0);
+    let mut errors = match config::load(&written) {
+        Ok(_) => Vec::new(),
+        Err(errors) => errors.0,
+    };
     let Ok(top) = serde_json::from_slice(&written) else {
         return Err(errors);
     };
+
     errors.retain(|error| !is_provided(error));
     if errors.is_empty() {
         Ok(top)
@@ -113,7 +121,7 @@ fn as_written(source: &Plugin) -> Result<Object, Vec<ConfigError>> {
     }
 }
 
-/// Whether the mistake is the lack of something that the command adds.
+/// Whether the error is the lack of something that the command adds.
 fn is_provided(error: &ConfigError) -> bool {
     let is_missing = error.kind == ConfigErrorKind::Missing;
     let is_ours =
@@ -121,19 +129,12 @@ fn is_provided(error: &ConfigError) -> bool {
     is_missing && (is_ours || error.path.ends_with(".execute_timeout"))
 }
 
+/// Gives detached rules their time limits, and names the cluster through which they execute.
 fn complete_execution(top: &mut Object, limits: Timeouts, is_tls: bool) -> Result<(), ConfigError> {
-    let defaults = top
-        .get("defaults")
-        .and_then(Value::as_object)
-        .cloned()
-        .unwrap_or_default();
-    let rules = top
-        .get_mut("rules")
-        .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten();
+    let defaults = defaults(top);
     let mut needs_listener = false;
-    for (index, rule) in rules.filter_map(Value::as_object_mut).enumerate() {
+
+    for (index, rule) in rules_mut(top).enumerate() {
         let setting = |name| get(rule, name).or_else(|| get(&defaults, name));
         match setting("execution").and_then(Value::as_str) {
             Some("detached") => needs_listener = true,
@@ -144,77 +145,85 @@ fn complete_execution(top: &mut Object, limits: Timeouts, is_tls: bool) -> Resul
             Some("detached_direct") => {}
             _ => continue,
         }
+
         let missing = timeouts::missing(limits, setting);
         rule.extend(missing);
     }
+
     if needs_listener {
-        top.remove(&camel_case("execute_cluster"));
-        top.insert("execute_cluster".to_owned(), json!(EXECUTE_CLUSTER));
+        set(top, "execute_cluster", json!(EXECUTE_CLUSTER));
     }
     Ok(())
 }
 
 /// `jwt_authn` lets every request pass, so the filter has to refuse those without a token.
 fn require_callers(top: &mut Object) {
-    let shared = top
+    let default_scope = top
         .get("defaults")
         .and_then(|defaults| defaults.get("scope"))
         .cloned();
-    let rules = top
-        .get_mut("rules")
-        .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten();
-    for rule in rules.filter_map(Value::as_object_mut) {
-        let parts = rule
-            .get("scope")
-            .or(shared.as_ref())
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten();
-        if parts
-            .filter_map(Value::as_object)
-            .any(|part| get(part, "jwt_claim").is_some())
-        {
-            rule.remove(&camel_case("require_caller"));
-            rule.insert("require_caller".to_owned(), json!(true));
+
+    for rule in rules_mut(top) {
+        let scope = rule.get("scope").or(default_scope.as_ref());
+        if scope.is_some_and(has_jwt_claim) {
+            set(rule, "require_caller", json!(true));
         }
     }
 }
 
-/// Otherwise a replay would name Envoy, unlike the response that it repeats.
+fn has_jwt_claim(scope: &Value) -> bool {
+    let Some(parts) = scope.as_array() else {
+        return false;
+    };
+    parts
+        .iter()
+        .filter_map(Value::as_object)
+        .any(|part| get(part, "jwt_claim").is_some())
+}
+
+/// Keeps the header `server`. Otherwise a replay would name Envoy, unlike the response that it repeats.
 fn keep_server(top: &mut Object) {
     const KEPT: &str = "keep_response_headers";
-    let defaults = top
-        .get("defaults")
-        .and_then(Value::as_object)
-        .cloned()
-        .unwrap_or_default();
-    let rules = top
-        .get_mut("rules")
-        .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten();
-    for rule in rules.filter_map(Value::as_object_mut) {
-        let list = |name| {
-            get(rule, name)
-                .or_else(|| get(&defaults, name))
-                .and_then(Value::as_array)
-                .cloned()
-        };
-        let [mut kept, dropped] =
-            [KEPT, "drop_response_headers"].map(|name| list(name).unwrap_or_default());
-        if !kept
-            .iter()
-            .chain(&dropped)
-            .filter_map(Value::as_str)
-            .any(|name| name.eq_ignore_ascii_case("server"))
-        {
+    let defaults = defaults(top);
+
+    for rule in rules_mut(top) {
+        let mut kept = list(rule, &defaults, KEPT);
+        let dropped = list(rule, &defaults, "drop_response_headers");
+
+        let mut names = kept.iter().chain(&dropped).filter_map(Value::as_str);
+        if !names.any(|name| name.eq_ignore_ascii_case("server")) {
             kept.push(json!("server"));
-            rule.remove(&camel_case(KEPT));
-            rule.insert(KEPT.to_owned(), Value::Array(kept));
+            set(rule, KEPT, Value::Array(kept));
         }
     }
+}
+
+/// A copy of `defaults`, which can be read while the rules change.
+fn defaults(top: &Object) -> Object {
+    top.get("defaults")
+        .and_then(Value::as_object)
+        .cloned()
+        .unwrap_or_default()
+}
+
+fn rules_mut(top: &mut Object) -> impl Iterator<Item = &mut Object> {
+    let rules = top.get_mut("rules").and_then(Value::as_array_mut);
+    rules.into_iter().flatten().filter_map(Value::as_object_mut)
+}
+
+/// A copy of a rule's list, or else of that of its defaults.
+fn list(rule: &Object, defaults: &Object, name: &str) -> Vec<Value> {
+    let setting = get(rule, name).or_else(|| get(defaults, name));
+    setting
+        .and_then(Value::as_array)
+        .cloned()
+        .unwrap_or_default()
+}
+
+/// Replaces a setting in either of its spellings.
+fn set(object: &mut Object, name: &str, value: Value) {
+    object.remove(&camel_case(name));
+    object.insert(name.to_owned(), value);
 }
 
 /// A setting in either of its spellings.

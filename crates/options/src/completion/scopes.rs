@@ -16,6 +16,7 @@ pub fn metadata_key(config: &Config) -> Result<&str, &'static str> {
             keys.insert(metadata_key.as_str());
         }
     }
+
     match (keys.pop_first(), keys.is_empty()) {
         (Some(key), true) => Ok(key),
         (Some(_), false) => {
@@ -29,24 +30,28 @@ pub fn metadata_key(config: &Config) -> Result<&str, &'static str> {
 
 /// The rules that would refuse every request.
 pub fn unworkable(config: &Config, verifies_tokens: bool) -> Vec<ConfigWarning> {
-    let of_rule = |rule: &Rule| {
-        let index = config
-            .rules
-            .iter()
-            .position(|other| other.name == rule.name)?;
-        let why = parts(rule)
-            .iter()
-            .find_map(|part| obstacle(part, verifies_tokens))?;
-        let message = format!(
+    config
+        .active_rules()
+        .filter_map(|rule| scope_warning(config, rule, verifies_tokens))
+        .collect()
+}
+
+fn scope_warning(config: &Config, rule: &Rule, verifies_tokens: bool) -> Option<ConfigWarning> {
+    let index = config
+        .rules
+        .iter()
+        .position(|listed| listed.name == rule.name)?;
+    let why = parts(rule)
+        .iter()
+        .find_map(|part| obstacle(part, verifies_tokens))?;
+
+    Some(ConfigWarning {
+        path: format!("rules[{index}].scope"),
+        message: format!(
             "no request of rule {} can have its scope, because {why}",
             rule.name
-        );
-        Some(ConfigWarning {
-            path: format!("rules[{index}].scope"),
-            message,
-        })
-    };
-    config.active_rules().filter_map(of_rule).collect()
+        ),
+    })
 }
 
 fn parts(rule: &Rule) -> &[ScopePart] {
@@ -57,19 +62,17 @@ fn parts(rule: &Rule) -> &[ScopePart] {
     }
 }
 
+/// Why no request under `run` can have this part of a scope.
 fn obstacle(part: &ScopePart, verifies_tokens: bool) -> Option<&'static str> {
-    let of_header = |name: &str| {
-        let is_removed = name.starts_with("x-envoy-") && name != "x-envoy-external-address";
-        is_removed.then_some("`run` removes the x-envoy-* headers of every peer")
-    };
     let of_claim = (!verifies_tokens)
         .then_some("no token is verified: add --jwks, --jwt-issuer and --jwt-audience");
+
     match part {
-        ScopePart::Header(name) => of_header(name),
+        ScopePart::Header(name) => header_obstacle(name),
         ScopePart::JwtClaim { .. } => of_claim,
         ScopePart::PeerCertificate(_) => Some(NO_CERTIFICATES),
         ScopePart::Property(path) => match *path.iter().map(String::as_str).collect::<Vec<_>>() {
-            ["request", "headers", name] => of_header(name),
+            ["request", "headers", name] => header_obstacle(name),
             ["connection", name] if name.contains("peer_certificate") => Some(NO_CERTIFICATES),
             ["metadata", _, JWT_AUTHN, ..] => of_claim,
             ["metadata" | "filter_state", ..] => Some("no filter of `run` sets that property"),
@@ -80,4 +83,9 @@ fn obstacle(part: &ScopePart, verifies_tokens: bool) -> Option<&'static str> {
         },
         ScopePart::Authorization | ScopePart::Cookie(_) | ScopePart::Constant(_) => None,
     }
+}
+
+fn header_obstacle(name: &str) -> Option<&'static str> {
+    let is_removed = name.starts_with("x-envoy-") && name != "x-envoy-external-address";
+    is_removed.then_some("`run` removes the x-envoy-* headers of every peer")
 }

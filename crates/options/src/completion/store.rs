@@ -1,5 +1,6 @@
-//! Completes the member `store`.
+//! Completes the field `store`.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use envoy_config::defaults::{RATE, RECORD_TTL, Size};
@@ -15,7 +16,7 @@ use crate::store::Store;
 
 const LINK_CLUSTER: &str = "redis-link";
 const SERVICE_CLUSTER: &str = "idempotency-store";
-/// It leaves time for the TLS handshake with a remote Redis, or for a flush, which the filter's own default doesn't.
+/// The store's timeout. It leaves time for the TLS handshake with a remote Redis, or for a flush, which the filter's own default doesn't.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The settings of `store.redis` that name a server, which is the job of `--store`.
 const SERVER_SETTINGS: [&str; 5] = ["url", "urls", "sentinel", "password_env", "gateway"];
@@ -23,8 +24,8 @@ const SERVER_SETTINGS: [&str; 5] = ["url", "urls", "sentinel", "password_env", "
 const ROW_BYTES: u64 = 330;
 const PAGE_BYTES: u64 = 4096;
 /// The ranges of `max_records` and `max_bytes`.
-const RECORDS: (u64, u64) = (1, 1 << 24);
-const BYTES: (u64, u64) = (1 << 20, 64 << 30);
+const RECORDS: RangeInclusive<u64> = 1..=1 << 24;
+const BYTES: RangeInclusive<u64> = 1 << 20..=64 << 30;
 
 pub fn complete_store(top: &mut Object, store: &Store) -> Result<(), ConfigError> {
     let written = top
@@ -32,6 +33,7 @@ pub fn complete_store(top: &mut Object, store: &Store) -> Result<(), ConfigError
         .and_then(|store| store.get("redis"))
         .and_then(Value::as_object);
     let mut settings = written.cloned().unwrap_or_default();
+
     if let Some(name) = SERVER_SETTINGS
         .iter()
         .find(|name| get(&settings, name).is_some())
@@ -39,6 +41,7 @@ pub fn complete_store(top: &mut Object, store: &Store) -> Result<(), ConfigError
         let why = "not for `run`: remove it, and name the server with --redis URL";
         return Err(invalid(&format!("store.redis.{name}"), why));
     }
+
     match store {
         Store::Unnamed if written.is_some() => {
             return Err(invalid("store", "it is Redis: add --redis URL"));
@@ -58,12 +61,12 @@ pub fn complete_store(top: &mut Object, store: &Store) -> Result<(), ConfigError
         Store::Database(database) => {
             settings.insert("cluster".to_owned(), json!(SERVICE_CLUSTER));
             settings.insert("service".to_owned(), json!({}));
-            database
-                .size_limit
-                .into_iter()
-                .for_each(|limit| add_quotas(&mut settings, limit));
+            if let Some(limit) = database.size_limit {
+                add_quotas(&mut settings, limit);
+            }
         }
     }
+
     settings.entry("format").or_insert(json!("compact"));
     top.insert("store".to_owned(), json!({ "redis": settings }));
     Ok(())
@@ -74,29 +77,32 @@ pub fn complete_store(top: &mut Object, store: &Store) -> Result<(), ConfigError
 fn add_quotas(settings: &mut Object, size_limit: u64) {
     let bytes = size_limit / 3;
     // The least `max_bytes` is too much for so small a limit.
-    let records = if bytes < BYTES.0 {
+    let records = if bytes < *BYTES.start() {
         size_limit / (PAGE_BYTES + ROW_BYTES)
     } else {
         size_limit / 2 / ROW_BYTES
     };
-    for (name, amount, (least, most)) in [
-        ("max_records", records, RECORDS),
-        ("max_bytes", bytes, BYTES),
-    ] {
-        if !settings.contains_key(&camel_case(name)) {
-            settings
-                .entry(name)
-                .or_insert(json!(amount.clamp(least, most)));
-        }
+
+    add_quota(settings, "max_records", records, RECORDS);
+    add_quota(settings, "max_bytes", bytes, BYTES);
+}
+
+/// A quota that the file has, in either spelling, stays.
+fn add_quota(settings: &mut Object, name: &str, amount: u64, range: RangeInclusive<u64>) {
+    if !settings.contains_key(&camel_case(name)) {
+        let amount = amount.clamp(*range.start(), *range.end());
+        settings.entry(name).or_insert(json!(amount));
     }
 }
 
 /// Gives the store [`TIMEOUT`], unless it has its own, or a short `lock_ttl` or `wait_timeout` only allows the filter's default.
 pub fn raise_timeout(top: &mut Object, config: &mut Config) {
     let is_allowed = longest_store_timeout(config) >= TIMEOUT;
-    if let Some(Value::Object(written)) = top
+    let written = top
         .get_mut("store")
-        .and_then(|store| store.get_mut("redis"))
+        .and_then(|store| store.get_mut("redis"));
+
+    if let Some(Value::Object(written)) = written
         && let StoreConfig::Redis(redis) = &mut config.store
         && is_allowed
         && !written.contains_key("timeout")
@@ -108,11 +114,14 @@ pub fn raise_timeout(top: &mut Object, config: &mut Config) {
 
 /// The warning for a file that has a store in memory, and another under `run`.
 pub fn unused_memory(source: &Plugin) -> Option<ConfigWarning> {
+    let run = source.run()?;
     let name = ["store", "redis"]
         .into_iter()
-        .find(|name| source.run().is_some_and(|run| run.get(name).is_some()))?;
+        .find(|name| run.get(name).is_some())?;
+
     let written: Value = serde_json::from_slice(&idempotency_manifest::plain_json(source)).ok()?;
     get(written.get("store")?.as_object()?, "shared_data")?;
+
     Some(ConfigWarning {
         path: "store.shared_data".to_owned(),
         message: format!(

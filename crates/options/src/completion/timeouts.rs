@@ -15,61 +15,73 @@ pub fn missing<'a>(
     setting: impl Fn(&'static str) -> Option<&'a Value>,
 ) -> Vec<(String, Value)> {
     let execute = match setting(EXECUTE) {
-        Some(own) => own.as_str().and_then(parse_duration),
+        Some(written) => written.as_str().and_then(parse_duration),
         None => Some(given.execute_timeout()),
     };
     let respond = execute.and_then(|execute| given.respond_timeout(execute));
-    let lacking = [(EXECUTE, execute), (RESPOND, respond)]
-        .into_iter()
-        .filter(|(name, _)| setting(name).is_none());
-    lacking
-        .filter_map(|(name, limit)| {
-            Some((name.to_owned(), json!(format!("{}ms", limit?.as_millis()))))
-        })
-        .collect()
+
+    let mut missing = Vec::new();
+    for (name, limit) in [(EXECUTE, execute), (RESPOND, respond)] {
+        if setting(name).is_none()
+            && let Some(limit) = limit
+        {
+            missing.push((name.to_owned(), json!(format!("{}ms", limit.as_millis()))));
+        }
+    }
+    missing
 }
 
 /// A warning for each option that some rule, or every rule, doesn't follow.
 pub fn unheeded(given: Timeouts, config: &Config) -> Vec<ConfigWarning> {
-    let limits: Vec<(Option<Duration>, Duration)> = config
-        .active_rules()
-        .filter_map(|rule| Some((rule.respond_timeout, rule.execute_timeout()?)))
-        .collect();
-    let of_client = given.client.and_then(|client| {
-        match limits
-            .iter()
-            .find(|(respond, execute)| *respond != Some(client) && *execute != client)?
-        {
-            (Some(_), _) => Some((
-                RESPOND,
-                "--timeout doesn't apply to rules that have a respond_timeout",
-            )),
-            (None, _) => Some((
-                EXECUTE,
-                "--timeout doesn't apply to rules that have an execute_timeout",
-            )),
-        }
-    });
-    let of_execution = given.execution.and_then(|execution| {
-        if limits.is_empty() {
-            return Some((
-                EXECUTE,
-                "--execute-timeout has no effect without execution \"detached\"",
-            ));
-        }
-        let has_own = limits.iter().any(|(_, execute)| *execute != execution);
-        has_own.then_some((
+    let of_client = given
+        .client
+        .and_then(|timeout| unheeded_timeout(timeout, config));
+    let of_execution = given
+        .execution
+        .and_then(|timeout| unheeded_execute_timeout(timeout, config));
+
+    of_client.into_iter().chain(of_execution).collect()
+}
+
+/// A warning for the first detached rule whose client doesn't wait for `--timeout`.
+fn unheeded_timeout(timeout: Duration, config: &Config) -> Option<ConfigWarning> {
+    let rule = config.active_rules().find(|rule| {
+        rule.execute_timeout()
+            .is_some_and(|execute| execute != timeout)
+            && rule.respond_timeout != Some(timeout)
+    })?;
+
+    Some(match rule.respond_timeout {
+        Some(_) => warning(
+            RESPOND,
+            "--timeout doesn't apply to rules that have a respond_timeout",
+        ),
+        None => warning(
             EXECUTE,
-            "--execute-timeout doesn't apply to rules that have an execute_timeout",
-        ))
-    });
-    let warning = |(setting, message): (&str, &str)| ConfigWarning {
+            "--timeout doesn't apply to rules that have an execute_timeout",
+        ),
+    })
+}
+
+fn unheeded_execute_timeout(timeout: Duration, config: &Config) -> Option<ConfigWarning> {
+    let limits: Vec<Duration> = config
+        .active_rules()
+        .filter_map(|rule| rule.execute_timeout())
+        .collect();
+
+    let message = if limits.is_empty() {
+        "--execute-timeout has no effect without execution \"detached\""
+    } else if limits.iter().any(|limit| *limit != timeout) {
+        "--execute-timeout doesn't apply to rules that have an execute_timeout"
+    } else {
+        return None;
+    };
+    Some(warning(EXECUTE, message))
+}
+
+fn warning(setting: &str, message: &str) -> ConfigWarning {
+    ConfigWarning {
         path: format!("defaults.{setting}"),
         message: message.to_owned(),
-    };
-    of_client
-        .into_iter()
-        .chain(of_execution)
-        .map(warning)
-        .collect()
+    }
 }

@@ -20,8 +20,8 @@ macro_rules! options {
         pub struct $options { $($(#[$flag])* pub $name: $type,)* }
 
         impl $options {
-            pub(crate) fn read(member: &mut $crate::member::Member<'_>) -> Self {
-                Self { $($name: $crate::options::form::Form::<$type>::read(&$form, member, stringify!($name)),)* }
+            pub(crate) fn read(reader: &mut $crate::reader::Reader<'_>) -> Self {
+                Self { $($name: $crate::options::form::Form::<$type>::read(&$form, reader, stringify!($name)),)* }
             }
 
             /// The options that are given, as settings under `run`.

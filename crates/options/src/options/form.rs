@@ -8,11 +8,11 @@ use envoy_config::starter::RunSetting;
 use idempotency::config::shown;
 use serde_json::{Value, json};
 
-use crate::member::Member;
+use crate::reader::Reader;
 
 /// Gives a path as the file that is written needs it.
 pub type Place<'a> = &'a dyn Fn(&Path) -> PathBuf;
-type Read<T> = Box<dyn Fn(&mut Member<'_>, &'static str) -> T>;
+type Read<T> = Box<dyn Fn(&mut Reader<'_>, &'static str) -> T>;
 
 pub struct Form<T> {
     read: Read<T>,
@@ -25,7 +25,7 @@ pub fn value<T: Display + 'static, E: Display>(
     parse: impl Fn(&str) -> Result<T, E> + 'static,
 ) -> Form<Option<T>> {
     Form::new(
-        move |member, name| member.value(name, &parse),
+        move |reader, name| reader.value(name, &parse),
         |value, _| json!(value.as_ref().map(T::to_string)),
     )
 }
@@ -35,7 +35,7 @@ pub fn list<T: Display + 'static, E: Display>(
     parse: impl Fn(&str) -> Result<T, E> + 'static,
 ) -> Form<Vec<T>> {
     Form::new(
-        move |member, name| member.list(name, &parse),
+        move |reader, name| reader.list(name, &parse),
         |items, _| items.iter().map(T::to_string).collect(),
     )
 }
@@ -43,7 +43,7 @@ pub fn list<T: Display + 'static, E: Display>(
 /// A list that is written without brackets if it has one item.
 pub fn texts() -> Form<Vec<String>> {
     Form::new(
-        |member, name| member.list(name, str::parse::<String>),
+        |reader, name| reader.list(name, str::parse::<String>),
         |items, _| {
             if let [only] = items.as_slice() {
                 json!(only)
@@ -56,7 +56,7 @@ pub fn texts() -> Form<Vec<String>> {
 
 pub fn duration(parse: fn(&str) -> Result<Duration, String>) -> Form<Option<Duration>> {
     Form::new(
-        move |member, name| member.value(name, parse),
+        move |reader, name| reader.value(name, parse),
         |time, _| json!(time.map(shown)),
     )
 }
@@ -72,10 +72,10 @@ pub fn checked<T, E: Display>(
     value(move |text| check(text).map(|_| text.to_owned()))
 }
 
-/// It is relative to the file.
+/// A path that is relative to the file.
 pub fn path() -> Form<Option<PathBuf>> {
     Form::new(
-        |member, name| member.text(name).map(|path| member.folder().join(path)),
+        |reader, name| reader.text(name).map(|path| reader.folder().join(path)),
         |path, place| {
             json!(
                 path.as_deref()
@@ -86,7 +86,7 @@ pub fn path() -> Form<Option<PathBuf>> {
 }
 
 pub fn switch() -> Form<bool> {
-    Form::new(|member, name| member.switch(name), |is_on, _| json!(is_on))
+    Form::new(|reader, name| reader.switch(name), |is_on, _| json!(is_on))
 }
 
 /// A flag that a file can't have.
@@ -96,7 +96,7 @@ pub fn only_a_flag<T: Default + 'static>() -> Form<T> {
 
 impl<T> Form<T> {
     pub fn new(
-        read: impl Fn(&mut Member<'_>, &'static str) -> T + 'static,
+        read: impl Fn(&mut Reader<'_>, &'static str) -> T + 'static,
         write: fn(&T, Place<'_>) -> Value,
     ) -> Self {
         Self {
@@ -111,9 +111,9 @@ impl<T> Form<T> {
         Self { comment, ..self }
     }
 
-    pub fn read(&self, member: &mut Member<'_>, name: &'static str) -> T {
-        let value = (self.read)(member, name);
-        member.describe(name, self.comment);
+    pub fn read(&self, reader: &mut Reader<'_>, name: &'static str) -> T {
+        let value = (self.read)(reader, name);
+        reader.describe(name, self.comment);
         value
     }
 

@@ -41,17 +41,19 @@ impl Handling {
 
     /// Refuses an execution that would end while its client still has time.
     pub fn check(&self) -> Result<(), InvalidOption> {
-        match self.timeout.zip(self.execute_timeout) {
-            Some((client, execution)) if execution < client => Err(InvalidOption::new(
-                "execute_timeout",
-                format!(
-                    "got {}, expected at least the timeout of {}, for which a client waits",
-                    shown(execution),
-                    shown(client)
-                ),
-            )),
-            _ => Ok(()),
+        if let Some(client) = self.timeout
+            && let Some(execution) = self.execute_timeout
+            && execution < client
+        {
+            let why = format!(
+                "got {}, expected at least the timeout of {}, for which a client waits",
+                shown(execution),
+                shown(client)
+            );
+            return Err(InvalidOption::new("execute_timeout", why));
         }
+
+        Ok(())
     }
 }
 

@@ -106,21 +106,23 @@ fn parse_peers(text: &str) -> Result<Peers, &'static str> {
     if text == "none" {
         return Ok(Peers::None);
     }
+
+    let text = text.trim();
     let range = text
-        .trim()
         .parse()
-        .or_else(|_| text.trim().parse::<IpAddr>().map(IpNet::from));
+        .or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
     range
         .map(Peers::Range)
         .map_err(|_| "expected an IP address, a range such as 10.0.0.0/8, or none")
 }
 
 fn parse_clock_skew(text: &str) -> Result<Duration, String> {
-    let is_allowed =
-        |skew: &Duration| (1..=600).contains(&skew.as_secs()) && skew.subsec_nanos() == 0;
-    Some(parse_duration(text)?)
-        .filter(is_allowed)
-        .ok_or_else(|| "expected whole seconds from 1s to 10m".to_owned())
+    let skew = parse_duration(text)?;
+    if (1..=600).contains(&skew.as_secs()) && skew.subsec_nanos() == 0 {
+        Ok(skew)
+    } else {
+        Err("expected whole seconds from 1s to 10m".to_owned())
+    }
 }
 
 /// A URL, or a path that is relative to the file.
@@ -133,11 +135,12 @@ fn key_set() -> Form<Option<String>> {
             text.to_owned()
         }
     }
+
     Form::new(
-        |member, name| {
-            member
+        |reader, name| {
+            reader
                 .text(name)
-                .map(|text| with_path(&text, |path| member.folder().join(path)))
+                .map(|text| with_path(&text, |path| reader.folder().join(path)))
         },
         |text, place| json!(text.as_deref().map(|text| with_path(text, place))),
     )
@@ -150,8 +153,9 @@ fn address_or_switch() -> Form<Option<SocketAddr>> {
         "true" => parse_local(ANY_PORT).map(Some),
         _ => parse_local(text).map(Some),
     };
+
     Form::new(
-        move |member, name| member.value(name, parse).flatten(),
+        move |reader, name| reader.value(name, parse).flatten(),
         |address, _| json!(address),
     )
 }

@@ -15,7 +15,7 @@ use super::declare::options;
 use super::form::{Form, only_a_flag, path, switch, text, value};
 use crate::address::{check_redis_for_file, check_store_for_file, is_url};
 
-const MIN_LIMIT: u64 = 1 << 20;
+const MIN_LIMIT_BYTES: u64 = 1 << 20;
 const RECORDS: &str = "Records";
 const REDIS: &str = "Redis";
 
@@ -125,7 +125,8 @@ impl StoreArgs {
     }
 
     pub fn from_environment() -> Self {
-        let [store, redis] = [STORE_URL, REDIS_URL].map(|name| std::env::var(name).ok());
+        let store = std::env::var(STORE_URL).ok();
+        let redis = std::env::var(REDIS_URL).ok();
         Self::with_variables(Self::from_addresses(store, redis).options, |_| true)
     }
 
@@ -142,14 +143,15 @@ impl StoreArgs {
             .collect()
     }
 
-    /// An empty variable is none.
+    /// Notes which options come from variables. An empty variable counts as unset.
     fn with_variables(mut options: StoreOptions, is_variable: impl Fn(&str) -> bool) -> Self {
-        options
-            .store
-            .take_if(|text| text.is_empty() && is_variable("store"));
+        if options.store.as_deref() == Some("") && is_variable("store") {
+            options.store = None;
+        }
         options
             .redis
             .retain(|text| !(text.is_empty() && is_variable("redis")));
+
         let variables = options
             .given()
             .into_iter()
@@ -164,12 +166,13 @@ impl StoreArgs {
 
     /// `None` if the option is not given.
     pub fn origin(&self, name: &str) -> Option<Origin> {
-        let origin = if self.variables.contains(&name) {
-            Origin::Variable
+        if !self.options.given().contains(&name) {
+            None
+        } else if self.variables.contains(&name) {
+            Some(Origin::Variable)
         } else {
-            Origin::Flag
-        };
-        self.options.given().contains(&name).then_some(origin)
+            Some(Origin::Flag)
+        }
     }
 
     /// How a message calls `store` or `redis`.
@@ -204,7 +207,8 @@ impl FromArgMatches for StoreArgs {
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        Self::from_arg_matches(matches).map(|parsed| *self = parsed)
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
     }
 }
 
@@ -216,12 +220,14 @@ fn variable_name(option: &str) -> &'static str {
     }
 }
 
-/// It stays as it is written, because a URL can name files too.
+/// A file or a URL. The text stays as it is written, because a URL can name files too.
 fn file_or_url() -> Form<Option<String>> {
     Form::new(
-        |member, name| {
-            let (has_redis, folder) = (member.has("redis"), member.folder());
-            member.value(name, |text| {
+        |reader, name| {
+            let has_redis = reader.has("redis");
+            let folder = reader.folder();
+
+            reader.value(name, |text| {
                 if has_redis {
                     return Err("`redis` names a store too: leave out one of the two".to_owned());
                 }
@@ -239,13 +245,13 @@ fn file_or_url() -> Form<Option<String>> {
 fn one_redis() -> Form<Vec<String>> {
     let parse = |text: &str| check_redis_for_file(text).map(|()| text.to_owned());
     Form::new(
-        move |member, name| Vec::from_iter(member.value(name, parse)),
+        move |reader, name| Vec::from_iter(reader.value(name, parse)),
         |urls, _| json!(urls.first()),
     )
 }
 
 fn parse_limit(text: &str) -> Result<String, &'static str> {
-    if parse_size(text)? < MIN_LIMIT {
+    if parse_size(text)? < MIN_LIMIT_BYTES {
         Err("expected at least 1MiB")
     } else {
         Ok(text.trim().to_owned())

@@ -28,7 +28,7 @@ pub enum Client {
 /// A choice in the making.
 struct Choice<'a> {
     given: &'a StoreArgs,
-    /// With those of the file that apply.
+    /// The given options, and those of the file that apply.
     options: StoreOptions,
     client: Client,
     warnings: Vec<ConfigWarning>,
@@ -47,10 +47,13 @@ impl Store {
             client,
             warnings: Vec::new(),
         };
+
         let address = choice.address(file.map(|(options, _)| options))?;
-        let folder = file
-            .filter(|_| !given.is_named())
-            .map_or(Path::new(""), |(_, folder)| folder);
+        let folder = match file {
+            Some((_, folder)) if !given.is_named() => folder,
+            _ => Path::new(""),
+        };
+
         let store = match (address, choice.options.store.clone()) {
             (Some("redis"), _) => choice.redis("redis", &choice.options.redis.clone())?,
             (_, Some(url)) if is_redis(&url) => choice.redis("store", &[url])?,
@@ -64,49 +67,54 @@ impl Store {
 impl Choice<'_> {
     /// Takes the file's options if they apply, and returns the option whose address counts.
     fn address(&mut self, file: Option<&StoreOptions>) -> Result<Option<&'static str>, InputError> {
-        let ambiguous = || {
-            usage(format!(
-                "{REDIS_URL} names a store, and so does `run.store` or {STORE_URL}: unset one, or choose with --store"
-            ))
-        };
-        let own = &self.given.options;
-        let in_file = file.and_then(|file| file.store.as_deref());
-        let given = match ADDRESSES.map(|name| self.given.origin(name)) {
-            [Some(Origin::Flag), Some(Origin::Flag)] => {
-                return Err(usage(
-                    "--store and --redis name a store each: leave out one",
-                ));
+        let given = self.given_address(file)?;
+
+        if let Some(file) = file {
+            let options = &self.given.options;
+            let is_other_address = options.store != file.store || options.redis != file.redis;
+            match given {
+                // Another address gets none of the file's credentials.
+                Some(name) if is_other_address => self.leave_out(file, name),
+                _ => self.options = options.or(file),
             }
-            [_, Some(Origin::Flag)] => Some("redis"),
-            [Some(Origin::Flag), _] | [Some(_), None] => Some("store"),
-            [Some(_), Some(_)] => return Err(ambiguous()),
-            // A variable that is left from a Redis must not replace the file's `store`.
-            [None, Some(_)] if in_file.is_some_and(|url| own.redis != [url]) => {
-                return Err(ambiguous());
-            }
-            [None, Some(_)] => Some("redis"),
-            [None, None] => None,
-        };
-        match (given, file) {
-            (_, None) => {}
-            // Another address gets none of the file's credentials.
-            (Some(name), Some(file)) if own.store != file.store || own.redis != file.redis => {
-                self.leave_out(file, name)
-            }
-            (_, Some(file)) => self.options = own.or(file),
         }
-        Ok(given.or_else(|| {
-            ADDRESSES
-                .into_iter()
-                .find(|name| self.options.given().contains(name))
-        }))
+
+        if given.is_some() {
+            return Ok(given);
+        }
+        let names = self.options.given();
+        Ok(ADDRESSES.into_iter().find(|name| names.contains(name)))
     }
 
+    /// The option whose address counts, of those on the command line and in the environment.
+    fn given_address(
+        &self,
+        file: Option<&StoreOptions>,
+    ) -> Result<Option<&'static str>, InputError> {
+        let in_file = file.and_then(|file| file.store.as_deref());
+        let differs_from_file = in_file.is_some_and(|url| self.given.options.redis != [url]);
+
+        match (self.given.origin("store"), self.given.origin("redis")) {
+            (Some(Origin::Flag), Some(Origin::Flag)) => Err(usage(
+                "--store and --redis name a store each: leave out one",
+            )),
+            (_, Some(Origin::Flag)) => Ok(Some("redis")),
+            (Some(Origin::Flag), _) | (Some(_), None) => Ok(Some("store")),
+            (Some(_), Some(_)) => Err(ambiguous_store()),
+            // A variable that is left from a Redis must not replace the file's `store`.
+            (None, Some(_)) if differs_from_file => Err(ambiguous_store()),
+            (None, Some(_)) => Ok(Some("redis")),
+            (None, None) => Ok(None),
+        }
+    }
+
+    /// Warns of each option of the file that the option `address` makes void.
     fn leave_out(&mut self, file: &StoreOptions, address: &str) {
         let why = format!(
             "has no effect, because {} names the store",
             self.given.spelling(address)
         );
+
         for name in file.given() {
             let is_for_writers = name == "store_limit" && self.client == Client::Reader;
             if !ADDRESSES.contains(&name) && !is_for_writers && self.given.origin(name).is_none() {
@@ -127,6 +135,7 @@ impl Choice<'_> {
             is_in_arguments,
             self.client,
         )?;
+
         match (redis.has_exposed_password(), address, self.client) {
             (true, "store", _) => return Err(exposed_password(REDIS_PASSWORD)),
             (true, _, Client::Service | Client::Reader) => self.warn(
@@ -137,6 +146,7 @@ impl Choice<'_> {
             ),
             _ => {}
         }
+
         if self.options.store_limit.is_some() {
             return Err(usage("--store-limit: not for Redis, which has maxmemory"));
         }
@@ -147,14 +157,17 @@ impl Choice<'_> {
                 "has no effect beside the password file of Redis",
             );
         }
+
         Ok(Store::Redis(Box::new(redis)))
     }
 
     fn database(&mut self, text: &str, folder: &Path) -> Result<Store, InputError> {
         self.refuse_redis_options()?;
+
         let named_by = self.given.spelling("store");
         let mut location =
             Location::parse(text, folder).map_err(|error| usage(format!("{named_by}: {error}")))?;
+
         match &mut location {
             Location::Postgres(server)
                 if server.has_password() && self.given.origin("store") == Some(Origin::Flag) =>
@@ -169,19 +182,21 @@ impl Choice<'_> {
             }
             Location::File(_) => {}
         }
+
         if self.client == Client::Reader && self.given.origin("store_limit").is_some() {
             self.warn(
                 "store_limit",
                 "has no effect here: give it to `run` or `serve-store`",
             );
         }
-        let stated = self
+
+        let stated_limit = self
             .options
             .store_limit
             .as_deref()
             .and_then(|text| parse_size(text).ok());
         Ok(Store::Database(Database {
-            size_limit: stated.or(location.default_size_limit()),
+            size_limit: stated_limit.or(location.default_size_limit()),
             location,
             named_by,
         }))
@@ -217,6 +232,12 @@ impl Choice<'_> {
             message: message.to_owned(),
         });
     }
+}
+
+fn ambiguous_store() -> InputError {
+    usage(format!(
+        "{REDIS_URL} names a store, and so does `run.store` or {STORE_URL}: unset one, or choose with --store"
+    ))
 }
 
 fn exposed_password(variable: &str) -> InputError {

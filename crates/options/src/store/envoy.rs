@@ -17,13 +17,13 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One Redis, as Envoy and as the command reach it.
 pub struct RedisLogin {
-    /// It has the user and the password, wherever they came from.
+    /// The address with the user and the password, wherever they came from.
     pub address: Address,
     pub session: session::Store,
 }
 
 impl RedisStore {
-    /// For a store that was chosen for [`Client::Envoy`](super::Client::Envoy). It reads the password.
+    /// Reads the password of a store that was chosen for [`Client::Envoy`](super::Client::Envoy).
     pub fn login(&self) -> Result<RedisLogin, InputError> {
         if self.has_exposed_password() {
             return Err(usage(format!(
@@ -31,15 +31,20 @@ impl RedisStore {
                  or into a file for --redis-password-file"
             )));
         }
+
         let address = self.servers.first().ok_or(MALFORMED).and_then(for_envoy);
         let mut address = address.map_err(|why| usage(format!("{}: {why}", self.named_by)))?;
+
         let password = self.password()?;
-        if let (Some(file), Some("")) = (&self.password_file, password.as_deref()) {
+        if let Some(file) = &self.password_file
+            && password.as_deref() == Some("")
+        {
             return Err(usage(format!(
                 "{}: the file is empty: write the password of Redis into it",
                 file.display()
             )));
         }
+
         address.password = password.or(address.password);
         address.user = self.user.clone().or(address.user);
         if address.password.is_none() && address.user.as_ref().is_some_and(|user| user != "default")
@@ -48,6 +53,7 @@ impl RedisStore {
                 "the user of Redis needs a password: set {PASSWORD}, or name a file with --redis-password-file"
             )));
         }
+
         self.check_files_for_envoy()?;
         let access = self.access_with(address.user.as_deref(), address.password.as_deref())?;
         // Envoy keeps the password with which it starts, so the command does too.
@@ -55,6 +61,7 @@ impl RedisStore {
             password_file: None,
             ..access
         };
+
         Ok(RedisLogin {
             address,
             session: session::Store {
@@ -66,15 +73,16 @@ impl RedisStore {
     }
 
     pub(super) fn check_files_for_envoy(&self) -> Result<(), InputError> {
-        let Certificates {
-            authorities,
-            client,
-        } = &self.certificates()?;
-        let mut files = authorities
-            .iter()
-            .chain(client.iter().flat_map(|(chain, key)| [chain, key]));
-        files
-            .try_for_each(|file| check_for_envoy(file))
-            .map_err(usage)
+        let certificates: Certificates = self.certificates()?;
+
+        if let Some(ca) = &certificates.authorities {
+            check_for_envoy(ca).map_err(usage)?;
+        }
+        if let Some((chain, key)) = &certificates.client {
+            check_for_envoy(chain).map_err(usage)?;
+            check_for_envoy(key).map_err(usage)?;
+        }
+
+        Ok(())
     }
 }

@@ -52,15 +52,9 @@ impl Store {
     pub fn has_address_of(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Unnamed, Self::Unnamed) => true,
-            (Self::Redis(one), Self::Redis(other)) => one.addresses() == other.addresses(),
-            (Self::Database(one), Self::Database(other)) => {
-                match (&one.location, &other.location) {
-                    (Location::File(one), Location::File(other)) => {
-                        resolved(one) == resolved(other)
-                    }
-                    (Location::Postgres(one), Location::Postgres(other)) => one.has_table_of(other),
-                    (Location::File(_) | Location::Postgres(_), _) => false,
-                }
+            (Self::Redis(left), Self::Redis(right)) => left.addresses() == right.addresses(),
+            (Self::Database(left), Self::Database(right)) => {
+                is_same_location(&left.location, &right.location)
             }
             (Self::Unnamed | Self::Redis(_) | Self::Database(_), _) => false,
         }
@@ -90,6 +84,14 @@ impl Store {
                 timeout,
             }),
         })
+    }
+}
+
+fn is_same_location(left: &Location, right: &Location) -> bool {
+    match (left, right) {
+        (Location::File(left), Location::File(right)) => resolved(left) == resolved(right),
+        (Location::Postgres(left), Location::Postgres(right)) => left.has_table_of(right),
+        (Location::File(_) | Location::Postgres(_), _) => false,
     }
 }
 

@@ -22,7 +22,7 @@ pub struct RedisStore {
     sentinel: Option<String>,
     pub(super) user: Option<String>,
     pub(super) password_file: Option<PathBuf>,
-    authorities: Option<PathBuf>,
+    ca_file: Option<PathBuf>,
     client_certificate: Option<PathBuf>,
     client_key: Option<PathBuf>,
     pub(super) named_by: &'static str,
@@ -38,28 +38,11 @@ impl RedisStore {
         is_in_arguments: bool,
         client: Client,
     ) -> Result<Self, InputError> {
-        let servers = match (client, urls) {
-            (Client::Envoy, _) if options.sentinel.is_some() => {
-                return Err(usage(
-                    "--sentinel: Envoy's Redis client can't ask Sentinels",
-                ));
-            }
-            (Client::Envoy, [url]) => {
-                vec![parse_for_envoy(url).map_err(|why| usage(format!("{named_by}: {why}")))?]
-            }
-            (Client::Envoy, _) => {
-                return Err(usage(
-                    "--redis: give one address; for a cluster, that of any node",
-                ));
-            }
-            (Client::Service | Client::Reader, lists) => {
-                let parsed: Result<Vec<_>, _> = lists
-                    .iter()
-                    .map(|list| RedisUrl::parse_list(list))
-                    .collect();
-                parsed.map_err(malformed)?.concat()
-            }
+        let servers = match client {
+            Client::Envoy => vec![server_for_envoy(urls, options, named_by)?],
+            Client::Service | Client::Reader => parse_lists(urls).map_err(malformed)?,
         };
+
         Ok(Self {
             servers,
             is_cluster: options.cluster,
@@ -69,7 +52,7 @@ impl RedisStore {
                 .redis_password_file
                 .clone()
                 .or_else(|| options.store_password_file.clone()),
-            authorities: options.redis_ca.clone(),
+            ca_file: options.redis_ca.clone(),
             client_certificate: options.redis_client_cert.clone(),
             client_key: options.redis_client_key.clone(),
             named_by,
@@ -108,21 +91,22 @@ impl RedisStore {
         user: Option<&str>,
         password: Option<&str>,
     ) -> Result<Access, InputError> {
-        let servers = self
+        let servers: Vec<ConnectionInfo> = self
             .servers
             .iter()
-            .map(|url| with_login(url, user, password));
-        let servers: Vec<ConnectionInfo> = servers.collect::<Result<_, _>>().map_err(malformed)?;
+            .map(|url| with_login(url, user, password))
+            .collect::<Result<_, _>>()
+            .map_err(malformed)?;
         let role = if self.is_cluster {
             Role::ClusterNodes
         } else {
             Role::of(servers.len(), self.sentinel.clone())
         };
-        if role == Role::ClusterNodes
-            && servers
-                .iter()
-                .any(|server| server.redis_settings().db() != 0)
-        {
+
+        let has_other_database = servers
+            .iter()
+            .any(|server| server.redis_settings().db() != 0);
+        if role == Role::ClusterNodes && has_other_database {
             return Err(usage(format!(
                 "{}: a Redis Cluster has only database 0",
                 self.cluster_option()
@@ -133,12 +117,12 @@ impl RedisStore {
                 "--redis or {URL}: either all URLs begin with rediss://, or none"
             )));
         }
-        let (certificates, password_file) = (self.certificates()?, self.password_file.clone());
+
         Ok(Access {
             servers,
             role,
-            certificates,
-            password_file,
+            certificates: self.certificates()?,
+            password_file: self.password_file.clone(),
             login_advice: LOGIN_ADVICE,
         })
     }
@@ -171,34 +155,61 @@ impl RedisStore {
                 "--redis-client-cert and --redis-client-key need each other",
             ));
         }
+
         let client = self.client_certificate.clone().zip(self.client_key.clone());
         let certificates = Certificates {
-            authorities: self.authorities.clone(),
+            authorities: self.ca_file.clone(),
             client,
         };
         if certificates.authorities.is_none() && certificates.client.is_none() {
             return Ok(certificates);
         }
+
         if !self.is_tls() {
             return Err(usage(
                 "--redis-ca, --redis-client-cert: only with --redis rediss://…",
             ));
         }
-        for file in [
-            &self.client_certificate,
-            &self.client_key,
-            &self.authorities,
-        ]
-        .into_iter()
-        .flatten()
-        {
+
+        let files = [&self.client_certificate, &self.client_key, &self.ca_file];
+        for file in files.into_iter().flatten() {
             idempotency_manifest::limits::read(file)?;
         }
         certificates
             .check()
             .map_err(|error| usage(format!("--redis-ca, --redis-client-cert: {error}")))?;
+
         Ok(certificates)
     }
+}
+
+/// The one server that Envoy's Redis client is given.
+fn server_for_envoy(
+    urls: &[String],
+    options: &StoreOptions,
+    named_by: &str,
+) -> Result<RedisUrl, InputError> {
+    if options.sentinel.is_some() {
+        return Err(usage(
+            "--sentinel: Envoy's Redis client can't ask Sentinels",
+        ));
+    }
+    let [url] = urls else {
+        return Err(usage(
+            "--redis: give one address; for a cluster, that of any node",
+        ));
+    };
+
+    parse_for_envoy(url).map_err(|why| usage(format!("{named_by}: {why}")))
+}
+
+/// Each text may have several URLs, with commas between them.
+fn parse_lists(lists: &[String]) -> Result<Vec<RedisUrl>, UrlError> {
+    let mut servers = Vec::new();
+    for list in lists {
+        servers.extend(RedisUrl::parse_list(list)?);
+    }
+    Ok(servers)
 }
 
 fn with_login(
@@ -207,6 +218,7 @@ fn with_login(
     password: Option<&str>,
 ) -> Result<ConnectionInfo, UrlError> {
     let server = url.connection_info()?;
+
     let mut settings = server.redis_settings().clone().set_skip_set_lib_name();
     if let Some(user) = user {
         settings = settings.set_username(user);
@@ -214,6 +226,7 @@ fn with_login(
     if let Some(password) = password {
         settings = settings.set_password(password);
     }
+
     Ok(server.set_redis_settings(settings))
 }
 

@@ -1,4 +1,4 @@
-//! Reads options from the member `run` of a file. Each has the name of its flag, with underscores.
+//! Reads options from the field `run` of a file. Each has the name of its flag, with underscores.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -8,10 +8,11 @@ use idempotency_manifest::Node;
 
 use crate::invalid_option::invalid;
 
-/// The least similarity at which a name is taken for a slip.
-const SIMILAR: f64 = 0.8;
+/// The least similarity at which a name is taken for a typo.
+const MIN_SIMILARITY: f64 = 0.8;
 
-pub struct Member<'a> {
+/// Hands out the values under `run`, and collects their errors.
+pub struct Reader<'a> {
     node: &'a Node,
     /// The folder of the file, to which paths are relative.
     folder: &'a Path,
@@ -20,7 +21,7 @@ pub struct Member<'a> {
     errors: Vec<ConfigError>,
 }
 
-impl<'a> Member<'a> {
+impl<'a> Reader<'a> {
     pub fn new(node: &'a Node, folder: &'a Path) -> Self {
         Self {
             node,
@@ -48,6 +49,7 @@ impl<'a> Member<'a> {
         let Some(node) = self.get(name) else {
             return Vec::new();
         };
+
         let items = if node.items().is_empty() {
             std::slice::from_ref(node)
         } else {
@@ -68,8 +70,8 @@ impl<'a> Member<'a> {
     }
 
     pub fn describe(&mut self, name: &str, comment: &'static str) {
-        if let Some(known) = self.known.iter_mut().find(|(known, _)| *known == name) {
-            known.1 = comment;
+        if let Some((_, known_comment)) = self.known.iter_mut().find(|(known, _)| *known == name) {
+            *known_comment = comment;
         }
     }
 
@@ -86,32 +88,25 @@ impl<'a> Member<'a> {
         self.value(name, parse).unwrap_or_default()
     }
 
-    /// Returns all mistakes, and the names that nobody has asked for. No message repeats a value, which may be a secret.
+    /// Returns all errors, and the names that nobody has asked for. No message repeats a value, which may be a secret.
     pub fn finish(mut self) -> Result<(), Vec<ConfigError>> {
-        if self.node.members().is_empty()
-            && !self.node.is_null()
-            && !self.node.to_json().is_object()
-        {
+        let fields = self.node.members();
+        if fields.is_empty() && !self.node.is_null() && !self.node.to_json().is_object() {
             self.errors.push(invalid(
                 "run",
                 "expected the options of `idempotency run`, such as `upstream: URL`",
             ));
         }
-        for (name, _) in self.node.members() {
-            let spellings = |known: &str| {
-                self.node
-                    .members()
-                    .iter()
-                    .filter(|(it, _)| spells(it, known))
-                    .count()
-            };
+
+        for (name, _) in fields {
             let why = match self.names().find(|known| spells(name, known)) {
-                Some(known) if spellings(known) == 1 => continue,
+                Some(known) if self.count_spellings(known) == 1 => continue,
                 Some(known) => format!("{known} is given twice"),
                 None => self.unknown(name),
             };
             self.errors.push(invalid(&format!("run.{name}"), why));
         }
+
         if self.errors.is_empty() {
             Ok(())
         } else {
@@ -119,18 +114,24 @@ impl<'a> Member<'a> {
         }
     }
 
+    /// How many fields are spellings of this name.
+    fn count_spellings(&self, name: &str) -> usize {
+        let fields = self.node.members().iter();
+        fields.filter(|(written, _)| spells(written, name)).count()
+    }
+
     fn names(&self) -> impl Iterator<Item = &'static str> {
         self.known.iter().map(|(name, _)| *name)
     }
 
     fn unknown(&self, name: &str) -> String {
-        let scored = self
+        let closest = self
             .names()
-            .map(|known| (strsim::jaro_winkler(name, known), known));
-        match scored
-            .filter(|(score, _)| *score > SIMILAR)
-            .max_by(|one, other| one.0.total_cmp(&other.0))
-        {
+            .map(|known| (strsim::jaro_winkler(name, known), known))
+            .filter(|(score, _)| *score > MIN_SIMILARITY)
+            .max_by(|(left, _), (right, _)| left.total_cmp(right));
+
+        match closest {
             Some((_, meant)) => format!("unknown field, did you mean {meant}?"),
             None => format!(
                 "unknown field, expected one of: {}",
@@ -150,27 +151,34 @@ impl<'a> Member<'a> {
         node: &Node,
         parse: &impl Fn(&str) -> Result<T, E>,
     ) -> Option<T> {
-        let text = node
-            .text()
-            .or(node.unquoted.as_deref())
-            .filter(|text| !node.is_null() && !text.is_empty());
-        let parsed = match text {
-            // Version 0.4.0 has made a file of that name, which has records.
-            Some(text)
-                if node.has_foreign_tag
-                    && !(name == "store" && self.folder.join(text).is_file()) =>
-            {
-                Err(
-                    "nothing carries out a tag such as !ENV here: write the value itself"
-                        .to_owned(),
-                )
+        let parsed = self
+            .text_of(name, node)
+            .and_then(|text| parse(text).map_err(|why| why.to_string()));
+
+        match parsed {
+            Ok(value) => Some(value),
+            Err(why) => {
+                self.errors.push(invalid(&format!("run.{name}"), why));
+                None
             }
-            text => text.ok_or_else(|| "expected a value".to_owned()),
+        }
+    }
+
+    /// The text of the option `name`, or why its node has none.
+    fn text_of<'n>(&self, name: &str, node: &'n Node) -> Result<&'n str, String> {
+        let text = match node.text().or(node.unquoted.as_deref()) {
+            Some(text) if !node.is_null() && !text.is_empty() => text,
+            _ => return Err("expected a value".to_owned()),
         };
-        let parsed = parsed.and_then(|text| parse(text).map_err(|why| why.to_string()));
-        parsed
-            .map_err(|why| self.errors.push(invalid(&format!("run.{name}"), why)))
-            .ok()
+
+        // Version 0.4.0 has made a file of that name, which has records.
+        if node.has_foreign_tag && !(name == "store" && self.folder.join(text).is_file()) {
+            return Err(
+                "nothing carries out a tag such as !ENV here: write the value itself".to_owned(),
+            );
+        }
+
+        Ok(text)
     }
 }
 
