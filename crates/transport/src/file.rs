@@ -7,43 +7,48 @@ use std::path::Path;
 
 pub const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// `-` is standard input. The limit also ends the reading of a device that has no end.
-pub fn read(file: &Path, most_kib: usize) -> Result<Vec<u8>, String> {
-    let (mut bytes, enough) = (Vec::new(), (most_kib as u64) * 1024 + 1);
+/// Reads a file of at most `max_kib`. `-` is standard input. The limit also ends the reading of a device that has no end.
+pub fn read(file: &Path, max_kib: usize) -> Result<Vec<u8>, String> {
+    // One byte more shows that the file is too large.
+    let enough = (max_kib as u64) * 1024 + 1;
+    let mut bytes = Vec::new();
     let read = if file.as_os_str() == "-" {
         io::stdin().take(enough).read_to_end(&mut bytes)
     } else {
         File::open(file).and_then(|file| file.take(enough).read_to_end(&mut bytes))
     };
-    if read.map_err(|error| wrong(file, error))? > most_kib * 1024 {
-        let limit = if most_kib < 1024 {
-            format!("{most_kib} KiB")
+    let length = read.map_err(|error| file_error(file, error))?;
+
+    if length > max_kib * 1024 {
+        let limit = if max_kib < 1024 {
+            format!("{max_kib} KiB")
         } else {
-            format!("{} MiB", most_kib / 1024)
+            format!("{} MiB", max_kib / 1024)
         };
-        return Err(wrong(
+        return Err(file_error(
             file,
             format_args!("larger than the limit of {limit}"),
         ));
     }
     if matches!(*bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
-        return Err(wrong(
+        return Err(file_error(
             file,
             "the file is UTF-16 or UTF-32: save it as UTF-8",
         ));
     }
+
     Ok(bytes)
 }
 
-/// The same without the byte order mark that editors add.
-pub fn read_text(file: &Path, most_kib: usize) -> Result<Vec<u8>, String> {
-    let bytes = read(file, most_kib)?;
-    Ok(bytes
-        .strip_prefix(BYTE_ORDER_MARK)
-        .map(<[u8]>::to_vec)
-        .unwrap_or(bytes))
+/// Like [`read`], without the byte order mark that editors add.
+pub fn read_text(file: &Path, max_kib: usize) -> Result<Vec<u8>, String> {
+    let bytes = read(file, max_kib)?;
+    match bytes.strip_prefix(BYTE_ORDER_MARK) {
+        Some(text) => Ok(text.to_vec()),
+        None => Ok(bytes),
+    }
 }
 
-pub fn wrong(file: &Path, why: impl Display) -> String {
+pub fn file_error(file: &Path, why: impl Display) -> String {
     format!("{}: {why}", file.display())
 }

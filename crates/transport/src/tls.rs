@@ -7,7 +7,7 @@ use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::file::{BYTE_ORDER_MARK, read, read_text, wrong};
+use crate::file::{BYTE_ORDER_MARK, file_error, read, read_text};
 
 /// Far above any bundle of certificates.
 const MAX_KIB: usize = 64 * 1024;
@@ -22,41 +22,42 @@ pub fn install_provider() {
     let _ = Arc::unwrap_or_clone(provider()).install_default();
 }
 
-/// At least one.
+/// Fails unless the file has at least one certificate.
 pub fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let found: Result<Vec<_>, _> =
-        CertificateDer::pem_slice_iter(&read_text(file, MAX_KIB)?).collect();
-    found
-        .ok()
-        .filter(|found| !found.is_empty())
-        .ok_or_else(|| wrong(file, "expected certificates as PEM"))
+    let pem = read_text(file, MAX_KIB)?;
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
+
+    match parsed {
+        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
+        _ => Err(file_error(file, "expected certificates as PEM")),
+    }
 }
 
 pub fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, String> {
     // The parser's errors can quote the key.
     PrivateKeyDer::from_pem_slice(&read_text(file, MAX_KIB)?)
-        .map_err(|_| wrong(file, "expected a private key as PEM, without a passphrase"))
+        .map_err(|_| file_error(file, "expected a private key as PEM, without a passphrase"))
 }
 
 /// Fails at PEM that the readers above accept, and Envoy's doesn't.
 pub fn check_for_envoy(file: &Path) -> Result<(), String> {
     let bytes = read(file, MAX_KIB)?;
+
     if bytes
         .strip_prefix(BYTE_ORDER_MARK)
         .is_some_and(|rest| rest.starts_with(b"-----"))
     {
-        return Err(wrong(
+        return Err(file_error(
             file,
             "line 1: Envoy can't read a byte order mark: save the file as UTF-8 without one",
         ));
     }
-    let is_joined = |line: &str| {
-        line.strip_prefix("-----END ")
-            .and_then(|rest| rest.split_once("-----"))
-            .is_some_and(|(_, after)| !after.trim().is_empty())
-    };
-    match String::from_utf8_lossy(&bytes).lines().position(is_joined) {
-        Some(at) => Err(wrong(
+
+    match String::from_utf8_lossy(&bytes)
+        .lines()
+        .position(has_text_after_end)
+    {
+        Some(at) => Err(file_error(
             file,
             format_args!(
                 "line {}: a line break is missing after -----END …-----",
@@ -65,4 +66,11 @@ pub fn check_for_envoy(file: &Path) -> Result<(), String> {
         )),
         None => Ok(()),
     }
+}
+
+/// Whether a line goes on after `-----END …-----`, as it does if two files were joined without a line break.
+fn has_text_after_end(line: &str) -> bool {
+    line.strip_prefix("-----END ")
+        .and_then(|rest| rest.split_once("-----"))
+        .is_some_and(|(_, after)| !after.trim().is_empty())
 }
