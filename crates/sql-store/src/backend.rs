@@ -20,8 +20,8 @@ pub trait Backend: Send {
     /// It writes nothing, and fails with `Conflict`, if more than `within` has passed since the time of the latest read.
     fn swap(&mut self, swaps: &[Swap<'_>], within: Duration) -> Result<Vec<bool>, Error>;
 
-    /// Deletes up to `most` rows that have expired by `now`, and returns their number.
-    fn sweep(&mut self, now: Timestamp, most: usize) -> Result<usize, Error>;
+    /// Deletes up to `max_rows` rows that have expired by `now`, and returns their number.
+    fn sweep(&mut self, now: Timestamp, max_rows: usize) -> Result<usize, Error>;
 
     /// Returns rows without their responses in the order of their keys, also expired ones, and the time.
     fn page(&mut self, page: &Page<'_>) -> Result<(Vec<Listed>, Now), Error>;
@@ -44,11 +44,11 @@ pub struct Wanted<'a> {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
-    /// It is random, and new with each write. A counter would repeat after the row was deleted.
+    /// A random number, which is new with each write. A counter would repeat after the row was deleted.
     pub version: i64,
     pub expires: Timestamp,
     pub head: Vec<u8>,
-    /// Those of the wanted bytes that the response has.
+    /// The wanted bytes that the response has.
     pub piece: Vec<u8>,
 }
 
@@ -71,7 +71,7 @@ pub struct Page<'a> {
     pub after: Option<&'a Key>,
     /// Whether completed records are left out. An index has the others.
     pub only_open: bool,
-    pub most: usize,
+    pub max_rows: usize,
 }
 
 #[derive(Debug, Clone)]
@@ -85,8 +85,10 @@ impl Page<'_> {
     /// The least bytes that a key of the page may have.
     pub(crate) fn start(&self) -> Vec<u8> {
         let [first, _] = self.range;
-        self.after
-            .map_or_else(|| first.0.clone(), |after| [&*after.0, &[0]].concat())
+        match self.after {
+            Some(after) => [&*after.0, &[0]].concat(),
+            None => first.0.clone(),
+        }
     }
 }
 

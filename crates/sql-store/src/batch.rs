@@ -1,6 +1,7 @@
 //! Carries out many requests with one read and one commit.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use idempotency::clock::Timestamp;
@@ -30,12 +31,20 @@ pub struct Job {
 #[derive(Default)]
 pub struct Batches {
     uploads: Uploads,
-    /// While it is set, no new key is claimed. Running requests still store their results.
+    /// While this is set, no new key is claimed. Running requests still store their results.
     pub(crate) lack_of_room: Option<String>,
 }
 
 /// Takes the index of a job, and its reply.
 type Answer<'a> = dyn FnMut(usize, Result<(Reply, Now), Error>) + 'a;
+
+/// A job that has no answer yet.
+#[derive(Clone, Copy)]
+struct OpenJob<'a> {
+    /// Its place among the jobs of the batch.
+    index: usize,
+    job: &'a Job,
+}
 
 /// What the database has for a job.
 struct Read {
@@ -65,6 +74,7 @@ pub fn execute(backend: &mut dyn Backend, key: Key, request: Request) -> Result<
         request,
         not_after: Timestamp::from_millis(u64::MAX),
     };
+
     let _ = Batches::default().run(backend, &[job], &mut |_, answer| {
         outcome = answer.map(|(reply, _)| reply)
     });
@@ -81,53 +91,64 @@ impl Batches {
         jobs: &[Job],
         answer: &mut Answer<'_>,
     ) -> Result<bool, Error> {
-        let (mut open, mut has_written): (Vec<(usize, &Job)>, _) =
-            (jobs.iter().enumerate().collect(), false);
+        let mut open: Vec<OpenJob<'_>> = jobs
+            .iter()
+            .enumerate()
+            .map(|(index, job)| OpenJob { index, job })
+            .collect();
+        let mut has_written = false;
+
         for round in 1..=MAX_ROUNDS {
+            let may_retry = round < MAX_ROUNDS;
             let (rows, now) = match read(backend, &open) {
                 Ok(read) => read,
-                Err(error) if error.kind == ErrorKind::Conflict && round < MAX_ROUNDS => continue,
+                Err(error) if error.kind == ErrorKind::Conflict && may_retry => continue,
                 Err(error) => {
-                    open.iter()
-                        .for_each(|(index, _)| answer(*index, Err(error.clone())));
+                    for job in &open {
+                        answer(job.index, Err(error.clone()));
+                    }
                     return Err(error);
                 }
             };
+
             let slots = self.decide(&open, rows, now, answer);
             let won = match write(backend, jobs, &slots, now) {
-                Err(error) if error.kind == ErrorKind::Conflict && round < MAX_ROUNDS => {
+                Err(error) if error.kind == ErrorKind::Conflict && may_retry => {
                     vec![false; slots.len()]
                 }
                 Err(error) => {
-                    slots
-                        .into_values()
-                        .for_each(|slot| slot.give_up(jobs, &error, now, answer));
+                    for slot in slots.into_values() {
+                        slot.give_up(jobs, &error, now, answer);
+                    }
                     return Err(error);
                 }
                 Ok(won) => won,
             };
+
             open.clear();
             for ((key, slot), has_won) in slots.into_iter().zip(won) {
                 has_written |= has_won;
                 if has_won {
                     self.uploads.follow(key, slot.found().head());
-                    slot.held
-                        .into_iter()
-                        .for_each(|(index, reply)| answer(index, Ok((reply, now))));
-                } else if round < MAX_ROUNDS {
-                    open.extend(
-                        slot.held
-                            .iter()
-                            .filter_map(|(index, _)| Some((*index, jobs.get(*index)?))),
-                    );
+                    for (index, reply) in slot.held {
+                        answer(index, Ok((reply, now)));
+                    }
+                } else if may_retry {
+                    for (index, _) in slot.held {
+                        if let Some(job) = jobs.get(index) {
+                            open.push(OpenJob { index, job });
+                        }
+                    }
                 } else {
                     slot.give_up(jobs, &contention(), now, answer);
                 }
             }
+
             if open.is_empty() {
                 break;
             }
         }
+
         Ok(has_written)
     }
 
@@ -138,48 +159,44 @@ impl Batches {
     /// Answers the jobs that need no write, and returns the keys that do.
     fn decide<'j>(
         &mut self,
-        open: &[(usize, &'j Job)],
+        open: &[OpenJob<'j>],
         rows: Vec<Read>,
         now: Now,
         answer: &mut Answer<'_>,
     ) -> BTreeMap<&'j Key, Slot> {
         let mut slots = BTreeMap::new();
-        for (&(index, job), Read { row, was_forgotten }) in open.iter().zip(rows) {
+
+        for (&OpenJob { index, job }, Read { row, was_forgotten }) in open.iter().zip(rows) {
             let slot: &mut Slot = slots
                 .entry(&job.key)
                 .or_insert_with(|| Slot::new(row.as_ref(), now));
-            let (wanted, found) = (job.request.wanted(), slot.found());
-            let piece = match &slot.response {
-                Some(whole) => whole
-                    .get(wanted.start..wanted.end.min(whole.len()))
-                    .unwrap_or_default(),
-                None => row.as_ref().map(|row| &*row.piece).unwrap_or_default(),
+
+            let found = slot.found();
+            let situation = Situation {
+                found,
+                piece: slot.piece(row.as_ref(), job.request.wanted()),
+                parts: self.uploads.parts(&job.key, found.head()),
+                now,
+                not_after: job.not_after,
             };
-            let parts = self.uploads.parts(&job.key, found.head());
-            let Decision { reply, change } = decide(
-                &job.request,
-                &Situation {
-                    found,
-                    piece,
-                    parts,
-                    now,
-                    not_after: job.not_after,
-                },
-            );
+            let Decision { reply, change } = decide(&job.request, &situation);
             let reply = if was_forgotten && reply == Reply::Stale {
                 Reply::Applied
             } else {
                 reply
             };
+
             if let Some(why) = self.refusal(job, found, &change) {
                 answer(index, Err(Error::new(ErrorKind::Full, why)));
                 continue;
             }
+
             // An upload that begins again must not find the parts of an earlier one.
             if reply == Reply::Received(0) && change != Change::KeepPart {
                 self.uploads.remove(&job.key);
             }
             slot.apply(change);
+
             // A late job has seen nothing, and its deadline must not hold up the others.
             if slot.changed.is_some() && reply != Reply::Late {
                 slot.held.push((index, reply));
@@ -187,21 +204,29 @@ impl Batches {
                 answer(index, Ok((reply, now)));
             }
         }
+
         slots.retain(|_, slot| slot.changed.is_some());
         slots
     }
 
     /// Takes the room that a change needs, or says why there is none.
     fn refusal(&mut self, job: &Job, found: &Found, change: &Change) -> Option<String> {
-        if let (Change::KeepPart, Some(head)) = (change, found.head()) {
+        if *change == Change::KeepPart
+            && let Some(head) = found.head()
+        {
             let is_kept = self.uploads.add(&job.key, head, job.request.carried());
             return (!is_kept).then(|| "too many large responses are on their way".to_owned());
         }
+
         let is_new = matches!(
             (&job.request, found, change),
             (Request::Claim(_), Found::Nothing, Change::Put { .. })
         );
-        self.lack_of_room.as_ref().filter(|_| is_new).cloned()
+        if is_new {
+            self.lack_of_room.clone()
+        } else {
+            None
+        }
     }
 }
 
@@ -221,6 +246,18 @@ impl Slot {
 
     fn found(&self) -> &Found {
         self.changed.as_ref().unwrap_or(&self.stored)
+    }
+
+    /// The `wanted` bytes of the response: of one that this round has put, or else those that were read with the row.
+    fn piece<'a>(&'a self, row: Option<&'a Row>, wanted: Range<usize>) -> &'a [u8] {
+        match (&self.response, row) {
+            (Some(whole), _) => {
+                let end = wanted.end.min(whole.len());
+                whole.get(wanted.start..end).unwrap_or_default()
+            }
+            (None, Some(row)) => &row.piece,
+            (None, None) => &[],
+        }
     }
 
     fn apply(&mut self, change: Change) {
@@ -254,45 +291,54 @@ impl Slot {
         }
     }
 
+    /// Answers the jobs whose write has failed: with what the stored row says if that is enough, and otherwise with `error`.
     fn give_up(self, jobs: &[Job], error: &Error, now: Now, answer: &mut Answer<'_>) {
         for (index, _) in self.held {
             let reply = jobs
                 .get(index)
                 .and_then(|job| job.request.reply_without_write(&self.stored, now.store));
-            answer(
-                index,
-                reply.map(|reply| (reply, now)).ok_or_else(|| error.clone()),
-            );
+            match reply {
+                Some(reply) => answer(index, Ok((reply, now))),
+                None => answer(index, Err(error.clone())),
+            }
         }
     }
 }
 
-fn read(backend: &mut dyn Backend, open: &[(usize, &Job)]) -> Result<(Vec<Read>, Now), Error> {
-    let note = |job: &Job| {
-        if let Request::Probe { owner } = &job.request {
-            Some(forgotten::key(owner))
-        } else {
-            None
-        }
-    };
-    let notes: Vec<_> = open.iter().map(|(_, job)| note(job)).collect();
-    let of_jobs = open.iter().map(|(_, job)| Wanted {
+/// Reads the row of each job, and with them the note that an operator may have left for a probe.
+fn read(backend: &mut dyn Backend, open: &[OpenJob<'_>]) -> Result<(Vec<Read>, Now), Error> {
+    let note_keys: Vec<Option<Key>> = open.iter().map(|open| note_key(open.job)).collect();
+    let of_jobs = open.iter().map(|OpenJob { job, .. }| Wanted {
         key: &job.key,
         bytes: job.request.wanted(),
     });
-    let of_notes = notes
+    let of_notes = note_keys
         .iter()
         .flatten()
         .map(|key| Wanted { key, bytes: 0..0 });
-    let (mut rows, now) = backend.read(&of_jobs.chain(of_notes).collect::<Vec<_>>())?;
-    let mut found = rows.split_off(open.len().min(rows.len())).into_iter();
-    let read = |(row, note): (_, &Option<Key>)| Read {
-        row,
-        was_forgotten: note.is_some() && found.next().flatten().is_some(),
-    };
-    Ok((rows.into_iter().zip(&notes).map(read).collect(), now))
+    let wanted: Vec<_> = of_jobs.chain(of_notes).collect();
+
+    let (mut rows, now) = backend.read(&wanted)?;
+    let mut notes = rows.split_off(open.len().min(rows.len())).into_iter();
+
+    let mut reads = Vec::with_capacity(rows.len());
+    for (row, note_key) in rows.into_iter().zip(&note_keys) {
+        let was_forgotten = note_key.is_some() && notes.next().flatten().is_some();
+        reads.push(Read { row, was_forgotten });
+    }
+    Ok((reads, now))
 }
 
+/// The key of the note that says that a probe's record was forgotten. `None` for other jobs.
+fn note_key(job: &Job) -> Option<Key> {
+    if let Request::Probe { owner } = &job.request {
+        Some(forgotten::key(owner))
+    } else {
+        None
+    }
+}
+
+/// Commits the slots by the earliest deadline of their jobs, and returns which of them were written.
 fn write(
     backend: &mut dyn Backend,
     jobs: &[Job],
@@ -300,12 +346,11 @@ fn write(
     now: Now,
 ) -> Result<Vec<bool>, Error> {
     let held = slots.values().flat_map(|slot| &slot.held);
-    let Some(deadline) = held
-        .filter_map(|(index, _)| Some(jobs.get(*index)?.not_after))
-        .min()
-    else {
+    let deadlines = held.filter_map(|(index, _)| Some(jobs.get(*index)?.not_after));
+    let Some(deadline) = deadlines.min() else {
         return Ok(Vec::new());
     };
+
     let swaps: Vec<_> = slots.iter().map(|(key, slot)| slot.swap(key)).collect();
     backend.swap(&swaps, deadline.since(now.store).min(MAX_WAIT))
 }

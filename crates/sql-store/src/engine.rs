@@ -1,12 +1,12 @@
 //! The thread that owns the connection: it takes batches of calls, sweeps between them, and connects again after a failure.
 
 use std::collections::BTreeSet;
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SendError, Sender};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use idempotency::record::Owner;
-use idempotency::record::row::Request;
+use idempotency::record::row::{Now, Reply, Request};
 
 use crate::backend::Backend;
 use crate::batch::{Batches, execute};
@@ -15,8 +15,8 @@ use crate::key::Key;
 use crate::wire::{Call, encode_reply};
 
 /// The bounds of a batch. The bytes are those of responses in either direction; one call may exceed them.
-const BATCH_CALLS: usize = 256;
-const BATCH_BYTES: usize = 32 << 20;
+const MAX_BATCH_CALLS: usize = 256;
+const MAX_BATCH_BYTES: usize = 32 << 20;
 /// How often the risks are looked at, since a setting or another session can add one at any time.
 const RISKS_PAUSE: Duration = Duration::from_secs(10);
 /// How often the room is checked and expired rows are deleted, unless there are more of them.
@@ -25,7 +25,7 @@ const TICK: Duration = Duration::from_secs(1);
 const BYTES_BETWEEN_CHECKS: usize = 1 << 20;
 /// What a row takes besides its response, roughly.
 const ROW_BYTES: usize = 256;
-/// It holds up a batch for a few milliseconds.
+/// The rows that one sweep deletes. That holds up a batch for a few milliseconds.
 const SWEEP_ROWS: usize = 256;
 /// The least time between two attempts to connect.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -40,9 +40,9 @@ pub enum Outcome {
     Reply(Vec<u8>),
     /// The call has done nothing, and never will.
     Unsent,
-    /// The same, because there is no room.
+    /// The call has done nothing, because there is no room.
     Full,
-    /// It may have been carried out.
+    /// The call may have been carried out.
     Unknown,
 }
 
@@ -51,7 +51,7 @@ pub enum Outcome {
 pub struct Engine {
     calls: Sender<Queued>,
     condition: Arc<Mutex<Condition>>,
-    /// It is disconnected when the thread has closed the database.
+    /// A channel that is disconnected when the thread has closed the database.
     ended: Arc<Mutex<Receiver<()>>>,
 }
 
@@ -82,7 +82,7 @@ struct Worker {
     size_limit: Option<u64>,
     batches: Batches,
     /// The bytes that were written since the room was checked.
-    unchecked: usize,
+    unchecked_bytes: usize,
     condition: Arc<Mutex<Condition>>,
 }
 
@@ -93,23 +93,26 @@ impl Engine {
         reopen: Reopen,
         size_limit: Option<u64>,
     ) -> Result<Self, Error> {
-        let ((calls, queue), condition) = (mpsc::channel(), Arc::default());
+        let (calls, queue) = mpsc::channel();
+        let condition = Arc::default();
+
+        // Whoever has connected has seen the risks.
+        let risks_pause = if backend.is_some() {
+            RISKS_PAUSE
+        } else {
+            Duration::ZERO
+        };
         let worker = Worker {
-            // Whoever has connected has seen the risks.
-            next_risks: Instant::now()
-                + if backend.is_some() {
-                    RISKS_PAUSE
-                } else {
-                    Duration::ZERO
-                },
+            next_risks: Instant::now() + risks_pause,
             backend,
             reopen,
             next_attempt: Instant::now(),
             size_limit,
             batches: Batches::default(),
-            unchecked: 0,
+            unchecked_bytes: 0,
             condition: Arc::clone(&condition),
         };
+
         let (alive, ended) = mpsc::channel();
         let thread = std::thread::Builder::new()
             .name("idempotency-sql".to_owned())
@@ -118,6 +121,7 @@ impl Engine {
                 drop(alive);
             });
         thread.map_err(|error| Error::unavailable(format!("no thread for the store: {error}")))?;
+
         Ok(Self {
             calls,
             condition,
@@ -128,17 +132,20 @@ impl Engine {
     /// Drops the last handle, and waits for the database to be closed. That leaves an SQLite file without a log beside it.
     pub fn close(self, timeout: Duration) {
         drop(self.calls);
-        let _ = self.ended.lock().map(|ended| ended.recv_timeout(timeout));
+        if let Ok(ended) = self.ended.lock() {
+            let _ = ended.recv_timeout(timeout);
+        }
     }
 
     /// A call whose turn has not come within `timeout` is not carried out.
     pub fn submit(&self, call: Call, timeout: Duration, on_outcome: OnOutcome) {
-        if let Err(unsent) = self.calls.send(Queued {
+        let queued = Queued {
             call,
             deadline: Instant::now() + timeout,
             on_outcome,
-        }) {
-            (unsent.0.on_outcome)(Outcome::Unsent);
+        };
+        if let Err(SendError(unsent)) = self.calls.send(queued) {
+            (unsent.on_outcome)(Outcome::Unsent);
         }
     }
 
@@ -159,21 +166,21 @@ impl Engine {
     /// Why requests get 503 at the moment, if they do.
     pub fn trouble(&self) -> Option<Error> {
         let condition = lock(&self.condition);
+        if let Some(failure) = &condition.failure {
+            return Some(failure.clone());
+        }
+
         let is_stalled = condition
             .busy_since
             .is_some_and(|since| since.elapsed() > 2 * TICK);
-        let stall = || {
-            is_stalled.then(|| {
-                Error::unavailable("the store doesn't answer: is a flush or a standby stalled?")
-            })
-        };
-        let lack = || {
-            condition
-                .lack_of_room
-                .clone()
-                .map(|why| Error::new(ErrorKind::Full, why))
-        };
-        condition.failure.clone().or_else(stall).or_else(lack)
+        if is_stalled {
+            return Some(Error::unavailable(
+                "the store doesn't answer: is a flush or a standby stalled?",
+            ));
+        }
+
+        let why = condition.lack_of_room.clone()?;
+        Some(Error::new(ErrorKind::Full, why))
     }
 }
 
@@ -182,14 +189,15 @@ impl Worker {
         let mut next_tick = Instant::now();
         loop {
             if Instant::now() >= next_tick {
-                let pause = self
-                    .with_backend(Self::tick)
-                    .map_or(
-                        RETRY_PAUSE,
-                        |is_swept| if is_swept { TICK } else { Duration::ZERO },
-                    );
+                let pause = match self.with_backend(Self::tick) {
+                    Some(true) => TICK,
+                    // More rows have expired.
+                    Some(false) => Duration::ZERO,
+                    None => RETRY_PAUSE,
+                };
                 next_tick = Instant::now() + pause;
             }
+
             match queue.recv_timeout(next_tick.saturating_duration_since(Instant::now())) {
                 Ok(first) => self.carry_out(take_batch(first, queue)),
                 Err(RecvTimeoutError::Timeout) => {}
@@ -199,82 +207,78 @@ impl Worker {
     }
 
     fn carry_out(&mut self, mut batch: Vec<Queued>) {
-        self.with_backend(|own, backend| {
-            let (now, mut jobs, mut waiting) = (Instant::now(), Vec::new(), Vec::new());
-            for Queued {
-                call, on_outcome, ..
-            } in batch.extract_if(.., |queued| {
-                now < queued.deadline && queued.call.job.is_some()
-            }) {
-                jobs.extend(call.job);
-                waiting.push(Some((call.nonce, on_outcome)));
+        self.with_backend(|worker, backend| {
+            worker.run_jobs(backend, &mut batch)?;
+            answer_checks(backend, &mut batch);
+
+            if worker.unchecked_bytes >= BYTES_BETWEEN_CHECKS {
+                worker.check_room(backend)?;
             }
-            own.unchecked += jobs
-                .iter()
-                .map(|job| ROW_BYTES + job.request.carried().len())
-                .sum::<usize>();
-            let has_written = own.batches.run(backend, &jobs, &mut |index, answer| {
-                let Some((nonce, on_outcome)) = waiting.get_mut(index).and_then(Option::take)
-                else {
-                    return;
-                };
-                on_outcome(match answer {
-                    Ok((reply, now)) => {
-                        Outcome::Reply(encode_reply(nonce, now.store, Some(&reply)))
-                    }
-                    Err(error) if error.kind == ErrorKind::Full => Outcome::Full,
-                    Err(_) => Outcome::Unknown,
-                });
-            })?;
-            if has_written {
-                own.note_write();
-            }
-            for Queued {
-                call, on_outcome, ..
-            } in batch.extract_if(.., |queued| queued.call.job.is_none())
-            {
-                let now = backend.read(&[]).map(|(_, now)| now.store);
-                on_outcome(now.map_or(Outcome::Unsent, |now| {
-                    Outcome::Reply(encode_reply(call.nonce, now, None))
-                }));
-            }
-            if own.unchecked >= BYTES_BETWEEN_CHECKS {
-                own.check_room(backend)
-            } else {
-                Ok(())
-            }
+            Ok(())
         });
-        batch
-            .into_iter()
-            .for_each(|queued| (queued.on_outcome)(Outcome::Unsent));
+
+        // The calls that are left were late, or the database has failed before their turn.
+        for queued in batch {
+            (queued.on_outcome)(Outcome::Unsent);
+        }
+    }
+
+    /// Takes the calls that have a job and are in time out of `batch`, and answers them.
+    fn run_jobs(
+        &mut self,
+        backend: &mut dyn Backend,
+        batch: &mut Vec<Queued>,
+    ) -> Result<(), Error> {
+        let now = Instant::now();
+        let is_due = |queued: &mut Queued| now < queued.deadline && queued.call.job.is_some();
+
+        let mut jobs = Vec::new();
+        let mut waiting = Vec::new();
+        for queued in batch.extract_if(.., is_due) {
+            jobs.extend(queued.call.job);
+            waiting.push(Some((queued.call.nonce, queued.on_outcome)));
+        }
+        for job in &jobs {
+            self.unchecked_bytes += ROW_BYTES + job.request.carried().len();
+        }
+
+        let has_written = self.batches.run(backend, &jobs, &mut |index, answer| {
+            if let Some((nonce, on_outcome)) = waiting.get_mut(index).and_then(Option::take) {
+                on_outcome(outcome_of(nonce, answer));
+            }
+        })?;
+        if has_written {
+            self.note_write();
+        }
+
+        Ok(())
     }
 
     /// Returns whether all expired rows are gone.
     fn tick(&mut self, backend: &mut dyn Backend) -> Result<bool, Error> {
         self.check_room(backend)?;
-        let is_in_doubt = {
+
+        let needs_probe = {
             let condition = lock(&self.condition);
             !condition.has_written || condition.failure.is_some()
         };
-        if is_in_doubt {
+        if needs_probe {
             // No record has so short a key.
-            execute(
-                backend,
-                Key(b"probe".to_vec()),
-                Request::Probe {
-                    owner: Owner::from_bytes([0; 16]),
-                },
-            )?;
+            let key = Key(b"probe".to_vec());
+            let owner = Owner::from_bytes([0; 16]);
+            execute(backend, key, Request::Probe { owner })?;
             self.note_write();
         }
+
         self.check_risks(backend)?;
+
         let (_, now) = backend.read(&[])?;
         self.batches.expire_uploads(now.store);
         Ok(backend.sweep(now.store, SWEEP_ROWS)? < SWEEP_ROWS)
     }
 
     fn check_room(&mut self, backend: &mut dyn Backend) -> Result<(), Error> {
-        self.unchecked = 0;
+        self.unchecked_bytes = 0;
         self.batches.lack_of_room = backend.lack_of_room(self.size_limit)?;
         lock(&self.condition)
             .lack_of_room
@@ -287,6 +291,7 @@ impl Worker {
             return Ok(());
         }
         self.next_risks = Instant::now() + RISKS_PAUSE;
+
         let mut found = backend.risks(self.size_limit)?;
         let mut condition = lock(&self.condition);
         found.retain(|risk| condition.risks.insert(risk.clone()));
@@ -296,7 +301,8 @@ impl Worker {
 
     fn note_write(&self) {
         let mut condition = lock(&self.condition);
-        (condition.has_written, condition.failure) = (true, None);
+        condition.has_written = true;
+        condition.failure = None;
     }
 
     /// Connects if that is needed and due. After a failure whose cause may be the connection, the next work gets a new one.
@@ -307,42 +313,84 @@ impl Worker {
         if self.backend.is_none() && Instant::now() < self.next_attempt {
             return None;
         }
+
         lock(&self.condition).busy_since = Some(Instant::now());
-        let connected = self.backend.take().map_or_else(&mut self.reopen, Ok);
-        if connected.is_err() {
-            self.next_attempt = Instant::now() + RETRY_PAUSE;
-        }
-        let result = connected.and_then(|mut backend| {
+        let result = self.take_backend().and_then(|mut backend| {
             let result = work(self, &mut *backend);
-            let is_sound = result
-                .as_ref()
-                .err()
-                .is_none_or(|error| matches!(error.kind, ErrorKind::Conflict | ErrorKind::Full));
+            let is_sound = match &result {
+                Ok(_) => true,
+                Err(error) => matches!(error.kind, ErrorKind::Conflict | ErrorKind::Full),
+            };
             self.backend = is_sound.then_some(backend);
             result
         });
+
         let mut condition = lock(&self.condition);
         condition.busy_since = None;
-        result.map_err(|error| condition.failure = Some(error)).ok()
+        match result {
+            Ok(value) => Some(value),
+            Err(error) => {
+                condition.failure = Some(error);
+                None
+            }
+        }
+    }
+
+    /// The connection that the worker has, or else a new one.
+    fn take_backend(&mut self) -> Result<Box<dyn Backend>, Error> {
+        if let Some(backend) = self.backend.take() {
+            return Ok(backend);
+        }
+
+        let connected = (self.reopen)();
+        if connected.is_err() {
+            self.next_attempt = Instant::now() + RETRY_PAUSE;
+        }
+        connected
+    }
+}
+
+/// Takes the filters' checks of the store out of `batch`, and answers them. They need only the store's time.
+fn answer_checks(backend: &mut dyn Backend, batch: &mut Vec<Queued>) {
+    for queued in batch.extract_if(.., |queued| queued.call.job.is_none()) {
+        let outcome = match backend.read(&[]) {
+            Ok((_, now)) => Outcome::Reply(encode_reply(queued.call.nonce, now.store, None)),
+            Err(_) => Outcome::Unsent,
+        };
+        (queued.on_outcome)(outcome);
+    }
+}
+
+fn outcome_of(nonce: u64, answer: Result<(Reply, Now), Error>) -> Outcome {
+    match answer {
+        Ok((reply, now)) => Outcome::Reply(encode_reply(nonce, now.store, Some(&reply))),
+        Err(error) if error.kind == ErrorKind::Full => Outcome::Full,
+        Err(_) => Outcome::Unknown,
     }
 }
 
 /// The calls that came during the previous commit. Waiting for more saves little processor time, and delays each of them.
 fn take_batch(first: Queued, queue: &Receiver<Queued>) -> Vec<Queued> {
-    let bytes_of = |queued: &Queued| {
-        queued.call.job.as_ref().map_or(0, |job| {
-            job.request.carried().len() + job.request.wanted().len()
-        })
-    };
-    let (mut bytes, mut batch) = (bytes_of(&first), vec![first]);
-    while batch.len() < BATCH_CALLS
-        && bytes < BATCH_BYTES
+    let mut bytes = response_bytes(&first);
+    let mut batch = vec![first];
+
+    while batch.len() < MAX_BATCH_CALLS
+        && bytes < MAX_BATCH_BYTES
         && let Ok(next) = queue.try_recv()
     {
-        bytes += bytes_of(&next);
+        bytes += response_bytes(&next);
         batch.push(next);
     }
+
     batch
+}
+
+/// The bytes of responses that a call moves, in either direction.
+fn response_bytes(queued: &Queued) -> usize {
+    match &queued.call.job {
+        Some(job) => job.request.carried().len() + job.request.wanted().len(),
+        None => 0,
+    }
 }
 
 fn lock(condition: &Mutex<Condition>) -> std::sync::MutexGuard<'_, Condition> {

@@ -1,6 +1,6 @@
 //! Why a database did not do what it was asked.
 
-/// Its message is for the operator, and has nothing of a record.
+/// A failure, whose message is for the operator, and has nothing of a record.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
@@ -12,7 +12,7 @@ pub struct Error {
 pub enum ErrorKind {
     /// The operator has named something that is no store of this version, or that is in use.
     Invalid,
-    /// It can't be reached, or has failed. A write may have been made.
+    /// The database can't be reached, or has failed. A write may have been made.
     Unavailable,
     /// Nothing was written, and another attempt may succeed at once.
     Conflict,

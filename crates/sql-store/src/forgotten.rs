@@ -17,7 +17,7 @@ pub fn key(owner: &Owner) -> Key {
     Key([b"forgotten", owner.bytes().as_slice()].concat())
 }
 
-/// Call it before the record under `record`, which has this owner, is deleted.
+/// Leaves the note. Call it before the record under `record`, which has this owner, is deleted.
 pub fn note_forgotten(backend: &mut dyn Backend, record: &Key, owner: &Owner) -> Result<(), Error> {
     let (mut rows, _) = backend.read(&[Wanted {
         key: record,
@@ -26,12 +26,12 @@ pub fn note_forgotten(backend: &mut dyn Backend, record: &Key, owner: &Owner) ->
     let Some(row) = rows.pop().flatten() else {
         return Ok(());
     };
-    let (key, expires) = (&key(owner), row.expires);
+
     let note = Swap {
-        key,
+        key: &key(owner),
         expected: None,
         version: 0,
-        expires,
+        expires: row.expires,
         open_since: None,
         head: Vec::new(),
         response: None,

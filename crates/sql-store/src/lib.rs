@@ -20,8 +20,8 @@ mod forgotten;
 mod key;
 mod location;
 mod postgres;
-mod slip;
 mod sqlite;
+mod typo;
 mod uploads;
 mod wire;
 

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use crate::backend::Backend;
 use crate::engine::{Engine, Reopen};
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::postgres::{self, Postgres};
-use crate::{slip, sqlite};
+use crate::{sqlite, typo};
 
 /// The environment variable that replaces `--store`.
 pub const URL: &str = "IDEMPOTENCY_STORE_URL";
 /// How long the engine waits for a connection or an answer. The filter has given up long before.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// It is displayed without credentials.
+/// The address of a database, which is displayed without credentials.
 #[derive(Debug, Clone)]
 pub enum Location {
     /// An SQLite file, by its absolute path.
@@ -35,7 +35,7 @@ pub enum Purpose {
 /// A store that serves filters.
 pub struct Opened {
     pub engine: Engine,
-    /// Whether it was created just now.
+    /// Whether the store was created just now.
     pub is_new: bool,
     /// The ways in which it can lose records, each as a sentence about "it".
     pub risks: Vec<String>,
@@ -46,33 +46,33 @@ impl Location {
     pub fn parse(text: &str, folder: &Path) -> Result<Self, Error> {
         const EXPECTED: &str =
             "expected a file such as records.db, or a URL with postgres://, redis:// or rediss://";
-        if ["postgres://", "postgresql://"]
-            .iter()
-            .any(|scheme| text.starts_with(scheme))
-        {
-            return Postgres::parse(text, folder)
-                .map(Box::new)
-                .map(Self::Postgres);
+
+        if text.starts_with("postgres://") || text.starts_with("postgresql://") {
+            let server = Postgres::parse(text, folder)?;
+            return Ok(Self::Postgres(Box::new(server)));
         }
+
         if text.starts_with('~') {
             return Err(Error::invalid(
                 "~ is not expanded here: write the whole path",
             ));
         }
-        if slip::is_address(text) {
+        if typo::is_address(text) {
             return Err(Error::invalid(format!(
                 "{EXPECTED}. For a file of such a name, begin with ./"
             )));
         }
+
         let path = std::path::absolute(folder.join(text))
             .map_err(|error| Error::invalid(format!("{EXPECTED}: {error}")))?;
         // Version 0.4.0 may have made it, and it has records then.
-        if slip::is_placeholder(text) && !path.exists() {
+        if typo::is_placeholder(text) && !path.exists() {
             return Err(Error::invalid(format!(
                 "it looks like a host, or a variable or template that was not filled in: {EXPECTED}. For a file of such a name, begin \
                  with ./"
             )));
         }
+
         Ok(Self::File(path))
     }
 
@@ -108,50 +108,63 @@ impl Location {
 
     /// Starts the engine. A file is served by one process at a time. Beyond `size_limit` bytes, no new key is claimed.
     pub fn serve(&self, purpose: Purpose, size_limit: Option<u64>) -> Result<Opened, Error> {
-        let (backend, reopen, is_new, risks): (Option<Box<dyn Backend>>, Reopen, _, _) = match self
-        {
-            Self::File(path) => {
-                let owner = sqlite::Ownership::take(path, purpose == Purpose::Run)?;
-                let (file, is_new, risks) = (owner.open()?, owner.is_new, owner.risks());
-                (
-                    Some(Box::new(file)),
-                    Box::new(move || Ok(Box::new(owner.open()?))),
-                    is_new,
-                    risks,
-                )
-            }
-            Self::Postgres(server) => {
-                let mut connector = postgres::Connector::new((**server).clone(), ENGINE_TIMEOUT);
-                let mut first = match connector.connect() {
-                    Err(error)
-                        if purpose == Purpose::Run || error.kind == crate::ErrorKind::Invalid =>
-                    {
-                        return Err(error);
-                    }
-                    first => first.ok(),
-                };
-                let is_new = first.as_ref().is_some_and(|it| it.is_new);
-                // The engine asks again.
-                let risks = first
-                    .as_mut()
-                    .and_then(|it| it.risks(size_limit).ok())
-                    .unwrap_or_default();
-                (
-                    first.map(|it| Box::new(it) as _),
-                    Box::new(move || Ok(Box::new(connector.connect()?))),
-                    is_new,
-                    risks,
-                )
-            }
-        };
-        let engine = Engine::start(backend, reopen, size_limit)?;
-        engine.take_as_known(&risks);
-        Ok(Opened {
-            engine,
-            is_new,
-            risks,
-        })
+        match self {
+            Self::File(path) => serve_file(path, purpose, size_limit),
+            Self::Postgres(server) => serve_postgres(server, purpose, size_limit),
+        }
     }
+}
+
+fn serve_file(path: &Path, purpose: Purpose, size_limit: Option<u64>) -> Result<Opened, Error> {
+    let owner = sqlite::Ownership::take(path, purpose == Purpose::Run)?;
+    let file = owner.open()?;
+    let is_new = owner.is_new;
+    let risks = owner.risks();
+
+    let reopen: Reopen = Box::new(move || Ok(Box::new(owner.open()?)));
+    let engine = Engine::start(Some(Box::new(file)), reopen, size_limit)?;
+    engine.take_as_known(&risks);
+
+    Ok(Opened {
+        engine,
+        is_new,
+        risks,
+    })
+}
+
+fn serve_postgres(
+    server: &Postgres,
+    purpose: Purpose,
+    size_limit: Option<u64>,
+) -> Result<Opened, Error> {
+    let mut connector = postgres::Connector::new(server.clone(), ENGINE_TIMEOUT);
+    let mut first = match connector.connect() {
+        Ok(connection) => Some(connection),
+        Err(error) if purpose == Purpose::Run || error.kind == ErrorKind::Invalid => {
+            return Err(error);
+        }
+        Err(_) => None,
+    };
+
+    let (is_new, risks) = match &mut first {
+        // If the risks can't be read now, the engine asks again.
+        Some(connection) => (
+            connection.is_new,
+            connection.risks(size_limit).unwrap_or_default(),
+        ),
+        None => (false, Vec::new()),
+    };
+
+    let backend = first.map(|connection| Box::new(connection) as Box<dyn Backend>);
+    let reopen: Reopen = Box::new(move || Ok(Box::new(connector.connect()?)));
+    let engine = Engine::start(backend, reopen, size_limit)?;
+    engine.take_as_known(&risks);
+
+    Ok(Opened {
+        engine,
+        is_new,
+        risks,
+    })
 }
 
 impl fmt::Display for Location {

@@ -1,4 +1,4 @@
-//! Tells a file's name from a slip in an address or a template. Each instance would make an empty store of that name.
+//! Tells a file's name from a typo in an address or a template. Each instance would make an empty store of that name.
 
 /// Usual ends of host names, which no file has.
 const DOMAINS: [&str; 8] = [
@@ -15,7 +15,7 @@ const KINDS_OF_STORE: [&str; 8] = [
     "-",
 ];
 /// What templates and programs print for a value that they lack, in lower case.
-const NOTHING: [&str; 10] = [
+const MISSING_VALUES: [&str; 10] = [
     "null",
     "nil",
     "none",
@@ -30,7 +30,7 @@ const NOTHING: [&str; 10] = [
 /// The marks of variables and templates, and the quotes that a file of variables leaves in a value.
 const MARKS: [char; 9] = ['$', '{', '}', '<', '>', '%', '`', '"', '\''];
 
-/// Whether it is an address, or a part of one.
+/// Whether the text is an address, or a part of one.
 pub fn is_address(text: &str) -> bool {
     let first = text.split('/').next().unwrap_or_default();
     let has_domain = text
@@ -38,25 +38,30 @@ pub fn is_address(text: &str) -> bool {
         .is_some_and(|(_, last)| DOMAINS.contains(&last));
     let is_host = text == first
         && (text == "localhost" || has_domain || text.parse::<std::net::IpAddr>().is_ok());
+
     text.trim().is_empty()
         || first.contains([':', '@', '=', '$'])
         || is_host
         || KINDS_OF_STORE.contains(&first)
 }
 
-/// Whether it stands for a value that was not filled in, or is a host in a country's domain. A folder with such a name would have to exist, so only the file's counts.
+/// Whether the text stands for a value that was not filled in, or is a host in a country's domain. A folder with such a name would have to exist, so only the file's counts.
 pub fn is_placeholder(text: &str) -> bool {
+    if text.starts_with("./") {
+        return false;
+    }
+
     let name = text.rsplit('/').next().unwrap_or_default();
-    let is_of_variable = |it: char| it.is_ascii_uppercase() || it.is_ascii_digit() || it == '_';
+    let is_of_variable = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_';
     let is_variable = text.contains('_') && text.chars().all(is_of_variable);
     let is_unfilled = name.contains(MARKS)
         || name.starts_with('!')
-        || NOTHING.contains(&&*text.to_ascii_lowercase());
+        || MISSING_VALUES.contains(&&*text.to_ascii_lowercase());
     let is_host = matches!(*text.split('.').collect::<Vec<_>>(), [_, _, .., last] if last.len() == 2 && last != "db");
-    !text.starts_with("./")
-        && ((is_host && name == text)
-            || is_variable
-            || is_unfilled
-            || text != text.trim()
-            || text.contains(char::is_control))
+
+    (is_host && name == text)
+        || is_variable
+        || is_unfilled
+        || text != text.trim()
+        || text.contains(char::is_control)
 }

@@ -32,13 +32,16 @@ struct Parts {
 impl Uploads {
     /// The parts of the response that this record waits for.
     pub fn parts(&self, key: &Key, head: Option<&Head>) -> &[u8] {
-        let awaited = head.and_then(|head| Some((head.record.owner, head.upload?.total)));
-        let parts = awaited.and_then(|it| {
-            self.by_key
-                .get(key)
-                .filter(|parts| (parts.owner, parts.total) == it)
-        });
-        parts.map_or(&[], |parts| &parts.bytes)
+        if let Some(head) = head
+            && let Some(upload) = head.upload
+            && let Some(parts) = self.by_key.get(key)
+            && parts.owner == head.record.owner
+            && parts.total == upload.total
+        {
+            &parts.bytes
+        } else {
+            &[]
+        }
     }
 
     /// Adds a part, unless there is no room. The first takes room for all, so that halves can't wait for each other.
@@ -46,23 +49,23 @@ impl Uploads {
         let Some(upload) = head.upload else {
             return false;
         };
+
         if self.parts(key, Some(head)).is_empty() {
             self.remove(key);
             if upload.total > MAX_BYTES - self.reserved {
                 return false;
             }
+
             self.reserved += upload.total;
-            let bytes = Vec::with_capacity(upload.total);
-            self.by_key.insert(
-                key.clone(),
-                Parts {
-                    owner: head.record.owner,
-                    total: upload.total,
-                    until: upload.until,
-                    bytes,
-                },
-            );
+            let parts = Parts {
+                owner: head.record.owner,
+                total: upload.total,
+                until: upload.until,
+                bytes: Vec::with_capacity(upload.total),
+            };
+            self.by_key.insert(key.clone(), parts);
         }
+
         if let Some(parts) = self.by_key.get_mut(key) {
             parts.until = upload.until;
             parts.bytes.extend_from_slice(bytes);
@@ -70,18 +73,17 @@ impl Uploads {
         true
     }
 
-    /// Call it when the record has been written.
+    /// Keeps the parts for as long as the record waits for them. Call it when the record has been written.
     pub fn follow(&mut self, key: &Key, head: Option<&Head>) {
-        match head
-            .and_then(|head| head.upload)
-            .filter(|_| !self.parts(key, head).is_empty())
+        let is_awaited = !self.parts(key, head).is_empty();
+
+        if is_awaited
+            && let Some(upload) = head.and_then(|head| head.upload)
+            && let Some(parts) = self.by_key.get_mut(key)
         {
-            Some(upload) => self
-                .by_key
-                .get_mut(key)
-                .into_iter()
-                .for_each(|parts| parts.until = upload.until),
-            None => self.remove(key),
+            parts.until = upload.until;
+        } else {
+            self.remove(key);
         }
     }
 
@@ -92,6 +94,8 @@ impl Uploads {
     }
 
     pub fn remove(&mut self, key: &Key) {
-        self.reserved -= self.by_key.remove(key).map_or(0, |parts| parts.total);
+        if let Some(parts) = self.by_key.remove(key) {
+            self.reserved -= parts.total;
+        }
     }
 }

@@ -19,7 +19,7 @@ use crate::key::Key;
 const DESCRIPTION: [&str; 6] = ["memory", "0", "noeviction", "0", "", "1"];
 
 pub struct Call {
-    /// It leads the reply.
+    /// The number with which the reply begins.
     pub nonce: u64,
     /// `None` for the filter's check of how the store keeps records.
     pub job: Option<Job>,
@@ -31,6 +31,7 @@ impl Call {
         let [key, nonce, not_after, arguments @ ..] = words else {
             return None;
         };
+
         let job = match operation {
             "eviction" => None,
             _ => Some(Job {
@@ -49,26 +50,26 @@ impl Call {
 fn request(operation: &str, arguments: &[&[u8]]) -> Option<Request> {
     Some(match (operation, arguments) {
         ("claim", _) => Request::Claim(claim(arguments)?),
-        ("release", [own]) => Request::Release { owner: owner(own)? },
-        ("release", [own, b"probe"]) => Request::Probe { owner: owner(own)? },
-        ("download", [own, length, offset, bytes]) => Request::Download {
-            owner: owner(own)?,
+        ("release", [owner_hex]) => Request::Release {
+            owner: owner(owner_hex)?,
+        },
+        ("release", [owner_hex, b"probe"]) => Request::Probe {
+            owner: owner(owner_hex)?,
+        },
+        ("download", [owner_hex, length, offset, bytes]) => Request::Download {
+            owner: owner(owner_hex)?,
             length: size(length)?,
             offset: size(offset)?,
             bytes: size(bytes)?,
         },
-        (_, [own, print, version, attempt, rest @ ..]) => {
-            let (owner, fingerprint) = (owner(own)?, fingerprint(print)?);
-            write(
-                operation,
-                Writer {
-                    owner,
-                    fingerprint,
-                    fingerprint_version: number(version)?,
-                    attempt: number(attempt)?,
-                },
-                rest,
-            )?
+        (_, [owner_hex, fingerprint_hex, version, attempt, rest @ ..]) => {
+            let writer = Writer {
+                owner: owner(owner_hex)?,
+                fingerprint: fingerprint(fingerprint_hex)?,
+                fingerprint_version: number(version)?,
+                attempt: number(attempt)?,
+            };
+            write(operation, writer, rest)?
         }
         _ => return None,
     })
@@ -77,8 +78,8 @@ fn request(operation: &str, arguments: &[&[u8]]) -> Option<Request> {
 /// The identity that may follow the arguments repeats two of them, for Lua's sake.
 fn claim(arguments: &[&[u8]]) -> Option<Claim> {
     let [
-        own,
-        print,
+        owner_hex,
+        fingerprint_hex,
         version,
         lock_ttl,
         life,
@@ -91,6 +92,7 @@ fn claim(arguments: &[&[u8]]) -> Option<Claim> {
     else {
         return None;
     };
+
     let on_abandoned = match *on_abandoned {
         b"takeover" => OnAbandoned::Takeover,
         b"retain" => OnAbandoned::Retain,
@@ -104,11 +106,11 @@ fn claim(arguments: &[&[u8]]) -> Option<Claim> {
         _ => return None,
     };
     let labels = optional.get(4).copied();
-    let (owner, fingerprint) = (owner(own)?, fingerprint(print)?);
+
     Some(Claim {
         terms: ClaimTerms {
-            owner,
-            fingerprint,
+            owner: owner(owner_hex)?,
+            fingerprint: fingerprint(fingerprint_hex)?,
             lock_ttl: millis(lock_ttl)?,
             record_ttl: millis(life)?,
             on_abandoned,
@@ -173,21 +175,13 @@ fn write(operation: &str, writer: Writer, arguments: &[&[u8]]) -> Option<Request
 
 /// The reply as RESP. `None` stands for that to the check of the store.
 pub fn encode_reply(nonce: u64, now: Timestamp, reply: Option<&Reply>) -> Vec<u8> {
-    let framed = |words: &[&[u8]]| {
-        let mut out =
-            Vec::with_capacity(words.iter().map(|word| word.len() + 16).sum::<usize>() + 64);
-        push_length(&mut out, b'*', words.len() + 2);
-        [nonce, now.as_millis()]
-            .iter()
-            .for_each(|number| push_bulk(&mut out, number.to_string().as_bytes()));
-        words.iter().for_each(|word| push_bulk(&mut out, word));
-        out
-    };
-    let texts =
-        |words: &[&str]| framed(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>());
+    let framed = |words: &[&[u8]]| frame(nonce, now, words);
+    let texts = |words: &[&str]| frame(nonce, now, words);
+
     let Some(reply) = reply else {
         return texts(&DESCRIPTION);
     };
+
     match reply {
         Reply::Late => texts(&["late"]),
         Reply::Unreadable => texts(&["unreadable"]),
@@ -198,18 +192,19 @@ pub fn encode_reply(nonce: u64, now: Timestamp, reply: Option<&Reply>) -> Vec<u8
             remaining,
             received,
         } => {
-            let [elapsed, remaining] =
-                [elapsed, remaining].map(|time| time.as_millis().to_string());
-            let (digits, received) = (
-                hex(fingerprint.bytes()),
-                received.map(|bytes| bytes.to_string()),
-            );
-            texts(
-                &["in_flight", &digits, &elapsed, &remaining]
-                    .into_iter()
-                    .chain(received.as_deref())
-                    .collect::<Vec<_>>(),
-            )
+            let digits = hex(fingerprint.bytes());
+            let elapsed = elapsed.as_millis().to_string();
+            let remaining = remaining.as_millis().to_string();
+            match received {
+                Some(bytes) => texts(&[
+                    "in_flight",
+                    &digits,
+                    &elapsed,
+                    &remaining,
+                    &bytes.to_string(),
+                ]),
+                None => texts(&["in_flight", &digits, &elapsed, &remaining]),
+            }
         }
         Reply::Abandoned {
             fingerprint,
@@ -238,7 +233,8 @@ pub fn encode_reply(nonce: u64, now: Timestamp, reply: Option<&Reply>) -> Vec<u8
             reason,
             request,
         } => {
-            let (digits, status) = (hex(fingerprint.bytes()), reason.status().to_string());
+            let digits = hex(fingerprint.bytes());
+            let status = reason.status().to_string();
             match (reason.status(), request.as_str()) {
                 (0, "") => texts(&["failed", &digits, reason.as_str()]),
                 (_, "") => texts(&["failed", &digits, reason.as_str(), &status]),
@@ -255,6 +251,21 @@ pub fn encode_reply(nonce: u64, now: Timestamp, reply: Option<&Reply>) -> Vec<u8
         Reply::Gone => texts(&["gone"]),
         Reply::Alive => texts(&["alive"]),
     }
+}
+
+/// A RESP array of the nonce, the store's time, and `words`.
+fn frame(nonce: u64, now: Timestamp, words: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    let word_bytes: usize = words.iter().map(|word| word.as_ref().len() + 16).sum();
+    let mut out = Vec::with_capacity(word_bytes + 64);
+
+    push_length(&mut out, b'*', words.len() + 2);
+    push_bulk(&mut out, nonce.to_string().as_bytes());
+    push_bulk(&mut out, now.as_millis().to_string().as_bytes());
+    for word in words {
+        push_bulk(&mut out, word.as_ref());
+    }
+
+    out
 }
 
 fn text(word: &[u8]) -> String {

@@ -1,4 +1,4 @@
-//! Reads the certificates that libpq accepts and webpki doesn't: X.509 version 1, a self-signed authority, a name in the subject alone.
+//! Reads the certificates that libpq accepts and webpki doesn't: X.509 version 1, a self-signed CA, a name in the subject alone.
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
@@ -16,38 +16,42 @@ impl Certificate {
         Ok(Self(parsed.tbs_certificate))
     }
 
-    pub fn is_own_issuer(&self) -> bool {
+    pub fn is_self_issued(&self) -> bool {
         self.0.issuer == self.0.subject
     }
 
     pub fn check_time(&self, now: UnixTime) -> Result<(), Error> {
+        let now = now.as_secs();
         let validity = self.0.validity;
-        match now.as_secs() {
-            now if now < validity.not_before.to_unix_duration().as_secs() => {
-                Err(CertificateError::NotValidYet.into())
-            }
-            now if now > validity.not_after.to_unix_duration().as_secs() => {
-                Err(CertificateError::Expired.into())
-            }
-            _ => Ok(()),
+
+        if now < validity.not_before.to_unix_duration().as_secs() {
+            return Err(CertificateError::NotValidYet.into());
         }
+        if now > validity.not_after.to_unix_duration().as_secs() {
+            return Err(CertificateError::Expired.into());
+        }
+        Ok(())
     }
 
     /// As in libpq, the common name counts only without alternative names, and `*` stands for one label.
     pub fn has_common_name(&self, name: &ServerName<'_>) -> bool {
-        let attributes = self.0.subject.0.iter().flat_map(|part| part.0.iter());
-        let common = attributes
-            .filter(|it| it.oid == COMMON_NAME)
-            .map(|it| it.value.value())
-            .next();
+        if !matches!(self.0.get::<SubjectAltName>(), Ok(None)) {
+            return false;
+        }
+
+        let mut attributes = self.0.subject.0.iter().flat_map(|part| part.0.iter());
+        let Some(attribute) = attributes.find(|attribute| attribute.oid == COMMON_NAME) else {
+            return false;
+        };
+        let common_name = attribute.value.value();
+
         let name = name.to_str();
-        let wildcard = name
-            .split_once('.')
-            .map(|(_, parent)| format!("*.{parent}"));
-        let is_it =
-            |name: &str| common.is_some_and(|common| common.eq_ignore_ascii_case(name.as_bytes()));
-        matches!(self.0.get::<SubjectAltName>(), Ok(None))
-            && (is_it(&name) || wildcard.is_some_and(|it| is_it(&it)))
+        if common_name.eq_ignore_ascii_case(name.as_bytes()) {
+            return true;
+        }
+        name.split_once('.').is_some_and(|(_, parent)| {
+            common_name.eq_ignore_ascii_case(format!("*.{parent}").as_bytes())
+        })
     }
 
     pub fn public_key(&self) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
@@ -69,13 +73,15 @@ impl Certificate {
         let key = self.public_key()?;
         let key = webpki::RawPublicKeyEntity::try_from(&key)
             .map_err(|_| CertificateError::BadEncoding)?;
-        let (_, candidates) = (algorithms
+
+        let (_, candidates) = algorithms
             .mapping
             .iter()
-            .find(|(scheme, _)| *scheme == signed.scheme))
-        .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
-        let is_valid = candidates.iter().any(|it| {
-            key.verify_signature(*it, message, signed.signature())
+            .find(|(scheme, _)| *scheme == signed.scheme)
+            .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
+
+        let is_valid = candidates.iter().any(|algorithm| {
+            key.verify_signature(*algorithm, message, signed.signature())
                 .is_ok()
         });
         if is_valid {

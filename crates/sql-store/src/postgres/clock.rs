@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use crate::backend::signed;
 
-/// Less is no jump, in milliseconds.
-const TOLERANCE: i64 = 2000;
+/// A smaller difference is no jump.
+const TOLERANCE_MS: i64 = 2000;
 /// Two clocks drift apart by less than one part in so many.
 const DRIFT: i64 = 1000;
 
@@ -29,14 +29,15 @@ impl Reading {
     /// The correction that undoes a jump since `before`, unless there was none, or another instance has dealt with it.
     pub fn correction_since(&self, before: &Self) -> Option<i64> {
         let millis = |time: Duration| signed(time.as_millis());
-        let (least, most) = (
-            millis(self.asked - before.answered),
-            millis(self.answered - before.asked),
-        );
-        let (passed, margin) = (self.server - before.server, TOLERANCE + most / DRIFT);
-        let has_jumped = passed < least - margin || passed > most + margin;
-        (has_jumped && self.correction == before.correction)
-            .then_some(self.correction + least - passed)
+        let min_elapsed = millis(self.asked - before.answered);
+        let max_elapsed = millis(self.answered - before.asked);
+        let on_server = self.server - before.server;
+
+        let margin = TOLERANCE_MS + max_elapsed / DRIFT;
+        let has_jumped = on_server < min_elapsed - margin || on_server > max_elapsed + margin;
+        let is_uncorrected = self.correction == before.correction;
+
+        (has_jumped && is_uncorrected).then_some(self.correction + min_elapsed - on_server)
     }
 }
 

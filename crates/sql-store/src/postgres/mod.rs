@@ -95,6 +95,7 @@ impl Connector {
             // The start lines, which say so otherwise, are over.
             log::info!("records are in {}, in a new table", self.server);
         }
+
         self.has_connected = true;
         Ok(Connection {
             latest: Arc::clone(&self.latest),
@@ -130,6 +131,7 @@ impl Connection {
             asked,
             answered: Instant::now(),
         };
+
         let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(correction) = latest.and_then(|before| reading.correction_since(&before)) {
             self.correct_clock(reading.correction, correction)?;
@@ -139,14 +141,14 @@ impl Connection {
             ));
         }
         *latest = Some(reading);
+
+        // Without a record, the one row has only the time.
         rows.retain(|row| column::<Option<i64>>(row, 3) != Ok(None));
-        Ok((
-            rows,
-            Now {
-                store: timestamp(reading.store()),
-                wall: timestamp(reading.server).as_millis(),
-            },
-        ))
+        let now = Now {
+            store: timestamp(reading.store()),
+            wall: timestamp(reading.server).as_millis(),
+        };
+        Ok((rows, now))
     }
 
     fn correct_clock(&self, from: i64, to: i64) -> Result<(), Error> {
@@ -155,45 +157,55 @@ impl Connection {
                 .write(CORRECT, &[(&from, Type::INT8), (&to, Type::INT8)])
                 .map(drop)
         };
+
         match correct() {
             Err(failure) if failure.state == Some(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE) => {
-                self.session.run_script(IDENTIFY_CLOCK).map_err(|Failure { error, .. }| {
-                    let advice = "its clock has jumped, and a publication forbids the correction. Have the table's owner run: \
-                                  ALTER TABLE idempotency_v1.clock REPLICA IDENTITY FULL";
-                    Error { message: format!("{error}: {advice}"), ..error }
-                })?;
+                self.identify_clock()?;
                 Ok(correct()?)
             }
             done => Ok(done?),
         }
     }
 
+    /// Lets the table `clock` be updated although a publication has it.
+    fn identify_clock(&self) -> Result<(), Error> {
+        let Err(Failure { error, .. }) = self.session.run_script(IDENTIFY_CLOCK) else {
+            return Ok(());
+        };
+
+        let advice = "its clock has jumped, and a publication forbids the correction. Have the table's owner run: \
+                      ALTER TABLE idempotency_v1.clock REPLICA IDENTITY FULL";
+        Err(Error {
+            message: format!("{error}: {advice}"),
+            ..error
+        })
+    }
+
     fn number(&self, statement: &str, parameters: &[Parameter<'_>]) -> Result<u64, Error> {
-        Ok(
-            column::<i64>(first(&self.session.query(statement, parameters)?)?, 0)?
-                .try_into()
-                .unwrap_or_default(),
-        )
+        let rows = self.session.query(statement, parameters)?;
+        let number: i64 = column(first(&rows)?, 0)?;
+        Ok(number.try_into().unwrap_or_default())
     }
 }
 
 impl Backend for Connection {
     fn read(&mut self, wanted: &[Wanted<'_>]) -> Result<(Vec<Option<Row>>, Now), Error> {
-        let small = |number: usize| i32::try_from(number).unwrap_or(i32::MAX - 1);
-        let keys: Vec<&[u8]> = wanted.iter().map(|it| &*it.key.0).collect();
+        let int4 = |number: usize| i32::try_from(number).unwrap_or(i32::MAX - 1);
+        let keys: Vec<&[u8]> = wanted.iter().map(|wanted| &*wanted.key.0).collect();
         let (starts, lengths): (Vec<i32>, Vec<i32>) = wanted
             .iter()
-            .map(|it| (small(it.bytes.start), small(it.bytes.len())))
+            .map(|wanted| (int4(wanted.bytes.start), int4(wanted.bytes.len())))
             .unzip();
+
         let parameters: [Parameter<'_>; 3] = [
             (&keys, Type::BYTEA_ARRAY),
             (&starts, Type::INT4_ARRAY),
             (&lengths, Type::INT4_ARRAY),
         ];
-        let ((found, now), mut rows) = (
-            self.query_with_time(READ, &parameters)?,
-            vec![None; wanted.len()],
-        );
+        let (found, now) = self.query_with_time(READ, &parameters)?;
+
+        // `place` counts the wanted keys from 1.
+        let mut rows = vec![None; wanted.len()];
         for row in &found {
             let place = usize::try_from(column::<i64>(row, 2)? - 1)
                 .ok()
@@ -206,6 +218,7 @@ impl Backend for Connection {
                 piece: column(row, 6)?,
             });
         }
+
         Ok((rows, now))
     }
 
@@ -213,52 +226,50 @@ impl Backend for Connection {
         fn each<'s, T>(swaps: &'s [Swap<'_>], field: impl Fn(&'s Swap<'_>) -> T) -> Vec<T> {
             swaps.iter().map(field).collect()
         }
+
         let read_at = self
             .latest
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .ok_or_else(unexpected)?
             .server;
-        let rows = self.session.write(
-            SWAP,
-            &[
-                (&each(swaps, |it| &*it.key.0), Type::BYTEA_ARRAY),
-                (&each(swaps, |it| it.expected), Type::INT8_ARRAY),
-                (&each(swaps, |it| it.version), Type::INT8_ARRAY),
-                (
-                    &each(swaps, |it| signed(it.expires.as_millis())),
-                    Type::INT8_ARRAY,
-                ),
-                (
-                    &each(swaps, |it| {
-                        it.open_since.map(|time| signed(time.as_millis()))
-                    }),
-                    Type::INT8_ARRAY,
-                ),
-                (&each(swaps, |it| &*it.head), Type::BYTEA_ARRAY),
-                (&each(swaps, |it| it.response), Type::BYTEA_ARRAY),
-                (
-                    &read_at.saturating_add(signed(within.as_millis())),
-                    Type::INT8,
-                ),
-            ],
-        )?;
+        let deadline = read_at.saturating_add(signed(within.as_millis()));
+
+        let millis = |time: Timestamp| signed(time.as_millis());
+        let keys = each(swaps, |swap| &*swap.key.0);
+        let expected = each(swaps, |swap| swap.expected);
+        let versions = each(swaps, |swap| swap.version);
+        let expires = each(swaps, |swap| millis(swap.expires));
+        let open_since = each(swaps, |swap| swap.open_since.map(millis));
+        let heads = each(swaps, |swap| &*swap.head);
+        let responses = each(swaps, |swap| swap.response);
+
+        let parameters: [Parameter<'_>; 8] = [
+            (&keys, Type::BYTEA_ARRAY),
+            (&expected, Type::INT8_ARRAY),
+            (&versions, Type::INT8_ARRAY),
+            (&expires, Type::INT8_ARRAY),
+            (&open_since, Type::INT8_ARRAY),
+            (&heads, Type::BYTEA_ARRAY),
+            (&responses, Type::BYTEA_ARRAY),
+            (&deadline, Type::INT8),
+        ];
+        let rows = self.session.write(SWAP, &parameters)?;
+
         let mut written = column::<Option<Vec<i64>>>(first(&rows)?, 0)?.unwrap_or_default();
         written.sort_unstable();
-        Ok(each(swaps, |it| written.binary_search(&it.version).is_ok()))
+        Ok(each(swaps, |swap| {
+            written.binary_search(&swap.version).is_ok()
+        }))
     }
 
-    fn sweep(&mut self, now: Timestamp, most: usize) -> Result<usize, Error> {
-        Ok(self
-            .session
-            .query(
-                SWEEP,
-                &[
-                    (&signed(now.as_millis()), Type::INT8),
-                    (&signed(most), Type::INT8),
-                ],
-            )?
-            .len())
+    fn sweep(&mut self, now: Timestamp, max_rows: usize) -> Result<usize, Error> {
+        let parameters: [Parameter<'_>; 2] = [
+            (&signed(now.as_millis()), Type::INT8),
+            (&signed(max_rows), Type::INT8),
+        ];
+        let deleted = self.session.query(SWEEP, &parameters)?;
+        Ok(deleted.len())
     }
 
     fn page(&mut self, page: &Page<'_>) -> Result<(Vec<Listed>, Now), Error> {
@@ -271,15 +282,17 @@ impl Backend for Connection {
             "(SELECT key, expires, head FROM idempotency_v1.records WHERE key BETWEEN $1 AND $2 {open} ORDER BY key LIMIT $3)
             AS found ON true ORDER BY key"
         );
+
         let [_, last] = page.range;
         let (rows, now) = self.query_with_time(
             &select,
             &[
                 (&page.start(), Type::BYTEA),
                 (&last.0, Type::BYTEA),
-                (&signed(page.most), Type::INT8),
+                (&signed(page.max_rows), Type::INT8),
             ],
         )?;
+
         let listed = |row| {
             Ok(Listed {
                 key: Key(column(row, 2)?),
@@ -297,20 +310,26 @@ impl Backend for Connection {
     /// A table doesn't shrink, but uses the room of deleted rows again. So one that has reached the limit is full only while its rows are.
     fn lack_of_room(&mut self, limit: Option<u64>) -> Result<Option<String>, Error> {
         let Some(limit) = limit else { return Ok(None) };
+
         let sizes = self.session.query(SIZE, &[])?;
-        let (total, heap): (i64, i64) = (column(first(&sizes)?, 0)?, column(first(&sizes)?, 1)?);
+        let total: i64 = column(first(&sizes)?, 0)?;
+        let heap: i64 = column(first(&sizes)?, 1)?;
         if total < signed(limit) {
             return Ok(None);
         }
+
         let share = (SAMPLED_BYTES / heap.max(1) as f64).min(1.0);
-        let live =
-            self.number(SAMPLE, &[(&((share * 100.0) as f32), Type::FLOAT4)])? as f64 / share;
+        let percent = (share * 100.0) as f32;
+        let sampled_bytes = self.number(SAMPLE, &[(&percent, Type::FLOAT4)])?;
+        let live_bytes = sampled_bytes as f64 / share;
+        if live_bytes < limit as f64 * 0.75 {
+            return Ok(None);
+        }
+
         let name = self.session.name();
-        Ok((live >= limit as f64 * 0.75).then(|| {
-            format!(
-                "{name} has reached its limit of {limit} bytes: raise --store-limit, or shorten record_ttl"
-            )
-        }))
+        Ok(Some(format!(
+            "{name} has reached its limit of {limit} bytes: raise --store-limit, or shorten record_ttl"
+        )))
     }
 
     fn risks(&mut self, limit: Option<u64>) -> Result<Vec<String>, Error> {

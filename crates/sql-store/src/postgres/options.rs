@@ -13,7 +13,7 @@ use crate::error::Error;
 pub const EXPECTED: &str = "expected postgres://USER@HOST:PORT/DATABASE, with options such as ?sslmode=verify-full&sslrootcert=FILE";
 
 /// Options that the driver lacks, each with the values that ask for no more than it does anyway. None stands for any.
-const MET: [(&str, &[&str]); 11] = [
+const SATISFIED: [(&str, &[&str]); 11] = [
     ("gssencmode", &["disable", "prefer"]),
     ("gssdelegation", &["0"]),
     ("gsslib", &[]),
@@ -35,7 +35,7 @@ pub struct Options {
     demands_tls: bool,
     has_system_roots: bool,
     /// The pairs for the driver, in its spelling.
-    others: Vec<String>,
+    for_driver: Vec<String>,
 }
 
 impl Options {
@@ -44,13 +44,10 @@ impl Options {
         let mut options = Self::default();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            options.read(
-                name,
-                &percent_decode_str(value).decode_utf8_lossy(),
-                pair,
-                folder,
-            )?;
+            let value = percent_decode_str(value).decode_utf8_lossy();
+            options.read(name, &value, pair, folder)?;
         }
+
         if options.tls.certificate.is_some() != options.tls.key.is_some() {
             return Err(Error::invalid("sslcert and sslkey need each other"));
         }
@@ -58,7 +55,7 @@ impl Options {
     }
 
     fn read(&mut self, name: &str, value: &str, pair: &str, folder: &Path) -> Result<(), Error> {
-        if let Some((_, values)) = MET.iter().find(|(known, _)| *known == name) {
+        if let Some((_, values)) = SATISFIED.iter().find(|(known, _)| *known == name) {
             if values.is_empty() || values.contains(&value) {
                 return Ok(());
             }
@@ -67,73 +64,85 @@ impl Options {
                 values.join(" or ")
             )));
         }
+
         match (name, value) {
             ("sslmode", _) => self.mode = Some(value.to_owned()),
             ("ssl", "true") | ("requiressl", "1") => self.demands_tls = true,
             ("requiressl", "0") => {}
             ("sslrootcert", "system") => {
-                (self.has_system_roots, self.tls.authorities) = (true, None)
+                self.has_system_roots = true;
+                self.tls.ca_file = None;
             }
             ("sslrootcert", _) => {
-                (self.has_system_roots, self.tls.authorities) = (false, Some(folder.join(value)))
+                self.has_system_roots = false;
+                self.tls.ca_file = Some(folder.join(value));
             }
             ("sslcert", _) => self.tls.certificate = Some(folder.join(value)),
             ("sslkey", _) => self.tls.key = Some(folder.join(value)),
             // A primary that is read-only would refuse each claim.
-            ("target_session_attrs", "primary") => self.others.push(format!("{name}=read-write")),
+            ("target_session_attrs", "primary") => {
+                self.for_driver.push(format!("{name}=read-write"))
+            }
             ("keepalives_count", _) => {
-                self.others
+                self.for_driver
                     .push(pair.replacen(name, "keepalives_retries", 1))
             }
             // The driver reads seconds, and libpq milliseconds.
             ("tcp_user_timeout", _) if let Ok(millis) = value.parse::<u64>() => {
-                self.others
+                self.for_driver
                     .push(format!("{name}={}", millis.div_ceil(1000)));
             }
-            _ => self.others.push(pair.to_owned()),
+            _ => self.for_driver.push(pair.to_owned()),
         }
+
         Ok(())
     }
 
     /// The driver's settings for the URL without its query.
     pub fn config(&self, base: &str) -> Result<Config, Error> {
         let parse = |query: &str| format!("{base}?{query}").parse::<Config>();
-        let own = parse("").map_err(|_| Error::invalid(EXPECTED))?;
-        let all = parse(&self.others.join("&")).map_err(|_| Error::invalid(self.refusal()))?;
+        let address = parse("").map_err(|_| Error::invalid(EXPECTED))?;
+        let all = parse(&self.for_driver.join("&")).map_err(|_| Error::invalid(self.refusal()))?;
+
         // libpq takes the option in place of the address, and the driver would try the address first.
         let has_two = |name| {
             Error::invalid(format!(
                 "{name} is in the address and among the options: leave out one"
             ))
         };
-        match (own.get_hosts(), all.get_hosts()) {
-            ([], _) => Ok(all),
-            (hosts, with_options) if hosts != with_options => Err(has_two("host")),
-            _ if all
+        if !address.get_hosts().is_empty() {
+            if address.get_hosts() != all.get_hosts() {
+                return Err(has_two("host"));
+            }
+            if all
                 .get_ports()
                 .iter()
-                .any(|port| !own.get_ports().contains(port)) =>
+                .any(|port| !address.get_ports().contains(port))
             {
-                Err(has_two("port"))
+                return Err(has_two("port"));
             }
-            _ => Ok(all),
         }
+
+        Ok(all)
     }
 
     /// Only a server on this machine may do without TLS, unless the URL says so.
     pub fn tls(self, is_local: bool) -> Result<(SslMode, Tls), Error> {
         let is_plain = is_local && self.tls == Tls::default() && !self.has_system_roots;
-        let usual = match () {
-            () if self.demands_tls => "require",
-            () if is_plain => "prefer",
-            () => "verify-full",
+        let default_mode = if self.demands_tls {
+            "require"
+        } else if is_plain {
+            "prefer"
+        } else {
+            "verify-full"
         };
-        let of_file = if self.tls.authorities.is_some() {
-            Verification::Authority
+        let of_file = if self.tls.ca_file.is_some() {
+            Verification::Ca
         } else {
             Verification::None
         };
-        let (mode, verification) = match self.mode.as_deref().unwrap_or(usual) {
+
+        let (mode, verification) = match self.mode.as_deref().unwrap_or(default_mode) {
             "disable" | "allow" | "prefer" if self.demands_tls || self.has_system_roots => {
                 return Err(Error::invalid(
                     "sslmode: it allows what `ssl` or sslrootcert=system forbids: use verify-full",
@@ -141,12 +150,12 @@ impl Options {
             }
             "disable" => (SslMode::Disable, Verification::None),
             "allow" | "prefer" => (SslMode::Prefer, of_file),
-            // Anybody gets a certificate for some name from those authorities.
+            // Anybody gets a certificate for some name from those CAs.
             "require" | "verify-ca" if self.has_system_roots => {
                 (SslMode::Require, Verification::Name)
             }
             "require" => (SslMode::Require, of_file),
-            "verify-ca" => (SslMode::Require, Verification::Authority),
+            "verify-ca" => (SslMode::Require, Verification::Ca),
             "verify-full" => (SslMode::Require, Verification::Name),
             _ => {
                 return Err(Error::invalid(
@@ -154,6 +163,7 @@ impl Options {
                 ));
             }
         };
+
         Ok((
             mode,
             Tls {
@@ -165,29 +175,32 @@ impl Options {
 
     /// Names the first option that the driver refuses. Its own message could have a value, and so could what follows a password with `&`.
     fn refusal(&self) -> String {
-        let is_word = |name: &str| {
-            name.bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte))
-        };
-        let pairs = self
-            .others
-            .iter()
-            .filter_map(|pair| Some((pair.split_once('=')?.0, pair)));
-        let refused = pairs
-            .take_while(|(name, _)| *name != "password" && is_word(name))
-            .find_map(|(name, pair)| {
-                let error = format!("postgres://?{pair}").parse::<Config>().err()?;
-                Some(
-                    if error
-                        .source()
-                        .is_some_and(|why| why.to_string().starts_with("unknown option"))
-                    {
-                        format!("unknown option `{name}`: {EXPECTED}")
-                    } else {
-                        format!("{name}: this value is not supported")
-                    },
-                )
-            });
-        refused.unwrap_or_else(|| EXPECTED.to_owned())
+        for pair in &self.for_driver {
+            let Some((name, _)) = pair.split_once('=') else {
+                continue;
+            };
+            if name == "password" || !is_word(name) {
+                break;
+            }
+
+            let Err(error) = format!("postgres://?{pair}").parse::<Config>() else {
+                continue;
+            };
+            let is_unknown = error
+                .source()
+                .is_some_and(|why| why.to_string().starts_with("unknown option"));
+            return if is_unknown {
+                format!("unknown option `{name}`: {EXPECTED}")
+            } else {
+                format!("{name}: this value is not supported")
+            };
+        }
+
+        EXPECTED.to_owned()
     }
+}
+
+fn is_word(name: &str) -> bool {
+    name.bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte))
 }

@@ -57,9 +57,12 @@ pub fn find(session: &Session, size_limit: Option<u64>) -> Result<Vec<String>, E
     );
     let rows = session.query(&statement, &[(&size_limit.map(signed), Type::INT8)])?;
     let row = first(&rows)?;
-    let found = RISKS
-        .iter()
-        .enumerate()
-        .filter(|(index, _)| column(row, *index) == Ok(true));
-    Ok(found.map(|(_, (_, risk))| (*risk).to_owned()).collect())
+
+    let mut found = Vec::new();
+    for (index, (_, risk)) in RISKS.iter().enumerate() {
+        if column(row, index) == Ok(true) {
+            found.push((*risk).to_owned());
+        }
+    }
+    Ok(found)
 }

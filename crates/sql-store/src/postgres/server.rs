@@ -14,12 +14,12 @@ use crate::error::Error;
 pub const PASSWORD: &str = "PGPASSWORD";
 const DEFAULT_PORT: u16 = 5432;
 
-/// It is displayed without its user, its password and its options.
+/// A server's URL, which is displayed without its user, its password and its options.
 #[derive(Debug, Clone)]
 pub struct Postgres {
     config: Config,
     pub(super) tls: Tls,
-    /// It is read for each connection, so that a new password needs no restart.
+    /// The file is read for each connection, so that a new password needs no restart.
     pub password_file: Option<PathBuf>,
 }
 
@@ -36,6 +36,7 @@ impl Postgres {
                 "write @, / and ? in a user, a password or an option as %40, %2F and %3F",
             ));
         }
+
         let (base, query) = text.split_once('?').unwrap_or((text, ""));
         let options = Options::parse(query, folder)?;
         let mut config = options.config(base)?;
@@ -44,16 +45,19 @@ impl Postgres {
                 "the URL has no host; for a Unix socket, add ?host=FOLDER",
             ));
         }
+
         let is_local = config.get_hosts().iter().all(is_local)
             && config.get_hostaddrs().iter().all(|ip| ip.is_loopback());
         let (ssl_mode, tls) = options.tls(is_local)?;
         config.ssl_mode(ssl_mode);
+
         if config.get_hosts().len() > 1 {
             config.target_session_attrs(TargetSessionAttrs::ReadWrite);
         }
         if config.get_application_name().is_none() {
             config.application_name("idempotency");
         }
+
         Ok(Self {
             config,
             tls,
@@ -89,14 +93,14 @@ impl Postgres {
                 .ok()
                 .filter(|password| !password.is_empty()),
         };
+
         let mut config = self.config.clone();
         if let Some(password) = password {
             config.password(password);
         }
-        Ok(config
-            .get_hosts()
-            .iter()
-            .enumerate()
+
+        let hosts = config.get_hosts().iter().enumerate();
+        Ok(hosts
             .map(|(index, host)| for_host(&config, index, host))
             .collect())
     }
@@ -108,27 +112,13 @@ impl Postgres {
 
 impl fmt::Display for Postgres {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let address = |(index, host): (usize, &Host)| {
-            let port = port_of(&self.config, index);
-            match host {
-                Host::Tcp(name) if name.contains(':') => format!("[{name}]:{port}"),
-                Host::Tcp(name) => format!("{name}:{port}"),
-                Host::Unix(folder) => format!("{}:{port}", folder.display()),
-            }
-        };
-        let addresses: Vec<String> = self
-            .config
-            .get_hosts()
-            .iter()
-            .enumerate()
-            .map(address)
+        let hosts = self.config.get_hosts().iter().enumerate();
+        let addresses: Vec<String> = hosts
+            .map(|(index, host)| address(host, port_of(&self.config, index)))
             .collect();
-        write!(
-            f,
-            "postgres://{}/{}",
-            addresses.join(","),
-            self.config.get_dbname().unwrap_or_default()
-        )
+        let database = self.config.get_dbname().unwrap_or_default();
+
+        write!(f, "postgres://{}/{database}", addresses.join(","))
     }
 }
 
@@ -137,37 +127,63 @@ fn port_of(config: &Config, index: usize) -> u16 {
     *ports.get(index).or(ports.first()).unwrap_or(&DEFAULT_PORT)
 }
 
-fn for_host(all: &Config, index: usize, host: &Host) -> Config {
-    let mut one = Config::new();
+fn address(host: &Host, port: u16) -> String {
     match host {
-        Host::Tcp(name) => one.host(name),
-        Host::Unix(folder) => one.host_path(folder),
+        Host::Tcp(name) if name.contains(':') => format!("[{name}]:{port}"),
+        Host::Tcp(name) => format!("{name}:{port}"),
+        Host::Unix(folder) => format!("{}:{port}", folder.display()),
+    }
+}
+
+/// A copy of `all` with only the host at `index`.
+fn for_host(all: &Config, index: usize, host: &Host) -> Config {
+    let mut config = Config::new();
+    match host {
+        Host::Tcp(name) => config.host(name),
+        Host::Unix(folder) => config.host_path(folder),
     };
-    one.port(port_of(all, index))
+    config
+        .port(port_of(all, index))
         .ssl_mode(all.get_ssl_mode())
-        .ssl_negotiation(all.get_ssl_negotiation());
-    one.channel_binding(all.get_channel_binding())
-        .target_session_attrs(all.get_target_session_attrs());
-    one.keepalives(all.get_keepalives())
+        .ssl_negotiation(all.get_ssl_negotiation())
+        .channel_binding(all.get_channel_binding())
+        .target_session_attrs(all.get_target_session_attrs())
+        .keepalives(all.get_keepalives())
         .keepalives_idle(all.get_keepalives_idle());
-    all.get_keepalives_interval()
-        .map(|interval| one.keepalives_interval(interval));
-    all.get_keepalives_retries()
-        .map(|count| one.keepalives_retries(count));
-    all.get_tcp_user_timeout()
-        .map(|timeout| one.tcp_user_timeout(*timeout));
-    all.get_connect_timeout()
-        .map(|timeout| one.connect_timeout(*timeout));
-    all.get_hostaddrs()
-        .get(index)
-        .map(|address| one.hostaddr(*address));
-    all.get_user().map(|user| one.user(user));
-    all.get_password().map(|password| one.password(password));
-    all.get_dbname().map(|name| one.dbname(name));
-    all.get_options().map(|options| one.options(options));
-    all.get_application_name()
-        .map(|name| one.application_name(name));
-    one
+
+    if let Some(interval) = all.get_keepalives_interval() {
+        config.keepalives_interval(interval);
+    }
+    if let Some(count) = all.get_keepalives_retries() {
+        config.keepalives_retries(count);
+    }
+    if let Some(timeout) = all.get_tcp_user_timeout() {
+        config.tcp_user_timeout(*timeout);
+    }
+    if let Some(timeout) = all.get_connect_timeout() {
+        config.connect_timeout(*timeout);
+    }
+    if let Some(address) = all.get_hostaddrs().get(index) {
+        config.hostaddr(*address);
+    }
+
+    if let Some(user) = all.get_user() {
+        config.user(user);
+    }
+    if let Some(password) = all.get_password() {
+        config.password(password);
+    }
+    if let Some(name) = all.get_dbname() {
+        config.dbname(name);
+    }
+    if let Some(options) = all.get_options() {
+        config.options(options);
+    }
+    if let Some(name) = all.get_application_name() {
+        config.application_name(name);
+    }
+
+    config
 }
 
 fn is_local(host: &Host) -> bool {

@@ -49,25 +49,19 @@ pub struct Failure {
 
 impl Session {
     pub fn open(server: &Postgres, timeout: Duration) -> Result<Self, Error> {
-        let (name, tls, hosts) = (
-            format!("PostgreSQL at {server}"),
-            server.tls.connector()?,
-            server.configs()?,
-        );
+        let name = format!("PostgreSQL at {server}");
+        let tls = server.tls.connector()?;
+        let hosts = server.configs()?;
+
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
-            .build();
-        let runtime = runtime.map_err(|error| Error::unavailable(format!("{name}: {error}")))?;
-        let (client, mut connection) = connect(&runtime, &name, timeout, &hosts, &tls)?;
+            .build()
+            .map_err(|error| Error::unavailable(format!("{name}: {error}")))?;
+        let (client, connection) = connect(&runtime, &name, timeout, &hosts, &tls)?;
+
         let was_warned = Arc::new(AtomicBool::new(false));
-        let warned = Arc::clone(&was_warned);
-        runtime.spawn(async move {
-            while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await {
-                if matches!(&message, AsyncMessage::Notice(it) if it.parsed_severity() == Some(Severity::Warning)) {
-                    warned.store(true, Ordering::Relaxed);
-                }
-            }
-        });
+        runtime.spawn(drive(connection, Arc::clone(&was_warned)));
+
         Ok(Self {
             client,
             runtime,
@@ -94,7 +88,7 @@ impl Session {
         )
     }
 
-    /// The same, but it fails unless the commit is as safe as the server's settings say.
+    /// Like [`Self::query`], but fails unless the commit is as safe as the server's settings say.
     pub fn write(
         &self,
         statement: &str,
@@ -102,6 +96,7 @@ impl Session {
     ) -> Result<Vec<Row>, Failure> {
         self.was_warned.store(false, Ordering::Relaxed);
         let rows = self.query(statement, parameters)?;
+
         if self.was_warned.load(Ordering::Relaxed) {
             let error = Error::unavailable(format!(
                 "{}: it has warned at a commit, so a standby may lack it",
@@ -109,6 +104,7 @@ impl Session {
             ));
             return Err(Failure { state: None, error });
         }
+
         Ok(rows)
     }
 
@@ -129,6 +125,17 @@ impl From<Failure> for Error {
     }
 }
 
+/// Drives a connection until it ends, and notes the server's warnings.
+async fn drive(mut connection: Connection<Socket, TlsStream>, was_warned: Arc<AtomicBool>) {
+    while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await {
+        if let AsyncMessage::Notice(notice) = &message
+            && notice.parsed_severity() == Some(Severity::Warning)
+        {
+            was_warned.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
 /// Tries each address of each host in turn. The driver would wait for ever at one that accepts the connection and is then silent.
 fn connect(
     runtime: &Runtime,
@@ -137,9 +144,8 @@ fn connect(
     hosts: &[Config],
     tls: &MakeRustlsConnect,
 ) -> Result<(Client, Connection<Socket, TlsStream>), Error> {
-    let share =
-        |time: Duration, among: usize| time / u32::try_from(among).unwrap_or(u32::MAX).max(1);
     let mut failure = Error::invalid(format!("{name}: the URL has no host"));
+
     for host in hosts {
         let turn = share(timeout, hosts.len());
         let addresses = runtime.block_on(addresses(host, turn));
@@ -147,25 +153,48 @@ fn connect(
             .get_connect_timeout()
             .copied()
             .unwrap_or(share(turn, addresses.len()));
-        for mut address in addresses {
-            let attempt = |config: &Config| wait(runtime, name, turn, config.connect(tls.clone()));
-            let Failure { state, error } = match attempt(&address) {
+
+        for address in addresses {
+            match connect_to(runtime, name, turn, address, tls) {
                 Ok(connected) => return Ok(connected),
-                Err(failed) => failed,
-            };
-            // As libpq does under `prefer`. pg_hba.conf may let the user in only without TLS.
-            let is_of_tls = state == Some(SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
-                || error.message.contains("certificate");
-            if is_of_tls
-                && address.get_ssl_mode() == SslMode::Prefer
-                && let Ok(connected) = attempt(address.ssl_mode(SslMode::Disable))
-            {
-                return Ok(connected);
+                Err(error) => failure = error,
             }
-            failure = error;
         }
     }
+
     Err(failure)
+}
+
+/// An equal share of `time` for each of several attempts.
+fn share(time: Duration, attempts: usize) -> Duration {
+    time / u32::try_from(attempts).unwrap_or(u32::MAX).max(1)
+}
+
+/// Connects to one address. If a second attempt without TLS fails too, the error is that of the first.
+fn connect_to(
+    runtime: &Runtime,
+    name: &str,
+    timeout: Duration,
+    mut address: Config,
+    tls: &MakeRustlsConnect,
+) -> Result<(Client, Connection<Socket, TlsStream>), Error> {
+    let attempt = |config: &Config| wait(runtime, name, timeout, config.connect(tls.clone()));
+    let Failure { state, error } = match attempt(&address) {
+        Ok(connected) => return Ok(connected),
+        Err(failed) => failed,
+    };
+
+    // As libpq does under `prefer`. pg_hba.conf may let the user in only without TLS.
+    let is_of_tls = state == Some(SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
+        || error.message.contains("certificate");
+    if is_of_tls
+        && address.get_ssl_mode() == SslMode::Prefer
+        && let Ok(connected) = attempt(address.ssl_mode(SslMode::Disable))
+    {
+        return Ok(connected);
+    }
+
+    Err(error)
 }
 
 /// The host at each of its addresses. If it has none, the driver says why.
@@ -175,6 +204,7 @@ async fn addresses(host: &Config, timeout: Duration) -> Vec<Config> {
     else {
         return vec![host.clone()];
     };
+
     match tokio::time::timeout(timeout, tokio::net::lookup_host((name.as_str(), *port))).await {
         Ok(Ok(found)) => found
             .map(|address| host.clone().hostaddr(address.ip()).clone())
@@ -203,17 +233,39 @@ fn wait<T>(
 
 /// The detail of a server's error may quote a row, so only its message is used.
 fn explain(name: &str, error: &tokio_postgres::Error) -> Error {
-    let said = error.as_db_error().map_or_else(
-        || idempotency_transport::innermost_cause(error),
-        |from_server| from_server.message().to_owned(),
-    );
+    let said = match error.as_db_error() {
+        Some(from_server) => from_server.message().to_owned(),
+        None => idempotency_transport::innermost_cause(error),
+    };
     let is = |state: &SqlState| error.code() == Some(state);
+
     if is(&SqlState::INVALID_COLUMN_REFERENCE) {
         return Error::unavailable(format!("{name}: {NO_PRIMARY_KEY}"));
     }
-    let advice = if is(&SqlState::INVALID_PASSWORD) || said.contains("password missing") {
+    if is(&SqlState::DIVISION_BY_ZERO) {
+        return Error::new(
+            ErrorKind::Conflict,
+            format!("{name}: a write has missed its deadline"),
+        );
+    }
+    if CONFLICTS.iter().any(is) {
+        return Error::new(ErrorKind::Conflict, format!("{name}: {said}"));
+    }
+
+    let kind = if is(&SqlState::DISK_FULL) {
+        ErrorKind::Full
+    } else {
+        ErrorKind::Unavailable
+    };
+    let advice = advice(error.code(), &said);
+    Error::new(kind, format!("{name}: {said}{advice}"))
+}
+
+/// What follows the message of an error with a known cause. It is empty for any other.
+fn advice(state: Option<&SqlState>, said: &str) -> String {
+    if state == Some(&SqlState::INVALID_PASSWORD) || said.contains("password missing") {
         format!(": check the user, and {PASSWORD} or --store-password-file")
-    } else if is(&SqlState::READ_ONLY_SQL_TRANSACTION) {
+    } else if state == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
         ": give the address of the primary".to_owned()
     } else if said.contains("UnsupportedCertVersion") {
         ": a certificate of X.509 version 1 can't be checked against its authority. Sign its request again, with your files and \
@@ -230,21 +282,5 @@ fn explain(name: &str, error: &tokio_postgres::Error) -> Error {
         ": switch it on there, or add ?sslmode=disable if the network is safe".to_owned()
     } else {
         String::new()
-    };
-    if CONFLICTS.iter().any(is) {
-        let said = if is(&SqlState::DIVISION_BY_ZERO) {
-            "a write has missed its deadline"
-        } else {
-            &said
-        };
-        return Error::new(ErrorKind::Conflict, format!("{name}: {said}"));
     }
-    Error::new(
-        if is(&SqlState::DISK_FULL) {
-            ErrorKind::Full
-        } else {
-            ErrorKind::Unavailable
-        },
-        format!("{name}: {said}{advice}"),
-    )
 }

@@ -25,9 +25,15 @@ const STALLED: &str = "SELECT lower(wait_event) FROM pg_stat_activity
 
 /// Returns whether the tables are new. Only with `may_create` is their absence no failure.
 pub fn prepare(session: &Session, server: &Postgres, may_create: bool) -> Result<bool, Error> {
-    let (name, rows) = (session.name(), session.query(INSPECT, &[])?);
-    let flag = |index| column::<bool>(first(&rows)?, index);
-    let (has_table, has_newer, has_schema, is_standby) = (flag(0)?, flag(1)?, flag(2)?, flag(3)?);
+    let name = session.name();
+    let rows = session.query(INSPECT, &[])?;
+    let row = first(&rows)?;
+
+    let has_table: bool = column(row, 0)?;
+    let has_newer: bool = column(row, 1)?;
+    let has_schema: bool = column(row, 2)?;
+    let is_standby: bool = column(row, 3)?;
+
     if has_newer {
         return Err(Error::invalid(format!(
             "{name}: a newer version of idempotency has its schema there: use that version. Nothing was changed"
@@ -43,10 +49,18 @@ pub fn prepare(session: &Session, server: &Postgres, may_create: bool) -> Result
             "{name}: it has no table idempotency_v1.records: check the database. Only the start of `run` or `serve-store` creates it"
         )));
     }
-    if has_table && may_create && !flag(4)? {
-        return Err(Error::unavailable(format!("{name}: {NO_PRIMARY_KEY}")));
+
+    if !has_table {
+        return create(session, server, has_schema);
     }
-    Ok(!has_table && create(session, server, has_schema)?)
+
+    if may_create {
+        let has_primary_key: bool = column(row, 4)?;
+        if !has_primary_key {
+            return Err(Error::unavailable(format!("{name}: {NO_PRIMARY_KEY}")));
+        }
+    }
+    Ok(false)
 }
 
 /// The server's process goes on waiting when its client has given up. One more after each timeout would use up `max_connections`.
@@ -55,6 +69,7 @@ pub fn refuse_while_stalled(session: &Session, timeout: Duration) -> Result<(), 
     let Some(row) = rows.first() else {
         return Ok(());
     };
+
     let cause = match column(row, 0)? {
         "syncrep" => "a synchronous standby",
         "relation" => "a lock on the table",
@@ -66,7 +81,7 @@ pub fn refuse_while_stalled(session: &Session, timeout: Duration) -> Result<(), 
     )))
 }
 
-/// Returns whether this call has made them.
+/// Returns whether this call has made the tables.
 fn create(session: &Session, server: &Postgres, has_schema: bool) -> Result<bool, Error> {
     // PostgreSQL demands the right to create a schema even if that exists.
     let script = if has_schema {
@@ -74,15 +89,17 @@ fn create(session: &Session, server: &Postgres, has_schema: bool) -> Result<bool
     } else {
         SCHEMA
     };
+
     let Err(Failure { state, error }) = session.run_script(script) else {
         return Ok(true);
     };
+
     match state {
         Some(SqlState::INSUFFICIENT_PRIVILEGE) => {
-            let user = server.user().map_or_else(
-                || "THE_USER".to_owned(),
-                |user| format!("\"{}\"", user.replace('"', "\"\"")),
-            );
+            let user = match server.user() {
+                Some(user) => format!("\"{}\"", user.replace('"', "\"\"")),
+                None => "THE_USER".to_owned(),
+            };
             Err(Error::invalid(format!(
                 "{}: this user may not create the tables. Have one who may run this, and start again:\n\n{SCHEMA}\n\
                  GRANT USAGE ON SCHEMA idempotency_v1 TO {user};\n\

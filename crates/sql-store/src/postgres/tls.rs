@@ -1,19 +1,21 @@
 //! TLS to the server, with what each `sslmode` verifies.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use idempotency_transport::tls::{provider, read_certificates, read_private_key};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{
-    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
     verify_tls13_signature_with_raw_key,
 };
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{
+    ClientConfig, DigitallySignedStruct, InconsistentKeys, RootCertStore, SignatureScheme,
+};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::certificate::Certificate;
@@ -22,8 +24,8 @@ use crate::error::Error;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tls {
     pub verification: Verification,
-    /// `None` for those of the machine.
-    pub authorities: Option<PathBuf>,
+    /// `None` for the CAs of the machine.
+    pub ca_file: Option<PathBuf>,
     pub certificate: Option<PathBuf>,
     pub key: Option<PathBuf>,
 }
@@ -32,7 +34,7 @@ pub struct Tls {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Verification {
     None,
-    Authority,
+    Ca,
     /// The host's name as well.
     #[default]
     Name,
@@ -42,66 +44,81 @@ pub enum Verification {
 struct Verifier {
     verification: Verification,
     roots: RootCertStore,
-    /// Those of `sslrootcert`.
+    /// The certificates of `sslrootcert`.
     named: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Tls {
     pub fn connector(&self) -> Result<MakeRustlsConnect, Error> {
-        let (provider, mut roots) = (provider(), RootCertStore::empty());
-        let named = self
-            .authorities
-            .as_deref()
-            .map(read_certificates)
-            .transpose()
-            .map_err(Error::invalid)?;
-        match &named {
-            Some(named) => roots.add_parsable_certificates(named.clone()),
-            None if self.verification == Verification::None => (0, 0),
-            None => roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs),
-        };
-        let verifier = Verifier {
-            verification: self.verification,
-            roots,
-            named: named.unwrap_or_default(),
-            algorithms: provider.signature_verification_algorithms,
-        };
-        let wrong = |error: rustls::Error| Error::invalid(format!("TLS: {error}"));
+        let provider = provider();
+        let verifier = self.verifier(provider.signature_verification_algorithms)?;
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
-            .map_err(wrong)?;
-        let builder = builder
+            .map_err(tls_error)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
-        Ok(MakeRustlsConnect::new(
-            match self.certificate.as_deref().zip(self.key.as_deref()) {
-                Some((chain, key)) => {
-                    let key = read_private_key(key).map_err(Error::invalid)?;
-                    let key = provider.key_provider.load_private_key(key).map_err(wrong)?;
-                    let own =
-                        CertifiedKey::new(read_certificates(chain).map_err(Error::invalid)?, key);
-                    // rustls can't compare a key with a certificate of version 1, which the server may well accept.
-                    if let Err(
-                        error @ rustls::Error::InconsistentKeys(
-                            rustls::InconsistentKeys::KeyMismatch,
-                        ),
-                    ) = own.keys_match()
-                    {
-                        return Err(wrong(error));
-                    }
-                    builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own)))
-                }
-                None => builder.with_no_client_auth(),
-            },
-        ))
+
+        let config = match (&self.certificate, &self.key) {
+            (Some(chain), Some(key)) => {
+                let certified = client_certificate(chain, key, &provider)?;
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))
+            }
+            _ => builder.with_no_client_auth(),
+        };
+        Ok(MakeRustlsConnect::new(config))
     }
+
+    fn verifier(&self, algorithms: WebPkiSupportedAlgorithms) -> Result<Verifier, Error> {
+        let mut roots = RootCertStore::empty();
+        let mut named = Vec::new();
+
+        if let Some(file) = &self.ca_file {
+            named = read_certificates(file).map_err(Error::invalid)?;
+            roots.add_parsable_certificates(named.clone());
+        } else if self.verification != Verification::None {
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        }
+
+        Ok(Verifier {
+            verification: self.verification,
+            roots,
+            named,
+            algorithms,
+        })
+    }
+}
+
+fn client_certificate(
+    chain: &Path,
+    key: &Path,
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, Error> {
+    let key = read_private_key(key).map_err(Error::invalid)?;
+    let key = provider
+        .key_provider
+        .load_private_key(key)
+        .map_err(tls_error)?;
+    let chain = read_certificates(chain).map_err(Error::invalid)?;
+    let certified = CertifiedKey::new(chain, key);
+
+    // rustls can't compare a key with a certificate of version 1, which the server may well accept.
+    match certified.keys_match() {
+        Err(error @ rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => {
+            Err(tls_error(error))
+        }
+        _ => Ok(certified),
+    }
+}
+
+fn tls_error(error: rustls::Error) -> Error {
+    Error::invalid(format!("TLS: {error}"))
 }
 
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         _: &[u8],
@@ -110,14 +127,17 @@ impl ServerCertVerifier for Verifier {
         if self.verification == Verification::None {
             return Ok(ServerCertVerified::assertion());
         }
-        let read = Certificate::parse(own);
-        match &read {
+
+        let parsed = Certificate::parse(end_entity);
+        match &parsed {
             // There is no chain to verify.
-            Ok(read) if read.is_own_issuer() && self.named.contains(own) => read.check_time(now)?,
+            Ok(parsed) if parsed.is_self_issued() && self.named.contains(end_entity) => {
+                parsed.check_time(now)?
+            }
             _ => {
-                let own = ParsedCertificate::try_from(own)?;
+                let end_entity = ParsedCertificate::try_from(end_entity)?;
                 verify_server_cert_signed_by_trust_anchor(
-                    &own,
+                    &end_entity,
                     &self.roots,
                     intermediates,
                     now,
@@ -125,13 +145,15 @@ impl ServerCertVerifier for Verifier {
                 )?;
             }
         }
+
         if self.verification == Verification::Name
-            && !read.is_ok_and(|read| read.has_common_name(name))
+            && !parsed.is_ok_and(|parsed| parsed.has_common_name(name))
         {
-            let own = ParsedCertificate::try_from(own)
+            let end_entity = ParsedCertificate::try_from(end_entity)
                 .map_err(|_| rustls::CertificateError::NotValidForName)?;
-            verify_server_name(&own, name)?;
+            verify_server_name(&end_entity, name)?;
         }
+
         Ok(ServerCertVerified::assertion())
     }
 
@@ -144,6 +166,7 @@ impl ServerCertVerifier for Verifier {
         if ParsedCertificate::try_from(certificate).is_ok() {
             return verify_tls12_signature(message, certificate, signature, &self.algorithms);
         }
+
         Certificate::parse(certificate)?.verify_tls12_signature(
             message,
             signature,
@@ -161,6 +184,7 @@ impl ServerCertVerifier for Verifier {
         if ParsedCertificate::try_from(certificate).is_ok() {
             return verify_tls13_signature(message, certificate, signature, &self.algorithms);
         }
+
         let key = Certificate::parse(certificate)?.public_key()?;
         verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms)
     }

@@ -20,7 +20,7 @@ pub struct Mark {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Machine {
     pub wall: i64,
-    /// It tells one boot from another; empty if the system has no such name.
+    /// The ID that tells one boot from another; empty if the system has no such name.
     pub boot: String,
     pub uptime: i64,
 }
@@ -41,6 +41,7 @@ impl Machine {
         let wall = SystemTime::now()
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap_or_default();
+
         Self {
             wall: signed(wall.as_millis()),
             boot: BOOT.clone(),
@@ -53,24 +54,25 @@ impl Mark {
     /// The time for one who has only found this mark in the file.
     pub fn confirmed(&self, now: Machine) -> Self {
         let is_same_boot = !now.boot.is_empty() && now.boot == self.machine.boot;
-        let passed = now
-            .uptime
-            .saturating_sub(self.machine.uptime)
-            .min(now.wall.saturating_sub(self.machine.wall));
+        let by_uptime = now.uptime.saturating_sub(self.machine.uptime);
+        let by_wall = now.wall.saturating_sub(self.machine.wall);
+        let passed = if is_same_boot {
+            by_uptime.min(by_wall).max(0)
+        } else {
+            0
+        };
+
         Self {
-            store: self
-                .store
-                .saturating_add(if is_same_boot { passed.max(0) } else { 0 }),
+            store: self.store.saturating_add(passed),
             machine: now,
         }
     }
 
     /// The time for the process that has made this mark.
     pub fn advanced(&self, now: Machine) -> Self {
+        let passed = (now.uptime - self.machine.uptime).max(0);
         Self {
-            store: self
-                .store
-                .saturating_add((now.uptime - self.machine.uptime).max(0)),
+            store: self.store.saturating_add(passed),
             machine: now,
         }
     }

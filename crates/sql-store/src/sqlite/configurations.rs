@@ -8,34 +8,38 @@ use crate::error::Error;
 
 /// `expires` is that of the latest record: when the configuration came into use, and from its replacement on when it ended.
 const TABLE: &str = "CREATE TABLE IF NOT EXISTS configurations (json TEXT NOT NULL, expires INTEGER NOT NULL, is_replaced INTEGER NOT NULL) STRICT";
-const MOST: i64 = 64;
+const MAX_CONFIGURATIONS: i64 = 64;
 
 impl File {
     /// Notes that `json` is in use from now on. Returns the earlier configurations whose records may still exist, the latest first.
     pub fn follow_configuration(&mut self, json: &str) -> Result<Vec<String>, Error> {
-        self.transact("BEGIN IMMEDIATE", |own| {
-            let now = signed(own.read_time()?.store.as_millis());
-            let connection = &own.connection;
+        self.transact("BEGIN IMMEDIATE", |file| {
+            let now = signed(file.read_time()?.store.as_millis());
+            let connection = &file.connection;
             connection.execute(TABLE, [])?;
             let latest: i64 =
                 connection.query_row("SELECT coalesce(max(expires), 0) FROM records", [], |row| row.get(0))?;
+
             // One that has written no record doesn't count.
             connection.execute("DELETE FROM configurations WHERE NOT is_replaced AND json <> ?1 AND expires = ?2", (json, latest))?;
             connection.execute(
                 "UPDATE configurations SET is_replaced = true, expires = ?2 WHERE NOT is_replaced AND json <> ?1",
                 (json, latest),
             )?;
+
             // The records of a file without this table are taken for those of its first configuration.
             connection.execute(
                 "INSERT INTO configurations SELECT ?1, iif(EXISTS (SELECT 1 FROM configurations), ?2, 0), false
                 WHERE NOT EXISTS (SELECT 1 FROM configurations WHERE NOT is_replaced)",
                 (json, latest),
             )?;
+
             connection.execute(
                 "DELETE FROM configurations WHERE is_replaced
                 AND (expires <= ?1 OR rowid NOT IN (SELECT rowid FROM configurations ORDER BY rowid DESC LIMIT ?2))",
-                (now, MOST),
+                (now, MAX_CONFIGURATIONS),
             )?;
+
             let mut select = connection.prepare("SELECT json FROM configurations WHERE is_replaced ORDER BY rowid DESC")?;
             select.query_map([], |row| row.get(0))?.collect()
         })

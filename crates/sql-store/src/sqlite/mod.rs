@@ -65,33 +65,39 @@ impl File {
 
     /// Fails unless the open files are those that a restart would find.
     fn check_place(&self) -> Result<(), Error> {
-        let says =
-            |kind, why: &str| Err(Error::new(kind, format!("{}: {why}", self.path.display())));
+        let error = |kind, why: &str| Error::new(kind, format!("{}: {why}", self.path.display()));
+
         let Some(served) = &self.served else {
-            let is_same =
-                inode(&self.path) == Some(self.inode) && neighbours(&self.path) == self.neighbours;
-            return if is_same {
-                Ok(())
-            } else {
-                says(ErrorKind::Unavailable, "it was replaced while it was open")
-            };
+            if inode(&self.path) == Some(self.inode) && neighbours(&self.path) == self.neighbours {
+                return Ok(());
+            }
+            return Err(error(
+                ErrorKind::Unavailable,
+                "it was replaced while it was open",
+            ));
         };
-        served.check().inspect_err(|_| {
+
+        if let Err(error) = served.check() {
             // The log stays behind, so its records must go with the file.
             if served.has_moved() {
                 let _ = self.checkpoint();
             }
-        })?;
+            return Err(error);
+        }
         if neighbours(&self.path) == self.neighbours {
             return Ok(());
         }
+
         // Only this connection still has the log. After a conflict, it stays open.
         let kind = if self.checkpoint() == Ok(true) {
             ErrorKind::Unavailable
         } else {
             ErrorKind::Conflict
         };
-        says(kind, "its -wal or -shm file was deleted while it was open")
+        Err(error(
+            kind,
+            "its -wal or -shm file was deleted while it was open",
+        ))
     }
 
     /// Runs `work` in a transaction that begins with this statement.
@@ -100,29 +106,48 @@ impl File {
         begin: &str,
         work: impl FnOnce(&mut Self) -> rusqlite::Result<T>,
     ) -> Result<T, Error> {
-        self.check_place()
-            .inspect_err(|_| self.checkpoint_on_close(false))?;
-        let step = |own: &Self, sql| own.connection.prepare_cached(sql)?.execute([]);
-        let done = step(self, begin)
-            .and_then(|_| work(self))
-            .and_then(|result| step(self, "COMMIT").map(|_| result));
-        if !self.connection.is_autocommit() {
-            let _ = step(self, "ROLLBACK");
+        if let Err(error) = self.check_place() {
+            self.checkpoint_on_close(false);
+            return Err(error);
         }
+
+        let done = self.run_and_commit(begin, work);
+        if !self.connection.is_autocommit() {
+            let _ = self.execute("ROLLBACK");
+        }
+
         if done.as_ref().is_err_and(is_damage) {
             self.checkpoint_on_close(false);
-            self.served.iter().for_each(|served| served.note_damage());
+            if let Some(served) = &self.served {
+                served.note_damage();
+            }
         }
+
         done.map_err(|error| failure(&self.path, &error))
     }
 
+    fn run_and_commit<T>(
+        &mut self,
+        begin: &str,
+        work: impl FnOnce(&mut Self) -> rusqlite::Result<T>,
+    ) -> rusqlite::Result<T> {
+        self.execute(begin)?;
+        let result = work(self)?;
+        self.execute("COMMIT")?;
+        Ok(result)
+    }
+
+    fn execute(&self, sql: &str) -> rusqlite::Result<usize> {
+        self.connection.prepare_cached(sql)?.execute([])
+    }
+
     fn now(&mut self) -> rusqlite::Result<Mark> {
-        match self
+        let in_memory = self
             .served
             .as_ref()
-            .and_then(|served| served.memory().clock.clone())
-        {
-            Some(own) => Ok(own.advanced(Machine::read())),
+            .and_then(|served| served.memory().clock.clone());
+        match in_memory {
+            Some(mark) => Ok(mark.advanced(Machine::read())),
             None => Ok(read_mark(&self.connection)?.confirmed(Machine::read())),
         }
     }
@@ -139,9 +164,13 @@ impl File {
     /// Writes the time into the file if `is_stale` says so of the mark there. Only the process that serves it does.
     fn renew_mark(&mut self, is_stale: impl Fn(&Mark, &Mark) -> bool) -> rusqlite::Result<()> {
         let now = self.now()?;
-        let Some(served) = self.served.as_ref().filter(|_| is_stale(&self.mark, &now)) else {
+        let Some(served) = &self.served else {
             return Ok(());
         };
+        if !is_stale(&self.mark, &now) {
+            return Ok(());
+        }
+
         let Mark {
             store,
             machine: Machine { wall, boot, uptime },
@@ -150,6 +179,7 @@ impl File {
             .connection
             .prepare_cached("UPDATE clock SET store = ?, wall = ?, boot = ?, uptime = ?")?;
         update.execute((store, wall, boot, uptime))?;
+
         served.memory().clock = Some(now.clone());
         self.mark = now;
         Ok(())

@@ -38,40 +38,40 @@ impl File {
                 rusqlite::version()
             )));
         }
+
         let found = path.metadata().map_err(|error| missing(path, &error))?;
         // SQLite would delete its log.
         if found.is_file() && found.len() == 0 {
             return Err(empty(path));
         }
+
         // The neighbours are beside the target of a link.
         let path = &path.canonicalize().map_err(|error| missing(path, &error))?;
         refuse_single_mount(path)?;
+
         let failed = |error| failure(path, &error);
-        let connection = Connection::open_with_flags(
-            path,
-            OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX,
-        )
-        .map_err(failed)?;
+        let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+        let connection = Connection::open_with_flags(path, flags).map_err(failed)?;
         connection.busy_timeout(timeout).map_err(failed)?;
         connection
             .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)
             .map_err(failed)?;
+
         let number = |name| connection.pragma_query_value(None, name, |row| row.get::<_, i32>(0));
         let is_ours = match number("application_id") {
             Err(error) if error.sqlite_error_code() == Some(ErrorCode::NotADatabase) => false,
             found => found.map_err(failed)? == APPLICATION_ID,
         };
-        check_identity(
-            path,
-            is_ours,
-            if is_ours {
-                number("user_version").map_err(failed)?
-            } else {
-                0
-            },
-        )?;
+        let version = if is_ours {
+            number("user_version").map_err(failed)?
+        } else {
+            0
+        };
+        check_identity(path, is_ours, version)?;
+
         connection.execute_batch(SETTINGS).map_err(failed)?;
         let mark = read_mark(&connection).map_err(failed)?;
+
         Ok(Self {
             connection,
             path: path.to_owned(),
@@ -86,24 +86,18 @@ impl File {
     pub(super) fn open_to_serve(served: &Arc<Served>) -> Result<Self, Error> {
         let path = &served.path;
         let failed = |error| failure(path, &error);
+
         served.check()?;
         served.check_access()?;
-        served.check_repair(|| {
-            let file = Self::connect(path, BUSY_TIMEOUT)?;
-            match file
-                .connection
-                .query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0))
-            {
-                Err(error) if is_damage(&error) => Ok(false),
-                verdict => Ok(verdict.map_err(failed)? == "ok"),
-            }
-        })?;
+        served.check_repair(|| Self::is_intact(path))?;
+
         let file = Self::connect(path, BUSY_TIMEOUT)?;
         // A backup comes without a log.
         file.connection
             .pragma_update(None, "journal_mode", "WAL")
             .map_err(failed)?;
         let mark = read_mark(&file.connection).map_err(failed)?;
+
         // The log may end in a commit whose flush has failed or never began. Linux doesn't try such pages again, and after a power cut
         // their gap would hide all later commits. A full disk must not keep the replays from being served.
         match file.checkpoint() {
@@ -112,6 +106,7 @@ impl File {
             }
             _ => file.checkpoint_on_close(true),
         }
+
         served
             .memory()
             .clock
@@ -122,5 +117,19 @@ impl File {
             mark,
             ..file
         })
+    }
+
+    /// Runs SQLite's quick check, over a connection of its own.
+    fn is_intact(path: &Path) -> Result<bool, Error> {
+        let file = Self::connect(path, BUSY_TIMEOUT)?;
+        let checked = file
+            .connection
+            .query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0));
+
+        match checked {
+            Ok(result) => Ok(result == "ok"),
+            Err(error) if is_damage(&error) => Ok(false),
+            Err(error) => Err(failure(path, &error)),
+        }
     }
 }

@@ -19,39 +19,41 @@ use crate::error::Error;
 pub struct Ownership {
     served: Arc<Served>,
     pub is_new: bool,
-    /// It is on a file of its own, because on some systems it would meet SQLite's locks.
+    /// The lock is on a file of its own, because on some systems it would meet SQLite's locks.
     _lock: fs::File,
 }
 
 impl Ownership {
-    /// Call it before this process has the file open: to close a file ends all locks that the process has on it.
+    /// Locks the file. Call it before this process has the file open: to close a file ends all locks that the process has on it.
     pub fn take(path: &Path, may_create: bool) -> Result<Self, Error> {
-        let wrong =
+        let invalid =
             |why: &dyn std::fmt::Display| Error::invalid(format!("{}: {why}", path.display()));
-        let is_new = path
+
+        let is_missing = path
             .symlink_metadata()
-            .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
-            && may_create
-            && create(path)?;
+            .is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+        let is_new = is_missing && may_create && create(path)?;
+
         let real = path.canonicalize().map_err(|error| missing(path, &error))?;
         refuse_single_mount(&real)?;
         let served = Arc::new(Served::new(real)?);
+
         let lock = OpenOptions::new()
             .create(true)
             .append(true)
             .mode(0o600)
-            .open(beside(&served.path, "-lock"));
-        let lock = lock.map_err(|error| wrong(&format!("can't write beside it: {error}")))?;
+            .open(beside(&served.path, "-lock"))
+            .map_err(|error| invalid(&format!("can't write beside it: {error}")))?;
         match lock.try_lock() {
             Ok(()) => Ok(Self {
                 served,
                 is_new,
                 _lock: lock,
             }),
-            Err(TryLockError::WouldBlock) => Err(wrong(
+            Err(TryLockError::WouldBlock) => Err(invalid(
                 &"another `idempotency run` or `serve-store` has this file: stop it, or use PostgreSQL for several instances",
             )),
-            Err(TryLockError::Error(error)) => Err(wrong(&format!("can't lock it: {error}"))),
+            Err(TryLockError::Error(error)) => Err(invalid(&format!("can't lock it: {error}"))),
         }
     }
 
@@ -65,54 +67,69 @@ impl Ownership {
             .path
             .metadata()
             .is_ok_and(|found| found.mode() & 0o077 != 0);
-        let shared = is_shared
-            .then_some("other users have access to it, and it has responses: `chmod 600` it");
-        shared
-            .into_iter()
-            .chain(risk_of_file_system(&self.served.path))
-            .map(str::to_owned)
-            .collect()
+
+        let mut risks = Vec::new();
+        if is_shared {
+            risks.push(
+                "other users have access to it, and it has responses: `chmod 600` it".to_owned(),
+            );
+        }
+        if let Some(risk) = risk_of_file_system(&self.served.path) {
+            risks.push(risk.to_owned());
+        }
+        risks
     }
 }
 
-/// Returns whether this call has made it. The file appears whole or not at all, so an empty one is never ours.
+/// Returns whether this call has made the file. The file appears whole or not at all, so an empty one is never ours.
 fn create(path: &Path) -> Result<bool, Error> {
-    let wrong = |why: &dyn std::fmt::Display| {
+    let invalid = |why: &dyn std::fmt::Display| {
         Error::invalid(format!("can't create {}: {why}", path.display()))
     };
+
     if beside(path, "-wal").exists() {
-        return Err(wrong(
+        return Err(invalid(
             &"its -wal file is there without it: put the file back, or delete that one to begin without records, after which all retries run again",
         ));
     }
     let folder = path.parent().unwrap_or(path);
     if !folder.exists() {
-        return Err(wrong(&"there is no such folder"));
+        return Err(invalid(&"there is no such folder"));
     }
+
     // A temporary file is private to its owner, and SQLite gives its other files the same mode.
     let draft = tempfile::Builder::new()
         .prefix(".idempotency-")
         .tempfile_in(folder)
-        .map_err(|error| wrong(&error.kind()))?;
-    let fill = || {
-        let (connection, Machine { wall, boot, uptime }) =
-            (Connection::open(draft.path())?, Machine::read());
-        connection.execute_batch(&format!("BEGIN; {SCHEMA}"))?;
-        connection.execute(
-            "INSERT INTO clock VALUES (?1, ?1, ?2, ?3)",
-            (wall, boot, uptime),
-        )?;
-        connection.execute_batch("COMMIT; PRAGMA journal_mode = WAL")?;
-        connection.close().map_err(|(_, error)| error)
-    };
-    fill().map_err(|error| failure(path, &error))?;
-    draft.as_file().sync_all().map_err(|error| wrong(&error))?;
+        .map_err(|error| invalid(&error.kind()))?;
+    write_schema(draft.path()).map_err(|error| failure(path, &error))?;
+    draft
+        .as_file()
+        .sync_all()
+        .map_err(|error| invalid(&error))?;
+
     match draft.persist_noclobber(path) {
-        Ok(_) => fs::File::open(folder)
-            .and_then(|folder| folder.sync_all())
-            .map(|()| true)
-            .map_err(|error| wrong(&error)),
+        Ok(_) => {
+            let synced = fs::File::open(folder).and_then(|folder| folder.sync_all());
+            synced.map_err(|error| invalid(&error))?;
+            Ok(true)
+        }
         Err(lost) if lost.error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
-        Err(lost) => Err(wrong(&lost.error)),
+        Err(lost) => Err(invalid(&lost.error)),
     }
+}
+
+/// Gives an empty file its tables, and starts its clock.
+fn write_schema(path: &Path) -> rusqlite::Result<()> {
+    let connection = Connection::open(path)?;
+    let Machine { wall, boot, uptime } = Machine::read();
+
+    connection.execute_batch(&format!("BEGIN; {SCHEMA}"))?;
+    connection.execute(
+        "INSERT INTO clock VALUES (?1, ?1, ?2, ?3)",
+        (wall, boot, uptime),
+    )?;
+    connection.execute_batch("COMMIT; PRAGMA journal_mode = WAL")?;
+
+    connection.close().map_err(|(_, error)| error)
 }

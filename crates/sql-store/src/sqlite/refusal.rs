@@ -32,23 +32,18 @@ pub fn check_identity(path: &Path, is_ours: bool, version: i32) -> Result<(), Er
 }
 
 pub fn failure(path: &Path, error: &rusqlite::Error) -> Error {
-    let is = |code| error.sqlite_error_code() == Some(code);
-    let (kind, why) = if is(ErrorCode::DatabaseBusy) {
-        (
-            ErrorKind::Conflict,
-            "another program has locked it".to_owned(),
-        )
-    } else if is(ErrorCode::DiskFull) {
-        (ErrorKind::Full, "its disk is full".to_owned())
-    } else if is_damage(error) {
+    if is_damage(error) {
         return damaged(path);
-    } else if is(ErrorCode::SystemIoFailure) {
-        (
+    }
+
+    let (kind, why) = match error.sqlite_error_code() {
+        Some(ErrorCode::DatabaseBusy) => (ErrorKind::Conflict, "another program has locked it"),
+        Some(ErrorCode::DiskFull) => (ErrorKind::Full, "its disk is full"),
+        Some(ErrorCode::SystemIoFailure) => (
             ErrorKind::Unavailable,
-            "its disk fails, or has become read-only".to_owned(),
-        )
-    } else {
-        (ErrorKind::Unavailable, error.to_string())
+            "its disk fails, or has become read-only",
+        ),
+        _ => return Error::unavailable(format!("{}: {error}", path.display())),
     };
     Error::new(kind, format!("{}: {why}", path.display()))
 }

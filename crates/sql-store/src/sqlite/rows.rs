@@ -1,5 +1,6 @@
 //! The statements that read, swap, sweep and count the rows.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use idempotency::clock::Timestamp;
@@ -11,38 +12,41 @@ use crate::backend::{Backend, Listed, Page, Row, Swap, Wanted, signed, timestamp
 use crate::error::{Error, ErrorKind};
 use crate::key::Key;
 
-/// How far the time in the file may be behind, in milliseconds.
-const MARK_LAG: i64 = 1000;
+/// How far the time in the file may be behind.
+const MAX_MARK_LAG_MS: i64 = 1000;
 /// A longer response is read in pieces.
-const INLINE_BYTES: usize = 4096;
+const MAX_INLINE_BYTES: usize = 4096;
 
 impl Backend for File {
     fn read(&mut self, wanted: &[Wanted<'_>]) -> Result<(Vec<Option<Row>>, Now), Error> {
-        self.transact("BEGIN", |own| {
-            Ok((
-                wanted
-                    .iter()
-                    .map(|it| own.read_row(it))
-                    .collect::<Result<_, _>>()?,
-                own.read_time()?,
-            ))
+        self.transact("BEGIN", |file| {
+            let rows = wanted
+                .iter()
+                .map(|wanted| file.read_row(wanted))
+                .collect::<Result<_, _>>()?;
+            let now = file.read_time()?;
+            Ok((rows, now))
         })
     }
 
     fn swap(&mut self, swaps: &[Swap<'_>], within: Duration) -> Result<Vec<bool>, Error> {
         let mut is_late = false;
-        let won = self.transact("BEGIN IMMEDIATE", |own| {
+        let won = self.transact("BEGIN IMMEDIATE", |file| {
             let won = swaps
                 .iter()
-                .map(|swap| own.swap_row(swap))
+                .map(|swap| file.swap_row(swap))
                 .collect::<Result<_, _>>()?;
-            is_late = own.read_at.elapsed() > within;
+
+            is_late = file.read_at.elapsed() > within;
             if is_late {
+                // Any error rolls the transaction back.
                 return Err(rusqlite::Error::InvalidQuery);
             }
-            own.renew_mark(|mark, now| now.store - mark.store >= MARK_LAG)?;
+
+            file.renew_mark(|mark, now| now.store - mark.store >= MAX_MARK_LAG_MS)?;
             Ok(won)
         });
+
         if is_late {
             Err(Error::new(
                 ErrorKind::Conflict,
@@ -53,13 +57,17 @@ impl Backend for File {
         }
     }
 
-    fn sweep(&mut self, now: Timestamp, most: usize) -> Result<usize, Error> {
-        self.transact("BEGIN IMMEDIATE", |own| {
+    fn sweep(&mut self, now: Timestamp, max_rows: usize) -> Result<usize, Error> {
+        const DELETE: &str = "DELETE FROM records WHERE rowid IN (SELECT rowid FROM records WHERE expires <= ? LIMIT ?)";
+        self.transact("BEGIN IMMEDIATE", |file| {
             // The record commands must be able to tell the time from the mark, also while nothing is written.
-            own.renew_mark(|mark, now| now.store - mark.confirmed(now.machine.clone()).store >= MARK_LAG)?;
-            let delete =
-                "DELETE FROM records WHERE rowid IN (SELECT rowid FROM records WHERE expires <= ? LIMIT ?)";
-            own.connection.prepare_cached(delete)?.execute((signed(now.as_millis()), signed(most)))
+            file.renew_mark(|mark, now| {
+                let from_mark = mark.confirmed(now.machine.clone());
+                now.store - from_mark.store >= MAX_MARK_LAG_MS
+            })?;
+
+            let mut delete = file.connection.prepare_cached(DELETE)?;
+            delete.execute((signed(now.as_millis()), signed(max_rows)))
         })
     }
 
@@ -74,8 +82,9 @@ impl Backend for File {
             ORDER BY key LIMIT ?3"
         );
         let [_, last] = page.range;
-        self.transact("BEGIN", |own| {
-            let now = own.read_time()?;
+
+        self.transact("BEGIN", |file| {
+            let now = file.read_time()?;
             let listed = |row: &rusqlite::Row<'_>| {
                 Ok(Listed {
                     key: Key(row.get(0)?),
@@ -83,34 +92,36 @@ impl Backend for File {
                     head: row.get(2)?,
                 })
             };
-            let mut select = own.connection.prepare_cached(&select)?;
+            let mut select = file.connection.prepare_cached(&select)?;
             let rows = select
-                .query_map((page.start(), &last.0, signed(page.most)), listed)?
+                .query_map((page.start(), &last.0, signed(page.max_rows)), listed)?
                 .collect::<Result<_, _>>()?;
             Ok((rows, now))
         })
     }
 
     fn estimate_rows(&mut self) -> Result<u64, Error> {
-        self.transact("BEGIN", |own| own.number("SELECT count(*) FROM records"))
+        self.transact("BEGIN", |file| file.number("SELECT count(*) FROM records"))
     }
 
     fn lack_of_room(&mut self, limit: Option<u64>) -> Result<Option<String>, Error> {
-        let [pages, unused, page_bytes] = self.transact("BEGIN", |own| {
+        let [pages, unused, page_bytes] = self.transact("BEGIN", |file| {
             Ok([
-                own.number("PRAGMA page_count")?,
-                own.number("PRAGMA freelist_count")?,
-                own.number("PRAGMA page_size")?,
+                file.number("PRAGMA page_count")?,
+                file.number("PRAGMA freelist_count")?,
+                file.number("PRAGMA page_size")?,
             ])
         })?;
+
         let path = self.path.display();
-        if let Some(limit) =
-            limit.filter(|limit| pages.saturating_sub(unused) * page_bytes >= *limit)
+        if let Some(limit) = limit
+            && pages.saturating_sub(unused) * page_bytes >= limit
         {
             return Ok(Some(format!(
                 "{path} has reached its limit of {limit} bytes: raise --store-limit, or shorten record_ttl"
             )));
         }
+
         Ok(volume::lack_of_room(&self.path, unused * page_bytes))
     }
 
@@ -131,32 +142,45 @@ impl File {
         let inline = if bytes.is_empty() {
             0
         } else {
-            signed(INLINE_BYTES)
+            signed(MAX_INLINE_BYTES)
         };
-        let read = |row: &rusqlite::Row<'_>| {
-            let length = usize::try_from(row.get::<_, i64>(4)?).unwrap_or_default();
-            let bytes = bytes.start.min(length)..bytes.end.min(length);
-            let mut piece = vec![0; bytes.len()];
-            match row
-                .get_ref(5)?
-                .as_blob_or_null()?
-                .and_then(|whole| whole.get(bytes.clone()))
-            {
-                Some(inline) => piece.copy_from_slice(inline),
-                None if bytes.is_empty() => {}
-                None => self
-                    .connection
-                    .blob_open(MAIN_DB, c"records", c"response", row.get(3)?, true)?
-                    .read_at_exact(&mut piece, bytes.start)?,
-            }
-            Ok(Row {
-                version: row.get(0)?,
-                expires: timestamp(row.get(1)?),
-                head: row.get(2)?,
-                piece,
+
+        select
+            .query_row((&key.0, inline), |row| {
+                let piece = self.read_piece(row, bytes)?;
+                Ok(Row {
+                    version: row.get(0)?,
+                    expires: timestamp(row.get(1)?),
+                    head: row.get(2)?,
+                    piece,
+                })
             })
-        };
-        select.query_row((&key.0, inline), read).optional()
+            .optional()
+    }
+
+    /// The `wanted` bytes that the response has, for a row that [`Self::read_row`] has selected.
+    fn read_piece(
+        &self,
+        row: &rusqlite::Row<'_>,
+        wanted: &Range<usize>,
+    ) -> rusqlite::Result<Vec<u8>> {
+        let length = usize::try_from(row.get::<_, i64>(4)?).unwrap_or_default();
+        let bytes = wanted.start.min(length)..wanted.end.min(length);
+
+        let inline = row.get_ref(5)?.as_blob_or_null()?;
+        if let Some(piece) = inline.and_then(|whole| whole.get(bytes.clone())) {
+            return Ok(piece.to_vec());
+        }
+
+        let mut piece = vec![0; bytes.len()];
+        if !bytes.is_empty() {
+            let rowid = row.get(3)?;
+            let response =
+                self.connection
+                    .blob_open(MAIN_DB, c"records", c"response", rowid, true)?;
+            response.read_at_exact(&mut piece, bytes.start)?;
+        }
+        Ok(piece)
     }
 
     fn swap_row(&self, swap: &Swap<'_>) -> rusqlite::Result<bool> {
@@ -168,10 +192,9 @@ impl File {
             expected,
             ..
         } = swap;
-        let (expires, open_since) = (
-            signed(swap.expires.as_millis()),
-            swap.open_since.map(|time| signed(time.as_millis())),
-        );
+        let expires = signed(swap.expires.as_millis());
+        let open_since = swap.open_since.map(|time| signed(time.as_millis()));
+
         let changed = if expected.is_some() {
             let update = "UPDATE records SET version = ?2, expires = ?3, open_since = ?4, head = ?5, response = coalesce(?6, response)
                 WHERE key = ?1 AND version = ?7";

@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustix::fs::Access;
@@ -24,7 +24,7 @@ const WITH_LOG: u8 = 2;
 
 pub struct Served {
     pub path: PathBuf,
-    /// It must outlive every connection: to close a file ends all locks that the process has on it.
+    /// The handle must outlive every connection: to close a file ends all locks that the process has on it.
     handle: fs::File,
     inode: Inode,
     memory: Mutex<Memory>,
@@ -41,7 +41,8 @@ pub struct Memory {
 impl Served {
     /// Looks without SQLite, which might recover or convert a file of another program.
     pub fn new(path: PathBuf) -> Result<Self, Error> {
-        let wrong = |why: &str| Error::invalid(format!("{}: {why}", path.display()));
+        let invalid = |why: &str| Error::invalid(format!("{}: {why}", path.display()));
+
         let found = path.metadata().map_err(|error| missing(&path, &error))?;
         if !found.is_file() {
             let what = if found.is_dir() {
@@ -49,10 +50,11 @@ impl Served {
             } else {
                 "no regular file"
             };
-            return Err(wrong(&format!(
+            return Err(invalid(&format!(
                 "it is {what}: name a file, such as records.db"
             )));
         }
+
         let handle = fs::File::open(&path).map_err(|error| missing(&path, &error))?;
         let served = Self {
             path: path.clone(),
@@ -60,22 +62,22 @@ impl Served {
             inode: (found.dev(), found.ino()),
             memory: Mutex::default(),
         };
+
         let has_log = served.check_header()?;
         if found.nlink() > 1 {
-            return Err(wrong(
+            return Err(invalid(
                 "it has a hard link, and each name would have a log of its own: remove the link",
             ));
         }
+
         // `VACUUM INTO` writes a file without a log. SQLite would mix the pages of another file's log into it.
-        if !has_log
-            && beside(&path, "-wal")
-                .metadata()
-                .is_ok_and(|log| log.len() > 0)
-        {
-            return Err(wrong(
+        let wal = beside(&path, "-wal");
+        if !has_log && wal.metadata().is_ok_and(|log| log.len() > 0) {
+            return Err(invalid(
                 "it is a backup, and the -wal file beside it belongs to the file that it has replaced: move that away. Nothing was changed",
             ));
         }
+
         served.check_access()?;
         Ok(served)
     }
@@ -98,13 +100,14 @@ impl Served {
                 }
             },
         };
+
         Err(Error::unavailable(format!(
             "{}: {why}",
             self.path.display()
         )))
     }
 
-    /// Whether it has another name now.
+    /// Whether the file has another name now.
     pub fn has_moved(&self) -> bool {
         inode(&self.path) != Some(self.inode)
             && self.handle.metadata().is_ok_and(|found| found.nlink() > 0)
@@ -112,19 +115,17 @@ impl Served {
 
     /// SQLite would open the file all the same, and leave read-only files beside it.
     pub fn check_access(&self) -> Result<(), Error> {
-        let refuses =
-            |path: &Path| path.exists() && rustix::fs::access(path, Access::WRITE_OK).is_err();
-        match ["", "-wal", "-shm"]
-            .map(|suffix| beside(&self.path, suffix))
-            .iter()
-            .find(|path| refuses(path))
-        {
-            Some(path) => Err(Error::invalid(format!(
-                "{}: it is read-only for this user",
-                path.display()
-            ))),
-            None => Ok(()),
+        for suffix in ["", "-wal", "-shm"] {
+            let path = beside(&self.path, suffix);
+            if path.exists() && rustix::fs::access(&path, Access::WRITE_OK).is_err() {
+                return Err(Error::invalid(format!(
+                    "{}: it is read-only for this user",
+                    path.display()
+                )));
+            }
         }
+
+        Ok(())
     }
 
     pub fn note_damage(&self) {
@@ -136,9 +137,11 @@ impl Served {
         &self,
         is_whole: impl FnOnce() -> Result<bool, Error>,
     ) -> Result<(), Error> {
-        let (Some(before), now) = (self.memory().damaged_as_of, self.changed_at()) else {
+        let Some(before) = self.memory().damaged_as_of else {
             return Ok(());
         };
+
+        let now = self.changed_at();
         let is_repaired = now != before && is_whole()?;
         self.memory().damaged_as_of = (!is_repaired).then_some(now);
         if is_repaired {
@@ -158,14 +161,14 @@ impl Served {
     /// Returns whether the file is one with a write-ahead log.
     fn check_header(&self) -> Result<bool, Error> {
         let mut header = [0; HEADER_BYTES];
-        if self
+        let length = self
             .handle
             .read_at(&mut header, 0)
-            .map_err(|error| missing(&self.path, &error))?
-            == 0
-        {
+            .map_err(|error| missing(&self.path, &error))?;
+        if length == 0 {
             return Err(empty(&self.path));
         }
+
         let number = |at: usize| {
             header
                 .get(at..)
@@ -175,6 +178,7 @@ impl Served {
         let is_ours =
             header.starts_with(b"SQLite format 3\0") && number(APPLICATION_AT) == APPLICATION_ID;
         check_identity(&self.path, is_ours, number(VERSION_AT))?;
+
         Ok(header.get(JOURNAL_AT) == Some(&WITH_LOG))
     }
 }

@@ -41,8 +41,8 @@ impl Volume {
 /// The quotas of callers follow from the limit, so it must come before the volume's end. Free space would change with each start.
 pub fn default_size_limit(path: &Path) -> u64 {
     let volume = Volume::of(path).or_else(|| Volume::of(path.parent()?));
-    let room = volume.map_or(u64::MAX, |it| {
-        it.size.saturating_sub(it.reserve() * 3 / 2) / MIB * MIB
+    let room = volume.map_or(u64::MAX, |volume| {
+        volume.size.saturating_sub(volume.reserve() * 3 / 2) / MIB * MIB
     });
     room.clamp(MIB, DEFAULT_SIZE_LIMIT)
 }
@@ -50,17 +50,17 @@ pub fn default_size_limit(path: &Path) -> u64 {
 /// Why the disk has no room for new records. A file never shrinks, so its `unused` bytes are room too, but not for the log.
 pub fn lack_of_room(path: &Path, unused: u64) -> Option<String> {
     let volume = Volume::of(path)?;
-    let (reserve, free) = (
-        volume.reserve(),
-        volume.free.saturating_add(log_bytes(path)),
-    );
-    (free.saturating_add(unused) < reserve || free < reserve / 8).then(|| {
-        format!(
-            "the disk of {} has less than {} MiB free",
-            path.display(),
-            reserve.div_ceil(MIB)
-        )
-    })
+    let reserve = volume.reserve();
+    let free = volume.free.saturating_add(log_bytes(path));
+    if free.saturating_add(unused) >= reserve && free >= reserve / 8 {
+        return None;
+    }
+
+    Some(format!(
+        "the disk of {} has less than {} MiB free",
+        path.display(),
+        reserve.div_ceil(MIB)
+    ))
 }
 
 pub fn risk_of_log(path: &Path) -> Option<&'static str> {
@@ -75,22 +75,28 @@ fn log_bytes(path: &Path) -> u64 {
 
 /// `path` has no link in it. Only Linux tells its mounts.
 pub fn refuse_single_mount(path: &Path) -> Result<(), Error> {
-    let escape = |text: String, special: char| {
-        text.replace(special, &format!("\\{:03o}", u32::from(special)))
-    };
-    let own = ['\\', ' ', '\t', '\n']
-        .into_iter()
-        .fold(path.to_string_lossy().into_owned(), escape);
+    let mount_point = escape_for_mountinfo(path);
     let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
-    let is_own = |mount: &str| mount.split(' ').nth(4) == Some(&own);
-    if path.is_file() && String::from_utf8_lossy(&mounts).lines().any(is_own) {
+    let is_of_path = |mount: &str| mount.split(' ').nth(4) == Some(&mount_point);
+
+    if path.is_file() && String::from_utf8_lossy(&mounts).lines().any(is_of_path) {
         return Err(Error::invalid(format!(
             "{}: it is mounted as one file, so its -wal file with the latest records would stay in this container: mount its \
              folder. If a container has served it so, stop that one in order, which moves those records into the file",
             path.display()
         )));
     }
+
     Ok(())
+}
+
+/// The kernel writes white space and backslashes in a mount point as octal escapes.
+fn escape_for_mountinfo(path: &Path) -> String {
+    let mut text = path.to_string_lossy().into_owned();
+    for special in ['\\', ' ', '\t', '\n'] {
+        text = text.replace(special, &format!("\\{:03o}", u32::from(special)));
+    }
+    text
 }
 
 #[cfg(target_os = "linux")]
@@ -107,6 +113,7 @@ pub fn risk_of_file_system(path: &Path) -> Option<&'static str> {
     ];
     const MEMORY: [u64; 2] = [0x0102_1994, 0x8584_58f6];
     const OVERLAY: u64 = 0x794c_7630;
+
     let kind = u64::try_from(i128::from(rustix::fs::statfs(path).ok()?.f_type)).ok()?;
     if NETWORK.contains(&kind) {
         Some(

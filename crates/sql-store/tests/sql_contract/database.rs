@@ -111,7 +111,7 @@ impl Database {
                 range,
                 after: None,
                 only_open: false,
-                most: 100_000,
+                max_rows: 100_000,
             })
             .unwrap()
             .0
@@ -148,9 +148,9 @@ impl Backend for Connection {
         (self.hook)(&mut || self.inner.swap(swaps, PATIENCE))
     }
 
-    fn sweep(&mut self, now: Timestamp, most: usize) -> Result<usize, Error> {
+    fn sweep(&mut self, now: Timestamp, max_rows: usize) -> Result<usize, Error> {
         self.inner
-            .sweep(now, most)
+            .sweep(now, max_rows)
             .inspect(|rows| self.sweeps.lock().unwrap().push(*rows))
     }
 
