@@ -53,11 +53,9 @@ impl Answer {
 
     pub fn of(draft: Draft<'_>, rule: &Rc<Rule>) -> Result<Self, Error> {
         Self::check_rule(rule)?;
-        let Draft {
-            labels,
-            grpc_status,
-            ..
-        } = draft;
+
+        let labels = draft.labels;
+        let grpc_status = draft.grpc_status;
         let Response {
             status,
             headers,
@@ -65,6 +63,7 @@ impl Answer {
             trailers,
         } = draft.response(rule)?;
         let body = body.unwrap_or_default();
+
         if body.len() as u64 > rule.max_response_body_bytes {
             return Err(Error::invalid(format!(
                 "{}: {} bytes, and the rule stores at most max_response_body_bytes, {}",
@@ -73,42 +72,59 @@ impl Answer {
                 rule.max_response_body_bytes
             )));
         }
-        let doubt = broken_json(&headers, &body).filter(|_| grpc_status.is_none());
-        let doubt = doubt.map(|why| format!("{}: it is no valid JSON: {why}", labels.body));
+
+        let doubt = match grpc_status {
+            Some(_) => None,
+            None => broken_json(&headers, &body)
+                .map(|why| format!("{}: it is no valid JSON: {why}", labels.body)),
+        };
+
         let mut left_out = Vec::new();
-        let (headers, trailers) = (
-            kept(&headers, rule, &mut left_out),
-            kept(&trailers, rule, &mut left_out),
-        );
-        let too_large = |label: &str, what: &str| {
-            Error::invalid(format!("{label}: the {what} are too large for a replay"))
-        };
-        let encoder = ResponseEncoder::begin(status, headers.iter(), None)
-            .filter(|_| fit_a_reply(headers.iter()));
-        let mut encoder = encoder.ok_or_else(|| too_large(labels.header, "headers"))?;
-        encoder.push(&body);
-        let encoded = if trailers.is_empty() {
-            encoder.finish()
-        } else {
-            // Without a body, a replay has both in its head.
-            let fits = fit_a_reply(headers.iter().chain(trailers.iter()));
-            encoder
-                .finish_with_trailers(trailers.iter())
-                .filter(|_| fits)
-                .ok_or_else(|| too_large(labels.trailer, "trailers"))?
-        };
-        let (lines, body_bytes) = (headers.len(), body.len());
+        let headers = kept(&headers, rule, &mut left_out);
+        let trailers = kept(&trailers, rule, &mut left_out);
+        let encoded = encode(status, &headers, &body, &trailers, &labels)?;
+
         Ok(Self {
             rule: Rc::clone(rule),
             status,
             grpc_status,
-            lines,
-            body_bytes,
+            lines: headers.len(),
+            body_bytes: body.len(),
             encoded,
             left_out,
             doubt,
         })
     }
+}
+
+/// Encodes a response for the store, unless its headers or trailers are too large for a replay.
+fn encode(
+    status: u16,
+    headers: &HeaderBlock,
+    body: &[u8],
+    trailers: &HeaderBlock,
+    labels: &Labels,
+) -> Result<Vec<u8>, Error> {
+    let mut encoder = match ResponseEncoder::begin(status, headers.iter(), None) {
+        Some(encoder) if fit_a_reply(headers.iter()) => encoder,
+        _ => return Err(too_large(labels.header, "headers")),
+    };
+    encoder.push(body);
+
+    if trailers.is_empty() {
+        return Ok(encoder.finish());
+    }
+
+    // Without a body, a replay has both in its head.
+    let fits = fit_a_reply(headers.iter().chain(trailers.iter()));
+    match encoder.finish_with_trailers(trailers.iter()) {
+        Some(encoded) if fits => Ok(encoded),
+        _ => Err(too_large(labels.trailer, "trailers")),
+    }
+}
+
+fn too_large(label: &str, what: &str) -> Error {
+    Error::invalid(format!("{label}: the {what} are too large for a replay"))
 }
 
 /// Returns the lines that the rule stores, and adds the names of the others to `left_out`.
@@ -118,51 +134,45 @@ fn kept(given: &[Line], rule: &Rule, left_out: &mut Vec<String>) -> HeaderBlock 
     let kept = HeaderBlock::from_pairs(
         kept_headers(&block, rule).filter(|(name, _)| !name.starts_with(b"access-control-")),
     );
-    left_out.extend(
-        given
-            .iter()
-            .map(|(name, _)| name)
-            .filter(|name| kept.first(name).is_none())
-            .cloned(),
-    );
+
+    for (name, _) in given {
+        if kept.first(name).is_none() {
+            left_out.push(name.clone());
+        }
+    }
     kept
 }
 
 impl Draft<'_> {
     fn response(self, rule: &Rule) -> Result<Response, Error> {
         let labels = &self.labels;
-        let lines = |label, lines: &[String]| {
-            lines
-                .iter()
-                .map(|line| parse_line(label, line))
-                .collect::<Result<Vec<_>, _>>()
-        };
         let mut response = Response {
             status: if self.grpc_status.is_some() {
                 200
             } else {
                 self.status
             },
-            headers: lines(labels.header, self.headers)?,
+            headers: parse_lines(labels.header, self.headers)?,
             body: self.body,
-            trailers: lines(labels.trailer, self.trailers)?,
+            trailers: parse_lines(labels.trailer, self.trailers)?,
         };
-        match self.grpc_status {
+
+        let completed = match self.grpc_status {
             Some(code) => {
                 grpc_answer::complete(&mut response, code, self.grpc_message, rule, labels)
             }
             None => complete_http(&mut response, rule, labels),
-        }
-        .map_err(Error::invalid)?;
+        };
+        completed.map_err(Error::invalid)?;
+
         Ok(response)
     }
 }
 
 fn complete_http(response: &mut Response, rule: &Rule, labels: &Labels) -> Result<(), String> {
-    let (status, body) = (
-        response.status,
-        response.body.as_deref().unwrap_or_default(),
-    );
+    let status = response.status;
+    let body = response.body.as_deref().unwrap_or_default();
+
     if !(200..=599).contains(&status) || rule.statuses.meaning(status) != StatusMeaning::Replay {
         return Err(format!(
             "{}: {status} is not one that rule {:?} replays: see its replay_statuses and release_statuses",
@@ -182,6 +192,7 @@ fn complete_http(response: &mut Response, rule: &Rule, labels: &Labels) -> Resul
             labels.trailer
         ));
     }
+
     if is_json(body) {
         response.content_type_or("application/json");
     }
@@ -194,27 +205,32 @@ fn is_json(body: &[u8]) -> bool {
         && serde_json::from_slice::<IgnoredAny>(body).is_ok()
 }
 
-/// The mistake in a body that looks like JSON, or is declared so. It has a position, and nothing of the body.
+/// The syntax error in a body that looks like JSON, or is declared so. It has a position, and nothing of the body.
 fn broken_json(headers: &[Line], body: &[u8]) -> Option<serde_json::Error> {
-    let header = |name: &str| {
-        headers
-            .iter()
-            .find(|(own, _)| own == name)
-            .map(|(_, value)| value.to_ascii_lowercase())
-    };
-    let is_meant = match header("content-type") {
-        Some(declared) => ["/json", "+json"].iter().any(|end| {
-            declared
-                .split(';')
-                .next()
-                .is_some_and(|it| it.trim().ends_with(end))
-        }),
+    let is_meant_as_json = match header(headers, "content-type") {
+        Some(content_type) => is_json_type(content_type),
         None => matches!(body.trim_ascii_start(), [b'{' | b'[', ..]),
     };
-    let is_plain = !body.is_empty() && header("content-encoding").is_none();
-    serde_json::from_slice::<IgnoredAny>(body)
-        .err()
-        .filter(|_| is_meant && is_plain)
+    if !is_meant_as_json || body.is_empty() || header(headers, "content-encoding").is_some() {
+        return None;
+    }
+
+    serde_json::from_slice::<IgnoredAny>(body).err()
+}
+
+fn header<'a>(headers: &'a [Line], wanted: &str) -> Option<&'a str> {
+    let (_, value) = headers.iter().find(|(name, _)| name == wanted)?;
+    Some(value)
+}
+
+fn is_json_type(content_type: &str) -> bool {
+    let media_type = content_type.split(';').next().unwrap_or_default();
+    let media_type = media_type.trim().to_ascii_lowercase();
+    media_type.ends_with("/json") || media_type.ends_with("+json")
+}
+
+fn parse_lines(label: &str, lines: &[String]) -> Result<Vec<Line>, Error> {
+    lines.iter().map(|line| parse_line(label, line)).collect()
 }
 
 /// Parses a header (RFC 9110 sections 5.1 and 5.5) and lowercases its name, as Envoy does.
@@ -224,6 +240,7 @@ fn parse_line(label: &str, line: &str) -> Result<Line, Error> {
             "{label}: expected 'name: value', without control characters"
         ))
     };
+
     let (name, value) = line.split_once(':').ok_or_else(refused)?;
     let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
     let value = value.trim_matches([' ', '\t']);
@@ -233,5 +250,6 @@ fn parse_line(label: &str, line: &str) -> Result<Line, Error> {
     {
         return Err(refused());
     }
+
     Ok((name.to_ascii_lowercase(), value.to_owned()))
 }

@@ -26,6 +26,7 @@ pub fn line(
     } else {
         None
     };
+
     json!({
         "event": "audit",
         "time": moment(clock::unix_ms()),

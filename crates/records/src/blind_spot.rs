@@ -67,6 +67,7 @@ impl BlindSpot {
             }
             Self::Completed { .. } | Self::OtherRules => (None, None),
         };
+
         json!({ "why": self.word(), "name": name, "records": records, "message": self.to_string() })
     }
 }
@@ -74,22 +75,19 @@ impl BlindSpot {
 /// What follows "not searched:".
 impl fmt::Display for BlindSpot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let some = |count: &usize, kind: &str| {
-            format!("{count} {kind}record{}", if *count == 1 { "" } else { "s" })
-        };
         match self {
             Self::Unlabelled { label, records } => {
                 write!(
                     f,
                     "the {} of {}, where none is stored",
                     plain::text(label),
-                    some(records, "unresolved ")
+                    count_records(records, "unresolved ")
                 )
             }
             Self::Sealed { key_id, records } => write!(
                 f,
                 "the labels of {}, encrypted with the key {}, which is not at hand: the variable that `protect.keys` names for it is unset or wrong",
-                some(records, "unresolved "),
+                count_records(records, "unresolved "),
                 plain::text(key_id)
             ),
             Self::Completed { were_read: true } => {
@@ -98,19 +96,19 @@ impl fmt::Display for BlindSpot {
             Self::Completed { were_read: false } => {
                 f.write_str("completed records, which have no labels")
             }
-            Self::Unreadable { records } => f.write_str(&some(records, "unreadable ")),
+            Self::Unreadable { records } => f.write_str(&count_records(records, "unreadable ")),
             Self::Denied { records } => {
                 write!(
                     f,
                     "{} that the user needs the permission +getrange to read",
-                    some(records, "")
+                    count_records(records, "")
                 )
             }
             Self::Moved { records } => {
                 write!(
                     f,
                     "{} that moved to another server meanwhile: search again",
-                    some(records, "")
+                    count_records(records, "")
                 )
             }
             Self::OtherRules => f.write_str(
@@ -118,4 +116,9 @@ impl fmt::Display for BlindSpot {
             ),
         }
     }
+}
+
+/// Such as "1 record" or "2 unreadable records". `kind` is empty, or ends with a space.
+fn count_records(count: &usize, kind: &str) -> String {
+    format!("{count} {kind}record{}", if *count == 1 { "" } else { "s" })
 }

@@ -62,7 +62,7 @@ impl Change<'_> {
         }
     }
 
-    /// The same as a message.
+    /// What has happened to the record afterwards, as a message.
     pub const fn result(&self) -> &'static str {
         match self {
             Self::Resolve {
@@ -109,6 +109,7 @@ impl Change<'_> {
             }
             (State::Failed { .. } | State::Abandoned { .. }, _) | (_, Self::Forget { .. }) => return Ok(()),
         };
+
         Err(Error::refused(why))
     }
 }
@@ -127,11 +128,13 @@ impl Completion {
             fingerprint,
             attempt: 0,
         };
+
         // Filters that can't inflate a response still read hashes.
         let response = match found.form {
             RecordFormat::Hash => answer.encoded.clone(),
             RecordFormat::Compact => compress(answer.encoded.clone()),
         };
+
         Ok(Self {
             owner,
             response: protection.seal(&claim_ref, response, Timestamp::default()),

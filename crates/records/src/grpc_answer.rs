@@ -10,9 +10,10 @@ use idempotency_grpc as grpc;
 use crate::response::{Labels, Response};
 
 pub fn parse_code(text: &str) -> Result<Code, String> {
-    let code = text
-        .parse()
-        .map_or_else(|_| Code::from_name(text), Code::from_number);
+    let code = match text.parse() {
+        Ok(number) => Code::from_number(number),
+        Err(_) => Code::from_name(text),
+    };
     code.ok_or_else(|| format!("expected one of {}", Code::ALL.map(Code::name).join(", ")))
 }
 
@@ -30,14 +31,17 @@ pub(crate) fn complete(
         header,
         ..
     } = labels;
+
     check_rule(code, rule, labels).map_err(|why| format!("{grpc_status}: {why}"))?;
     check_metadata(response, labels)?;
+
     let content_type = response.content_type_or(grpc::CONTENT_TYPE);
     if !grpc::is_grpc(content_type.as_bytes()) {
         return Err(format!(
             "{header}: the content-type of a call is application/grpc, or application/grpc+FORMAT"
         ));
     }
+
     response.body = match (code == Code::Ok, &response.body) {
         (true, Some(message)) => Some(framed(message, &content_type, labels)?),
         (true, None) => {
@@ -53,12 +57,15 @@ pub(crate) fn complete(
         }
         (false, None) => None,
     };
+
     response
         .trailers
         .push((STATUS.to_owned(), code.number().to_string()));
-    response
-        .trailers
-        .extend(text.map(|text| ("grpc-message".to_owned(), encode_message(text))));
+    if let Some(text) = text {
+        response
+            .trailers
+            .push(("grpc-message".to_owned(), encode_message(text)));
+    }
     Ok(())
 }
 
@@ -70,11 +77,13 @@ fn check_rule(code: Code, rule: &Rule, labels: &Labels) -> Result<(), String> {
             labels.status
         ));
     };
+
     if calls.meaning(code.number()) != StatusMeaning::Replay {
         return Err(format!(
             "{code} is not one that rule {name:?} replays: see its grpc_replay_statuses"
         ));
     }
+
     let is_needed = |dropped: &&String| ["content-type", STATUS].contains(&dropped.as_str());
     match rule.drop_response_headers.iter().find(is_needed) {
         Some(dropped) => Err(format!(
@@ -89,22 +98,26 @@ fn check_metadata(response: &Response, labels: &Labels) -> Result<(), String> {
         (STATUS, labels.grpc_status),
         ("grpc-message", labels.grpc_message),
     ];
+
     for (name, value) in response.headers.iter().chain(&response.trailers) {
         if let Some((_, label)) = of_the_status.iter().find(|(field, _)| field == name) {
             return Err(format!("{name}: give it with {label}"));
         }
-        let is_base64 = |part: &str| {
-            STANDARD_NO_PAD
-                .decode(part.trim().trim_end_matches('='))
-                .is_ok()
-        };
+
         if name.ends_with("-bin") && !value.split(',').all(is_base64) {
             return Err(format!(
                 "{name}: expected base64, as in all metadata whose name ends with -bin"
             ));
         }
     }
+
     Ok(())
+}
+
+fn is_base64(text: &str) -> bool {
+    STANDARD_NO_PAD
+        .decode(text.trim().trim_end_matches('='))
+        .is_ok()
 }
 
 fn framed(message: &[u8], content_type: &str, labels: &Labels) -> Result<Vec<u8>, String> {
@@ -120,5 +133,6 @@ fn framed(message: &[u8], content_type: &str, labels: &Labels) -> Result<Vec<u8>
             )
         });
     }
+
     grpc::frame(message).ok_or_else(|| "the message is too long for gRPC".to_owned())
 }

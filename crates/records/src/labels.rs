@@ -41,7 +41,7 @@ impl Labels {
         match (part, serde_json::from_str(json)) {
             (LabelPart::Request, Ok(Value::Object(values))) => self.values.extend(values),
             (LabelPart::Error, Ok(text @ Value::String(_))) => {
-                drop(self.values.insert("error".to_owned(), text))
+                self.values.insert("error".to_owned(), text);
             }
             (LabelPart::Request | LabelPart::Error, _) => {}
         }
@@ -54,7 +54,7 @@ impl Labels {
             .find_map(|(_, text)| label_sealed_with(text))
     }
 
-    /// Whether they have the whole key and say whose it is. Only then can a service tell which request is meant.
+    /// Whether the labels have the whole key and say whose it is. Only then can a service tell which request is meant.
     pub fn identify_request(&self) -> bool {
         self.values.get("key").is_some_and(Value::is_string) && self.values.contains_key("caller")
     }
@@ -70,12 +70,13 @@ impl Labels {
     /// Names and values for people: the request first, then the operator's own values, then the error.
     pub fn shown(&self) -> Vec<(&str, String)> {
         const FIRST: [&str; 4] = ["method", "path", "key", "caller"];
-        let own = self
+        let custom = self
             .values
             .keys()
             .map(String::as_str)
             .filter(|name| !FIRST.contains(name) && *name != "error");
-        let names = FIRST.into_iter().chain(own).chain(["error"]);
+
+        let names = FIRST.into_iter().chain(custom).chain(["error"]);
         names
             .map(|name| (name, self.texts(name).join(", ")))
             .filter(|(_, text)| !text.is_empty())

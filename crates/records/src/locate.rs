@@ -22,27 +22,7 @@ pub fn store_keys(rule: &Rule, key_prefix: &str, key: &str, caller: &[&str]) -> 
     if parts.len() != caller.len() {
         return BTreeSet::new();
     }
-    let mut callers = vec![CallerValues::default()];
-    for (part, text) in parts.into_iter().zip(caller) {
-        let with = |values: &CallerValues, kind| {
-            let mut values = values.clone();
-            values
-                .put(part, kind, text.as_bytes().to_vec())
-                .ok()
-                .map(|()| values)
-        };
-        let number = if attribute_path(part).contains(&"filter_metadata") {
-            ValueKind::Number
-        } else {
-            ValueKind::Integer
-        };
-        let kinds = [ValueKind::Text, number, ValueKind::Boolean];
-        callers = callers
-            .iter()
-            .flat_map(|values| kinds.map(|kind| with(values, kind)))
-            .flatten()
-            .collect();
-    }
+
     // The rule's policy is for each part of a joined key, and not for the whole.
     let policy = KeyPolicy {
         max_length: usize::MAX,
@@ -50,28 +30,57 @@ pub fn store_keys(rule: &Rule, key_prefix: &str, key: &str, caller: &[&str]) -> 
         ..rule.key
     };
     let as_sent = parse_key([key.as_bytes()], &policy).ok().flatten();
-    let keys = [
-        as_sent,
-        IdempotencyKey::from_value(key.as_bytes(), &policy).ok(),
-    ];
-    let scopes = callers.iter().filter_map(|values| values.scope(rule).ok());
-    scopes
-        .flat_map(|scope| {
-            keys.iter()
-                .flatten()
-                .map(move |key| StoreKey::under(rule, &scope, key).hex())
-        })
-        .map(|digits| [key_prefix, &digits].concat())
-        .collect()
+    let as_value = IdempotencyKey::from_value(key.as_bytes(), &policy).ok();
+
+    let mut store_keys = BTreeSet::new();
+    for values in possible_callers(&parts, caller) {
+        let Ok(scope) = values.scope(rule) else {
+            continue;
+        };
+        for key in [&as_sent, &as_value].into_iter().flatten() {
+            let digits = StoreKey::under(rule, &scope, key).hex();
+            store_keys.insert([key_prefix, &digits].concat());
+        }
+    }
+    store_keys
+}
+
+/// Every combination of the types that the texts of a caller may have had.
+fn possible_callers(parts: &[&ScopePart], texts: &[&str]) -> Vec<CallerValues> {
+    let mut callers = vec![CallerValues::default()];
+
+    for (part, text) in parts.iter().zip(texts) {
+        let number = if attribute_path(part).contains(&"filter_metadata") {
+            ValueKind::Number
+        } else {
+            ValueKind::Integer
+        };
+
+        for caller in std::mem::take(&mut callers) {
+            for kind in [ValueKind::Text, number, ValueKind::Boolean] {
+                let mut extended = caller.clone();
+                if extended.put(part, kind, text.as_bytes().to_vec()).is_ok() {
+                    callers.push(extended);
+                }
+            }
+        }
+    }
+
+    callers
 }
 
 /// Whether a record's labels prove that none of these rules has made it, as if another application with its own `namespace` has.
 /// [Reveal](crate::seal::reveal_labels) the labels first.
 pub fn is_foreign(found: &Found, rules: &[Rc<Rule>]) -> bool {
-    let (labels, name) = (&found.labels, &found.redis_key);
-    let ([key], true) = (&*labels.texts("key"), labels.identify_request()) else {
+    let labels = &found.labels;
+    if !labels.identify_request() {
+        return false;
+    }
+    let [key] = *labels.texts("key") else {
         return false;
     };
+
+    let name = &found.redis_key;
     let prefix = name
         .get(..name.len().saturating_sub(DIGITS))
         .unwrap_or_default();
@@ -114,6 +123,33 @@ pub enum ValueKind {
     Boolean,
 }
 
+impl ValueKind {
+    /// The bytes that the host has for a value, or `None` if its text is not of this kind.
+    fn serialize(self, text: &[u8]) -> Option<Vec<u8>> {
+        Some(match self {
+            Self::Text => text.to_vec(),
+            Self::Number => parse::<f64>(text)?.to_le_bytes().to_vec(),
+            Self::Integer => parse::<i64>(text)?.to_le_bytes().to_vec(),
+            Self::Boolean => vec![u8::from(parse::<bool>(text)?)],
+        })
+    }
+
+    /// The value in metadata, for a text that [`Self::serialize`] accepts.
+    fn to_protobuf(self, text: &[u8]) -> protobuf::Kind {
+        match self {
+            Self::Text => protobuf::Kind::StringValue(String::from_utf8_lossy(text).into_owned()),
+            Self::Boolean => protobuf::Kind::BoolValue(parse(text).unwrap_or_default()),
+            Self::Number | Self::Integer => {
+                protobuf::Kind::NumberValue(parse(text).unwrap_or_default())
+            }
+        }
+    }
+}
+
+fn parse<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
+    std::str::from_utf8(text).ok()?.parse().ok()
+}
+
 /// The values of a scope, as a request would have had them.
 #[derive(Default, Clone)]
 pub struct CallerValues {
@@ -134,22 +170,24 @@ impl Metadata {
         let [filter, parents @ .., name] = path else {
             return;
         };
-        let mut members = &mut self
+
+        let mut fields = &mut self
             .filter_metadata
             .entry((*filter).to_owned())
             .or_default()
             .fields;
         for parent in parents {
-            let parent = members.entry((*parent).to_owned()).or_default();
+            let parent = fields.entry((*parent).to_owned()).or_default();
             if !matches!(parent.kind, Some(protobuf::Kind::StructValue(_))) {
                 parent.kind = Some(protobuf::Kind::StructValue(Struct::default()));
             }
             let Some(protobuf::Kind::StructValue(below)) = &mut parent.kind else {
                 return;
             };
-            members = &mut below.fields;
+            fields = &mut below.fields;
         }
-        members.insert((*name).to_owned(), prost_types::Value { kind: Some(value) });
+
+        fields.insert((*name).to_owned(), prost_types::Value { kind: Some(value) });
     }
 }
 
@@ -170,54 +208,44 @@ impl CallerValues {
     pub fn put(&mut self, part: &ScopePart, kind: ValueKind, value: Vec<u8>) -> Result<(), Error> {
         let path = attribute_path(part);
         if path.is_empty() {
-            if kind != ValueKind::Text {
-                return Err(Error::invalid(format!("--scope: {} is text", label(part))));
-            }
-            self.headers.push(if let ScopePart::Cookie(name) = part {
-                (
-                    "cookie".to_owned(),
-                    [name.as_bytes(), b"=", &value].concat(),
-                )
-            } else {
-                (part_name(part), value)
-            });
-            return Ok(());
+            return self.put_header(part, kind, value);
         }
-        let text = || std::str::from_utf8(&value).ok();
-        let bytes = match kind {
-            ValueKind::Text => Some(value.clone()),
-            ValueKind::Number => {
-                text().and_then(|text| Some(text.parse::<f64>().ok()?.to_le_bytes().to_vec()))
-            }
-            ValueKind::Integer => {
-                text().and_then(|text| Some(text.parse::<i64>().ok()?.to_le_bytes().to_vec()))
-            }
-            ValueKind::Boolean => {
-                text().and_then(|text| Some(vec![u8::from(text.parse::<bool>().ok()?)]))
-            }
-        };
-        let bytes = bytes.ok_or_else(|| {
-            Error::invalid(format!(
+
+        let Some(bytes) = kind.serialize(&value) else {
+            return Err(Error::invalid(format!(
                 "--scope: the value of {} is not of that kind",
                 label(part)
-            ))
-        })?;
+            )));
+        };
+
         if let ["metadata", "filter_metadata", below @ ..] = path.as_slice() {
-            let value = match kind {
-                ValueKind::Text => {
-                    protobuf::Kind::StringValue(String::from_utf8_lossy(&value).into_owned())
-                }
-                ValueKind::Boolean => protobuf::Kind::BoolValue(bytes == [1]),
-                ValueKind::Number | ValueKind::Integer => protobuf::Kind::NumberValue(
-                    text()
-                        .and_then(|text| text.parse().ok())
-                        .unwrap_or_default(),
-                ),
-            };
-            self.metadata.put(below, value);
+            self.metadata.put(below, kind.to_protobuf(&value));
         }
-        self.attributes
-            .push((path.into_iter().map(str::to_owned).collect(), bytes));
+
+        let path = path.into_iter().map(str::to_owned).collect();
+        self.attributes.push((path, bytes));
+        Ok(())
+    }
+
+    fn put_header(
+        &mut self,
+        part: &ScopePart,
+        kind: ValueKind,
+        value: Vec<u8>,
+    ) -> Result<(), Error> {
+        if kind != ValueKind::Text {
+            return Err(Error::invalid(format!("--scope: {} is text", label(part))));
+        }
+
+        let header = if let ScopePart::Cookie(name) = part {
+            (
+                "cookie".to_owned(),
+                [name.as_bytes(), b"=", &value].concat(),
+            )
+        } else {
+            (part_name(part), value)
+        };
+        self.headers.push(header);
         Ok(())
     }
 }
@@ -227,6 +255,7 @@ impl Attributes for CallerValues {
         if path == ["metadata"] {
             return Some(self.metadata.encode_to_vec());
         }
+
         self.attributes
             .iter()
             .find(|(known, _)| known == path)

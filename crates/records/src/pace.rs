@@ -17,7 +17,7 @@ const LATE: Duration = Duration::from_millis(200);
 /// Which pass goes first.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
-    /// It is short, and an operator waits for it.
+    /// The pass is short, and an operator waits for it.
     Urgent,
     Usual,
 }
@@ -37,6 +37,7 @@ impl Pace {
         let Some(rest) = self.0.get(server) else {
             return Duration::ZERO;
         };
+
         let owed = rest.until.saturating_duration_since(now);
         if priority == Priority::Usual && rest.reserved_until.is_some_and(|until| now < until) {
             owed + GIVE_WAY

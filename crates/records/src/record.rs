@@ -50,13 +50,19 @@ impl State {
         }
     }
 
+    fn unreadable(why: &str) -> Self {
+        Self::Unreadable {
+            why: why.to_owned(),
+        }
+    }
+
     pub(crate) fn of_other_fingerprint() -> Self {
         Self::Unreadable {
             why: format!("its fingerprint's version is not {FINGERPRINT_VERSION}"),
         }
     }
 
-    /// Whether it is without a response.
+    /// Whether the record is without a response.
     pub const fn is_open(&self) -> bool {
         matches!(
             self,
@@ -165,20 +171,17 @@ impl Found {
             has_response: false,
         };
         Self {
-            state: State::Unreadable {
-                why: why.to_owned(),
-            },
+            state: State::unreadable(why),
             ..interpret(key, nothing, expires_in, 0)
         }
     }
 
-    /// What it was before its first resolution.
+    /// The record's state before its first resolution.
     pub(crate) fn unresolved_state(&self) -> String {
-        let earlier = self
-            .resolved
-            .as_ref()
-            .filter(|_| self.state == State::Completed);
-        earlier.map_or_else(|| self.state.words(), |resolved| resolved.from.clone())
+        match &self.resolved {
+            Some(resolved) if self.state == State::Completed => resolved.from.clone(),
+            _ => self.state.words(),
+        }
     }
 
     /// Whether the user's rights hide this record.
@@ -187,102 +190,119 @@ impl Found {
     }
 }
 
-pub fn interpret(key: &str, stored: Stored, expires_in: Option<Duration>, now: u64) -> Found {
-    let Stored {
-        form,
-        mut fields,
-        has_response,
-    } = stored;
-    let response = fields.remove("response");
-    let text = |name: &str| {
-        fields
-            .get(name)
-            .map(|bytes| String::from_utf8_lossy(bytes).into_owned())
-    };
-    let (format, state, owner, attempt) =
-        (text("v"), text("state"), text("owner"), text("attempt"));
-    let (lease_until, created, reason) = (text("lease_until"), text("created"), text("reason"));
-    let (fingerprint, fingerprint_version) = (text("fingerprint"), text("fingerprint_version"));
-    let (resolved_at, response_until) = (text("resolved_at"), text("response_until"));
-    let word = |name: &str| text(name).unwrap_or_default();
-    let (from, by, note) = (
-        word("resolved_from"),
-        word("resolved_by"),
-        word("resolved_note"),
-    );
-    let (rule, trace, request) = (word("rule"), word("trace"), word("request"));
-    let number = |text: &Option<String>| text.as_deref().and_then(|text| text.parse::<u64>().ok());
-    let mut reasons = word("status")
-        .parse()
-        .ok()
-        .map(Reason::Status)
-        .into_iter()
-        .chain(Reason::ALL);
-    let reason = reason.and_then(|word| reasons.find(|reason| reason.as_str() == word));
-    let is_hash = |text: &str| {
-        text.len() == 64
-            && text
-                .bytes()
-                .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
-    };
-    let unreadable = |why: &str| State::Unreadable {
-        why: why.to_owned(),
-    };
-    let state = if format.is_none() {
-        unreadable("another program wrote this hash")
-    } else if form == RecordFormat::Hash && format.as_deref() != Some(FORMAT) {
-        State::Unreadable {
-            why: format!("its format is not {FORMAT}"),
-        }
-    } else if fingerprint_version != Some(FINGERPRINT_VERSION.to_string()) {
-        State::of_other_fingerprint()
-    } else if !fingerprint.as_deref().is_some_and(is_hash) {
-        unreadable("it has no fingerprint")
-    } else if owner.is_none() || number(&attempt).is_none() || number(&created).is_none() {
-        unreadable("a field is missing")
-    } else {
-        match (state.as_deref(), number(&lease_until), reason) {
-            (Some("in_flight"), Some(until), _) => State::of_lease(until, now),
-            (Some("completed"), _, _) if has_response => State::Completed,
-            (Some("failed"), _, Some(reason)) => State::Failed { reason },
-            (Some("completed"), _, _) => unreadable("its response is missing"),
-            (Some(_) | None, _, _) => unreadable("its state is unknown or incomplete"),
-        }
-    };
+/// Interprets what Redis holds under `key`. `now` is the time of Redis in milliseconds.
+pub fn interpret(key: &str, mut stored: Stored, expires_in: Option<Duration>, now: u64) -> Found {
+    let response = stored.fields.remove("response");
+    let state = stored.state(now);
+    let created_ms = stored.number("created").unwrap_or_default();
+
     // An earlier version completes a hash without dropping them.
     let labels = if state.is_open() {
-        Labels::stored(word("labels"), word("error"))
+        Labels::stored(stored.text("labels"), stored.text("error"))
     } else {
         Labels::default()
     };
-    let created_ms = number(&created).unwrap_or_default();
-    let response_pending = number(&response_until)
-        .filter(|until| state == State::Completed && now < *until)
-        .map(|until| Duration::from_millis(until.saturating_sub(now)));
+
+    let response_pending = match stored.number("response_until") {
+        Some(until) if state == State::Completed && now < until => {
+            Some(Duration::from_millis(until.saturating_sub(now)))
+        }
+        _ => None,
+    };
+
+    let resolved = stored.number("resolved_at").map(|at_ms| Resolved {
+        at_ms,
+        from: stored.text("resolved_from"),
+        by: stored.text("resolved_by"),
+        note: stored.text("resolved_note"),
+    });
+
     Found {
         store: Kind::Redis,
         redis_key: key.to_owned(),
-        form,
+        form: stored.form,
         state,
-        format: format.unwrap_or_default(),
-        fingerprint_version: fingerprint_version.unwrap_or_default(),
-        fingerprint: fingerprint.unwrap_or_default(),
-        owner: owner.unwrap_or_default(),
-        attempt: number(&attempt).unwrap_or_default(),
+        format: stored.text("v"),
+        fingerprint_version: stored.text("fingerprint_version"),
+        fingerprint: stored.text("fingerprint"),
+        owner: stored.text("owner"),
+        attempt: stored.number("attempt").unwrap_or_default(),
         created_ms,
         age: Duration::from_millis(now.saturating_sub(created_ms)),
         expires_in,
-        resolved: number(&resolved_at).map(|at_ms| Resolved {
-            at_ms,
-            from,
-            by,
-            note,
-        }),
-        rule,
-        trace,
-        request,
+        resolved,
+        rule: stored.text("rule"),
+        trace: stored.text("trace"),
+        request: stored.text("request"),
         labels,
         response_pending,
         response,
     }
+}
+
+impl Stored {
+    fn state(&self, now: u64) -> State {
+        if !self.fields.contains_key("v") {
+            return State::unreadable("another program wrote this hash");
+        }
+        if self.form == RecordFormat::Hash && self.text("v") != FORMAT {
+            return State::Unreadable {
+                why: format!("its format is not {FORMAT}"),
+            };
+        }
+        if self.text("fingerprint_version") != FINGERPRINT_VERSION.to_string() {
+            return State::of_other_fingerprint();
+        }
+        if !is_hash(&self.text("fingerprint")) {
+            return State::unreadable("it has no fingerprint");
+        }
+        if !self.fields.contains_key("owner")
+            || self.number("attempt").is_none()
+            || self.number("created").is_none()
+        {
+            return State::unreadable("a field is missing");
+        }
+
+        match (
+            self.text("state").as_str(),
+            self.number("lease_until"),
+            self.reason(),
+        ) {
+            ("in_flight", Some(until), _) => State::of_lease(until, now),
+            ("completed", _, _) if self.has_response => State::Completed,
+            ("completed", _, _) => State::unreadable("its response is missing"),
+            ("failed", _, Some(reason)) => State::Failed { reason },
+            _ => State::unreadable("its state is unknown or incomplete"),
+        }
+    }
+
+    /// Why the record has failed, with the service's status if the record has it.
+    fn reason(&self) -> Option<Reason> {
+        let word = self.fields.get("reason")?;
+        let with_status = self.text("status").parse().ok().map(Reason::Status);
+
+        with_status
+            .into_iter()
+            .chain(Reason::ALL)
+            .find(|reason| reason.as_str().as_bytes() == word)
+    }
+
+    /// The text of a field, which is empty if the field is absent.
+    fn text(&self, name: &str) -> String {
+        match self.fields.get(name) {
+            Some(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+            None => String::new(),
+        }
+    }
+
+    fn number(&self, name: &str) -> Option<u64> {
+        self.text(name).parse().ok()
+    }
+}
+
+fn is_hash(text: &str) -> bool {
+    text.len() == 64
+        && text
+            .bytes()
+            .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }

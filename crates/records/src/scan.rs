@@ -35,7 +35,7 @@ pub trait Scan {
 
     fn is_done(&self) -> bool;
 
-    /// Whether it makes use of [`Selection::only_open`], and finds no other records.
+    /// Whether the scan makes use of [`Selection::only_open`], and finds no other records.
     fn is_only_open(&self) -> bool;
 
     /// How many keys the steps have passed, and about how many there are.

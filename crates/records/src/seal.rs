@@ -16,11 +16,12 @@ pub fn keys(protect: Option<&ProtectConfig>) -> Result<Protection, Error> {
     Protection::load(protect, |name| std::env::var(name).ok()).map_err(Error::invalid)
 }
 
-/// Those of the keys that the environment has, for [`reveal_labels`] only: they seal nothing, and hash wrongly.
+/// The keys that the environment has, for [`reveal_labels`] only: they seal nothing, and hash wrongly.
 pub fn label_keys(protect: Option<&ProtectConfig>) -> Protection {
     let Some(mut protect) = protect.cloned() else {
         return Protection::default();
     };
+
     let variable = |name: &str| {
         std::env::var(name)
             .ok()
@@ -28,11 +29,13 @@ pub fn label_keys(protect: Option<&ProtectConfig>) -> Protection {
     };
     protect.keys.retain(|key| variable(&key.env).is_some());
     protect.seal_with = None;
+
     // Labels don't need the key for fingerprints, so any other stands in for it.
     let Some(first) = protect.keys.first() else {
         return Protection::default();
     };
     protect.hash_key_env = first.env.clone();
+
     Protection::load(&protect, variable).unwrap_or_default()
 }
 
@@ -41,6 +44,7 @@ pub fn reveal(found: &mut Found, keys: &Protection) -> Result<(), Error> {
     let Some(response) = &found.response else {
         return Ok(());
     };
+
     let (key, fingerprint) = identity(found)?;
     let opened = keys
         .open(&key, &fingerprint, response.clone())
@@ -49,6 +53,7 @@ pub fn reveal(found: &mut Found, keys: &Protection) -> Result<(), Error> {
                 "the response can't be decrypted with the keys in protect.keys of --config",
             )
         })?;
+
     found.response = Some(opened);
     Ok(())
 }
@@ -70,14 +75,14 @@ pub fn identity(found: &Found) -> Result<(StoreKey, Fingerprint), Error> {
         .last_chunk::<64>()
         .and_then(|digits| parse_hex(digits));
     let fingerprint = parse_hex(found.fingerprint.as_bytes());
-    key.zip(fingerprint)
-        .map(|(key, fingerprint)| {
-            (
-                StoreKey::from_bytes(key),
-                Fingerprint::from_bytes(fingerprint),
-            )
-        })
-        .ok_or_else(|| {
-            Error::refused("the record's name or fingerprint is not one of the filter's")
-        })
+
+    match (key, fingerprint) {
+        (Some(key), Some(fingerprint)) => Ok((
+            StoreKey::from_bytes(key),
+            Fingerprint::from_bytes(fingerprint),
+        )),
+        _ => Err(Error::refused(
+            "the record's name or fingerprint is not one of the filter's",
+        )),
+    }
 }

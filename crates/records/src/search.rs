@@ -77,17 +77,12 @@ pub fn fit(found: &Found, clues: &[Clue]) -> Fit {
 impl Search {
     /// `rules` is empty without a configuration.
     pub fn new(clues: Vec<Clue>, rules: &[Rc<Rule>], key_prefix: &str) -> Self {
-        let named = |name: &str| {
-            clues
-                .iter()
-                .filter(|clue| clue.name() == Some(name))
-                .count()
-        };
-        let is_direct = named(KEY) > 0
+        let is_direct = count_named(&clues, KEY) > 0
             && !rules.is_empty()
             && rules
                 .iter()
-                .all(|rule| caller_parts(rule).len() <= named(CALLER));
+                .all(|rule| caller_parts(rule).len() <= count_named(&clues, CALLER));
+
         let mut names: BTreeSet<String> = clues
             .iter()
             .filter_map(Clue::name)
@@ -95,18 +90,17 @@ impl Search {
             .collect();
         if clues.iter().any(|clue| clue.name().is_none()) {
             names.extend([KEY, CALLER, REQUEST_ID].map(str::to_owned));
-            names.extend(
-                rules
-                    .iter()
-                    .flat_map(|rule| &rule.labels.values)
-                    .map(|value| value.name.clone()),
-            );
+            for rule in rules {
+                names.extend(rule.labels.values.iter().map(|value| value.name.clone()));
+            }
         }
+
         let computed = rules
             .iter()
             .flat_map(|rule| compute(&clues, rule, key_prefix))
             .collect();
         let readings = clues.iter().map(Readings::new).collect();
+
         Self {
             clues,
             readings,
@@ -124,9 +118,7 @@ impl Search {
 
     /// Whether one clue is named as the key, and another as a caller.
     pub fn has_key_and_caller(&self) -> bool {
-        [KEY, CALLER]
-            .iter()
-            .all(|name| self.clues.iter().any(|clue| clue.name() == Some(name)))
+        count_named(&self.clues, KEY) > 0 && count_named(&self.clues, CALLER) > 0
     }
 
     /// Whether the rules can have a fitting record elsewhere than under [`Self::store_keys`].
@@ -143,6 +135,7 @@ impl Search {
         if clues.iter().all(|clue| clue.fit(found) == Fit::Yes) {
             return true;
         }
+
         // A clue without a name excludes nothing: it may be the value of a label that the record lacks.
         let is_excluded = clues
             .iter()
@@ -159,49 +152,47 @@ impl Search {
 
     /// `moved` and `is_only_open` are what the scans have said, if there were any.
     pub fn blind_spots(&self, moved: usize, is_only_open: bool) -> Vec<BlindSpot> {
-        let unlabelled = self.names.iter().filter_map(|label| {
-            let records = self
-                .undecided
-                .saturating_sub(self.labelled.get(label).copied().unwrap_or_default());
-            (records > 0).then(|| BlindSpot::Unlabelled {
-                label: label.clone(),
+        let mut spots = Vec::new();
+
+        for label in &self.names {
+            let labelled = self.labelled.get(label).copied().unwrap_or_default();
+            let records = self.undecided.saturating_sub(labelled);
+            if records > 0 {
+                spots.push(BlindSpot::Unlabelled {
+                    label: label.clone(),
+                    records,
+                });
+            }
+        }
+        for (key_id, &records) in &self.sealed {
+            spots.push(BlindSpot::Sealed {
+                key_id: key_id.clone(),
                 records,
-            })
+            });
+        }
+
+        if self.unreadable > 0 {
+            spots.push(BlindSpot::Unreadable {
+                records: self.unreadable,
+            });
+        }
+        if self.denied > 0 {
+            spots.push(BlindSpot::Denied {
+                records: self.denied,
+            });
+        }
+        if moved > 0 {
+            spots.push(BlindSpot::Moved { records: moved });
+        }
+
+        spots.push(if self.is_direct {
+            BlindSpot::OtherRules
+        } else {
+            BlindSpot::Completed {
+                were_read: !is_only_open,
+            }
         });
-        let sealed = self.sealed.iter().map(|(id, &records)| BlindSpot::Sealed {
-            key_id: id.clone(),
-            records,
-        });
-        let others = [
-            (
-                self.unreadable > 0,
-                BlindSpot::Unreadable {
-                    records: self.unreadable,
-                },
-            ),
-            (
-                self.denied > 0,
-                BlindSpot::Denied {
-                    records: self.denied,
-                },
-            ),
-            (moved > 0, BlindSpot::Moved { records: moved }),
-            (
-                !self.is_direct,
-                BlindSpot::Completed {
-                    were_read: !is_only_open,
-                },
-            ),
-            (self.is_direct, BlindSpot::OtherRules),
-        ];
-        unlabelled
-            .chain(sealed)
-            .chain(
-                others
-                    .into_iter()
-                    .filter_map(|(is, spot)| is.then_some(spot)),
-            )
-            .collect()
+        spots
     }
 
     fn note_undecided(&mut self, found: &Found) {
@@ -209,42 +200,54 @@ impl Search {
             *self.sealed.entry(id.to_owned()).or_default() += 1;
             return;
         }
+
         self.undecided += 1;
-        let is_any = self.clues.iter().any(|clue| clue.name().is_none());
+        let has_unnamed_clue = self.clues.iter().any(|clue| clue.name().is_none());
+
         let mut names: BTreeSet<&str> = found.labels.values.keys().map(String::as_str).collect();
-        names.extend((!found.request.is_empty()).then_some(REQUEST_ID));
+        if !found.request.is_empty() {
+            names.insert(REQUEST_ID);
+        }
         // Its store key has told both.
         if self.computed.contains_key(&found.redis_key) {
             names.extend([KEY, CALLER]);
         }
+
         for name in names {
             *self.labelled.entry(name.to_owned()).or_default() += 1;
             // Many requests share these, so nobody looks for one by them alone.
-            if is_any && !matches!(name, "method" | "path" | "error") {
+            if has_unnamed_clue && !matches!(name, "method" | "path" | "error") {
                 self.names.insert(name.to_owned());
             }
         }
     }
 }
 
+fn count_named(clues: &[Clue], name: &str) -> usize {
+    clues
+        .iter()
+        .filter(|clue| clue.name() == Some(name))
+        .count()
+}
+
 /// Tries each clue that may be a key. Its caller is in the clues of that name, or else in those without a name, in their order.
 fn compute(clues: &[Clue], rule: &Rule, key_prefix: &str) -> Vec<(String, Vec<Readings>)> {
-    let role = |name| {
-        clues
-            .iter()
-            .any(|clue| clue.name() == Some(name))
-            .then_some(name)
-    };
+    // `None` selects the clues without a name.
+    let key_name = (count_named(clues, KEY) > 0).then_some(KEY);
+    let caller_name = (count_named(clues, CALLER) > 0).then_some(CALLER);
+
     let mut computed = Vec::new();
-    for key in clues.iter().filter(|clue| clue.name() == role(KEY)) {
-        let (mut caller, mut rest) = (Vec::new(), Vec::new());
+    for key in clues.iter().filter(|clue| clue.name() == key_name) {
+        let mut caller = Vec::new();
+        let mut rest = Vec::new();
         for clue in clues.iter().filter(|clue| !std::ptr::eq(*clue, key)) {
-            if clue.name() == role(CALLER) && caller.len() < caller_parts(rule).len() {
+            if clue.name() == caller_name && caller.len() < caller_parts(rule).len() {
                 caller.push(clue.value());
             } else {
                 rest.push(Readings::new(clue));
             }
         }
+
         let keys = store_keys(rule, key_prefix, key.value(), &caller);
         computed.extend(keys.into_iter().map(|key| (key, rest.clone())));
     }
@@ -253,44 +256,45 @@ fn compute(clues: &[Clue], rule: &Rule, key_prefix: &str) -> Vec<(String, Vec<Re
 
 impl Readings {
     fn new(clue: &Clue) -> Self {
-        let text = clue.name().map_or_else(
-            || clue.value().to_owned(),
-            |name| format!("{name}={}", clue.value()),
-        );
-        let words = text
-            .split(' ')
-            .filter_map(Clue::parse)
-            .filter(|_| clue.value().contains(' '));
+        let mut words = Vec::new();
+        if clue.value().contains(' ') {
+            let text = match clue.name() {
+                Some(name) => format!("{name}={}", clue.value()),
+                None => clue.value().to_owned(),
+            };
+            words.extend(text.split(' ').filter_map(Clue::parse));
+        }
+
         Self {
             whole: clue.clone(),
-            words: words.collect(),
+            words,
         }
     }
 
     fn fit(&self, found: &Found) -> Fit {
         let whole = self.whole.fit(found);
-        self.words
-            .iter()
-            .map(|word| word.fit(found))
-            .max()
-            .map_or(whole, |words| words.min(whole))
+        let worst_word = self.words.iter().map(|word| word.fit(found)).max();
+
+        // The better of the two readings counts.
+        match worst_word {
+            Some(words) => words.min(whole),
+            None => whole,
+        }
     }
 }
 
 impl Clue {
     /// Reads `VALUE` or `NAME=VALUE`; `None` if the text is blank.
     pub fn parse(text: &str) -> Option<Self> {
-        let text = Some(text.trim()).filter(|text| !text.is_empty())?;
-        let is_name = |name: &str| {
-            !name.is_empty()
-                && name
-                    .bytes()
-                    .all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
-        };
+        let text = text.trim();
+        if text.is_empty() {
+            return None;
+        }
+
         // The padding of Base64 makes no name.
         let named = text
             .split_once('=')
-            .filter(|(name, value)| is_name(name) && !matches!(*value, "" | "="));
+            .filter(|(name, value)| is_label_name(name) && !matches!(*value, "" | "="));
         Some(match named {
             Some((REQUEST_ID, id)) => Self::RequestId(id.to_owned()),
             Some((name, value)) => Self::Label {
@@ -315,55 +319,87 @@ impl Clue {
     }
 
     fn fit(&self, found: &Found) -> Fit {
-        let (labels, value) = (&found.labels, self.value());
-        // A header has its key in quotes, and so has JSON.
-        let bare = value
-            .strip_prefix('"')
-            .and_then(|rest| rest.strip_suffix('"'))
-            .unwrap_or(value);
-        let is_value = |text: &str| !text.is_empty() && (text == value || text == bare);
-        let is_segment =
-            |text: &str| is_value(text) || is_value(&percent_decode_str(text).decode_utf8_lossy());
-        // A custom method follows a colon, as in /orders/7:pay.
-        let in_path = || {
-            let segments = labels
-                .texts(PATH)
-                .into_iter()
-                .flat_map(|path| path.split('/'));
-            segments
-                .flat_map(|segment| segment.split([':', ';']).take(1).chain([segment]))
-                .any(is_segment)
-        };
-        let has = |name: &str| {
-            labels.texts(name).into_iter().any(is_value) || (name == PATH && in_path())
-        };
-        let any_text = |is: &dyn Fn(&str) -> bool| {
-            labels
-                .values
-                .keys()
-                .flat_map(|name| labels.texts(name))
-                .chain([&*found.request])
-                .any(is)
-        };
+        let labels = &found.labels;
+        let value = self.value();
         let unknown = if labels.sealed_with().is_some() {
             Fit::Sealed
         } else {
             Fit::Unlabelled
         };
+
         match self {
-            Self::Any(_) if any_text(&is_value) || is_value(&found.trace) || in_path() => Fit::Yes,
+            Self::Any(_)
+                if texts(found).any(|text| self.matches(text))
+                    || self.matches(&found.trace)
+                    || self.is_in_path(found) =>
+            {
+                Fit::Yes
+            }
             Self::Any(_) if labels.values.is_empty() || unknown == Fit::Sealed => unknown,
-            Self::Label { name, .. } if has(name) => Fit::Yes,
+            Self::Label { name, .. } if self.is_in_label(found, name) => Fit::Yes,
             // What looks like a name may be the start of a value.
             Self::Label { name, .. }
-                if any_text(&|text| text.split_once('=') == Some((name, value))) =>
+                if texts(found).any(|text| text.split_once('=') == Some((name, value))) =>
             {
                 Fit::Yes
             }
             Self::Label { name, .. } if !labels.values.contains_key(name) => unknown,
-            Self::RequestId(_) if is_value(&found.request) || has(REQUEST_ID) => Fit::Yes,
+            Self::RequestId(_)
+                if self.matches(&found.request) || self.is_in_label(found, REQUEST_ID) =>
+            {
+                Fit::Yes
+            }
             Self::RequestId(_) if found.request.is_empty() => Fit::Unlabelled,
             Self::Any(_) | Self::Label { .. } | Self::RequestId(_) => Fit::No,
         }
     }
+
+    /// Whether `text` is the clue's value, with or without its quotes.
+    fn matches(&self, text: &str) -> bool {
+        let value = self.value();
+        // A header has its key in quotes, and so has JSON.
+        let unquoted = value
+            .strip_prefix('"')
+            .and_then(|rest| rest.strip_suffix('"'))
+            .unwrap_or(value);
+
+        !text.is_empty() && (text == value || text == unquoted)
+    }
+
+    fn is_in_label(&self, found: &Found, name: &str) -> bool {
+        let texts = found.labels.texts(name);
+        texts.iter().any(|text| self.matches(text)) || (name == PATH && self.is_in_path(found))
+    }
+
+    fn is_in_path(&self, found: &Found) -> bool {
+        let paths = found.labels.texts(PATH);
+        let mut segments = paths.iter().flat_map(|path| path.split('/'));
+
+        segments.any(|segment| {
+            // A custom method follows a colon, as in /orders/7:pay.
+            let resource = segment.split([':', ';']).next().unwrap_or(segment);
+            self.matches_segment(resource) || self.matches_segment(segment)
+        })
+    }
+
+    fn matches_segment(&self, segment: &str) -> bool {
+        self.matches(segment) || self.matches(&percent_decode_str(segment).decode_utf8_lossy())
+    }
+}
+
+/// The texts of all labels of a record, and its request ID.
+fn texts(found: &Found) -> impl Iterator<Item = &str> {
+    let labels = &found.labels;
+    labels
+        .values
+        .keys()
+        .flat_map(|name| labels.texts(name))
+        .chain([&*found.request])
+}
+
+fn is_label_name(name: &str) -> bool {
+    !name.is_empty()
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
 }

@@ -25,7 +25,7 @@ pub const LOGIN_ADVICE: &str = "check --redis-user, and REDIS_PASSWORD or --redi
 /// An allowance for the work of Redis that no command can time: receiving a pipeline, and sending the replies.
 const ROUND_TRIP: Duration = Duration::from_micros(300);
 
-/// The way to Redis, and the patience with it.
+/// How to reach Redis, and how long to wait for it.
 #[derive(Debug, Clone)]
 pub struct Store {
     pub access: Access,
@@ -101,13 +101,16 @@ impl Session {
 
     /// Makes this a session with all primaries of the seed's cluster.
     pub fn find_shards(&mut self) -> Result<(), Error> {
-        let (option, seed) = (self.store.cluster_option, &mut self.seed);
+        let option = self.store.cluster_option;
+        let seed = &mut self.seed;
+
         let slots: Value = seed
             .query(redis::cmd("CLUSTER").arg("SLOTS"))
             .map_err(|failure| Error {
                 message: format!("{option}: {failure}"),
                 ..failure
             })?;
+
         let shards = parse_shards(&slots, &self.seed_address).ok_or_else(|| {
             Error::store(format!(
                 "{}: CLUSTER SLOTS: {}",
@@ -115,6 +118,7 @@ impl Session {
                 describe(&slots)
             ))
         })?;
+
         self.primaries = Some(
             shards
                 .into_iter()
@@ -145,17 +149,20 @@ impl Session {
             }
             return Ok(vec![self.seed]);
         };
-        let owned: usize = primaries
+
+        let owned_slots: usize = primaries
             .iter()
             .flat_map(|primary| &primary.shard.slots)
             .map(ExactSizeIterator::len)
             .sum();
-        if owned != SLOTS {
+
+        if owned_slots != SLOTS {
             return Err(Error::store(format!(
-                "Redis at {}: {owned} of {SLOTS} slots of the cluster have a primary: the cluster is incomplete",
+                "Redis at {}: {owned_slots} of {SLOTS} slots of the cluster have a primary: the cluster is incomplete",
                 self.seed.peer.name
             )));
         }
+
         primaries
             .iter()
             .map(|primary| self.store.connect(&self.client, &primary.shard.primary))
@@ -167,14 +174,20 @@ impl Session {
         let Some(primaries) = &mut self.primaries else {
             return Ok(&mut self.seed);
         };
+
         let slot: u16 = self
             .seed
             .query(redis::cmd("CLUSTER").arg("KEYSLOT").arg(key))?;
-        let owner = primaries
-            .iter_mut()
-            .find(|primary| primary.shard.slots.iter().any(|own| own.contains(&slot)));
+        let owner = primaries.iter_mut().find(|primary| {
+            primary
+                .shard
+                .slots
+                .iter()
+                .any(|slots| slots.contains(&slot))
+        });
         let owner =
             owner.ok_or_else(|| Error::store("no primary of the cluster owns the key's slot"))?;
+
         let node = match owner.node.take() {
             Some(node) => node,
             None => self.store.connect(&self.client, &owner.shard.primary)?,
@@ -194,20 +207,9 @@ impl Store {
         let access = &self.access;
         let candidates = match &access.role {
             Role::Server | Role::ClusterNodes => access.servers.clone(),
-            Role::Sentinels(name) => {
-                vec![
-                    client
-                        .find_primary(name, &access.servers)
-                        .map_err(|error| {
-                            let failure = self.peer(&access.servers).failure(&error);
-                            Error {
-                                message: format!("--sentinel {name}: {failure}"),
-                                ..failure
-                            }
-                        })?,
-                ]
-            }
+            Role::Sentinels(name) => vec![self.ask_sentinels(client, name)?],
         };
+
         let mut failures = Vec::new();
         for info in candidates {
             match self.connect(client, &info) {
@@ -215,7 +217,20 @@ impl Store {
                 Err(failure) => failures.push(failure.message),
             }
         }
+
         Err(Error::store(failures.join("; ")))
+    }
+
+    /// The address of the primary that the Sentinels know by `name`.
+    fn ask_sentinels(&self, client: &Client, name: &str) -> Result<ConnectionInfo, Error> {
+        let sentinels = &self.access.servers;
+        client.find_primary(name, sentinels).map_err(|error| {
+            let failure = self.peer(sentinels).failure(&error);
+            Error {
+                message: format!("--sentinel {name}: {failure}"),
+                ..failure
+            }
+        })
     }
 
     fn connect(&self, client: &Client, info: &ConnectionInfo) -> Result<Node, Error> {
@@ -263,8 +278,11 @@ impl Node {
             .query_pipeline(commands.cmd("TIME").ignore_errors());
         let mut each: VecDeque<RedisResult<Value>> =
             Vec::into(replies.map_err(|error| self.peer.failure(&error))?);
-        let (began, ended) = (self.time(each.pop_front())?, self.time(each.pop_back())?);
+
+        let began = self.time(each.pop_front())?;
+        let ended = self.time(each.pop_back())?;
         self.busy += ended.saturating_sub(began) + ROUND_TRIP;
+
         Ok(Replies {
             each,
             now_ms: millis(ended),
@@ -274,15 +292,14 @@ impl Node {
     fn time(&self, reply: Option<RedisResult<Value>>) -> Result<Duration, Error> {
         let reply = reply.transpose().map_err(|error| self.failure(&error))?;
         let time = reply.and_then(|reply| redis::from_redis_value::<(u32, u32)>(reply).ok());
-        time.map(|(seconds, micros)| {
-            Duration::from_secs(seconds.into()) + Duration::from_micros(micros.into())
-        })
-        .ok_or_else(|| {
-            Error::store(format!(
+        let Some((seconds, micros)) = time else {
+            return Err(Error::store(format!(
                 "Redis at {} gave no valid reply to TIME",
                 self.name()
-            ))
-        })
+            )));
+        };
+
+        Ok(Duration::from_secs(seconds.into()) + Duration::from_micros(micros.into()))
     }
 
     /// Returns how long Redis has worked on scans and reads since the last call, by its own clock.
@@ -312,48 +329,62 @@ pub fn has_moved(error: &RedisError) -> bool {
 
 impl Peer {
     fn failure(&self, error: &RedisError) -> Error {
-        let code = error.code().unwrap_or_default();
-        let said = error.to_string();
-        let says = |words: &str| said.contains(words);
-        let what = match () {
-        () if error.is_timeout() => {
-            let timeout = humantime::format_duration(self.timeout);
-            // A Redis without TLS reads the handshake as an incomplete command, and waits.
-            let hint = if self.is_tls { ": if it does not speak TLS on this port, use redis:// or its TLS port" } else { "" };
-            format!("no answer within {timeout}{hint}")
-        }
-        () if has_moved(error) => "the key belongs to another server: this is a Redis Cluster, so use --cluster; or it is moving, so try again".to_owned(),
-        () if code == "READONLY" => "this is a replica: give the primary's address".to_owned(),
-        () if code == "NOAUTH" || says("NOAUTH") => {
-            format!("it asks for a password: set {PASSWORD}, or name a file with --redis-password-file")
-        }
-        () if code == "WRONGPASS" || error.kind() == ErrorKind::AuthenticationFailed => format!(
-            "the user or the password is refused: {LOGIN_ADVICE} ({said})"
-        ),
-        () if code == "NOPERM" => {
-            format!("the user may not do this: give it the permissions that docs/deploy/redis.md#permissions lists ({said})")
-        }
-        () if error.is_connection_refusal() => {
-            format!("nothing accepts connections there: check the address in --redis or {URL}, and whether Redis runs")
-        }
-        () if says("UnknownIssuer") || says("BadSignature") => {
-            format!("its certificate was issued by an authority that is not trusted: name the authority's file with --redis-ca ({said})")
-        }
-        () if says("NotValidForName") => {
-            format!("its certificate is for another name: use that name in --redis ({said})")
-        }
-        () if says("CertificateRequired") || says("HandshakeFailure") => {
-            format!("it asks for a client's certificate: add --redis-client-cert and --redis-client-key ({said})")
-        }
-        () => said,
-    };
-        let is_denied = matches!(code, "READONLY" | "OOM") || lacks_right(&what);
+        let what = self.explain(error);
+
+        let is_denied = matches!(error.code(), Some("READONLY" | "OOM")) || lacks_right(&what);
         let kind = if is_denied {
             crate::ErrorKind::Denied
         } else {
             crate::ErrorKind::Store
         };
         Error::new(kind, format!("Redis at {}: {what}", self.name))
+    }
+
+    /// What has gone wrong, with advice if the cause is a known one.
+    fn explain(&self, error: &RedisError) -> String {
+        let code = error.code().unwrap_or_default();
+        let said = error.to_string();
+
+        if error.is_timeout() {
+            let timeout = humantime::format_duration(self.timeout);
+            // A Redis without TLS reads the handshake as an incomplete command, and waits.
+            let hint = if self.is_tls {
+                ": if it does not speak TLS on this port, use redis:// or its TLS port"
+            } else {
+                ""
+            };
+            format!("no answer within {timeout}{hint}")
+        } else if has_moved(error) {
+            "the key belongs to another server: this is a Redis Cluster, so use --cluster; or it is moving, so try again".to_owned()
+        } else if code == "READONLY" {
+            "this is a replica: give the primary's address".to_owned()
+        } else if code == "NOAUTH" || said.contains("NOAUTH") {
+            format!(
+                "it asks for a password: set {PASSWORD}, or name a file with --redis-password-file"
+            )
+        } else if code == "WRONGPASS" || error.kind() == ErrorKind::AuthenticationFailed {
+            format!("the user or the password is refused: {LOGIN_ADVICE} ({said})")
+        } else if code == "NOPERM" {
+            format!(
+                "the user may not do this: give it the permissions that docs/deploy/redis.md#permissions lists ({said})"
+            )
+        } else if error.is_connection_refusal() {
+            format!(
+                "nothing accepts connections there: check the address in --redis or {URL}, and whether Redis runs"
+            )
+        } else if said.contains("UnknownIssuer") || said.contains("BadSignature") {
+            format!(
+                "its certificate was issued by an authority that is not trusted: name the authority's file with --redis-ca ({said})"
+            )
+        } else if said.contains("NotValidForName") {
+            format!("its certificate is for another name: use that name in --redis ({said})")
+        } else if said.contains("CertificateRequired") || said.contains("HandshakeFailure") {
+            format!(
+                "it asks for a client's certificate: add --redis-client-cert and --redis-client-key ({said})"
+            )
+        } else {
+            said
+        }
     }
 }
 
@@ -377,6 +408,7 @@ fn name_of(addr: &ConnectionAddr) -> String {
     let (ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. }) = addr else {
         return "an unknown kind of address".to_owned();
     };
+
     if host.contains(':') {
         format!("[{host}]:{port}")
     } else {

@@ -27,11 +27,14 @@ pub fn grpc_status(response: &StoredResponse<'_>) -> Option<Status> {
 
 /// `None` unless the body is kept, and consists of gRPC messages.
 fn messages<'a>(response: &StoredResponse<'a>) -> Option<Vec<Message<'a>>> {
-    grpc::messages(
-        response
-            .body
-            .filter(|_| field(response, "content-type").is_some_and(grpc::is_grpc))?,
-    )
+    let body = response.body?;
+    let content_type = field(response, "content-type")?;
+
+    if grpc::is_grpc(content_type) {
+        grpc::messages(body)
+    } else {
+        None
+    }
 }
 
 /// Decodes the result of [`inflated`].
@@ -51,110 +54,107 @@ pub fn to_json(stored: &[u8], show_body: bool) -> Value {
     if let Some(key) = sealed_with(&response) {
         return json!({ "format": format, "status": response.status, "sealed_with": key });
     }
-    let pairs = |lines: &[(&[u8], &[u8])]| -> Value {
-        lines
-            .iter()
-            .map(|(name, value)| json!([text(name), text(value)]))
-            .collect()
-    };
+
     let mut json = Map::new();
     let mut add = |name: &str, value| json.insert(name.to_owned(), value);
     add("format", json!(format));
     add("status", json!(response.status));
-    add("headers", pairs(&response.headers));
+    add("headers", lines_to_json(&response.headers));
     add("tombstone", json!(response.body.is_none()));
     add("body_bytes", json!(response.body.map(<[u8]>::len)));
     add("kept_for_an_origin", json!(response.origin.is_some()));
+
     if !response.trailers.is_empty() {
-        add("trailers", pairs(&response.trailers));
+        add("trailers", lines_to_json(&response.trailers));
     }
-    if let Some(Status {
-        status,
-        name,
-        message,
-    }) = grpc_status(&response)
-    {
-        let size = |message: &Message<'_>| json!({ "bytes": message.bytes.len(), "compressed": message.is_compressed });
-        let sizes = messages(&response).map(|all| all.iter().map(size).collect::<Vec<_>>());
-        add(
-            "grpc",
-            json!({ "status": status, "name": name, "message": message, "messages": sizes }),
-        );
+    if let Some(status) = grpc_status(&response) {
+        add("grpc", call_to_json(&response, status));
     }
-    if let (true, Some(body)) = (show_body, response.body) {
+    if show_body && let Some(body) = response.body {
         match std::str::from_utf8(body) {
             Ok(text) => add("body", json!(text)),
             Err(_) => add("body_hex", json!(hex(body))),
         };
     }
+
     Value::Object(json)
+}
+
+fn lines_to_json(lines: &[(&[u8], &[u8])]) -> Value {
+    lines
+        .iter()
+        .map(|(name, value)| json!([text(name), text(value)]))
+        .collect()
+}
+
+/// The status of a gRPC call, and the sizes of its messages.
+fn call_to_json(response: &StoredResponse<'_>, status: Status) -> Value {
+    let Status {
+        status,
+        name,
+        message,
+    } = status;
+    let size = |message: &Message<'_>| json!({ "bytes": message.bytes.len(), "compressed": message.is_compressed });
+    let sizes = messages(response).map(|all| all.iter().map(size).collect::<Vec<_>>());
+
+    json!({ "status": status, "name": name, "message": message, "messages": sizes })
 }
 
 /// Returns the lines that describe a response that is not sealed, each with its label.
 pub fn lines(response: &StoredResponse<'_>) -> Vec<(&'static str, String)> {
-    let size = response.body.map_or_else(
-        || "its body was not kept".to_owned(),
-        |body| format!("a body of {} bytes", body.len()),
-    );
+    let size = match response.body {
+        Some(body) => format!("a body of {} bytes", body.len()),
+        None => "its body was not kept".to_owned(),
+    };
     let line = |(name, value): &(&[u8], &[u8])| format!("{}: {}", text(name), text(value));
+
     let mut lines = vec![("response", format!("{}, {size}", response.status))];
     lines.extend(response.headers.iter().map(|header| ("", line(header))));
     for (index, trailer) in response.trailers.iter().enumerate() {
         lines.push((if index == 0 { "trailers" } else { "" }, line(trailer)));
     }
+
     if let Some(status) = grpc_status(response) {
-        let message = status
-            .message
-            .as_ref()
-            .map(|message| format!(": {}", text(message.as_bytes())));
-        lines.push((
-            "gRPC status",
-            format!("{status}{}", message.unwrap_or_default().replace('\n', " ")),
-        ));
-        lines.extend(messages(response).map(|messages| ("messages", sizes(&messages))));
+        let message = match &status.message {
+            Some(message) => format!(": {}", text(message.as_bytes())).replace('\n', " "),
+            None => String::new(),
+        };
+        lines.push(("gRPC status", format!("{status}{message}")));
+        if let Some(messages) = messages(response) {
+            lines.push(("messages", sizes(&messages)));
+        }
     }
     lines
 }
 
 fn sizes(messages: &[Message<'_>]) -> String {
-    let size = |message: &Message<'_>| {
-        format!(
-            "{} bytes{}",
-            message.bytes.len(),
-            if message.is_compressed {
-                " compressed"
-            } else {
-                ""
-            }
-        )
-    };
-    let listed = messages
-        .iter()
-        .take(MAX_SIZES)
-        .map(size)
-        .collect::<Vec<_>>()
-        .join(", ");
-    match messages.len() {
-        0 => "none".to_owned(),
-        count => format!(
-            "{count}: {listed}{}",
-            if count > MAX_SIZES { ", …" } else { "" }
-        ),
+    let count = messages.len();
+    if count == 0 {
+        return "none".to_owned();
     }
+
+    let listed: Vec<String> = messages.iter().take(MAX_SIZES).map(size).collect();
+    let more = if count > MAX_SIZES { ", …" } else { "" };
+    format!("{count}: {}{more}", listed.join(", "))
+}
+
+fn size(message: &Message<'_>) -> String {
+    let compressed = if message.is_compressed {
+        " compressed"
+    } else {
+        ""
+    };
+    format!("{} bytes{compressed}", message.bytes.len())
 }
 
 /// Returns the body as text. Each gRPC message is a line of hexadecimal digits.
 pub fn body(response: &StoredResponse<'_>) -> Option<String> {
-    match messages(response) {
-        Some(messages) => Some(
-            messages
-                .iter()
-                .map(|message| hex(message.bytes))
-                .collect::<Vec<_>>()
-                .join("\n"),
-        ),
-        None => response.body.map(text),
-    }
+    let Some(messages) = messages(response) else {
+        return response.body.map(text);
+    };
+
+    let lines: Vec<String> = messages.iter().map(|message| hex(message.bytes)).collect();
+    Some(lines.join("\n"))
 }
 
 /// Makes untrusted bytes safe to print on a terminal.

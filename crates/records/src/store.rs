@@ -21,7 +21,7 @@ pub enum Store {
 }
 
 impl Store {
-    /// It never creates a store.
+    /// Connects to the store, and never creates one.
     pub fn open(&self) -> Result<Box<dyn Records>, Error> {
         Ok(match self {
             Self::Redis(store) => Box::new(Session::open((**store).clone())?),

@@ -15,9 +15,9 @@ pub fn span(duration: Duration) -> String {
 /// Formats milliseconds since 1970 as in RFC 3339.
 pub fn moment(at_ms: u64) -> String {
     /// The end of the year 9999, the last time that can be formatted.
-    const LAST: u64 = 253_402_300_799_999;
+    const MAX_MS: u64 = 253_402_300_799_999;
     SystemTime::UNIX_EPOCH
-        .checked_add(Duration::from_millis(at_ms.min(LAST)))
+        .checked_add(Duration::from_millis(at_ms.min(MAX_MS)))
         .map_or_else(String::new, |at| {
             humantime::format_rfc3339_millis(at).to_string()
         })

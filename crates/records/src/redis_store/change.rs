@@ -26,33 +26,8 @@ pub fn apply(
     signature: Signature<'_>,
 ) -> Result<(), Error> {
     change.check(found)?;
-    let (script, lease) = match change {
-        Change::Forget { force: true } => (FORGET, "any_lease"),
-        Change::Forget { force: false } | Change::Release => (FORGET, "lease_over"),
-        Change::Resolve { .. } => (RESOLVE, "lease_over"),
-    };
-    let mut command = redis::cmd("EVAL");
-    command
-        .arg([NOW_LUA, RECORD_LUA, FENCE, script].concat())
-        .arg(1)
-        .arg(&found.redis_key);
-    command
-        .arg(found.state.stored())
-        .arg(&found.owner)
-        .arg(found.attempt)
-        .arg(lease);
-    if let Change::Resolve {
-        answer, protection, ..
-    } = change
-    {
-        let Completion { owner, response } = Completion::new(found, answer, protection)?;
-        command
-            .arg(idempotency::request::key::hex(owner.bytes()))
-            .arg(millis(answer.rule.record_ttl))
-            .arg(response)
-            .arg(found.unresolved_state());
-        command.arg(signature.by).arg(signature.note);
-    }
+
+    let command = command(found, change, signature)?;
     let is_compact = found.form == RecordFormat::Compact;
     let answer: Value = node.query(&command).map_err(|failure| {
         let is_denied = lacks_right(&failure.message);
@@ -67,6 +42,7 @@ pub fn apply(
             ..failure
         }
     })?;
+
     let fence = match word(&answer) {
         Some(b"applied") => return Ok(()),
         Some(b"changed") => Fence::Changed,
@@ -95,6 +71,45 @@ pub fn apply(
         }
     };
     Err(fence.refusal())
+}
+
+/// The call of the script that makes `change`, if the record is still as it was `found`.
+fn command(
+    found: &Found,
+    change: &Change<'_>,
+    signature: Signature<'_>,
+) -> Result<redis::Cmd, Error> {
+    let (script, lease) = match change {
+        Change::Forget { force: true } => (FORGET, "any_lease"),
+        Change::Forget { force: false } | Change::Release => (FORGET, "lease_over"),
+        Change::Resolve { .. } => (RESOLVE, "lease_over"),
+    };
+
+    let mut command = redis::cmd("EVAL");
+    command
+        .arg([NOW_LUA, RECORD_LUA, FENCE, script].concat())
+        .arg(1)
+        .arg(&found.redis_key)
+        .arg(found.state.stored())
+        .arg(&found.owner)
+        .arg(found.attempt)
+        .arg(lease);
+
+    if let Change::Resolve {
+        answer, protection, ..
+    } = change
+    {
+        let Completion { owner, response } = Completion::new(found, answer, protection)?;
+        command
+            .arg(idempotency::request::key::hex(owner.bytes()))
+            .arg(millis(answer.rule.record_ttl))
+            .arg(response)
+            .arg(found.unresolved_state())
+            .arg(signature.by)
+            .arg(signature.note);
+    }
+
+    Ok(command)
 }
 
 fn is_readable(node: &mut Node, key: &str) -> Result<bool, Error> {

@@ -46,6 +46,7 @@ pub fn read_one(node: &mut Node, redis_key: &str) -> Result<Option<Found>, Error
             node.name()
         )));
     }
+
     Ok(read.found.pop())
 }
 
@@ -57,17 +58,19 @@ pub fn read(
     with_response: bool,
 ) -> Result<Read, Error> {
     let mut read = Read::default();
-    let others = match likely {
+    let of_other_type = match likely {
         RecordFormat::Hash => read.hashes(node, keys, with_response)?,
         RecordFormat::Compact => {
-            let others = read.strings(node, keys, with_response)?;
-            let others: Vec<&str> = others.into_iter().map(|(key, _)| key).collect();
-            read.hashes(node, &others, with_response)?
+            let of_other_type = read.strings(node, keys, with_response)?;
+            let of_other_type: Vec<&str> = of_other_type.into_iter().map(|(key, _)| key).collect();
+            read.hashes(node, &of_other_type, with_response)?
         }
     };
-    for (key, left) in read.strings(node, &others, with_response)? {
-        read.add(node, key, Err(FOREIGN), left, 0)?;
+
+    for (key, pttl) in read.strings(node, &of_other_type, with_response)? {
+        read.add(node, key, Err(FOREIGN), pttl, 0)?;
     }
+
     Ok(read)
 }
 
@@ -85,15 +88,12 @@ impl Read {
             .collect();
         let (answers, now) = ask(node, keys, |commands, key| {
             commands.cmd("HMGET").arg(key).arg(&names);
-            commands
-                .cmd("HEXISTS")
-                .arg(key)
-                .arg("response")
-                .cmd("PTTL")
-                .arg(key);
+            commands.cmd("HEXISTS").arg(key).arg("response");
+            commands.cmd("PTTL").arg(key);
         })?;
-        let mut others = Vec::new();
-        for (key, [values, has_response, left]) in keys.iter().zip(answers) {
+
+        let mut of_other_type = Vec::new();
+        for (key, [values, has_response, pttl]) in keys.iter().zip(answers) {
             match values {
                 Ok(Value::Array(values)) => {
                     let present = |(name, value)| Some((name, bytes(value)?));
@@ -103,24 +103,19 @@ impl Read {
                         .zip(values)
                         .filter_map(present)
                         .collect();
-                    let has_response = matches!(has_response, Ok(Value::Int(1)));
-                    self.add(
-                        node,
-                        key,
-                        Ok(Stored {
-                            form: RecordFormat::Hash,
-                            fields,
-                            has_response,
-                        }),
-                        left,
-                        now,
-                    )?;
+                    let stored = Stored {
+                        form: RecordFormat::Hash,
+                        fields,
+                        has_response: matches!(has_response, Ok(Value::Int(1))),
+                    };
+                    self.add(node, key, Ok(stored), pttl, now)?;
                 }
-                Err(error) if error.code() == Some("WRONGTYPE") => others.push(*key),
-                other => self.skip_if_moved(node, other)?,
+                Err(error) if error.code() == Some("WRONGTYPE") => of_other_type.push(*key),
+                unexpected => self.skip_if_moved(node, unexpected)?,
             }
         }
-        Ok(others)
+
+        Ok(of_other_type)
     }
 
     /// Returns the keys that hold something else, each with the answer to PTTL.
@@ -136,48 +131,47 @@ impl Read {
             compact::HEAD_BYTES as i64 - 1
         };
         let (answers, now) = ask(node, keys, |commands, key| {
-            commands
-                .cmd("GETRANGE")
-                .arg(key)
-                .arg(0)
-                .arg(last)
-                .cmd("PTTL")
-                .arg(key);
+            commands.cmd("GETRANGE").arg(key).arg(0).arg(last);
+            commands.cmd("PTTL").arg(key);
         })?;
-        let mut others = Vec::new();
-        for (key, [value, left]) in keys.iter().zip(answers) {
+
+        let mut of_other_type = Vec::new();
+        for (key, [value, pttl]) in keys.iter().zip(answers) {
             let stored = match value {
                 Ok(Value::BulkString(value)) => unpack(&value, with_response).ok_or(FOREIGN),
                 Err(error) if error.code() == Some("WRONGTYPE") => {
-                    others.push((*key, left));
+                    of_other_type.push((*key, pttl));
                     continue;
                 }
                 // Not a failure: the hashes beside it can still be listed.
                 Err(error) if error.code() == Some("NOPERM") => Err(DENIED),
-                other => {
-                    self.skip_if_moved(node, other)?;
+                unexpected => {
+                    self.skip_if_moved(node, unexpected)?;
                     continue;
                 }
             };
-            self.add(node, key, stored, left, now)?;
+            self.add(node, key, stored, pttl, now)?;
         }
-        Ok(others)
+
+        Ok(of_other_type)
     }
 
-    /// Adds a record, or the reason why it is unreadable. `left` is the answer to PTTL.
+    /// Adds a record, or the reason why it is unreadable. `pttl` is the answer to PTTL.
     fn add(
         &mut self,
         node: &Node,
         key: &str,
         stored: Result<Stored, &str>,
-        left: RedisResult<Value>,
+        pttl: RedisResult<Value>,
         now: u64,
     ) -> Result<(), Error> {
-        let expires_in = match left {
+        let expires_in = match pttl {
+            // The key doesn't exist.
             Ok(Value::Int(-2)) => return Ok(()),
             Ok(Value::Int(millis)) => u64::try_from(millis).ok().map(Duration::from_millis),
-            other => return self.skip_if_moved(node, other),
+            unexpected => return self.skip_if_moved(node, unexpected),
         };
+
         self.found.push(match stored {
             Ok(stored) => interpret(key, stored, expires_in, now),
             Err(why) => Found::unreadable(key, why, expires_in),
@@ -209,6 +203,7 @@ fn unpack(value: &[u8], is_whole: bool) -> Option<Stored> {
         compact::head_fields(value)
     }?;
     let fields: BTreeMap<_, _> = fields.into_iter().collect();
+
     // The layout gives every completed record a response.
     Some(Stored {
         form: RecordFormat::Compact,
@@ -236,11 +231,25 @@ fn ask<const N: usize>(
     if keys.is_empty() {
         return Ok((Vec::new(), 0));
     }
-    let replies = node.query_each(|commands| keys.iter().for_each(|key| add(commands, key)))?;
+
+    let replies = node.query_each(|commands| {
+        for key in keys {
+            add(commands, key);
+        }
+    })?;
+
     let mut answers = replies.each.into_iter();
-    let next = |_| answers.by_ref().take(N).collect::<Vec<_>>().try_into().ok();
-    let by_key = keys.iter().map(next).collect::<Option<Vec<Answers<N>>>>();
-    let by_key = by_key
-        .ok_or_else(|| Error::store(format!("Redis at {}: answers are missing", node.name())))?;
+    let mut by_key = Vec::with_capacity(keys.len());
+    for _ in keys {
+        let of_key: Vec<_> = answers.by_ref().take(N).collect();
+        let Ok(of_key) = Answers::<N>::try_from(of_key) else {
+            return Err(Error::store(format!(
+                "Redis at {}: answers are missing",
+                node.name()
+            )));
+        };
+        by_key.push(of_key);
+    }
+
     Ok((by_key, replies.now_ms))
 }

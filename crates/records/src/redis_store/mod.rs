@@ -15,10 +15,9 @@ use crate::session::Session;
 impl Records for Session {
     fn read_with_load(&mut self, key: &str) -> Result<(Option<Found>, Option<Load>), Error> {
         let node = self.node_of(key)?;
-        Ok((
-            fetch::read_one(node, key)?,
-            Some((node.name().to_owned(), node.take_busy_time())),
-        ))
+        let found = fetch::read_one(node, key)?;
+        let load = (node.name().to_owned(), node.take_busy_time());
+        Ok((found, Some(load)))
     }
 
     fn apply(
@@ -38,6 +37,7 @@ impl Records for Session {
             ""
         };
         let beginning = [selection.prefix, digits].concat();
+
         Ok(self
             .into_nodes()?
             .into_iter()

@@ -47,6 +47,7 @@ impl KeyScan {
                 .arg("COUNT")
                 .arg(STEP);
         })?;
+
         let reply = replies
             .each
             .pop_front()
@@ -84,14 +85,17 @@ impl Scan for KeyScan {
         let Some(cursor) = self.cursor else {
             return Ok(Read::default());
         };
+
         let (next, keys) = self.keys_from(cursor)?;
         self.cursor = (next != 0).then_some(next);
         self.passed = self.passed.saturating_add(STEP as u64).min(self.keys);
+
         let keys = keys.iter().filter_map(|key| str::from_utf8(key).ok());
         let keys: Vec<&str> = keys
             .filter(|key| is_record_key(key) && is_wanted(key))
             .collect();
         let read = fetch::read(&mut self.node, &keys, self.likely, false)?;
+
         let compact = read
             .found
             .iter()
@@ -102,6 +106,7 @@ impl Scan for KeyScan {
         } else {
             RecordFormat::Hash
         };
+
         Ok(read)
     }
 

@@ -42,21 +42,24 @@ impl Records for Database {
         let Some(key) = key_of(name) else {
             return Ok((None, None));
         };
+
         let wanted = Wanted {
             key: &key,
             bytes: 0..MAX_RESPONSE_BYTES,
         };
         let (mut rows, now) = self.backend.read(&[wanted]).map_err(unavailable)?;
-        let found = rows.pop().flatten().and_then(|row| {
-            row::interpret(
-                self.kind,
-                name.to_owned(),
-                &row.head,
-                row.expires,
-                Some(row.piece),
-                now,
-            )
-        });
+        let Some(row) = rows.pop().flatten() else {
+            return Ok((None, None));
+        };
+
+        let found = row::interpret(
+            self.kind,
+            name.to_owned(),
+            &row.head,
+            row.expires,
+            Some(row.piece),
+            now,
+        );
         Ok((found, None))
     }
 
@@ -67,13 +70,14 @@ impl Records for Database {
         signature: Signature<'_>,
     ) -> Result<(), Error> {
         change.check(found)?;
-        let (key, shown) = key_of(&found.redis_key)
-            .zip(shown(found, change))
-            .ok_or_else(|| Fence::Unreadable.refusal())?;
+        let key = key_of(&found.redis_key).ok_or_else(|| Fence::Unreadable.refusal())?;
+        let shown = shown(found, change).ok_or_else(|| Fence::Unreadable.refusal())?;
+
         if matches!(change, Change::Forget { .. }) && found.state == State::Completed {
             // It only keeps an alert quiet. If the store takes no write, the next one says so.
             let _ = note_forgotten(&mut *self.backend, &key, &shown.owner);
         }
+
         let request = match change {
             Change::Release | Change::Forget { .. } => Request::Forget { shown },
             Change::Resolve {
@@ -90,21 +94,22 @@ impl Records for Database {
                 }
             }
         };
+
         let reply = execute(&mut *self.backend, key, request).map_err(unwritten)?;
-        if reply == Reply::Applied {
+        let fence = if reply == Reply::Applied {
             return Ok(());
-        }
-        let fences = [
-            (Reply::Changed, Fence::Changed),
-            (Reply::Gone, Fence::Gone),
-            (Reply::Alive, Fence::Alive),
-            (Reply::Unreadable, Fence::Unreadable),
-        ];
-        let fence = fences.into_iter().find(|(known, _)| *known == reply);
-        Err(fence.map_or_else(
-            || Error::store(format!("{}: unexpected answer", self.name)),
-            |(_, fence)| fence.refusal(),
-        ))
+        } else if reply == Reply::Changed {
+            Fence::Changed
+        } else if reply == Reply::Gone {
+            Fence::Gone
+        } else if reply == Reply::Alive {
+            Fence::Alive
+        } else if reply == Reply::Unreadable {
+            Fence::Unreadable
+        } else {
+            return Err(Error::store(format!("{}: unexpected answer", self.name)));
+        };
+        Err(fence.refusal())
     }
 
     fn scans(self: Box<Self>, selection: Selection<'_>) -> Result<Vec<Box<dyn Scan>>, Error> {
@@ -132,6 +137,7 @@ fn resolution(found: &Found, Signature { by, note }: Signature<'_>) -> Result<Re
             "--by and --note: a record holds {MAX_TEXT_BYTES} bytes of each. Nothing was changed"
         )));
     }
+
     Ok(Resolution {
         from: found.unresolved_state(),
         by: by.to_owned(),

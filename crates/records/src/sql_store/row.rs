@@ -33,6 +33,7 @@ pub fn interpret(
         }
         row::Found::Head(head) => *head,
     };
+
     let state = state(&head, response.as_deref(), now.store);
     let Head {
         record,
@@ -49,7 +50,15 @@ pub fn interpret(
         upload,
         resolution,
     } = head;
+
     let is_completed = state == State::Completed;
+    let response_pending = match upload {
+        Some(upload) if is_completed => {
+            Some(upload.until.since(now.store)).filter(|left| !left.is_zero())
+        }
+        _ => None,
+    };
+
     Some(Found {
         store,
         redis_key: name,
@@ -74,10 +83,8 @@ pub fn interpret(
         trace,
         request,
         labels: Labels::stored(labels, error),
-        response_pending: upload
-            .map(|upload| upload.until.since(now.store))
-            .filter(|left| is_completed && !left.is_zero()),
-        response: response.filter(|_| is_completed),
+        response_pending,
+        response: if is_completed { response } else { None },
     })
 }
 
@@ -85,6 +92,7 @@ fn state(head: &Head, response: Option<&[u8]>, now: Timestamp) -> State {
     if head.fingerprint_version != FINGERPRINT_VERSION {
         return State::of_other_fingerprint();
     }
+
     match head.record.state {
         RecordState::InFlight { lease_until } => {
             State::of_lease(lease_until.as_millis(), now.as_millis())

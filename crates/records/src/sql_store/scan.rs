@@ -33,6 +33,7 @@ impl RowScan {
             .iter()
             .filter_map(|digits| Key::range(prefix, digits))
             .collect();
+
         // What fits a page is read whole, which gives exact totals.
         let only_open = match ranges.as_slice() {
             [range] if only_open => {
@@ -40,12 +41,14 @@ impl RowScan {
                     range,
                     after: None,
                     only_open: false,
-                    most: STEP,
+                    max_rows: STEP,
                 };
-                database.backend.page(&page).map_err(unavailable)?.0.len() == STEP
+                let (rows, _) = database.backend.page(&page).map_err(unavailable)?;
+                rows.len() == STEP
             }
             _ => only_open,
         };
+
         // The estimate may have to count, which only a long pass is worth.
         let is_long = !only_open && beginnings.contains(&"");
         let keys = if is_long {
@@ -53,6 +56,7 @@ impl RowScan {
         } else {
             0
         };
+
         Ok(Self {
             database,
             prefix: prefix.to_owned(),
@@ -86,38 +90,42 @@ impl Scan for RowScan {
         let Some(range) = self.ranges.last() else {
             return Ok(Read::default());
         };
+
         let page = Page {
             range,
             after: self.after.as_ref(),
             only_open: self.only_open,
-            most: STEP,
+            max_rows: STEP,
         };
         let (rows, now) = self.database.backend.page(&page).map_err(unavailable)?;
+
         self.passed = self.passed.saturating_add(rows.len() as u64);
-        self.after = rows
-            .last()
-            .filter(|_| rows.len() == STEP)
-            .map(|row| row.key.clone());
+        self.after = match rows.last() {
+            Some(last) if rows.len() == STEP => Some(last.key.clone()),
+            _ => None,
+        };
         if self.after.is_none() {
             self.ranges.pop();
         }
-        let found = rows
-            .into_iter()
-            .filter_map(|Listed { key, expires, head }| {
-                // The range also has keys of other prefixes, and rows that are no records.
-                let is_own = |name: &String| {
-                    name.strip_prefix(&self.prefix)
-                        .is_some_and(|digits| digits.len() == DIGITS)
-                };
-                let name = Some(key.name()).filter(|name| is_own(name) && is_wanted(name))?;
-                row::interpret(self.database.kind, name, &head, expires, None, now)
-            });
-        Ok(Read {
-            found: found
-                .filter(|found| !self.only_open || found.state.is_open())
-                .collect(),
-            moved: 0,
-        })
+
+        let mut read = Read::default();
+        for Listed { key, expires, head } in rows {
+            // The range also has keys of other prefixes, and rows that are no records.
+            let name = key.name();
+            let is_record = name
+                .strip_prefix(&self.prefix)
+                .is_some_and(|digits| digits.len() == DIGITS);
+            if !is_record || !is_wanted(&name) {
+                continue;
+            }
+
+            if let Some(found) = row::interpret(self.database.kind, name, &head, expires, None, now)
+                && (!self.only_open || found.state.is_open())
+            {
+                read.found.push(found);
+            }
+        }
+        Ok(read)
     }
 
     /// A reader holds up no other client of a database.
