@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use crate::accept::accept;
 
-/// A further one replaces the oldest, so idle connections can't keep a probe out.
+/// A further connection replaces the oldest, so idle connections can't keep a probe out.
 const MAX_CONNECTIONS: usize = 64;
 /// A connection carries one request, within this time.
 const LIFETIME: Duration = Duration::from_secs(10);
@@ -34,26 +34,30 @@ pub trait Probed: Send + Sync {
     fn metrics(&self) -> BoxFuture<'_, Option<(&'static str, String)>>;
 }
 
-/// It never returns.
+/// Answers probes and scrapes, and never returns.
 pub async fn serve_probes(listener: TcpListener, probed: Arc<dyn Probed>) {
     let mut open: VecDeque<JoinHandle<()>> = VecDeque::new();
     loop {
         let (socket, _) = accept(|| listener.accept()).await;
+
         open.retain(|task| !task.is_finished());
         if open.len() >= MAX_CONNECTIONS
             && let Some(oldest) = open.pop_front()
         {
             oldest.abort();
         }
+
         open.push_back(tokio::spawn(serve(socket, Arc::clone(&probed))));
     }
 }
 
 async fn serve(socket: TcpStream, probed: Arc<dyn Probed>) {
     let service = service_fn(|request: Request<_>| {
-        let (head, probed) = (request.map(drop), Arc::clone(&probed));
+        let head = request.map(drop);
+        let probed = Arc::clone(&probed);
         async move { Ok::<_, Infallible>(answer(&head, &*probed).await) }
     });
+
     let http1 = Builder::new()
         .keep_alive(false)
         .max_buf_size(MAX_HEAD_BYTES)
@@ -63,6 +67,7 @@ async fn serve(socket: TcpStream, probed: Arc<dyn Probed>) {
 
 async fn answer(request: &Request<()>, probed: &dyn Probed) -> Response<String> {
     let plain = |status, line: &str| response(status, PLAIN, format!("{line}\n"));
+
     if ![Method::GET, Method::HEAD].contains(request.method()) {
         let mut refusal = plain(StatusCode::METHOD_NOT_ALLOWED, "expected GET");
         refusal
@@ -70,6 +75,7 @@ async fn answer(request: &Request<()>, probed: &dyn Probed) -> Response<String> 
             .insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
         return refusal;
     }
+
     match (request.uri().path(), probed.unreadiness()) {
         ("/healthz", _) | ("/readyz", None) => plain(StatusCode::OK, "ok"),
         ("/readyz", Some(why)) => plain(StatusCode::SERVICE_UNAVAILABLE, why),

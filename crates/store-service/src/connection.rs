@@ -45,6 +45,13 @@ struct Connection {
     has_admitted: AtomicBool,
 }
 
+/// A stream that may begin.
+struct Admission {
+    filter_timeout: Option<Duration>,
+    /// The stream's place among all streams.
+    counted: Counted,
+}
+
 pub trait Socket: AsyncRead + AsyncWrite + Unpin + Send + 'static {
     /// Returns whether the peer speaks HTTP/2.
     fn prepare(&self, state: &State) -> impl Future<Output = bool> + Send;
@@ -55,10 +62,12 @@ impl Socket for TcpStream {
     async fn prepare(&self, state: &State) -> bool {
         // With Nagle's algorithm, a reply would wait for the acknowledgement of the one before it.
         let _ = self.set_nodelay(true);
+
         let mut bytes = [0; PREFACE.len()];
         let Ok(length @ 1..) = self.peek(&mut bytes).await else {
             return false;
         };
+
         let is_http2 = bytes.get(..length) == PREFACE.get(..length);
         if !is_http2 {
             state.metrics.refuse(&NOT_HTTP2);
@@ -76,29 +85,29 @@ impl Socket for UnixStream {
 
 /// Serves a connection until it closes, is too old, or `stop` changes.
 pub async fn serve(socket: impl Socket, state: Arc<State>, mut stop: watch::Receiver<()>) {
-    let (patience, max_age) = (
-        state.settings.limits.patience,
-        state.settings.max_connection_age,
-    );
+    let patience = state.settings.limits.patience;
+    let max_age = state.settings.max_connection_age;
     let connection = Connection {
         state,
         is_retired: watch::Sender::new(false),
         has_admitted: false.into(),
     };
-    let has_admitted = || connection.has_admitted.load(Ordering::Relaxed);
+
     let mut is_retired = connection.is_retired.subscribe();
     let mut retirement = pin!(async {
         tokio::select! {
             _ = stop.changed() => {}
             _ = is_retired.changed() => {}
             () = sleep(max_age) => {}
-            () = async { sleep(patience).await; if has_admitted() { std::future::pending().await } } => {}
+            () = connection.stays_unused_for(patience) => {}
         }
     });
+
     tokio::select! {
         is_http2 = socket.prepare(&connection.state) => if !is_http2 { return },
         () = &mut retirement => return,
     }
+
     let service = service_fn(|request| ready(Ok::<_, Infallible>(connection.answer(request))));
     let mut http2 = pin!(
         Builder::new(TokioExecutor::new())
@@ -115,7 +124,8 @@ pub async fn serve(socket: impl Socket, state: Arc<State>, mut stop: watch::Rece
         _ = &mut http2 => return,
         () = &mut retirement => {}
     }
-    if has_admitted() {
+
+    if connection.has_admitted.load(Ordering::Relaxed) {
         // GOAWAY goes first, so that the streams which move get another connection.
         http2.as_mut().graceful_shutdown();
         connection.is_retired.send_replace(true);
@@ -124,49 +134,68 @@ pub async fn serve(socket: impl Socket, state: Arc<State>, mut stop: watch::Rece
 }
 
 impl Connection {
+    /// Ends after `time`, unless a stream has been admitted by then.
+    async fn stays_unused_for(&self, time: Duration) {
+        sleep(time).await;
+        if self.has_admitted.load(Ordering::Relaxed) {
+            std::future::pending::<()>().await;
+        }
+    }
+
     fn answer(&self, request: Request<Incoming>) -> Response<Either<Frames, Empty<Bytes>>> {
-        let admitted = self.admit(&request).map_err(|refusal| {
-            self.state.metrics.refuse(&refusal);
-            (refusal.code, refusal.text)
-        });
-        let mut response = Response::new(Either::Right(Empty::new()));
-        match admitted.and_then(|admitted| {
-            if *self.is_retired.borrow() {
-                Err(RETIRED)
-            } else {
-                Ok(admitted)
+        let admitted = match self.admit(&request) {
+            Ok(_) if *self.is_retired.borrow() => Err(RETIRED),
+            Ok(admission) => Ok(admission),
+            Err(refusal) => {
+                self.state.metrics.refuse(&refusal);
+                Err((refusal.code, refusal.text))
             }
-        }) {
-            Ok((filter_timeout, counted)) => {
-                self.has_admitted.store(true, Ordering::Relaxed);
-                let (frames, body) = mpsc::channel(1);
-                let (state, is_retired) = (Arc::clone(&self.state), self.is_retired.clone());
-                tokio::spawn(async move {
-                    Stream {
-                        state,
-                        filter_timeout,
-                        is_retired,
-                        frames,
-                    }
-                    .run(request.into_body())
-                    .await;
-                    drop(counted);
-                });
-                *response.body_mut() = Either::Left(Frames(body));
+        };
+
+        let mut response = Response::new(Either::Right(Empty::new()));
+        match admitted {
+            Ok(admission) => {
+                *response.body_mut() =
+                    Either::Left(self.spawn_stream(request.into_body(), admission))
             }
             Err(end) => *response.headers_mut() = status_lines(end),
         }
+
         response
             .headers_mut()
             .insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         response
     }
 
-    /// Returns the filter's timeout, and the stream's place among all streams.
-    fn admit(&self, request: &Request<Incoming>) -> Result<(Option<Duration>, Counted), OfStream> {
+    /// Starts the task of a stream, and returns the body of its response.
+    fn spawn_stream(&self, commands: Incoming, admission: Admission) -> Frames {
+        let Admission {
+            filter_timeout,
+            counted,
+        } = admission;
+        self.has_admitted.store(true, Ordering::Relaxed);
+
+        let (frames, body) = mpsc::channel(1);
+        let stream = Stream {
+            state: Arc::clone(&self.state),
+            filter_timeout,
+            is_retired: self.is_retired.clone(),
+            frames,
+        };
+        tokio::spawn(async move {
+            stream.run(commands).await;
+            drop(counted);
+        });
+
+        Frames(body)
+    }
+
+    /// Checks the path, the token and the timeout of a stream, and counts it.
+    fn admit(&self, request: &Request<Incoming>) -> Result<Admission, OfStream> {
         let State {
             settings, metrics, ..
         } = &*self.state;
+
         if request.method() != Method::POST || request.uri().path() != PATH {
             return Err(WRONG_PATH);
         }
@@ -176,14 +205,21 @@ impl Connection {
                 return Err(WRONG_TOKEN);
             }
         }
-        let millis = |value: &HeaderValue| value.to_str().ok()?.parse::<u32>().ok().map(u64::from);
-        let millis = request
-            .headers()
-            .get(TIMEOUT_METADATA)
-            .map(|value| millis(value).ok_or(MALFORMED))
-            .transpose()?;
+
+        let filter_timeout = match request.headers().get(TIMEOUT_METADATA) {
+            Some(value) => Some(parse_timeout(value).ok_or(MALFORMED)?),
+            None => None,
+        };
         let counted =
             Counted::below(&metrics.streams, settings.limits.streams).ok_or(TOO_MANY_STREAMS)?;
-        Ok((millis.map(Duration::from_millis), counted))
+        Ok(Admission {
+            filter_timeout,
+            counted,
+        })
     }
+}
+
+fn parse_timeout(value: &HeaderValue) -> Option<Duration> {
+    let millis: u32 = value.to_str().ok()?.parse().ok()?;
+    Some(Duration::from_millis(millis.into()))
 }

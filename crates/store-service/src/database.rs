@@ -11,25 +11,29 @@ use crate::state::State;
 
 /// The engine probes by itself.
 pub async fn watch(state: &State, engine: &Engine, has_lost_store: watch::Sender<bool>) {
-    let mut before = None;
+    let mut logged = None;
     loop {
-        let (trouble, has_written) = (engine.trouble(), engine.has_written());
+        let trouble = engine.trouble();
+        let has_written = engine.has_written();
         let is_lost = trouble
             .as_ref()
-            .is_some_and(|it| matches!(it.kind, ErrorKind::Unavailable | ErrorKind::Invalid));
+            .is_some_and(|error| matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Invalid));
+
         has_lost_store.send_replace(is_lost);
         state.metrics.redis_up.set((has_written && !is_lost).into());
         state.has_written.store(has_written, Ordering::Relaxed);
-        if (has_written || trouble.is_some()) && before.as_ref() != Some(&trouble) {
-            match before.insert(trouble) {
+
+        if (has_written || trouble.is_some()) && logged.as_ref() != Some(&trouble) {
+            match &trouble {
                 Some(why) => log::warn!("{why}"),
                 None => log::info!("the database answers"),
             }
+            logged = Some(trouble);
         }
-        engine
-            .take_new_risks()
-            .iter()
-            .for_each(|risk| log::warn!("the database: {risk}"));
+        for risk in engine.take_new_risks() {
+            log::warn!("the database: {risk}");
+        }
+
         sleep(RETRY_PAUSE).await;
     }
 }

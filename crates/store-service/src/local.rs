@@ -16,7 +16,7 @@ use crate::settings::{Limits, Settings};
 use crate::state::State;
 use crate::store::Store;
 
-/// It serves until it is dropped.
+/// A service that runs until it is dropped.
 pub struct Local(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
 
 impl Local {
@@ -26,6 +26,7 @@ impl Local {
             .enable_all()
             .build()?;
         let listener = runtime.block_on(async { UnixListener::bind(socket) })?;
+
         let (open, closed) = oneshot::channel();
         let thread = thread::Builder::new()
             .name("idempotency-rpc".to_owned())
@@ -33,6 +34,7 @@ impl Local {
                 runtime.spawn(accept_filters(listener, engine));
                 let _ = runtime.block_on(closed);
             })?;
+
         Ok(Self(Some((open, thread))))
     }
 }
@@ -55,10 +57,9 @@ async fn accept_filters(listener: UnixListener, engine: Engine) {
         max_connection_age: Duration::MAX,
         limits: Limits::default(),
     };
-    let (state, never) = (
-        Arc::new(State::new(settings, Store::Database(engine))),
-        watch::Sender::new(()),
-    );
+    let state = Arc::new(State::new(settings, Store::Database(engine)));
+    let never = watch::Sender::new(());
+
     loop {
         let (socket, _) = accept(|| listener.accept()).await;
         tokio::spawn(connection::serve(

@@ -52,11 +52,13 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
         if length > limits.message_bytes {
             return Err(MESSAGE_TOO_LARGE);
         }
+
         let arrived_at = Instant::now();
         let part = budget.take(length).await.ok_or(MESSAGE_TOO_LARGE)?;
         let message = timeout(limits.patience, self.take(length))
             .await
             .map_err(|_| UNFINISHED_MESSAGE)?;
+
         Ok(message.map(|bytes| Message {
             bytes,
             part,
@@ -71,11 +73,13 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
             while self.rest.is_empty() {
                 self.rest = self.body.frame().await?.ok()?.into_data().ok()?;
             }
+
             let missing = length - whole.len();
             let piece = self.rest.split_to(missing.min(self.rest.len()));
             if piece.len() == length {
                 return Some(piece);
             }
+
             whole.reserve(missing);
             whole.extend_from_slice(&piece);
         }
@@ -89,6 +93,7 @@ pub fn take_command<'a>(message: &mut &'a [u8]) -> Result<Vec<&'a [u8]>, OfStrea
         return Err(MALFORMED);
     };
     *message = rest;
+
     values
         .into_iter()
         .map(|value| {

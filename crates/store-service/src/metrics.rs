@@ -42,6 +42,7 @@ pub struct Counted(Gauge);
 impl Metrics {
     pub fn new() -> Self {
         let mut registry = Registry::with_prefix("idempotency_store");
+
         let mut gauge = |name, help| {
             let gauge = Gauge::default();
             registry.register(name, help, gauge.clone());
@@ -59,7 +60,9 @@ impl Metrics {
             "Whether Redis doesn't say if it evicts",
         );
         let redis_without_aof = gauge("redis_without_aof", "Whether Redis has no append-only file");
-        let (commands, refusals) = (Counters::default(), Counters::default());
+
+        let commands = Counters::default();
+        let refusals = Counters::default();
         let duration = Histogram::new(exponential_buckets(0.000_25, 2.0, 14));
         registry.register(
             "commands",
@@ -76,11 +79,13 @@ impl Metrics {
             "Refused connections, streams, commands and replies",
             refusals.clone(),
         );
+
         for reason in REASONS {
             refusals.get_or_create_owned(&[("reason", reason)]);
         }
         let [replied, failed, unanswered, unsent] = ["reply", "error", "no_reply", "not_sent"]
             .map(|outcome| commands.get_or_create_owned(&[("outcome", outcome)]));
+
         Self {
             registry,
             connections,
@@ -102,6 +107,7 @@ impl Metrics {
     /// Counts a refusal, and logs it from time to time.
     pub fn refuse<Code>(&self, Refusal { reason, text, .. }: &Refusal<Code>) {
         self.refusals.get_or_create(&[("reason", reason)]).inc();
+
         let mut logged_at = self
             .logged_at
             .lock()
@@ -127,12 +133,13 @@ impl Metrics {
 impl Counted {
     /// Returns `None` if the gauge has reached `limit`. Only the server's thread counts.
     pub fn below(gauge: &Gauge, limit: usize) -> Option<Self> {
-        usize::try_from(gauge.get())
-            .is_ok_and(|count| count < limit)
-            .then(|| {
-                gauge.inc();
-                Self(gauge.clone())
-            })
+        let count = usize::try_from(gauge.get()).ok()?;
+        if count >= limit {
+            return None;
+        }
+
+        gauge.inc();
+        Some(Self(gauge.clone()))
     }
 }
 

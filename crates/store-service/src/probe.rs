@@ -27,7 +27,9 @@ enum Condition {
 
 /// Probes Redis for as long as the service runs. A refusal also makes the client connect again, before a filter meets it.
 pub async fn watch(state: &State, redis: &Redis, has_lost_redis: watch::Sender<bool>) {
-    let (mut before, mut number) = (None, 0_u64);
+    let mut logged = None;
+    let mut number = 0_u64;
+
     loop {
         // It has the form of a record's name, which the user's key pattern may demand, but is no request's hash.
         let key = format!("{}{number:064x}", state.settings.key_prefix);
@@ -36,29 +38,34 @@ pub async fn watch(state: &State, redis: &Redis, has_lost_redis: watch::Sender<b
             // In a cluster, another shard may work.
             number = number.wrapping_add(1);
         }
+
         let condition = match probed {
             Ok(()) => Condition::Works,
             // A shard that is down doesn't make the others unreachable.
             Err(cause) if redis.is_reachable(TIMEOUT).await => Condition::Refuses(cause),
             Err(_) => Condition::Silent,
         };
+
         let is_up = condition != Condition::Silent;
         has_lost_redis.send_replace(!is_up);
         state.metrics.redis_up.set(is_up.into());
         state.has_reached_redis.fetch_or(is_up, Ordering::Relaxed);
-        let is_ready = state
+        let had_written = state
             .has_written
-            .fetch_or(probed.is_ok(), Ordering::Relaxed)
-            || probed.is_ok();
-        if before.replace(condition) != Some(condition) {
+            .fetch_or(probed.is_ok(), Ordering::Relaxed);
+        let is_ready = had_written || probed.is_ok();
+
+        if logged != Some(condition) {
+            logged = Some(condition);
             log(condition);
         }
-        sleep(if is_up && is_ready {
+
+        let pause = if is_up && is_ready {
             PAUSE
         } else {
             RETRY_PAUSE
-        })
-        .await;
+        };
+        sleep(pause).await;
     }
 }
 
@@ -67,15 +74,15 @@ async fn probe(state: &State, redis: &Redis, key: &str) -> Result<(), Cause> {
     if state.has_written.load(Ordering::Relaxed) {
         return ask(redis, &["EVAL", SCRIPT, "1", key]).await.map(drop);
     }
+
     ask(redis, &["EVALSHA", NO_DIGEST, "1", key]).await?;
-    if ask(redis, &["EVAL", SCRIPT, "1", key, "1"])
-        .await?
-        .ends_with(b"hashes\r\n")
-    {
+    let reply = ask(redis, &["EVAL", SCRIPT, "1", key, "1"]).await?;
+    if reply.ends_with(b"hashes\r\n") {
         log::warn!(
             "Redis: this user can't write compact records, so the filters need store.redis.format: hash"
         );
     }
+
     Ok(())
 }
 
@@ -86,6 +93,7 @@ async fn ask(redis: &Redis, words: &[&str]) -> Result<Vec<u8>, Cause> {
     let Ok((Value::Error(error), _)) = decode(&reply) else {
         return Ok(reply);
     };
+
     match Fault::of_error(error) {
         Fault::NoScript => Ok(reply),
         Fault::Unavailable(cause) => Err(cause),
@@ -105,6 +113,7 @@ fn log(condition: Condition) {
             ": this user lacks a permission that docs/deploy/redis.md lists, or access to --key-prefix",
         ),
     ];
+
     match condition {
         Condition::Works => log::info!("Redis answers"),
         Condition::Silent => {

@@ -10,7 +10,7 @@ pub struct Refusal<Code> {
     /// The label of the metric.
     pub reason: &'static str,
     pub code: Code,
-    /// It has nothing that a peer has sent.
+    /// The message, which has nothing that a peer has sent.
     pub text: &'static str,
 }
 

@@ -16,7 +16,7 @@ use crate::refusal::{OfCommand, REPLIES_TOO_LARGE};
 use crate::state::{Budget, Part, State};
 
 /// A message of this size takes no further reply.
-const FULL_MESSAGE: usize = 64 << 10;
+const FULL_MESSAGE_BYTES: usize = 64 << 10;
 
 /// RESP bytes, or a message of them, with their parts of the budgets for replies.
 pub struct Reply {
@@ -36,24 +36,23 @@ pub struct Replies {
 pub struct Frames(pub mpsc::Receiver<Frame<Bytes>>);
 
 impl Reply {
-    /// `own` is the stream's budget. The filter takes [`NOT_SENT`] as proof that nothing has run.
-    pub fn of(outcome: Outcome, state: &State, own: &Budget) -> Self {
+    /// `stream_budget` bounds the replies of one stream. The filter takes [`NOT_SENT`] as proof that nothing has run.
+    pub fn of(outcome: Outcome, state: &State, stream_budget: &Budget) -> Self {
         let metrics = &state.metrics;
         match outcome {
             Outcome::Reply(bytes) => {
                 if bytes.starts_with(b"-") {
-                    &metrics.failed
+                    metrics.failed.inc();
                 } else {
-                    &metrics.replied
+                    metrics.replied.inc();
                 }
-                .inc();
-                match (
-                    own.try_take(bytes.len()),
-                    state.reply_bytes.try_take(bytes.len()),
-                ) {
-                    (Some(own), Some(shared)) => Self {
+
+                let of_stream = stream_budget.try_take(bytes.len());
+                let shared = state.reply_bytes.try_take(bytes.len());
+                match (of_stream, shared) {
+                    (Some(of_stream), Some(shared)) => Self {
                         bytes,
-                        parts: vec![own, shared],
+                        parts: vec![of_stream, shared],
                     },
                     _ => Self::refusal(REPLIES_TOO_LARGE, metrics),
                 }
@@ -105,13 +104,16 @@ impl Replies {
         };
         let first = first.await.unwrap_or_else(|_| Reply::lost());
         self.first = None;
-        let (mut length, mut ready) = (first.bytes.len(), vec![first]);
-        while length < FULL_MESSAGE
+
+        let mut length = first.bytes.len();
+        let mut ready = vec![first];
+        while length < FULL_MESSAGE_BYTES
             && let Some(reply) = self.next_ready()
         {
             length += reply.bytes.len();
             ready.push(reply);
         }
+
         let mut message = Reply {
             bytes: begin_message(length),
             parts: Vec::with_capacity(2 * ready.len()),
@@ -120,6 +122,7 @@ impl Replies {
             message.bytes.extend_from_slice(&reply.bytes);
             message.parts.extend(reply.parts);
         }
+
         // The parts return when the bytes have left the process.
         Some(Bytes::from_owner(message))
     }

@@ -11,25 +11,29 @@ use idempotency::store::redis::{Eviction, EvictionWatch};
 use idempotency_redis_client::{Outcome, Redis};
 use tokio::time::{Instant, sleep};
 
+use crate::metrics::Metrics;
 use crate::probe::{RETRY_PAUSE, TIMEOUT};
 use crate::state::State;
 
 const PAUSE: Duration = Duration::from_secs(600);
 
 pub async fn watch(state: &State, redis: &Redis) {
-    let (mut servers, start) = (EvictionWatch::new(PAUSE), Instant::now());
+    let mut servers = EvictionWatch::new(PAUSE);
+    let start = Instant::now();
     let now = || Timestamp::default().after(start.elapsed());
     let mut is_known_as_old = false;
+
     loop {
         if state.has_reached_redis.load(Ordering::Relaxed) {
             servers.begin(now());
         }
+
         while let Some(range) = servers.asking() {
             let was_without_aof = servers.is_without_aof();
             let report = ask(state, redis, range).await;
-            if report
-                .as_ref()
-                .is_some_and(|report| report.ignores_min_replicas)
+
+            if let Some(report) = &report
+                && report.ignores_min_replicas
                 && !is_known_as_old
             {
                 is_known_as_old = true;
@@ -43,21 +47,22 @@ pub async fn watch(state: &State, redis: &Redis) {
             if servers.is_without_aof() && !was_without_aof {
                 log::warn!("Redis: {WITHOUT_AOF}");
             }
-            state
-                .metrics
-                .redis_evicting
-                .set(servers.is_evicting().into());
-            state
-                .metrics
-                .redis_eviction_unknown
-                .set(servers.is_eviction_unknown().into());
-            state
-                .metrics
-                .redis_without_aof
-                .set(servers.is_without_aof().into());
+
+            set_gauges(&state.metrics, &servers);
         }
+
         sleep(RETRY_PAUSE).await;
     }
+}
+
+fn set_gauges(metrics: &Metrics, servers: &EvictionWatch) {
+    metrics.redis_evicting.set(servers.is_evicting().into());
+    metrics
+        .redis_eviction_unknown
+        .set(servers.is_eviction_unknown().into());
+    metrics
+        .redis_without_aof
+        .set(servers.is_without_aof().into());
 }
 
 async fn ask(state: &State, redis: &Redis, range: usize) -> Option<Report> {
@@ -68,6 +73,7 @@ async fn ask(state: &State, redis: &Redis, range: usize) -> Option<Report> {
     let (Value::Array(words), _) = decode(&reply).ok()? else {
         return None;
     };
+
     // The nonce and the time come first.
     eviction::read(words.get(2..)?)
 }

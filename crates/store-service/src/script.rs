@@ -11,15 +11,7 @@ static SCRIPTS: LazyLock<BTreeMap<&[u8], Script>> = LazyLock::new(|| {
     let lines = include_str!("scripts.txt")
         .lines()
         .filter(|line| !line.starts_with('#'));
-    let parse = |line: &'static str| {
-        let mut words = line.split(' ');
-        let script = Script {
-            version: words.next()?,
-            name: words.next()?,
-        };
-        Some((words.next()?.as_bytes(), script))
-    };
-    lines.filter_map(parse).collect()
+    lines.filter_map(parse_line).collect()
 });
 
 /// A line of `scripts.txt`.
@@ -32,8 +24,10 @@ pub struct Script {
 impl Script {
     /// What a database does in its place. `None` for the versions whose arguments are not those of docs/dev/store-protocol.md.
     pub fn operation(self) -> Option<&'static str> {
-        (!["0.1.0", "0.2.0"].contains(&self.version))
-            .then(|| self.name.trim_start_matches("compact-"))
+        match self.version {
+            "0.1.0" | "0.2.0" => None,
+            _ => Some(self.name.trim_start_matches("compact-")),
+        }
     }
 }
 
@@ -42,16 +36,27 @@ pub fn check(words: &[&[u8]], key_prefix: &str) -> Result<Script, OfCommand> {
     let (script, key) = match words {
         [b"EVALSHA", name, b"1", key, ..] => (SCRIPTS.get(name), key),
         // Another text for a given digest is a second preimage, which is out of reach even for SHA-1.
-        [b"EVAL", text, b"1", key, ..] => (
-            SCRIPTS.get(hex::encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, text)).as_bytes()),
-            key,
-        ),
+        [b"EVAL", text, b"1", key, ..] => {
+            let name = hex::encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, text));
+            (SCRIPTS.get(name.as_bytes()), key)
+        }
         _ => return Err(UNKNOWN_COMMAND),
     };
+
     let script = *script.ok_or(NEWER_SCRIPT)?;
     if key.starts_with(key_prefix.as_bytes()) {
         Ok(script)
     } else {
         Err(OTHER_PREFIX)
     }
+}
+
+/// Returns the digest and the script of a line of `scripts.txt`.
+fn parse_line(line: &'static str) -> Option<(&'static [u8], Script)> {
+    let mut words = line.split(' ');
+    let version = words.next()?;
+    let name = words.next()?;
+    let digest = words.next()?;
+
+    Some((digest.as_bytes(), Script { version, name }))
 }

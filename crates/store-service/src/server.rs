@@ -51,7 +51,9 @@ async fn serve_until(
 ) {
     let state = Arc::new(State::new(settings, store));
     let mut background = JoinSet::new();
-    let (connections, has_lost_store) = (watch::Sender::new(()), watch::Sender::new(false));
+    let connections = watch::Sender::new(());
+    let has_lost_store = watch::Sender::new(false);
+
     background.spawn(dismiss_filters(
         has_lost_store.subscribe(),
         connections.clone(),
@@ -60,6 +62,7 @@ async fn serve_until(
     if let Some(admin) = admin {
         background.spawn(admin::serve_probes(admin, Arc::clone(&state) as _));
     }
+
     let drain = async {
         stop.await;
         state.is_stopping.store(true, Ordering::Relaxed);
@@ -73,6 +76,7 @@ async fn serve_until(
         () = accept_filters(listener, &state, &connections) => {}
         () = drain => {}
     }
+
     connections.send_replace(());
     connections.closed().await;
     log::info!("stopped");
@@ -105,6 +109,7 @@ async fn accept_filters(
             state.metrics.refuse(&TOO_MANY_CONNECTIONS);
             continue;
         };
+
         let served = connection::serve(socket, Arc::clone(state), connections.subscribe());
         tokio::spawn(async move {
             served.await;

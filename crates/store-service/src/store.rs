@@ -33,7 +33,7 @@ impl Store {
                 Ok(call) => engine.submit(
                     call,
                     limit,
-                    Box::new(|outcome| on_outcome(Ok(as_of_redis(outcome)))),
+                    Box::new(|outcome| on_outcome(Ok(to_redis_outcome(outcome)))),
                 ),
                 Err(refusal) => on_outcome(Err(refusal)),
             },
@@ -50,7 +50,7 @@ fn decode(script: Script, words: &[&[u8]]) -> Result<Call, OfCommand> {
         .ok_or(MALFORMED_CALL)
 }
 
-fn as_of_redis(outcome: sql::Outcome) -> Outcome {
+fn to_redis_outcome(outcome: sql::Outcome) -> Outcome {
     match outcome {
         sql::Outcome::Reply(bytes) => Outcome::Reply(bytes),
         sql::Outcome::Full => Outcome::Reply(FULL.to_vec()),

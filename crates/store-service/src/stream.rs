@@ -8,14 +8,15 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use hyper::body::{Frame, Incoming};
 use idempotency::http::grpc::STATUS;
 use idempotency::store::redis::service::{FAREWELL, GREETING, status};
+use idempotency_redis_client::Outcome;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::message::{Message, Messages, take_command};
-use crate::refusal::{OVERLOADED, OfStream, UNREAD_REPLIES};
+use crate::refusal::{OVERLOADED, OfCommand, OfStream, UNREAD_REPLIES};
 use crate::reply::{PendingReply, Replies, Reply, notice};
-use crate::script;
-use crate::state::{Budget, State};
+use crate::script::{self, Script};
+use crate::state::{Budget, Part, State};
 
 /// A command that times out costs all streams their connection to Redis, so an impatient filter doesn't get its way. Redis ignores
 /// what comes too late for that filter.
@@ -40,10 +41,24 @@ pub struct Stream {
     pub frames: mpsc::Sender<Frame<Bytes>>,
 }
 
+/// A command that the store has, with what it holds until its outcome.
+struct SentCommand {
+    /// Its part of the budget for commands.
+    turn: Option<Part>,
+    /// Its message's part of the budget for bytes.
+    message_part: Arc<Part>,
+    state: Arc<State>,
+    /// The stream's budget for replies.
+    reply_bytes: Budget,
+    arrived_at: Instant,
+    reply: oneshot::Sender<Reply>,
+}
+
 impl Stream {
     /// Runs until either side ends the stream. Commands that the client doesn't have by then are never sent.
     pub async fn run(self, body: Incoming) {
         let (queue, pending) = mpsc::channel(self.state.settings.limits.stream_commands);
+
         let read = async {
             // Dropping the queue lets `write` end.
             let queue = queue;
@@ -59,11 +74,13 @@ impl Stream {
                 },
             })
         };
+
         let carry = async {
             let write = async { self.write(Replies::new(pending)).await.ok_or(()) };
             let (end, ()) = tokio::try_join!(read, write).ok()?;
             self.send(Frame::trailers(status_lines(end))).await
         };
+
         tokio::select! {
             biased;
             () = self.frames.closed() => {}
@@ -76,70 +93,70 @@ impl Stream {
         body: Incoming,
         queue: &mpsc::Sender<PendingReply>,
     ) -> Result<(), OfStream> {
-        let State {
-            settings,
-            metrics,
-            store,
-            commands,
-            command_bytes,
-            ..
-        } = &*self.state;
-        // The error for a command without a reply should arrive before the filter gives the whole stream up.
-        let limit = self.filter_timeout.map_or(DEFAULT_TIMEOUT, |time| {
-            (time * 4 / 5).clamp(MIN_TIMEOUT, MAX_TIMEOUT)
-        });
-        let (mut messages, reply_bytes) = (
-            Messages::new(body),
-            Budget::new(settings.limits.stream_reply_bytes),
-        );
+        let state = &*self.state;
+        let limits = &state.settings.limits;
+        let limit = self.command_timeout();
+        let mut messages = Messages::new(body);
+        let reply_bytes = Budget::new(limits.stream_reply_bytes);
+
         while let Some(Message {
             bytes,
             part,
             arrived_at,
-        }) = messages.next(&settings.limits, command_bytes).await?
+        }) = messages.next(limits, &state.command_bytes).await?
         {
-            let (part, mut rest) = (Arc::new(part), &*bytes);
+            let part = Arc::new(part);
+            let mut rest = &*bytes;
+
             while !rest.is_empty() {
                 let words = take_command(&mut rest)?;
+
+                // The reply takes its place in the queue before the command runs, which keeps the replies in order.
                 let Ok(place) = queue.reserve().await else {
                     return Ok(());
                 };
-                let turn = commands.take(1).await;
+                let turn = state.commands.take(1).await;
                 let (reply, pending) = oneshot::channel();
                 place.send(pending);
-                let is_in_time = if arrived_at.elapsed() < limit {
-                    Ok(())
-                } else {
-                    Err(OVERLOADED)
-                };
-                let checked = script::check(&words, &settings.key_prefix);
-                let script = match checked.and_then(|script| is_in_time.map(|()| script)) {
+
+                let is_late = arrived_at.elapsed() >= limit;
+                let script = match self.check(&words, is_late) {
                     Ok(script) => script,
                     Err(refusal) => {
-                        let _ = reply.send(Reply::refusal(refusal, metrics));
+                        let _ = reply.send(Reply::refusal(refusal, &state.metrics));
                         continue;
                     }
                 };
-                let (state, reply_bytes, parts) = (
-                    Arc::clone(&self.state),
-                    reply_bytes.clone(),
-                    (turn, Arc::clone(&part)),
-                );
-                let on_outcome = move |outcome| {
-                    drop(parts);
-                    state
-                        .metrics
-                        .duration
-                        .observe(arrived_at.elapsed().as_secs_f64());
-                    let _ = reply.send(match outcome {
-                        Ok(outcome) => Reply::of(outcome, &state, &reply_bytes),
-                        Err(refusal) => Reply::refusal(refusal, &state.metrics),
-                    });
+
+                let command = SentCommand {
+                    turn,
+                    message_part: Arc::clone(&part),
+                    state: Arc::clone(&self.state),
+                    reply_bytes: reply_bytes.clone(),
+                    arrived_at,
+                    reply,
                 };
-                store.send(script, &words, limit, on_outcome);
+                state.store.send(script, &words, limit, move |outcome| {
+                    command.finish(outcome)
+                });
             }
         }
+
         Ok(())
+    }
+
+    /// The error for a command without a reply should arrive before the filter gives the whole stream up.
+    fn command_timeout(&self) -> Duration {
+        match self.filter_timeout {
+            Some(time) => (time * 4 / 5).clamp(MIN_TIMEOUT, MAX_TIMEOUT),
+            None => DEFAULT_TIMEOUT,
+        }
+    }
+
+    /// Returns the script of a command that may run.
+    fn check(&self, words: &[&[u8]], is_late: bool) -> Result<Script, OfCommand> {
+        let script = script::check(words, &self.state.settings.key_prefix)?;
+        if is_late { Err(OVERLOADED) } else { Ok(script) }
     }
 
     /// Sends every reply that is owed. Returns `None` if the peer doesn't take them.
@@ -148,6 +165,7 @@ impl Stream {
         if owes_farewell {
             self.send(Frame::data(notice(GREETING))).await?;
         }
+
         let mut retired = std::pin::pin!(self.retired());
         loop {
             let message = tokio::select! {
@@ -192,12 +210,31 @@ impl Stream {
     }
 }
 
+impl SentCommand {
+    /// Returns the command's parts of the budgets, and hands its reply to the stream.
+    fn finish(self, outcome: Result<Outcome, OfCommand>) {
+        drop(self.turn);
+        drop(self.message_part);
+
+        let metrics = &self.state.metrics;
+        metrics
+            .duration
+            .observe(self.arrived_at.elapsed().as_secs_f64());
+
+        let reply = match outcome {
+            Ok(outcome) => Reply::of(outcome, &self.state, &self.reply_bytes),
+            Err(refusal) => Reply::refusal(refusal, metrics),
+        };
+        let _ = self.reply.send(reply);
+    }
+}
+
 /// The lines that end a gRPC stream.
 pub fn status_lines((status, message): (u32, &'static str)) -> HeaderMap {
     let mut lines = HeaderMap::new();
     lines.insert(STATUS, status.into());
-    lines.extend(
-        HeaderValue::from_str(message).map(|text| (HeaderName::from_static("grpc-message"), text)),
-    );
+    if let Ok(text) = HeaderValue::from_str(message) {
+        lines.insert(HeaderName::from_static("grpc-message"), text);
+    }
     lines
 }

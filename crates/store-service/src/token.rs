@@ -23,9 +23,11 @@ pub fn is_among(authorization: &[u8], tokens: &[Token]) -> bool {
     else {
         return false;
     };
-    let equals = |token: &Token| token.0.as_ref().ct_eq(given.0.as_ref());
-    tokens
-        .iter()
-        .fold(Choice::from(0), |found, token| found | equals(token))
-        .into()
+
+    // Every token is compared, so the time doesn't tell which one has matched.
+    let mut found = Choice::from(0);
+    for token in tokens {
+        found |= token.0.as_ref().ct_eq(given.0.as_ref());
+    }
+    found.into()
 }
