@@ -72,49 +72,66 @@ impl Agenda {
     pub fn see(&mut self, item: Item, now: Instant) {
         if let Some(entry) = self.entries.get_mut(&item.subject) {
             entry.is_seen = true;
-        } else if self.make_room(item.caller) {
-            self.entries.insert(
-                item.subject,
-                Entry {
-                    item,
-                    due: Some(now),
-                    wait: FIRST_WAIT,
-                    is_seen: true,
-                },
-            );
-            self.change(item.caller, |queue| {
-                queue.waiting.insert((now, item.subject))
-            });
+            return;
         }
+        if !self.make_room(item.caller) {
+            return;
+        }
+
+        let entry = Entry {
+            item,
+            due: Some(now),
+            wait: FIRST_WAIT,
+            is_seen: true,
+        };
+        self.entries.insert(item.subject, entry);
+        self.change(item.caller, |queue| {
+            queue.waiting.insert((now, item.subject))
+        });
     }
 
     /// Forgets the records that a whole pass has not found.
     pub fn end_pass(&mut self) {
         let mut closed = Vec::new();
         for (subject, entry) in &mut self.entries {
-            if !std::mem::take(&mut entry.is_seen) && entry.due.is_some() {
+            let was_seen = std::mem::take(&mut entry.is_seen);
+            if !was_seen && entry.due.is_some() {
                 closed.push(*subject);
             }
         }
-        closed.iter().for_each(|subject| self.forget(subject));
+
+        for subject in &closed {
+            self.forget(subject);
+        }
+
         self.last_surplus = std::mem::take(&mut self.surplus);
     }
 
     /// When [`Self::take`] has an item, unless a reply or a record comes first.
     pub fn next_due(&self) -> Option<Instant> {
-        let (turn, _) = self.turns.first().filter(|_| self.asked < MAX_ASKED)?;
+        if self.asked >= MAX_ASKED {
+            return None;
+        }
+
+        let (turn, _) = self.turns.first()?;
         Some(self.next_question.max(*turn))
     }
 
     /// The record to ask about now. [`Self::postpone`] or [`Self::forget`] ends its question.
     pub fn take(&mut self, now: Instant) -> Option<Item> {
-        self.next_due().filter(|due| *due <= now)?;
+        if self.next_due()? > now {
+            return None;
+        }
+
         let (_, caller) = *self.turns.first()?;
         let (_, subject) = self.change(caller, |queue| {
-            (queue.asked, queue.served) = (queue.asked + 1, Some(now));
+            queue.asked += 1;
+            queue.served = Some(now);
             queue.waiting.pop_first()
         })?;
-        (self.asked, self.next_question) = (self.asked + 1, now + INTERVAL);
+        self.asked += 1;
+        self.next_question = now + INTERVAL;
+
         let entry = self.entries.get_mut(&subject)?;
         entry.due = None;
         Some(entry.item)
@@ -128,8 +145,11 @@ impl Agenda {
         else {
             return;
         };
-        let (due, caller) = (now + entry.wait, entry.item.caller);
-        (entry.due, entry.wait) = (Some(due), (entry.wait * 3 / 2).min(MAX_WAIT));
+
+        let due = now + entry.wait;
+        let caller = entry.item.caller;
+        entry.due = Some(due);
+        entry.wait = (entry.wait * 3 / 2).min(MAX_WAIT);
         self.asked -= 1;
         self.change(caller, |queue| {
             queue.asked -= 1;
@@ -141,6 +161,7 @@ impl Agenda {
         let Some(Entry { item, due, .. }) = self.entries.remove(subject) else {
             return;
         };
+
         if let Some(due) = due {
             self.change(item.caller, |queue| queue.waiting.remove(&(due, *subject)));
         } else {
@@ -154,19 +175,20 @@ impl Agenda {
         let has_its_share = self
             .queues
             .get(&caller)
-            .is_some_and(|own| own.len() >= MAX_RECORDS_OF_CALLER);
+            .is_some_and(|queue| queue.len() >= MAX_RECORDS_OF_CALLER);
         if !has_its_share && self.entries.len() < MAX_RECORDS {
             return true;
         }
+
         self.surplus = self.surplus.saturating_add(1);
         if fastrand::usize(..self.surplus.max(self.last_surplus)) >= LOTS_PER_PASS {
             return false;
         }
-        let largest = || self.queues.values().max_by_key(|queue| queue.len());
+
         let giver = if has_its_share {
             self.queues.get(&caller)
         } else {
-            largest()
+            self.queues.values().max_by_key(|queue| queue.len())
         };
         let Some((_, last)) = giver.and_then(|queue| queue.waiting.last().copied()) else {
             return false;
@@ -181,8 +203,12 @@ impl Agenda {
         if let Some(turn) = queue.turn() {
             self.turns.remove(&(turn, caller));
         }
+
         let result = change(queue);
-        self.turns.extend(queue.turn().map(|turn| (turn, caller)));
+
+        if let Some(turn) = queue.turn() {
+            self.turns.insert((turn, caller));
+        }
         if queue.len() == 0 {
             self.queues.remove(&caller);
         }
@@ -197,10 +223,11 @@ impl Queue {
 
     /// A caller that was just served comes after all others that are due, however long its own records have waited.
     fn turn(&self) -> Option<Instant> {
-        let (due, _) = self
-            .waiting
-            .first()
-            .filter(|_| self.asked < MAX_ASKED_OF_CALLER)?;
+        if self.asked >= MAX_ASKED_OF_CALLER {
+            return None;
+        }
+
+        let (due, _) = self.waiting.first()?;
         Some(self.served.map_or(*due, |served| served.max(*due)))
     }
 }

@@ -43,6 +43,7 @@ pub enum Body {
 impl Client {
     pub fn new(endpoint: Endpoint, secret: Secret) -> Result<Self, String> {
         tls::install_provider();
+
         let mut http = reqwest::Client::builder()
             .redirect(redirect::Policy::none())
             .retry(retry::never())
@@ -54,6 +55,7 @@ impl Client {
             // Otherwise a system without root certificates would be an error.
             http = http.tls_certs_only([]);
         }
+
         let http = http
             .build()
             .map_err(|error| format!("{endpoint}: {}", describe(error)))?;
@@ -65,12 +67,12 @@ impl Client {
     }
 
     /// The error says why there is no whole reply.
-    pub(crate) async fn ask(&self, question: Question, most_bytes: u64) -> Result<Reply, String> {
-        let reply = self.exchange(question, most_bytes).await;
+    pub(crate) async fn ask(&self, question: Question, max_bytes: u64) -> Result<Reply, String> {
+        let reply = self.exchange(question, max_bytes).await;
         reply.map_err(|error| format!("no answer from {}: {}", self.endpoint, describe(error)))
     }
 
-    async fn exchange(&self, question: Question, most_bytes: u64) -> reqwest::Result<Reply> {
+    async fn exchange(&self, question: Question, max_bytes: u64) -> reqwest::Result<Reply> {
         let Question {
             id,
             unix_seconds,
@@ -89,18 +91,23 @@ impl Client {
             .header("webhook-timestamp", unix_seconds)
             .header("webhook-id", id);
         let response = request.body(body).send().await?;
+
         let lines = response
             .headers()
             .iter()
             .map(|(name, value)| (name.as_str(), value.as_bytes()));
-        let (status, headers) = (response.status().as_u16(), HeaderBlock::from_pairs(lines));
+        let headers = HeaderBlock::from_pairs(lines);
+        let status = response.status().as_u16();
         let directives = Directives::parse(headers.lines(CONTROL));
-        let is_complete = directives.is_ok_and(|said| said.outcome == Some(StatusMeaning::Replay));
+
+        let is_complete =
+            directives.is_ok_and(|directives| directives.outcome == Some(StatusMeaning::Replay));
         let body = if is_complete {
-            read_body(response, most_bytes).await?
+            read_body(response, max_bytes).await?
         } else {
             Body::Unread
         };
+
         Ok(Reply {
             status,
             headers,
@@ -110,7 +117,7 @@ impl Client {
     }
 }
 
-async fn read_body(mut response: Response, most_bytes: u64) -> reqwest::Result<Body> {
+async fn read_body(mut response: Response, max_bytes: u64) -> reqwest::Result<Body> {
     let is_chunked = response
         .headers()
         .get(TRANSFER_ENCODING)
@@ -118,9 +125,10 @@ async fn read_body(mut response: Response, most_bytes: u64) -> reqwest::Result<B
     if response.content_length().is_none() && !is_chunked && response.version() < Version::HTTP_2 {
         return Ok(Body::Undelimited);
     }
+
     let mut body = Vec::new();
     while let Some(piece) = response.chunk().await? {
-        if body.len().saturating_add(piece.len()) as u64 > most_bytes {
+        if body.len().saturating_add(piece.len()) as u64 > max_bytes {
             return Ok(Body::TooLarge);
         }
         body.extend_from_slice(&piece);

@@ -39,7 +39,11 @@ impl Ledger {
         // The server may be well, and have closed an idle connection.
         let is_reused = self.connection.is_some();
         let mut read = || self.with_connection(|records| records.read_with_load(key));
-        let (found, load) = read().or_else(|error| if is_reused { read() } else { Err(error) })?;
+        let (found, load) = match read() {
+            Err(_) if is_reused => read()?,
+            first => first?,
+        };
+
         if let Some((server, busy)) = load {
             self.pace.charge(&server, busy, clock::now());
         }
@@ -55,26 +59,23 @@ impl Ledger {
         warnings: &Warnings,
     ) -> Result<(), Error> {
         // A write into a dead connection would need an audit line, since nobody can tell whether it was made.
-        if self
-            .read(&asked.redis_key)?
-            .is_none_or(|present| subject(&present) != subject(asked))
-        {
+        if !self.is_unchanged(asked)? {
             return Err(Error::changed(
                 "the record is no longer the one that was asked about",
             ));
         }
+
         let change = Change::Resolve {
             answer,
             protection,
             replaces: false,
         };
         let applied = self.with_connection(|records| records.apply(asked, &change, SIGNATURE));
+
         let may_be_made = match applied.as_ref().map_err(|error| error.kind) {
             Ok(()) | Err(ErrorKind::Store) => true,
             // A script can be stopped after its first write.
-            Err(ErrorKind::Denied) => {
-                !matches!(self.read(&asked.redis_key), Ok(Some(present)) if subject(&present) == subject(asked))
-            }
+            Err(ErrorKind::Denied) => !matches!(self.is_unchanged(asked), Ok(true)),
             Err(ErrorKind::Invalid | ErrorKind::Refused | ErrorKind::Changed) => false,
         };
         if may_be_made {
@@ -85,17 +86,24 @@ impl Ledger {
                 ));
             }
         }
+
         applied
+    }
+
+    /// Reads the record again, and returns whether it is still the one that was `asked` about.
+    fn is_unchanged(&mut self, asked: &Found) -> Result<bool, Error> {
+        let present = self.read(&asked.redis_key)?;
+        Ok(present.is_some_and(|present| subject(&present) == subject(asked)))
     }
 
     fn with_connection<T>(
         &mut self,
         work: impl FnOnce(&mut dyn Records) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let mut records = self
-            .connection
-            .take()
-            .map_or_else(|| self.store.open(), Ok)?;
+        let mut records = match self.connection.take() {
+            Some(records) => records,
+            None => self.store.open()?,
+        };
         let result = work(&mut *records);
         self.connection = result.is_ok().then_some(records);
         result

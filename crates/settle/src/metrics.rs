@@ -42,7 +42,7 @@ pub struct Metrics(Mutex<Values>);
 
 #[derive(Clone, Copy, Default)]
 struct Values {
-    /// That of the latest whole pass, and when it ended.
+    /// The census of the latest whole pass, and when it ended.
     census: Option<(Census, Instant)>,
     is_store_up: Option<bool>,
     questions: [u64; OUTCOMES.len()],
@@ -56,34 +56,32 @@ impl Metrics {
             questions,
         } = *self.values();
         let mut text = String::new();
-        let mut gauge = |name: &str, help: &str, value: u64| {
-            let name = format!("idempotency_settle_{name}");
-            let _ = writeln!(
-                text,
-                "# HELP {name} {help}\n# TYPE {name} gauge\n{name} {value}"
-            );
-        };
+
         // Before the first pass, 0 would say that nothing is open.
         if let Some((Census { open, oldest }, at)) = census {
-            gauge(
+            write_gauge(
+                &mut text,
                 "open_records",
                 "Records whose retries are refused until they are settled",
                 open,
             );
             let age = oldest.map_or(0, |age| age.saturating_add(at.elapsed()).as_secs());
-            gauge(
+            write_gauge(
+                &mut text,
                 "oldest_open_record_age_seconds",
                 "The time since the claim of the oldest unresolved record",
                 age,
             );
         }
         if let Some(is_up) = is_store_up {
-            gauge(
+            write_gauge(
+                &mut text,
                 "store_up",
                 "Whether the latest pass over the store has succeeded",
                 is_up.into(),
             );
         }
+
         let name = "idempotency_settle_questions_total";
         let _ = writeln!(
             text,
@@ -99,15 +97,17 @@ impl Metrics {
     pub fn end_pass(&self, census: Option<Census>) {
         let mut values = self.values();
         values.is_store_up = Some(census.is_some());
-        values.census = census
-            .map(|census| (census, clock::now()))
-            .or(values.census);
+        if let Some(census) = census {
+            values.census = Some((census, clock::now()));
+        }
     }
 
     pub(crate) fn count(&self, outcome: Outcome) {
         let mut values = self.values();
         for ((known, _), count) in OUTCOMES.iter().zip(&mut values.questions) {
-            *count = count.saturating_add((*known == outcome).into());
+            if *known == outcome {
+                *count = count.saturating_add(1);
+            }
         }
     }
 
@@ -117,7 +117,7 @@ impl Metrics {
 }
 
 impl Probed for Metrics {
-    /// It gets no traffic, so a probe could only keep scrapes away.
+    /// `settle` gets no traffic, so a probe could only keep scrapes away.
     fn unreadiness(&self) -> Option<&'static str> {
         None
     }
@@ -125,4 +125,12 @@ impl Probed for Metrics {
     fn metrics(&self) -> BoxFuture<'_, Option<(&'static str, String)>> {
         Box::pin(async { Some((PROMETHEUS, self.text())) })
     }
+}
+
+fn write_gauge(text: &mut String, name: &str, help: &str, value: u64) {
+    let name = format!("idempotency_settle_{name}");
+    let _ = writeln!(
+        text,
+        "# HELP {name} {help}\n# TYPE {name} gauge\n{name} {value}"
+    );
 }

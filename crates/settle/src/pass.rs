@@ -27,7 +27,7 @@ pub struct Pass {
 }
 
 impl Pass {
-    /// It connects anew, and so finds the servers that a failover has chosen.
+    /// Each pass connects anew, and so finds the servers that a failover has chosen.
     pub fn begin(store: &Store, prefix: &str) -> Result<Self, Error> {
         let scans = store.open()?.scans(Selection {
             only_open: true,
@@ -59,10 +59,12 @@ impl Pass {
         let Some(scan) = unfinished.min_by_key(|scan| wait_for(&***scan, pace)) else {
             return Ok(Vec::new());
         };
+
         let began = clock::now();
         // Longer keys belong to another prefix that begins like this one.
         let read = scan.step(&mut |key| key.len() == self.key_length)?;
         self.worked += began.elapsed();
+
         let busy = scan.take_busy_time();
         pace.charge(scan.server(), busy, clock::now());
         Ok(read.found)
@@ -78,13 +80,11 @@ impl Pass {
     /// Returns what it has counted, and when the next pass may begin.
     pub fn end(self) -> (Census, Instant) {
         let next = (clock::now() + PAUSE).max(self.began + self.worked * SPACING);
-        (
-            Census {
-                open: self.open,
-                oldest: self.oldest_age(),
-            },
-            next,
-        )
+        let census = Census {
+            open: self.open,
+            oldest: self.oldest_age(),
+        };
+        (census, next)
     }
 
     fn oldest_age(&self) -> Option<Duration> {

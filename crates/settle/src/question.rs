@@ -25,6 +25,7 @@ impl Question {
         } else {
             None
         };
+
         let body = json!({
             "type": TYPE,
             "timestamp": moment(unix_ms),
@@ -40,6 +41,7 @@ impl Question {
                 "labels": found.labels.values,
             },
         });
+
         let id = format!("msg_{}", hex::encode(subject(found)));
         Self {
             id,

@@ -21,6 +21,7 @@ impl Rules {
         let store = config
             .redis()
             .ok_or("records in Envoy's memory can't be read from outside")?;
+
         Ok(Self {
             key_prefix: store.key_prefix.clone(),
             keys: seal::keys(config.protect.as_ref()).map_err(|error| error.message)?,
@@ -33,7 +34,7 @@ impl Rules {
         self.all.iter().find(|rule| rule.name == name)
     }
 
-    /// Whether another application has made it. This service would know nothing of the request, and cancel it.
+    /// Whether another application has made the record. This service would know nothing of the request, and cancel it.
     pub fn is_foreign(&self, found: &Found) -> bool {
         is_foreign(found, &self.all)
     }
@@ -56,7 +57,7 @@ impl Rules {
         }
     }
 
-    /// Whether it is abandoned under a rule that was renamed or removed, so that nothing tells if a retry may take it over.
+    /// Whether the record is abandoned under a rule that was renamed or removed, so that nothing tells if a retry may take it over.
     pub fn is_orphan(&self, found: &Found) -> bool {
         matches!(found.state, State::Abandoned { .. }) && self.named(&found.rule).is_none()
     }
@@ -68,6 +69,10 @@ pub fn gaps(config: &Config) -> Vec<String> {
 }
 
 fn gap(rule: &Rule) -> Option<String> {
+    if rule.mode != Mode::Enforce {
+        return None;
+    }
+
     let parts = match &rule.scope {
         Scope::Shared => &[][..],
         Scope::Parts(parts) => parts,
@@ -75,11 +80,10 @@ fn gap(rule: &Rule) -> Option<String> {
     let is_shared = parts
         .iter()
         .all(|part| matches!(part, ScopePart::Constant(_)));
-    let why = match (
-        rule.labels.has(LabelWord::Key),
-        is_shared || rule.labels.has(LabelWord::Caller),
-    ) {
-        _ if rule.mode != Mode::Enforce => return None,
+    let has_key = rule.labels.has(LabelWord::Key);
+    let has_caller = is_shared || rule.labels.has(LabelWord::Caller);
+
+    let why = match (has_key, has_caller) {
         _ if parts.iter().any(ScopePart::is_credential) => {
             "its caller is a credential, which is never a label"
         }

@@ -31,17 +31,19 @@ impl Secret {
         if text.is_empty() {
             return Err("is not set".to_owned());
         }
+
         let decode = |base64: &str| STANDARD_NO_PAD.decode(base64.trim_end_matches('=')).ok();
         let key = text
             .strip_prefix(PREFIX)
             .and_then(decode)
             .ok_or_else(|| format!("is not {PREFIX} and base64"))?;
-        let signer = Hmac::new_from_slice(&key)
-            .ok()
-            .filter(|_| key.len() >= MIN_BYTES);
-        signer
-            .map(Self)
-            .ok_or_else(|| format!("is too short: it needs at least {MIN_BYTES} random bytes"))
+
+        match Hmac::new_from_slice(&key) {
+            Ok(signer) if key.len() >= MIN_BYTES => Ok(Self(signer)),
+            _ => Err(format!(
+                "is too short: it needs at least {MIN_BYTES} random bytes"
+            )),
+        }
     }
 
     /// The value of `webhook-signature`.

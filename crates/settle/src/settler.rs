@@ -28,7 +28,7 @@ pub struct Options {
     pub warn: Warn,
 }
 
-/// It settles until it is dropped. The drop gives up open questions, and waits until a change that is under way has its audit line.
+/// Settles records until it is dropped. The drop gives up open questions, and waits until a change that is under way has its audit line.
 pub struct Settler {
     outbox: Sender<Message>,
     is_stopping: Arc<AtomicBool>,
@@ -38,7 +38,7 @@ pub struct Settler {
 }
 
 impl Settler {
-    /// It doesn't need the store to be up.
+    /// Starts both threads. The store need not be up.
     pub fn start(options: Options) -> Result<Self, String> {
         let Options {
             store,
@@ -48,9 +48,11 @@ impl Settler {
             audit,
             warn,
         } = options;
+
         let cannot_start = |error: io::Error| format!("can't start: {error}");
         let (runtime, open) = start_runtime().map_err(cannot_start)?;
-        let ((outbox, inbox), (loaded, loading)) = (mpsc::channel(), mpsc::channel());
+
+        let (outbox, inbox) = mpsc::channel();
         let is_stopping = Arc::new(AtomicBool::new(false));
         let links = Links {
             client,
@@ -59,6 +61,9 @@ impl Settler {
             metrics,
             is_stopping: Arc::clone(&is_stopping),
         };
+
+        // The worker sends why its rules can't be loaded, or closes the channel once they are.
+        let (loaded, loading) = mpsc::channel();
         let work = move || match Rules::load(&config) {
             Ok(rules) => {
                 let worker =
@@ -66,9 +71,12 @@ impl Settler {
                 drop(loaded);
                 worker.run(&inbox);
             }
-            Err(why) => drop(loaded.send(why)),
+            Err(why) => {
+                let _ = loaded.send(why);
+            }
         };
         let worker = thread::Builder::new().spawn(work).map_err(cannot_start)?;
+
         match loading.recv() {
             Ok(why) => Err(why),
             Err(_) => Ok(Self {
@@ -99,7 +107,9 @@ impl Settler {
 impl Drop for Settler {
     fn drop(&mut self) {
         self.close();
-        let _ = self.worker.take().map(JoinHandle::join);
+        if let Some(worker) = self.worker.take() {
+            let _ = worker.join();
+        }
     }
 }
 
@@ -108,7 +118,9 @@ fn start_runtime() -> io::Result<(Handle, oneshot::Sender<()>)> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let (handle, (open, closed)) = (runtime.handle().clone(), oneshot::channel());
+    let handle = runtime.handle().clone();
+
+    let (open, closed) = oneshot::channel();
     thread::Builder::new().spawn(move || runtime.block_on(closed))?;
     Ok((handle, open))
 }

@@ -22,7 +22,7 @@ const PARTS: Labels = Labels {
     body: "the body",
 };
 
-/// No text in it has a label, or a part of the reply's body.
+/// What a reply means. No text in it has a label, or a part of the reply's body.
 pub enum Verdict {
     Complete(Box<Answer>),
     /// The service has taken notice.
@@ -33,11 +33,18 @@ pub enum Verdict {
     Declined(String),
 }
 
+/// How a gRPC call has ended.
+struct CallStatus {
+    code: Code,
+    message: Option<String>,
+}
+
 /// `rule` is the record's, if the configuration has it.
 pub fn decide(reply: Reply, found: &Found, rule: Option<&Rc<Rule>>) -> Verdict {
     let Ok(directives) = reply.directives else {
         return Verdict::Declined(format!("{CONTROL} is malformed"));
     };
+
     match directives.outcome {
         None if (200..300).contains(&reply.status) => Verdict::Open,
         None => Verdict::Error(reply.status),
@@ -60,6 +67,7 @@ pub fn decide(reply: Reply, found: &Found, rule: Option<&Rc<Rule>>) -> Verdict {
 fn answer(reply: Reply, found: &Found, rule: Option<&Rc<Rule>>) -> Result<Answer, String> {
     let rule = rule.ok_or("the record names no rule of this configuration")?;
     let name = &rule.name;
+
     if !found.labels.identify_request() {
         return Err(match found.labels.sealed_with() {
             Some(id) => {
@@ -72,6 +80,7 @@ fn answer(reply: Reply, found: &Found, rule: Option<&Rc<Rule>>) -> Result<Answer
             ),
         });
     }
+
     let body = match reply.body {
         Body::Whole(body) => body,
         Body::TooLarge | Body::Unread => {
@@ -86,17 +95,24 @@ fn answer(reply: Reply, found: &Found, rule: Option<&Rc<Rule>>) -> Result<Answer
             );
         }
     };
+
     let call = call_status(reply.status, &reply.headers, rule)?;
-    let code = call.as_ref().map(|(code, _)| *code);
+    let code = call.as_ref().map(|call| call.code);
+    // A call that has failed has no message, not even an empty one.
+    let has_failed = code.is_some_and(|code| code != Code::Ok);
+    let body = if has_failed && body.is_empty() {
+        None
+    } else {
+        Some(body)
+    };
+
     let draft = Draft {
         status: reply.status,
         grpc_status: code,
-        grpc_message: call.as_ref().and_then(|(_, message)| message.as_deref()),
+        grpc_message: call.as_ref().and_then(|call| call.message.as_deref()),
         headers: &lines(&reply.headers)?,
         trailers: &[],
-        // A call that has failed has no message, not even an empty one.
-        body: Some(body)
-            .filter(|body| !body.is_empty() || code.is_none_or(|code| code == Code::Ok)),
+        body,
         labels: PARTS,
     };
     Answer::of(draft, rule).map_err(|error| error.message)
@@ -107,29 +123,38 @@ fn call_status(
     status: u16,
     headers: &HeaderBlock,
     rule: &Rule,
-) -> Result<Option<(Code, Option<String>)>, String> {
+) -> Result<Option<CallStatus>, String> {
     if rule.grpc_calls.is_none() && headers.first(GRPC_STATUS).is_none() {
         return Ok(None);
     }
-    let said = grpc::Status::read(|name| headers.first(name)).filter(|_| status == 200);
-    said.and_then(|said| Some((said.code()?, said.message))).map(Some).ok_or_else(|| {
-        format!(
-            "under rule {:?}, the answer for a gRPC call needs the status 200 and a valid {GRPC_STATUS}",
-            rule.name
-        )
-    })
+
+    if status == 200
+        && let Some(said) = grpc::Status::read(|name| headers.first(name))
+        && let Some(code) = said.code()
+    {
+        return Ok(Some(CallStatus {
+            code,
+            message: said.message,
+        }));
+    }
+
+    Err(format!(
+        "under rule {:?}, the answer for a gRPC call needs the status 200 and a valid {GRPC_STATUS}",
+        rule.name
+    ))
 }
 
-/// A rule without the setting `control` would keep that header.
+/// The headers as lines, without those that are meant for `settle`: a rule without the setting `control` would keep them.
 fn lines(headers: &HeaderBlock) -> Result<Vec<String>, String> {
-    let is_for_settle = |name: &[u8]| {
-        [CONTROL, GRPC_STATUS, GRPC_MESSAGE]
-            .iter()
-            .any(|own| own.as_bytes() == name)
-    };
-    let lines = headers.iter().filter(|(name, _)| !is_for_settle(name));
-    let lines = lines.map(|(name, value)| String::from_utf8([name, b": ", value].concat()));
-    lines
-        .collect::<Result<_, _>>()
-        .map_err(|_| "a header is not UTF-8".to_owned())
+    let for_settle = [CONTROL, GRPC_STATUS, GRPC_MESSAGE].map(str::as_bytes);
+
+    let mut lines = Vec::new();
+    for (name, value) in headers.iter() {
+        if for_settle.contains(&name) {
+            continue;
+        }
+        let line = String::from_utf8([name, b": ", value].concat());
+        lines.push(line.map_err(|_| "a header is not UTF-8")?);
+    }
+    Ok(lines)
 }

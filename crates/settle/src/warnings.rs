@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use idempotency_records::clock;
 
-/// The same warning comes at most once in this time, and so do `MOST` different ones.
+/// The same warning comes at most once in this time, and so do `MAX_WARNINGS` different ones.
 const QUIET: Duration = Duration::from_secs(60);
-const MOST: usize = 64;
+const MAX_WARNINGS: usize = 64;
 
 /// Shows a warning to the operator.
 pub type Warn = Box<dyn Fn(&str) + Send>;
@@ -33,10 +33,11 @@ impl Warnings {
     pub fn rarely(&mut self, text: &str, record: Option<&str>) {
         let now = clock::now();
         self.given.retain(|_, at| now.duration_since(*at) < QUIET);
-        if self.given.len() >= MOST || self.given.contains_key(text) {
+        if self.given.len() >= MAX_WARNINGS || self.given.contains_key(text) {
             return;
         }
         self.given.insert(text.to_owned(), now);
+
         match record.and_then(|digits| digits.get(..16)) {
             Some(digits) => self.always(&format!("record {digits}: {text}")),
             None => self.always(text),

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
 use std::time::Instant;
 
+use idempotency_records::answer::Answer;
 use idempotency_records::clock;
 use idempotency_records::record::{DENIED, Found};
 use idempotency_records::{Error, ErrorKind, seal};
@@ -37,7 +38,7 @@ pub struct Links {
     pub runtime: Handle,
     pub outbox: Sender<Message>,
     pub metrics: Arc<Metrics>,
-    /// It overtakes the replies in front of [`Message::Stop`], each of which could wait for a store that is down.
+    /// This flag overtakes the replies in front of [`Message::Stop`], each of which could wait for a store that is down.
     pub is_stopping: Arc<AtomicBool>,
 }
 
@@ -55,18 +56,20 @@ pub struct Worker {
 
 impl Worker {
     pub fn new(links: Links, rules: Rules, ledger: Ledger, warnings: Warnings) -> Self {
-        rules.gaps.iter().for_each(|gap| warnings.always(gap));
+        for gap in &rules.gaps {
+            warnings.always(gap);
+        }
+
         let now = clock::now();
-        let (agenda, callers) = (Agenda::new(now), RandomState::new());
         Self {
             links,
             rules,
             ledger,
             warnings,
-            agenda,
+            agenda: Agenda::new(now),
             pass: None,
             next_pass: now,
-            callers,
+            callers: RandomState::new(),
             has_met_foreign: false,
         }
     }
@@ -78,23 +81,32 @@ impl Worker {
                 .agenda
                 .next_due()
                 .map_or(step_due, |question| question.min(step_due));
+
             match inbox.recv_timeout(due.saturating_duration_since(clock::now())) {
-                Ok(Message::Replied(replied)) => self.conclude(&replied.0, replied.1),
+                Ok(Message::Replied(replied)) => {
+                    let (asked, reply) = *replied;
+                    self.conclude(&asked, reply);
+                }
                 Ok(Message::Configured(json)) => self.configure(&json),
                 Ok(Message::Stop) => break,
-                Err(_) => {
-                    if let Some(item) = self.agenda.take(clock::now()) {
-                        self.ask(item);
-                    }
-                    if step_due <= clock::now()
-                        && let Err(error) = self.step()
-                    {
-                        (self.pass, self.next_pass) = (None, clock::now() + PAUSE);
-                        self.links.metrics.end_pass(None);
-                        self.warnings.rarely(&error.message, None);
-                    }
-                }
+                Err(_) => self.do_due_work(step_due),
             }
+        }
+    }
+
+    /// Asks the next question and takes the next step of the pass, each if it is due.
+    fn do_due_work(&mut self, step_due: Instant) {
+        if let Some(item) = self.agenda.take(clock::now()) {
+            self.ask(item);
+        }
+
+        if step_due <= clock::now()
+            && let Err(error) = self.step()
+        {
+            self.pass = None;
+            self.next_pass = clock::now() + PAUSE;
+            self.links.metrics.end_pass(None);
+            self.warnings.rarely(&error.message, None);
         }
     }
 
@@ -106,11 +118,11 @@ impl Worker {
                     .always("it keeps the rules that it has: another key_prefix needs a restart");
             }
             Ok(rules) => {
-                let new_gaps = rules
-                    .gaps
-                    .iter()
-                    .filter(|gap| !self.rules.gaps.contains(gap));
-                new_gaps.for_each(|gap| self.warnings.always(gap));
+                for gap in &rules.gaps {
+                    if !self.rules.gaps.contains(gap) {
+                        self.warnings.always(gap);
+                    }
+                }
                 self.rules = rules;
             }
             Err(why) => self
@@ -132,32 +144,15 @@ impl Worker {
             self.pass = Some(Pass::begin(&self.ledger.store, &self.rules.key_prefix)?);
             return Ok(());
         };
-        for mut found in pass.step(&mut self.ledger.pace)? {
-            if found.is_denied() {
-                return Err(Error::store(format!("a record is unreadable: {DENIED}")));
-            }
-            if !self.rules.is_orphan(&found) && !self.rules.is_open(&found) {
-                continue;
-            }
-            seal::reveal_labels(&mut found, &self.rules.keys);
-            if self.rules.is_foreign(&found) {
-                if !std::mem::replace(&mut self.has_met_foreign, true) {
-                    self.warnings.always(FOREIGN);
-                }
-                continue;
-            }
-            pass.count(&found);
-            if self.rules.is_orphan(&found) {
-                let text = "it is abandoned, and the configuration lacks its rule, so an operator has to resolve it";
-                self.warnings.rarely(text, Some(digits(&found)));
-            } else if let Some(item) = self.item(&found) {
-                self.agenda.see(item, clock::now());
-            }
+
+        for found in pass.step(&mut self.ledger.pace)? {
+            self.visit(found, &mut pass)?;
         }
         if pass.wait(&self.ledger.pace).is_some() {
             self.pass = Some(pass);
             return Ok(());
         }
+
         let (census, next_pass) = pass.end();
         self.next_pass = next_pass;
         self.links.metrics.end_pass(Some(census));
@@ -165,20 +160,49 @@ impl Worker {
         Ok(())
     }
 
+    /// Counts a record that `pass` has found, and puts it on the agenda, if it is open and this application's.
+    fn visit(&mut self, mut found: Found, pass: &mut Pass) -> Result<(), Error> {
+        if found.is_denied() {
+            return Err(Error::store(format!("a record is unreadable: {DENIED}")));
+        }
+        if !self.rules.is_orphan(&found) && !self.rules.is_open(&found) {
+            return Ok(());
+        }
+
+        seal::reveal_labels(&mut found, &self.rules.keys);
+        if self.rules.is_foreign(&found) {
+            if !self.has_met_foreign {
+                self.has_met_foreign = true;
+                self.warnings.always(FOREIGN);
+            }
+            return Ok(());
+        }
+
+        pass.count(&found);
+        if self.rules.is_orphan(&found) {
+            let text = "it is abandoned, and the configuration lacks its rule, so an operator has to resolve it";
+            self.warn_about(&found, text);
+        } else if let Some(item) = self.item(&found) {
+            self.agenda.see(item, clock::now());
+        }
+        Ok(())
+    }
+
     /// The records of a rule that name no caller count as one caller's.
     fn item(&self, found: &Found) -> Option<Item> {
+        let (store_key, _) = seal::identity(found).ok()?;
+
         let caller = found.labels.texts("caller");
-        let caller = self
-            .callers
-            .hash_one((&caller, caller.is_empty().then_some(&found.rule)));
+        let rule = caller.is_empty().then_some(&found.rule);
+
         Some(Item {
             subject: subject(found),
-            store_key: *seal::identity(found).ok()?.0.bytes(),
-            caller,
+            store_key: *store_key.bytes(),
+            caller: self.callers.hash_one((&caller, rule)),
         })
     }
 
-    /// It reads the record again, because the pass may be long ago.
+    /// Sends the question about a record. It reads the record again, because the pass may be long ago.
     fn ask(&mut self, item: Item) {
         let key = [&*self.rules.key_prefix, &hex::encode(item.store_key)].concat();
         let mut found = match self.ledger.read(&key) {
@@ -191,6 +215,7 @@ impl Worker {
                 return self.agenda.postpone(&item.subject, clock::now());
             }
         };
+
         seal::reveal_labels(&mut found, &self.rules.keys);
         // The configuration may have changed since the pass.
         if self.rules.is_foreign(&found) {
@@ -200,55 +225,67 @@ impl Worker {
             let text = format!(
                 "its labels are encrypted with the key {id:?}, and protect.keys has none that opens them, so the question lacks them"
             );
-            self.warnings.rarely(&text, Some(digits(&found)));
+            self.warn_about(&found, &text);
         }
+
         let question = Question::about(&found, clock::unix_ms());
-        let most_bytes = self
+        let max_bytes = self
             .rules
             .of(&found)
             .map_or(0, |rule| rule.max_response_body_bytes);
-        let (client, outbox) = (self.links.client.clone(), self.links.outbox.clone());
+        let client = self.links.client.clone();
+        let outbox = self.links.outbox.clone();
         self.links.runtime.spawn(async move {
-            let reply = client.ask(question, most_bytes).await;
+            let reply = client.ask(question, max_bytes).await;
             let _ = outbox.send(Message::Replied(Box::new((found, reply))));
         });
     }
 
     fn conclude(&mut self, asked: &Found, reply: Result<Reply, String>) {
-        let (outcome, warning) = match reply.map(|reply| decide(reply, asked, self.rules.of(asked)))
-        {
-            Ok(Verdict::Complete(answer)) => {
-                match self
-                    .ledger
-                    .complete(asked, &answer, &self.rules.keys, &self.warnings)
-                {
-                    Ok(()) => (Outcome::Completed, None),
-                    // An operator, a second instance or the execution itself came first.
-                    Err(error) if error.kind == ErrorKind::Changed => (Outcome::NotStored, None),
-                    Err(error) => (Outcome::NotStored, Some(error.to_string())),
-                }
+        let verdict = reply.map(|reply| decide(reply, asked, self.rules.of(asked)));
+        let outcome = match verdict {
+            Ok(Verdict::Complete(answer)) => self.complete(asked, &answer),
+            Ok(Verdict::Open) => Outcome::Open,
+            Ok(Verdict::Declined(why)) => {
+                self.warn_about(asked, &format!("the answer is not stored: {why}"));
+                Outcome::Declined
             }
-            Ok(Verdict::Open) => (Outcome::Open, None),
-            Ok(Verdict::Declined(why)) => (
-                Outcome::Declined,
-                Some(format!("the answer is not stored: {why}")),
-            ),
-            Ok(Verdict::Error(status)) => (
-                Outcome::Error,
-                Some(format!(
-                    "the service has answered {status}, without outcome=complete"
-                )),
-            ),
-            Err(why) => (Outcome::Error, Some(why)),
+            Ok(Verdict::Error(status)) => {
+                let text = format!("the service has answered {status}, without outcome=complete");
+                self.warn_about(asked, &text);
+                Outcome::Error
+            }
+            Err(why) => {
+                self.warn_about(asked, &why);
+                Outcome::Error
+            }
         };
-        if let Some(warning) = warning {
-            self.warnings.rarely(&warning, Some(digits(asked)));
-        }
+
         self.links.metrics.count(outcome);
         if outcome == Outcome::Completed {
             self.agenda.forget(&subject(asked));
         } else {
             self.agenda.postpone(&subject(asked), clock::now());
         }
+    }
+
+    /// Stores the service's answer.
+    fn complete(&mut self, asked: &Found, answer: &Answer) -> Outcome {
+        let stored = self
+            .ledger
+            .complete(asked, answer, &self.rules.keys, &self.warnings);
+        match stored {
+            Ok(()) => Outcome::Completed,
+            // An operator, a second instance or the execution itself came first.
+            Err(error) if error.kind == ErrorKind::Changed => Outcome::NotStored,
+            Err(error) => {
+                self.warn_about(asked, &error.to_string());
+                Outcome::NotStored
+            }
+        }
+    }
+
+    fn warn_about(&mut self, record: &Found, text: &str) {
+        self.warnings.rarely(text, Some(digits(record)));
     }
 }
