@@ -5,12 +5,12 @@ use std::path::PathBuf;
 
 use idempotency::config::{self, Config};
 use idempotency_manifest::{Filter, Host, InputError, Manifest, Set, Span};
-use idempotency_options::{RunSection, Store};
 
 use super::{Change, Kind, Surroundings, Version};
 use crate::codes::Code;
 use crate::report::{Finding, Report, Severity};
 use crate::rules::change;
+use crate::run_store::{CompareRunStores, RunFile, RunStoreChange};
 
 /// A filter of either side.
 struct Instance<'a> {
@@ -27,13 +27,6 @@ struct Instance<'a> {
 struct Pair {
     old: usize,
     new: usize,
-}
-
-/// The stores that an old and a new file name under `run`.
-#[derive(Default)]
-struct RunStores {
-    old: Option<Store>,
-    new: Option<Store>,
 }
 
 /// Reads the files of `--against`, if there are any.
@@ -56,7 +49,7 @@ pub fn read(old: &[PathBuf], new: &[PathBuf], separately: bool) -> Result<Option
 }
 
 /// `reports` has one for each group of `new`.
-pub fn check(new: &Set, old: &Set, is_store_given: bool, reports: &mut [Report]) {
+pub fn check(new: &Set, old: &Set, compare_run_stores: Option<CompareRunStores>, reports: &mut [Report]) {
     let new = instances(new);
     let old = instances(old);
     let pairs = pair_filters(&old, &new);
@@ -66,12 +59,9 @@ pub fn check(new: &Set, old: &Set, is_store_given: bool, reports: &mut [Report])
             && let Some(new) = new.get(pair.new)
             && let Some(report) = reports.get_mut(new.group)
         {
-            let stores = if is_store_given {
-                RunStores::default()
-            } else {
-                run_stores(old, new)
-            };
-            compare(old, new, stores, report);
+            let run_store =
+                compare_run_stores.and_then(|compare| compare(run_file(old), run_file(new)));
+            compare(old, new, run_store, report);
         }
     }
 
@@ -277,7 +267,12 @@ fn may_be_copy(instance: &Instance<'_>, partner: Option<&Instance<'_>>) -> bool 
         && partner.is_some_and(|partner| partner.filter.host != Host::Envoy)
 }
 
-fn compare(old: &Instance<'_>, new: &Instance<'_>, stores: RunStores, report: &mut Report) {
+fn compare(
+    old: &Instance<'_>,
+    new: &Instance<'_>,
+    run_store: Option<RunStoreChange>,
+    report: &mut Report,
+) {
     let Filter { path, plugin, .. } = new.filter;
 
     // The errors of the new configuration are findings already.
@@ -292,10 +287,9 @@ fn compare(old: &Instance<'_>, new: &Instance<'_>, stores: RunStores, report: &m
         return;
     };
 
-    let old_surroundings =
-        Surroundings::new(old.manifest, old.filter, before).with_run_store(stores.old);
+    let old_surroundings = Surroundings::new(old.manifest, old.filter, before);
     let new_surroundings =
-        Surroundings::new(new.manifest, new.filter, after).with_run_store(stores.new);
+        Surroundings::new(new.manifest, new.filter, after).with_run_store(run_store);
     let changes = change::compare(
         Version {
             config: before,
@@ -367,25 +361,11 @@ fn to_finding(change: Change, filter: &Filter, config: &Config) -> Finding {
     }
 }
 
-/// The stores that the two name under `run`. The old file is often a copy in another folder, so its paths may also be meant
-/// for the folder of the new one.
-fn run_stores(old: &Instance<'_>, new: &Instance<'_>) -> RunStores {
-    let after = run_store(new, new.file);
-    let before = match (run_store(old, old.file), &after) {
-        (Some(before), Some(after)) if before.has_address_of(after) => Some(before),
-        _ => run_store(old, new.file),
-    };
-
-    RunStores {
-        old: before,
-        new: after,
+fn run_file<'a>(instance: &Instance<'a>) -> RunFile<'a> {
+    RunFile {
+        name: instance.file,
+        plugin: &instance.filter.plugin,
     }
-}
-
-/// The store that a filter names under `run`, with paths relative to `file`.
-fn run_store(instance: &Instance<'_>, file: &str) -> Option<Store> {
-    let section = RunSection::read(&instance.filter.plugin, file).ok()??;
-    section.store().ok().filter(Store::is_named)
 }
 
 const fn code(kind: Kind) -> Code {

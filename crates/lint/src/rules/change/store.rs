@@ -7,6 +7,7 @@ use idempotency::store::embedded::Geometry;
 
 use super::deployment::{Plugin, Server};
 use super::{Change, Kind, Version, pause_advice};
+use crate::run_store::RunStoreChange;
 
 /// A change by which the records are lost.
 #[derive(Clone, Copy)]
@@ -204,11 +205,10 @@ fn redis_loss(
     before: &RedisConfig,
     after: &RedisConfig,
 ) -> Option<Loss> {
-    if let (Some(old_store), Some(new_store)) =
-        (&old.surroundings.run_store, &new.surroundings.run_store)
-    {
-        let setting = new_store.named_by()?;
-        return (!old_store.has_address_of(new_store)).then_some(Loss::unless_same_data(setting));
+    match new.surroundings.run_store {
+        Some(RunStoreChange::Same) => return None,
+        Some(RunStoreChange::Moved { setting }) => return Some(Loss::unless_same_data(setting)),
+        None => {}
     }
     if let (Some(old_server), Some(new_server)) =
         (redis_server(old, before), redis_server(new, after))
