@@ -24,7 +24,7 @@ use idempotency::request::policy::{RouteOverride, decide_coverage, protocol_bypa
 use idempotency::request::scope::resolve_scope;
 use idempotency::response::outcome::upstream_outcome;
 use idempotency::response::replay::kept_headers;
-use idempotency::response::reply::put_right;
+use idempotency::response::reply::restore_headers;
 use idempotency::store::outbox::Outbox;
 use idempotency::store::redis::resp::{decode, encode_command};
 use idempotency::store::redis::{Command, Context, PendingCommand, Pipeline, SCRIPTS};
@@ -320,7 +320,7 @@ fn header_maps_and_response_heads() {
         (of("own"), of("made"))
     };
     assert_linear("a replay's head", 800, heads, |(own, made)| {
-        drop(black_box(put_right(own, made)))
+        drop(black_box(restore_headers(own, made)))
     });
 }
 

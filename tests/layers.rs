@@ -1,6 +1,7 @@
 //! The modules of `src/` form layers, and so do the crates. No modules import each other in a circle.
 
 #![allow(
+    clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,

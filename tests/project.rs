@@ -1,6 +1,11 @@
 //! The make targets name what is missing, and no test is left out of the build.
 
-#![allow(clippy::unwrap_used, missing_docs, reason = "a test ends by panicking")]
+#![allow(
+    clippy::disallowed_names,
+    clippy::unwrap_used,
+    missing_docs,
+    reason = "a test ends by panicking"
+)]
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -14,7 +14,7 @@ const EXAMPLE_RESPONSE_BYTES: u64 = 2048;
 impl Config {
     /// Logs warnings and capacity notes.
     #[doc(hidden)]
-    pub fn log_remarks(&self) {
+    pub fn log_diagnostics(&self) {
         for warning in &self.warnings {
             log::warn!("{warning}");
         }

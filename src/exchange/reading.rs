@@ -23,7 +23,7 @@ use crate::request::grpc::{PREFIX_BYTES, is_call};
 use crate::request::labels::LabelReader;
 use crate::request::policy::Bypass;
 use crate::response::refusal::Problem;
-use crate::response::refusal_reply::MAX_ORIGIN;
+use crate::response::refusal_reply::MAX_ORIGIN_BYTES;
 
 /// Envoy Gateway's default, and the least that Envoy recommends.
 const MIN_BUFFER_BYTES: u64 = 32 * 1024;
@@ -202,7 +202,7 @@ impl Request {
         let origin = head
             .headers
             .first("origin")
-            .filter(|origin| origin.len() <= MAX_ORIGIN);
+            .filter(|origin| origin.len() <= MAX_ORIGIN_BYTES);
         let is_upload = rule.takes_any_size() && !end;
 
         Self {

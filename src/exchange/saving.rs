@@ -16,7 +16,7 @@ use crate::response::capture::Captured;
 use crate::response::outcome::{ClaimEnd, Outcome};
 use crate::response::refusal::Problem;
 use crate::response::replay::EXECUTED;
-use crate::response::reply::{LocalReply, put_right};
+use crate::response::reply::{LocalReply, restore_headers};
 use crate::store::{ClaimRef, StoreError, Write, WriteReply, count_stale};
 
 /// The claim's final write is pending.
@@ -398,7 +398,7 @@ pub(super) fn replace_head(
 ) {
     if let Some(own_head) = own_head
         && let Some(envoy_head) = envoy_head
-        && let Some(head) = put_right(&own_head, envoy_head)
+        && let Some(head) = restore_headers(&own_head, envoy_head)
     {
         cx.push(Effect::ReplaceResponseHead(head));
     }

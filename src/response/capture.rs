@@ -7,7 +7,7 @@ use super::kept::Kept;
 pub(crate) use super::kept::{Captured, Purpose};
 use super::mcp::Progress;
 use super::outcome::{
-    ClosingFacts, Outcome, TELLTALE_BYTES, UNREADABLE, closed_reason, may_be_intermediary,
+    ClosingFacts, MAX_ERROR_PREFIX_BYTES, Outcome, UNREADABLE, closed_reason, may_be_intermediary,
     may_become_intermediary, may_report_loss,
 };
 use super::refusal::{lone_head_refusal_mark, refusal_mark};
@@ -202,7 +202,7 @@ impl Capture {
     pub const fn reads_body(&self) -> bool {
         matches!(self.kept, Kept::Whole { .. })
             || self.last_event.is_some()
-            || matches!(&self.error_prefix, Some(bytes) if bytes.len() < TELLTALE_BYTES)
+            || matches!(&self.error_prefix, Some(bytes) if bytes.len() < MAX_ERROR_PREFIX_BYTES)
     }
 
     /// Whether the client takes the response for complete, because the body has reached its announced length.
@@ -249,7 +249,7 @@ impl Capture {
         }
 
         if let Some(bytes) = &mut self.error_prefix {
-            let room = TELLTALE_BYTES.saturating_sub(bytes.len());
+            let room = MAX_ERROR_PREFIX_BYTES.saturating_sub(bytes.len());
             bytes.extend(chunk.iter().take(room));
         }
 
@@ -415,7 +415,7 @@ impl Capture {
             return false;
         };
         self.is_head_undecided
-            || (self.may_report_loss && prefix.len() < TELLTALE_BYTES)
+            || (self.may_report_loss && prefix.len() < MAX_ERROR_PREFIX_BYTES)
             || (!prefix.is_empty() && may_become_intermediary(prefix))
     }
 }

@@ -186,15 +186,15 @@ mod tests {
             "ttl=60s",
             "ttl=1000000000000000",
         ];
-        for mistake in outcomes
+        for invalid in outcomes
             .into_iter()
             .chain(others)
             .chain(["", "a b", "a=\"", "ü", &long])
         {
             assert_eq!(
-                parse(&format!("outcome=release\n{mistake}")),
+                parse(&format!("outcome=release\n{invalid}")),
                 Err(Malformed),
-                "{mistake}"
+                "{invalid}"
             );
         }
         assert_eq!(

@@ -2,7 +2,9 @@
 
 use percent_encoding::percent_decode;
 
-use super::intermediary::{TELLTALE_BYTES, is_envoy, is_never_processed, is_passed_on_by_envoy};
+use super::intermediary::{
+    MAX_ERROR_PREFIX_BYTES, is_envoy, is_never_processed, is_passed_on_by_envoy,
+};
 use super::verdict::Verdict;
 use crate::config::{Rule, StatusMeaning};
 use crate::encoding::digits::parse_decimal;
@@ -54,7 +56,7 @@ pub(super) fn message_of(lines: &HeaderBlock) -> Vec<u8> {
     let texts = lines
         .lines(MESSAGE)
         .flat_map(|line| std::iter::once(b'\n').chain(percent_decode(line)));
-    texts.skip(1).take(TELLTALE_BYTES).collect()
+    texts.skip(1).take(MAX_ERROR_PREFIX_BYTES).collect()
 }
 
 /// Returns the value of a header that occurs exactly once.

@@ -8,7 +8,7 @@ use super::code_details::{EARLY_RESET, NEVER_PROCESSED, TIMEOUTS};
 use crate::http::headers::HeaderBlock;
 
 /// The number of body bytes that identify an intermediary's reply. An error page may have its styles before Envoy's text.
-pub const TELLTALE_BYTES: usize = 16 * 1024;
+pub const MAX_ERROR_PREFIX_BYTES: usize = 16 * 1024;
 
 pub(super) const ENVOY_RESET_TEXT: &[u8] =
     b"upstream connect error or disconnect/reset before headers";
@@ -42,8 +42,8 @@ const ENVOY_NEVER_PROCESSED: [&[u8]; 6] = [
 
 /// Whether a body holds an upstream Envoy's error for a request which may have run.
 pub(super) fn is_intermediary_failure(body: &[u8]) -> bool {
-    let prefix = body.get(..TELLTALE_BYTES).unwrap_or(body);
-    reports_loss(&readable(prefix, TELLTALE_BYTES))
+    let prefix = body.get(..MAX_ERROR_PREFIX_BYTES).unwrap_or(body);
+    reports_loss(&readable(prefix, MAX_ERROR_PREFIX_BYTES))
 }
 
 /// Returns the beginning of a body as it is, or its first `max_bytes` if it is gzip.
@@ -140,7 +140,7 @@ pub fn may_be_intermediary(server: Option<&[u8]>, content_type: Option<&[u8]>) -
 }
 
 /// Whether a response could be another Envoy's error for a lost request, in any format. Then only the whole body, or its first
-/// [`TELLTALE_BYTES`], shows that it is not.
+/// [`MAX_ERROR_PREFIX_BYTES`], shows that it is not.
 #[must_use]
 pub fn may_report_loss(status: u16, server: Option<&[u8]>) -> bool {
     matches!(status, 408 | 503 | 504) && is_envoy(server)
@@ -252,8 +252,8 @@ mod tests {
         let report = "stream timeout";
         for (before, is_found) in [
             (0, true),
-            (TELLTALE_BYTES - report.len(), true),
-            (TELLTALE_BYTES, false),
+            (MAX_ERROR_PREFIX_BYTES - report.len(), true),
+            (MAX_ERROR_PREFIX_BYTES, false),
         ] {
             let body = [&" ".repeat(before), report, &" ".repeat(100_000)].concat();
             assert_eq!(

@@ -4,7 +4,7 @@ pub use super::code_details::VIA_UPSTREAM;
 use super::grpc_status::{Ending, GrpcHead};
 use super::intermediary::is_intermediary_failure;
 pub use super::intermediary::{
-    TELLTALE_BYTES, UNREADABLE, has_service_time, is_unreadable_text, may_be_intermediary,
+    MAX_ERROR_PREFIX_BYTES, UNREADABLE, has_service_time, is_unreadable_text, may_be_intermediary,
     may_become_intermediary, may_report_loss,
 };
 pub use super::source::{
@@ -72,7 +72,7 @@ pub fn grpc_outcome(rule: &Rule, code: Code) -> Outcome {
 }
 
 impl Verdict {
-    /// Classifies an upstream response. `body` is the whole body or at least its first [`TELLTALE_BYTES`].
+    /// Classifies an upstream response. `body` is the whole body or at least its first [`MAX_ERROR_PREFIX_BYTES`].
     #[must_use]
     pub fn outcome(&self, refusal: Option<&[u8]>, body: &[u8]) -> Outcome {
         match refusal {

@@ -15,7 +15,7 @@ use crate::request::key::{IdempotencyKey, StoreKey};
 use crate::request::mcp::McpCall;
 
 /// The longest `Origin` that is retained. Browsers send shorter ones.
-pub const MAX_ORIGIN: usize = 1024;
+pub const MAX_ORIGIN_BYTES: usize = 1024;
 
 const ALLOW_CREDENTIALS: &[u8] = b"access-control-allow-credentials";
 
@@ -78,7 +78,7 @@ impl RefusalContext {
         let origin = origin
             .as_ref()
             .map(O::as_ref)
-            .filter(|origin| (1..=MAX_ORIGIN).contains(&origin.len()));
+            .filter(|origin| (1..=MAX_ORIGIN_BYTES).contains(&origin.len()));
 
         Self {
             rule: Some(Rc::clone(rule)),

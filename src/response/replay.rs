@@ -255,12 +255,12 @@ mod tests {
 
     #[test]
     fn only_envoys_own_trailers_are_remarks() {
-        let remarks = |names: &[&str]| {
+        let are_all_annotations = |names: &[&str]| {
             are_annotations(&HeaderBlock::from_pairs(
                 names.iter().map(|name| (*name, "1")),
             ))
         };
-        assert!(remarks(&[
+        assert!(are_all_annotations(&[
             "x-envoy-decompressor-gzip-compressed-bytes",
             "x-envoy-decompressor-gzip-uncompressed-bytes"
         ]));
@@ -270,7 +270,7 @@ mod tests {
             &["grpc-status"],
             &["x-env"],
         ] {
-            assert!(!remarks(names), "{names:?}");
+            assert!(!are_all_annotations(names), "{names:?}");
         }
     }
 }

@@ -68,7 +68,7 @@ impl LocalReply {
 /// response, which duplicates them in a replay. The filter's values win for the names it sends; other headers stay. The
 /// answer to a gRPC request is left as Envoy makes it: a head with `grpc-status`.
 #[must_use]
-pub fn put_right(sent: &HeaderBlock, made: &HeaderBlock) -> Option<Vec<u8>> {
+pub fn restore_headers(sent: &HeaderBlock, made: &HeaderBlock) -> Option<Vec<u8>> {
     if is_made_grpc(sent, made) {
         return None;
     }
@@ -127,8 +127,8 @@ mod tests {
 
     #[test]
     fn what_others_added_to_a_reply_goes_unless_the_filter_sends_that_name() {
-        let put_right = |own: &[(&str, &str)], made: &[(&str, &str)]| {
-            let lines = put_right(
+        let restore_headers = |own: &[(&str, &str)], made: &[(&str, &str)]| {
+            let lines = restore_headers(
                 &HeaderBlock::from_pairs(own.to_vec()),
                 &HeaderBlock::from_pairs(made.to_vec()),
             )?;
@@ -151,8 +151,11 @@ mod tests {
             ("y", "1"),
             ("x", "2"),
         ];
-        assert_eq!(put_right(&own, &made), None);
-        assert_eq!(put_right(&[], &[(":status", "204"), ("z", "0")]), None);
+        assert_eq!(restore_headers(&own, &made), None);
+        assert_eq!(
+            restore_headers(&[], &[(":status", "204"), ("z", "0")]),
+            None
+        );
         let doubled = [
             (":status", "200"),
             ("x", "1"),
@@ -161,20 +164,20 @@ mod tests {
             ("x", "1"),
         ];
         assert_eq!(
-            put_right(&[("x", "1")], &doubled).unwrap(),
+            restore_headers(&[("x", "1")], &doubled).unwrap(),
             ":status=200 z=0 content-length=2 x=1"
         );
         let joined = [(":status", "200"), ("cache-control", "private,no-store")];
         let no_store = [("cache-control", "no-store")];
         assert_eq!(
-            put_right(&no_store, &joined).unwrap(),
+            restore_headers(&no_store, &joined).unwrap(),
             ":status=200 cache-control=no-store"
         );
         let invented = [(":status", "200"), ("content-type", "text/plain")];
-        assert_eq!(put_right(&[], &invented).unwrap(), ":status=200");
+        assert_eq!(restore_headers(&[], &invented).unwrap(), ":status=200");
         let removed = [(":status", "201")];
         assert_eq!(
-            put_right(&[("content-type", "a/b")], &removed).unwrap(),
+            restore_headers(&[("content-type", "a/b")], &removed).unwrap(),
             ":status=201 content-type=a/b"
         );
     }

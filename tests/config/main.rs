@@ -3,6 +3,7 @@
 //! The cases are the text files of this folder, in the format of [`testkit::config_cases`].
 
 #![allow(
+    clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::panic,
     reason = "clippy.toml allows them only inside test functions"

@@ -1,6 +1,7 @@
 //! The files of `envoy/` and `deploy/` are valid, as far as that shows without Envoy.
 
 #![allow(
+    clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,

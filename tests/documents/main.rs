@@ -1,6 +1,7 @@
 //! Checks the documentation against the repository: links lead somewhere, examples work, and what is named exists.
 
 #![allow(
+    clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,

@@ -1,6 +1,7 @@
 //! End-to-end tests: the compiled filter in a real Envoy, between real clients and recording upstreams.
 
 #![allow(
+    clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,

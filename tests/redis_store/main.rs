@@ -2,6 +2,7 @@
 //! replies go astray in every way.
 
 #![allow(
+    clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,

@@ -1,6 +1,7 @@
 //! The stores against their contract, and what only the embedded store has to prove: races, faults and bounds.
 
 #![allow(
+    clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,

@@ -1,6 +1,7 @@
 //! The `idempotency` command, run as its users run it.
 
 #![allow(
+    clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,

@@ -33,7 +33,7 @@ pub struct Snippet<'a> {
     /// The service.
     pub upstream: Address,
     /// The file with the CAs of the service's certificate.
-    pub authorities: &'a str,
+    pub ca_file: &'a str,
     pub port: u16,
     pub admin_port: u16,
 }
@@ -143,7 +143,7 @@ impl Snippet<'_> {
 
         let service = Service {
             removes_internal_mark: has_direct_rule(self.filter.config),
-            ..Service::from_address(&self.upstream, self.authorities)
+            ..Service::from_address(&self.upstream, self.ca_file)
         };
         let plain = Bootstrap::new(&about, self.listener(), service);
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::defaults::{LATE_EXECUTION, TIMEOUT};
 
 /// The limit of `execute_timeout`.
-pub const LONGEST: Duration = Duration::from_hours(1);
+pub const MAX_EXECUTE_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// The two options, as they were given.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -32,7 +32,7 @@ impl Timeouts {
     #[must_use]
     pub fn with_late_answers(self) -> Self {
         let twice = self.client.unwrap_or(TIMEOUT).saturating_mul(2);
-        let late = twice.clamp(LATE_EXECUTION, LONGEST);
+        let late = twice.clamp(LATE_EXECUTION, MAX_EXECUTE_TIMEOUT);
 
         Self {
             execution: self.execution.or(Some(late)),

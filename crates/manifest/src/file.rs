@@ -139,7 +139,7 @@ impl File {
     }
 
     /// The loader's messages about a configuration in this file, each with its line.
-    pub fn mistakes(&self, plugin: &Plugin, errors: &[config::ConfigError]) -> InputError {
+    pub fn describe_errors(&self, plugin: &Plugin, errors: &[config::ConfigError]) -> InputError {
         let mut messages = Vec::new();
         for error in errors {
             let line = plugin.error_span(error).line;

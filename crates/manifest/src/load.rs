@@ -25,7 +25,8 @@ impl Loaded {
     /// Loads a configuration of this file as it is written.
     pub fn new(file: &File, plugin: &Plugin) -> Result<Self, InputError> {
         let json = plain_json(plugin);
-        let config = config::load(&json).map_err(|errors| file.mistakes(plugin, &errors.0))?;
+        let config =
+            config::load(&json).map_err(|errors| file.describe_errors(plugin, &errors.0))?;
         Ok(Self {
             json: String::from_utf8_lossy(&json).into_owned(),
             config,

@@ -30,7 +30,7 @@ impl Plugin {
         let metrics =
             Metrics::define(envoy, &config).ok_or("the native module needs Envoy 1.39 or newer")?;
         check_attributes(&config)?;
-        config.log_remarks();
+        config.log_diagnostics();
 
         let redis = match &config.store {
             StoreConfig::SharedData(_) => None,

@@ -36,12 +36,12 @@ impl ConfigFile {
     pub fn parse(file: File, filter: Option<&str>) -> Result<Self, InputError> {
         let plugin = file.plugin(filter)?;
         let run = RunSection::read(&plugin, &file.name)
-            .map_err(|errors| file.mistakes(&plugin, &errors))?;
+            .map_err(|errors| file.describe_errors(&plugin, &errors))?;
         Ok(Self { file, plugin, run })
     }
 
-    pub fn mistakes(&self, errors: &[ConfigError]) -> InputError {
-        self.file.mistakes(&self.plugin, errors)
+    pub fn describe_errors(&self, errors: &[ConfigError]) -> InputError {
+        self.file.describe_errors(&self.plugin, errors)
     }
 
     /// A warning if the file has settings of a store that have no effect.

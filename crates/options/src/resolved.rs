@@ -140,8 +140,8 @@ impl Settings {
             .any(|name| self.origin(name) == Some(Origin::Flag));
 
         match self.origin(error.setting) {
-            Some(Origin::File) => file.mistakes(&[error.in_file()]),
-            None if file.run.is_some() && !has_flags => file.mistakes(&[error.in_file()]),
+            Some(Origin::File) => file.describe_errors(&[error.in_file()]),
+            None if file.run.is_some() && !has_flags => file.describe_errors(&[error.in_file()]),
             Some(Origin::Flag | Origin::Variable) | None => error.on_command_line(),
         }
     }
@@ -169,7 +169,7 @@ impl Settings {
         let completed = self
             .provided()
             .complete(&file.plugin)
-            .map_err(|errors| file.mistakes(&errors))?;
+            .map_err(|errors| file.describe_errors(&errors))?;
         Ok(Loaded {
             json: completed.json,
             config: completed.config,
@@ -177,7 +177,7 @@ impl Settings {
     }
 
     /// Like [`Self::complete`], and also checks that the configuration can work under `run`. It looks at nothing but the text.
-    pub fn judge(&self, plugin: &Plugin) -> Result<Completed, Vec<ConfigError>> {
+    pub fn check_for_run(&self, plugin: &Plugin) -> Result<Completed, Vec<ConfigError>> {
         let upstream = self
             .options
             .upstream
@@ -190,7 +190,7 @@ impl Settings {
             passes_server: true,
             ..self.provided()
         }
-        .judge(plugin)
+        .check_for_run(plugin)
     }
 
     fn provided(&self) -> Provided<'_> {

@@ -37,7 +37,7 @@ pub struct Answer {
     pub encoded: Vec<u8>,
     pub left_out: Vec<String>,
     /// Why the body may have a typo.
-    pub doubt: Option<String>,
+    pub warning: Option<String>,
 }
 
 impl Answer {
@@ -73,7 +73,7 @@ impl Answer {
             )));
         }
 
-        let doubt = match grpc_status {
+        let warning = match grpc_status {
             Some(_) => None,
             None => broken_json(&headers, &body)
                 .map(|why| format!("{}: it is no valid JSON: {why}", labels.body)),
@@ -92,7 +92,7 @@ impl Answer {
             body_bytes: body.len(),
             encoded,
             left_out,
-            doubt,
+            warning,
         })
     }
 }

@@ -23,7 +23,7 @@ const CERTIFICATES_TTL: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Default)]
 pub struct Certificates {
     /// The only CAs to trust. `None` trusts those in `SSL_CERT_FILE` and `SSL_CERT_DIR`, or else the system's.
-    pub authorities: Option<PathBuf>,
+    pub ca_file: Option<PathBuf>,
     /// The client's certificate and its private key.
     pub client: Option<(PathBuf, PathBuf)>,
 }
@@ -35,7 +35,7 @@ impl Certificates {
     }
 
     fn load(&self, warnings: &Warnings) -> io::Result<ClientConfig> {
-        let roots = match &self.authorities {
+        let roots = match &self.ca_file {
             Some(file) => load_roots(file)?,
             None => load_system_roots(warnings)?,
         };

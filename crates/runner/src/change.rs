@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use envoy_config::buffer_limit;
 use idempotency::config::Config;
-use idempotency_lint::change::{self, Change, Kind, Surroundings, Version};
+use idempotency_lint::change::{self, Change, Deployment, Kind, Version};
 use idempotency_options::metadata_key;
 
 /// The replaced configurations whose records may still exist, also those of a rule that has been off or absent since.
@@ -109,15 +109,15 @@ pub fn consequences(history: &History, old: &Config, new: &Config) -> Vec<String
 }
 
 fn changes(old: &Config, new: &Config) -> Vec<Change> {
-    let surroundings = &Surroundings::without_overrides();
+    let deployment = &Deployment::without_overrides();
     change::compare(
         Version {
             config: old,
-            surroundings,
+            deployment,
         },
         Version {
             config: new,
-            surroundings,
+            deployment,
         },
     )
 }

@@ -189,7 +189,7 @@ fn describe(setup: &Setup<'_>, plugin: &Plugin, envoy: &Path, folder: &Path) -> 
             is_cluster: redis.is_cluster,
             names: redis.names.clone(),
             password_variable: redis.password().map(|_| PASSWORD),
-            authorities: redis.certificates().authorities.clone(),
+            ca_file: redis.certificates().ca_file.clone(),
             client_certificate: redis.certificates().client.clone(),
         }),
         idle_timeout: plugin.hang_timeout(),
@@ -210,7 +210,7 @@ fn describe(setup: &Setup<'_>, plugin: &Plugin, envoy: &Path, folder: &Path) -> 
 }
 
 fn needs_system_roots(redis: &Redis) -> bool {
-    redis.address.is_tls && redis.certificates().authorities.is_none()
+    redis.address.is_tls && redis.certificates().ca_file.is_none()
 }
 
 /// The CAs that this machine trusts, as PEM. `SSL_CERT_FILE` and `SSL_CERT_DIR` replace them.

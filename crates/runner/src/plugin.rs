@@ -30,16 +30,17 @@ impl Plugin {
     pub fn load(file: &File, setup: &Setup<'_>) -> Result<Self, Error> {
         let source = file.plugin(None)?;
         let has_file = setup.options.config_path.is_some();
-        let completed = setup
-            .settings
-            .judge(&source)
-            .map_err(|errors| match errors.first() {
-                // Without a file, a line and a setting would mean nothing to the user.
-                Some(error) if !has_file => {
-                    Error::usage(format!("{}: {}", file.name, error.message))
-                }
-                _ => file.mistakes(&source, &errors).into(),
-            });
+        let completed =
+            setup
+                .settings
+                .check_for_run(&source)
+                .map_err(|errors| match errors.first() {
+                    // Without a file, a line and a setting would mean nothing to the user.
+                    Some(error) if !has_file => {
+                        Error::usage(format!("{}: {}", file.name, error.message))
+                    }
+                    _ => file.describe_errors(&source, &errors).into(),
+                });
         let Completed {
             json,
             config,

@@ -13,7 +13,7 @@ pub struct Preview {
     pub request: String,
     pub most_executions: usize,
     /// Sentences about where the keys go, and about other addresses that get a request.
-    pub remarks: Vec<String>,
+    pub notes: Vec<String>,
     pub checks: Vec<PlannedCheck>,
 }
 
@@ -46,7 +46,7 @@ impl Preview {
         Self {
             request: headline(&plan.first),
             most_executions: plan.most_executions(),
-            remarks: remarks(plan),
+            notes: notes(plan),
             checks: checks.collect(),
         }
     }
@@ -84,7 +84,7 @@ pub(crate) fn headline(step: &Step) -> String {
     format!("{} {}", shown.method, shown.url)
 }
 
-fn remarks(plan: &Plan) -> Vec<String> {
+fn notes(plan: &Plan) -> Vec<String> {
     let mut lines = vec![plan.key_places.clone()];
 
     for (_, task) in &plan.later {

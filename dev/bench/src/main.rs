@@ -13,6 +13,7 @@
 //! | `plot` | line charts as SVG |
 //! | `report` | the JSON |
 #![allow(
+    clippy::disallowed_names,
     clippy::disallowed_methods,
     clippy::indexing_slicing,
     clippy::expect_used,

@@ -4,7 +4,7 @@ use idempotency::http::headers::{HeaderBlock, serialize_pairs, trim_ows};
 use idempotency::record::codec::{ResponseEncoder, StoredResponse};
 use idempotency::request::policy::protocol_bypass;
 use idempotency::response::replay::{kept_headers, replay, tombstone_headers};
-use idempotency::response::reply::put_right;
+use idempotency::response::reply::restore_headers;
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
@@ -154,7 +154,7 @@ pub fn response_head(data: &[u8]) {
     let own = HeaderBlock::parse(reply.headers).expect("a header map");
     assert_eq!(own.first("idempotent-replayed"), Some(&b"true"[..]));
 
-    match put_right(&own, &made) {
+    match restore_headers(&own, &made) {
         None => assert_same_lines(&own, &made, &own),
         Some(head) => {
             let head = HeaderBlock::parse(head).expect("a header map");

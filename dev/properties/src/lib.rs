@@ -4,6 +4,7 @@
 //! implementations are libraries, or simple code written independently of the product.
 
 #![allow(
+    clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,

@@ -2,8 +2,8 @@
 
 use idempotency::record::Reason;
 use idempotency::response::outcome::{
-    ClaimEnd, ClosingFacts, Outcome, ResponseFacts, ResponseSource, TELLTALE_BYTES, claim_end,
-    closed_reason, may_become_intermediary, response_source, upstream_outcome,
+    ClaimEnd, ClosingFacts, MAX_ERROR_PREFIX_BYTES, Outcome, ResponseFacts, ResponseSource,
+    claim_end, closed_reason, may_become_intermediary, response_source, upstream_outcome,
 };
 
 /// Input lines: the details; attempts, flags and status; another hop's mark; the body.
@@ -114,7 +114,7 @@ fn check_upstream(status: u16, mark: &[u8], body: &[u8]) {
         upstream_outcome(rule, status, None, b"") == Outcome::Completed
     );
     // Text around a proxy's error does not hide it. Gzip is recognized only at the start.
-    if is_lost && body.len() < TELLTALE_BYTES / 2 && !body.starts_with(b"\x1f\x8b") {
+    if is_lost && body.len() < MAX_ERROR_PREFIX_BYTES / 2 && !body.starts_with(b"\x1f\x8b") {
         assert!(
             is_lost_text(&[b"{\"message\": \"", body, b"\"}"].concat()),
             "{}",

@@ -3,6 +3,7 @@
 //! The fuzz targets depend on this crate, so its dependencies stay few. What needs a real Envoy or Redis is in `testkit`.
 
 #![allow(
+    clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,

@@ -2,6 +2,7 @@
 //! clients.
 
 #![allow(
+    clippy::disallowed_names,
     clippy::disallowed_methods,
     clippy::new_without_default,
     clippy::should_implement_trait,

@@ -84,7 +84,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         for name in &answer.left_out {
             output.warn(&format!("{name}: not kept by the rule, left out"));
         }
-        output.warn_of(&answer.doubt);
+        output.warn_of(&answer.warning);
 
         question = confirmation_question(answer);
         Job {

@@ -122,7 +122,7 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
         Some(settings.and_then(|settings| {
             warnings.extend(settings.warnings.iter().cloned());
             settings
-                .judge(plugin)
+                .check_for_run(plugin)
                 .map(|Completed { json, warnings, .. }| (json, warnings))
         }))
     })?;

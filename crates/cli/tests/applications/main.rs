@@ -1,6 +1,7 @@
 //! `run` in front of real applications, and the files of deploy/run/.
 
 #![allow(
+    clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,

@@ -1,6 +1,7 @@
 //! Follows the examples of the book's pages as a reader does. docs/dev/book.md describes the marks that name the steps.
 
 #![allow(
+    clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,

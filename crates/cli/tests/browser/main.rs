@@ -1,6 +1,7 @@
 //! The console in Chromium, as an operator uses it. Screenshots go to `target/screenshots/`.
 
 #![allow(
+    clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,

@@ -1,6 +1,7 @@
 //! The Helm chart, rendered for each target and run as far as that is possible without a cluster.
 
 #![allow(
+    clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,

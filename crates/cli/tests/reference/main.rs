@@ -2,6 +2,7 @@
 //! `UPDATE_REFERENCE=1`, which `make reference` sets.
 
 #![allow(
+    clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::panic,
     clippy::indexing_slicing,

@@ -1,6 +1,7 @@
 //! `make compat`: the released modules run beside today's on one Redis, and are replaced by it in a running Envoy.
 
 #![allow(
+    clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,

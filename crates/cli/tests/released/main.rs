@@ -3,6 +3,7 @@
 //! The folder of each version has fixtures that its own code produced. `make released-fixtures` produces those that are missing.
 
 #![allow(
+    clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,

@@ -19,7 +19,7 @@ pub struct Redis {
     /// The environment variable in which Envoy gets the password, if there is one.
     pub password_variable: Option<&'static str>,
     /// The file with the CAs of Redis's certificate, if they are not the machine's.
-    pub authorities: Option<PathBuf>,
+    pub ca_file: Option<PathBuf>,
     /// The files with Envoy's own certificate chain and key.
     pub client_certificate: Option<(PathBuf, PathBuf)>,
 }
@@ -75,7 +75,7 @@ pub fn link(redis: &Redis, store: &RedisConfig, roots: &Path) -> Link {
 }
 
 fn tls(redis: &Redis, roots: &Path) -> Tls {
-    let ca_path = redis.authorities.as_deref().unwrap_or(roots);
+    let ca_path = redis.ca_file.as_deref().unwrap_or(roots);
     let trusted_ca = Scalar::quoted(&ca_path.to_string_lossy());
 
     let mut tls = Tls::new(Peer::Store, &[Socket::from(&redis.address)], trusted_ca);

@@ -13,7 +13,7 @@ use regex_automata::util::primitives::StateID;
 use super::automaton::{Automaton, MAX_AUTOMATON_BYTES, TooComplex};
 
 /// The memory limit of all automata together, in bytes. One that fails counts with its limit.
-pub const ROOM: usize = 32 * MAX_AUTOMATON_BYTES;
+pub const MAX_TOTAL_AUTOMATON_BYTES: usize = 32 * MAX_AUTOMATON_BYTES;
 
 /// The bytes that are tried in a path. The first that fits appears in the example.
 const ALPHABET: &[u8] =
@@ -39,7 +39,7 @@ pub struct Pattern<'a> {
     pub is_wanted: bool,
     /// Built when a path gets beyond `beginning`. `None` if that fails, as for a very large expression.
     automaton: OnceCell<Option<Automaton>>,
-    /// What is left of [`ROOM`].
+    /// What is left of [`MAX_TOTAL_AUTOMATON_BYTES`].
     bytes_left: &'a Cell<usize>,
 }
 

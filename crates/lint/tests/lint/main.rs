@@ -3,6 +3,7 @@
 //! The tests of arguments, standard input and exit codes are in crates/cli/tests/configuration.
 
 #![allow(
+    clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,

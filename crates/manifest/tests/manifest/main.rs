@@ -3,6 +3,7 @@
 //! Each input has its expected output beside it, in `NAME.snap`. `INSTA_UPDATE=always` writes the outputs anew.
 
 #![allow(
+    clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,

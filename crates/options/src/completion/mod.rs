@@ -71,7 +71,7 @@ impl Provided<'_> {
     }
 
     /// Like [`Self::complete`], and also checks that the configuration can work under `run`. It looks at nothing but the text.
-    pub fn judge(self, source: &Plugin) -> Result<Completed, Vec<ConfigError>> {
+    pub fn check_for_run(self, source: &Plugin) -> Result<Completed, Vec<ConfigError>> {
         let Completed {
             json,
             config,

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use envoy_config::timeouts::{LONGEST, Timeouts};
+use envoy_config::timeouts::{MAX_EXECUTE_TIMEOUT, Timeouts};
 use idempotency::config::shown;
 
 use super::declare::options;
@@ -12,7 +12,7 @@ use crate::invalid_option::InvalidOption;
 use crate::values::parse_duration;
 
 /// The range of `execute_timeout`.
-const TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(100)..=LONGEST;
+const TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(100)..=MAX_EXECUTE_TIMEOUT;
 const REQUESTS: &str = "Covered requests";
 
 options! {

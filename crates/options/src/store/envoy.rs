@@ -75,7 +75,7 @@ impl RedisStore {
     pub(super) fn check_files_for_envoy(&self) -> Result<(), InputError> {
         let certificates: Certificates = self.certificates()?;
 
-        if let Some(ca) = &certificates.authorities {
+        if let Some(ca) = &certificates.ca_file {
             check_for_envoy(ca).map_err(usage)?;
         }
         if let Some((chain, key)) = &certificates.client {

@@ -158,10 +158,10 @@ impl RedisStore {
 
         let client = self.client_certificate.clone().zip(self.client_key.clone());
         let certificates = Certificates {
-            authorities: self.ca_file.clone(),
+            ca_file: self.ca_file.clone(),
             client,
         };
-        if certificates.authorities.is_none() && certificates.client.is_none() {
+        if certificates.ca_file.is_none() && certificates.client.is_none() {
             return Ok(certificates);
         }
 

@@ -1,6 +1,7 @@
 //! The engine on both databases: the store contract, Redis's replies, races, faults, bounds and what releases have stored.
 
 #![allow(
+    clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,

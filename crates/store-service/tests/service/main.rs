@@ -1,6 +1,7 @@
 //! The service in this process, in front of a real Redis, and with bounds that a test can reach.
 
 #![allow(
+    clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,

@@ -1,6 +1,7 @@
 //! `verify` in process, against good and known-bad servers.
 
 #![allow(
+    clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::panic,
     clippy::indexing_slicing,

@@ -76,7 +76,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         filter,
         store,
         upstream,
-        authorities: args.ca_file(),
+        ca_file: args.ca_file(),
         port: args.port,
         admin_port: args.admin_port,
     };

@@ -180,7 +180,7 @@ fn check(name: &str, yaml: &str, output: &Output) -> Result<Config, Failure> {
     }
     settings.proxy().map_err(|error| error.on_command_line())?;
     settings
-        .judge(&file.plugin)
+        .check_for_run(&file.plugin)
         .map(|completed| completed.config)
         .map_err(|errors| invalid(ConfigErrors(errors).to_string()))
 }

@@ -9,14 +9,14 @@ pub fn statement(preview: &Preview) -> String {
     let Preview {
         request,
         most_executions,
-        remarks,
+        notes,
         ..
     } = preview;
     format!(
         "{WARNING}This sends real requests:{WARNING:#} {request}\n\
          They cause {STRONG}at most {most_executions} executions{STRONG:#}, and more only if a proxy repeats requests by itself. \
          It stops at the first double execution.\n{}",
-        remarks.join("\n")
+        notes.join("\n")
     )
 }
 

@@ -153,9 +153,10 @@ fn collect(node: &Node, skipped: &[&str], found: &mut Vec<Need>) {
         add(&name, source, node.span());
     }
     let is_skipped = |member: &Node| {
-        skipped
-            .iter()
-            .any(|name| node.get(name).is_some_and(|it| std::ptr::eq(it, member)))
+        skipped.iter().any(|name| {
+            node.get(name)
+                .is_some_and(|field| std::ptr::eq(field, member))
+        })
     };
     let members = node
         .members()
@@ -207,7 +208,9 @@ fn commands(mut rest: &str) -> Vec<&str> {
             .and_then(|name| command.get(name..))
             .filter(|after| after.starts_with('('));
         let length = name.unwrap_or(0)
-            + arguments.map_or(0, |it| it.find(")%").or_else(|| it.find("):")).unwrap_or(0));
+            + arguments.map_or(0, |text| {
+                text.find(")%").or_else(|| text.find("):")).unwrap_or(0)
+            });
         let Some((command, after)) = command.split_at_checked(length) else {
             break;
         };

@@ -24,7 +24,7 @@ impl RequestChanges {
         let members = |name| find_all(settings.iter().copied(), |node| node.get(name));
         let (mutations, providers) = (
             members("request_mutations"),
-            filter.jwt_providers().map(|(_, it)| it),
+            filter.jwt_providers().map(|(_, provider)| provider),
         );
         let mut names = texts(&mutations, &["key", "remove"]);
         for provider in providers {

@@ -23,25 +23,28 @@ pub struct Neighbour<'m, P> {
     pub policy: P,
     pub target: Target<'m>,
     pub level: Level,
-    pub doubt: Option<&'static str>,
+    pub uncertainty: Option<&'static str>,
 }
 
 /// How a target of another policy stands to the filter's policy.
 struct Relation {
     level: Level,
     /// Why the files don't prove the relation.
-    doubt: Option<&'static str>,
+    uncertainty: Option<&'static str>,
 }
 
 impl Relation {
     fn certain(level: Level) -> Self {
-        Self { level, doubt: None }
+        Self {
+            level,
+            uncertainty: None,
+        }
     }
 
     fn uncertain(level: Level, reason: &'static str) -> Self {
         Self {
             level,
-            doubt: Some(reason),
+            uncertainty: Some(reason),
         }
     }
 }
@@ -168,7 +171,7 @@ impl<'m> Attachment<'m> {
                         policy,
                         target,
                         level: relation.level,
-                        doubt: relation.doubt.or(target.doubt),
+                        uncertainty: relation.uncertainty.or(target.uncertainty),
                     });
                 }
             }
@@ -186,7 +189,7 @@ impl<'m> Attachment<'m> {
 
         let replaced: ById<'m, ()> = found
             .iter()
-            .filter(|neighbour| neighbour.level == Level::Same && neighbour.doubt.is_none())
+            .filter(|neighbour| neighbour.level == Level::Same && neighbour.uncertainty.is_none())
             .filter(|neighbour| neighbour.policy.replaces(field))
             .map(|neighbour| (neighbour.target.id, ()))
             .collect();

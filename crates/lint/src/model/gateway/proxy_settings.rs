@@ -12,7 +12,7 @@ pub struct ProxySettings<'m> {
     /// In the order of their precedence.
     pub proxies: Vec<EnvoyProxy<'m>>,
     /// Why others may apply.
-    pub doubt: Option<&'static str>,
+    pub uncertainty: Option<&'static str>,
 }
 
 impl<'m> ProxySettings<'m> {
@@ -36,10 +36,14 @@ impl<'m> ProxySettings<'m> {
 
     /// The settings of a Gateway; `None` if the set doesn't show them.
     fn from_gateway(index: &Index<'m>, gateway: Gateway<'m>) -> Option<Self> {
-        if let Some(Merging { proxy, doubt: None }) = Merging::from_gateway(index, gateway) {
+        if let Some(Merging {
+            proxy,
+            uncertainty: None,
+        }) = Merging::from_gateway(index, gateway)
+        {
             return Some(Self {
                 proxies: vec![proxy],
-                doubt: None,
+                uncertainty: None,
             });
         }
 
@@ -57,7 +61,7 @@ impl<'m> ProxySettings<'m> {
 
         Some(Self {
             proxies,
-            doubt: None,
+            uncertainty: None,
         })
     }
 
@@ -72,7 +76,7 @@ impl<'m> ProxySettings<'m> {
             "these files don't show which EnvoyProxy the filter's Gateway or its class names";
         Self {
             proxies,
-            doubt: Some(reason),
+            uncertainty: Some(reason),
         }
     }
 
@@ -94,7 +98,7 @@ impl<'m> ProxySettings<'m> {
 #[derive(Clone, Copy)]
 pub struct Merging<'m> {
     pub proxy: EnvoyProxy<'m>,
-    pub doubt: Option<&'static str>,
+    pub uncertainty: Option<&'static str>,
 }
 
 impl<'m> Merging<'m> {
@@ -112,7 +116,10 @@ impl<'m> Merging<'m> {
 
     pub fn from_gateway(index: &Index<'m>, gateway: Gateway<'m>) -> Option<Self> {
         match gateway.class_proxy(index) {
-            Some(Some(proxy)) if proxy.merges_gateways() => Some(Self { proxy, doubt: None }),
+            Some(Some(proxy)) if proxy.merges_gateways() => Some(Self {
+                proxy,
+                uncertainty: None,
+            }),
             Some(_) => None,
             None => Self::guess(index),
         }
@@ -126,7 +133,7 @@ impl<'m> Merging<'m> {
         let reason = "these files don't show whether the Gateway's class names that EnvoyProxy";
         Some(Self {
             proxy,
-            doubt: Some(reason),
+            uncertainty: Some(reason),
         })
     }
 }

@@ -12,7 +12,7 @@ pub struct Target<'m> {
     pub id: Id<'m>,
     pub section: Option<&'m str>,
     /// Why the policy may not be attached to it.
-    pub doubt: Option<&'static str>,
+    pub uncertainty: Option<&'static str>,
 }
 
 impl<'m> Target<'m> {
@@ -57,7 +57,7 @@ impl<'m> TargetRef<'m> {
         Target {
             id: (self.kind(), name, namespace),
             section: self.0.text_field("sectionName"),
-            doubt: None,
+            uncertainty: None,
         }
     }
 }
@@ -92,7 +92,7 @@ impl<'m> TargetSelector<'m> {
                 targets.push(Target {
                     id: resource.id(),
                     section: None,
-                    doubt: is_elsewhere
+                    uncertainty: is_elsewhere
                         .then_some("a policy in another namespace needs a ReferenceGrant"),
                 });
             }

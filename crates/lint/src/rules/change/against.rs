@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use idempotency::config::{self, Config};
 use idempotency_manifest::{Filter, Host, InputError, Manifest, Set, Span};
 
-use super::{Change, Kind, Surroundings, Version};
+use super::{Change, Deployment, Kind, Version};
 use crate::codes::Code;
 use crate::report::{Finding, Report, Severity};
 use crate::rules::change;
@@ -49,7 +49,12 @@ pub fn read(old: &[PathBuf], new: &[PathBuf], separately: bool) -> Result<Option
 }
 
 /// `reports` has one for each group of `new`.
-pub fn check(new: &Set, old: &Set, compare_run_stores: Option<CompareRunStores>, reports: &mut [Report]) {
+pub fn check(
+    new: &Set,
+    old: &Set,
+    compare_run_stores: Option<CompareRunStores>,
+    reports: &mut [Report],
+) {
     let new = instances(new);
     let old = instances(old);
     let pairs = pair_filters(&old, &new);
@@ -287,17 +292,16 @@ fn compare(
         return;
     };
 
-    let old_surroundings = Surroundings::new(old.manifest, old.filter, before);
-    let new_surroundings =
-        Surroundings::new(new.manifest, new.filter, after).with_run_store(run_store);
+    let old_deployment = Deployment::new(old.manifest, old.filter, before);
+    let new_deployment = Deployment::new(new.manifest, new.filter, after).with_run_store(run_store);
     let changes = change::compare(
         Version {
             config: before,
-            surroundings: &old_surroundings,
+            deployment: &old_deployment,
         },
         Version {
             config: after,
-            surroundings: &new_surroundings,
+            deployment: &new_deployment,
         },
     );
 

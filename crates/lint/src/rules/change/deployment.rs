@@ -13,7 +13,7 @@ use crate::run_store::RunStoreChange;
 
 /// How a filter is deployed. What the files don't show is empty.
 #[derive(Default)]
-pub struct Surroundings {
+pub struct Deployment {
     pub(super) plugin: Option<Plugin>,
     /// The Redis behind the link or the store service.
     pub(super) redis: Option<Server>,
@@ -54,9 +54,9 @@ struct Override {
     rule: Option<String>,
 }
 
-impl Surroundings {
+impl Deployment {
     pub fn new(manifest: &Manifest, filter: &Filter, config: &Config) -> Self {
-        let mut surroundings = Self {
+        let mut deployment = Self {
             plugin: Plugin::new(manifest, filter),
             variables: ModuleSettings::new(filter).variable_values(),
             routes: routes(manifest, filter),
@@ -64,15 +64,15 @@ impl Surroundings {
         };
 
         if let Some(redis) = config.redis() {
-            surroundings.endpoints = endpoints(manifest, &redis.cluster);
-            surroundings.redis = if redis.service.is_some() {
+            deployment.endpoints = endpoints(manifest, &redis.cluster);
+            deployment.redis = if redis.service.is_some() {
                 behind_service(manifest)
             } else {
                 behind_link(manifest, &redis.cluster)
             };
         }
 
-        surroundings
+        deployment
     }
 
     pub(super) fn with_run_store(self, run_store: Option<RunStoreChange>) -> Self {
@@ -113,7 +113,7 @@ impl Surroundings {
     /// Whether routes choose other rules than before.
     pub(super) fn route_change(&self, config: &Config, new: Version<'_>) -> Option<Change> {
         let before = self.overrides(config);
-        let after = new.surroundings.overrides(new.config);
+        let after = new.deployment.overrides(new.config);
 
         let what = match (before, after) {
             (Some(before), Some(after)) => {

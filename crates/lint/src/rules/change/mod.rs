@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use idempotency::config::{Config, Rule, shown};
 
-pub use self::deployment::{Surroundings, plugin_name};
+pub use self::deployment::{Deployment, plugin_name};
 
 /// A configuration, before or after the change.
 #[derive(Clone, Copy)]
 pub struct Version<'a> {
     pub config: &'a Config,
-    pub surroundings: &'a Surroundings,
+    pub deployment: &'a Deployment,
 }
 
 /// What has changed.

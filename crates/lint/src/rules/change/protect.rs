@@ -79,8 +79,8 @@ fn key_change(
     old_variable: &str,
     new_variable: &str,
 ) -> Option<bool> {
-    let old_key = old.surroundings.variable(old_variable);
-    let new_key = new.surroundings.variable(new_variable);
+    let old_key = old.deployment.variable(old_variable);
+    let new_key = new.deployment.variable(new_variable);
 
     match (old_key, new_key) {
         (Some(old_key), Some(new_key)) => (old_key != new_key).then_some(true),

@@ -112,8 +112,8 @@ fn table_loss(
     before: &SharedDataConfig,
     after: &SharedDataConfig,
 ) -> Option<Loss> {
-    let old_plugin = old.surroundings.plugin.as_ref();
-    let new_plugin = new.surroundings.plugin.as_ref();
+    let old_plugin = old.deployment.plugin.as_ref();
+    let new_plugin = new.deployment.plugin.as_ref();
     if let (Some(old), Some(new)) = (old_plugin, new_plugin)
         && old.is_native != new.is_native
     {
@@ -177,7 +177,7 @@ fn table_size(
     life: &str,
 ) -> Option<Change> {
     let is_native = new
-        .surroundings
+        .deployment
         .plugin
         .as_ref()
         .is_some_and(|plugin| plugin.is_native);
@@ -205,7 +205,7 @@ fn redis_loss(
     before: &RedisConfig,
     after: &RedisConfig,
 ) -> Option<Loss> {
-    match new.surroundings.run_store {
+    match new.deployment.run_store {
         Some(RunStoreChange::Same) => return None,
         Some(RunStoreChange::Moved { setting }) => return Some(Loss::unless_same_data(setting)),
         None => {}
@@ -228,8 +228,8 @@ fn redis_loss(
         return Some(Loss::unless_same_data("store.redis.gateway"));
     }
 
-    let old_endpoints = &old.surroundings.endpoints;
-    let new_endpoints = &new.surroundings.endpoints;
+    let old_endpoints = &old.deployment.endpoints;
+    let new_endpoints = &new.deployment.endpoints;
     if !old_endpoints.is_empty() && !new_endpoints.is_empty() {
         let has_moved = old_endpoints.is_disjoint(new_endpoints);
         return has_moved.then_some(Loss::unless_same_data("address of the store's cluster"));
@@ -249,6 +249,6 @@ fn redis_server(version: Version<'_>, redis: &RedisConfig) -> Option<Server> {
             server.urls.iter().map(String::as_str),
             server.sentinel.as_deref(),
         ),
-        None => version.surroundings.redis.clone(),
+        None => version.deployment.redis.clone(),
     }
 }

@@ -63,7 +63,7 @@ pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
 
     let mut changes = Vec::new();
     let matched: BTreeSet<usize> = successions.keys().map(|(index, _)| *index).collect();
-    let named = old.surroundings.named_rules(old.config);
+    let named = old.deployment.named_rules(old.config);
     for (index, rule) in before.iter().enumerate() {
         if rule.mode != Mode::Enforce {
             continue;
@@ -101,7 +101,7 @@ pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
         }));
     }
 
-    changes.extend(old.surroundings.route_change(old.config, new));
+    changes.extend(old.deployment.route_change(old.config, new));
     if !is_complete {
         changes.push(Change::possible(
             Kind::Unknown,
@@ -176,7 +176,7 @@ fn search(
     kept: &BTreeSet<(bool, usize)>,
     successions: &mut Successions,
 ) -> Result<(), TooComplex> {
-    let room = Cell::new(combinations::ROOM);
+    let room = Cell::new(combinations::MAX_TOTAL_AUTOMATON_BYTES);
     let mut groups: BTreeMap<_, (Pattern<'_>, Vec<Entry<'_>>)> = BTreeMap::new();
     for (is_new, rules) in [(false, before), (true, after)] {
         for (index, rule) in rules.iter().enumerate() {

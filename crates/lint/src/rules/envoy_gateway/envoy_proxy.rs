@@ -18,7 +18,7 @@ struct GateUsage<'a> {
     gate: &'a str,
     is_used: bool,
     /// Why the files don't prove that it is used.
-    doubt: Option<&'a str>,
+    uncertainty: Option<&'a str>,
 }
 
 pub fn check<'m>(
@@ -34,17 +34,17 @@ pub fn check<'m>(
         let users = policies
             .iter()
             .filter(|neighbor| neighbor.policy.has_gate(gate));
-        let most_certain = users.map(|neighbor| neighbor.doubt).min();
+        let most_certain = users.map(|neighbor| neighbor.uncertainty).min();
         GateUsage {
             gate: gate.filter,
             is_used: most_certain.is_some(),
-            doubt: most_certain.flatten(),
+            uncertainty: most_certain.flatten(),
         }
     });
 
     check_merging(index, attachment, report);
     for settings in all_settings {
-        if settings.doubt.is_some() {
+        if settings.uncertainty.is_some() {
             report.unchecked("which EnvoyProxy the filter's Gateway takes");
         }
         check_order(settings, &gates, filter, report);
@@ -82,10 +82,10 @@ fn check_merging<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mu
 }
 
 fn report_ignored(merging: Merging<'_>, at: Location<'_>, report: &mut Report) {
-    let Merging { proxy, doubt } = merging;
+    let Merging { proxy, uncertainty } = merging;
     error_unless(
         report,
-        doubt,
+        uncertainty,
         Code::PolicyConflict,
         at,
         format!(
@@ -141,10 +141,10 @@ fn check_order(
             continue;
         }
 
-        let doubt = if !usage.is_used {
+        let uncertainty = if !usage.is_used {
             Some("no SecurityPolicy of these files uses it on the filter's routes")
         } else if is_behind_with_fewest && is_behind_with_all {
-            usage.doubt.or(settings.doubt)
+            usage.uncertainty.or(settings.uncertainty)
         } else {
             Some("the order depends on which other filters the listener has")
         };
@@ -156,7 +156,7 @@ fn check_order(
         let message = format!(
             "{gate} is behind the filter: a client whose access was revoked still gets replays"
         );
-        error_unless(report, doubt, Code::FilterOrder, at, message, advice);
+        error_unless(report, uncertainty, Code::FilterOrder, at, message, advice);
 
         // One entry often puts the filter in front of several.
         if used.is_empty() {
@@ -221,7 +221,7 @@ fn check_cluster(
             .any(|cluster| cluster.path.starts_with(proxy.path()))
     };
 
-    if settings.doubt.is_none()
+    if settings.uncertainty.is_none()
         && !settings.proxies.iter().any(has_cluster)
         && let Some(proxy) = index.all::<EnvoyProxy>().find(has_cluster)
     {

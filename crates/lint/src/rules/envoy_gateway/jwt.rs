@@ -34,11 +34,16 @@ pub fn check<'m>(
         let closest = policies
             .iter()
             .filter_map(|neighbor| Some((neighbor, neighbor.policy.jwt_providers().next()?)))
-            .min_by_key(|(neighbor, _)| (neighbor.doubt.is_some(), neighbor.level != Level::Same));
+            .min_by_key(|(neighbor, _)| {
+                (
+                    neighbor.uncertainty.is_some(),
+                    neighbor.level != Level::Same,
+                )
+            });
         match closest {
             Some((policy, name)) => error_unless(
                 report,
-                policy.doubt,
+                policy.uncertainty,
                 CODE,
                 at,
                 format!("Envoy Gateway puts verified claims under the provider's name, {name}, not under {key}: {REFUSED}"),

@@ -33,7 +33,7 @@ pub fn check<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mut Re
     }
 
     let patched = patched_listeners(index, attachment, &policies);
-    for (listener, doubt) in listeners {
+    for (listener, uncertainty) in listeners {
         let names = listener.envoy_names();
         let lacking = patched
             .iter()
@@ -46,7 +46,7 @@ pub fn check<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mut Re
             let [name, by_port] = names;
             error_unless(
                 report,
-                doubt,
+                uncertainty,
                 CODE,
                 listener.location(),
                 format!(
@@ -99,9 +99,9 @@ fn patched_listeners<'m>(
 fn check_target(policy: EnvoyPatchPolicy<'_>, merging: Option<Merging<'_>>, report: &mut Report) {
     let at = policy.target_location();
     match (policy.targets().next(), merging) {
-        (Some((Gateway::KIND, _)), Some(Merging { proxy, doubt })) => error_unless(
+        (Some((Gateway::KIND, _)), Some(Merging { proxy, uncertainty })) => error_unless(
             report,
-            doubt,
+            uncertainty,
             CODE,
             at,
             format!("the patches change nothing: {} has mergeGateways, and they target a Gateway", proxy.title()),
@@ -124,16 +124,22 @@ fn listeners<'m>(
 ) -> Vec<(Listener<'m>, Option<&'static str>)> {
     let mut found = Vec::new();
     for target in &attachment.targets {
-        let (listeners, doubt): (Vec<_>, _) = match index.find(target.id) {
+        let (listeners, uncertainty): (Vec<_>, _) = match index.find(target.id) {
             _ if target.is_gateway() => (
                 Listener::from_target(index, *target).collect(),
-                target.doubt,
+                target.uncertainty,
             ),
-            Some(route) => (Listener::from_route(index, route.into()), target.doubt),
+            Some(route) => (
+                Listener::from_route(index, route.into()),
+                target.uncertainty,
+            ),
             None => {
-                let doubt =
+                let uncertainty =
                     "the filter's route is not in these files, so it may have other listeners";
-                (listeners_of_patch_targets(index, attachment), Some(doubt))
+                (
+                    listeners_of_patch_targets(index, attachment),
+                    Some(uncertainty),
+                )
             }
         };
 
@@ -141,7 +147,7 @@ fn listeners<'m>(
             let restriction = listener
                 .restricts_routes()
                 .then_some("its allowedRoutes may leave out the filter's route");
-            found.push((listener, doubt.or(restriction)));
+            found.push((listener, uncertainty.or(restriction)));
         }
     }
 

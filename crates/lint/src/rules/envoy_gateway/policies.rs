@@ -54,16 +54,16 @@ fn check_narrower<'m>(
     }
 
     let overlap = target_overlap(index, rules, neighbor.target);
-    let doubt = match &overlap {
+    let uncertainty = match &overlap {
         Overlap::No => return,
         Overlap::Maybe(why) => Some(why.as_str()),
-        Overlap::Yes => neighbor.doubt,
+        Overlap::Yes => neighbor.uncertainty,
     };
 
     let (kind, name, _) = neighbor.target.id;
     error_unless(
         report,
-        doubt,
+        uncertainty,
         CODE,
         neighbor.policy.targets_location(),
         format!(
@@ -85,7 +85,7 @@ fn check_targets<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mu
     for target in attachment
         .targets
         .iter()
-        .filter(|target| target.doubt.is_none())
+        .filter(|target| target.uncertainty.is_none())
     {
         check_section(index, policy, *target, report);
     }
@@ -164,7 +164,7 @@ fn report_equal(policy: EnvoyExtensionPolicy<'_>, neighbor: &OtherPolicy<'_>, re
         Some((seniority, neighbor_seniority)) if seniority < neighbor_seniority => {
             report.warn(CODE, at, format!("{both}: that one has no effect"), ADVICE)
         }
-        Some(_) => error_unless(report, neighbor.doubt, CODE, at, unprotected, ADVICE),
+        Some(_) => error_unless(report, neighbor.uncertainty, CODE, at, unprotected, ADVICE),
         None => error_unless(
             report,
             Some("these files don't show which is older"),
@@ -203,7 +203,7 @@ fn check_wider(attachment: &Attachment<'_>, neighbor: &OtherPolicy<'_>, report: 
         );
         error_unless(
             report,
-            neighbor.doubt,
+            neighbor.uncertainty,
             CODE,
             policy.list_location(list),
             message,

@@ -39,5 +39,5 @@ fn several_pods(settings: &ProxySettings<'_>) -> Option<SeveralPods> {
         SeveralPods::from_replicas(settings.find(EnvoyProxy::deployment)?)?
     };
 
-    Some(several.or_uncertain(settings.doubt))
+    Some(several.or_uncertain(settings.uncertainty))
 }

@@ -80,7 +80,7 @@ impl Check<'_, '_> {
             if let Some(gate) = self
                 .gates
                 .iter()
-                .find(|gate| alternatives.iter().any(|it| gate.has_setting_below(it)))
+                .find(|gate| alternatives.iter().any(|path| gate.has_setting_below(path)))
             {
                 let fault = format!(
                     "the execution listener draws this chance anew, and {} has judged the request by the settings of the first draw",
@@ -98,7 +98,8 @@ impl Check<'_, '_> {
     fn header(&mut self, (name, span): (&str, Span)) {
         let name = name.to_ascii_lowercase();
         let is_it = |pattern: &String| {
-            Automaton::from_pattern(pattern).is_none_or(|it| it.takes(name.as_bytes()))
+            Automaton::from_pattern(pattern)
+                .is_none_or(|automaton| automaton.takes(name.as_bytes()))
         };
         if let Some((kind, _)) = self
             .changes

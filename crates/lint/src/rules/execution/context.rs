@@ -101,7 +101,7 @@ impl Check<'_, '_> {
         let weighted = action
             .into_iter()
             .flat_map(|action| action.weighted_clusters())
-            .map(|it| it.level());
+            .map(|cluster| cluster.level());
         let levels: Vec<RouteLevel<'_>> = visited
             .settings()
             .into_iter()
@@ -125,7 +125,7 @@ impl Check<'_, '_> {
                 Source::State(keys)
                     if keys
                         .iter()
-                        .any(|key| self.filters.iter().any(|it| it.writes_state(key))) =>
+                        .any(|key| self.filters.iter().any(|filter| filter.writes_state(key))) =>
                 {
                     continue;
                 }

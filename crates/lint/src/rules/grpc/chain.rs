@@ -121,7 +121,9 @@ fn disabled(
         }
     });
 
-    faults.into_iter().min_by_key(|fault| fault.doubt.is_some())
+    faults
+        .into_iter()
+        .min_by_key(|fault| fault.uncertainty.is_some())
 }
 
 fn skipped(
@@ -145,9 +147,9 @@ fn skipped(
         .inputs()
         .iter()
         .any(|input| !matches!(input.header(), Some(":method" | ":path")));
-    let doubt = (!is_read || asks_more)
+    let uncertainty = (!is_read || asks_more)
         .then_some("the matcher is too complex, or asks for more than method and path");
 
     let cause = "a matcher skips the Lua filter for gRPC replays for covered calls";
-    Some(Fault::new((manager.path(), conditions.span()), cause).unless(doubt))
+    Some(Fault::new((manager.path(), conditions.span()), cause).unless(uncertainty))
 }

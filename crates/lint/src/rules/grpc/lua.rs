@@ -17,7 +17,7 @@ pub struct Fault {
     pub span: Span,
     pub cause: String,
     /// Why the files don't prove the fault.
-    pub doubt: Option<String>,
+    pub uncertainty: Option<String>,
     /// A harm beyond the lost replay, which makes it an error for any rule.
     danger: Option<&'static str>,
 }
@@ -28,7 +28,7 @@ impl Fault {
             path: path.to_owned(),
             span,
             cause: cause.to_owned(),
-            doubt: None,
+            uncertainty: None,
             danger: None,
         }
     }
@@ -57,9 +57,9 @@ impl Fault {
         }
     }
 
-    pub fn unless(self, doubt: Option<&str>) -> Self {
+    pub fn unless(self, uncertainty: Option<&str>) -> Self {
         Self {
-            doubt: doubt.map(str::to_owned),
+            uncertainty: uncertainty.map(str::to_owned),
             ..self
         }
     }
@@ -119,8 +119,13 @@ pub fn check(
         let at = (fault.path.as_str(), fault.span);
         let message = format!("{}: {}", fault.cause, fault.danger.unwrap_or(effect));
 
-        match fault.doubt {
-            Some(doubt) => report.warn(CODE, at, format!("{message}; can't tell: {doubt}"), ADVICE),
+        match fault.uncertainty {
+            Some(uncertainty) => report.warn(
+                CODE,
+                at,
+                format!("{message}; can't tell: {uncertainty}"),
+                ADVICE,
+            ),
             None if is_detached || fault.danger.is_some() => {
                 report.error(CODE, at, message, ADVICE)
             }

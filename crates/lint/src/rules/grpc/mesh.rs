@@ -43,7 +43,9 @@ pub fn fault_in_istio(manifest: &Manifest, filter: &Filter) -> Option<Fault> {
     }
 
     let missing = || Fault::missing((&filter.path, filter.settings.span())).unless(Some(ELSEWHERE));
-    let least_certain = faults.into_iter().max_by_key(|fault| fault.doubt.is_some());
+    let least_certain = faults
+        .into_iter()
+        .max_by_key(|fault| fault.uncertainty.is_some());
     Some(least_certain.unwrap_or_else(missing))
 }
 
@@ -73,19 +75,21 @@ fn fault_in_envoy_gateway(
             .resources
             .iter()
             .any(|resource| contains_grpc_lua(&resource.node));
-        let doubt = if is_in_other_resource {
+        let uncertainty = if is_in_other_resource {
             "another resource has its code"
         } else {
             ELSEWHERE
         };
-        return Some(Fault::missing((&filter.path, filter.settings.span())).unless(Some(doubt)));
+        return Some(
+            Fault::missing((&filter.path, filter.settings.span())).unless(Some(uncertainty)),
+        );
     };
 
     if settings.filter_order().puts_lua_behind() {
         return None;
     }
 
-    Some(Fault::in_front((policy.path(), entry.span())).unless(settings.doubt))
+    Some(Fault::in_front((policy.path(), entry.span())).unless(settings.uncertainty))
 }
 
 fn extension_fault(
@@ -94,7 +98,7 @@ fn extension_fault(
     filter: &Filter,
 ) -> Option<Fault> {
     let at = extension.priority_location();
-    let unknown = |doubt| Some(Fault::new(at, UNKNOWN_PLACE).unless(Some(doubt)));
+    let unknown = |uncertainty| Some(Fault::new(at, UNKNOWN_PLACE).unless(Some(uncertainty)));
     if filter.host != Host::Istio {
         return unknown("the two are not loaded in the same way");
     }

@@ -15,7 +15,7 @@ pub fn check<'m>(
     config: &Config,
     report: &mut Report,
 ) {
-    let doubt = if proxies.selects_all_pods() {
+    let uncertainty = if proxies.selects_all_pods() {
         Some("the resource selects every pod, and these may get no covered requests")
     } else if proxies.kind == Proxy::Sidecar
         && index.all().any(DestinationRule::has_consistent_hash)
@@ -29,7 +29,7 @@ pub fn check<'m>(
 
     let several = SeveralPods::from_workloads(index, &proxies.workloads);
     replicas::check(
-        several.map(|several| several.or_uncertain(doubt)),
+        several.map(|several| several.or_uncertain(uncertainty)),
         filter,
         config,
         report,

@@ -30,10 +30,10 @@ pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Repo
         return report.error(CODE, at, ignores, TARGETS);
     }
     if let Some(name) = gateway_name(labels).filter(|name| is_unknown_waypoint(name)) {
-        let doubt = format!(
+        let uncertainty = format!(
             "the Gateway {name} is not in these files, and only its name says that it is one"
         );
-        return error_unless(report, Some(&doubt), CODE, at, ignores, TARGETS);
+        return error_unless(report, Some(&uncertainty), CODE, at, ignores, TARGETS);
     }
 
     if labels.is_empty() || !proxies.workloads.is_empty() {

@@ -21,7 +21,7 @@ pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Repo
         .filter(|workload| Proxy::from_workload(index, workload) == Proxy::Sidecar);
     let mut without = candidates
         .filter_map(|workload| Some((workload, explain(workload.missing_sidecar(index)?))));
-    let Some((workload, (cause, doubt))) = without.next() else {
+    let Some((workload, (cause, uncertainty))) = without.next() else {
         return check_services(index, proxies, report);
     };
 
@@ -30,7 +30,7 @@ pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Repo
         return;
     }
 
-    let doubt = doubt.or(proxies
+    let uncertainty = uncertainty.or(proxies
         .selects_all_pods()
         .then_some("the resource may be meant for pods that are not in these files"));
     let message = format!(
@@ -39,7 +39,7 @@ pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Repo
     );
     error_unless(
         report,
-        doubt,
+        uncertainty,
         CODE,
         proxies.resource.selector_location(),
         message,

@@ -13,7 +13,7 @@ use crate::report::Report;
 /// Why a proxy has several pods, and why that may be uncertain.
 pub struct SeveralPods {
     cause: String,
-    doubt: Option<&'static str>,
+    uncertainty: Option<&'static str>,
 }
 
 impl SeveralPods {
@@ -38,7 +38,7 @@ impl SeveralPods {
                 if !is_first_pod {
                     found.push(Self {
                         cause: format!("{owner} has several pods"),
-                        doubt: None,
+                        uncertainty: None,
                     });
                 }
             } else {
@@ -53,37 +53,37 @@ impl SeveralPods {
         let count = above_one(scaling.replicas())?;
         Some(Self {
             cause: format!("{} has {count} replicas", scaling.resource.title()),
-            doubt: None,
+            uncertainty: None,
         })
     }
 
     pub fn from_autoscaler(scaling: Scaling<'_>) -> Option<Self> {
         let count = above_one(scaling.max_replicas())?;
-        let doubt = above_one(scaling.min_replicas())
+        let uncertainty = above_one(scaling.min_replicas())
             .is_none()
             .then_some("the load decides how many there are");
         Some(Self {
             cause: format!("{} allows {count} replicas", scaling.resource.title()),
-            doubt,
+            uncertainty,
         })
     }
 
     pub fn on_each_node(resource: Resource<'_>) -> Self {
         Self {
             cause: format!("{} has a pod on each node", resource.title()),
-            doubt: Some("the cluster may have one node"),
+            uncertainty: Some("the cluster may have one node"),
         }
     }
 
     pub fn most_certain(found: impl IntoIterator<Item = Self>) -> Option<Self> {
         found
             .into_iter()
-            .min_by_key(|several| several.doubt.is_some())
+            .min_by_key(|several| several.uncertainty.is_some())
     }
 
-    pub fn or_uncertain(self, doubt: Option<&'static str>) -> Self {
+    pub fn or_uncertain(self, uncertainty: Option<&'static str>) -> Self {
         Self {
-            doubt: self.doubt.or(doubt),
+            uncertainty: self.uncertainty.or(uncertainty),
             ..self
         }
     }
@@ -97,10 +97,10 @@ pub fn check(several: Option<SeveralPods>, filter: &Filter, config: &Config, rep
     let is_embedded = matches!(config.store, StoreConfig::SharedData(_))
         && config.active_rules().next().is_some();
 
-    if is_embedded && let Some(SeveralPods { cause, doubt }) = several {
+    if is_embedded && let Some(SeveralPods { cause, uncertainty }) = several {
         error_unless(
             report,
-            doubt,
+            uncertainty,
             Code::StorePerPod,
             (&filter.path, filter.plugin.span_at("store")),
             format!(

@@ -296,7 +296,7 @@ impl<'m> Walk<'_, 'm> {
             return;
         };
         for neighbor in attachment.retry_policies(self.index) {
-            let is_used = match neighbor.doubt {
+            let is_used = match neighbor.uncertainty {
                 Some(why) => Overlap::Maybe(why.to_owned()),
                 None => Overlap::Yes,
             };
@@ -419,7 +419,7 @@ impl<'m> Walk<'_, 'm> {
 }
 
 fn report_faults(faults: Vec<Fault>, overlap: &Overlap, is_shadowed: bool, report: &mut Report) {
-    let doubt = match overlap {
+    let uncertainty = match overlap {
         Overlap::No => return,
         _ if is_shadowed => Some(SHADOWED),
         Overlap::Maybe(why) => Some(why.as_str()),
@@ -429,7 +429,14 @@ fn report_faults(faults: Vec<Fault>, overlap: &Overlap, is_shadowed: bool, repor
     for fault in faults {
         let at = (fault.path.as_str(), fault.span);
         if fault.is_error {
-            error_unless(report, doubt, fault.code, at, fault.message, fault.advice);
+            error_unless(
+                report,
+                uncertainty,
+                fault.code,
+                at,
+                fault.message,
+                fault.advice,
+            );
         } else if !is_shadowed {
             report.warn(fault.code, at, fault.message, fault.advice);
         }

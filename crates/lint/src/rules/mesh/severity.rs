@@ -8,17 +8,17 @@ use crate::report::Report;
 /// Reports an error, unless there is a reason why the files don't prove the fault.
 pub fn error_unless(
     report: &mut Report,
-    doubt: Option<&str>,
+    uncertainty: Option<&str>,
     code: Code,
     at: (&str, Span),
     message: impl Into<String>,
     advice: impl Into<String>,
 ) {
-    match doubt {
-        Some(doubt) => report.warn(
+    match uncertainty {
+        Some(uncertainty) => report.warn(
             code,
             at,
-            format!("{}; can't tell: {doubt}", message.into()),
+            format!("{}; can't tell: {uncertainty}", message.into()),
             advice,
         ),
         None => report.error(code, at, message, advice),

@@ -92,7 +92,11 @@ fn matcher_json(instance: &Filter) -> Option<serde_json::Value> {
 }
 
 /// Why a reader may be in front of the filter although the file shows none.
-pub fn doubt(manifest: &Manifest, chain_index: usize, filter_position: usize) -> Option<String> {
+pub fn uncertainty(
+    manifest: &Manifest,
+    chain_index: usize,
+    filter_position: usize,
+) -> Option<String> {
     let manager = ConnectionManager::from_index(manifest, chain_index)?;
     if manager.is_bare_list() {
         return Some("this list of filters may be only a part of the chain".to_owned());

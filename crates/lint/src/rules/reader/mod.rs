@@ -213,8 +213,8 @@ fn report_missing(manifest: &Manifest, need: &Need<'_>, report: &mut Report) {
 
     let Need { filter, place, .. } = need;
     let at = (filter.path.as_str(), filter.plugin.span_at("body_from"));
-    let doubt = match (place, filter.host) {
-        (Some((chain_index, position)), _) => chain::doubt(manifest, *chain_index, *position),
+    let uncertainty = match (place, filter.host) {
+        (Some((chain_index, position)), _) => chain::uncertainty(manifest, *chain_index, *position),
         // A route gets the `wasm` list of one policy only.
         (None, Host::EnvoyGateway) => None,
         (None, _) => Some("it is a resource of its own, which may be in another file".to_owned()),
@@ -226,10 +226,10 @@ fn report_missing(manifest: &Manifest, need: &Need<'_>, report: &mut Report) {
         .map(|listener| format!(" in the listener {}", listener.name()))
         .unwrap_or_default();
 
-    match doubt {
-        Some(doubt) => {
+    match uncertainty {
+        Some(uncertainty) => {
             let message = format!(
-                "can't tell whether a reader is in front of the filter{within}: {doubt}. Without one, {REFUSED}"
+                "can't tell whether a reader is in front of the filter{within}: {uncertainty}. Without one, {REFUSED}"
             );
             report.warn(CODE, at, message, ADVICE);
         }
