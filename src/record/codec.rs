@@ -131,6 +131,7 @@ impl ResponseEncoder {
         self.bytes.capacity()
     }
 
+    /// Writes the body's length into the head, and returns the encoding in version 1.
     #[must_use]
     pub fn finish(mut self) -> Vec<u8> {
         let length = (self.body().len() as u64).to_le_bytes();
@@ -176,6 +177,7 @@ fn write_fields<'a>(
     Some(count)
 }
 
+/// Reads `count` headers or trailers. Returns `None` if the bytes end too early.
 fn read_fields<'a>(rest: &mut Reader<'a>, count: u16) -> Option<Vec<(&'a [u8], &'a [u8])>> {
     // The count is untrusted.
     let mut fields = Vec::with_capacity(usize::from(count).min(rest.0.len() / FIELD_PREFIX_BYTES));
@@ -189,19 +191,24 @@ fn read_fields<'a>(rest: &mut Reader<'a>, count: u16) -> Option<Vec<(&'a [u8], &
     Some(fields)
 }
 
-/// Encodes the ciphertext `text`. `seal` holds the nonce and key id.
+/// Encodes a sealed response: `ciphertext` is its body, and `seal` (the nonce and the key id) takes
+/// the place of the origin.
 #[must_use]
-pub fn seal(status: u16, seal: &[u8], text: &[u8]) -> Option<Vec<u8>> {
-    seal_in_place(status, seal, text.to_vec())
+pub fn seal(status: u16, seal: &[u8], ciphertext: &[u8]) -> Option<Vec<u8>> {
+    seal_in_place(status, seal, ciphertext.to_vec())
 }
 
-/// Like [`seal`], in the allocation of `text`.
-pub(crate) fn seal_in_place(status: u16, seal: &[u8], mut text: Vec<u8>) -> Option<Vec<u8>> {
+/// Like `seal`, but reuses the allocation of `ciphertext`.
+pub(crate) fn seal_in_place(status: u16, seal: &[u8], mut ciphertext: Vec<u8>) -> Option<Vec<u8>> {
     let ResponseEncoder { bytes, head } = ResponseEncoder::begin(status, [], Some(seal))?;
-    text.reserve_exact(head);
-    text.splice(..0, bytes);
+    ciphertext.reserve_exact(head);
+    ciphertext.splice(..0, bytes);
 
-    let mut bytes = ResponseEncoder { bytes: text, head }.finish();
+    let mut bytes = ResponseEncoder {
+        bytes: ciphertext,
+        head,
+    }
+    .finish();
     *bytes.get_mut(1)? |= SEALED;
     Some(bytes)
 }
@@ -272,6 +279,8 @@ impl<'a> StoredResponse<'a> {
         start..start.saturating_add(body.len())
     }
 
+    /// Decodes all that follows the version byte. Returns `None` if the lengths or the flags are
+    /// inconsistent.
     fn read(mut rest: Reader<'a>, has_trailers: bool) -> Option<Self> {
         let [flags] = *rest.array::<1>()?;
         if flags & !(TOMBSTONE | SEALED) != 0 || (has_trailers && flags != 0) {

@@ -23,12 +23,14 @@ pub fn compress(encoded: Vec<u8>) -> Vec<u8> {
     compressed(&encoded).unwrap_or(encoded)
 }
 
+/// Encodes a response in version 3. Returns `None` if it is too short, too long, a tombstone or
+/// sealed, or if compression saves less than an eighth.
 fn compressed(encoded: &[u8]) -> Option<Vec<u8>> {
     if !(MIN_INFLATED_BYTES..=MAX_INFLATED_BYTES).contains(&encoded.len()) {
         return None;
     }
 
-    let [s0, s1] = whole_status(encoded)?.to_le_bytes();
+    let [s0, s1] = compressible_status(encoded)?.to_le_bytes();
     let [l0, l1, l2, l3] = u32::try_from(encoded.len()).ok()?.to_le_bytes();
     let head: [u8; HEAD_BYTES] = [COMPRESSED_VERSION, 0, s0, s1, l0, l1, l2, l3];
     let block = lz4_flex::block::compress(encoded);
@@ -63,6 +65,8 @@ pub fn inflated(encoded: &[u8]) -> Result<Cow<'_, [u8]>, DecodeError> {
     }
 }
 
+/// Inflates an encoding of version 3. Returns `None` if it is too long, or if the result does not
+/// have the length and the status that the head announces.
 fn decompressed(encoded: &[u8]) -> Option<Vec<u8>> {
     let Compressed {
         status,
@@ -76,7 +80,7 @@ fn decompressed(encoded: &[u8]) -> Option<Vec<u8>> {
 
     let mut bytes = vec![0; length];
     let written = lz4_flex::block::decompress_into(block, &mut bytes).ok()?;
-    (written == length && whole_status(&bytes) == Some(status)).then_some(bytes)
+    (written == length && compressible_status(&bytes) == Some(status)).then_some(bytes)
 }
 
 /// Whether the version is 3. Does not validate the encoding.
@@ -119,7 +123,7 @@ impl<'a> Compressed<'a> {
 }
 
 /// The status of an encoding of version 1 or 2 that is neither a tombstone nor sealed.
-fn whole_status(encoded: &[u8]) -> Option<u16> {
+fn compressible_status(encoded: &[u8]) -> Option<u16> {
     let &[FORMAT_VERSION | TRAILERS_VERSION, 0, s0, s1, ..] = encoded else {
         return None;
     };

@@ -29,7 +29,8 @@ const MAX_SEAL_BYTES: usize = 192;
 /// A sealed label is this, the id of its key, a colon, and the claim's owner and the ciphertext in base64. No JSON begins so.
 const SEALED_LABEL: &str = "sealed:";
 
-/// The two texts of an open record that may be sealed. The number ends the nonce, where that of a response has a zero.
+/// The two labels of an unfinished or failed record that may be sealed. The number is the last byte
+/// of the label's nonce. A response's nonce ends with zero, so they never collide.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LabelPart {
     /// The labels of the request.
@@ -103,7 +104,8 @@ impl Protection {
         found == plain.as_hashed(*plain.bytes()) || found == self.keyed(plain)
     }
 
-    /// A reader of the store could guess a small body from its plain hash.
+    /// Computes the fingerprint as an HMAC of the plain hash, or leaves that as it is without a
+    /// hash key. A reader of the store could guess a small body from its plain hash.
     fn keyed(&self, plain: Plain) -> Fingerprint {
         let Some(hashing) = &self.hashing else {
             return plain.as_hashed(*plain.bytes());
@@ -113,7 +115,10 @@ impl Protection {
         plain.as_hashed(mac.into_bytes().into())
     }
 
-    /// Seals an encoded response for the record of `claim`. The nonce is the claim's owner and the time: a claim ends once.
+    /// Encrypts an encoded response for the record of `claim`. Without a sealing key, returns it
+    /// unchanged.
+    ///
+    /// The nonce is the claim's owner and the time, which is unique because a claim ends only once.
     #[must_use]
     pub fn seal(&self, claim: &ClaimRef, mut response: Vec<u8>, now: Timestamp) -> Vec<u8> {
         let Some((id, cipher)) = self.sealing_key() else {
@@ -152,7 +157,8 @@ impl Protection {
         mut response: Vec<u8>,
     ) -> Result<Vec<u8>, OpenError> {
         let head = status_and_origin(&response);
-        // The flag is not authenticated. A nonce ends with the high byte of a time, zero, which no `Origin` header can contain.
+        // The sealed flag is not authenticated, so a seal is also recognised by its nonce. That
+        // ends with the high byte of a time, zero, which no `Origin` header can contain.
         let has_nonce = head.is_some_and(|(_, origin)| origin.get(NONCE_BYTES - 1) == Some(&0));
         if !is_sealed(&response) && !has_nonce {
             return Ok(response);
@@ -246,6 +252,7 @@ fn read_secret(name: &str, variable: impl Fn(&str) -> Option<String>) -> Result<
     })
 }
 
+/// Builds a label's nonce from the claim's owner and the number of the `part`.
 fn label_nonce(owner: &[u8; 16], part: LabelPart) -> [u8; NONCE_BYTES] {
     let mut nonce = [0; NONCE_BYTES];
     let (start, end) = nonce.split_at_mut(owner.len());

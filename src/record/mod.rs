@@ -62,7 +62,8 @@ impl fmt::Debug for Owner {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[cfg_attr(feature = "serialize", derive(serde::Serialize, serde::Deserialize))]
 pub enum Reason {
-    /// The upstream answered with this failing status; 0 in a record of version 0.1.0.
+    /// The upstream answered with a failure, and this HTTP status. It is 0 if no such status is
+    /// known: see `Reason::FAILURE_WITHOUT_STATUS`.
     Status(u16),
     /// The upstream timed out.
     Timeout,
@@ -81,8 +82,13 @@ pub enum Reason {
 }
 
 impl Reason {
+    /// A failure that the service reported, without a failing HTTP status to go with it. This is
+    /// the reason of a gRPC error, and of a record of version 0.1.0, which stored no status.
+    pub(crate) const FAILURE_WITHOUT_STATUS: Self = Self::Status(0);
+
+    /// One reason of each kind.
     pub const ALL: [Self; 8] = [
-        Self::Status(0),
+        Self::FAILURE_WITHOUT_STATUS,
         Self::Timeout,
         Self::Reset,
         Self::Truncated,
@@ -253,7 +259,10 @@ pub fn decide_claim<R>(
     }
 }
 
-/// How long a record in flight lives after its latest write. One that is retained stands for a failure once its lease has ended.
+/// Returns how long a record in flight lives after its latest write.
+///
+/// Under `on_abandoned: retain`, the record counts as a failure once its lease has ended, so it
+/// lives for at least `failed_ttl` after that.
 #[must_use]
 pub fn in_flight_ttl(rule: &Rule) -> Duration {
     match rule.on_abandoned {
@@ -313,7 +322,8 @@ pub fn decide_write<R>(
     now: Timestamp,
 ) -> WriteDecision {
     let Some(record) = found.filter(|record| now < record.expires) else {
-        // No retry took over: without this record, the execution would run again.
+        // The record is lost, and no retry has claimed the key. Write it again, or a retry would
+        // run the request a second time.
         return match kind {
             WriteKind::Renew | WriteKind::Complete | WriteKind::Fail => WriteDecision::Apply,
             WriteKind::Release => WriteDecision::AlreadyApplied,

@@ -38,6 +38,8 @@ impl std::fmt::Debug for Provenance {
 }
 
 impl Provenance {
+    /// Reads the trace id and the request id from the request's headers.
+    ///
     /// The trace id is that of `traceparent` (W3C Trace Context section 3.2), or `x-b3-traceid`.
     #[must_use]
     pub fn new(rule: &str, headers: &HeaderBlock) -> Self {
@@ -53,7 +55,8 @@ impl Provenance {
     }
 }
 
-/// Clients choose these values, and they are shown on terminals and in logs.
+/// Returns `value` if it is short and all visible ASCII, and otherwise an empty string. Clients
+/// choose these values, and they are shown on terminals and in logs.
 pub(crate) fn identifier(value: Option<&[u8]>) -> String {
     let value = value
         .and_then(|value| std::str::from_utf8(value).ok())

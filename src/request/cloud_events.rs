@@ -22,9 +22,12 @@ pub(super) fn is_structured(headers: &HeaderBlock) -> bool {
         .is_some_and(|start| start.eq_ignore_ascii_case(PREFIX))
 }
 
-/// Returns the header's value if it is an event's attribute and `error` is only about its punctuation or a missing escape.
+/// Recovers the value of a `ce-` header that the key grammar has rejected with `error`, and
+/// percent-encodes it. Returns `None` unless the error is only about punctuation or a missing
+/// escape.
 ///
-/// An attribute is no structured field: a URI may have commas, semicolons and parentheses (section 3.1.3.2).
+/// An event's attribute is no structured field: a URI may have commas, semicolons and parentheses
+/// (section 3.1.3.2).
 pub(super) fn attribute(headers: &HeaderBlock, name: &str, error: KeyError) -> Option<Vec<u8>> {
     if !name.starts_with("ce-") {
         return None;

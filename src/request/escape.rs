@@ -17,7 +17,8 @@ impl Spelling {
         }
     }
 
-    /// A last part that keeps the escaped `a b` apart from the plain `a%20b`.
+    /// Returns the empty part that is appended to an escaped key. It keeps the escaped `a b` apart
+    /// from the plain `a%20b`.
     pub fn mark(self) -> Option<IdempotencyKey> {
         (self == Self::Escaped).then(IdempotencyKey::unread)
     }
@@ -27,7 +28,8 @@ pub(super) const fn needs_escape(byte: u8) -> bool {
     byte == b' ' || !byte.is_ascii()
 }
 
-/// Stops once the result is longer than any key, since a value may be as long as its body.
+/// Percent-encodes the bytes that `is_escaped` selects. It stops once the result is longer than any
+/// key, since a value may be as long as its body.
 pub(super) fn percent_encode(value: &[u8], is_escaped: fn(u8) -> bool) -> Vec<u8> {
     const MAX_INPUT_BYTES: usize = 1 << 16;
 

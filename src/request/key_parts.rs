@@ -10,7 +10,8 @@ use crate::request::payload::decode_form;
 /// What a request has at one place: nothing, a key, or something that is no key.
 pub(super) type Value = Result<Option<IdempotencyKey>, KeyError>;
 
-/// A head has nothing at a place in the body.
+/// Reads and validates a key part in a header, the query or an attribute. A part in the body is
+/// reported as absent.
 pub(super) fn head_value(part: &KeyPart, rule: &Rule, head: &RequestHead<'_>) -> Value {
     let value = match part {
         KeyPart::Header(name) => match parse_key(head.headers.lines(name), &rule.key) {
@@ -33,6 +34,8 @@ pub(super) fn property_value(head: &RequestHead<'_>, path: &[String]) -> Option<
     head.attributes.attribute(&path).map(as_text)
 }
 
+/// Returns the decoded value of the query parameter `name`. Fails if the parameter is repeated or
+/// has an invalid escape.
 pub(super) fn query_value(target: &[u8], name: &str) -> Result<Option<Vec<u8>>, KeyError> {
     let query = target
         .splitn(2, |byte| *byte == b'?')
@@ -55,7 +58,7 @@ pub(super) fn query_value(target: &[u8], name: &str) -> Result<Option<Vec<u8>>, 
     let Some(value) = found else {
         return Ok(None);
     };
-    // A value that can't be decoded is not an empty one, for which a fallback stands in.
+    // An undecodable value is an error. If it counted as empty, a fallback source would replace it.
     decode_form(value).map(Some).ok_or(KeyError::NotAText)
 }
 
@@ -64,21 +67,21 @@ pub(super) fn is_blank(json: &[u8]) -> bool {
     matches!(json, b"null" | b"\"\"")
 }
 
-/// Reads the canonical `json` of one of the source's parts.
+/// Converts the canonical `json` that was found for one of the source's parts to a part of a key.
 pub(super) fn body_value(
     json: &[u8],
     source: &KeySource,
     rule: &Rule,
     spelling: Spelling,
 ) -> Result<IdempotencyKey, KeyError> {
-    // A Boolean tells two events apart, but identifies none.
+    // A Boolean may be one of several parts of a key, but is no key by itself.
     if source.0.len() > 1 && matches!(json, b"true" | b"false") {
         return IdempotencyKey::from_value(json, &rule.key);
     }
     IdempotencyKey::from_value(&spelling.apply(json_value(json)?), &rule.key)
 }
 
-/// A string without its quotes, or an integer.
+/// Returns the text of a canonical JSON string or integer. Fails for any other type.
 fn json_value(json: &[u8]) -> Result<Vec<u8>, KeyError> {
     let digits = json.strip_prefix(b"-").unwrap_or(json);
     if !digits.is_empty() && digits.iter().all(u8::is_ascii_digit) {
@@ -93,7 +96,8 @@ fn json_value(json: &[u8]) -> Result<Vec<u8>, KeyError> {
     let mut value = Vec::with_capacity(text.len());
     let mut bytes = text.iter();
     while let Some(byte) = bytes.next() {
-        // The canonical form escapes quotes, backslashes and control characters. The last are refused, however they are written.
+        // The canonical form escapes only quotes, backslashes and control characters. A `\u` escape
+        // is thus a control character: it becomes NUL, which no key may contain.
         let unescaped = match byte {
             b'\\' => match bytes.next() {
                 Some(b'u') | None => 0,
@@ -106,6 +110,7 @@ fn json_value(json: &[u8]) -> Result<Vec<u8>, KeyError> {
     Ok(value)
 }
 
+/// Converts an attribute that holds an integer to decimal digits, and leaves any other unchanged.
 /// Envoy encodes metadata numbers as 8-byte doubles.
 pub(super) fn as_text(value: Vec<u8>) -> Vec<u8> {
     const FIRST_INEXACT: f64 = 9_007_199_254_740_992.0;

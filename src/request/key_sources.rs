@@ -63,7 +63,8 @@ pub fn read_head(rule: &Rule, head: &RequestHead<'_>) -> Result<HeadValues, KeyE
 }
 
 impl HeadValues {
-    /// Like [`read_head`], for a caller that knows whether the request is a protected gRPC call.
+    /// Reads the key parts outside the body, and fails if a source that the head completes is
+    /// ambiguous. `is_call` says that the request is a protected gRPC call.
     pub(crate) fn read(
         rule: &Rule,
         head: &RequestHead<'_>,
@@ -129,6 +130,10 @@ impl HeadValues {
             .map_err(|_| plain_error)
     }
 
+    /// Evaluates every source in `key.from`, and returns the key on which they agree.
+    ///
+    /// A source that lacks a part is skipped, and so is a fallback of the first complete source. An
+    /// invalid source is an error only if it is ambiguous or no other source has a key.
     fn key_with_spelling(
         &self,
         rule: &Rule,
@@ -197,7 +202,7 @@ impl HeadValues {
         let Some(found) = found else {
             return Ok(None);
         };
-        if self.is_data(source) {
+        if self.reads_event_data(source) {
             return Ok(None);
         }
 
@@ -215,7 +220,8 @@ impl HeadValues {
         body_value(found, source, rule, spelling).map(Some)
     }
 
-    /// Like [`Self::key`], for a body that may have been unreadable.
+    /// Assembles the key from the head's values and what was `found` in the body. If the body was
+    /// unreadable, decides whether that is a reason to refuse the request.
     pub(crate) fn key_with(
         &self,
         rule: &Rule,
@@ -244,7 +250,8 @@ impl HeadValues {
 
     /// Assembles the key of a call whose message can't be read.
     fn key_of_unreadable_call(&self, rule: &Rule, why: CanonicalizeError) -> Value {
-        // Each field may hold a key, so no fallback stands in for it: another attempt may be readable.
+        // Treat every field as present but invalid, so that no fallback source applies: another
+        // attempt may be readable, and would then get a different key.
         let fields = vec![Some(NO_STRING.to_vec()); key_fields(rule).len()];
         match self.key(rule, &fields) {
             Err(error) if error == NOT_A_STRING => {
@@ -254,9 +261,11 @@ impl HeadValues {
         }
     }
 
-    /// Searches the body if what the parser has `found` leaves the request without a key.
+    /// Searches the body leniently if what the parser has `found` leaves the request without a key,
+    /// and replaces `found` if the search knows more.
     ///
-    /// The search comes last because store keys never change: it must neither replace nor contradict another key.
+    /// The search comes last because store keys never change: it must neither replace nor
+    /// contradict another key.
     pub(crate) fn search(&self, rule: &Rule, declared: &Declared, body: &[u8], found: &mut Found) {
         if found.is_ok() && !may_be_misread(declared, body) {
             return;
@@ -282,7 +291,7 @@ impl HeadValues {
     }
 
     /// Whether the source would look into an event's data, whose `id` is not the event's.
-    fn is_data(&self, source: &KeySource) -> bool {
+    fn reads_event_data(&self, source: &KeySource) -> bool {
         self.is_body_data && !cloud_events::has_id(source) && !has_sns_id(source)
     }
 }
@@ -343,7 +352,8 @@ fn join(values: impl ExactSizeIterator<Item = Value>, spelling: Spelling) -> Val
     Ok(IdempotencyKey::join(parts))
 }
 
-/// Whether `source` consists of some of the parts of `earlier`, and so stands in where the others are missing.
+/// Whether `source` has only some of the parts of `earlier`, and no others. It then supplies the
+/// key when the remaining parts are missing.
 fn is_fallback(source: &KeySource, earlier: &KeySource) -> bool {
     source.0.len() < earlier.0.len() && source.0.iter().all(|part| earlier.0.contains(part))
 }

@@ -89,7 +89,8 @@ impl LabelReader {
         inflated
     }
 
-    /// Returns the JSON object; `None` if it would be empty. What identifies the request gets the room first.
+    /// Joins the labels into a JSON object, or returns `None` if it would be empty. A label that
+    /// would exceed `MAX_LABELS_BYTES` is left out, so the key and the caller come first.
     #[must_use]
     pub fn finish(self, rule: &Rule, key: &IdempotencyKey) -> Option<String> {
         let key = if rule.labels.has(LabelWord::Key) {
@@ -172,7 +173,11 @@ fn read_protobuf_fields(rule: &Rule, message: &OpenMessage<'_>, values: &mut [Op
     }
 }
 
-/// A string for one value of the scope, a list for several, and `null` beside a key that all callers share.
+/// Returns the label `caller` as JSON: a string for one value of the scope, or a list for several.
+/// A scope with a credential gets no label.
+///
+/// If all callers share the scope, the label is `null`, and is also written if the rule asks only
+/// for the label `key`.
 fn caller(rule: &Rule, head: &RequestHead<'_>) -> Option<String> {
     let parts = match &rule.scope {
         Scope::Shared => Vec::new(),
@@ -209,6 +214,8 @@ fn scope_value(part: &ScopePart, rule: &Rule, head: &RequestHead<'_>) -> Option<
     json_string(&value, MAX_VALUE_BYTES)
 }
 
+/// Reads a label from a header, the query or an attribute, as a JSON string. Returns `None` if it
+/// is absent, repeated or in the body.
 fn head_value(part: &KeyPart, head: &RequestHead<'_>) -> Option<String> {
     let value = match part {
         KeyPart::Header(name) => {
@@ -228,7 +235,8 @@ fn head_value(part: &KeyPart, head: &RequestHead<'_>) -> Option<String> {
     json_string(&value, MAX_VALUE_BYTES)
 }
 
-/// A string, a number or a Boolean of a body, as a string.
+/// Converts a JSON string, number or Boolean to a JSON string. Returns `None` for other types, and
+/// for a value that is too long.
 fn scalar(json: &[u8]) -> Option<String> {
     // No escape is longer than six bytes.
     if json.len() > 6 * MAX_VALUE_BYTES + 2 {

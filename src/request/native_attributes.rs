@@ -71,7 +71,8 @@ pub fn needs_claims(rule: &Rule) -> bool {
     scope_paths(rule).any(|path| is_claim(&path))
 }
 
-/// The attribute `metadata`, or a claim in it, as Envoy serializes it. `claims`: the value of [`CLAIMS_STATE`].
+/// Builds the attribute `metadata`, or a claim in it, as Envoy would serialize it. `claims` is the
+/// value of the filter state `CLAIMS_STATE`.
 #[must_use]
 pub fn metadata_attribute(claims: &[u8], path: &[&str]) -> Option<Vec<u8>> {
     // Without a token Envoy writes a hyphen, which is not JSON.
@@ -89,6 +90,7 @@ pub fn metadata_attribute(claims: &[u8], path: &[&str]) -> Option<Vec<u8>> {
     }
 }
 
+/// Encodes a claim as Envoy gives it to a Wasm module.
 fn serialize_claim(claim: &Value) -> Option<Vec<u8>> {
     match claim {
         Value::Null => None,
@@ -112,6 +114,8 @@ fn is_claim(path: &[&str]) -> bool {
     matches!(path, ["metadata", "filter_metadata", JWT_AUTHN, _, ..])
 }
 
+/// Whether the native module can read this attribute. The empty path is that of a scope part which
+/// is no attribute.
 fn is_readable(path: &[&str]) -> bool {
     matches!(
         path,
@@ -130,7 +134,7 @@ fn is_readable(path: &[&str]) -> bool {
     )
 }
 
-/// A `google.protobuf.Struct`, without lists and nulls. serde_json bounds the depth.
+/// Encodes a `google.protobuf.Struct`, without lists and nulls. `serde_json` bounds the depth.
 fn protobuf_struct(members: &Map<String, Value>) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (name, value) in members {
@@ -141,7 +145,7 @@ fn protobuf_struct(members: &Map<String, Value>) -> Vec<u8> {
     bytes
 }
 
-/// A `google.protobuf.Value`; `None` for a list or null.
+/// Encodes a `google.protobuf.Value`. Returns `None` for a list or null.
 fn protobuf_value(value: &Value) -> Option<Vec<u8>> {
     const NUMBER_TAG: u8 = 0x11;
     const BOOL_TAG: u8 = 0x20;

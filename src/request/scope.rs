@@ -173,7 +173,8 @@ pub fn resolve_scope(rule: &Rule, head: &RequestHead<'_>) -> Result<ScopeValues,
             fault,
         })?;
 
-        // A client chooses the path, the host, and the case, spaces and padding of its token. None of them may give it a new share.
+        // The caller's hash decides its share of the quotas. It leaves out what a client could vary
+        // to get a new share: the path, the host, and the case, spaces and padding of its token.
         if let Some(token) = credential(part, head) {
             let mut token = token.to_ascii_lowercase();
             token.retain(u8::is_ascii_alphanumeric);
@@ -190,7 +191,8 @@ pub fn resolve_scope(rule: &Rule, head: &RequestHead<'_>) -> Result<ScopeValues,
     Ok(values)
 }
 
-/// The value of a part that the client presents, and may spell in several ways.
+/// Returns the part's value if it is the `Authorization` header or a cookie, which a client may
+/// spell in several ways.
 fn credential<'a>(part: &ScopePart, head: &RequestHead<'a>) -> Option<&'a [u8]> {
     match part {
         ScopePart::Authorization => authorization_value(head).ok(),
@@ -253,6 +255,9 @@ pub fn attribute_path(part: &ScopePart) -> Vec<&str> {
     }
 }
 
+/// Reads one part of the scope from the request, and appends its source and its value to `values`.
+///
+/// The numbers that tag the sources are hashed into store keys, so they must never change.
 fn push_part(
     values: &mut ScopeValues,
     part: &ScopePart,
@@ -314,6 +319,7 @@ pub(super) fn part_value(
     }
 }
 
+/// Appends the tag of a part's source and the names that identify it, such as a header's.
 fn push_source(values: &mut ScopeValues, source: u8, names: &[&str]) {
     values.framed.push(source);
     values.framed.extend_from_slice(&frame_length(names.len()));
@@ -322,6 +328,8 @@ fn push_source(values: &mut ScopeValues, source: u8, names: &[&str]) {
     }
 }
 
+/// Returns the value of a header that identifies the caller. It must be one line, without spaces,
+/// commas or control characters.
 fn header_value<'a>(
     head: &RequestHead<'a>,
     name: &str,
@@ -340,6 +348,7 @@ fn header_value<'a>(
     Ok(value)
 }
 
+/// Returns the value of `Authorization`, unless it is missing, repeated or malformed.
 fn authorization_value<'a>(head: &RequestHead<'a>) -> Result<&'a [u8], ScopeFault> {
     let line = single_line(head, "authorization")?;
     let value = check_length(line, MAX_AUTHORIZATION_LENGTH)?;
@@ -359,7 +368,8 @@ fn authorization_value<'a>(head: &RequestHead<'a>) -> Result<&'a [u8], ScopeFaul
     Ok(value)
 }
 
-/// RFC 6265 section 4.2.1. Over HTTP/2, each cookie may have a line of its own (RFC 9113 section 8.2.3).
+/// Returns the unquoted value of the cookie `name`, which must occur once (RFC 6265 section 4.2.1).
+/// Over HTTP/2, each cookie may have a line of its own (RFC 9113 section 8.2.3).
 pub(crate) fn cookie_value<'a>(head: &RequestHead<'a>, name: &str) -> Result<&'a [u8], ScopeFault> {
     let mut values = head
         .headers
@@ -383,7 +393,7 @@ fn value_of_pair<'a>(pair: &'a [u8], name: &str) -> Option<&'a [u8]> {
     Some(value)
 }
 
-/// Services take the quotes off a cookie, so `""` is no session.
+/// Removes the quotes around a cookie's value. Services do the same, so `""` is no session.
 pub(crate) fn unquoted(value: &[u8]) -> &[u8] {
     value
         .strip_prefix(b"\"")
@@ -416,7 +426,9 @@ fn single_line<'a>(head: &RequestHead<'a>, name: &str) -> Result<&'a [u8], Scope
     Ok(value)
 }
 
-/// Hashed as the host serializes it: a string is raw, a number 8 bytes, a boolean one.
+/// Reads a part from Envoy's attributes, and checks that it is a scalar within `max_length`.
+///
+/// The value stays as the host serializes it: a string is raw, a number 8 bytes, a boolean one.
 fn attribute_value(
     head: &RequestHead<'_>,
     part: &ScopePart,

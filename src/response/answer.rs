@@ -73,12 +73,15 @@ impl Response {
         response_status(&self.headers, Some(&self.trailers))
     }
 
-    /// What a tombstone of the response would have.
+    /// Copies the headers that a tombstone would keep: `Location`, `ETag` and `grpc-status`.
     fn pointers(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         copy_result_pointers(&self.headers, self.grpc_status())
     }
 
-    /// No release keeps a response that has trailers and no body, so none is replayed. Its first client gets it.
+    /// Prepares a response with trailers for a client that is not gRPC.
+    ///
+    /// Returns `None` for a replay without a body: no version of the filter stores such a response.
+    /// The client of the execution itself still gets it.
     fn for_http(&self, reply: LocalReply) -> Option<LocalReply> {
         if reply.body().is_empty() && reply.code_details == REPLAYED {
             return None;
@@ -89,6 +92,11 @@ impl Response {
         assemble(reply, headers, &trailers)
     }
 
+    /// Prepares a gRPC response for `call`: puts the status in the trailers, or everything in the
+    /// head if there is no message.
+    ///
+    /// Returns `None` if the status is missing, the client can't decompress a replayed message, or
+    /// the fields don't fit a reply.
     fn for_grpc(&self, reply: LocalReply, call: &GrpcCall) -> Option<LocalReply> {
         self.grpc_status()?;
 
@@ -125,7 +133,8 @@ impl Response {
         assemble(reply, headers, &trailers)
     }
 
-    /// Converts a response that is not gRPC to the error that a client makes of it. A success has no such form.
+    /// Converts a response that is not gRPC to the gRPC error that a client would derive from it.
+    /// Returns `None` for a success, which has no such form, and if the fields don't fit a reply.
     fn as_grpc_error(&self, reply: &LocalReply, call: &GrpcCall) -> Option<LocalReply> {
         let fields = self.headers.iter().chain(self.trailers.iter());
         let mut head: Vec<Field<'_>> = fields
@@ -169,6 +178,7 @@ fn assemble<'a>(
     Some(LocalReply { headers, ..reply }.with_trailers(trailers))
 }
 
+/// Whether any message in a gRPC body has its compression flag set.
 fn has_compressed_message(mut body: &[u8]) -> bool {
     while let Some((&[flag, length @ ..], rest)) = body.split_first_chunk::<5>() {
         if flag != 0 {

@@ -40,7 +40,7 @@ pub(crate) struct Capture {
     last_event: Option<LastEvent>,
     /// The response is complete only with a last event, even if that can't be searched for.
     needs_last_event: bool,
-    /// The body's length according to `content-length`.
+    /// The body's length in bytes, according to `content-length`.
     announced: Option<u64>,
     /// The head says that trailers follow the body.
     expects_trailers: bool,
@@ -91,6 +91,8 @@ impl<'a> ResponseHead<'a> {
 }
 
 impl Capture {
+    /// Begins to follow a response: classifies its head, and decides whether to keep all of it, a
+    /// tombstone or nothing.
     pub fn start(
         head: ResponseHead<'_>,
         rule: &Rule,
@@ -106,7 +108,7 @@ impl Capture {
         } = head;
         let announced = head.announced_length();
         let refusal = head.refusal(client_key);
-        // The refusal of another instance of this filter is not the service's word.
+        // A refusal by another instance of this filter does not come from the service.
         let is_from_service = is_from_upstream && refusal.is_none_or(|mark| mark == UNREADABLE);
 
         let is_grpc = headers.is_some_and(|headers| is_protected_grpc(rule, headers));
@@ -183,7 +185,8 @@ impl Capture {
         capture
     }
 
-    /// Final only after [`Self::end`] or [`Self::on_closed`], because the status of a gRPC response comes last.
+    /// Returns the verdict so far. It is final only after `end` or `on_closed`, because the status
+    /// of a gRPC response comes last.
     pub const fn verdict(&self) -> &Verdict {
         &self.verdict
     }
@@ -228,10 +231,11 @@ impl Capture {
         is_complete && matches!(self.kept, Kept::Whole { .. } | Kept::Measured)
     }
 
-    /// Takes a part of the body, of which `skipped` further bytes were not read.
-    pub fn on_body(&mut self, chunk: &[u8], skipped: usize, rule: &Rule) {
+    /// Counts, searches and keeps the next part of the body. `skipped_bytes` is the number of
+    /// further bytes that arrived but were not read. After such a gap, only a tombstone is kept.
+    pub fn on_body(&mut self, chunk: &[u8], skipped_bytes: usize, rule: &Rule) {
         // No event can be recognised after a gap.
-        let has_gap = skipped > 0
+        let has_gap = skipped_bytes > 0
             && (self.last_event.take().is_some() || matches!(self.kept, Kept::Whole { .. }));
         let chunk = match &mut self.last_event {
             Some(last_event) => last_event.read(chunk),
@@ -240,7 +244,7 @@ impl Capture {
 
         self.received = self
             .received
-            .saturating_add(chunk.len().saturating_add(skipped) as u64);
+            .saturating_add(chunk.len().saturating_add(skipped_bytes) as u64);
         if !chunk.is_empty() {
             self.is_head_undecided = false;
         }
@@ -249,8 +253,8 @@ impl Capture {
         }
 
         if let Some(bytes) = &mut self.error_prefix {
-            let room = MAX_ERROR_PREFIX_BYTES.saturating_sub(bytes.len());
-            bytes.extend(chunk.iter().take(room));
+            let free_bytes = MAX_ERROR_PREFIX_BYTES.saturating_sub(bytes.len());
+            bytes.extend(chunk.iter().take(free_bytes));
         }
 
         self.kept.push(chunk);
@@ -259,7 +263,8 @@ impl Capture {
         }
     }
 
-    /// Takes the trailers; `None` if the host could not return them.
+    /// Keeps the trailers, and classifies a gRPC response by them. `trailers` is `None` if the host
+    /// could not return them, which leaves only a tombstone.
     pub fn on_trailers(&mut self, trailers: Option<&HeaderBlock>, rule: &Rule) {
         let Some(trailers) = trailers else {
             self.kept.drop_body();
@@ -275,7 +280,8 @@ impl Capture {
             .add_trailers(trailers, self.received, self.is_grpc, rule);
     }
 
-    /// Notes that nothing more follows.
+    /// Ends the response: finishes the searches in its body, and counts a gRPC response that still
+    /// has no status as truncated.
     pub fn end(&mut self, rule: &Rule) {
         self.classify_grpc(Ending::Missing(Reason::Truncated), rule);
         if let Some(last_event) = &mut self.last_event {
@@ -286,7 +292,8 @@ impl Capture {
         }
     }
 
-    /// Takes all that follows the head, and ends the response. `None` stands for what could not be read.
+    /// Processes the body and the trailers at once, and ends the response. Either is `None` if it
+    /// could not be read.
     pub fn on_rest(&mut self, body: Option<&[u8]>, trailers: Option<&HeaderBlock>, rule: &Rule) {
         // A body that could not be read had at least one byte.
         self.on_body(body.unwrap_or_default(), usize::from(body.is_none()), rule);
@@ -329,7 +336,8 @@ impl Capture {
         )
     }
 
-    /// Returns the outcome of a response whose body could not be read, and so may be the error of a proxy that lost the request.
+    /// Returns the outcome of a response whose body could not be read. "Not processed" becomes a
+    /// failure if that body might have been the error of a proxy that lost the request.
     pub fn outcome_without_body(&self) -> Outcome {
         let outcome = self.outcome();
         let is_uncertain = outcome == Outcome::NotProcessed
@@ -342,7 +350,11 @@ impl Capture {
         }
     }
 
-    /// Returns the outcome of a response whose stream has closed early, or `None` if it counts as ended.
+    /// Handles a stream that closed before the response ended, and returns the outcome that the
+    /// close causes.
+    ///
+    /// Returns `None` if what has arrived decides the outcome. The caller then treats the response
+    /// as ended.
     pub fn on_closed(&mut self, facts: &ClosingFacts<'_>, rule: &Rule) -> Option<Outcome> {
         let reason = closed_reason(facts, true);
         if self.grpc_head.is_some() {
@@ -373,7 +385,7 @@ impl Capture {
         if let Some(last_event) = &mut self.last_event {
             last_event.end();
         }
-        // The head of such a stream says only that the work has begun.
+        // If a stream needs a last event, its head says only that the work has begun.
         let is_unfinished = self.needs_last_event && !self.has_last_event();
 
         match self.verdict.meaning {
@@ -389,15 +401,16 @@ impl Capture {
                     None
                 }
                 Outcome::Completed => Some(Outcome::Failed(reason)),
-                frozen @ (Outcome::NotProcessed
+                other @ (Outcome::NotProcessed
                 | Outcome::SentElsewhere
                 | Outcome::NotSent
-                | Outcome::Failed(_)) => Some(frozen),
+                | Outcome::Failed(_)) => Some(other),
             },
         }
     }
 
-    /// Returns the encoding to store.
+    /// Returns the encoding to store: the response if it is whole, and otherwise a tombstone.
+    /// Returns `None` if nothing was kept.
     pub fn finish(mut self) -> Option<Captured> {
         if !self.is_whole() {
             self.kept.drop_body();

@@ -93,6 +93,8 @@ enum Member<'a> {
 }
 
 impl<'a> Member<'a> {
+    /// Converts the member's value with `read`. Returns `None` if the member is absent, and fails
+    /// if it is a list or `read` rejects it.
     fn read<T>(
         self,
         read: impl FnOnce(BareItemFromInput<'a>) -> Option<T>,

@@ -55,7 +55,8 @@ impl LastEvent {
         self.is_reached
     }
 
-    /// Reads a part of the body, and returns what of it is not behind the last event.
+    /// Searches the next part of the body for the last event. Returns `chunk` without any bytes
+    /// that follow that event.
     pub fn read<'a>(&mut self, chunk: &'a [u8]) -> &'a [u8] {
         let max_line_bytes = self.wanted.len().saturating_add(LINE_SLACK_BYTES);
 
@@ -79,7 +80,10 @@ impl LastEvent {
         chunk
     }
 
-    /// Notes the end of the body. The wanted data needs no empty line after it; any other field may have lost the data that follows it.
+    /// Finishes the search at the end of the body, where the last event may lack its empty line.
+    ///
+    /// Such an event counts only if the wanted line is a `data` line. After any other field, the
+    /// event's data may have been cut off.
     pub fn end(&mut self) {
         if !self.line.is_empty() {
             self.end_line();
@@ -87,6 +91,7 @@ impl LastEvent {
         self.is_reached |= self.field == Field::Wanted && split(&self.wanted).0 == b"data";
     }
 
+    /// Compares the finished line with the wanted one, and begins a new line.
     fn end_line(&mut self) {
         let (name, value) = split(&self.line);
         let (wanted_name, wanted_value) = split(&self.wanted);

@@ -19,7 +19,8 @@ pub struct GrpcCall {
 }
 
 impl GrpcCall {
-    /// Returns `None` if the request is neither gRPC nor gRPC-Web.
+    /// Reads the protocol and the accepted encodings from a request's headers. Returns `None` if
+    /// the request is neither gRPC nor gRPC-Web.
     pub fn of(headers: &HeaderBlock) -> Option<Self> {
         if !is_grpc(headers) {
             return None;

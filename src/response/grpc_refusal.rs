@@ -47,7 +47,8 @@ impl Problem {
         }
     }
 
-    /// `grpc-retry-pushback-ms`. Without it, a client uses up its attempts in a fraction of a second.
+    /// Returns the delay for `grpc-retry-pushback-ms`, if a retry can help. Without that header, a
+    /// client uses up its attempts in a fraction of a second.
     fn pushback_ms(&self) -> Option<u64> {
         let seconds = if matches!(self, Self::StoreFull) {
             Some(5)

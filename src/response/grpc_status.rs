@@ -66,6 +66,7 @@ fn single_line<'a>(lines: &'a HeaderBlock, name: &str) -> Option<&'a [u8]> {
 }
 
 impl<'a> Ending<'a> {
+    /// Returns the headers or trailers that should contain the status.
     pub const fn lines(self) -> Option<&'a HeaderBlock> {
         match self {
             Self::TrailersOnly(lines)
@@ -94,7 +95,8 @@ impl GrpcHead {
         }
     }
 
-    /// The execution listener gives every response its own `server`.
+    /// Reads the upstream's `server` from the header in which the execution listener reports it.
+    /// The listener overwrites `server` itself in every response.
     pub fn through_listener(self) -> Self {
         Self {
             server_header: SERVER_HEADER,
@@ -102,6 +104,8 @@ impl GrpcHead {
         }
     }
 
+    /// Decides the verdict from the status in `ending`, and then applies what the service says in
+    /// its headers and trailers. A missing status is a failure.
     pub fn classify(&self, ending: Ending<'_>, rule: &Rule) -> Verdict {
         let code = ending.lines().and_then(code_of);
         let meaning = match code {
@@ -114,7 +118,7 @@ impl GrpcHead {
             // After these two, the handler may still finish.
             (Some(code), _) if code == Code::Cancelled.number() => Reason::Reset,
             (Some(code), _) if code == Code::DeadlineExceeded.number() => Reason::Timeout,
-            (Some(_), _) => Reason::Status(0),
+            (Some(_), _) => Reason::FAILURE_WITHOUT_STATUS,
         };
 
         // A status that never came may have been OK.
@@ -135,6 +139,8 @@ impl GrpcHead {
         verdict
     }
 
+    /// Looks `code` up in the rule's lists, and corrects the result if the response shows that the
+    /// handler did or did not run.
     fn meaning(&self, code: u32, ending: Ending<'_>, rule: &Rule) -> StatusMeaning {
         let listed = rule
             .grpc_calls
@@ -162,7 +168,10 @@ impl GrpcHead {
         }
     }
 
-    /// Servers send `UNAVAILABLE` and `RESOURCE_EXHAUSTED` also during and after a handler, so they release a claim only with a proof.
+    /// Whether an `UNAVAILABLE` or `RESOURCE_EXHAUSTED` response proves that no handler ran: it is
+    /// Envoy's error for a request that it never sent, or it asks for a retry with a pushback.
+    ///
+    /// The code alone is no proof, because servers also send these two during and after a handler.
     fn proves_no_processing(&self, code: u32, ending: Ending<'_>) -> bool {
         if code != Code::Unavailable.number() && code != Code::ResourceExhausted.number() {
             return false;

@@ -46,7 +46,7 @@ pub(super) fn is_intermediary_failure(body: &[u8]) -> bool {
     reports_loss(&readable(prefix, MAX_ERROR_PREFIX_BYTES))
 }
 
-/// Returns the beginning of a body as it is, or its first `max_bytes` if it is gzip.
+/// Inflates up to `max_bytes` of a gzip body. Any other body is returned unchanged.
 pub(super) fn readable(body: &[u8], max_bytes: usize) -> Cow<'_, [u8]> {
     if !body.starts_with(GZIP_MAGIC) {
         return body.into();
@@ -121,6 +121,8 @@ pub(super) fn is_never_processed(body: &[u8]) -> bool {
             .is_some_and(proves_no_processing)
 }
 
+/// Whether `rest`, the text after `ENVOY_RESET_TEXT`, names a reset reason which means that the
+/// upstream never processed the request.
 fn proves_no_processing(rest: &[u8]) -> bool {
     let Some(reason) = rest.strip_prefix(ENVOY_RESET_REASON) else {
         return false;

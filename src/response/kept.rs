@@ -18,7 +18,7 @@ const GROWTH_DIVISOR: usize = 10;
 
 #[derive(Debug)]
 pub(super) enum Kept {
-    /// The response is encoded as it arrives. Its `room` covers the encoder's capacity.
+    /// The response is encoded as it arrives. `room` is the memory reserved for the encoder.
     Whole {
         encoder: ResponseEncoder,
         room: Option<Reservation>,
@@ -54,7 +54,11 @@ pub(crate) struct Captured {
 }
 
 impl Kept {
-    /// Returns `None` if the response can't be kept. With `awaits_status`, a `grpc-status` in the head is not the call's.
+    /// Encodes the head of a response, and reserves memory for its announced body. For
+    /// `Purpose::Measure`, only checks the limits.
+    ///
+    /// Returns `None` if the response is too large or the memory is refused. With `awaits_status`,
+    /// a `grpc-status` in the head is dropped, because the call's status comes in the trailers.
     pub fn begin(
         status: u16,
         headers: &HeaderBlock,
@@ -106,6 +110,7 @@ impl Kept {
         })
     }
 
+    /// Keeps only the status and, if they fit a reply, the headers that point to the result.
     pub fn tombstone(status: u16, headers: &HeaderBlock, rule: &Rule) -> Self {
         let encoded = if fit_a_reply(tombstone_headers(headers, rule)) {
             ResponseEncoder::tombstone(status, tombstone_headers(headers, rule))
@@ -124,6 +129,7 @@ impl Kept {
         }
     }
 
+    /// Appends `chunk` to the body, or falls back to a tombstone if the memory for it is refused.
     pub fn push(&mut self, chunk: &[u8]) {
         let Self::Whole { encoder, room, .. } = self else {
             return;
@@ -139,7 +145,8 @@ impl Kept {
         }
     }
 
-    /// Adds the trailers that follow `body_bytes`.
+    /// Keeps the trailers of a response whose body has `body_bytes` bytes. Falls back to a
+    /// tombstone if they exceed a limit or could not be replayed.
     pub fn add_trailers(
         &mut self,
         fields: &HeaderBlock,
@@ -222,7 +229,8 @@ impl Kept {
     }
 }
 
-/// Gives the encoder space for `bytes` more, if its `room` can cover all that it then holds.
+/// Makes space for `bytes` more in the encoder, and extends the reservation `room` to cover it.
+/// Returns `false`, without allocating, if the reservation can't grow.
 fn grow(encoder: &mut ResponseEncoder, room: &mut Option<Reservation>, bytes: usize) -> bool {
     let missing = bytes.saturating_sub(encoder.spare_bytes());
     let wanted = encoder.held_bytes().saturating_add(missing) as u64;

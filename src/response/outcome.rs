@@ -72,7 +72,8 @@ pub fn grpc_outcome(rule: &Rule, code: Code) -> Outcome {
 }
 
 impl Verdict {
-    /// Classifies an upstream response. `body` is the whole body or at least its first [`MAX_ERROR_PREFIX_BYTES`].
+    /// Decides how the execution ended, from this verdict, another hop's `refusal` mark and the
+    /// body. `body` is the whole body or at least its first `MAX_ERROR_PREFIX_BYTES`.
     #[must_use]
     pub fn outcome(&self, refusal: Option<&[u8]>, body: &[u8]) -> Outcome {
         match refusal {
@@ -114,7 +115,8 @@ impl RecordTerms {
             (Some(StatusMeaning::Release), Outcome::NotProcessed) => {
                 ClaimEnd::Release(Released::Header)
             }
-            // No policy releases a request that is said to have run. What looks like a proxy's error may be the service quoting one.
+            // The service has stated that the request ran, so no policy may release it. This holds
+            // even if the body looks like the error of a proxy, which the service may be quoting.
             (Some(StatusMeaning::Replay | StatusMeaning::Failure), Outcome::Failed(reason)) => {
                 ClaimEnd::Fail(reason)
             }

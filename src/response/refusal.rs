@@ -27,7 +27,7 @@ pub fn refusal_mark<'a>(
     }
 
     let mark = mark_for_key(headers, key)?;
-    // Only this refusal can have the status of a success.
+    // Only `response-not-kept` can have the status of a success.
     (status >= 400 || mark == b"response-not-kept").then_some(mark)
 }
 
@@ -47,6 +47,8 @@ pub(super) fn lone_head_refusal_mark<'a>(
     }
 }
 
+/// Returns the kind of refusal that the headers name, if they say that it was this key that was
+/// refused.
 fn mark_for_key<'a>(headers: &'a HeaderBlock, key: &IdempotencyKey) -> Option<&'a [u8]> {
     let mark = headers.first(REFUSAL_HEADER)?;
     let refused = headers.first(REFUSED_KEY_HEADER)?;

@@ -67,7 +67,8 @@ struct SdkError<'a> {
 }
 
 impl RefusalContext {
-    /// `origin` reads the request's `Origin`, and is called only if the rule needs it.
+    /// Creates the context of a request under `rule`. `origin` reads the request's `Origin`, and is
+    /// called only if the rule needs it.
     #[must_use]
     pub fn new<O: AsRef<[u8]>>(rule: &Rc<Rule>, origin: impl FnOnce() -> Option<O>) -> Self {
         let origin = if rule.refusals.cors.is_some() {
@@ -105,7 +106,8 @@ impl RefusalContext {
         }
     }
 
-    /// Gives refusals the gRPC form if that is the `content_type` of the request, for which [`Self::of_request`] is not possible.
+    /// Gives refusals the gRPC form if `content_type` is that of gRPC. This is for a request whose
+    /// headers can't be read as a whole, as `of_request` needs them.
     #[must_use]
     pub fn with_content_type(self, content_type: &[u8]) -> Self {
         let head = HeaderBlock::from_pairs([("content-type", content_type)]);
@@ -137,13 +139,13 @@ impl RefusalContext {
         key: (&IdempotencyKey, &StoreKey),
     ) -> Result<LocalReply, Problem> {
         let (mut reply, fallback) = adapt(reply, self.call.as_deref(), end)?;
-        self.make_readable(&mut reply);
+        self.add_missing_cors(&mut reply);
         let fallback = fallback.map(|problem| Box::new(self.reply(&problem, config, Some(key))));
         Ok(LocalReply { fallback, ..reply })
     }
 
     /// Adds CORS headers to a response without its own: a resolution, a replay for another origin, or an error of Envoy.
-    fn make_readable(&self, reply: &mut LocalReply) {
+    fn add_missing_cors(&self, reply: &mut LocalReply) {
         let (Some(rule), Some(origin)) = (&self.rule, &self.origin) else {
             return;
         };
@@ -186,7 +188,11 @@ impl RefusalContext {
         self.reply_about("", problem, config, key)
     }
 
-    /// Like [`Self::reply`], for a problem of the execution with this `request_id`, which is empty if it is not known.
+    /// Builds the local reply for `problem`, as a gRPC status or an HTTP error, with the headers
+    /// for SDKs, browsers and other hops.
+    ///
+    /// `request_id` identifies the execution that the problem is about, and is empty if it is not
+    /// known.
     #[must_use]
     pub fn reply_about(
         &self,
@@ -277,6 +283,8 @@ struct Form<'a> {
 }
 
 impl<'a> Form<'a> {
+    /// Renders a refusal for plain HTTP: in the API's own format if one is configured, and
+    /// otherwise as problem details.
     fn of_http(
         problem: &Problem,
         refusals: &'a Refusals,
@@ -326,6 +334,7 @@ impl<'a> Form<'a> {
     }
 }
 
+/// Serializes a refusal as `application/problem+json` (RFC 9457).
 fn problem_details(
     problem: &Problem,
     type_uri: &str,

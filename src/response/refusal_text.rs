@@ -131,7 +131,8 @@ impl Problem {
             | Self::BodyTimeout
             | Self::PayloadTooLarge { .. } => "invalid_request_error",
             Self::OverShare => "rate_limit_error",
-            // What may have run is no `idempotency_error`, which invites a retry with a new key.
+            // A request that may have run must not get `idempotency_error`, which invites a retry
+            // with a new key.
             Self::InFlight { .. }
             | Self::StillRunning { .. }
             | Self::Failed { .. }
@@ -159,6 +160,8 @@ const fn describe_outcome(reason: Reason) -> &'static str {
     }
 }
 
+/// Completes the sentence `answered` with why the client gets no response, and what a retry would
+/// do.
 fn not_kept(answered: &str, end: ClaimEnd, should_retry: bool) -> String {
     match end {
         ClaimEnd::Fail(_) | ClaimEnd::Release(_) => format!(

@@ -39,7 +39,8 @@ pub fn kept_headers<'a>(
     kept_fields(headers, false, rule)
 }
 
-/// Like [`kept_headers`], for the headers or trailers of a response that may be a protected gRPC call's.
+/// Returns the headers or trailers that are kept under `rule`. `is_of_call` says that they belong
+/// to a protected gRPC call, which always keeps those in `CALL_KEPT`.
 pub(super) fn kept_fields<'a>(
     fields: &'a HeaderBlock,
     is_of_call: bool,
@@ -80,7 +81,8 @@ pub fn tombstone_fields<'a>(
     let headers = stored.headers.iter().copied();
     let mut fields = stored.trailers.iter().copied().chain(headers.clone());
 
-    // Releases 0.1.0 and 0.2.0 send every header of a tombstone to the client, so that of an HTTP response has no such status.
+    // Releases 0.1.0 and 0.2.0 send every header of a tombstone to the client, so the tombstone of
+    // a plain HTTP response must not get a `grpc-status`.
     let grpc_status = match fields.find(|(name, _)| *name == GRPC_STATUS) {
         Some((_, status)) if stored.body.is_none() || has_grpc_content_type(stored) => Some(status),
         Some(_) | None => None,
@@ -95,7 +97,8 @@ fn has_grpc_content_type(stored: &StoredResponse<'_>) -> bool {
     is_grpc(&HeaderBlock::from_pairs(content_type))
 }
 
-/// Selects what tells a client of a response that it can't have: `Location`, `ETag` and `grpc-status`.
+/// Selects the fields that lead a client to the result when the response itself can't be sent:
+/// `Location`, `ETag` and `grpc-status`.
 fn result_pointers<'a>(
     headers: impl Iterator<Item = (&'a [u8], &'a [u8])>,
     grpc_status: Option<&'a [u8]>,
@@ -186,6 +189,8 @@ pub fn is_control(name: &[u8], rule: &Rule) -> bool {
         .is_some_and(|control| control.header.as_bytes() == name)
 }
 
+/// Whether a header is stored with the response. The filter's own headers never are. For the
+/// others, `keep_response_headers` overrides every reason to drop them.
 fn is_kept(name: &[u8], hop_by_hop: &HopByHop<'_>, rule: &Rule) -> bool {
     if name.starts_with(b":") || is_execution_report(name) || is_control(name, rule) {
         return false;
@@ -208,7 +213,10 @@ fn is_kept(name: &[u8], hop_by_hop: &HopByHop<'_>, rule: &Rule) -> bool {
     !hop_by_hop.has(name)
 }
 
-/// Builds a replay. `stored` must not be a tombstone.
+/// Builds the headers and trailers of a replay. `stored` must not be a tombstone.
+///
+/// The reply's `content` is left empty, for the caller to fill with the encoded response, in which
+/// the body starts at `body_at`.
 #[must_use]
 pub fn replay(
     stored: &StoredResponse<'_>,

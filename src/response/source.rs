@@ -140,9 +140,11 @@ pub fn execution_source(facts: &ExecutionFacts<'_>, trust_route_retries: bool) -
     response_source(&facts, trust_route_retries)
 }
 
-/// Determines what a callout's router says in its own reply to a gRPC call, which has the status 200 and its text in `grpc-message`.
+/// Determines the origin of a gRPC response without the execution listener's report. `head` is the
+/// whole response.
 ///
-/// `head` is all of a response without the execution listener's report.
+/// The callout's router sends its own errors with the HTTP status 200 and its text in
+/// `grpc-message`, so the gRPC code is first mapped back to the HTTP status that it stands for.
 #[must_use]
 pub fn grpc_callout_source(head: &HeaderBlock) -> ResponseSource {
     let text = message_of(head);
@@ -197,7 +199,7 @@ fn is_timeout_text(text: &[u8]) -> bool {
         .any(|known| text.starts_with(known))
 }
 
-/// The word between the prefix's brace and the next `|` or `}`.
+/// Returns the text between `prefix`, which ends with `{`, and the next `|` or `}`.
 fn braced<'a>(details: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
     let rest = details.strip_prefix(prefix)?;
     let end = rest.iter().position(|byte| matches!(byte, b'|' | b'}'))?;

@@ -113,8 +113,8 @@ impl Verdict {
         }
     }
 
-    /// Whether the head shows that a claim is not released, however many attempts there were. Of a gRPC response, only trailers with
-    /// another status than OK can change that.
+    /// Whether the head alone shows that the claim will not be released, however many attempts
+    /// there were. For a gRPC response, trailers with a status other than OK can still change that.
     #[must_use]
     pub fn is_always_kept(rule: &Rule, status: u16, headers: &HeaderBlock, end: bool) -> bool {
         let is_kept = match &rule.grpc_calls {
@@ -133,6 +133,8 @@ impl Verdict {
         is_kept && rule.control.is_none() && !rule.mcp
     }
 
+    /// Applies the directives of a control header, as far as the rule allows them. What it does not
+    /// allow is noted in `objection`.
     fn obey(&mut self, directives: Directives, control: &Control, rule: &Rule) {
         // A status in `release_statuses` has the operator's consent already.
         let may_release =
@@ -159,7 +161,8 @@ impl Verdict {
             StatusMeaning::Release => return,
         };
 
-        // The least that a rule may set. A shorter life would be a release without consent.
+        // This is the shortest TTL that a rule may set. A shorter one would let the service release
+        // the key without the consent of the operator.
         let min_ttl = rule.lock_ttl.saturating_mul(2);
         let max_ttl = usual.max(control.max_ttl.unwrap_or_default());
         *ttl = Some(asked.max(min_ttl).min(max_ttl));
@@ -170,8 +173,10 @@ impl Verdict {
             .or((asked < min_ttl).then_some(Objection::TtlTooShort));
     }
 
+    /// Replaces the meaning of the status with the outcome that the service has stated in a header.
     fn set_stated_outcome(&mut self, outcome: StatusMeaning) {
-        // Such a redirect is a release already, and is also kept for the retries.
+        // A 307 or 308 releases the claim already. It stays marked as a redirect, so that it is
+        // still stored for the retries.
         if self.is_sent_elsewhere && outcome == StatusMeaning::Release {
             return;
         }
@@ -179,9 +184,10 @@ impl Verdict {
         self.meaning = outcome;
         self.terms.stated = Some(outcome);
         self.is_sent_elsewhere = false;
-        // A failure that the service states is not an unknown outcome.
+        // A failure that the service states falls under `on_failure`, not `on_unknown`. Only a gRPC
+        // response has another reason here, and it has no failing HTTP status to record.
         if !matches!(self.failure, Reason::Status(_)) {
-            self.failure = Reason::Status(0);
+            self.failure = Reason::FAILURE_WITHOUT_STATUS;
         }
     }
 }
@@ -210,8 +216,10 @@ pub fn is_sent_elsewhere(rule: &Rule, status: u16) -> bool {
     matches!(status, 307 | 308) && !rule.statuses.replay.contains(&status)
 }
 
-/// Lines that contradict each other prove nothing. Nor does a refusal of this filter, for whichever key: it also asks for the retry of
-/// what may have run.
+/// Whether the response has the `not_processed` header, with the configured value in every line.
+///
+/// Lines that contradict each other prove nothing. Nor does a refusal of this filter, for whichever
+/// key, because it may also ask for the retry of a request that ran.
 fn has_mark(headers: &HeaderBlock, mark: &NotProcessed) -> bool {
     headers.first(&mark.header).is_some()
         && headers.first(REFUSAL_HEADER).is_none()

@@ -68,7 +68,8 @@ impl Head {
         }
     }
 
-    /// Since when the record has been without a response. Operators look for those records.
+    /// Returns when the record was claimed, if it is in flight or failed. Operators look for such
+    /// records, which have no response.
     #[must_use]
     pub fn open_since(&self) -> Option<Timestamp> {
         self.response_length()
@@ -85,6 +86,8 @@ impl Head {
         }
     }
 
+    /// Builds the reply that tells a retry to wait for `remaining`. `received` is the number of
+    /// bytes so far of a response that is being uploaded.
     pub(super) fn in_flight(
         &self,
         remaining: Duration,
@@ -104,6 +107,7 @@ impl Head {
         }
     }
 
+    /// Encodes the head in the layout that the module's documentation shows.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let Record {
@@ -164,7 +168,8 @@ impl Head {
         out
     }
 
-    /// `None` for another format, and for bytes that are missing or left over.
+    /// Decodes the head of a row that expires at `expires`. Returns `None` for another format, and
+    /// for bytes that are missing or left over.
     #[must_use]
     pub fn decode(bytes: &[u8], expires: Timestamp) -> Option<Self> {
         let rest = &mut bytes.strip_prefix(&[FORMAT])?;
@@ -226,6 +231,7 @@ impl Head {
     }
 }
 
+/// Appends each text after two bytes of length. A text is cut at 65,535 bytes.
 fn push_texts<const N: usize>(out: &mut Vec<u8>, texts: [&String; N]) {
     for text in texts {
         let length = u16::try_from(text.len()).unwrap_or(u16::MAX);

@@ -50,7 +50,7 @@ pub struct Situation<'a> {
     pub not_after: Timestamp,
 }
 
-/// Who writes, and what creates a lost record again.
+/// The owner that writes, with the fields that are needed to recreate a lost record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Writer {
     pub owner: Owner,
@@ -64,11 +64,11 @@ pub struct Claim {
     pub terms: ClaimTerms,
     pub fingerprint_version: u8,
     pub provenance: Provenance,
-    /// The longest response that the reply may have.
+    /// The longest response that the reply may carry, in bytes.
     pub room: usize,
     /// How long a live owner needs to write after an outage.
     pub grace: Duration,
-    /// Whether the store may just have had one.
+    /// Whether the store may just have had an outage.
     pub suspects_outage: bool,
     /// Whether its sender can read a reply with the id of the request that ran. Version 0.3.0 can't.
     pub reads_request_id: bool,
@@ -145,7 +145,7 @@ pub struct Shown {
     pub state: &'static str,
     pub owner: Owner,
     pub attempt: u32,
-    /// Whether a lease that holds doesn't matter.
+    /// Whether the record may be changed even while its lease holds.
     pub any_lease: bool,
 }
 
@@ -224,7 +224,7 @@ pub struct Decision {
 }
 
 impl Found {
-    /// Reads a row that expires at this time.
+    /// Decodes the head of a row, unless the row has expired.
     #[must_use]
     pub fn from_row(head: &[u8], expires: Timestamp, now: Timestamp) -> Self {
         if now >= expires {
@@ -244,7 +244,7 @@ impl Found {
 }
 
 impl Request {
-    /// The bytes of the stored response that the reply may need.
+    /// Returns the range of the stored response that the database must read for the reply.
     #[must_use]
     pub fn wanted(&self) -> Range<usize> {
         if let Self::Claim(claim) = self {
@@ -280,8 +280,10 @@ impl Request {
         }
     }
 
-    /// The reply if its change can't be written. An error would hide another's record, and `on_store_error: allow` would run the
-    /// request again.
+    /// Returns the reply to fall back on if the request's change can't be written: "in flight" for
+    /// a claim that found another owner's record, and otherwise `None`.
+    ///
+    /// An error would hide that record, and `on_store_error: allow` would run the request again.
     #[must_use]
     pub fn reply_without_write(&self, found: &Found, now: Timestamp) -> Option<Reply> {
         let Self::Claim(claim) = self else {

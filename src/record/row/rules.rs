@@ -48,14 +48,14 @@ pub fn decide(request: &Request, situation: &Situation<'_>) -> Decision {
             total,
             wait,
             tombstone,
-        } => situation.outcome(writer, *life, *total, *wait, tombstone),
+        } => situation.begin_upload(writer, *life, *total, *wait, tombstone),
         Request::Part {
             writer,
             life,
             total,
             offset,
             bytes,
-        } => situation.part(writer, *life, *total, *offset, bytes),
+        } => situation.add_part(writer, *life, *total, *offset, bytes),
         Request::Download { owner, length, .. } => situation.download(owner, *length),
         Request::Forget { shown } => situation.forget(shown),
         Request::Resolve {
@@ -69,10 +69,12 @@ pub fn decide(request: &Request, situation: &Situation<'_>) -> Decision {
 }
 
 impl Situation<'_> {
+    /// Grants the claim if the key is free or may be taken over, and otherwise reports the state of
+    /// its record.
     fn claim(&self, claim: &Claim) -> Decision {
         let now = self.now.store;
         let Some(head) = self.found.head() else {
-            return self.take(claim, 1);
+            return self.grant(claim, 1);
         };
         // Fingerprints of different versions can't be compared.
         if head.fingerprint_version != claim.fingerprint_version {
@@ -91,7 +93,7 @@ impl Situation<'_> {
             ClaimDecision::Take { .. } if claim.suspects_outage && !claim.grace.is_zero() => {
                 reply_only(head.in_flight(claim.grace, None, now))
             }
-            ClaimDecision::Take { attempt } => self.take(claim, attempt),
+            ClaimDecision::Take { attempt } => self.grant(claim, attempt),
             ClaimDecision::Own { attempt } => confirmed(Reply::Claimed { attempt }),
             ClaimDecision::InFlight { remaining, .. } => {
                 reply_only(head.in_flight(remaining, None, now))
@@ -109,12 +111,15 @@ impl Situation<'_> {
         }
     }
 
-    fn take(&self, claim: &Claim, attempt: u32) -> Decision {
+    /// Writes a new record in flight for this claim.
+    fn grant(&self, claim: &Claim, attempt: u32) -> Decision {
         let record = in_flight(&claim.terms, attempt, self.now.store);
         let head = self.new_head(record, claim.fingerprint_version, claim.provenance.clone());
         put(Reply::Claimed { attempt }, head, Some(Vec::new()))
     }
 
+    /// Answers a claim that found a completed record. While the response is still being uploaded,
+    /// the claim is told to wait. After that time, the upload is cancelled and the tombstone stays.
     fn replay(&self, claim: &Claim, head: &Head) -> Decision {
         let reply = self.completed_reply(claim, head);
         let Some(Upload { until, .. }) = head.upload else {
@@ -158,8 +163,9 @@ impl Situation<'_> {
         }
     }
 
+    /// Extends the lease, or during an upload the time for which retries wait.
     fn renew(&self, writer: &Writer, lease_until: Timestamp, life: Duration) -> Decision {
-        if let Some((head, mut upload)) = self.uploading(writer) {
+        if let Some((head, mut upload)) = self.upload_of(writer) {
             upload.until = upload.until.max(lease_until);
             let head = with_upload(head.clone(), Some(upload));
             return put(Reply::Applied, head, None);
@@ -169,11 +175,12 @@ impl Situation<'_> {
         self.write(writer, WriteKind::Renew, state, life, &[])
     }
 
+    /// Stores the whole response. It also replaces the tombstone of this owner's unfinished upload.
     fn complete(&self, writer: &Writer, life: Duration, response: &[u8]) -> Decision {
         let state = RecordState::Completed {
             response: response.len(),
         };
-        if let Some((head, _)) = self.uploading(writer) {
+        if let Some((head, _)) = self.upload_of(writer) {
             let head = self.with_state(head.clone(), state, life);
             return put(Reply::Applied, head, Some(response.to_vec()));
         }
@@ -181,9 +188,12 @@ impl Situation<'_> {
         self.write(writer, WriteKind::Complete, state, life, response)
     }
 
+    /// Marks the record as failed, with the label `error`. During an upload, only cancels the
+    /// upload.
     fn fail(&self, writer: &Writer, life: Duration, reason: Reason, error: &str) -> Decision {
-        // The owner has given its response up. The outcome that it has stored says more than this failure.
-        if let Some((head, _)) = self.uploading(writer) {
+        // The owner has given up the upload. Its tombstone stays, because that says more about the
+        // outcome than this failure.
+        if let Some((head, _)) = self.upload_of(writer) {
             return put(Reply::Applied, with_upload(head.clone(), None), None);
         }
 
@@ -195,6 +205,7 @@ impl Situation<'_> {
         decision
     }
 
+    /// Gives the record this `state` and `response`, unless the write is stale or already applied.
     fn write(
         &self,
         writer: &Writer,
@@ -206,7 +217,7 @@ impl Situation<'_> {
         match self.decide_write(&writer.owner, kind) {
             WriteDecision::Apply => put(
                 Reply::Applied,
-                self.written(writer, state, life),
+                self.head_after_write(writer, state, life),
                 Some(response.to_vec()),
             ),
             WriteDecision::AlreadyApplied => confirmed(Reply::Applied),
@@ -214,6 +225,8 @@ impl Situation<'_> {
         }
     }
 
+    /// Gives a claim back: deletes the record of a first attempt, and ends the lease of a later
+    /// one.
     fn release(&self, owner: &Owner) -> Decision {
         let decision = self.decide_write(owner, WriteKind::Release);
 
@@ -243,11 +256,12 @@ impl Situation<'_> {
         }
     }
 
-    /// The decision on a step of an upload, if the record takes no more of them.
-    fn ended_upload(&self, writer: &Writer, total: usize) -> Option<Decision> {
+    /// Answers a step of an upload that is already over, because the writer is stale or the record
+    /// has its final response or tombstone. Returns `None` if the upload may go on.
+    fn answer_if_upload_ended(&self, writer: &Writer, total: usize) -> Option<Decision> {
         match self.decide_write(&writer.owner, WriteKind::Complete) {
             WriteDecision::Stale => Some(reply_only(Reply::Stale)),
-            WriteDecision::AlreadyApplied if self.uploading(writer).is_none() => {
+            WriteDecision::AlreadyApplied if self.upload_of(writer).is_none() => {
                 let is_whole = self.found.head()?.response_length() >= Some(total);
                 Some(confirmed(if is_whole {
                     Reply::Applied
@@ -259,7 +273,9 @@ impl Situation<'_> {
         }
     }
 
-    fn outcome(
+    /// Begins the upload of a response of `total` bytes: completes the record with `tombstone`, and
+    /// has retries wait for at least `wait`. A repeated request resumes the upload.
+    fn begin_upload(
         &self,
         writer: &Writer,
         life: Duration,
@@ -267,7 +283,7 @@ impl Situation<'_> {
         wait: Duration,
         tombstone: &[u8],
     ) -> Decision {
-        if let Some(decision) = self.ended_upload(writer, total) {
+        if let Some(decision) = self.answer_if_upload_ended(writer, total) {
             return decision;
         }
 
@@ -276,7 +292,7 @@ impl Situation<'_> {
         let upload = Some(Upload { until, total });
 
         // The parts of another length are of a response that the owner has given up.
-        if let Some((head, begun)) = self.uploading(writer)
+        if let Some((head, begun)) = self.upload_of(writer)
             && begun.total == total
         {
             let head = self.with_state(head.clone(), head.record.state.clone(), life);
@@ -287,7 +303,7 @@ impl Situation<'_> {
         let state = RecordState::Completed {
             response: tombstone.len(),
         };
-        let head = with_upload(self.written(writer, state, life), upload);
+        let head = with_upload(self.head_after_write(writer, state, life), upload);
         put(Reply::Received(0), head, Some(tombstone.to_vec()))
     }
 
@@ -302,7 +318,9 @@ impl Situation<'_> {
         }
     }
 
-    fn part(
+    /// Adds `bytes` to an upload if they begin where the parts so far end. The last part replaces
+    /// the tombstone with the whole response.
+    fn add_part(
         &self,
         writer: &Writer,
         life: Duration,
@@ -310,10 +328,10 @@ impl Situation<'_> {
         offset: usize,
         bytes: &[u8],
     ) -> Decision {
-        if let Some(decision) = self.ended_upload(writer, total) {
+        if let Some(decision) = self.answer_if_upload_ended(writer, total) {
             return decision;
         }
-        let head = match self.uploading(writer) {
+        let head = match self.upload_of(writer) {
             Some((head, begun)) if begun.total == total => head,
             Some(_) | None => return reply_only(Reply::NoOutcome),
         };
@@ -335,6 +353,7 @@ impl Situation<'_> {
         put(Reply::Applied, head, Some([self.parts, bytes].concat()))
     }
 
+    /// Returns the requested piece of the response, if the record still has this owner and length.
     fn download(&self, owner: &Owner, length: usize) -> Decision {
         let stored_length = self.head_owned_by(owner).and_then(Head::response_length);
         if stored_length == Some(length) {
@@ -345,7 +364,7 @@ impl Situation<'_> {
     }
 
     fn forget(&self, shown: &Shown) -> Decision {
-        match self.fence(shown) {
+        match self.head_if_as_shown(shown) {
             Ok(_) => Decision {
                 reply: Reply::Applied,
                 change: Change::Remove,
@@ -354,6 +373,7 @@ impl Situation<'_> {
         }
     }
 
+    /// Completes the record with an operator's response, under a new owner.
     fn resolve(
         &self,
         shown: &Shown,
@@ -362,7 +382,7 @@ impl Situation<'_> {
         response: &[u8],
         resolution: &Resolution,
     ) -> Decision {
-        let head = match self.fence(shown) {
+        let head = match self.head_if_as_shown(shown) {
             Ok(head) => head,
             Err(reply) => return reply_only(reply),
         };
@@ -380,8 +400,9 @@ impl Situation<'_> {
         put(Reply::Applied, head, Some(response.to_vec()))
     }
 
-    /// The record, if it is still the one on which an operator has decided.
-    fn fence(&self, shown: &Shown) -> Result<&Head, Reply> {
+    /// Returns the record if it is still as the operator saw it, and no live lease protects it.
+    /// Otherwise returns the reply that refuses the change.
+    fn head_if_as_shown(&self, shown: &Shown) -> Result<&Head, Reply> {
         let head = self.found.head().ok_or(Reply::Gone)?;
         let is_as_shown = head.state_word() == shown.state
             && head.record.owner == shown.owner
@@ -413,13 +434,16 @@ impl Situation<'_> {
         self.found.head().filter(|head| head.record.owner == *owner)
     }
 
-    fn uploading(&self, writer: &Writer) -> Option<(&Head, Upload)> {
+    /// Returns the head and the upload, if `writer` owns the record and is uploading its response.
+    fn upload_of(&self, writer: &Writer) -> Option<(&Head, Upload)> {
         let head = self.head_owned_by(&writer.owner)?;
         Some((head, head.upload?))
     }
 
-    /// The head after an owner's write. No retry has taken a lost record over: without a new one, the execution would run again.
-    fn written(&self, writer: &Writer, state: RecordState<usize>, life: Duration) -> Head {
+    /// Returns the head as it is after an owner's write, and recreates it if the record was lost.
+    ///
+    /// No retry has taken a lost record over, so without a new one the execution would run again.
+    fn head_after_write(&self, writer: &Writer, state: RecordState<usize>, life: Duration) -> Head {
         if let Some(head) = self.found.head() {
             return self.with_state(head.clone(), state, life);
         }
@@ -436,6 +460,8 @@ impl Situation<'_> {
         self.new_head(record, writer.fingerprint_version, Provenance::default())
     }
 
+    /// Moves `head` to `state`, restarts its `life` and ends any upload. A completed record loses
+    /// its labels.
     fn with_state(&self, mut head: Head, state: RecordState<usize>, life: Duration) -> Head {
         if let RecordState::Completed { .. } = state {
             head.provenance.labels = String::new();
@@ -477,6 +503,7 @@ const fn reply_only(reply: Reply) -> Decision {
     }
 }
 
+/// Replies once the row, as it is, is known to be on disk.
 const fn confirmed(reply: Reply) -> Decision {
     Decision {
         reply,

@@ -46,7 +46,7 @@ impl Plain {
         &self.hash
     }
 
-    /// Builds a fingerprint from `hash` and the recipe mark.
+    /// Builds a fingerprint from `hash`. If the recipe has a mark, that replaces the last 8 bytes.
     #[must_use]
     pub fn as_hashed(&self, mut hash: [u8; 32]) -> Fingerprint {
         if let (Some(mark), Some(end)) = (self.mark, hash.last_chunk_mut()) {

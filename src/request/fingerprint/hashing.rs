@@ -37,6 +37,8 @@ const MESSAGE: u8 = 8;
 const PER_ATTEMPT_HEADERS: [&str; 2] = ["grpc-timeout", "grpc-previous-rpc-attempts"];
 
 impl Hashing {
+    /// Hashes the method, the target, and the authority and headers that `recipe` selects.
+    /// `is_call` says that the request is a protected gRPC call.
     pub fn start(recipe: &FingerprintSpec, head: &RequestHead<'_>, is_call: bool) -> Self {
         let mut hasher = Sha256::new();
         hasher.update([FINGERPRINT_VERSION]);
@@ -68,7 +70,11 @@ impl Hashing {
         Self { hasher, length: 0 }
     }
 
-    /// Hashes a chunk. Returns the parse result if the recipe compares values.
+    /// Hashes a chunk of the body in the way that `part` says.
+    ///
+    /// To compare by value, `chunk` must be the whole body. It is then parsed, or hashed as bytes
+    /// if that fails, and the result of parsing is returned, with the values at the `sought`
+    /// pointers.
     pub fn update_body(
         &mut self,
         part: &BodyPart,
@@ -122,6 +128,7 @@ impl Hashing {
         self.hasher.update(bytes);
     }
 
+    /// Appends the body's length, and returns the hash with the recipe's mark.
     pub fn finish(mut self, recipe: &FingerprintSpec, has_body: bool) -> Plain {
         if matches!(recipe.body, BodyPart::Value(_)) && !has_body {
             self.hasher.update([UNPARSED]);

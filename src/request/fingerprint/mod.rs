@@ -80,7 +80,8 @@ impl FingerprintHasher {
         Self::start_with(rule, head, is_call, values.map(Rc::new))
     }
 
-    /// Like [`Self::start`], where the head's `values` of a key that may be in the body have been read.
+    /// Like `start`, for a caller that has already read the key's parts in the head. `values` is
+    /// needed only if the key may be in the body.
     pub(crate) fn start_with(
         rule: &Rc<Rule>,
         head: &RequestHead<'_>,
@@ -173,7 +174,8 @@ impl FingerprintHasher {
         }
     }
 
-    /// Opens the message only if the key or a recipe needs it, and then once.
+    /// Hashes the whole body of a gRPC call with every recipe, and reads the key's fields from it.
+    /// The message is opened at most once, and only if the key or a recipe needs it.
     fn update_call(&mut self, format: MessageFormat, body: &[u8]) {
         let rule = &*self.rule;
         let fields = key_fields(rule);

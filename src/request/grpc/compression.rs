@@ -13,7 +13,8 @@ use crate::request::payload::CanonicalizeError;
 
 /// The first size of the output buffer, in bytes.
 const INITIAL_BUFFER_BYTES: usize = 4096;
-/// Each deflate block builds its Huffman tables, even an empty one of 10 bits. Further blocks need output.
+/// How many deflate blocks any message may have. Each one builds its Huffman tables, even an empty
+/// one of 10 bits, so every further block needs `BYTES_PER_BLOCK` of output.
 const FREE_BLOCKS: usize = 16;
 const BYTES_PER_BLOCK: usize = 1024;
 /// Budgets count the bytes that a caller sends, so a message above `FREE_BYTES` may grow only by `MAX_GROWTH` times.
@@ -41,7 +42,8 @@ impl Compression {
         }
     }
 
-    /// Inflates a message of at most `limit` bytes. `written` becomes the size of the output, also on failure.
+    /// Inflates a message to at most `limit` bytes, and gives up if that takes work out of
+    /// proportion to its size. `written` is set to the size of the output, also on failure.
     pub fn inflate(
         self,
         compressed: &[u8],
@@ -77,7 +79,8 @@ impl Compression {
                 return Err(CanonicalizeError::CostlyCompression);
             }
 
-            // Some services append a second member to the message, and others ignore it.
+            // Only the trailer may follow. Services disagree on a second gzip member: some append
+            // it to the message, and others ignore it.
             if status == TINFLStatus::Done && rest.len() == trailer_bytes {
                 message.truncate(*written);
                 return Ok(message);

@@ -18,6 +18,7 @@ pub(super) fn sort_maps(message: &mut [u8]) -> Result<(), Malformed> {
     sort_levels(message, MAX_DEPTH)
 }
 
+/// Sorts the maps of `message` and of the messages in it, `levels` deep.
 fn sort_levels(message: &mut [u8], levels: usize) -> Result<(), Malformed> {
     // Nothing is moved unless the whole level is well-formed.
     for field in Fields::of(message) {
@@ -38,7 +39,8 @@ fn sort_levels(message: &mut [u8], levels: usize) -> Result<(), Malformed> {
         run.end = field.span.end;
         run_fields += 1;
 
-        // Inner maps come first, so that their order has no effect on the outer one. What is no message is a string or bytes.
+        // Inner maps come first, so that their order has no effect on the outer one. The error is
+        // ignored: a field that is no message is a string or bytes, and stays as it is.
         if let Value::Delimited(inner) = field.value
             && levels > 1
         {
@@ -50,6 +52,7 @@ fn sort_levels(message: &mut [u8], levels: usize) -> Result<(), Malformed> {
     Ok(())
 }
 
+/// Sorts the `count` fields in the byte range `run` by their keys, if they have the form of a map.
 fn sort_run(message: &mut [u8], run: Range<usize>, count: usize) {
     if (2..=MAX_ENTRIES).contains(&count)
         && let Some(run) = message.get_mut(run)
@@ -61,7 +64,8 @@ fn sort_run(message: &mut [u8], run: Range<usize>, count: usize) {
     }
 }
 
-/// Returns `None` unless the fields have the form of a map.
+/// Returns the fields of `run` in the order of their keys, or `None` unless they have the form of a
+/// map.
 fn sorted_entries(run: &[u8]) -> Option<Vec<u8>> {
     let mut entries = Vec::new();
     for field in Fields::of(run) {
@@ -89,6 +93,7 @@ enum Key<'a> {
     Text(&'a [u8]),
 }
 
+/// Returns the key of a map entry, or `None` unless `entry` consists of exactly the fields 1 and 2.
 fn entry_key(run: &[u8], entry: Value) -> Option<Key<'_>> {
     let Value::Delimited(entry) = entry else {
         return None;

@@ -11,7 +11,8 @@ use crate::http::headers::HeaderBlock;
 use crate::http::parameters::split_parameters;
 use crate::request::payload::{CanonicalizeError, Found};
 
-/// What is found in a field that holds no string. No string is found as this, since an empty one is absent.
+/// The placeholder for a field that holds another type than a string. It is unambiguous, because an
+/// empty string is reported as absent.
 pub(crate) const NO_STRING: &[u8] = b"";
 
 /// What a call's headers say of its message.
@@ -41,7 +42,8 @@ impl MessageFormat {
         }
     }
 
-    /// Opens the message in a call's whole body. `inflated` becomes the number of bytes that were inflated, also on failure.
+    /// Takes the message out of a call's whole body, and inflates it if it is compressed.
+    /// `inflated` is set to the number of bytes that were inflated, also on failure.
     pub fn open<'a>(
         self,
         body: &'a [u8],
@@ -64,9 +66,11 @@ impl MessageFormat {
 }
 
 impl OpenMessage<'_> {
-    /// Returns the strings in these top-level fields, or [`NO_STRING`]. An empty one is absent, as in proto3.
+    /// Returns the string in each of these top-level fields, or `NO_STRING` for another type. An
+    /// empty string is absent, as in proto3.
     ///
-    /// Another codec's name changes nothing, since many services ignore it.
+    /// The message is read as protobuf even if the content-type names another codec, since many
+    /// services ignore that name.
     pub fn strings(&self, numbers: &[u32]) -> Found {
         let mut values: Vec<Option<Value>> = vec![None; numbers.len()];
         for field in Fields::of(&self.bytes) {

@@ -60,6 +60,7 @@ impl<'a> Fields<'a> {
         self.length - self.rest.0.len()
     }
 
+    /// Reads the next field, and skips the content of a group. Returns `None` if it is malformed.
     fn field(&mut self) -> Option<Field> {
         let start = self.offset();
         let (number, token) = self.token()?;
@@ -79,6 +80,7 @@ impl<'a> Fields<'a> {
         })
     }
 
+    /// Skips to the end of the group `number`, whose start has been read, including nested groups.
     fn skip_group(&mut self, number: u32) -> Option<()> {
         let mut open = vec![number];
         while !open.is_empty() {
@@ -94,6 +96,7 @@ impl<'a> Fields<'a> {
         Some(())
     }
 
+    /// Reads a tag and the value that follows it, if any. Returns them with the field's number.
     fn token(&mut self) -> Option<(u32, Token)> {
         let tag = u32::try_from(self.varint()?).ok()?;
         let number = tag >> 3;

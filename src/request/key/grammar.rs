@@ -32,6 +32,8 @@ impl IdempotencyKey {
         Self::checked(key, policy)
     }
 
+    /// Wraps decoded bytes as a key, if they are not empty and have the format that `policy`
+    /// requires.
     fn checked(key: Vec<u8>, policy: &KeyPolicy) -> Result<Self, KeyError> {
         if key.is_empty() {
             return Err(KeyError::Empty);
@@ -98,6 +100,7 @@ pub fn parse_key<'a>(
     IdempotencyKey::checked(parse_line(line, policy)?, policy).map(Some)
 }
 
+/// Decodes one header line: a quoted String with any parameters, or in lenient syntax a bare token.
 fn parse_line(line: &[u8], policy: &KeyPolicy) -> Result<Vec<u8>, KeyError> {
     let mut cursor = Cursor::new(line);
     let index = cursor.at();
@@ -137,6 +140,7 @@ fn parse_string(cursor: &mut Cursor<'_>, max_length: usize) -> Result<Vec<u8>, K
     }
 }
 
+/// Reads the rest of the line as an unquoted key.
 fn parse_bare(cursor: &mut Cursor<'_>, max_length: usize) -> Result<Vec<u8>, KeyError> {
     let mut key = Vec::with_capacity(cursor.rest.len().min(max_length));
     loop {
@@ -231,7 +235,8 @@ enum Number {
     Decimal,
 }
 
-/// RFC 9651 section 4.2.4: at most 15 digits, or 12 before and 3 after the point.
+/// Skips a number and returns its type (RFC 9651 section 4.2.4). It has at most 15 digits, or 12
+/// before and 3 after the point.
 fn skip_number(cursor: &mut Cursor<'_>) -> Option<Number> {
     cursor.eat(b'-');
     let whole = cursor.skip(|byte| byte.is_ascii_digit());
@@ -248,7 +253,7 @@ fn skip_number(cursor: &mut Cursor<'_>) -> Option<Number> {
     (1..=15).contains(&whole).then_some(Number::Integer)
 }
 
-/// RFC 9651 section 4.2.5; unlike in a key, spaces may be in it.
+/// Skips a String (RFC 9651 section 4.2.5). Unlike a key, it may contain spaces.
 fn skip_string(cursor: &mut Cursor<'_>) -> Option<()> {
     cursor.bump();
     loop {
@@ -265,7 +270,7 @@ fn skip_string(cursor: &mut Cursor<'_>) -> Option<()> {
     }
 }
 
-/// RFC 9651 section 4.2.10: percent-encoded UTF-8 in quotes.
+/// Skips a Display String, which is percent-encoded UTF-8 in quotes (RFC 9651 section 4.2.10).
 fn skip_display_string(cursor: &mut Cursor<'_>) -> Option<()> {
     cursor.bump();
     if !cursor.eat(b'"') {
@@ -287,7 +292,8 @@ fn skip_display_string(cursor: &mut Cursor<'_>) -> Option<()> {
     }
 }
 
-/// 36 characters, hexadecimal in either case (RFC 9562 section 4); the case stays part of the key.
+/// Whether `key` is a UUID of 36 characters (RFC 9562 section 4). Its digits may be in either case,
+/// which stays part of the key.
 fn is_uuid(key: &[u8]) -> bool {
     key.len() == 36
         && key.iter().enumerate().all(|(at, byte)| match at {

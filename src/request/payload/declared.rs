@@ -37,6 +37,7 @@ pub(super) enum Encoding {
 }
 
 impl Declared {
+    /// Reads the body's format and encoding from `content-type` and `content-encoding`.
     pub fn of(headers: &HeaderBlock) -> Self {
         let is_encoded = headers
             .first("content-encoding")

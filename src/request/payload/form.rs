@@ -29,7 +29,7 @@ struct Field {
     position: u32,
 }
 
-/// Reads a form. `None` for any other body.
+/// Decodes the fields of a form. Returns `None` if it is malformed, not UTF-8 or too large.
 pub(super) fn fields(body: &[u8]) -> Option<Fields> {
     let mut fields = Fields::of(body);
     let mut rest = body;
@@ -65,6 +65,8 @@ pub fn decode_form(mut text: &[u8]) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
+/// Removes one character or escape from the start of `text`, and returns the byte that it stands
+/// for.
 #[inline(always)]
 fn take_byte(text: &mut &[u8]) -> Option<u8> {
     let mut next = || text.split_off_first().copied();
@@ -85,7 +87,8 @@ impl Fields {
         }
     }
 
-    /// Decodes a text up to `end` or `&`, and returns the rest.
+    /// Decodes `rest` up to the byte `end` or `&`, and appends it to `text` with JSON's escapes.
+    /// Returns the unread input, or `None` for an invalid escape or too much text.
     fn push_until<'a>(&mut self, mut rest: &'a [u8], end: u8) -> Option<&'a [u8]> {
         loop {
             // Fast path: copy eight bytes at a time, replacing `+` with a space.

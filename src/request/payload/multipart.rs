@@ -62,6 +62,8 @@ fn split_at<'a>(text: &'a [u8], separator: &[u8]) -> Option<(&'a [u8], &'a [u8])
     }
 }
 
+/// Adds a part to `fields`: as a string if it has only a name and text, and otherwise as an object
+/// with its head and the hash of its content.
 fn add_part(head: &[u8], content: &[u8], fields: &mut Fields) -> Option<()> {
     let start = fields.text.len();
     if let Some(name) = plain_name(head)

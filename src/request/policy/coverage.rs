@@ -189,8 +189,8 @@ fn has_parent_segment(path_and_query: &[u8]) -> bool {
         .any(|segment| segment == b"..")
 }
 
-/// Whether the path leads to the rule only by a dot segment or an escaped slash, as `/static/../payments` does. Envoy may give
-/// such a request any route.
+/// Whether the path matches the rule only after a dot segment or an escaped slash is resolved, as
+/// `/static/../payments` does. Envoy may give such a request any route.
 pub(crate) fn takes_detour(rule: &Rule, head: &RequestHead<'_>) -> bool {
     let path = head.path_and_query();
     if plain_path(path).is_some() {

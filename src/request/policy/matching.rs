@@ -12,6 +12,7 @@ pub(super) fn covers(rule: &Rule, method: &[u8], authority: &Authority<'_>, path
             .any(|covered| covered.as_bytes().eq_ignore_ascii_case(method))
 }
 
+/// Whether the rule matches the host and the path, whatever the method is.
 pub(super) fn covers_place(rule: &Rule, authority: &Authority<'_>, path: &[u8]) -> bool {
     let hosts = &rule.matcher.hosts;
     // Check the path first: it rules out most rules quickly.
@@ -23,7 +24,7 @@ fn host_matches(pattern: &HostPattern, authority: &Authority<'_>) -> bool {
     let (HostPattern::Exact(text) | HostPattern::Suffix(text)) = pattern else {
         return true;
     };
-    // Match, so that the request is refused later.
+    // An unclear host matches every pattern, so that the request is refused later.
     if authority.may_be_any() {
         return true;
     }
@@ -46,7 +47,8 @@ fn host_matches(pattern: &HostPattern, authority: &Authority<'_>) -> bool {
     matches && port.is_none_or(|port| port == authority.port)
 }
 
-/// `is_lenient` ignores case and a trailing slash. Rules that are off are exemptions, so they match only as written.
+/// Whether `path` matches `matcher`. `is_lenient` ignores case and a trailing slash. Rules that are
+/// off are exemptions, so they match only as written.
 fn path_matches(matcher: &PathMatcher, path: &[u8], is_lenient: bool) -> bool {
     let beginning = matcher.beginning().as_bytes();
     let Some((start, rest)) = path.split_at_checked(beginning.len()) else {

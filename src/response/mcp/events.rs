@@ -21,6 +21,7 @@ impl Events {
             .find(|data| Response::of(data).is_some())
     }
 
+    /// Returns the lines of the next complete event, or `None` if the stream has none yet.
     fn next_event<'a>(&mut self, stream: &'a [u8]) -> Option<&'a [u8]> {
         loop {
             let before = stream.get(..self.read)?;

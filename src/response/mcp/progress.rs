@@ -19,7 +19,7 @@ impl Progress {
         }
     }
 
-    /// Takes all of the body that has arrived.
+    /// Searches an event stream for the response. `body` is all that has arrived so far.
     pub fn on_body(&mut self, body: &[u8]) {
         if let (Some(events), None) = (&mut self.events, self.asks_for_retry) {
             self.asks_for_retry = events
@@ -29,7 +29,7 @@ impl Progress {
         }
     }
 
-    /// Takes the whole body.
+    /// Reads the response from the complete `body`, unless that is an event stream.
     pub fn end(&mut self, body: &[u8]) {
         if self.events.is_none() {
             self.asks_for_retry = asks_for_retry(body);

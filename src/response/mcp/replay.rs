@@ -16,7 +16,11 @@ const BODY_VALIDATORS: [&[u8]; 5] = [
     b"content-md5",
 ];
 
-/// Returns `None` for a success without a readable response: the client would wait for one for ever.
+/// Rewrites a replay so that its JSON-RPC response has the `id` of `call`, and drops the headers
+/// that no longer apply.
+///
+/// Returns `None` for a success without a readable response: the client would wait for one for
+/// ever.
 pub(crate) fn replay_to(call: &McpCall, mut reply: LocalReply) -> Option<LocalReply> {
     let Some(id) = call.id() else {
         return Some(reply);

@@ -121,7 +121,8 @@ impl Canonical {
     }
 }
 
-/// Reads a JSON text.
+/// Parses a JSON text into the canonical form of its `selection`, and collects the values at the
+/// `sought` pointers.
 ///
 /// # Errors
 /// Fails if the text has no canonical form.
@@ -237,6 +238,7 @@ struct Container {
 }
 
 impl<'a> Reader<'a> {
+    /// Parses the whole text, one value in each turn of the outer loop.
     fn read(&mut self) -> Result<(), CanonicalizeError> {
         // Hot functions pass the text and offset by value to keep them in registers. The others use `self`.
         let text = self.text;
@@ -255,9 +257,9 @@ impl<'a> Reader<'a> {
                     at = self.skip_space(text, at + 1);
                     if byte_at(text, at) != closes {
                         at = if closes == b'}' {
-                            self.name(text, at)?
+                            self.begin_member(text, at)?
                         } else {
-                            self.item(at)
+                            self.begin_item(at)
                         };
                         continue;
                     }
@@ -277,11 +279,11 @@ impl<'a> Reader<'a> {
                 match byte_at(text, at) {
                     b',' if self.container.closes == b'}' => {
                         at = self.skip_space(text, at + 1);
-                        at = self.name(text, at)?;
+                        at = self.begin_member(text, at)?;
                         break;
                     }
                     b',' if self.container.closes == b']' => {
-                        at = self.item(at + 1);
+                        at = self.begin_item(at + 1);
                         break;
                     }
                     0 if self.container.closes == 0 && at == self.text.len() => {
@@ -318,9 +320,9 @@ impl<'a> Reader<'a> {
         self.copied = at;
     }
 
-    /// Maps a source offset to an output offset.
+    /// Maps a source offset, at or after `copied`, to its offset in the output.
     #[inline(always)]
-    const fn length(&self, at: usize) -> usize {
+    const fn output_offset(&self, at: usize) -> usize {
         self.out.len() + (at - self.copied)
     }
 
@@ -333,6 +335,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Skips white space and leaves it out of the output. This is the slow path of `skip_space`.
     fn skip_blanks(&mut self, mut at: usize) -> usize {
         self.copy(at);
         while let b' ' | b'\n' | b'\r' | b'\t' = byte_at(self.text, at) {
@@ -342,6 +345,7 @@ impl<'a> Reader<'a> {
         at
     }
 
+    /// Enters an object or an array, whose closing bracket is `closes`.
     fn open(&mut self, closes: u8) -> Result<(), CanonicalizeError> {
         if self.outer.len() >= MAX_DEPTH {
             return Err(CanonicalizeError::TooDeep);
@@ -368,16 +372,16 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Reads the name of a member, and begins its value.
+    /// Reads a member's name and colon, and begins its value. Returns the offset after the colon.
     #[inline(always)]
-    fn name(&mut self, text: &[u8], at: usize) -> Result<usize, CanonicalizeError> {
+    fn begin_member(&mut self, text: &[u8], at: usize) -> Result<usize, CanonicalizeError> {
         if byte_at(text, at) != b'"' {
             return Err(CanonicalizeError::Syntax);
         }
 
-        let start = self.length(at);
+        let start = self.output_offset(at);
         let after = self.string(text, at)?;
-        let name_end = self.length(after) - 1;
+        let name_end = self.output_offset(after) - 1;
 
         let at = self.skip_space(text, after);
         if byte_at(text, at) != b':' {
@@ -397,24 +401,28 @@ impl<'a> Reader<'a> {
         if self.container.selects {
             self.copy(at + 1);
             let name = self.out.get(start + 1..name_end).unwrap_or_default();
-            self.value = self.place(&|pointer, depth| pointer.has_name(depth, name));
+            self.value = self.next_place(&|pointer, depth| pointer.has_name(depth, name));
         }
         Ok(at + 1)
     }
 
+    /// Begins the next item of an array. Returns `at` unchanged.
     #[inline(always)]
-    fn item(&mut self, at: usize) -> usize {
+    fn begin_item(&mut self, at: usize) -> usize {
         if self.container.selects {
             self.copy(at);
             let index = self.container.position;
             self.container.position += 1;
-            self.value = self.place(&|pointer, depth| pointer.has_item(depth, index));
+            self.value = self.next_place(&|pointer, depth| pointer.has_item(depth, index));
         }
         at
     }
 
-    /// Returns the place of the next value; all earlier input must be copied. `leads` tests whether a pointer matches it at a given depth.
-    fn place(&self, leads: &dyn Fn(&Pointer, usize) -> bool) -> Place {
+    /// Works out which pointers lead to the next value, and whether it is selected. All earlier
+    /// input must have been copied.
+    ///
+    /// `leads` tests whether a pointer's segment at a given depth names this value.
+    fn next_place(&self, leads: &dyn Fn(&Pointer, usize) -> bool) -> Place {
         let mut place = Place {
             start: self.out.len(),
             ..*self.places.last().unwrap_or(&WHOLE)
@@ -444,7 +452,8 @@ impl<'a> Reader<'a> {
         place
     }
 
-    /// Finishes [`Self::value`].
+    /// Finishes the value that ends at `self.at`: records it for the `sought` pointers that name
+    /// it, and removes it from the output unless it is selected.
     fn end_value(&mut self) {
         self.copy(self.at);
         let Place {
@@ -471,7 +480,7 @@ impl<'a> Reader<'a> {
             return;
         }
 
-        // Take the value back.
+        // The value is not selected: remove it, and any unsorted objects in it.
         self.out.truncate(start);
         while self
             .objects
@@ -488,6 +497,8 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Leaves the container whose closing bracket is at `at`, and sorts it if it is an object.
+    /// Returns the offset after the bracket.
     #[inline(always)]
     fn close(&mut self, at: usize) -> Result<usize, CanonicalizeError> {
         let Container {
@@ -515,7 +526,7 @@ impl<'a> Reader<'a> {
         let Some(&Member { start, .. }) = self.pending.get(first) else {
             return Ok(());
         };
-        let end = self.length(at);
+        let end = self.output_offset(at);
 
         // Read an unmodified object directly from the source.
         let is_in_source = start >= self.out.len();
@@ -584,6 +595,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
+    /// Reads `true`, `false` or `null`, and returns the offset after it.
     fn word(&self, at: usize) -> Result<usize, CanonicalizeError> {
         let rest = self.text.get(at..).unwrap_or_default();
         let word = [&b"true"[..], b"false", b"null"]
@@ -593,6 +605,7 @@ impl<'a> Reader<'a> {
         Ok(at + word.len())
     }
 
+    /// Reads the string whose opening quote is at `at`, and returns the offset after it.
     #[inline(always)]
     fn string(&mut self, text: &[u8], at: usize) -> Result<usize, CanonicalizeError> {
         let at = plain_end(text, at + 1);
@@ -605,7 +618,8 @@ impl<'a> Reader<'a> {
         Ok(self.at)
     }
 
-    /// Reads the rest of a string from its first escape.
+    /// Reads the rest of a string from its first escape, and writes each escape in its canonical
+    /// form.
     fn escapes(&mut self) -> Result<(), CanonicalizeError> {
         while !self.skip(b'"') {
             self.copy(self.at);
@@ -661,6 +675,7 @@ impl<'a> Reader<'a> {
         Ok(u16::from_be_bytes(bytes).into())
     }
 
+    /// Reads the number at `start`, and returns the offset after it.
     #[inline(always)]
     fn number(&mut self, text: &[u8], start: usize) -> Result<usize, CanonicalizeError> {
         let first = byte_at(text, start);
@@ -681,6 +696,7 @@ impl<'a> Reader<'a> {
         Ok(self.at)
     }
 
+    /// Reads a number of any form at `self.at`, and rewrites it if it is not canonical.
     fn any_number(&mut self) -> Result<(), CanonicalizeError> {
         let start = self.at;
         let is_negative = self.skip(b'-');
@@ -824,8 +840,10 @@ fn sort(
     Ok(was_in_order)
 }
 
-/// Writes a number without redundant zeros, using an exponent only for long numbers. `exponent` is `None` if it was too long
-/// to parse.
+/// Writes a number without redundant zeros, using an exponent only for long numbers.
+///
+/// `digits` are all its digits without the point, and `fraction` says how many of them follow the
+/// point. `exponent` is `None` if it was too long to parse.
 fn write_number(
     is_negative: bool,
     digits: &[u8],

@@ -24,7 +24,7 @@ pub(super) fn in_form(body: &[u8], sought: &[Pointer]) -> Hits {
         let name = decoded.as_deref().unwrap_or(name);
 
         let json_value = || decode_form(value).map(|value| quoted(&value));
-        if search.field(name, json_value).is_none() {
+        if search.visit_field(name, json_value).is_none() {
             break;
         }
     }
@@ -32,12 +32,13 @@ pub(super) fn in_form(body: &[u8], sought: &[Pointer]) -> Hits {
     search.hits
 }
 
-/// Searches `multipart/form-data`. `None` if its parts or their names can't be told.
+/// Searches `multipart/form-data`. Returns `None` if the body is malformed, or a part does not have
+/// exactly one name.
 pub(super) fn in_multipart(body: &[u8], boundary: &[u8], sought: &[Pointer]) -> Option<Hits> {
     let mut search = Search::new(sought);
     let end = each_part(body, boundary, |head, content| match plain_name(head) {
-        Some(name) => search.field(name, || Some(quoted(content))),
-        None => search.field(&only_name(head)?, || Some(Vec::new())),
+        Some(name) => search.visit_field(name, || Some(quoted(content))),
+        None => search.visit_field(&only_name(head)?, || Some(Vec::new())),
     });
     (end.is_some() || !search.hits.is_exhaustive).then_some(search.hits)
 }
@@ -68,8 +69,11 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Takes the next field. `value` gives `None` for an invalid escape. Returns `None` if the search has ended.
-    fn field(&mut self, name: &[u8], value: impl Fn() -> Option<Vec<u8>>) -> Option<()> {
+    /// Compares the next field with the pointers, and records its value for those that name it.
+    /// Returns `None` once the limit on fields ends the search.
+    ///
+    /// `value` gives the field's JSON, or `None` for an invalid escape.
+    fn visit_field(&mut self, name: &[u8], value: impl Fn() -> Option<Vec<u8>>) -> Option<()> {
         self.compared += 1;
         if self.compared > MAX_COMPARED {
             self.hits.is_exhaustive = false;

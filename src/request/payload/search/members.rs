@@ -11,7 +11,8 @@ pub(super) fn is_json(text: &[u8]) -> bool {
     matches!(text.trim_ascii_start().first(), Some(b'{' | b'['))
 }
 
-/// `None` for several JSON texts in a row, of which none speaks for the others.
+/// Finds the values at the `sought` pointers in a JSON text. Returns `None` for several texts in a
+/// row, because a value in one of them does not identify the whole body.
 pub(super) fn search(mut text: &[u8], sought: &[Pointer]) -> Option<Hits> {
     let mut found: Vec<Option<&[u8]>> = vec![None; sought.len()];
     // Only containers that a pointer leads into are remembered, so the depth of the text takes no memory.
@@ -121,6 +122,7 @@ fn matching(sought: &[Pointer], paths: u64, test: impl Fn(&Pointer) -> bool) -> 
     passed
 }
 
+/// Returns the canonical form of a scalar token, or no bytes for any other token.
 fn canonical_value(token: &[u8]) -> Vec<u8> {
     let mut value = Vec::new();
     if let Ok(canonical) = json::read(token, &Selection::All, &[]) {

@@ -54,7 +54,8 @@ fn as_utf8(body: &[u8]) -> Cow<'_, [u8]> {
     }
 }
 
-/// Decodes the body if its first code unit is a byte order mark or can begin JSON.
+/// Decodes the body as code units of `N` bytes, if the first one is a byte order mark or can begin
+/// JSON. `unit` reads a code unit in one byte order, and `decode` turns the units into text.
 fn convert<const N: usize, Unit: Into<u32>>(
     body: &[u8],
     unit: fn([u8; N]) -> Unit,
