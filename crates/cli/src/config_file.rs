@@ -9,7 +9,8 @@ use crate::output::Output;
 /// What `init` writes, and what the other subcommands look for.
 pub const NAME: &str = "idempotency.yaml";
 
-/// Returns the file in the current folder, for a command line on which this is `missing`.
+/// Returns the path of `idempotency.yaml` in the current folder, if it exists and belongs to this
+/// user. `missing` is the argument that the command line lacks, for the error message.
 pub fn find(missing: &str, output: &Output) -> Result<PathBuf, Failure> {
     let path = PathBuf::from(NAME);
     let Ok(entry) = path.symlink_metadata() else {

@@ -70,10 +70,11 @@ impl Output {
         self.print(&format!("{value}\n"));
     }
 
-    /// A closed pipe (`| head`) is not an error.
+    /// Prints `text` to standard output. A closed pipe (`| head`) is not an error.
     pub fn print(&self, text: &str) {
         let write = |out: &mut dyn Write| out.write_all(text.as_bytes()).and_then(|()| out.flush());
-        // `run` prints a line for each request, and stripping it would be most of that work.
+        // Text without escape sequences skips the stream that strips them, which would be most of
+        // the work for the line that `run` prints for each request.
         let _ = if text.contains('\x1b') {
             write(&mut self.stdout())
         } else {

@@ -57,7 +57,8 @@ pub enum OnAbandoned {
 }
 
 impl RuleArgs {
-    /// The configuration with these options. A file with the field `run` has the safer defaults.
+    /// Generates the YAML of a configuration with these options. A file with the field `run` has
+    /// the safer defaults.
     pub fn starter(&self, scope: &Caller, head: Head, record_ttl: Duration) -> String {
         let has_run = !head.run.is_empty();
         let default_on_abandoned = if has_run {
@@ -103,7 +104,7 @@ impl RuleArgs {
         LabelList { words }
     }
 
-    /// Whether an option besides the scope says what a rule would.
+    /// Whether an option other than `--scope` is given that only applies to a generated rule.
     pub const fn makes_rules(&self) -> bool {
         !self.path.is_empty()
             || self.max_body.is_some()

@@ -4,7 +4,8 @@ use idempotency_lint::{RunFile, RunStoreChange};
 use idempotency_manifest::Plugin;
 use idempotency_options::{RunSection, Store};
 
-/// Returns `None` unless both files name a valid store.
+/// Says whether the store under `run` has moved between two versions of a file. Returns `None`
+/// unless both files name a valid store.
 pub fn compare(old: RunFile<'_>, new: RunFile<'_>) -> Option<RunStoreChange> {
     let after = named_store(new.plugin, new.name)?;
 

@@ -55,7 +55,8 @@ impl Token {
         &self.0
     }
 
-    /// A space comes from pasting the token into the form, or from a `+` of the token in a typed address.
+    /// Whether `given` is this token. A space in it may come from pasting the token into the form,
+    /// or from a `+` of the token in a typed address.
     fn is_meant_by(&self, given: &str) -> bool {
         is_same_secret(given.trim(), &self.0) || is_same_secret(given.replace(' ', "+"), &self.0)
     }
@@ -88,7 +89,8 @@ impl Access {
         &self.csrf_token
     }
 
-    /// Any other name may be that of a site which has pointed its DNS record here. The port differs behind a tunnel.
+    /// Whether a `Host` header names this console. Any other name may be that of a site which has
+    /// pointed its DNS record here. The port is ignored, because it differs behind a tunnel.
     fn is_known_host(&self, host: &str) -> bool {
         if host.contains('@') {
             return false;
@@ -119,7 +121,8 @@ impl Access {
         cookies.any(|cookie| is_same_secret(cookie.trim_ascii(), &self.cookie))
     }
 
-    /// Returns the response to a request that doesn't reach a page.
+    /// Checks the host, the origin and the token or cookie. Returns the refusal or the sign-in
+    /// response, or `None` if the request may go on to its page.
     fn intercept(&self, request: &Request) -> Option<Response> {
         let headers = request.headers();
         let Some(host) = headers
@@ -191,6 +194,7 @@ fn ask_for_token(is_wrong: bool) -> Response {
         .into_response()
 }
 
+/// Lets only permitted requests reach a page, and adds the security headers to every response.
 pub async fn guard(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
     // No page has the token in its address. Pages need `same-origin`, or their forms would be sent with `Origin: null`.
     let (mut response, referrer_policy) = match access.intercept(&request) {

@@ -2,7 +2,8 @@
 
 use idempotency_records::record::Found;
 
-/// What a change is fenced by.
+/// Summarises a record's state, attempt and owner. A form sends this back, and the change is made
+/// only if the record still has the same summary.
 pub fn seen(found: &Found) -> String {
     format!(
         "{} {} {}",

@@ -29,7 +29,8 @@ pub use self::traffic::ReadStats;
 /// The most pages that wait for the store at the same time.
 const MAX_PAGES: usize = 16;
 
-/// Serves the console on this thread. After `stop`, it returns when each change has its audit line.
+/// Serves the console on this thread until `stop` completes. Dropping the runtime then waits for
+/// the running changes, so that each gets its audit line.
 pub fn serve(
     listener: TcpListener,
     access: Access,

@@ -14,7 +14,7 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Makes a token if there is none.
+    /// Opens the port. Without a `token`, it generates one and puts it into the URL.
     pub fn bind(address: SocketAddr, token: Option<Token>, names: Vec<String>) -> io::Result<Self> {
         let listener = TcpListener::bind(address)?;
         let address = listener.local_addr()?;

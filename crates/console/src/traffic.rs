@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use idempotency_records::clock;
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// The time that the chart shows grows from the first to the second.
+/// The time that the chart shows grows from `MIN_SPAN` to `MAX_SPAN`.
 const MIN_SPAN: Duration = Duration::from_secs(10);
 const MAX_SPAN: Duration = Duration::from_secs(300);
 /// The size of the chart in the units of its SVG.
@@ -88,6 +88,7 @@ impl Traffic {
         traffic
     }
 
+    /// Stores a sample of the counters, or why there is none, and drops those that are too old.
     fn add(&self, stats: Result<String, String>, now: Instant) {
         let counts = stats.and_then(|text| {
             counts(&text).ok_or_else(|| "it has no counters of the filter".to_owned())
@@ -106,12 +107,14 @@ impl Traffic {
         }
     }
 
+    /// Turns the samples into the points of each line, scaled to the highest rate.
     pub fn chart(&self, now: Instant) -> Chart {
         let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let top = (0..LINES.len())
             .flat_map(|line| samples.steps(line))
             .map(|step| step.rate.ceil())
             .fold(1.0, f64::max);
+        // A rate needs two samples, so the first point is at the second one.
         let span = match samples.counts.get(1) {
             Some((first, _)) => now.duration_since(*first).max(MIN_SPAN),
             None => MIN_SPAN,

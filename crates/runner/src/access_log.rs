@@ -72,6 +72,7 @@ pub enum Contact {
 }
 
 impl Entry {
+    /// Returns the request of this entry, or `None` if the filter has not handled it.
     pub fn request(&self) -> Option<Request<'_>> {
         let summary = self.idempotency.as_deref()?;
         let outcome = summary.split(' ').next()?;
@@ -128,6 +129,7 @@ impl Entry {
 
     /// The path of a request whose response Envoy took for invalid HTTP.
     pub fn refused_response(&self) -> Option<&str> {
+        // `UPE` is Envoy's flag for an upstream protocol error.
         if !self.has_flag("UPE") {
             return None;
         }
@@ -142,7 +144,8 @@ impl Entry {
         self.forwarded.is_some()
     }
 
-    /// Whether a browser keeps a refusal or a replay from the page that has asked.
+    /// Whether this is a refusal or a replay for a page of another origin that lacks the CORS
+    /// header, so that the browser doesn't let the page read it.
     pub fn is_hidden_from_page(&self) -> bool {
         let is_from_filter = self
             .details
@@ -183,6 +186,7 @@ impl Entry {
         if self.details.as_deref() == Some("via_upstream") {
             return Some(Contact::Answered);
         }
+        // Envoy's flags for a failed connection and for a cluster without a healthy host.
         if !self.has_flag("UF") && !self.has_flag("UH") {
             return None;
         }

@@ -50,7 +50,8 @@ fn compact_prefix(config: &Config) -> Option<&str> {
     (store.format == RecordFormat::Compact).then_some(&store.key_prefix)
 }
 
-/// The rights that the user lacks, in the words of `ACL SETUSER`.
+/// Tries each command of `PROBES`, and returns the rights that the user lacks, in the words of `ACL
+/// SETUSER`.
 fn missing_rights(node: &mut Node, prefix: &str) -> Result<Vec<String>, Error> {
     // The key has the form of a record's name, which the user's key pattern may demand, but is no request's hash.
     let key = format!("{prefix}{}", "0".repeat(64));

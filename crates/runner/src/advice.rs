@@ -13,6 +13,7 @@ pub enum Advice {
 }
 
 impl Advice {
+    /// Returns the advice that an entry of the access log calls for.
     pub fn for_entry(entry: &Entry, config: &Config, trust: &Trust) -> Vec<Self> {
         let request = entry.request();
         let is_stored = request
@@ -55,7 +56,8 @@ impl Advice {
     }
 }
 
-/// A rule that lists the header to drop has been told.
+/// Whether the rule has a cookie in its scope, and drops `set-cookie` only by default. A rule that
+/// lists the header, to keep or to drop, needs no advice.
 fn drops_cookies(rule: &Rule) -> bool {
     let is_cookie = |part: &ScopePart| matches!(part, ScopePart::Cookie(_));
     let mut listed = rule

@@ -20,6 +20,7 @@ struct Replaced {
 }
 
 impl History {
+    /// Remembers a replaced configuration, and forgets those whose records have expired.
     /// `hang_timeout` is how long its requests may still run.
     #[allow(clippy::disallowed_methods, reason = "records expire in real time")]
     pub fn add(&mut self, config: Config, hang_timeout: Duration) {
@@ -32,7 +33,8 @@ impl History {
         });
     }
 
-    /// What `new` does to the records of any configuration so far, unless `current` does that already.
+    /// Lists how `new` affects the records of `current` and of earlier configurations. An effect
+    /// that `current` already had on the earlier records is left out.
     fn changes(&self, current: &Config, new: &Config) -> Vec<Change> {
         let mut all = changes(current, new);
         let with_records = self
@@ -62,7 +64,8 @@ impl Replaced {
     }
 }
 
-/// Why the running Envoy can't take `new` in place of `current`, if it can't. It started with `first`.
+/// Returns why the running Envoy can't take `new` in place of `current`, or `None` if it can.
+/// `first` is the configuration with which it started.
 pub fn refusal(
     first: &Config,
     history: &History,
@@ -93,7 +96,7 @@ pub fn hidden_records(earlier: &[String], new: &Config) -> BTreeSet<String> {
     losses.map(|change| change.message).collect()
 }
 
-/// How retries of the requests that ran under `old` or before it fare worse under `new`.
+/// Returns a warning for each way in which `new` treats retries of earlier requests worse.
 pub fn consequences(history: &History, old: &Config, new: &Config) -> Vec<String> {
     let mut warnings = Vec::new();
     for change in history.changes(old, new) {
@@ -122,6 +125,7 @@ fn changes(old: &Config, new: &Config) -> Vec<Change> {
     )
 }
 
+/// Whether a change of this kind can hide existing records, so that a reload must refuse it.
 const fn is_refused(kind: Kind) -> bool {
     match kind {
         Kind::Store | Kind::Scope | Kind::Namespace | Kind::Key | Kind::HashKey | Kind::Unknown => {
@@ -137,7 +141,7 @@ const fn is_refused(kind: Kind) -> bool {
     }
 }
 
-/// What `new` needs that an Envoy which started with `first` doesn't have.
+/// Names a setting of `new` that needs a restart of an Envoy which started with `first`, if any.
 fn fixed_setting(first: &Config, new: &Config) -> Option<&'static str> {
     let timeout = |config: &Config| config.redis().map(|redis| redis.timeout);
     if timeout(first) != timeout(new) {

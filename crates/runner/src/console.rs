@@ -39,6 +39,7 @@ impl ReservedConsole {
         Ok(Self { listener, records })
     }
 
+    /// Starts the console on its own thread, and waits until it serves or has failed.
     pub fn open(self, plugin: &Plugin, admin: Admin, audit: WriteAudit) -> io::Result<Console> {
         let Self {
             listener,
@@ -71,6 +72,8 @@ impl ReservedConsole {
         let url = listener.url.clone();
         let (open, closed) = oneshot::channel();
         let (started_tx, started_rx) = mpsc::channel();
+        // The console first polls this future when it serves. If it fails before that, the sender
+        // is dropped, and `recv` below fails.
         let stop = async move {
             let _ = started_tx.send(());
             closed.await

@@ -9,7 +9,8 @@ use idempotency_store_service::Local;
 use crate::error::Error;
 use crate::plugin::Plugin;
 
-/// All that was acknowledged is safe without an orderly end.
+/// How long a drop waits for the database to close. Acknowledged writes are safe even if it
+/// doesn't.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct Database {
@@ -27,6 +28,7 @@ pub struct Database {
 }
 
 impl Database {
+    /// Opens or creates the database, notes the configuration in it, and reads the earlier ones.
     pub(crate) fn open(
         options: &idempotency_options::Database,
         plugin: &Plugin,
@@ -39,7 +41,7 @@ impl Database {
             risks,
         } = location.serve(Purpose::Run, size_limit)?;
 
-        // A store that takes no write says so itself.
+        // An error is ignored here, because a store that can't be written is reported as an outage.
         let earlier = location
             .follow_configuration(&plugin.json)
             .unwrap_or_default();
@@ -65,6 +67,8 @@ impl Database {
             .unwrap_or_default()
     }
 
+    /// Starts the store service for Envoy on a Unix socket. Returns `None` if the database is
+    /// closed.
     pub(crate) fn serve(&self, socket: &Path) -> Result<Option<Local>, Error> {
         let Some(engine) = self.engine.clone() else {
             return Ok(None);

@@ -152,6 +152,7 @@ fn end_with_parent(command: &mut Command) {
 #[cfg(not(target_os = "linux"))]
 fn end_with_parent(_: &mut Command) {}
 
+/// Starts a thread that sends each line of `output` to `sender`, wrapped by `kind`.
 fn forward(output: impl Read + Send + 'static, kind: fn(String) -> Line, sender: SyncSender<Line>) {
     std::thread::spawn(move || {
         for bytes in BufReader::new(output).split(b'\n').map_while(Result::ok) {

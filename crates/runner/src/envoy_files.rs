@@ -146,7 +146,8 @@ impl EnvoyFiles {
         self.write(&format!("{RENEWALS}/latest"), "")
     }
 
-    /// Moves the file into its place, which is what makes Envoy read it again.
+    /// Writes a file of the folder by renaming a draft, because only a rename makes Envoy read it
+    /// again.
     fn write(&self, name: &str, content: impl AsRef<[u8]>) -> Result<(), Error> {
         let draft = self.path("draft");
         let written =
@@ -164,7 +165,8 @@ fn temp_parent() -> PathBuf {
     parent
 }
 
-/// The part of Envoy's configuration that stays the same while Envoy runs.
+/// Collects the part of Envoy's configuration that stays the same while Envoy runs. It also raises
+/// the limit of open files, from which the limit of connections follows.
 fn describe(setup: &Setup<'_>, plugin: &Plugin, envoy: &Path, folder: &Path) -> Run {
     let proxy = &setup.options.proxy;
     Run {
@@ -178,7 +180,8 @@ fn describe(setup: &Setup<'_>, plugin: &Plugin, envoy: &Path, folder: &Path) -> 
             audiences: tokens.audiences.clone(),
             clients: tokens.clients.clone(),
             clock_skew: tokens.clock_skew,
-            // The configuration was refused without one.
+            // This can't fail here: a configuration without a usable key was refused when it was
+            // loaded.
             metadata_key: metadata_key(&plugin.config).unwrap_or_default().to_owned(),
         }),
         is_transparent: proxy.is_transparent,

@@ -64,7 +64,8 @@ struct Setup<'a> {
     probes: Option<Probes>,
 }
 
-/// Returns when Envoy has ended. Call it on the main thread, which Envoy never outlives.
+/// Starts Envoy with the filter, and supervises it until it has ended. Call it on the main thread,
+/// which Envoy never outlives.
 pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
     let proxy = &options.proxy;
     let mut settings = options.settings.clone();

@@ -84,7 +84,8 @@ pub fn unavailable(option: &str, address: SocketAddr, error: &io::Error) -> Erro
     })
 }
 
-/// Binds the address without listening, or a client that waits for the port would get a connection that ends at once.
+/// Fails if the address can't be bound. It doesn't listen, or a client that waits for the port
+/// would get a connection that ends at once.
 fn check_bind(option: &str, address: SocketAddr) -> Result<(), Error> {
     let socket = if address.is_ipv4() {
         TcpSocket::new_v4()

@@ -27,6 +27,8 @@ pub struct Plugin {
 }
 
 impl Plugin {
+    /// Completes the file's configuration with the settings of `run`, checks it, and works out the
+    /// time limits.
     pub fn load(file: &File, setup: &Setup<'_>) -> Result<Self, Error> {
         let source = file.plugin(None)?;
         let has_file = setup.options.config_path.is_some();
@@ -80,7 +82,8 @@ impl Plugin {
         self.max_request_time(client_limit(&self.config).map(|(limit, _)| limit))
     }
 
-    /// A request may wait for another one, and then run itself: inline, or detached for this long.
+    /// Returns the longest time that a request can take, with a margin: it may wait for another
+    /// one, and then run itself, inline or for the time in `detached`.
     fn max_request_time(&self, detached: Option<Duration>) -> Duration {
         let waiting = self
             .config
@@ -107,7 +110,8 @@ fn check_environment(config: &Config, file: &File) -> Result<(), Error> {
     Ok(())
 }
 
-/// Without a file, a warning names the flag in place of the setting.
+/// Formats a warning about the configuration. Without a file, a warning names the flag in place of
+/// the setting.
 fn warning_text(warning: &ConfigWarning, config: &Config, has_file: bool) -> String {
     if has_file || warning.path.as_str() != "defaults.labels" {
         return warning.to_string();

@@ -34,6 +34,7 @@ impl Probes {
             .map_err(|error| network::unavailable("--admin-listen", address, &error))
     }
 
+    /// Opens the port, and starts the thread that answers the probes.
     fn serve(address: SocketAddr) -> io::Result<Self> {
         let listener = TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
@@ -72,7 +73,8 @@ impl Probes {
 }
 
 impl Probed for State {
-    /// As in the store service, a later outage of the store or the issuer is no reason.
+    /// Returns why `/readyz` fails, if it does. As in the store service, a later outage of the
+    /// store or the issuer is no reason.
     fn unreadiness(&self) -> Option<&'static str> {
         if self.is_stopping.load(Ordering::Relaxed) {
             return Some("stopping");

@@ -19,7 +19,8 @@ pub struct Records {
 }
 
 impl Records {
-    /// `option` is the flag that needs the records.
+    /// Picks the store in which the records can be read, and fails if they are in Envoy's memory.
+    /// `option` is the flag that needs them, for that error.
     pub fn find(
         option: &str,
         redis: Option<&Redis>,

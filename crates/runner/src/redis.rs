@@ -31,7 +31,8 @@ pub struct Redis {
 struct Info(String);
 
 impl Redis {
-    /// Checks that the filter can work with Redis.
+    /// Connects to Redis, checks that the filter can work with it, and reads its topology, its
+    /// memory limit and the ways in which it can lose records.
     pub(crate) fn connect(login: RedisLogin) -> Result<Self, Error> {
         let RedisLogin {
             address,
@@ -114,6 +115,7 @@ impl Info {
     }
 }
 
+/// Fails unless the user may run Lua scripts on this node.
 fn check_scripts(node: &mut Node) -> Result<(), Error> {
     if let Err(error) = node.query::<i64>(redis::cmd("EVAL").arg("return 1").arg(0)) {
         // ElastiCache Serverless refuses a script without a key.
@@ -141,6 +143,7 @@ fn names<'a>(seed: &Address, shards: impl Iterator<Item = &'a Shard>) -> Vec<Add
         .collect()
 }
 
+/// Lists the ways in which this node can lose records: eviction, no AOF, or an old version.
 fn find_risks(node: &mut Node, memory: &Info) -> Vec<String> {
     let mut risks = Vec::new();
 

@@ -36,7 +36,8 @@ impl Signals {
     }
 }
 
-/// Under `nohup`, a closed terminal must not stop the command.
+/// Returns the signals that ask for a stop. `SIGHUP` is left out if it is ignored: under `nohup`, a
+/// closed terminal must not stop the command.
 fn stop_signals() -> impl Iterator<Item = libc::c_int> {
     let hangup = (!is_ignored(SIGHUP)).then_some(SIGHUP);
     [SIGINT, SIGQUIT, SIGTERM].into_iter().chain(hangup)

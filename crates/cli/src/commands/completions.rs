@@ -30,9 +30,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// The command without its hidden options, which `clap_complete` would offer too.
+/// Copies the command without its hidden options, which `clap_complete` would offer too.
 fn visible(command: &Command) -> Command {
-    // The groups are left behind, and so is what refers to them.
+    // The copy has no argument groups, so the constraints that may name one are reset.
     let args = command
         .get_arguments()
         .filter(|arg| !arg.is_hide_set())

@@ -94,7 +94,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         config,
         stats,
         trace_url: args.trace_url.clone(),
-        audit: audit(args.audit_log.as_deref())?,
+        audit: audit_writer(args.audit_log.as_deref())?,
     };
 
     let token = args.token_file.as_deref().map(read_token).transpose()?;
@@ -114,7 +114,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 }
 
 async fn announce_and_wait_for_signal(url: &str, output: &Output) {
-    // Once the address is known, a signal must end the console in order.
+    // Registered before the address is printed, so that a signal after that stops the console
+    // cleanly.
     let kinds = [
         SignalKind::terminate(),
         SignalKind::interrupt(),
@@ -135,7 +136,8 @@ async fn announce_and_wait_for_signal(url: &str, output: &Output) {
         _ = interrupt.recv() => {}
         _ = hangup.recv() => {}
     }
-    // The wait for an audit line has no end if the reader of the output stalls.
+    // `serve` now waits for running changes to print their audit lines, which never ends if nobody
+    // reads the output. A second signal ends that wait.
     Signals::exit_at_next(Exit::Findings as i32);
 }
 
@@ -153,7 +155,9 @@ fn read_token(file: &Path) -> Result<Token, Failure> {
         .map_err(|why| Failure::usage(format!("--token-file {}: {why}", file.display())))
 }
 
-fn audit(log: Option<&Path>) -> Result<WriteAudit, Failure> {
+/// Builds the writer of audit lines, which prints each line and appends it to the file `log`. With
+/// a file, only a failure to write to the file is an error.
+fn audit_writer(log: Option<&Path>) -> Result<WriteAudit, Failure> {
     let open = |path: &Path| {
         let file = OpenOptions::new().append(true).create(true).open(path);
         file.map_err(|error| Failure::usage(format!("--audit-log {}: {error}", path.display())))
@@ -188,6 +192,7 @@ fn parse_admin(text: &str) -> Result<Url, &'static str> {
         .ok_or("expected http://HOST:PORT, such as http://127.0.0.1:9901")
 }
 
+/// Parses `--trace-url`, and appends the placeholder for the trace id if the URL has none.
 fn parse_trace_url(text: &str) -> Result<String, &'static str> {
     if !Url::parse(text).is_ok_and(|url| matches!(url.scheme(), "http" | "https")) {
         return Err(

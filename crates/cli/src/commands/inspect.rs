@@ -93,7 +93,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// The records that fit, oldest first.
+/// Searches for the records that fit `--find` and `--rule`, and prints what could not be searched.
+/// Returns them oldest first.
 fn search(args: &Args, source: &source::Source) -> Result<(Vec<Found>, Searched), Failure> {
     // Reading the settings refuses an unknown rule.
     args.target.settings(source)?;

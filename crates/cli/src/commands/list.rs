@@ -164,6 +164,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
+/// Lists the records that fit `--find`, and reports what could not be searched.
 fn search(
     args: &Args,
     source: &Source,
@@ -202,6 +203,7 @@ struct Listing {
 }
 
 impl Listing {
+    /// Counts a record, and keeps it for the list or adds it to its group of the summary.
     fn add(&mut self, args: &Args, record: Found) {
         self.listed += 1;
         if args.summary {
@@ -219,10 +221,12 @@ impl Listing {
         if let Some(limit) = args.limit
             && self.found.len() > limit.saturating_mul(2).saturating_add(1_000)
         {
-            args.order(&mut self.found);
+            args.sort_and_limit(&mut self.found);
         }
     }
 
+    /// Prints the records or their summary in the chosen format. Except with `--object`, the totals
+    /// follow on standard error.
     fn print(
         &mut self,
         args: &Args,
@@ -230,7 +234,7 @@ impl Listing {
         searched: Option<&Searched>,
         output: &Output,
     ) {
-        args.order(&mut self.found);
+        args.sort_and_limit(&mut self.found);
         let Self {
             found,
             groups,
@@ -296,6 +300,8 @@ struct Group {
 }
 
 impl Args {
+    /// Finds the store and the rules. If the flags name both the store and the key prefix, and
+    /// there is no `--find`, a configuration that can't be loaded is ignored.
     fn source(&self, output: &Output) -> Result<Source, Failure> {
         let mut wanted = source::Wanted {
             path: self.config.as_deref(),
@@ -315,7 +321,8 @@ impl Args {
         })
     }
 
-    /// What the store keys of the wanted records begin with.
+    /// Parses `SHORT_ID` into the digits with which the wanted store keys begin. Empty if none is
+    /// given.
     fn beginning(&self, prefix: &str) -> Result<String, Failure> {
         let Some(digits) = &self.digits else {
             return Ok(String::new());
@@ -331,6 +338,7 @@ impl Args {
         Ok(whole.to_ascii_lowercase())
     }
 
+    /// Whether the scan may skip completed records, which lets it use an index of the open ones.
     fn wants_only_open(&self) -> bool {
         if !self.reason.is_empty() {
             return true;
@@ -360,7 +368,7 @@ impl Args {
     }
 
     /// Sorts the records for display and applies the limit.
-    fn order(&self, found: &mut Vec<Found>) {
+    fn sort_and_limit(&self, found: &mut Vec<Found>) {
         found.sort_by(|a, b| (a.created_ms, &a.redis_key).cmp(&(b.created_ms, &b.redis_key)));
         if self.newest {
             found.reverse();
@@ -369,6 +377,7 @@ impl Args {
     }
 }
 
+/// Formats the table of `--summary`.
 fn summary(groups: &Groups) -> String {
     let width = groups
         .keys()

@@ -53,7 +53,8 @@ fn print() -> io::Result<()> {
     stdout.write_all(MODULE).and_then(|()| stdout.flush())
 }
 
-/// Replaces `file` in one step, so that an Envoy that starts meanwhile never reads half a module.
+/// Writes the module to `file`, unless that holds something else. The file is replaced in one step,
+/// so that an Envoy that starts meanwhile never reads half a module.
 fn write(file: &Path) -> io::Result<()> {
     let file = fs::canonicalize(file).or_else(|_| std::path::absolute(file))?;
     if file.exists() && !is_replaceable(&file)? {

@@ -69,6 +69,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 
     let keys = args.target.keys(&source, args.change.is_unseen(), output)?;
     let mut records = source.open()?;
+    // No rule was chosen, so the records must say which one the response is for.
     if answer.is_none()
         && !args.release
         && let Some(settings) = &settings
@@ -135,7 +136,7 @@ fn check_stdin(args: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The reason to refuse a record that belongs to another rule than `rule`.
+/// Returns the reason to refuse the record if it belongs to another rule than `rule`.
 fn rule_mismatch(found: &Found, rule: &Rule, settings: &target::Settings) -> Option<String> {
     // Any rule may stand in for one that the configuration no longer has.
     let record_rule = settings.rule_named(&found.rule)?;
@@ -173,7 +174,8 @@ fn answer_fields(answer: &Answer) -> Value {
     fields
 }
 
-/// The one rule that the records name.
+/// Reads the records, and returns the rule that they all name. Fails unless there is exactly one,
+/// and the configuration has it.
 fn rule_of_records<'a>(
     settings: &'a target::Settings,
     keys: &Keys,

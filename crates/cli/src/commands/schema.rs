@@ -36,6 +36,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
+/// Builds the JSON Schema of the whole plugin configuration.
 fn schema() -> Value {
     let mut root = object(&settings(), Members::Any);
 
@@ -69,7 +70,7 @@ fn schema() -> Value {
     root
 }
 
-/// The options of `idempotency run`, with the help of their flags.
+/// Builds the schema of the field `run`, with the help texts of the flags as descriptions.
 fn run_section() -> Value {
     let command = Cli::command();
     let mut properties = Map::new();
@@ -161,12 +162,16 @@ fn object(settings: &[Setting], members: Members) -> Value {
 /// Builds the annotated schema of a setting.
 fn setting_schema(setting: &Setting) -> Value {
     let mut value = kind_schema(&setting.kind);
-    let mut description = plain(setting.description);
+    let mut description = strip_markdown(setting.description);
     if matches!(
         setting.kind,
         Kind::Duration(..) | Kind::Words(_) | Kind::Text { .. }
     ) {
-        let _ = write!(description, " Allowed: {}", plain(&allowed(&setting.kind)));
+        let _ = write!(
+            description,
+            " Allowed: {}",
+            strip_markdown(&allowed(&setting.kind))
+        );
     }
     extend(&mut value, json!({ "description": description }));
 
@@ -179,6 +184,7 @@ fn setting_schema(setting: &Setting) -> Value {
     value
 }
 
+/// Builds the schema for the values of one kind of setting.
 fn kind_schema(kind: &Kind) -> Value {
     match kind {
         Kind::Boolean => json!({ "type": "boolean" }),
@@ -197,6 +203,7 @@ fn kind_schema(kind: &Kind) -> Value {
             if !words.contains(&json!("off")) {
                 return json!({ "type": "string", "enum": words });
             }
+            // YAML 1.1 reads an unquoted `off` as `false`.
             words.push(json!(false));
             json!({ "type": ["string", "boolean"], "enum": words })
         }
@@ -241,7 +248,7 @@ fn number(range: &RangeInclusive<u64>, pattern: &str) -> Value {
 }
 
 /// Converts Markdown to plain text.
-fn plain(markdown: &str) -> String {
+fn strip_markdown(markdown: &str) -> String {
     let mut text = String::new();
     let mut rest = markdown.trim();
     while let Some((before, link)) = rest.split_once('[')
@@ -256,7 +263,7 @@ fn plain(markdown: &str) -> String {
     text.replace("**", "").replace("<br>", " ")
 }
 
-/// The tables of the settings, each between its marker comments.
+/// Renders the Markdown tables of the settings, each between its marker comments.
 fn reference() -> String {
     let top = settings();
     let rule = nested_settings(&top, "rules");
@@ -359,6 +366,8 @@ const TERMS: [(&str, &str); 2] = [
     ),
 ];
 
+/// Appends a table row for each setting, and for its nested settings unless they are listed
+/// elsewhere. `parent` is the prefix of their names, such as `key.`.
 fn add_rows(settings: &[Setting], parent: &str, text: &mut String) {
     for setting in settings {
         let name = format!("{parent}{}", setting.name);

@@ -93,7 +93,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// The usual soft limit of 1,024 files is below the bound for connections.
+/// Raises the limit of open files to the hard limit. The usual 1,024 are fewer than the connections
+/// that the service allows.
 fn raise_open_file_limit() {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
@@ -101,6 +102,7 @@ fn raise_open_file_limit() {
 }
 
 impl Args {
+    /// Opens the Redis or the database that the options name, and logs a database's risks.
     fn open(&self, output: &Output) -> Result<Store, Failure> {
         let settings =
             resolved::Settings::resolve(&Given::from(&self.store), None, Client::Service)?;
@@ -145,6 +147,8 @@ impl Args {
         Ok(Store::Database(opened.engine))
     }
 
+    /// Reads the accepted tokens from the environment. Fails if there is none for an address that
+    /// other machines reach, unless `--no-token` is given.
     fn tokens(&self) -> Result<Vec<Token>, Failure> {
         let mut tokens = Vec::new();
         for name in [TOKEN, SECOND_TOKEN] {
@@ -174,6 +178,7 @@ impl Args {
     }
 }
 
+/// Parses a duration. Unlike the parser of the other options, it accepts zero.
 fn parse_drain_time(text: &str) -> Result<Duration, String> {
     match idempotency::config::parse_duration(text) {
         Some(duration) => Ok(duration),

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use idempotency_manifest::limits;
 use idempotency_options::{ConfigFile, Endpoint, Settings, parse_local};
+use idempotency_records::store::Store;
 use idempotency_runner::Signals;
 use idempotency_settle::{Client, Metrics, Options, Secret, Settler};
 use idempotency_store_service::serve_probes;
@@ -54,7 +55,7 @@ pub struct Args {
     source: source::Args,
 }
 
-/// The configuration's file, and what it has said last.
+/// The configuration file, with the bytes that it had when it was last read.
 struct WatchedConfig<'a> {
     path: &'a Path,
     filter: Option<&'a str>,
@@ -62,6 +63,7 @@ struct WatchedConfig<'a> {
     bytes: Option<Vec<u8>>,
 }
 
+/// Starts the settler, and passes it each change of the configuration until a signal arrives.
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let invalid_url = |why: String| Failure::usage(format!("--url: {why}"));
     let endpoint = Endpoint::parse(&args.url).map_err(|why| invalid_url(why.to_owned()))?;
@@ -109,19 +111,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         .transpose()?;
     let signals = Signals::register()?;
 
-    let started = if output.json {
-        let admin = admin.map(|address| address.to_string());
-        let event =
-            json!({ "event": "settle", "url": endpoint.to_string(), "admin_listen": admin });
-        format!("{event}\n")
-    } else {
-        let admin = admin.map(|address| format!("The metrics are at http://{address}/metrics\n"));
-        format!(
-            "Asking {endpoint} about the unresolved records in {}\n{}",
-            source.store.name(),
-            admin.unwrap_or_default()
-        )
-    };
+    let message = start_message(&endpoint, &source.store, admin, output);
     let warner = output.clone();
     let options = Options {
         store: source.store,
@@ -132,39 +122,74 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         warn: Box::new(move |text| warner.warn(text)),
     };
 
-    // The lock keeps an audit line behind the first one.
+    // Hold the lock, so that the settler can't print an audit line before the start-up message.
     let stdout = io::stdout().lock();
     let settler = Settler::start(options).map_err(Failure::usage)?;
-    output.print(&started);
+    output.print(&message);
     drop(stdout);
 
-    runtime.block_on(async {
-        let mut reload = interval(RELOAD_INTERVAL);
-        while !settler.has_ended() {
-            if signals.take() {
-                return Ok(());
-            }
-            tokio::select! {
-                () = sleep(POLL_INTERVAL) => {}
-                _ = reload.tick() => file.pass_change_to(&settler, output),
-            }
-        }
-        Err(Failure::findings(
-            "its work has ended unexpectedly".to_owned(),
-        ))
-    })?;
+    runtime.block_on(watch_until_signal(&mut file, &settler, &signals, output))?;
 
-    // The wait for an audit line has no end if the reader of the output stalls.
+    // Dropping `settler` at the return joins its thread, which blocks for ever on an audit line if
+    // nobody reads the output. A second signal ends that wait.
     Signals::exit_at_next(Exit::Findings as i32);
     Ok(Exit::Ok)
 }
 
+/// Formats the start-up message, as text or as a JSON event.
+fn start_message(
+    endpoint: &Endpoint,
+    store: &Store,
+    admin: Option<SocketAddr>,
+    output: &Output,
+) -> String {
+    if output.json {
+        let admin = admin.map(|address| address.to_string());
+        let event =
+            json!({ "event": "settle", "url": endpoint.to_string(), "admin_listen": admin });
+        format!("{event}\n")
+    } else {
+        let admin = admin.map(|address| format!("The metrics are at http://{address}/metrics\n"));
+        format!(
+            "Asking {endpoint} about the unresolved records in {}\n{}",
+            store.name(),
+            admin.unwrap_or_default()
+        )
+    }
+}
+
+/// Passes each change of the configuration to the settler, until a signal arrives. Fails if the
+/// settler ends first.
+async fn watch_until_signal(
+    file: &mut WatchedConfig<'_>,
+    settler: &Settler,
+    signals: &Signals,
+    output: &Output,
+) -> Result<(), Failure> {
+    let mut reload = interval(RELOAD_INTERVAL);
+    while !settler.has_ended() {
+        if signals.take() {
+            return Ok(());
+        }
+        tokio::select! {
+            () = sleep(POLL_INTERVAL) => {}
+            _ = reload.tick() => file.pass_change_to(settler, output),
+        }
+    }
+    Err(Failure::findings(
+        "its work has ended unexpectedly".to_owned(),
+    ))
+}
+
 impl WatchedConfig<'_> {
+    /// Reads and checks the file, and returns the filter's configuration as JSON.
     fn load(&self) -> Result<String, Failure> {
         let file = ConfigFile::read(self.path, self.filter)?;
         Ok(self.settings.load(&file)?.json)
     }
 
+    /// Gives the settler the configuration if the file has changed. An invalid one only gets a
+    /// warning.
     fn pass_change_to(&mut self, settler: &Settler, output: &Output) {
         let bytes = limits::read(self.path).ok();
         if bytes == self.bytes {
@@ -179,6 +204,7 @@ impl WatchedConfig<'_> {
     }
 }
 
+/// Serves the probes and the metrics on `address`, and returns the address that was bound.
 async fn listen(address: SocketAddr, metrics: &Arc<Metrics>) -> Result<SocketAddr, Failure> {
     let failure = |error| Failure::usage(format!("--admin-listen {address}: {error}"));
     let listener = TcpListener::bind(address).await.map_err(failure)?;

@@ -88,6 +88,7 @@ fn explain_code(code: &str, output: &Output) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
+/// Validates the files, and prints the findings.
 fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let store = StoreArgs::from_addresses(args.store.clone(), args.redis.clone());
     let flag_settings = Settings::resolve(&Given::from(&store), None, Client::Envoy)?;
@@ -111,6 +112,8 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
     // These warnings are about the command line, so they are no findings that could fail a check of the file.
     let mut warnings = BTreeSet::new();
     let mut is_store_used = false;
+    // The callback completes a plugin configuration as `run` would, if the file has the field `run`
+    // or a flag names a store.
     let validation = validate_with(&options, &mut |file, plugin| {
         is_store_used = true;
         let settings = match RunSection::read(plugin, &file.name) {
@@ -146,7 +149,8 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
     })
 }
 
-/// The settings that `run` would have with this section, after the checks that need no server.
+/// Resolves the settings that `run` would have with this section, and makes the checks that need no
+/// server.
 fn under_run(
     run: &RunSection,
     plugin: &Plugin,

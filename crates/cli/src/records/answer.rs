@@ -55,6 +55,7 @@ pub struct Args {
 }
 
 impl Args {
+    /// Builds the response that the options describe, and checks it against the rule.
     pub fn answer(&self, rule: &Rc<Rule>) -> Result<Answer, Failure> {
         // This refusal has its own exit code, and comes before any error in the options.
         Answer::check_rule(rule)?;

@@ -29,7 +29,9 @@ struct Name {
 }
 
 impl Name {
-    /// A row of a table has one record, in its first column. Other lines may be a list of records.
+    /// Extracts the names of records from a line: the `redis_key` of a JSON object, all words of a
+    /// list of records, or else the first word, as in a row of a table. Fails if another word of
+    /// such a row looks like a record too.
     fn parse(line: &str, key_prefix: &str) -> Result<Vec<Self>, Failure> {
         let json = serde_json::from_str::<serde_json::Value>(line).ok();
         if let Some(record) = &json
@@ -61,19 +63,22 @@ impl Name {
         Ok(vec![Self::new(first, key_prefix, false)])
     }
 
-    /// Digits stand for a record only `in_list`, since a count in the first column of a table looks like them.
+    /// Reads one word as a name. Bare digits count as a short ID only if `in_list` is set, because
+    /// a count in the first column of a table looks the same.
     fn new(text: &str, key_prefix: &str, in_list: bool) -> Self {
         let word = pasted(text);
-        let is_meant = word != text || (in_list && word.len() >= LOGGED_DIGITS);
+        let may_be_short_id = word != text || (in_list && word.len() >= LOGGED_DIGITS);
         let beginning = shortened(&[key_prefix, word].concat(), key_prefix);
         Self {
             word: word.to_owned(),
-            beginning: if is_meant { beginning } else { None },
+            beginning: if may_be_short_id { beginning } else { None },
         }
     }
 }
 
-/// The keys that the lines name. A line that fits no record is kept, and gets its warning when it is read.
+/// Resolves the lines of standard input into keys, each once, and completes short IDs with one
+/// scan. An ambiguous ID is skipped with a warning. A name that fits no record is kept, and gets
+/// its warning when it is read.
 pub fn keys(lines: &str, source: &Source, output: &Output) -> Result<Keys, Failure> {
     let key_prefix = source.key_prefix();
     let mut names = Vec::new();

@@ -71,7 +71,8 @@ pub struct Job<'a> {
     pub rules: Option<&'a Rules>,
 }
 
-/// Changes each record in `keys` after one confirmation.
+/// Shows the records in `keys`, asks for one confirmation, and changes each. In a batch, a record
+/// that can't be changed is skipped with a warning, unless the store is unreachable.
 pub fn run(
     args: &Args,
     job: &Job<'_>,
@@ -194,6 +195,7 @@ fn read(
     }
 }
 
+/// Prints that a record was changed. In text, a batch only gets its total at the end.
 fn report(args: &Args, job: &Job<'_>, found: &Found, is_batch: bool, output: &Output) {
     if output.json {
         let mut line = json!({ "done": job.change.done(), "by": args.by, "note": args.note, "was": show::to_json(found, false) });

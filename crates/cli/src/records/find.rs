@@ -39,7 +39,9 @@ impl Args {
         !self.find.is_empty()
     }
 
-    /// Calls `take` once for each wanted record that fits, with its labels revealed and without its response.
+    /// Searches the store for `--find`: it reads the keys that can be computed from the values, and
+    /// then scans if needed. Calls `take` once for each wanted record that fits, with its labels
+    /// revealed and without its response.
     pub fn search(
         &self,
         source: &Source,

@@ -68,7 +68,8 @@ pub fn completions<'a>(
     Ok(found)
 }
 
-/// Like [`scan`], but reads only the wanted keys.
+/// Scans the selection, and calls `take` once for each record whose key `is_wanted` accepts. Other
+/// records are not read.
 pub fn scan_where(
     records: Box<dyn Records>,
     selection: Selection<'_>,

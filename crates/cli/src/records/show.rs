@@ -167,6 +167,7 @@ fn write_resolution(out: &mut String, resolved: &Resolved) {
     }
 }
 
+/// Writes the stored response, or why it can't be shown.
 fn write_response(out: &mut String, found: &Found, show_body: bool) {
     let Some(stored) = &found.response else {
         return;
@@ -214,7 +215,8 @@ fn labels(found: &Found) -> Vec<String> {
     lines
 }
 
-/// Quotes a value that could pass for several labels, or for an escape.
+/// Formats a label as `NAME=VALUE`. It quotes a value that could pass for several labels, or for an
+/// escape.
 fn pair(name: &str, value: &str) -> String {
     if value.contains(|c: char| c.is_whitespace() || matches!(c, '"' | '\\')) {
         plain::text(&format!("{name}={}", json!(value)))
@@ -240,7 +242,8 @@ pub fn state(state: &State) -> String {
     }
 }
 
-/// Formats one line per record: `--redis-key -` takes the first word of a line, which no client may choose.
+/// Formats a table with one line per record. The key must come first: `--redis-key -` takes the
+/// first word of a line, so that must be nothing that a client can choose.
 pub fn table(records: &[Found]) -> String {
     let widest = |width: fn(&Found) -> usize| records.iter().map(width).max().unwrap_or_default();
     let key_width = widest(|found| found.redis_key.len());
@@ -287,14 +290,14 @@ fn visible_state_len(found: &Found) -> usize {
         .sum()
 }
 
-/// What tells people which request it was.
+/// Formats the labels and the request id, by which people recognise the request.
 fn request(found: &Found) -> String {
     let mut words = labels(found);
     words.extend(non_empty(&found.request).map(|id| pair("request_id", id)));
     words.join(" ")
 }
 
-/// Shows only the largest unit, to keep the table narrow.
+/// Formats a duration in a single unit, to keep the table narrow: the largest that fits twice.
 pub fn coarse(span: Duration) -> String {
     let seconds = span.as_secs();
     for (unit, length) in [("d", 86_400), ("h", 3_600), ("m", 60)] {

@@ -75,7 +75,8 @@ impl Args {
             .map(pasted)
     }
 
-    /// `is_needed` says that another option needs the configuration.
+    /// Says which configuration to load, and whether these options need one. `is_needed` says that
+    /// another option does.
     pub fn wanted(&self, is_needed: bool) -> Wanted<'_> {
         let names_caller = !self.scope.is_empty() || !self.scope_file.is_empty();
         let is_needed = is_needed || names_caller || self.rule.is_some() || self.key.is_some();
@@ -94,7 +95,8 @@ impl Args {
         self.redis_key() == Some("-")
     }
 
-    /// The selected records: one, or those on standard input.
+    /// Returns the keys of the selected records: one, or those on standard input. With `is_unseen`,
+    /// nobody reviews them before the change, so a short number is refused as a name.
     pub fn keys(&self, source: &Source, is_unseen: bool, output: &Output) -> Result<Keys, Failure> {
         if is_unseen && let Some(number) = self.short_number() {
             return Err(Failure::usage(format!(
@@ -124,7 +126,8 @@ impl Args {
         })
     }
 
-    /// The selected record. This queries the store only to complete a shortened key.
+    /// Returns the key of the selected record. This queries the store only to complete a shortened
+    /// key.
     pub fn key(&self, source: &Source) -> Result<String, Failure> {
         let settings = self.settings(source)?;
         if let Some(key) = self.redis_key()
@@ -135,6 +138,7 @@ impl Args {
         self.locate(settings)
     }
 
+    /// Returns the key that was given whole, or derives it from the rule, `--scope` and `--key`.
     fn locate(&self, settings: Option<Settings>) -> Result<String, Failure> {
         if let Some(redis_key) = self.redis_key() {
             if let Some(settings) = &settings
@@ -169,7 +173,8 @@ impl Args {
         Ok([&*settings.redis.key_prefix, &store_key].concat())
     }
 
-    /// What the configuration says, if there is one.
+    /// Returns the configuration's settings with the chosen rule, or `None` without a
+    /// configuration. Fails if `--rule` is unknown, or if `--key` needs it.
     pub fn settings(&self, source: &Source) -> Result<Option<Settings>, Failure> {
         let Some(Rules {
             path: file,
@@ -210,7 +215,8 @@ impl Args {
         }))
     }
 
-    /// The values that the original request had.
+    /// Matches each `--scope` and `--scope-file` to a part of the rule's scope, and collects the
+    /// values.
     fn caller_values(&self, rule: &Rule) -> Result<CallerValues, Failure> {
         let mut missing_parts = caller_parts(rule);
         let mut caller = CallerValues::default();
@@ -313,6 +319,7 @@ fn needed(rule: &Rule) -> Vec<String> {
     }
 }
 
+/// Parses `NAME=VALUE` or `NAME:TYPE=VALUE`. Returns `None` unless the argument has this name.
 fn parse_scope_argument<'a>(name: &str, argument: &'a str) -> Option<(ValueKind, &'a str)> {
     let (given_name, rest) = argument.split_at_checked(name.len())?;
     if !given_name.eq_ignore_ascii_case(name) {

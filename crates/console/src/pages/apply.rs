@@ -26,6 +26,8 @@ pub enum Outcome {
     Unconfirmed(Notice),
 }
 
+/// Applies a change to the store. Unless it is certain that nothing was changed, it also lists the
+/// decision and writes the audit line.
 pub fn change(
     console: &Console,
     records: &mut dyn Records,
@@ -39,7 +41,7 @@ pub fn change(
             ErrorKind::Invalid | ErrorKind::Refused | ErrorKind::Changed => {
                 return Outcome::Refused(error.clone());
             }
-            // A script can be stopped after its first write.
+            // Redis can deny a script's command after its first write, so read the record again.
             ErrorKind::Denied if is_intact(records, found) => {
                 let text = if error.is_unconfirmed {
                     format!("{}. Nothing was changed", error.message)
@@ -90,6 +92,7 @@ pub fn change(
     }
 }
 
+/// Reads the record again, and returns whether its state, attempt and owner are still the same.
 fn is_intact(records: &mut dyn Records, found: &Found) -> bool {
     let now = records.read(&found.redis_key).ok().flatten();
     now.is_some_and(|now| fence::seen(&now) == fence::seen(found))

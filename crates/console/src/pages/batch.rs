@@ -75,6 +75,7 @@ pub fn preview(console: &Console, batch: &Batch) -> Page {
     render_preview(console, batch, None)
 }
 
+/// Releases the chosen records one by one, and renders the results.
 pub fn apply(console: &Console, batch: &Batch) -> Page {
     let signature = match batch.fields.signature() {
         Ok(signature) => signature,
@@ -82,7 +83,8 @@ pub fn apply(console: &Console, batch: &Batch) -> Page {
     };
     let mut reader = Reader::open(console)?;
 
-    // What stops one release would stop the next, after another time-out, or leave it without its audit line.
+    // The first failure ends the batch. The next release would likely fail too, after another
+    // timeout, or would also lack its audit line.
     let mut failure = None;
     let mut entries = Vec::new();
     for (digits, seen) in &batch.chosen {
@@ -121,6 +123,7 @@ pub fn apply(console: &Console, batch: &Batch) -> Page {
     Ok(render(page.notice.status, &page))
 }
 
+/// Reads the chosen records again, and renders which of them can still be released.
 fn render_preview(console: &Console, batch: &Batch, notice: Option<Notice>) -> Page {
     let mut reader = Reader::open(console)?;
     let mut entries = Vec::new();
@@ -161,7 +164,8 @@ fn render_preview(console: &Console, batch: &Batch, notice: Option<Notice>) -> P
 }
 
 impl Batch {
-    /// A field whose name is a record's digits chooses it.
+    /// Parses the form, and checks its CSRF token and the number of records. Each chosen record is
+    /// a field named after its digits.
     pub fn of(console: &Console, form: Vec<(String, String)>) -> Result<Self, Notice> {
         let mut fields = Fields::default();
         let mut chosen = Vec::new();
@@ -244,7 +248,8 @@ impl<'a> Reader<'a> {
         Ok(found)
     }
 
-    /// Notes in `entry` what has become of it. An error ends the batch.
+    /// Releases one record if it is still as the operator has `seen` it, and updates `entry` and
+    /// the surveys. An error ends the batch.
     fn release(
         &mut self,
         entry: &mut Entry<'_>,

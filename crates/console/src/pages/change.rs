@@ -53,6 +53,7 @@ struct Preview<'a> {
     csrf_token: &'a str,
 }
 
+/// Renders the change for confirmation, or the form again with what is wrong.
 pub fn preview(console: &Console, digits: &str, fields: &Fields) -> Page {
     let subject = Subject::read(console, digits)?;
     let plan = match Plan::of(&subject, fields) {
@@ -93,6 +94,7 @@ pub fn edit(console: &Console, digits: &str, fields: &Fields) -> Page {
     Ok(subject.page(notice, fields))
 }
 
+/// Makes the change, updates the surveys, and renders the record as it is now.
 pub fn apply(console: &Console, digits: &str, fields: &Fields) -> Page {
     let mut subject = Subject::read(console, digits)?;
     let applied = Plan::of(&subject, fields)
@@ -109,7 +111,7 @@ pub fn apply(console: &Console, digits: &str, fields: &Fields) -> Page {
         }
     }
 
-    // What has become of the change matters more than that the store has failed since.
+    // If the record can't be read again, show the result of the change and not that error.
     let Ok(after) = after else { return Err(notice) };
     let blank = Fields::signed_by(&fields.by);
     Ok(after.page(Some(notice), if is_applied { &blank } else { fields }))
@@ -125,6 +127,7 @@ fn unchanged<'a>(subject: &'a Subject<'_>, fields: &Fields) -> Result<&'a Found,
 }
 
 impl Resolution {
+    /// Builds the response that the form describes, under the record's rule or else the chosen one.
     fn of(subject: &Subject<'_>, fields: &Fields) -> Result<Self, Error> {
         let config = subject.config.as_ref().map_err(Error::refused)?;
         let chosen_rule = || subject.rules().iter().find(|rule| rule.name == fields.rule);
@@ -152,6 +155,7 @@ impl Resolution {
 }
 
 impl<'a> Plan<'a> {
+    /// Reads the change from the form, and checks that the record is unchanged and allows it.
     fn of(subject: &Subject<'_>, fields: &'a Fields) -> Result<Self, Error> {
         let found = unchanged(subject, fields)?.clone();
         let action = match fields.action.as_str() {

@@ -89,6 +89,7 @@ impl Fields {
         ]
     }
 
+    /// Returns who makes the change and why, if both are fit for the audit line.
     pub fn signature(&self) -> Result<Signature<'_>, Error> {
         let by = self.by.trim();
         let note = self.note.trim();
@@ -107,6 +108,7 @@ impl Fields {
         Ok(Signature { by, note })
     }
 
+    /// Builds the response that the form describes, and checks it against the rule.
     pub fn answer(&self, rule: &Rc<Rule>) -> Result<Answer, Error> {
         let grpc_status = self.grpc_status(rule)?;
         let status = self.status(grpc_status)?;
@@ -125,6 +127,7 @@ impl Fields {
         Answer::of(draft, rule)
     }
 
+    /// Parses the chosen gRPC status. Returns `None` for plain HTTP.
     fn grpc_status(&self, rule: &Rule) -> Result<Option<Code>, Error> {
         if self.kind == PLAIN_HTTP || (self.kind.is_empty() && rule.grpc_calls.is_none()) {
             return Ok(None);
@@ -149,6 +152,7 @@ impl Fields {
         }
     }
 
+    /// Returns the body's bytes, decoded from base64 if that box is ticked.
     fn body(&self, grpc_status: Option<Code>) -> Result<Vec<u8>, Error> {
         let decoded = STANDARD.decode(self.body.split_whitespace().collect::<String>());
         if !self.base64.is_empty() {

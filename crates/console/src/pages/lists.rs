@@ -125,12 +125,13 @@ impl Status {
     }
 }
 
+/// Renders the overview from what its survey has found so far.
 pub fn overview(console: &Console, params: &Params) -> Page {
     let findings = console
         .surveys
         .findings(None, params.visit(), || console.config().ok());
 
-    // Otherwise a reload would start over again.
+    // Drop `again` from the address, or each reload would start another survey.
     if params.visit() == Visit::Again {
         return Ok(Redirect::to("/").into_response());
     }

@@ -111,6 +111,7 @@ fn batch_route(page: fn(&Console, &batch::Batch) -> Page) -> MethodRouter<Arc<Co
     )
 }
 
+/// Runs a page on a thread that may block, and turns a panic into an error page.
 async fn blocking(page: impl FnOnce() -> Page + Send + 'static) -> Page {
     match tokio::task::spawn_blocking(page).await {
         Ok(page) => page,

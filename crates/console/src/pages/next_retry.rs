@@ -8,7 +8,8 @@ use idempotency_records::record::{Found, State};
 use super::response::{Open, Stored};
 use super::words::duration;
 
-/// What the next retry gets. Without the record's rule, this assumes the default settings.
+/// Describes what the next retry gets. Without the record's rule, this assumes the default
+/// settings.
 pub fn describe(found: &Found, response: Option<&Stored>, rule: Option<&Rule>) -> String {
     if rule.is_some_and(|rule| rule.mode != Mode::Enforce) {
         return "It runs, because its rule is not enforced.".to_owned();
@@ -81,6 +82,7 @@ fn replay(open: &Open) -> String {
     }
 }
 
+/// Describes a refusal of the retry. `default_status` is used if the rule is not known.
 fn refusal(problem: Problem, default_status: u16, rule: Option<&Rule>) -> String {
     let status = rule.map_or(default_status, |rule| {
         problem.status(&rule.refusals.statuses)

@@ -67,6 +67,8 @@ pub fn show(console: &Console, digits: &str) -> Page {
 }
 
 impl<'a> Subject<'a> {
+    /// Reads the record with these digits and the configuration, and decrypts the labels that it
+    /// can.
     pub fn read(console: &'a Console, digits: &'a str) -> Result<Self, Notice> {
         if digits.len() != DIGITS || !is_hexadecimal(digits) {
             return Err(Notice::no_page());
@@ -102,7 +104,7 @@ impl<'a> Subject<'a> {
         self.rules().iter().find(|rule| rule.name == *name)
     }
 
-    /// The page, whose form has `fields`.
+    /// Renders the record's page, with the form filled in from `fields`.
     pub fn page(&self, notice: Option<Notice>, fields: &Fields) -> Response {
         let status = match &notice {
             Some(notice) => notice.status,
@@ -121,6 +123,7 @@ impl<'a> Subject<'a> {
         render(status, &page)
     }
 
+    /// Collects what the page shows of a record, and which changes it offers.
     fn describe<'b>(&'b self, found: &'b Found) -> Record<'b> {
         let rule = self.own_rule();
         let response = self.response(found);
@@ -155,7 +158,8 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// A sealed response stays so unless the console's environment has its key.
+    /// Decodes the stored response. An encrypted one is decrypted only if the console's environment
+    /// has its key.
     fn response(&self, found: &Found) -> Option<Stored> {
         let mut opened = found.clone();
         if let Ok(keys) = seal::keys(protect(&self.config)) {

@@ -26,6 +26,7 @@ pub struct Open {
 }
 
 impl Stored {
+    /// Decodes a stored response for display, and cuts a long body.
     pub fn of(encoded: &[u8]) -> Self {
         let inflated = inflated(encoded);
         let response = match show_response::decode(&inflated) {
@@ -51,7 +52,7 @@ impl Stored {
             .map(|body| body.chars().take(MAX_BODY_CHARACTERS).collect());
         let grpc_status = show_response::grpc_status(&response);
         let lines = show_response::lines(&response);
-        // Only gRPC can do without a body in front of its trailers.
+        // A response with trailers and an empty body can be replayed only for gRPC.
         let is_replayed = response.body.is_some_and(|body| {
             !body.is_empty() || response.trailers.is_empty() || grpc_status.is_some()
         });

@@ -30,6 +30,7 @@ struct Search<'a> {
     csrf_token: &'a str,
 }
 
+/// Renders what the search has found so far. A whole store key leads straight to its record.
 pub fn show(console: &Console, params: &Params) -> Page {
     let query = parse_query(params, &console.key_prefix).map_err(|advice| {
         Notice::new(
@@ -102,6 +103,7 @@ fn thorough_url(params: &Params) -> String {
     format!("/search?{}&all", pairs.join("&"))
 }
 
+/// Lists what the search could not look at, in words for the operator.
 fn gaps(query: &Query, findings: &Findings) -> Vec<String> {
     let is_only_open = findings.reach == Reach::Open;
     if query.clues.is_empty() {

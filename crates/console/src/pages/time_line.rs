@@ -36,21 +36,22 @@ impl Event {
     }
 }
 
+/// Builds the record's time line, from its claim to its expiry.
 pub fn events(found: &Found) -> Vec<Event> {
-    let now = found.created_ms.saturating_add(millis(found.age));
-    let mut events = vec![claim_event(found, now)];
+    let now_ms = found.created_ms.saturating_add(millis(found.age));
+    let mut events = vec![claim_event(found, now_ms)];
 
     match (&found.state, &found.resolved) {
         (State::Unreadable { why }, _) => return vec![Event::untimed("Unreadable", why)],
         (State::InFlight { remaining }, _) => {
-            let lease_end = now.saturating_add(millis(*remaining));
+            let lease_end = now_ms.saturating_add(millis(*remaining));
             let text = "Its Envoy renews it while the request runs.";
-            events.push(Event::at(lease_end, now, "The lease ends", text));
+            events.push(Event::at(lease_end, now_ms, "The lease ends", text));
         }
         (State::Abandoned { since }, _) => {
-            let lease_end = now.saturating_sub(millis(*since));
+            let lease_end = now_ms.saturating_sub(millis(*since));
             let text = format!("{ABANDONED} The request may have taken effect.");
-            events.push(Event::at(lease_end, now, "Abandoned", &text));
+            events.push(Event::at(lease_end, now_ms, "Abandoned", &text));
         }
         (State::Failed { reason }, _) => {
             let text = format!("{} The request may have taken effect.", cause(*reason));
@@ -67,12 +68,12 @@ pub fn events(found: &Found) -> Vec<Event> {
     }
 
     if let Some(left) = found.expires_in {
-        let expiry = now.saturating_add(millis(left));
+        let expiry = now_ms.saturating_add(millis(left));
         let text = format!(
             "In {}. After that, a request with this key runs.",
             duration(&left)
         );
-        events.push(Event::at(expiry, now, "Expires", &text));
+        events.push(Event::at(expiry, now_ms, "Expires", &text));
     }
     events
 }
@@ -105,7 +106,8 @@ fn resolution_event(resolved: &Resolved) -> Event {
     }
 }
 
-/// `from` has the words of a state.
+/// Explains why the outcome was unknown before a resolution. `from` is the earlier state, as
+/// `State::words` puts it.
 fn before_resolution(from: &str) -> String {
     let is_meant = |reason: &Reason| State::Failed { reason: *reason }.words() == from;
     match Reason::ALL.into_iter().find(is_meant) {

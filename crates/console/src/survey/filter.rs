@@ -23,7 +23,7 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// An error is advice for the operator.
+    /// Parses the fields of the filter's form. An error is advice for the operator.
     pub fn parse(state: &str, reason: &str, rule: &str) -> Result<Self, &'static str> {
         let state = ["", UNKNOWN]
             .into_iter()

@@ -54,7 +54,8 @@ impl Surveys {
         }
     }
 
-    /// The findings of a search so far, or without a `query` those of the overview. Only a new survey asks for the `config`.
+    /// Starts or continues the survey for `query`, or for the overview without one, and returns its
+    /// findings after a short wait. Only a new survey calls `config`.
     pub fn findings(
         &self,
         query: Option<Query>,
@@ -100,6 +101,8 @@ impl Surveys {
             .collect()
     }
 
+    /// Returns the kept survey for `query` if it can be reused, and otherwise starts a new one. The
+    /// list is in order of last use, so a full one drops its first search.
     fn survey(
         &self,
         query: Option<Query>,
@@ -124,7 +127,7 @@ impl Surveys {
             kept.remove(index).end(Progress::Dropped);
         }
 
-        // A database has an index of what the overview lists.
+        // Only Redis needs hints: a database has an index of the records that the overview lists.
         let is_slow = self.shared.store.kind() == Kind::Redis;
         let hints = match &query {
             Some(query) if is_slow => hints(&kept, query, &self.shared.key_prefix),
@@ -132,7 +135,7 @@ impl Surveys {
         };
         let survey = Survey::start(Arc::clone(&self.shared), query, config().as_ref(), hints);
 
-        // The lists of an open page don't empty for a count that nobody has asked for.
+        // During an automatic recount, an open page keeps showing the previous lists.
         if visit == Visit::Poll
             && let Some(old) = outdated
             && matches!(old.progress, Progress::Done { .. })
@@ -161,6 +164,8 @@ fn hints(surveys: &[Arc<Survey>], query: &Query, key_prefix: &str) -> Vec<String
         .collect()
 }
 
+/// Whether this visit gets the survey's findings, and doesn't start a new one. The longer a
+/// finished survey took, the longer it is reused.
 fn is_reusable(survey: &Survey, visit: Visit) -> bool {
     let findings = survey.findings();
     match (&findings.progress, visit) {

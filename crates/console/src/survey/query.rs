@@ -33,7 +33,8 @@ pub struct Query {
 }
 
 impl Query {
-    /// An error is advice for the operator.
+    /// Interprets the text of the search field. Text that names a record is searched for only as
+    /// that; other text as digits, an id and a label at once. An error is advice for the operator.
     pub fn parse(text: &str, key_prefix: &str) -> Result<Self, &'static str> {
         let word = unquoted(text);
         let prefixed_digits = match word.strip_prefix(key_prefix) {
@@ -76,7 +77,8 @@ impl Query {
             .map_or("", String::as_str)
     }
 
-    /// Whether the keys of the records tell all matches.
+    /// Whether the search is only for the beginning of a store key, so that keys alone decide a
+    /// match.
     pub const fn is_only_digits(&self) -> bool {
         self.digits.is_some() && self.id.is_none()
     }
@@ -94,7 +96,8 @@ impl Query {
             .is_some_and(|beginning| digits.starts_with(beginning))
     }
 
-    /// Whether a record has the whole text, whatever the clues say.
+    /// Whether the whole search text is the record's request id, its trace id or one of its labels.
+    /// An empty text matches every record.
     pub fn is_text_of(&self, found: &Found) -> bool {
         let is_label = |value: &String| fit(found, &[Clue::Any(value.clone())]) == Fit::Yes;
         self.text().is_empty()
@@ -123,7 +126,7 @@ impl Query {
 fn unquoted(text: &str) -> &str {
     let word =
         text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\'' | ',' | '<' | '>'));
-    // The last quote of `key="…"` has its partner inside.
+    // Trimming would take the closing quote of `key="…"`.
     if word.contains("=\"") {
         text.trim()
     } else {
@@ -140,7 +143,8 @@ fn traceparent_id(word: &str) -> Option<&str> {
     (version.len() == 2 && trace.len() == TRACE_ID_DIGITS && parent.len() == 16).then_some(trace)
 }
 
-/// The digits in a refusal or in a line of a log. There, `key=` is the store key, and not the idempotency key.
+/// Extracts a record's digits from a pasted refusal or log line. There, `key=` is the store key,
+/// and not the idempotency key. Fails if such a text names no record.
 fn named_record(text: &str) -> Result<Option<String>, &'static str> {
     const NO_RECORD: &str =
         "This names no record: the request was refused before it got one, or no rule covers it.";
@@ -179,7 +183,8 @@ fn request_id_in(problem: &str) -> Option<String> {
         .then(|| id.to_owned())
 }
 
-/// One clue for each word, but the value of a named label goes on until the next name.
+/// Splits the text into one clue for each word, but the value of a named label goes on until the
+/// next name.
 fn clues(text: &str) -> Vec<Clue> {
     let mut clues = Vec::new();
     for clue in text.split_whitespace().filter_map(Clue::parse) {

@@ -70,7 +70,8 @@ pub fn shortened(text: &str) -> String {
     text.chars().take(MAX_TEXT_CHARACTERS).collect()
 }
 
-/// The cut is marked, because a part of a value would name another request.
+/// Cuts a label to `MAX_LABEL_CHARACTERS`. The cut is marked, because a part of a value would name
+/// another request.
 fn abridged(text: &str) -> String {
     let mut characters = text.chars();
     let start: String = characters.by_ref().take(MAX_LABEL_CHARACTERS).collect();

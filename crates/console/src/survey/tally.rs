@@ -51,9 +51,11 @@ impl Shortlist {
         self.rows().any(|row| row.can_release)
     }
 
+    /// Inserts the record by its `rank`, lowest first. Beyond `limit` rows, the last one is only
+    /// counted.
     fn add(&mut self, rank: u64, found: &Found, limit: usize) {
         let digits = digits_of(found);
-        // Of many records, nearly all end here.
+        // Fast path: in a large store, nearly all records rank behind the last row of a full list.
         let is_behind = |(last, last_digits): &(u64, String)| (rank, digits) > (*last, last_digits);
         if self.rows.len() >= limit && self.rows.keys().next_back().is_some_and(is_behind) {
             self.left_out += 1;
@@ -91,7 +93,8 @@ impl Tally {
         }
     }
 
-    /// Lists a match ahead of the pass over all records, which counts the others.
+    /// Lists a match ahead of the pass over all records. It uses a copy of the search, so that the
+    /// pass doesn't count the record as a blind spot twice.
     pub fn offer(&mut self, found: &Found, query: &Query) {
         self.list(found, query, |search| search.clone().take(found));
     }
@@ -104,7 +107,8 @@ impl Tally {
             .chain(self.alike.rows())
     }
 
-    /// Puts a listed record's present state in place of its row. For any other record, it is unknown how it was counted.
+    /// Updates a listed record's row and counts after a change; `present` is `None` if it is gone.
+    /// A record that isn't listed is ignored, because it is unknown how it was counted.
     pub fn replace(&mut self, digits: &str, present: Option<&Found>, query: Option<&Query>) {
         if let Some(query) = query {
             // The record stays a match, although a resolution drops its labels.
@@ -143,6 +147,8 @@ impl Tally {
         }
     }
 
+    /// Adds the record to `listed` if it matches the query, or to `alike` if only its digits do.
+    /// `fits` tests it against the query's clues.
     fn list(&mut self, found: &Found, query: &Query, fits: impl FnOnce(&mut Search) -> bool) {
         if !query.filter.admits(&found.state, &found.rule) {
             return;
@@ -162,6 +168,7 @@ impl Tally {
         }
     }
 
+    /// Counts the record for the overview, and lists it if it is running or its outcome is unknown.
     fn count(&mut self, found: &Found) {
         self.records += 1;
         let group = self.group_of(&found.state, &found.rule);
@@ -176,6 +183,8 @@ impl Tally {
         }
     }
 
+    /// Returns the group in which a record is counted. Beyond `MAX_GROUPS`, further rules share one
+    /// name.
     fn group_of(&self, state: &State, rule: &str) -> Group {
         let reason = if let State::Failed { reason } = state {
             reason.as_str()

@@ -17,8 +17,9 @@ use idempotency_records::{Error, seal};
 use super::query::Query;
 use super::tally::Tally;
 
-/// A survey that no page has asked for pauses after the first time, and ends after the second.
+/// A survey pauses when no page has asked for it for this long.
 const PAUSE_AFTER: Duration = Duration::from_secs(4);
+/// A survey is dropped when it has been paused for this long.
 const END_AFTER: Duration = Duration::from_secs(300);
 /// The least `timeout` that Redis can have.
 const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -83,7 +84,7 @@ pub enum Progress {
 }
 
 impl Shared {
-    /// Reads one record at once. The surveys make up for the time.
+    /// Reads one record without waiting for the pace. The time that it takes delays later scans.
     pub fn read(&self, records: &mut dyn Records, key: &str) -> Result<Option<Found>, Error> {
         let (found, load) = records.read_with_load(key)?;
         if let Some((server, busy)) = load {
@@ -103,7 +104,7 @@ impl Shared {
 }
 
 impl Survey {
-    /// `hints` are the keys of the records to read first.
+    /// Starts a survey on a thread of its own. `hints` are the keys of the records to read first.
     pub fn start(
         shared: Arc<Shared>,
         query: Option<Query>,
@@ -182,6 +183,8 @@ impl Survey {
         self.changed.notify_all();
     }
 
+    /// Reads the records for this survey. A search takes the quickest ways first: computed store
+    /// keys, the `hints`, a scan for its digits, and then all records, as far as each is needed.
     fn walk(&self, shared: &Shared, hints: &[String]) -> Result<(), Error> {
         let Some(query) = &self.query else {
             return self.read_all(shared, |percent| percent);
@@ -226,6 +229,7 @@ impl Survey {
         self.read_all(shared, |percent| 50 + percent / 2)
     }
 
+    /// Reads the records with these keys, and lists those that match the search.
     fn offer_each(&self, shared: &Shared, keys: &[String]) -> Result<(), Error> {
         if keys.is_empty() {
             return Ok(());
@@ -241,6 +245,8 @@ impl Survey {
         Ok(())
     }
 
+    /// Tallies the store's records, the open ones first if it has an index of them. `percent` turns
+    /// the progress of this step into that of the survey.
     fn read_all(&self, shared: &Shared, percent: fn(u64) -> u64) -> Result<(), Error> {
         let all = Selection::all(&shared.key_prefix);
         let scans = shared.store.open()?.scans(Selection {
@@ -251,7 +257,8 @@ impl Survey {
             return self.pass(shared, scans, Priority::Usual, Self::add, percent);
         }
 
-        // An index gives those that need an operator at once. A search waits for the others only if asked to.
+        // The index gives the open records at once. A search reads the others only if it asks for
+        // them.
         self.pass(shared, scans, Priority::Usual, Self::add, |_| percent(0))?;
         match &self.query {
             Some(query) if query.filter.admits_only_open() => Ok(()),
@@ -272,7 +279,9 @@ impl Survey {
         }
     }
 
-    /// Always steps on the server that is free first. `percent` turns the progress of this pass into that of the survey.
+    /// Runs the scans to their end at the shared pace, and gives each record to `take`. Each step
+    /// goes to the server that is free first. `percent` turns the progress of this pass into that
+    /// of the survey.
     fn pass(
         &self,
         shared: &Shared,

@@ -72,6 +72,7 @@ impl Index {
         self.get(&link)
     }
 
+    /// Sends a GET. The credentials go only to the index's own origin.
     fn get(&self, url: &Url) -> Result<Response, String> {
         let mut request = self
             .client
@@ -100,7 +101,8 @@ fn basic_authorization(url: &Url) -> Option<String> {
     Some(format!("Basic {}", BASE64_STANDARD.encode(credentials)))
 }
 
-/// Trusts the system's CAs, or those of `SSL_CERT_FILE` and `SSL_CERT_DIR`.
+/// Builds the HTTP client for the index. It trusts the system's CAs, or those of `SSL_CERT_FILE`
+/// and `SSL_CERT_DIR`.
 fn client(scheme: &str) -> Result<Client, String> {
     let roots = rustls_native_certs::load_native_certs().certs;
     // A certificate that can't be used must not spoil the others.
@@ -122,7 +124,8 @@ fn client(scheme: &str) -> Result<Client, String> {
         .map_err(describe)
 }
 
-/// The client doesn't speak SOCKS, and the index can often be reached without it.
+/// Whether the environment names a SOCKS proxy for this scheme. The client doesn't speak SOCKS, and
+/// the index can often be reached without it.
 fn has_socks_proxy(scheme: &str) -> bool {
     let names = [format!("{scheme}_proxy"), "all_proxy".to_owned()];
     let names = names
@@ -135,7 +138,8 @@ fn has_socks_proxy(scheme: &str) -> bool {
         .is_some_and(|proxy| proxy.starts_with("socks"))
 }
 
-/// The checksum decides whether the file is the right one, so any attribute of the page that names it will do.
+/// Finds the link to `file` in the page of a package. The HTML is not parsed: any `href` that names
+/// the file will do, because the checksum is verified later.
 fn link_to(file: &str, page: &str, base: &Url) -> Option<Url> {
     let mut link = page
         .split("href=")

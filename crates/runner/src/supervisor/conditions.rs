@@ -7,6 +7,8 @@ use super::Supervisor;
 const STATS: &str = "jwks_fetch_success$|downstream_global_cx_overflow$";
 
 impl Supervisor<'_> {
+    /// Reads Envoy's statistics, notes when the issuer's keys have arrived, and warns if
+    /// connections were refused at the limit.
     pub(super) fn check_conditions(&mut self) {
         let Some(stats) = self.admin.stats(STATS) else {
             return;

@@ -78,6 +78,7 @@ impl Supervisor<'_> {
         }
 
         self.envoy.terminate();
+        // Relay Envoy's last lines until it has ended. The probe never has a result.
         let _ = self.wait(Some(Duration::from_secs(5)), |_| None::<()>);
         if !is_stored {
             let message = "stopped before all results were stored: those requests may have run, as after a crash";
@@ -85,6 +86,7 @@ impl Supervisor<'_> {
         }
 
         let settle = self.settle.take();
+        // Each drop joins a thread, which may still write an audit line.
         drop(console);
         drop(settle);
         if self.reporter.owes_audit_lines() {
@@ -107,6 +109,7 @@ impl Supervisor<'_> {
             && !self.reporter.owes_audit_lines()
     }
 
+    /// Reads from Envoy's statistics what it still has to do. Returns `None` if it doesn't answer.
     fn work(&self) -> Option<Work> {
         let stats = self.admin.stats(WORK_STATS)?;
         let open = stats.sum("ingress.downstream_rq_active");

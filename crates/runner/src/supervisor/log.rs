@@ -29,6 +29,8 @@ impl Supervisor<'_> {
         Ok(())
     }
 
+    /// Reports the events and the advice that one line of the access log calls for, and tracks the
+    /// open streams.
     fn report_access(&mut self, line: &str) {
         let Ok(entry) = serde_json::from_str::<Entry>(line) else {
             return;
@@ -68,6 +70,7 @@ impl Supervisor<'_> {
         }
     }
 
+    /// Reports how the service was reached, if that differs from the last time.
     pub(super) fn report_contact(&mut self, contact: Contact) {
         if std::mem::replace(&mut self.contact, contact) == contact {
             return;
@@ -85,8 +88,10 @@ impl Supervisor<'_> {
         self.reporter.event(Event::Contact { upstream, contact });
     }
 
+    /// Reports a line of Envoy's log as a warning, unless it is expected. While Envoy loads a
+    /// configuration, the line is held back.
     fn report_log(&mut self, line: &str) {
-        if self.take_line_of_client(line) {
+        if self.handle_http_client_line(line) {
             return;
         }
 
@@ -108,8 +113,9 @@ impl Supervisor<'_> {
         }
     }
 
-    /// What the filter logs although nothing is wrong: the warnings that the runner reports itself, and that two filters may share
-    /// a table. Here the second always replaces the first.
+    /// Whether the filter logs this message although nothing is wrong. That is so for the warnings
+    /// that the runner reports itself, and for the one about two filters that share a table: after
+    /// a reload, the second filter replaces the first.
     fn is_expected(&self, message: &str) -> bool {
         let config = &self.plugin.config;
         let namespace = match &config.store {
@@ -126,7 +132,8 @@ impl Supervisor<'_> {
             || namespace.is_some_and(|namespace| other_rules_warning(&namespace) == message)
     }
 
-    /// Reports the warnings about the configuration in use, except for those that are `known`.
+    /// Reports the warnings about the configuration in use, except for those that are `known`, and
+    /// then the log lines that were held back.
     pub(super) fn report_warnings(&mut self, known: &[String]) {
         for warning in &self.plugin.warnings {
             if !known.contains(warning) {
@@ -139,8 +146,9 @@ impl Supervisor<'_> {
         }
     }
 
-    /// What Envoy logged while it loaded a configuration, as the end of a message.
-    pub(super) fn reason(&mut self) -> String {
+    /// Takes the lines that Envoy logged while it loaded a configuration, formatted as the end of
+    /// an error message.
+    pub(super) fn take_held_log(&mut self) -> String {
         self.held_log
             .take()
             .unwrap_or_default()

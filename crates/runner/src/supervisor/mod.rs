@@ -140,7 +140,7 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// Returns when Envoy has ended.
+    /// Waits for Envoy's start, applies changes until a signal arrives, and then stops Envoy.
     pub fn run(
         mut self,
         console: Option<ReservedConsole>,
@@ -155,12 +155,12 @@ impl<'a> Supervisor<'a> {
             Err(Interruption::Deadline) => Err(Error::usage(format!(
                 "Envoy did not start within {} s{}",
                 ENVOY_TIMEOUT.as_secs(),
-                self.reason()
+                self.take_held_log()
             ))),
             Err(Interruption::NoFilter) => Err(Error::usage(format!(
                 "Envoy did not load the filter{}{}",
                 self.requirement(),
-                self.reason()
+                self.take_held_log()
             ))),
             Err(Interruption::EnvoyEnded) => Err(self.ended()),
         }
@@ -199,6 +199,7 @@ impl<'a> Supervisor<'a> {
         }
     }
 
+    /// Reports the database's new risks, and the start or the end of an outage.
     fn report_database(&mut self) {
         let Some(database) = &self.setup.database else {
             return;
@@ -236,6 +237,8 @@ impl<'a> Supervisor<'a> {
         if self.has_filter_run { "" } else { REQUIREMENT }
     }
 
+    /// Collects the exit status of an Envoy that has ended unexpectedly, and builds the error for
+    /// it.
     fn ended(&mut self) -> Error {
         let status = self
             .envoy
@@ -246,12 +249,12 @@ impl<'a> Supervisor<'a> {
             return Error::usage(format!(
                 "Envoy did not start ({status}){}{}",
                 self.requirement(),
-                self.reason()
+                self.take_held_log()
             ));
         }
         Error::interrupted(format!(
             "Envoy has ended ({status}): start the command again{}",
-            self.reason()
+            self.take_held_log()
         ))
     }
 }

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 const FIRST_PAUSE: Duration = Duration::from_mins(1);
 const MAX_PAUSE: Duration = Duration::from_hours(1);
 
-/// The pauses grow, because what goes on for hours is meant to be so.
+/// Limits how often a kind of line is printed. The pauses double, because a condition that lasts
+/// for hours is probably intended.
 #[derive(Default)]
 pub struct Pace {
     /// The last line, and the pause after it.

@@ -23,6 +23,8 @@ pub struct RefusedResponses {
 }
 
 impl Supervisor<'_> {
+    /// Warns now and then of an invalid response, and switches on the debug log of Envoy's HTTP
+    /// client to learn the cause of the next one.
     pub(super) fn report_refused_response(&mut self, path: &str) {
         if self.refused.pace.admit(Instant::now()).is_none() {
             return;
@@ -38,8 +40,9 @@ impl Supervisor<'_> {
         ));
     }
 
-    /// Returns whether the line is one of the HTTP client's.
-    pub(super) fn take_line_of_client(&mut self, line: &str) -> bool {
+    /// Handles a debug line of Envoy's HTTP client: it warns of the cause of a refusal, and
+    /// switches the log off after that or after `MAX_LINES`. Returns `false` for any other line.
+    pub(super) fn handle_http_client_line(&mut self, line: &str) -> bool {
         if !self.refused.has_logged || !line.starts_with(CONNECTION_PREFIX) {
             return false;
         }

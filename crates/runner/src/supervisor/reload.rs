@@ -61,8 +61,10 @@ impl Watches {
 }
 
 impl Supervisor<'_> {
+    /// Applies each change of the configuration or the certificate, until a signal arrives or Envoy
+    /// ends.
     pub(super) fn serve(&mut self, mut watches: Watches) -> Result<(), Interruption> {
-        let mut served = watches
+        let mut served_certificate = watches
             .certificate
             .as_ref()
             .map(|watch| watch.content().clone());
@@ -70,12 +72,14 @@ impl Supervisor<'_> {
             match self.wait_on(Some(PAUSE), |_| watches.poll()) {
                 Ok(Changed::Config(content)) => self.reload(content)?,
                 // Envoy would not read what it serves already.
-                Ok(Changed::Certificate(content)) if served.as_ref() == Some(&content) => {
+                Ok(Changed::Certificate(content))
+                    if served_certificate.as_ref() == Some(&content) =>
+                {
                     self.reporter.event(Event::Renewed);
                 }
                 Ok(Changed::Certificate(content)) => match self.renew_certificate()? {
                     Ok(()) => {
-                        served = Some(content);
+                        served_certificate = Some(content);
                         self.reporter.event(Event::Renewed);
                     }
                     Err(why) => self.warn(&format!("the previous certificate stays in use: {why}")),
@@ -86,6 +90,7 @@ impl Supervisor<'_> {
         }
     }
 
+    /// Applies the new content of the configuration file, or reports why it can't be used.
     fn reload(&mut self, content: Content) -> Result<(), Interruption> {
         let name = self.setup.options.config.name.clone();
         let prepared = content.map_err(Error::usage).and_then(|bytes| {
@@ -150,7 +155,8 @@ impl Supervisor<'_> {
         let rule_refusal =
             change::refusal(&self.first, &self.history, &self.plugin.config, &new.config);
 
-        // A restart applies the whole edit, so what can run a retry again comes before the advice to restart.
+        // A restart applies the whole edit, so the reasons that can make a retry run again are
+        // reported before the plain advice to restart.
         if store_under_run(new) != store_under_run(&self.plugin) {
             let moved = "a change of the store under `run` needs a new Envoy, and retries run again if that store lacks their records: undo \
                          it, or restart the command to apply it";
@@ -169,6 +175,8 @@ impl Supervisor<'_> {
         None
     }
 
+    /// Gives Envoy a checked configuration. If Envoy takes it, the database, the console and the
+    /// settler get it too; otherwise the failure is reported.
     fn apply(&mut self, plugin: Plugin, name: &str) -> Result<(), Interruption> {
         self.max_request_time = self.max_request_time.max(plugin.hang_timeout());
         self.held_log = Some(Vec::new());
@@ -178,7 +186,7 @@ impl Supervisor<'_> {
             pushed => pushed?,
         };
         if let Err(error) = pushed {
-            let message = format!("{name}: {error}{}", self.reason());
+            let message = format!("{name}: {error}{}", self.take_held_log());
             self.reporter
                 .event(Event::NotReloaded(&Error { message, ..error }));
             return Ok(());
@@ -204,7 +212,8 @@ impl Supervisor<'_> {
         Ok(())
     }
 
-    /// Gives Envoy the filter and then its routes, and waits until it uses them.
+    /// Gives Envoy the filter and then its routes, and waits until it uses them. The inner error
+    /// says why Envoy keeps the previous filter.
     fn push(&mut self, plugin: &Plugin) -> Result<Result<(), Error>, Interruption> {
         let route_updates = |admin: &Admin| Some(admin.stats(ROUTE_STATS)?.sum(""));
         let (before, routes_before) = self.wait(Some(ENVOY_TIMEOUT), |admin| {
@@ -229,6 +238,7 @@ impl Supervisor<'_> {
             return Ok(Ok(()));
         }
         self.wait(Some(ENVOY_TIMEOUT), |admin| {
+            // One update for the routes of each of the two listeners.
             route_updates(admin).filter(|now| *now >= routes_before + 2)
         })?;
         Ok(Ok(()))

@@ -14,6 +14,8 @@ use crate::settle::PreparedSettle;
 use crate::{change, network};
 
 impl Supervisor<'_> {
+    /// Waits until Envoy serves clients, starts the console and the settler, and reports the start
+    /// with its warnings.
     pub(super) fn start(
         &mut self,
         console: Option<ReservedConsole>,
@@ -111,6 +113,7 @@ impl Supervisor<'_> {
         }
     }
 
+    /// Warns if the database may have records that this configuration no longer finds.
     fn warn_of_hidden_records(&self) {
         let Some(database) = &self.setup.database else {
             return;

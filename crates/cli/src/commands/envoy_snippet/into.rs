@@ -10,6 +10,8 @@ use serde_json::json;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
+/// Prints the bootstrap at `path` with the filter inserted. Without `--json`, the changes and
+/// warnings go to standard error.
 pub fn print(path: &Path, insertion: &Insertion<'_>, output: &Output) -> Result<Exit, Failure> {
     let file = File::read(path)?;
     let name = &file.name;

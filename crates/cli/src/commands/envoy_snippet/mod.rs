@@ -94,13 +94,14 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// The configuration that the filter gets. `--redis` puts the records into Redis, as it does for `run`.
+/// Loads the configuration that the filter gets, and warns of the settings that are left out.
+/// `--redis` puts the records into Redis, as it does for `run`.
 fn load(args: &Args, output: &Output) -> Result<Loaded, Failure> {
     let file = ConfigFile::read(&args.file, args.filter.as_deref())?;
     let settings = Settings::for_rules(&StoreArgs::default(), &file)?;
     output.warn_of(settings.warnings.iter().chain(&file.warning()));
 
-    // Under `--into`, the command adds what the file leaves to it, as `run` does.
+    // With `--into`, a file that doesn't load on its own is completed below, as under `run`.
     let loaded = match settings.load(&file) {
         Err(_) if args.into.is_some() => None,
         loaded => Some(loaded?),
@@ -167,7 +168,8 @@ fn redis_from_flags(args: &Args) -> Result<resolved::Store, Failure> {
     Ok(Settings::resolve(&Given::from(&flags), None, Client::Service)?.store)
 }
 
-/// The store of `run` has a login and paths of its own, so Envoy's way to it is not guessed.
+/// Fails if the field `run` names a store. Its login and paths are meant for that command, so the
+/// user must say how their own Envoy reaches it.
 fn check_store_of_run(store: &resolved::Store) -> Result<(), Failure> {
     let options = match store {
         resolved::Store::Unnamed => return Ok(()),
@@ -181,7 +183,8 @@ fn check_store_of_run(store: &resolved::Store) -> Result<(), Failure> {
     )))
 }
 
-/// The module's absolute path, because Envoy may have another working directory.
+/// Looks for the module beside this program, then in `dist/`, and returns its absolute path,
+/// because Envoy may have another working directory. Falls back to the relative path in `dist/`.
 fn module_path(name: &str) -> String {
     let beside = std::env::current_exe()
         .ok()

@@ -16,7 +16,8 @@ use crate::output::Output;
 
 const DEFAULT_REDIS: &str = "127.0.0.1:6379";
 
-/// How Envoy reaches the store. `None` for the embedded store, and for the native module, which has its own client.
+/// Works out from the options how Envoy reaches the store. Returns `None` for the embedded store,
+/// and for the native module, which has its own client.
 pub fn from_args(
     args: &Args,
     config: &Config,
@@ -44,7 +45,7 @@ pub fn from_args(
     Ok(Some(store))
 }
 
-/// The way to Redis or to its HTTP gateway, with the addresses, the password and TLS.
+/// Describes Envoy's connection to Redis or to its HTTP gateway: addresses, login and TLS.
 fn redis_store(
     args: &Args,
     redis: &RedisConfig,
@@ -117,7 +118,8 @@ fn redis_store(
     }))
 }
 
-/// Envoy sends the whole file as the password, and has no setting to trim it.
+/// Warns if the password file ends with a line break. Envoy sends the whole file as the password,
+/// and has no setting to trim it.
 fn warn_of_line_break(file: &str, output: &Output) {
     if Path::new(file).is_file()
         && manifest::limits::read(file.as_ref()).is_ok_and(|password| password.ends_with(b"\n"))
@@ -128,6 +130,7 @@ fn warn_of_line_break(file: &str, output: &Output) {
     }
 }
 
+/// Returns the value of `--topology`, or infers it. Fails if it contradicts the configuration.
 fn topology(args: &Args, config: &Config) -> Result<Topology, Failure> {
     let asked = args.topology;
     match (&config.store, asked) {
@@ -146,7 +149,7 @@ fn topology(args: &Args, config: &Config) -> Result<Topology, Failure> {
     }
 }
 
-/// The address in `--store-service`, which a configuration with `store.redis.service` needs and no other takes.
+/// Parses `--store-service`, which is required with `store.redis.service` and refused without it.
 fn store_service(given: Option<&str>, config: &Config) -> Result<Option<Address>, Failure> {
     const OPTION: &str = "--store-service";
     let has_service = config.redis().is_some_and(|redis| redis.service.is_some());

@@ -8,7 +8,8 @@ use idempotency::config::{Config, shown};
 use super::args::{Args, Topology};
 use crate::output::Output;
 
-/// `store` is Envoy's way to the records, if it needs one.
+/// Warns of each given option that has no effect with this store. `store` is `None` if Envoy needs
+/// no connection to one.
 pub fn of_unused_options(
     args: &Args,
     store: Option<&Store>,

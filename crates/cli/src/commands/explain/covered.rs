@@ -88,6 +88,7 @@ impl Covered {
 }
 
 impl Key {
+    /// Reads the request's key as the rule does, and notes where it is and which syntax it has.
     fn new(rule: &Rule, request: &Request) -> Self {
         let lines: Vec<&[u8]> = request.headers.lines(&rule.header).collect();
         let is_in_header = rule.key_from.is_empty();
@@ -142,7 +143,7 @@ impl Terms {
                 format!(
                     "{kind}, for at most {}{}",
                     shown(timeout),
-                    late_answer(rule)
+                    respond_timeout_remark(rule)
                 )
             }
         };
@@ -162,8 +163,9 @@ impl Terms {
     }
 }
 
-/// What follows the limit of an execution that outlasts its client's.
-pub fn late_answer(rule: &Rule) -> String {
+/// Returns the remark on `respond_timeout` that is printed after an execution's time limit. It is
+/// empty if the rule has no such timeout.
+pub fn respond_timeout_remark(rule: &Rule) -> String {
     match rule.respond_timeout {
         Some(limit) => format!(
             " (after {} the client is told to retry, and it goes on)",
@@ -173,6 +175,7 @@ pub fn late_answer(rule: &Rule) -> String {
     }
 }
 
+/// Lists the names of the labels that the rule stores. A caller that is a credential is not stored.
 fn labels(rule: &Rule) -> Vec<String> {
     let is_secret =
         matches!(&rule.scope, Scope::Parts(parts) if parts.iter().any(ScopePart::is_credential));
@@ -188,6 +191,7 @@ fn labels(rule: &Rule) -> Vec<String> {
         .collect()
 }
 
+/// Describes the response headers with which the service can override the outcome.
 fn service_headers(rule: &Rule) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(control) = &rule.control {
@@ -232,7 +236,8 @@ fn fingerprint_parts(rule: &Rule, request: &Request) -> Vec<String> {
     parts
 }
 
-/// The size of a call's message, and how a rule that compares values compares it.
+/// Describes a gRPC call's message: its size and, if the rule compares by value, how it is
+/// compared.
 fn compared_message(rule: &Rc<Rule>, request: &Request) -> Vec<Part> {
     let Ok(message) = unary_message(&request.body) else {
         return Vec::new();
@@ -259,7 +264,8 @@ fn compared_message(rule: &Rc<Rule>, request: &Request) -> Vec<Part> {
     parts
 }
 
-/// The canonical form of a body that is compared by value, or the reason why it has none.
+/// Describes how a body is compared by value: its canonical form and the value at each selected
+/// pointer, or why it has no such form. Empty if there is no body to compare by value.
 fn compared_body(rule: &Rule, request: &Request) -> Vec<Part> {
     let BodyPart::Value(selection) = &rule.fingerprint.body else {
         return Vec::new();
@@ -299,7 +305,7 @@ fn canonical_form(request: &Request, selection: &Selection) -> Result<String, Ca
     Ok(text(&form))
 }
 
-/// The parts of the scope; secret values are shown by their length only.
+/// Resolves the request's scope, and describes its parts. Credentials are not shown.
 fn scope(rule: &Rule, request: &Request) -> Result<Vec<Part>, String> {
     resolve_scope(rule, &request.head()).map_err(|error| error.to_string())?;
 

@@ -63,7 +63,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     }
 
     let mut config = settings.load(&file)?.config;
-    // There is no reader here, and the body gives the same result on either way.
+    // The fake proxy has no body reader, and the result is the same wherever the body comes from.
     config.body_from = idempotency::config::BodyFrom::Envoy;
 
     let request = Request::new(args)?;
@@ -89,13 +89,14 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     })
 }
 
+/// Runs the request through the filter, and builds the report on what happened to it.
 fn explain(config: &Config, request: &Request) -> Result<Report, Failure> {
     // Only Envoy has the encryption keys, and the decision doesn't depend on them.
     let config = &Config {
         protect: None,
         ..config.clone()
     };
-    let (actions, claim) = send(config, request, None)?;
+    let (actions, claim) = simulate(config, request, None)?;
 
     let (rule, bypass) = match request.covered_by(&config.rules, &request.route) {
         Coverage::Covered(rule) if is_call(rule, &request.headers) => (Some(rule), None),
@@ -107,7 +108,8 @@ fn explain(config: &Config, request: &Request) -> Result<Report, Failure> {
     let verdict = match (&claim, &actions.reply, bypass) {
         (Some(_), ..) => Verdict::Claims,
         (None, Some(reply), _) => {
-            let (plain, _) = send(&with_problem_details(config), request, None)?;
+            // A refusal in a custom format may lack the `detail`, so get it as problem details too.
+            let (plain, _) = simulate(&with_problem_details(config), request, None)?;
             Verdict::Refused {
                 reply: Refusal::explained_by(reply, plain.reply.as_ref().unwrap_or(reply)),
             }
@@ -148,6 +150,7 @@ fn explain(config: &Config, request: &Request) -> Result<Report, Failure> {
     Ok(report)
 }
 
+/// Copies the configuration without its custom formats, so that refusals are problem details.
 fn with_problem_details(config: &Config) -> Config {
     let plain = |rule: &Rule| Rule {
         refusals: rule.refusals.without_formats(),
@@ -161,8 +164,9 @@ fn with_problem_details(config: &Config) -> Config {
     }
 }
 
-/// Runs the request through a new worker whose store gives this answer. Returns the worker's actions and the claim.
-fn send(
+/// Runs the request through a new worker, and returns the worker's actions and its claim, if any.
+/// The store replies to the claim with `answer`; with `None`, the claim stays unanswered.
+fn simulate(
     config: &Config,
     request: &Request,
     answer: Option<Result<ClaimReply, StoreError>>,
@@ -214,7 +218,7 @@ fn shown_claim(config: &Config, claim: &Claim) -> Claimed {
     }
 }
 
-/// The client's response for each possible reply of the store.
+/// Simulates the request for each possible reply of the store, and describes what the client gets.
 fn answers(
     config: &Config,
     rule: &Rule,
@@ -279,7 +283,7 @@ fn answers(
 
     let mut answers = Vec::new();
     for (record, reply) in cases {
-        let (actions, _) = send(config, request, Some(reply))?;
+        let (actions, _) = simulate(config, request, Some(reply))?;
         answers.push(Answer {
             record,
             answer: what_happens(rule, &actions),
@@ -288,7 +292,8 @@ fn answers(
     Ok(answers)
 }
 
-/// A stored response that this client can be given, and the name of such a record.
+/// Makes up a stored response that suits an HTTP request or a gRPC call. Returns the report's name
+/// for that case, and the encoded response.
 fn sample_response(is_call: bool) -> (&'static str, Option<Vec<u8>>) {
     if !is_call {
         let response = ResponseEncoder::begin(201, [], None).map(ResponseEncoder::finish);
@@ -302,6 +307,7 @@ fn sample_response(is_call: bool) -> (&'static str, Option<Vec<u8>>) {
     ("completed (with OK, say)", response)
 }
 
+/// Describes in words what the worker did with the request after the store's reply.
 fn what_happens(rule: &Rule, actions: &Actions) -> String {
     if let Some(reply) = &actions.reply {
         return Refusal::from_reply(reply).to_string();
@@ -313,8 +319,8 @@ fn what_happens(rule: &Rule, actions: &Actions) -> String {
         let attempt = attempt.unwrap_or("1");
         let timeout = shown(timeout);
         return if is_protected {
-            let late_answer = covered::late_answer(rule);
-            format!("executed detached as attempt {attempt}, for at most {timeout}{late_answer}")
+            let remark = covered::respond_timeout_remark(rule);
+            format!("executed detached as attempt {attempt}, for at most {timeout}{remark}")
         } else {
             format!("executed detached as attempt {attempt}, unprotected, for at most {timeout}")
         };

@@ -30,6 +30,7 @@ pub fn outcomes(rule: &Rule, request: &HeaderBlock) -> Vec<Outcome> {
     grouped(rule, ends, ranges)
 }
 
+/// Groups the statuses that end the claim in the same way. `list` formats the statuses of a group.
 fn grouped<T>(
     rule: &Rule,
     ends: impl IntoIterator<Item = (T, ClaimEnd)>,
@@ -60,6 +61,7 @@ fn grouped<T>(
         .collect()
 }
 
+/// Formats ascending statuses as ranges, such as `200-499, 503`.
 fn ranges(statuses: &[u16]) -> String {
     let ranges = statuses
         .chunk_by(|status, next| status + 1 == *next)

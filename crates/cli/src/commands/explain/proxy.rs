@@ -85,6 +85,7 @@ impl Host for Proxy<'_> {
 
     fn wake(&mut self) {}
 
+    /// Records the callout as a detached execution, and sends nothing.
     fn callout(
         &mut self,
         _: &str,
@@ -124,6 +125,8 @@ impl Host for Proxy<'_> {
         Ok(self.request.body.clone())
     }
 
+    /// Answers for the route's metadata from `--route-rule` and `--route-off`, and for other
+    /// attributes from the request.
     fn attribute(&self, _: StreamId, path: &[&str]) -> Result<Option<Vec<u8>>, HostError> {
         let route_field = match path {
             [

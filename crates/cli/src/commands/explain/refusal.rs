@@ -56,7 +56,8 @@ impl Refusal {
         }
     }
 
-    /// `problem` is the same refusal as problem details, which have a `detail` whatever the format of `reply`.
+    /// Describes `reply`, with the `detail` taken from `problem`: the same refusal as problem
+    /// details. The body is included only if `reply` has a custom format.
     pub fn explained_by(reply: &LocalReply, problem: &LocalReply) -> Self {
         let body = (reply.body() != problem.body())
             .then(|| String::from_utf8_lossy(reply.body()).into_owned());

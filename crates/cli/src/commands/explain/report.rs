@@ -53,7 +53,8 @@ pub struct Answer {
 }
 
 impl Report {
-    /// `key_label` names the line of `redis_key`, which a database has too.
+    /// Formats the report for people. `key_label` is the label for `redis_key`, which also holds
+    /// the key in a database.
     pub fn to_text(&self, key_label: &str) -> String {
         let mut text = String::new();
         self.write_rules(&mut text);
@@ -86,13 +87,15 @@ impl Report {
 
     fn write_rules(&self, out: &mut String) {
         match &self.covered {
-            Some(covered) => line(out, "rule", &format!("{} ({})", covered.rule, covered.mode)),
-            None => line(out, "rule", "none"),
+            Some(covered) => {
+                write_field(out, "rule", &format!("{} ({})", covered.rule, covered.mode))
+            }
+            None => write_field(out, "rule", "none"),
         }
 
         for rule in &self.rules {
             if let Some(why) = &rule.why_not {
-                line(out, "", &format!("{DIM}not {}: {why}{DIM:#}", rule.name));
+                write_field(out, "", &format!("{DIM}not {}: {why}{DIM:#}", rule.name));
             }
         }
     }
@@ -102,12 +105,12 @@ impl Report {
             return;
         };
 
-        line(out, "fingerprint", &claim.fingerprint);
+        write_field(out, "fingerprint", &claim.fingerprint);
         if let Some(covered) = &self.covered {
             let parts = covered.fingerprint_parts.join(", ");
-            line(out, "", &format!("{DIM}of {parts}{DIM:#}"));
+            write_field(out, "", &format!("{DIM}of {parts}{DIM:#}"));
             for Part { source, value } in &covered.body {
-                line(out, "", &format!("{source}: {value}"));
+                write_field(out, "", &format!("{source}: {value}"));
             }
         }
 
@@ -115,9 +118,9 @@ impl Report {
             "{} (key={} in the access log)",
             claim.store_key, claim.log_key
         );
-        line(out, "store key", &store_key);
+        write_field(out, "store key", &store_key);
         if let Some(key) = &claim.redis_key {
-            line(out, key_label, key);
+            write_field(out, key_label, key);
         }
     }
 }
@@ -129,16 +132,16 @@ fn write_key(out: &mut String, key: &Key) {
         (Some(value), None) => format!("{value} ({syntax}; from {header})"),
         (None, None) => format!("none: not in {header}"),
     };
-    line(out, "key", &text);
+    write_field(out, "key", &text);
 }
 
 fn write_scope(out: &mut String, covered: &Covered) {
     for (index, Part { source, value }) in covered.scope.iter().flatten().enumerate() {
         let name = if index == 0 { "scope" } else { "" };
-        line(out, name, &format!("{source} {value}"));
+        write_field(out, name, &format!("{source} {value}"));
     }
     if let Some(error) = &covered.scope_error {
-        line(out, "scope", &format!("{ERROR}{error}{ERROR:#}"));
+        write_field(out, "scope", &format!("{ERROR}{error}{ERROR:#}"));
     }
 }
 
@@ -153,14 +156,14 @@ fn write_terms(out: &mut String, terms: &Terms) {
     } = terms;
 
     let ttls = format!("lock_ttl {lock_ttl}, record_ttl {record_ttl}, failed_ttl {failed_ttl}");
-    line(out, "terms", &format!("execution {execution}, {ttls}"));
+    write_field(out, "terms", &format!("execution {execution}, {ttls}"));
     for header in service_headers {
-        line(out, "", header);
+        write_field(out, "", header);
     }
 
     if !labels.is_empty() {
         let text = format!("{}, until the request has completed", labels.join(", "));
-        line(out, "labels", &text);
+        write_field(out, "labels", &text);
     }
 }
 
@@ -168,23 +171,23 @@ fn write_verdict(out: &mut String, verdict: &Verdict) {
     match verdict {
         Verdict::Claims => {
             let summary = format!("{GOOD}protected{GOOD:#}: the record decides");
-            line(out, "verdict", &summary);
+            write_field(out, "verdict", &summary);
         }
         Verdict::Bypassed { why, text } => {
             let summary = format!("{WARNING}passes without protection{WARNING:#} ({why}): {text}");
-            line(out, "verdict", &summary);
+            write_field(out, "verdict", &summary);
         }
         Verdict::Refused { reply } => {
             let detail = reply.detail.as_deref().unwrap_or_default();
             let summary = format!("{ERROR}refused{ERROR:#}: {reply}; {detail}");
-            line(out, "verdict", &summary);
+            write_field(out, "verdict", &summary);
             if let Some(body) = &reply.body {
-                line(out, "body", body);
+                write_field(out, "body", body);
             }
         }
     }
 }
 
-fn line(out: &mut String, name: &str, value: &str) {
+fn write_field(out: &mut String, name: &str, value: &str) {
     let _ = writeln!(out, "{STRONG}{name:<13}{STRONG:#} {value}");
 }

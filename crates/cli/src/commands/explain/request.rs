@@ -18,7 +18,7 @@ pub struct Request {
     pub body: Vec<u8>,
     pub attributes: GivenAttributes,
     pub route: RouteOverride,
-    /// As in [`Curl`].
+    /// The headers of `--curl` that only a shell could expand, each with its error message.
     unexpanded: Vec<(String, String)>,
 }
 
@@ -47,6 +47,8 @@ impl Attributes for GivenAttributes {
 }
 
 impl Request {
+    /// Builds the request from `--curl`, `--har` or the single options, and adds the pseudo headers
+    /// and the attributes that Envoy would provide.
     pub fn new(args: &Args) -> Result<Self, Failure> {
         let mut unexpanded = Vec::new();
         let mut given = match (&args.curl, &args.har) {
@@ -178,6 +180,7 @@ fn find_value(pairs: &[(String, String)], is_wanted: impl Fn(&str) -> bool) -> O
     Some(value.clone().into_bytes())
 }
 
+/// Whether the filter may read this header under any rule, to recognise the protocol or the body.
 fn is_protocol_header(name: &str) -> bool {
     let prefixes = ["content-", "grpc-", "mcp-", "ce-"];
     let names = [
@@ -222,6 +225,7 @@ fn scope_reads_header(part: &ScopePart, name: &str) -> bool {
     }
 }
 
+/// Whether the attribute at `path` is this request header, or the map of all request headers.
 fn property_reads_header(path: &[String], name: &str) -> bool {
     let [root, map, rest @ ..] = path else {
         return false;
@@ -231,7 +235,7 @@ fn property_reads_header(path: &[String], name: &str) -> bool {
 
 fn parse_curl(line: &str) -> Result<Curl, String> {
     let curl = Curl::parse_with_variables(line)?;
-    // Versions of curl differ in what they send for these.
+    // Versions of curl differ in how they encode spaces and characters outside ASCII.
     if !curl
         .request
         .path

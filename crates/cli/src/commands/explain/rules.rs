@@ -16,7 +16,7 @@ pub struct RuleVerdict {
     pub why_not: Option<String>,
 }
 
-/// Explains why each rule matches or not. Each matcher condition is tested as a rule of its own.
+/// Says for each rule whether it covers the request, and if not, why.
 pub fn check_rules(config: &Config, request: &Request) -> Vec<RuleVerdict> {
     let coverage = request.covered_by(&config.rules, &request.route);
     let first_match = config
@@ -65,7 +65,8 @@ fn why_not(
     }
 }
 
-/// The parts of the rule's matcher that don't match.
+/// Describes the conditions of the rule's matcher that the request fails, or returns `None` if it
+/// matches. Each condition is tested as a rule of its own, so the filter's code decides.
 fn mismatch(rule: &Rc<Rule>, request: &Request) -> Option<String> {
     let head = request.head();
     let method = String::from_utf8_lossy(head.method());

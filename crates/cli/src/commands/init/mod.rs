@@ -25,7 +25,8 @@ use crate::rule_args::RuleArgs;
 
 /// The limit of `shared_data.max_records`.
 const MAX_RECORDS: u64 = 1 << 24;
-/// The command invents none, because the store keys of a file that it writes again must stay.
+/// Advice to set a namespace. `init` generates none, because writing the file again would then
+/// change the store keys.
 const OWN_NAMESPACE: &str = "If several applications share this store, give each its own `namespace` under `defaults` before its \
                              first request, or one gets the other's responses.";
 
@@ -76,7 +77,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 
     let mut rules = Rules::named(&args.recipe)?;
     let yaml = if args.recipe.is_empty() {
-        plain(args)?
+        starter_yaml(args)?
     } else {
         from_recipes(args, &mut rules)?
     };
@@ -122,7 +123,8 @@ fn next_steps(args: &Args, rules: &Rules, name: &str) -> String {
     lines.join("\n")
 }
 
-fn plain(args: &Args) -> Result<String, Failure> {
+/// Generates the YAML of the starter configuration, which is used without `--recipe`.
+fn starter_yaml(args: &Args) -> Result<String, Failure> {
     let scope = args
         .rules
         .scope
@@ -146,6 +148,7 @@ fn plain(args: &Args) -> Result<String, Failure> {
     Ok(rules.starter(&scope, head, record_ttl))
 }
 
+/// Applies the options to the recipes' rules, and generates the YAML of the configuration.
 fn from_recipes(args: &Args, rules: &mut Rules) -> Result<String, Failure> {
     if let Some(record_ttl) = args.record_ttl {
         rules.set_record_ttl(record_ttl)?;
@@ -156,7 +159,8 @@ fn from_recipes(args: &Args, rules: &mut Rules) -> Result<String, Failure> {
     Ok(rules.yaml(&args.rules, head))
 }
 
-/// Loads the text as `run` would. The files that it names may come later.
+/// Checks the generated YAML by loading it as `run` would. The files that it names need not exist
+/// yet.
 fn check(name: &str, yaml: &str, output: &Output) -> Result<Config, Failure> {
     let invalid = |why: String| {
         Failure::usage(format!(
@@ -200,7 +204,8 @@ impl Args {
                 .is_some_and(|store| store.contains("://"))
     }
 
-    /// `is_inline` says that no rule has a time limit of its own.
+    /// Builds the top of the file: the field `run`, or else the embedded store, whose size is
+    /// checked. `is_inline` says that no rule has a time limit of its own.
     fn head(&self, memory: Memory, is_inline: bool) -> Result<Head, Failure> {
         if memory.size.max_records > MAX_RECORDS && !self.has_run() {
             let remedy = if self.recipe.is_empty() {
@@ -221,6 +226,8 @@ impl Args {
         })
     }
 
+    /// Turns the options into the settings under `run`. Paths become absolute if the file is
+    /// written to another folder, because they are read relative to the file.
     fn run_settings(&self, is_inline: bool) -> Result<Vec<RunSetting>, Failure> {
         if !self.has_run() {
             return Ok(Vec::new());
@@ -230,7 +237,7 @@ impl Args {
             .file
             .parent()
             .is_none_or(|folder| ["", "."].map(Path::new).contains(&folder));
-        let place = |path: &Path| {
+        let path_for_file = |path: &Path| {
             if is_here {
                 return path.to_owned();
             }
@@ -253,7 +260,7 @@ impl Args {
             store: self.store.clone(),
             handling,
         };
-        Ok(given.write(place)?)
+        Ok(given.write(path_for_file)?)
     }
 
     fn next_command(&self, name: &str) -> String {

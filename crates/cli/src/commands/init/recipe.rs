@@ -48,6 +48,7 @@ impl Rules {
         self.0.iter().any(Rule::is_detached)
     }
 
+    /// Applies the options to the recipes' rules, and fails for one that contradicts a recipe.
     /// `has_run` says that the file gets the field `run`.
     pub fn apply(&mut self, args: &RuleArgs, has_run: bool) -> Result<(), Failure> {
         if let Some(scope) = &args.scope {
@@ -89,6 +90,7 @@ impl Rules {
         }
     }
 
+    /// Replaces the placeholder caller in each recipe's scope. Fails if no recipe has one.
     fn set_scope(&mut self, scope: &Caller) -> Result<(), Failure> {
         let part = scope.to_string();
         let mut has_caller = false;
@@ -104,6 +106,8 @@ impl Rules {
         Ok(())
     }
 
+    /// Sets `record_ttl` in each rule, and raises `failed_ttl` with it. Fails if it is shorter than
+    /// a recipe needs.
     pub fn set_record_ttl(&mut self, record_ttl: Duration) -> Result<(), Failure> {
         for rule in &mut self.0 {
             if record_ttl < rule.record_ttl() {
@@ -124,6 +128,8 @@ impl Rules {
         Ok(())
     }
 
+    /// Applies `--inline`, the timeouts and `--on-abandoned` to the rules. Fails for an option that
+    /// a recipe contradicts or has no use for.
     fn set_execution(&mut self, args: &RuleArgs, has_run: bool) -> Result<(), Failure> {
         if args.grpc {
             return Err(Failure::usage(
@@ -173,7 +179,8 @@ impl Rules {
         Ok(())
     }
 
-    /// The store for `rate`. Without one, records that live longer than a day lower the rate, and don't raise the memory.
+    /// Sizes the embedded store for `rate` new keys per second. Without a rate, the size is at most
+    /// that for one day's records, so a longer `record_ttl` lowers the sustained rate.
     pub fn memory(&self, rate: Option<u32>) -> Memory {
         let size = match rate {
             Some(rate) => Size::sustaining(rate, self.record_ttl()),
@@ -220,9 +227,11 @@ impl Rules {
 }
 
 impl Rule {
-    /// Without `--timeout`, a client waits for the recipe's own time.
-    fn set_timeouts(&mut self, given: Timeouts, is_late: bool) {
-        if given == Timeouts::default() && !is_late {
+    /// Writes `execute_timeout` and `respond_timeout` into a detached rule. Without `--timeout`, a
+    /// client waits for the recipe's own time. With `allows_late_answers`, the execution may go on
+    /// after the client's time is up.
+    fn set_timeouts(&mut self, given: Timeouts, allows_late_answers: bool) {
+        if given == Timeouts::default() && !allows_late_answers {
             return;
         }
 
@@ -234,7 +243,7 @@ impl Rule {
             client: recipe_timeout,
             execution: None,
         });
-        let timeouts = if is_late {
+        let timeouts = if allows_late_answers {
             timeouts.with_late_answers()
         } else {
             timeouts

@@ -17,7 +17,8 @@ struct Sample {
     message: Value,
 }
 
-/// `None` for a rule of gRPC calls, and if a client can't choose the key.
+/// Builds a `curl` command for a request that the rule covers. Returns `None` for a rule of gRPC
+/// calls, and if a client can't choose the key.
 pub fn curl(rule: &Rule, address: SocketAddr, is_tls: bool) -> Option<String> {
     if rule.grpc_calls.is_some() {
         return None;
@@ -48,7 +49,7 @@ pub fn curl(rule: &Rule, address: SocketAddr, is_tls: bool) -> Option<String> {
     }
 
     let mut words = vec!["curl", "-i", "-X", method, &url];
-    // The certificate has a name, and the line has an address.
+    // The URL has an IP address, which the certificate's host name would not match.
     if is_tls {
         words.push("--insecure");
     }
@@ -57,7 +58,8 @@ pub fn curl(rule: &Rule, address: SocketAddr, is_tls: bool) -> Option<String> {
     shlex::try_join(words).ok()
 }
 
-/// For a rule of gRPC calls. Words in capitals stand for what only the service's descriptor knows.
+/// Builds a `grpcurl` command for a call that the rule covers, if it protects gRPC. Words in
+/// capitals stand for what only the service's descriptor knows.
 pub fn grpcurl(rule: &Rule, address: SocketAddr, is_tls: bool) -> Option<String> {
     let protects_grpc = rule.grpc_calls.is_some();
     if !protects_grpc {
@@ -96,7 +98,7 @@ pub const fn scheme(is_tls: bool) -> &'static str {
 }
 
 impl Sample {
-    /// One for each source of the key that a client can fill.
+    /// Builds a sample for each source of the key that a client can fill.
     fn all(rule: &Rule) -> impl Iterator<Item = Self> {
         let mut sources = rule.key_from.to_vec();
         if sources.is_empty() {
@@ -107,6 +109,8 @@ impl Sample {
             .filter_map(|source| Self::new(rule, &source))
     }
 
+    /// Puts an example key into each part of this source, and adds the headers for the scope.
+    /// Returns `None` if a client can't fill a part.
     fn new(rule: &Rule, KeySource(parts): &KeySource) -> Option<Self> {
         let is_uuid = rule.key.format == KeyFormat::Uuid;
         let key = if is_uuid {
@@ -152,7 +156,8 @@ impl Sample {
     }
 }
 
-/// The place of a JSON pointer, with the objects above it added.
+/// Returns the value at a JSON pointer, creating it and the objects above it as needed. Returns
+/// `None` if a value on the way is no object.
 fn member<'v>(top: &'v mut Value, pointer: &str) -> Option<&'v mut Value> {
     let mut value = top;
     for token in pointer.split('/').skip(1) {

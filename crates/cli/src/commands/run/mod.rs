@@ -76,6 +76,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     Ok(exit)
 }
 
+/// Merges the command line with the configuration into the runner's options, and reports warnings.
 fn options(args: &Args, output: &Output, report: &Report) -> Result<Options, Failure> {
     let given = Given {
         proxy: args.proxy.clone(),
@@ -100,7 +101,8 @@ fn options(args: &Args, output: &Output, report: &Report) -> Result<Options, Fai
     })
 }
 
-/// The rules, and their path unless they are made from the options.
+/// Reads the configuration file, or generates one from `--scope` and the other options. A generated
+/// one has no path.
 fn configuration(args: &Args, output: &Output) -> Result<(Option<PathBuf>, ConfigFile), Failure> {
     let rules = &args.rules;
     let path = match (&args.config, &rules.scope) {

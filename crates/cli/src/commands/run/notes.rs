@@ -9,7 +9,7 @@ use crate::output::WARNING_LABEL;
 
 const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
 
-/// The name of the store in JSON, and the line that says where the records are.
+/// Returns the store's name for the JSON output, and the line that says where the records are.
 pub fn store(started: &Started<'_>) -> (&'static str, String) {
     if let Some(redis) = started.redis {
         let kind = if redis.is_cluster {
@@ -80,7 +80,9 @@ const fn redis_record_bytes(format: RecordFormat) -> f64 {
     }
 }
 
-/// How many new keys per second the store sustains, as a number if that is known, and as a sentence.
+/// Estimates how many new keys per second the store sustains, from its tightest limit and the
+/// longest `record_ttl`. Returns the rate and a sentence about it. For a Redis without a known
+/// limit, there is only a sentence, which says how much memory the default rate needs.
 pub fn capacity(Started { redis, config, .. }: &Started<'_>) -> (Option<f64>, Option<String>) {
     let Some(store) = config.redis() else {
         let rate = config
@@ -129,9 +131,9 @@ pub fn capacity(Started { redis, config, .. }: &Started<'_>) -> (Option<f64>, Op
         return (None, None);
     }
     let rate = f64::from(RATE);
-    let needed = rate / rate_of(GIBIBYTE / record_bytes);
+    let needed_gib = rate / rate_of(GIBIBYTE / record_bytes);
     let note =
-        format!("for each {needed:.2} GiB of memory that Redis has, with responses of 1 KiB");
+        format!("for each {needed_gib:.2} GiB of memory that Redis has, with responses of 1 KiB");
     (None, Some(capacity_sentence(rate, &note)))
 }
 
@@ -140,6 +142,7 @@ fn capacity_sentence(rate: f64, note: &str) -> String {
     format!("the store sustains {rate:.digits$} new keys per second {note}")
 }
 
+/// Returns the note on what a retry gets after Envoy has crashed, unless no rule is enforced.
 pub fn after_a_crash(config: &Config) -> Option<String> {
     let taking_over = || {
         config
@@ -181,6 +184,7 @@ pub fn after_a_crash(config: &Config) -> Option<String> {
     ))
 }
 
+/// Returns the note that a client's timeout cancels its request, if an enforced rule is inline.
 pub fn after_a_disconnect(config: &Config) -> Option<String> {
     let inline: Vec<&str> = config
         .enforced_rules()

@@ -27,6 +27,7 @@ pub struct PrioritySender<T> {
 }
 
 impl<T: Send + 'static> Printer<T> {
+    /// Starts the thread that calls `print` for each event, after any waiting priority lines.
     /// `loss` makes the event that says how many were dropped.
     pub fn start(mut print: impl FnMut(T) + Send + 'static, loss: fn(usize) -> T) -> Self {
         let (queue, events) = mpsc::sync_channel(BACKLOG);
@@ -36,6 +37,7 @@ impl<T: Send + 'static> Printer<T> {
         let unreported = Arc::clone(&dropped);
 
         std::thread::spawn(move || {
+            // Dropped when the thread ends, which is what `finish` waits for.
             let _alive = alive;
             let mut print = |event: Option<T>| {
                 for write in priority_lines.try_iter() {
@@ -48,7 +50,8 @@ impl<T: Send + 'static> Printer<T> {
 
             for event in &events {
                 print(event);
-                // One report for each backlog leaves most of a slow reader's time to the events.
+                // Print up to a whole backlog before reporting drops, so that these reports don't
+                // take up most of a slow reader's time.
                 for event in events.try_iter().take(BACKLOG) {
                     print(event);
                 }
@@ -71,14 +74,15 @@ impl<T: Send + 'static> Printer<T> {
         }
     }
 
-    /// Never waits.
+    /// Queues an event without waiting. If the queue is full, the event is dropped and counted.
     pub fn print(&self, event: T) {
         if self.priority.events.try_send(Some(event)).is_err() {
             self.dropped.fetch_add(1, Ordering::SeqCst);
         }
     }
 
-    /// Drop the sender before [`Self::finish`].
+    /// Returns a sender of priority lines. Drop it before calling `finish`, or the thread can't
+    /// end.
     pub fn priority_sender(&self) -> PrioritySender<T> {
         let PrioritySender {
             events,
@@ -116,6 +120,7 @@ impl<T> PrioritySender<T> {
         })
     }
 
+    /// Queues `write` for the thread, and returns the channel on which its result arrives.
     fn send(
         &self,
         write: impl FnOnce() -> io::Result<()> + Send + 'static,
@@ -129,7 +134,7 @@ impl<T> PrioritySender<T> {
             let _ = result.send(outcome);
         }));
 
-        // If the queue is full, one of its events does the same.
+        // Wake the thread. If the queue is full, the next event wakes it anyway.
         let _ = self.events.try_send(None);
         written
     }

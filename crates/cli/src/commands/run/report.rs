@@ -47,6 +47,7 @@ impl Line {
         }
     }
 
+    /// Prints the line as a JSON event or as text.
     fn print(mut self, output: &Output) {
         if output.json
             && let Value::Object(members) = &mut self.fields
@@ -111,7 +112,7 @@ impl Reporter for Report {
         }
     }
 
-    /// Prints the audit lines, which are JSON also without `--json`.
+    /// Returns a writer of audit lines, which are JSON also without `--json`.
     fn audit(&self) -> WriteAudit {
         let sender = self.printer.priority_sender();
         Box::new(move |line| {
@@ -145,6 +146,8 @@ impl Report {
         self.printer.finish();
     }
 
+    /// Prints the start-up message: the addresses, notes on the store and the rules, and a command
+    /// to try.
     fn started(&self, started: &Started<'_>) {
         let Started {
             listen,
@@ -170,8 +173,8 @@ impl Report {
             .find_map(|rule| hint::grpcurl(rule, address, is_tls));
 
         let (rate, capacity) = capacity(started);
-        let (store, place) = store(started);
-        let mut notes = vec![place];
+        let (store, store_note) = store(started);
+        let mut notes = vec![store_note];
         if let Some(endpoint) = started.settle {
             notes.push(format!("{endpoint} is asked about failed requests"));
         }
@@ -222,6 +225,7 @@ impl Report {
         self.print("listening", fields, &text);
     }
 
+    /// Prints the log line of one request.
     fn request(&self, request: &Request<'_>) {
         // This runs for each request, so only the form that is printed is made.
         if self.is_json {
@@ -318,6 +322,7 @@ impl Report {
         );
     }
 
+    /// Prints what a stop still waits for, and for how long at most.
     fn waiting(&self, work: Work, limit: Duration) {
         let parts = [
             (work.executions, "execution", "executions"),
@@ -356,7 +361,8 @@ impl Report {
         self.print("waiting", json!(work), &text);
     }
 
-    /// A line about a request to this path, and about `more` like it.
+    /// Prints the event `name` about a request to `path`, whose text has the path between `before`
+    /// and `after`. `more` counts the similar requests since the last such note.
     fn note(&self, name: &'static str, path: &str, more: u64, before: &str, after: &str) {
         let others = if more == 0 {
             String::new()

@@ -36,7 +36,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     }
 
     confirm("Send them?", args.yes, reads_stdin(args))?;
-    // A wrong path must not cost any executions.
+    // Write an empty report first, so that a wrong path fails before any request is sent.
     write_junit(args.junit.as_deref(), || Ok(String::new()))?;
 
     let report = send(verification)?;
@@ -63,6 +63,7 @@ fn reads_stdin(args: &Args) -> bool {
         || args.config.as_deref() == Some(Path::new("-"))
 }
 
+/// Sends the requests of the verification, and shows the progress.
 fn send(verification: Verification) -> Result<Report, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -4,7 +4,7 @@ use idempotency_verify::{Checked, PlannedCheck, PlannedRequest, Preview, Report,
 
 use crate::output::{DIM, ERROR, GOOD, STRONG, WARNING};
 
-/// What the user confirms.
+/// Formats the warning about the real requests, which the user is asked to confirm.
 pub fn statement(preview: &Preview) -> String {
     let Preview {
         request,
@@ -20,6 +20,7 @@ pub fn statement(preview: &Preview) -> String {
     )
 }
 
+/// Formats the requests that each check would send.
 pub fn dry_run(preview: &Preview) -> String {
     let mut lines = Vec::new();
     for PlannedCheck {
@@ -55,6 +56,7 @@ pub fn dry_run(preview: &Preview) -> String {
     )
 }
 
+/// Formats the verdict of each check, and the totals.
 pub fn report(report: &Report) -> String {
     let mut lines = Vec::new();
     for Checked { check, outcome, .. } in &report.findings.checks {
