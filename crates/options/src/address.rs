@@ -28,6 +28,8 @@ pub fn parse_for_envoy(text: &str) -> Result<RedisUrl, &'static str> {
     Ok(url)
 }
 
+/// Converts a URL to an address for Envoy's Redis client. Fails if the URL has no host, has
+/// options, or names a database other than 0.
 pub fn for_envoy(url: &RedisUrl) -> Result<Address, &'static str> {
     let (host, port) = url.host_and_port().ok_or(MALFORMED)?;
     if url.has_options() {

@@ -34,6 +34,8 @@ pub fn check_files(proxy: &Proxy) -> Result<(), InvalidOption> {
     }
 }
 
+/// Fails unless Envoy can read the certificate chain and the private key, and, as far as can be
+/// told, they belong together.
 pub fn check_pair(Certificate { chain, key }: &Certificate) -> Result<(), InvalidOption> {
     let public = read_public_key(chain).map_err(|why| InvalidOption::new("tls_cert", why))?;
     let private = check_for_envoy(key)
@@ -75,6 +77,7 @@ fn read_public_key(chain: &Path) -> Result<Option<PublicKey>, String> {
     Ok(Some(public))
 }
 
+/// Returns whether Envoy accepts a certificate with this kind and size of key.
 fn is_for_envoy(key: &PublicKey) -> bool {
     let curve = key
         .algorithm

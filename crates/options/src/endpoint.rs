@@ -10,7 +10,7 @@ use url::Url;
 pub struct Endpoint(Url);
 
 impl Endpoint {
-    /// The error doesn't repeat the text.
+    /// Parses an HTTP or HTTPS URL without credentials. The error doesn't repeat the text.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         let url = Url::parse(text)
             .ok()
@@ -55,7 +55,9 @@ fn reaches(target: IpAddr, listener: IpAddr) -> bool {
     target == listener || target.is_unspecified() || (listener.is_unspecified() && is_local(target))
 }
 
-/// The route to an address of this machine begins at that address. Asking for it sends nothing.
+/// Returns whether `ip` is an address of this machine, in which case the route to it begins at that
+/// same address. Connecting a UDP socket finds the route and sends nothing, so the port doesn't
+/// matter.
 fn is_local(ip: IpAddr) -> bool {
     let any = if ip.is_ipv4() {
         IpAddr::from(Ipv4Addr::UNSPECIFIED)

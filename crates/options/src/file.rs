@@ -28,7 +28,8 @@ pub struct RunSection {
 }
 
 impl ConfigFile {
-    /// `filter` selects a configuration if the file has several.
+    /// Reads a file, and the options under its `run`. `filter` selects a configuration if the file
+    /// has several.
     pub fn read(path: &Path, filter: Option<&str>) -> Result<Self, InputError> {
         Self::parse(File::read(path)?, filter)
     }

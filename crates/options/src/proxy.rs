@@ -98,6 +98,7 @@ impl ProxyOptions {
         Ok(Some(endpoint))
     }
 
+    /// Returns whose forwarding headers are trusted. Fails if `none` is given beside other values.
     fn trust(&self) -> Result<Trust, InvalidOption> {
         match self.trusted_proxy.as_slice() {
             [] => return Ok(Trust::Unstated),
@@ -112,6 +113,8 @@ impl ProxyOptions {
         Ok(Trust::LoopbackAnd(ranges.collect::<Result<_, _>>()?))
     }
 
+    /// Collects the options for verifying tokens, or returns `None` if none is given. Once one is,
+    /// the keys, the issuer, and an audience or a client are all required.
     fn tokens(&self) -> Result<Option<Tokens>, InvalidOption> {
         let has_no_recipient = self.jwt_audience.is_empty() && self.jwt_client.is_empty();
         if has_no_recipient
@@ -143,7 +146,8 @@ impl ProxyOptions {
     }
 }
 
-/// A blank value counts as missing, because Envoy takes an empty issuer for any.
+/// Returns the value of a required option. A blank value counts as missing, because Envoy takes an
+/// empty issuer for any.
 fn required_for_tokens<'a>(
     setting: &'static str,
     value: Option<&'a str>,

@@ -31,6 +31,8 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Parses the option `name`. Returns `None` if it is absent or invalid; `finish` reports the
+    /// latter.
     pub fn value<T, E: Display>(
         &mut self,
         name: &'static str,
@@ -40,7 +42,7 @@ impl<'a> Reader<'a> {
         self.parse(name, node, &parse)
     }
 
-    /// A list, or its only item.
+    /// Parses the option `name` as a list. A single value counts as a list of one.
     pub fn list<T, E: Display>(
         &mut self,
         name: &'static str,
@@ -69,6 +71,7 @@ impl<'a> Reader<'a> {
         self.node.get(name).is_some()
     }
 
+    /// Sets the comment of a name that was asked for.
     pub fn describe(&mut self, name: &str, comment: &'static str) {
         if let Some((_, known_comment)) = self.known.iter_mut().find(|(known, _)| *known == name) {
             *known_comment = comment;
@@ -88,7 +91,8 @@ impl<'a> Reader<'a> {
         self.value(name, parse).unwrap_or_default()
     }
 
-    /// Returns all errors, and the names that nobody has asked for. No message repeats a value, which may be a secret.
+    /// Ends the reading, and fails with the collected errors and one for each field that is unknown
+    /// or given twice. No message repeats a value, which may be a secret.
     pub fn finish(mut self) -> Result<(), Vec<ConfigError>> {
         let fields = self.node.members();
         if fields.is_empty() && !self.node.is_null() && !self.node.to_json().is_object() {
@@ -124,6 +128,7 @@ impl<'a> Reader<'a> {
         self.known.iter().map(|(name, _)| *name)
     }
 
+    /// Words the error for an unknown field, with the closest known name or else all of them.
     fn unknown(&self, name: &str) -> String {
         let closest = self
             .names()
@@ -140,11 +145,13 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Returns the node of an option, and notes its name as known.
     fn get(&mut self, name: &'static str) -> Option<&'a Node> {
         self.known.push((name, ""));
         self.node.get(name)
     }
 
+    /// Parses the text of a node. On failure, it keeps the error for `finish` and returns `None`.
     fn parse<T, E: Display>(
         &mut self,
         name: &str,
@@ -171,7 +178,8 @@ impl<'a> Reader<'a> {
             _ => return Err("expected a value".to_owned()),
         };
 
-        // Version 0.4.0 has made a file of that name, which has records.
+        // Version 0.4.0 ignored a tag on `store` and made a file of that name. If that exists, it
+        // has records, and stays usable.
         if node.has_foreign_tag && !(name == "store" && self.folder.join(text).is_file()) {
             return Err(
                 "nothing carries out a tag such as !ENV here: write the value itself".to_owned(),

@@ -41,7 +41,8 @@ impl Settings {
         })
     }
 
-    /// For a subcommand that needs the rules, and connects to no store. An error in the file's store is only a warning.
+    /// Resolves the settings for a subcommand that needs the rules, and connects to no store. An
+    /// error in the file's store is only a warning.
     pub fn for_rules(given: &StoreArgs, file: &ConfigFile) -> Result<Self, InputError> {
         let given = Given::from(given);
         let run = file.run.as_ref();
@@ -65,6 +66,7 @@ impl Settings {
         }
     }
 
+    /// Merges all options but the store, and notes where each option was given.
     fn without_store(given: &Given, file: Option<&RunSection>) -> Self {
         let empty = RunSection::default();
         let file = file.unwrap_or(&empty);
@@ -176,7 +178,8 @@ impl Settings {
         })
     }
 
-    /// Like [`Self::complete`], and also checks that the configuration can work under `run`. It looks at nothing but the text.
+    /// Completes the configuration as `run` does, and checks that it can work there. It looks at
+    /// nothing but the text.
     pub fn check_for_run(&self, plugin: &Plugin) -> Result<Completed, Vec<ConfigError>> {
         let upstream = self
             .options

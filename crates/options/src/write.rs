@@ -38,7 +38,8 @@ impl Given {
 }
 
 impl StoreArgs {
-    /// The settings under `run`, with a file for the records if no store is named.
+    /// Checks the store's options, and returns them as settings under `run`, with a file for the
+    /// records if no store is named.
     fn write(&self, place: Place<'_>) -> Result<Vec<RunSetting>, InputError> {
         let StoreOptions { store, redis, .. } = &self.options;
         if let Some(text) = store {

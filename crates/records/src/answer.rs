@@ -51,6 +51,8 @@ impl Answer {
         Ok(())
     }
 
+    /// Checks an operator's draft against the rule, leaves out the headers that the rule doesn't
+    /// store, and encodes it. Fails if the filter could not replay it.
     pub fn of(draft: Draft<'_>, rule: &Rc<Rule>) -> Result<Self, Error> {
         Self::check_rule(rule)?;
 
@@ -144,6 +146,7 @@ fn kept(given: &[Line], rule: &Rule, left_out: &mut Vec<String>) -> HeaderBlock 
 }
 
 impl Draft<'_> {
+    /// Parses the draft's headers and trailers, and completes it as a gRPC or an HTTP response.
     fn response(self, rule: &Rule) -> Result<Response, Error> {
         let labels = &self.labels;
         let mut response = Response {
@@ -169,6 +172,8 @@ impl Draft<'_> {
     }
 }
 
+/// Checks that the rule replays this HTTP response, and gives a JSON body a content-type if it has
+/// none.
 fn complete_http(response: &mut Response, rule: &Rule, labels: &Labels) -> Result<(), String> {
     let status = response.status;
     let body = response.body.as_deref().unwrap_or_default();
@@ -199,7 +204,8 @@ fn complete_http(response: &mut Response, rule: &Rule, labels: &Labels) -> Resul
     Ok(())
 }
 
-/// Only an object or a list counts, because `42` may as well be plain text.
+/// Returns whether the body is valid JSON. Only an object or a list counts, because `42` may as
+/// well be plain text.
 fn is_json(body: &[u8]) -> bool {
     matches!(body.trim_ascii_start(), [b'{' | b'[', ..])
         && serde_json::from_slice::<IgnoredAny>(body).is_ok()

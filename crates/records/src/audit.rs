@@ -13,7 +13,8 @@ use crate::time::moment;
 /// Writes a [`line`](fn@line).
 pub type WriteAudit = Box<dyn Fn(&Value) -> io::Result<()> + Send + Sync>;
 
-/// `is_confirmed` is false if the store gave no answer, so that the change may or may not have been made. The line has no response.
+/// Builds the audit line for a change of the record `was`. `is_confirmed` is false if the store
+/// gave no answer, so that the change may or may not have been made. The line has no response.
 pub fn line(
     store: &Store,
     change: &Change<'_>,

@@ -115,6 +115,8 @@ impl Change<'_> {
 }
 
 impl Completion {
+    /// Prepares what a resolution stores: a new owner, and the answer, compressed for a compact
+    /// record and encrypted if `protection` says so.
     pub(crate) fn new(
         found: &Found,
         answer: &Answer,

@@ -17,6 +17,7 @@ pub trait Records {
         Ok(self.read_with_load(key)?.0)
     }
 
+    /// Like `read`, and also returns the server's working time if it has to be paced.
     fn read_with_load(&mut self, key: &str) -> Result<(Option<Found>, Option<Load>), Error>;
 
     /// Applies `change` only if the record's state allows that, and it is still the one that was shown.

@@ -17,7 +17,8 @@ pub fn parse_code(text: &str) -> Result<Code, String> {
     code.ok_or_else(|| format!("expected one of {}", Code::ALL.map(Code::name).join(", ")))
 }
 
-/// Frames the message, and adds the content-type and the status.
+/// Turns `response` into that of a gRPC call that ends with `code`: checks it, frames its message,
+/// and adds the content-type and the status trailers. `text` becomes `grpc-message`.
 pub(crate) fn complete(
     response: &mut Response,
     code: Code,
@@ -69,6 +70,8 @@ pub(crate) fn complete(
     Ok(())
 }
 
+/// Fails unless the rule replays gRPC calls that end with `code`, and keeps the headers that a
+/// client needs.
 fn check_rule(code: Code, rule: &Rule, labels: &Labels) -> Result<(), String> {
     let name = &rule.name;
     let Some(calls) = &rule.grpc_calls else {
@@ -93,6 +96,8 @@ fn check_rule(code: Code, rule: &Rule, labels: &Labels) -> Result<(), String> {
     }
 }
 
+/// Fails if a header or trailer sets the status, which has its own options, or if a `-bin` value is
+/// not base64.
 fn check_metadata(response: &Response, labels: &Labels) -> Result<(), String> {
     let of_the_status = [
         (STATUS, labels.grpc_status),
@@ -120,6 +125,8 @@ fn is_base64(text: &str) -> bool {
         .is_ok()
 }
 
+/// Puts gRPC's prefix before a message. Fails if the content-type says protobuf and the message is
+/// not.
 fn framed(message: &[u8], content_type: &str, labels: &Labels) -> Result<Vec<u8>, String> {
     if grpc::is_protobuf(content_type.as_bytes()) && !grpc::has_fields(message) {
         return Err(if unary_message(message).is_ok() {

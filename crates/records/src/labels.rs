@@ -14,7 +14,8 @@ pub struct Labels {
 }
 
 impl Labels {
-    /// Takes a record's two texts, which are empty if it lacks them.
+    /// Reads the fields `labels` and `error` of a record, which are empty if it lacks them.
+    /// Encrypted ones are kept for `reveal`.
     pub(crate) fn stored(labels: String, error: String) -> Self {
         let mut all = Self::default();
         for (part, text) in [(LabelPart::Request, labels), (LabelPart::Error, error)] {
@@ -37,6 +38,7 @@ impl Labels {
         }
     }
 
+    /// Adds the values in the JSON of one part. JSON of another shape is ignored.
     fn add(&mut self, part: LabelPart, json: &str) {
         match (part, serde_json::from_str(json)) {
             (LabelPart::Request, Ok(Value::Object(values))) => self.values.extend(values),

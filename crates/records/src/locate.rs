@@ -14,7 +14,8 @@ use crate::Error;
 use crate::record::Found;
 use crate::scan::DIGITS;
 
-/// Where a rule may have the record of `key`. `caller` has a text for each of its [`caller_parts`], or nothing is returned.
+/// Computes the store keys under which a rule may have the record of `key`. `caller` needs a text
+/// for each of the rule's `caller_parts`, or the result is empty.
 ///
 /// There can be several places, because a text doesn't say whether a claim was a string or a number.
 pub fn store_keys(rule: &Rule, key_prefix: &str, key: &str, caller: &[&str]) -> BTreeSet<String> {
@@ -166,6 +167,8 @@ struct Metadata {
 }
 
 impl Metadata {
+    /// Sets the value at `path`, which is a filter's name and then nested fields. Missing structs
+    /// on the way are created.
     fn put(&mut self, path: &[&str], value: protobuf::Kind) {
         let [filter, parents @ .., name] = path else {
             return;
@@ -192,7 +195,8 @@ impl Metadata {
 }
 
 impl CallerValues {
-    /// Fails if a part is missing or invalid.
+    /// Resolves the rule's scope from these values, as the filter would. Fails if a part is missing
+    /// or invalid.
     pub fn scope(&self, rule: &Rule) -> Result<ScopeValues, ScopeError> {
         let headers =
             HeaderBlock::from_pairs(self.headers.iter().map(|(name, value)| (name, value)));
@@ -205,6 +209,8 @@ impl CallerValues {
         )
     }
 
+    /// Gives a part of the scope its value, where the filter would read it: in a header, or in an
+    /// attribute and the metadata. Fails if `value` is not of this `kind`.
     pub fn put(&mut self, part: &ScopePart, kind: ValueKind, value: Vec<u8>) -> Result<(), Error> {
         let path = attribute_path(part);
         if path.is_empty() {
@@ -227,6 +233,7 @@ impl CallerValues {
         Ok(())
     }
 
+    /// Adds the header or cookie from which `part` is read. Fails unless `kind` is text.
     fn put_header(
         &mut self,
         part: &ScopePart,

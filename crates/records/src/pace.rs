@@ -33,6 +33,8 @@ struct Rest {
 }
 
 impl Pace {
+    /// Returns how long a pass must wait before its next step on `server`: the rest that the server
+    /// is owed, and longer if the pass has to give way to an urgent one.
     pub fn wait_for(&self, server: &str, priority: Priority, now: Instant) -> Duration {
         let Some(rest) = self.0.get(server) else {
             return Duration::ZERO;
@@ -48,6 +50,7 @@ impl Pace {
         }
     }
 
+    /// Extends the server's rest in proportion to the time for which a step has kept it `busy`.
     pub fn charge(&mut self, server: &str, busy: Duration, now: Instant) {
         let rest = self.0.entry(server.to_owned()).or_insert(Rest {
             until: now,

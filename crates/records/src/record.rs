@@ -38,7 +38,8 @@ pub enum State {
 }
 
 impl State {
-    /// The times are in milliseconds on the store's clock.
+    /// Returns `InFlight` or `Abandoned` for a lease that ends at `until`. The times are in
+    /// milliseconds on the store's clock.
     pub(crate) const fn of_lease(until: u64, now: u64) -> Self {
         let distance = Duration::from_millis(until.abs_diff(now));
         if now < until {
@@ -196,7 +197,7 @@ pub fn interpret(key: &str, mut stored: Stored, expires_in: Option<Duration>, no
     let state = stored.state(now);
     let created_ms = stored.number("created").unwrap_or_default();
 
-    // An earlier version completes a hash without dropping them.
+    // A completed record shows no labels, although an earlier version leaves them in the hash.
     let labels = if state.is_open() {
         Labels::stored(stored.text("labels"), stored.text("error"))
     } else {
@@ -241,6 +242,8 @@ pub fn interpret(key: &str, mut stored: Stored, expires_in: Option<Duration>, no
 }
 
 impl Stored {
+    /// Validates the fields, and returns the record's state at `now`, in milliseconds. A record
+    /// that the filter's scripts would refuse is `Unreadable`.
     fn state(&self, now: u64) -> State {
         if !self.fields.contains_key("v") {
             return State::unreadable("another program wrote this hash");

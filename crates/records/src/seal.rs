@@ -16,7 +16,8 @@ pub fn keys(protect: Option<&ProtectConfig>) -> Result<Protection, Error> {
     Protection::load(protect, |name| std::env::var(name).ok()).map_err(Error::invalid)
 }
 
-/// The keys that the environment has, for [`reveal_labels`] only: they seal nothing, and hash wrongly.
+/// Loads those encryption keys that the environment has, and skips the others. The result is only
+/// for `reveal_labels`: it encrypts nothing, and its hashes are wrong.
 pub fn label_keys(protect: Option<&ProtectConfig>) -> Protection {
     let Some(mut protect) = protect.cloned() else {
         return Protection::default();

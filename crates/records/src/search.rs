@@ -22,6 +22,7 @@ pub struct Search {
     readings: Vec<Readings>,
     /// Store keys that follow from some clues, each with the other clues.
     computed: BTreeMap<String, Vec<Readings>>,
+    /// Whether the clues name the key and the whole caller, so that no scan is needed.
     is_direct: bool,
     /// The labels that a clue may be about.
     names: BTreeSet<String>,
@@ -75,7 +76,8 @@ pub fn fit(found: &Found, clues: &[Clue]) -> Fit {
 }
 
 impl Search {
-    /// `rules` is empty without a configuration.
+    /// Prepares a search, and computes the store keys that follow from the clues. `rules` is empty
+    /// without a configuration.
     pub fn new(clues: Vec<Clue>, rules: &[Rc<Rule>], key_prefix: &str) -> Self {
         let is_direct = count_named(&clues, KEY) > 0
             && !rules.is_empty()
@@ -97,7 +99,7 @@ impl Search {
 
         let computed = rules
             .iter()
-            .flat_map(|rule| compute(&clues, rule, key_prefix))
+            .flat_map(|rule| candidate_keys(&clues, rule, key_prefix))
             .collect();
         let readings = clues.iter().map(Readings::new).collect();
 
@@ -126,7 +128,8 @@ impl Search {
         !self.is_direct
     }
 
-    /// Whether the record fits. If it can't tell, it notes why. [Reveal](crate::seal::reveal_labels) the labels first.
+    /// Examines one record, and returns whether it fits all clues. A record that can't be judged is
+    /// counted for `blind_spots`. Call `seal::reveal_labels` on it first.
     pub fn take(&mut self, found: &Found) -> bool {
         let clues = self
             .computed
@@ -150,7 +153,8 @@ impl Search {
         false
     }
 
-    /// `moved` and `is_only_open` are what the scans have said, if there were any.
+    /// Lists where the wanted record may be although the search has not found it. `moved` and
+    /// `is_only_open` are what the scans have reported, if there were any.
     pub fn blind_spots(&self, moved: usize, is_only_open: bool) -> Vec<BlindSpot> {
         let mut spots = Vec::new();
 
@@ -195,6 +199,8 @@ impl Search {
         spots
     }
 
+    /// Counts an open record that the clues neither match nor exclude, and which labels it has, so
+    /// that `blind_spots` can say which were missing.
     fn note_undecided(&mut self, found: &Found) {
         if let Some(id) = found.labels.sealed_with() {
             *self.sealed.entry(id.to_owned()).or_default() += 1;
@@ -208,7 +214,7 @@ impl Search {
         if !found.request.is_empty() {
             names.insert(REQUEST_ID);
         }
-        // Its store key has told both.
+        // A computed store key proves the key and the caller, even without their labels.
         if self.computed.contains_key(&found.redis_key) {
             names.extend([KEY, CALLER]);
         }
@@ -230,8 +236,10 @@ fn count_named(clues: &[Clue], name: &str) -> usize {
         .count()
 }
 
-/// Tries each clue that may be a key. Its caller is in the clues of that name, or else in those without a name, in their order.
-fn compute(clues: &[Clue], rule: &Rule, key_prefix: &str) -> Vec<(String, Vec<Readings>)> {
+/// Computes the store keys that the clues may stand for under `rule`, each with the clues that its
+/// record must still fit. Each clue that may be a key is tried. The caller comes from the clues
+/// named `caller`, or else from those without a name, in their order.
+fn candidate_keys(clues: &[Clue], rule: &Rule, key_prefix: &str) -> Vec<(String, Vec<Readings>)> {
     // `None` selects the clues without a name.
     let key_name = (count_named(clues, KEY) > 0).then_some(KEY);
     let caller_name = (count_named(clues, CALLER) > 0).then_some(CALLER);
@@ -271,6 +279,7 @@ impl Readings {
         }
     }
 
+    /// Compares the record with the clue as a whole and word by word, and returns the better fit.
     fn fit(&self, found: &Found) -> Fit {
         let whole = self.whole.fit(found);
         let worst_word = self.words.iter().map(|word| word.fit(found)).max();
@@ -291,7 +300,7 @@ impl Clue {
             return None;
         }
 
-        // The padding of Base64 makes no name.
+        // A value that ends in the padding of Base64, such as `abc==`, is not `NAME=VALUE`.
         let named = text
             .split_once('=')
             .filter(|(name, value)| is_label_name(name) && !matches!(*value, "" | "="));
@@ -318,6 +327,8 @@ impl Clue {
         value
     }
 
+    /// Compares this clue with a record's labels and IDs. If what it needs is encrypted or absent,
+    /// the result says so instead of `No`.
     fn fit(&self, found: &Found) -> Fit {
         let labels = &found.labels;
         let value = self.value();
@@ -371,6 +382,7 @@ impl Clue {
         texts.iter().any(|text| self.matches(text)) || (name == PATH && self.is_in_path(found))
     }
 
+    /// Returns whether a segment of the record's path is the clue's value.
     fn is_in_path(&self, found: &Found) -> bool {
         let paths = found.labels.texts(PATH);
         let mut segments = paths.iter().flat_map(|path| path.split('/'));

@@ -136,7 +136,8 @@ impl Session {
             .map(|primary| &primary.shard)
     }
 
-    /// Fails unless all servers are available, because a partial result would mislead.
+    /// Returns a connection to each server that holds records. Fails unless all of them are
+    /// available, because a partial result would mislead.
     pub fn into_nodes(mut self) -> Result<Vec<Node>, Error> {
         let Some(primaries) = self.primaries else {
             // An error is ignored, because the ACL user may lack the permission for INFO.
@@ -169,7 +170,7 @@ impl Session {
             .collect()
     }
 
-    /// The server that owns a key.
+    /// Returns the connection to the server that owns `key`, and opens it at its first use.
     pub fn node_of(&mut self, key: &str) -> Result<&mut Node, Error> {
         let Some(primaries) = &mut self.primaries else {
             return Ok(&mut self.seed);
@@ -269,7 +270,8 @@ impl Node {
             .map_err(|error| self.peer.failure(&error))
     }
 
-    /// Sends the commands that `add` adds at once. Each can fail separately.
+    /// Sends the commands that `add` adds as one pipeline, in which each can fail separately. A
+    /// TIME before and after them measures how long Redis was busy.
     pub fn query_each(&mut self, add: impl FnOnce(&mut Pipeline)) -> Result<Replies, Error> {
         let mut commands = redis::pipe();
         add(commands.cmd("TIME"));
@@ -279,8 +281,8 @@ impl Node {
         let mut each: VecDeque<RedisResult<Value>> =
             Vec::into(replies.map_err(|error| self.peer.failure(&error))?);
 
-        let began = self.time(each.pop_front())?;
-        let ended = self.time(each.pop_back())?;
+        let began = self.parse_time(each.pop_front())?;
+        let ended = self.parse_time(each.pop_back())?;
         self.busy += ended.saturating_sub(began) + ROUND_TRIP;
 
         Ok(Replies {
@@ -289,7 +291,8 @@ impl Node {
         })
     }
 
-    fn time(&self, reply: Option<RedisResult<Value>>) -> Result<Duration, Error> {
+    /// Parses the reply to TIME as the time since 1970.
+    fn parse_time(&self, reply: Option<RedisResult<Value>>) -> Result<Duration, Error> {
         let reply = reply.transpose().map_err(|error| self.failure(&error))?;
         let time = reply.and_then(|reply| redis::from_redis_value::<(u32, u32)>(reply).ok());
         let Some((seconds, micros)) = time else {
@@ -328,6 +331,7 @@ pub fn has_moved(error: &RedisError) -> bool {
 }
 
 impl Peer {
+    /// Turns an error of the client into ours. It is `Denied` if Redis has turned the command down.
     fn failure(&self, error: &RedisError) -> Error {
         let what = self.explain(error);
 

@@ -44,6 +44,8 @@ pub fn decode<'a>(
     StoredResponse::decode(inflated.as_ref().map_err(|error| *error)?)
 }
 
+/// Describes a stored response as JSON. One that is encrypted or can't be decoded gets only a short
+/// description.
 pub fn to_json(stored: &[u8], show_body: bool) -> Value {
     let inflated = inflated(stored);
     let format = inflated.as_deref().unwrap_or(stored).first();
@@ -127,6 +129,7 @@ pub fn lines(response: &StoredResponse<'_>) -> Vec<(&'static str, String)> {
     lines
 }
 
+/// Formats the number of messages, and the sizes of the first few.
 fn sizes(messages: &[Message<'_>]) -> String {
     let count = messages.len();
     if count == 0 {

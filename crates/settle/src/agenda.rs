@@ -68,7 +68,8 @@ impl Agenda {
         }
     }
 
-    /// A pass has found this open record.
+    /// Notes that the pass has found this open record. A new one is due at once, if there is room
+    /// for it.
     pub fn see(&mut self, item: Item, now: Instant) {
         if let Some(entry) = self.entries.get_mut(&item.subject) {
             entry.is_seen = true;
@@ -85,7 +86,7 @@ impl Agenda {
             is_seen: true,
         };
         self.entries.insert(item.subject, entry);
-        self.change(item.caller, |queue| {
+        self.update_queue(item.caller, |queue| {
             queue.waiting.insert((now, item.subject))
         });
     }
@@ -117,14 +118,15 @@ impl Agenda {
         Some(self.next_question.max(*turn))
     }
 
-    /// The record to ask about now. [`Self::postpone`] or [`Self::forget`] ends its question.
+    /// Returns the record to ask about now, if one is due, and counts its question as open until
+    /// `postpone` or `forget` is called.
     pub fn take(&mut self, now: Instant) -> Option<Item> {
         if self.next_due()? > now {
             return None;
         }
 
         let (_, caller) = *self.turns.first()?;
-        let (_, subject) = self.change(caller, |queue| {
+        let (_, subject) = self.update_queue(caller, |queue| {
             queue.asked += 1;
             queue.served = Some(now);
             queue.waiting.pop_first()
@@ -137,6 +139,7 @@ impl Agenda {
         Some(entry.item)
     }
 
+    /// Ends a record's open question and schedules the next one, after a wait that grows each time.
     pub fn postpone(&mut self, subject: &Subject, now: Instant) {
         let Some(entry) = self
             .entries
@@ -151,26 +154,30 @@ impl Agenda {
         entry.due = Some(due);
         entry.wait = (entry.wait * 3 / 2).min(MAX_WAIT);
         self.asked -= 1;
-        self.change(caller, |queue| {
+        self.update_queue(caller, |queue| {
             queue.asked -= 1;
             queue.waiting.insert((due, *subject))
         });
     }
 
+    /// Removes a record, whether it is waiting or being asked about.
     pub fn forget(&mut self, subject: &Subject) {
         let Some(Entry { item, due, .. }) = self.entries.remove(subject) else {
             return;
         };
 
         if let Some(due) = due {
-            self.change(item.caller, |queue| queue.waiting.remove(&(due, *subject)));
+            self.update_queue(item.caller, |queue| queue.waiting.remove(&(due, *subject)));
         } else {
             self.asked -= 1;
-            self.change(item.caller, |queue| queue.asked -= 1);
+            self.update_queue(item.caller, |queue| queue.asked -= 1);
         }
     }
 
-    /// Without a lot, records that are never settled would keep the same others out for ever.
+    /// Returns whether a new record of `caller` may be added. At a limit, about `LOTS_PER_PASS`
+    /// records of a pass are chosen at random, and each evicts the one that is due last: of the
+    /// same caller if that has its full share, and otherwise of the largest. Without this, records
+    /// that are never settled would keep the same others out for ever.
     fn make_room(&mut self, caller: Caller) -> bool {
         let has_its_share = self
             .queues
@@ -185,20 +192,21 @@ impl Agenda {
             return false;
         }
 
-        let giver = if has_its_share {
+        let evicted_from = if has_its_share {
             self.queues.get(&caller)
         } else {
             self.queues.values().max_by_key(|queue| queue.len())
         };
-        let Some((_, last)) = giver.and_then(|queue| queue.waiting.last().copied()) else {
+        let Some((_, last)) = evicted_from.and_then(|queue| queue.waiting.last().copied()) else {
             return false;
         };
         self.forget(&last);
         true
     }
 
-    /// Keeps `turns` in step with a queue.
-    fn change<T>(&mut self, caller: Caller, change: impl FnOnce(&mut Queue) -> T) -> T {
+    /// Applies `change` to a caller's queue, keeps `turns` in step with it, and drops the queue if
+    /// it is empty.
+    fn update_queue<T>(&mut self, caller: Caller, change: impl FnOnce(&mut Queue) -> T) -> T {
         let queue = self.queues.entry(caller).or_default();
         if let Some(turn) = queue.turn() {
             self.turns.remove(&(turn, caller));
@@ -221,7 +229,9 @@ impl Queue {
         self.waiting.len() + self.asked
     }
 
-    /// A caller that was just served comes after all others that are due, however long its own records have waited.
+    /// Returns when this caller may get its next question, or `None` if it has too many open or no
+    /// record waiting. A caller that was just served comes after all others that are due, however
+    /// long its own records have waited.
     fn turn(&self) -> Option<Instant> {
         if self.asked >= MAX_ASKED_OF_CALLER {
             return None;

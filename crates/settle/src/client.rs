@@ -66,12 +66,14 @@ impl Client {
         })
     }
 
-    /// The error says why there is no whole reply.
+    /// Sends a question and returns the reply, with at most `max_bytes` of body. The error says why
+    /// there is no whole reply.
     pub(crate) async fn ask(&self, question: Question, max_bytes: u64) -> Result<Reply, String> {
         let reply = self.exchange(question, max_bytes).await;
         reply.map_err(|error| format!("no answer from {}: {}", self.endpoint, describe(error)))
     }
 
+    /// Signs and posts the question. The reply's body is read only if it says `outcome=complete`.
     async fn exchange(&self, question: Question, max_bytes: u64) -> reqwest::Result<Reply> {
         let Question {
             id,
@@ -117,6 +119,8 @@ impl Client {
     }
 }
 
+/// Reads the whole body, unless it exceeds `max_bytes` or only the end of the connection would
+/// delimit it.
 async fn read_body(mut response: Response, max_bytes: u64) -> reqwest::Result<Body> {
     let is_chunked = response
         .headers()

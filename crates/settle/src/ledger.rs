@@ -35,6 +35,8 @@ impl Ledger {
         }
     }
 
+    /// Reads a record, and charges the time to the server's pace. If a reused connection fails, it
+    /// tries once more with a new one.
     pub fn read(&mut self, key: &str) -> Result<Option<Found>, Error> {
         // The server may be well, and have closed an idle connection.
         let is_reused = self.connection.is_some();
@@ -50,7 +52,8 @@ impl Ledger {
         Ok(found)
     }
 
-    /// Stores the answer if the record is still the one that was `asked` about.
+    /// Stores the answer if the record is still the one that was `asked` about, and writes an audit
+    /// line if the change was or may have been made.
     pub fn complete(
         &mut self,
         asked: &Found,
@@ -58,7 +61,8 @@ impl Ledger {
         protection: &Protection,
         warnings: &Warnings,
     ) -> Result<(), Error> {
-        // A write into a dead connection would need an audit line, since nobody can tell whether it was made.
+        // Reading first also replaces a dead connection. A write into one would need an audit line,
+        // since nobody could tell whether it was made.
         if !self.is_unchanged(asked)? {
             return Err(Error::changed(
                 "the record is no longer the one that was asked about",
@@ -96,6 +100,7 @@ impl Ledger {
         Ok(present.is_some_and(|present| subject(&present) == subject(asked)))
     }
 
+    /// Runs `work` with the connection, which is opened if needed and dropped after any error.
     fn with_connection<T>(
         &mut self,
         work: impl FnOnce(&mut dyn Records) -> Result<T, Error>,

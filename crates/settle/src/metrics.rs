@@ -93,7 +93,7 @@ impl Metrics {
         text
     }
 
-    /// `None` if the pass has failed.
+    /// Records the result of a pass. `census` is `None` if the pass has failed.
     pub fn end_pass(&self, census: Option<Census>) {
         let mut values = self.values();
         values.is_store_up = Some(census.is_some());

@@ -27,7 +27,8 @@ pub struct Pass {
 }
 
 impl Pass {
-    /// Each pass connects anew, and so finds the servers that a failover has chosen.
+    /// Starts a pass over the open records with this prefix. Each pass connects anew, and so finds
+    /// the servers that a failover has chosen.
     pub fn begin(store: &Store, prefix: &str) -> Result<Self, Error> {
         let scans = store.open()?.scans(Selection {
             only_open: true,
@@ -70,6 +71,7 @@ impl Pass {
         Ok(read.found)
     }
 
+    /// Counts an open record, and keeps its age if it is the oldest so far.
     pub fn count(&mut self, open: &Found) {
         self.open = self.open.saturating_add(1);
         if self.oldest_age().is_none_or(|oldest| open.age > oldest) {

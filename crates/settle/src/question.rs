@@ -19,6 +19,8 @@ pub struct Question {
 pub type Subject = [u8; 16];
 
 impl Question {
+    /// Builds the question about a record, dated `unix_ms`. Its ID stays the same as long as the
+    /// record does.
     pub fn about(found: &Found, unix_ms: u64) -> Self {
         let reason = if let State::Failed { reason } = found.state {
             Some(reason)
@@ -51,6 +53,7 @@ impl Question {
     }
 }
 
+/// Hashes the record's key, owner, attempt and state.
 pub fn subject(found: &Found) -> Subject {
     let Found {
         redis_key,

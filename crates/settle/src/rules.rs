@@ -68,6 +68,8 @@ pub fn gaps(config: &Config) -> Vec<String> {
     config.rules.iter().filter_map(|rule| gap(rule)).collect()
 }
 
+/// Returns a warning if the rule is enforced and its labels can't identify a request, so that no
+/// answer about its records is stored.
 fn gap(rule: &Rule) -> Option<String> {
     if rule.mode != Mode::Enforce {
         return None;

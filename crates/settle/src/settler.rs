@@ -38,7 +38,8 @@ pub struct Settler {
 }
 
 impl Settler {
-    /// Starts both threads. The store need not be up.
+    /// Starts both threads, and waits until the worker has loaded its rules. The store need not be
+    /// up.
     pub fn start(options: Options) -> Result<Self, String> {
         let Options {
             store,
@@ -113,7 +114,8 @@ impl Drop for Settler {
     }
 }
 
-/// The stores' clients block, so the questions get a thread of their own.
+/// Starts the thread that sends the questions, which runs until the returned sender is dropped.
+/// They need a thread of their own, because the stores' clients block.
 fn start_runtime() -> io::Result<(Handle, oneshot::Sender<()>)> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -39,6 +39,7 @@ struct CallStatus {
     message: Option<String>,
 }
 
+/// Decides what the service's reply means for the record, by its control header and its status.
 /// `rule` is the record's, if the configuration has it.
 pub fn decide(reply: Reply, found: &Found, rule: Option<&Rc<Rule>>) -> Verdict {
     let Ok(directives) = reply.directives else {
@@ -64,6 +65,8 @@ pub fn decide(reply: Reply, found: &Found, rule: Option<&Rc<Rule>>) -> Verdict {
     }
 }
 
+/// Builds the response to store from a reply that says `outcome=complete`, or says why it can't be
+/// stored.
 fn answer(reply: Reply, found: &Found, rule: Option<&Rc<Rule>>) -> Result<Answer, String> {
     let rule = rule.ok_or("the record names no rule of this configuration")?;
     let name = &rule.name;
@@ -118,7 +121,9 @@ fn answer(reply: Reply, found: &Found, rule: Option<&Rc<Rule>>) -> Result<Answer
     Answer::of(draft, rule).map_err(|error| error.message)
 }
 
-/// A record doesn't show whether its request was a gRPC call, whose client couldn't read an HTTP response.
+/// Reads the gRPC status of a reply, or returns `None` for a plain HTTP answer. Under a rule for
+/// gRPC calls the status is required: a record doesn't show whether its request was such a call,
+/// whose client couldn't read an HTTP response.
 fn call_status(
     status: u16,
     headers: &HeaderBlock,

@@ -29,7 +29,8 @@ impl Warnings {
         (self.warn)(text);
     }
 
-    /// `record` are the digits of one record that it is about.
+    /// Shows a warning, unless it or too many others were shown within `QUIET`. `record` has the
+    /// digits of a record that it is about, and doesn't make it a different warning.
     pub fn rarely(&mut self, text: &str, record: Option<&str>) {
         let now = clock::now();
         self.given.retain(|_, at| now.duration_since(*at) < QUIET);

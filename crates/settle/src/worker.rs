@@ -50,7 +50,7 @@ pub struct Worker {
     agenda: Agenda,
     pass: Option<Pass>,
     next_pass: Instant,
-    callers: RandomState,
+    caller_hasher: RandomState,
     has_met_foreign: bool,
 }
 
@@ -69,11 +69,13 @@ impl Worker {
             agenda: Agenda::new(now),
             pass: None,
             next_pass: now,
-            callers: RandomState::new(),
+            caller_hasher: RandomState::new(),
             has_met_foreign: false,
         }
     }
 
+    /// Handles messages until it is stopped. Whenever none is waiting, it asks the questions and
+    /// takes the steps that are due.
     pub fn run(mut self, inbox: &Receiver<Message>) {
         while !self.links.is_stopping.load(Ordering::Relaxed) {
             let step_due = self.step_due();
@@ -110,6 +112,8 @@ impl Worker {
         }
     }
 
+    /// Switches to the rules in `json`, and warns of their new gaps. It keeps the old rules if the
+    /// new ones are invalid or have another key prefix.
     fn configure(&mut self, json: &str) {
         match Rules::load(json) {
             // `run` refuses such a file, and goes on with the former prefix.
@@ -131,6 +135,7 @@ impl Worker {
         }
     }
 
+    /// Returns when the current pass may take its next step, or the next pass may begin.
     fn step_due(&self) -> Instant {
         let Some(pass) = &self.pass else {
             return self.next_pass;
@@ -188,7 +193,8 @@ impl Worker {
         Ok(())
     }
 
-    /// The records of a rule that name no caller count as one caller's.
+    /// Builds the agenda's item for a record, or returns `None` if its key or fingerprint is
+    /// malformed. The records of a rule that name no caller count as one caller's.
     fn item(&self, found: &Found) -> Option<Item> {
         let (store_key, _) = seal::identity(found).ok()?;
 
@@ -198,7 +204,7 @@ impl Worker {
         Some(Item {
             subject: subject(found),
             store_key: *store_key.bytes(),
-            caller: self.callers.hash_one((&caller, rule)),
+            caller: self.caller_hasher.hash_one((&caller, rule)),
         })
     }
 
@@ -241,6 +247,8 @@ impl Worker {
         });
     }
 
+    /// Acts on the reply to a question: stores the answer or warns, and counts the outcome. Unless
+    /// the record is completed, it is asked about again later.
     fn conclude(&mut self, asked: &Found, reply: Result<Reply, String>) {
         let verdict = reply.map(|reply| decide(reply, asked, self.rules.of(asked)));
         let outcome = match verdict {

@@ -92,7 +92,7 @@ impl Page<'_> {
     }
 }
 
-/// A number as a database has it.
+/// Converts a number to the signed type that databases store, saturating at its maximum.
 pub fn signed(number: impl TryInto<i64>) -> i64 {
     number.try_into().unwrap_or(i64::MAX)
 }

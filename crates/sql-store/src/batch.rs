@@ -66,8 +66,10 @@ struct Slot {
     held: Vec<(usize, Reply)>,
 }
 
-/// Carries out an operator's request.
+/// Carries out one request without a deadline, as a batch of its own. It serves operators' changes
+/// and the engine's probe.
 pub fn execute(backend: &mut dyn Backend, key: Key, request: Request) -> Result<Reply, Error> {
+    // A placeholder: `run` answers every job, also when it fails.
     let mut outcome = Err(contention());
     let job = Job {
         key,
@@ -82,7 +84,10 @@ pub fn execute(backend: &mut dyn Backend, key: Key, request: Request) -> Result<
 }
 
 impl Batches {
-    /// Answers each job once, and none before what its reply says is safe. The jobs of a key apply in their order.
+    /// Carries out the jobs in rounds: reads their rows, decides, and writes the changes. A job
+    /// whose row another writer has changed meanwhile goes into the next round. Each job is
+    /// answered once, and only after the change that its reply reports is committed. The jobs of a
+    /// key apply in their order.
     ///
     /// Returns whether something was written, or why the database has failed.
     pub fn run(
@@ -156,7 +161,8 @@ impl Batches {
         self.uploads.expire(now);
     }
 
-    /// Answers the jobs that need no write, and returns the keys that do.
+    /// Applies the record rules to each open job. Answers at once the jobs that depend on no write,
+    /// and returns the slots to write, which hold the replies of the others.
     fn decide<'j>(
         &mut self,
         open: &[OpenJob<'j>],
@@ -180,13 +186,14 @@ impl Batches {
                 not_after: job.not_after,
             };
             let Decision { reply, change } = decide(&job.request, &situation);
+            // A record that an operator has deleted must not look lost to the filter's probe.
             let reply = if was_forgotten && reply == Reply::Stale {
                 Reply::Applied
             } else {
                 reply
             };
 
-            if let Some(why) = self.refusal(job, found, &change) {
+            if let Some(why) = self.reserve_or_refuse(job, found, &change) {
                 answer(index, Err(Error::new(ErrorKind::Full, why)));
                 continue;
             }
@@ -197,7 +204,8 @@ impl Batches {
             }
             slot.apply(change);
 
-            // A late job has seen nothing, and its deadline must not hold up the others.
+            // The reply to a late job doesn't depend on the row, so it needn't wait for the commit.
+            // If it were held, its missed deadline would fail the write for all jobs.
             if slot.changed.is_some() && reply != Reply::Late {
                 slot.held.push((index, reply));
             } else {
@@ -209,8 +217,9 @@ impl Batches {
         slots
     }
 
-    /// Takes the room that a change needs, or says why there is none.
-    fn refusal(&mut self, job: &Job, found: &Found, change: &Change) -> Option<String> {
+    /// Checks that there is room for a change, and keeps the part of an upload if it is one.
+    /// Returns the reason if there is no room. A full database refuses only the claims of new keys.
+    fn reserve_or_refuse(&mut self, job: &Job, found: &Found, change: &Change) -> Option<String> {
         if *change == Change::KeepPart
             && let Some(head) = found.head()
         {
@@ -272,7 +281,9 @@ impl Slot {
         }
     }
 
-    /// An absent record is an empty row that has expired. Only the sweeper deletes, so every write meets the row of a rival.
+    /// Builds the conditional write of this slot. A removed record is written as an empty row that
+    /// has expired. Only the sweeper deletes rows, so concurrent writers of a key always conflict
+    /// on its row.
     fn swap<'a>(&'a self, key: &'a Key) -> Swap<'a> {
         let head = self.found().head();
         Swap {

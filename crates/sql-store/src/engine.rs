@@ -61,6 +61,7 @@ struct Queued {
     on_outcome: OnOutcome,
 }
 
+/// The health of the database, which the thread writes and the handles read.
 #[derive(Default)]
 struct Condition {
     has_written: bool,
@@ -87,7 +88,8 @@ struct Worker {
 }
 
 impl Engine {
-    /// Without a `backend`, it connects in the background. Beyond `size_limit` bytes, no new key is claimed.
+    /// Starts the thread. Without a `backend`, it connects in the background. Beyond `size_limit`
+    /// bytes, no new key is claimed.
     pub fn start(
         backend: Option<Box<dyn Backend>>,
         reopen: Reopen,
@@ -96,7 +98,7 @@ impl Engine {
         let (calls, queue) = mpsc::channel();
         let condition = Arc::default();
 
-        // Whoever has connected has seen the risks.
+        // A caller that passes a connection has just read its risks, so the first check can wait.
         let risks_pause = if backend.is_some() {
             RISKS_PAUSE
         } else {
@@ -137,7 +139,8 @@ impl Engine {
         }
     }
 
-    /// A call whose turn has not come within `timeout` is not carried out.
+    /// Queues a call, whose outcome goes to `on_outcome` exactly once. A call whose turn has not
+    /// come within `timeout` is not carried out.
     pub fn submit(&self, call: Call, timeout: Duration, on_outcome: OnOutcome) {
         let queued = Queued {
             call,
@@ -159,7 +162,8 @@ impl Engine {
         std::mem::take(&mut lock(&self.condition).new_risks)
     }
 
-    pub(crate) fn take_as_known(&self, risks: &[String]) {
+    /// Keeps `take_new_risks` from returning these risks, which the caller reports itself.
+    pub(crate) fn mark_risks_reported(&self, risks: &[String]) {
         lock(&self.condition).risks.extend(risks.iter().cloned());
     }
 
@@ -185,6 +189,8 @@ impl Engine {
 }
 
 impl Worker {
+    /// Runs the thread: carries out batches of calls, with a tick between them whenever one is due,
+    /// until the last `Engine` is dropped.
     fn serve(mut self, queue: &Receiver<Queued>) {
         let mut next_tick = Instant::now();
         loop {
@@ -206,6 +212,8 @@ impl Worker {
         }
     }
 
+    /// Answers every call of a batch, and checks the room if enough has been written since the last
+    /// check.
     fn carry_out(&mut self, mut batch: Vec<Queued>) {
         self.with_backend(|worker, backend| {
             worker.run_jobs(backend, &mut batch)?;
@@ -254,16 +262,20 @@ impl Worker {
         Ok(())
     }
 
-    /// Returns whether all expired rows are gone.
+    /// Does the periodic upkeep: checks the room, probes the database if its health is in doubt,
+    /// checks the risks, drops stale uploads, and deletes up to `SWEEP_ROWS` expired rows. Returns
+    /// whether all expired rows are gone.
     fn tick(&mut self, backend: &mut dyn Backend) -> Result<bool, Error> {
         self.check_room(backend)?;
 
+        // Only a successful write makes the store ready or clears a failure, and no request may
+        // come to make one. A probe is such a write: it commits a row even if there is no record.
         let needs_probe = {
             let condition = lock(&self.condition);
             !condition.has_written || condition.failure.is_some()
         };
         if needs_probe {
-            // No record has so short a key.
+            // No record has so short a key, so the probe touches none.
             let key = Key(b"probe".to_vec());
             let owner = Owner::from_bytes([0; 16]);
             execute(backend, key, Request::Probe { owner })?;
@@ -272,11 +284,13 @@ impl Worker {
 
         self.check_risks(backend)?;
 
+        // Every read returns the store's time, so a read of no rows asks only for that.
         let (_, now) = backend.read(&[])?;
         self.batches.expire_uploads(now.store);
         Ok(backend.sweep(now.store, SWEEP_ROWS)? < SWEEP_ROWS)
     }
 
+    /// Asks the database whether it is full, and tells the batches and `Engine::trouble`.
     fn check_room(&mut self, backend: &mut dyn Backend) -> Result<(), Error> {
         self.unchecked_bytes = 0;
         self.batches.lack_of_room = backend.lack_of_room(self.size_limit)?;
@@ -286,6 +300,7 @@ impl Worker {
         Ok(())
     }
 
+    /// Queues the risks that are new for `Engine::take_new_risks`, if a check is due.
     fn check_risks(&mut self, backend: &mut dyn Backend) -> Result<(), Error> {
         if Instant::now() < self.next_risks {
             return Ok(());
@@ -305,7 +320,9 @@ impl Worker {
         condition.failure = None;
     }
 
-    /// Connects if that is needed and due. After a failure whose cause may be the connection, the next work gets a new one.
+    /// Runs `work` with the connection, and connects first if there is none. Returns `None` if it
+    /// is too early to connect again, or after a failure, which is kept for `Engine::trouble`. A
+    /// connection that may have caused the failure is dropped.
     fn with_backend<T>(
         &mut self,
         work: impl FnOnce(&mut Self, &mut dyn Backend) -> Result<T, Error>,
@@ -317,11 +334,11 @@ impl Worker {
         lock(&self.condition).busy_since = Some(Instant::now());
         let result = self.take_backend().and_then(|mut backend| {
             let result = work(self, &mut *backend);
-            let is_sound = match &result {
+            let keeps_connection = match &result {
                 Ok(_) => true,
                 Err(error) => matches!(error.kind, ErrorKind::Conflict | ErrorKind::Full),
             };
-            self.backend = is_sound.then_some(backend);
+            self.backend = keeps_connection.then_some(backend);
             result
         });
 
@@ -353,6 +370,7 @@ impl Worker {
 /// Takes the filters' checks of the store out of `batch`, and answers them. They need only the store's time.
 fn answer_checks(backend: &mut dyn Backend, batch: &mut Vec<Queued>) {
     for queued in batch.extract_if(.., |queued| queued.call.job.is_none()) {
+        // A read of no rows returns only the time.
         let outcome = match backend.read(&[]) {
             Ok((_, now)) => Outcome::Reply(encode_reply(queued.call.nonce, now.store, None)),
             Err(_) => Outcome::Unsent,
@@ -369,7 +387,8 @@ fn outcome_of(nonce: u64, answer: Result<(Reply, Now), Error>) -> Outcome {
     }
 }
 
-/// The calls that came during the previous commit. Waiting for more saves little processor time, and delays each of them.
+/// Returns `first` and the calls that are already queued, up to the bounds of a batch. It doesn't
+/// wait for more, which would save little processor time and delay each call.
 fn take_batch(first: Queued, queue: &Receiver<Queued>) -> Vec<Queued> {
     let mut bytes = response_bytes(&first);
     let mut batch = vec![first];

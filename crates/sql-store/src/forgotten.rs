@@ -17,7 +17,8 @@ pub fn key(owner: &Owner) -> Key {
     Key([b"forgotten", owner.bytes().as_slice()].concat())
 }
 
-/// Leaves the note. Call it before the record under `record`, which has this owner, is deleted.
+/// Writes a row which says that an operator has deleted this owner's record, and which expires when
+/// the record would have. Call it before the row under `record` is deleted.
 pub fn note_forgotten(backend: &mut dyn Backend, record: &Key, owner: &Owner) -> Result<(), Error> {
     let (mut rows, _) = backend.read(&[Wanted {
         key: record,

@@ -12,7 +12,8 @@ const MAX_PREFIX_BYTES: usize = 1024;
 pub struct Key(pub(crate) Vec<u8>);
 
 impl Key {
-    /// `None` unless the name is a prefix and the digits of a store key.
+    /// Parses a record's name: a prefix and the 64 digits of a store key. Returns `None` for any
+    /// other text.
     pub fn parse(name: &[u8]) -> Option<Self> {
         let (prefix, digits) = name.split_at_checked(name.len().checked_sub(DIGITS)?)?;
         let hash = parse_hex(digits)?;

@@ -65,7 +65,7 @@ impl Location {
 
         let path = std::path::absolute(folder.join(text))
             .map_err(|error| Error::invalid(format!("{EXPECTED}: {error}")))?;
-        // Version 0.4.0 may have made it, and it has records then.
+        // An existing file is accepted: version 0.4.0 allowed such names, so it may hold records.
         if typo::is_placeholder(text) && !path.exists() {
             return Err(Error::invalid(format!(
                 "it looks like a host, or a variable or template that was not filled in: {EXPECTED}. For a file of such a name, begin \
@@ -115,6 +115,7 @@ impl Location {
     }
 }
 
+/// Locks the file, creates it if `purpose` allows that, and starts its engine.
 fn serve_file(path: &Path, purpose: Purpose, size_limit: Option<u64>) -> Result<Opened, Error> {
     let owner = sqlite::Ownership::take(path, purpose == Purpose::Run)?;
     let file = owner.open()?;
@@ -123,7 +124,7 @@ fn serve_file(path: &Path, purpose: Purpose, size_limit: Option<u64>) -> Result<
 
     let reopen: Reopen = Box::new(move || Ok(Box::new(owner.open()?)));
     let engine = Engine::start(Some(Box::new(file)), reopen, size_limit)?;
-    engine.take_as_known(&risks);
+    engine.mark_risks_reported(&risks);
 
     Ok(Opened {
         engine,
@@ -132,6 +133,8 @@ fn serve_file(path: &Path, purpose: Purpose, size_limit: Option<u64>) -> Result<
     })
 }
 
+/// Connects to the server and starts its engine. For `serve-store`, a server that is unavailable is
+/// no error: the engine keeps trying.
 fn serve_postgres(
     server: &Postgres,
     purpose: Purpose,
@@ -158,7 +161,7 @@ fn serve_postgres(
     let backend = first.map(|connection| Box::new(connection) as Box<dyn Backend>);
     let reopen: Reopen = Box::new(move || Ok(Box::new(connector.connect()?)));
     let engine = Engine::start(backend, reopen, size_limit)?;
-    engine.take_as_known(&risks);
+    engine.mark_risks_reported(&risks);
 
     Ok(Opened {
         engine,

@@ -44,7 +44,9 @@ impl Uploads {
         }
     }
 
-    /// Adds a part, unless there is no room. The first takes room for all, so that halves can't wait for each other.
+    /// Appends a part to the upload of this record, and returns `false` if there is no room or the
+    /// record awaits none. The first part reserves the whole response's size, so that unfinished
+    /// uploads can't block each other.
     pub fn add(&mut self, key: &Key, head: &Head, bytes: &[u8]) -> bool {
         let Some(upload) = head.upload else {
             return false;
@@ -73,7 +75,8 @@ impl Uploads {
         true
     }
 
-    /// Keeps the parts for as long as the record waits for them. Call it when the record has been written.
+    /// Brings an upload in line with the record that was just written: takes over its deadline if
+    /// the record still waits for the parts, and drops them otherwise.
     pub fn follow(&mut self, key: &Key, head: Option<&Head>) {
         let is_awaited = !self.parts(key, head).is_empty();
 

@@ -15,7 +15,8 @@ use idempotency::store::redis::resp::{push_bulk, push_length};
 use crate::batch::Job;
 use crate::key::Key;
 
-/// What a Redis says that evicts nothing, is no cluster, doesn't name its version, and flushes its writes.
+/// The reply to the filter's check of the store. It describes a Redis that evicts nothing, is no
+/// cluster, doesn't name its version, and flushes its writes.
 const DESCRIPTION: [&str; 6] = ["memory", "0", "noeviction", "0", "", "1"];
 
 pub struct Call {
@@ -36,7 +37,7 @@ impl Call {
             "eviction" => None,
             _ => Some(Job {
                 key: Key::parse(key)?,
-                request: request(operation, arguments)?,
+                request: parse_request(operation, arguments)?,
                 not_after: Timestamp::from_millis(number(not_after)?),
             }),
         };
@@ -47,9 +48,10 @@ impl Call {
     }
 }
 
-fn request(operation: &str, arguments: &[&[u8]]) -> Option<Request> {
+/// Parses the arguments of an operation. Returns `None` if it is unknown or they don't fit it.
+fn parse_request(operation: &str, arguments: &[&[u8]]) -> Option<Request> {
     Some(match (operation, arguments) {
-        ("claim", _) => Request::Claim(claim(arguments)?),
+        ("claim", _) => Request::Claim(parse_claim(arguments)?),
         ("release", [owner_hex]) => Request::Release {
             owner: owner(owner_hex)?,
         },
@@ -69,14 +71,15 @@ fn request(operation: &str, arguments: &[&[u8]]) -> Option<Request> {
                 fingerprint_version: number(version)?,
                 attempt: number(attempt)?,
             };
-            write(operation, writer, rest)?
+            parse_write(operation, writer, rest)?
         }
         _ => return None,
     })
 }
 
-/// The identity that may follow the arguments repeats two of them, for Lua's sake.
-fn claim(arguments: &[&[u8]]) -> Option<Claim> {
+/// Parses the arguments of `claim`. The fourth optional one, the identity, is ignored: it only
+/// repeats two others in a form that suits the Lua scripts.
+fn parse_claim(arguments: &[&[u8]]) -> Option<Claim> {
     let [
         owner_hex,
         fingerprint_hex,
@@ -98,6 +101,7 @@ fn claim(arguments: &[&[u8]]) -> Option<Claim> {
         b"retain" => OnAbandoned::Retain,
         _ => return None,
     };
+    // `room` is the longest response that the reply may carry, in bytes.
     let (room, grace, suspects_outage) = match optional {
         [] => (MAX_RESPONSE_BYTES, Duration::ZERO, false),
         [room, grace, outage, rest @ ..] if rest.len() <= 2 => {
@@ -132,7 +136,9 @@ fn claim(arguments: &[&[u8]]) -> Option<Claim> {
     })
 }
 
-fn write(operation: &str, writer: Writer, arguments: &[&[u8]]) -> Option<Request> {
+/// Parses an operation by the owner of a claim. `arguments` are those after the four that make up
+/// `writer`.
+fn parse_write(operation: &str, writer: Writer, arguments: &[&[u8]]) -> Option<Request> {
     Some(match (operation, arguments) {
         ("renew", [lock_ttl, life]) => Request::Renew {
             writer,
@@ -145,6 +151,8 @@ fn write(operation: &str, writer: Writer, arguments: &[&[u8]]) -> Option<Request
             response: response.to_vec(),
         },
         ("fail", [life, word, status, error @ ..]) if error.len() <= 1 => {
+            // The reason with the given status goes first, so that it is found before its namesake
+            // in `Reason::ALL`, which has no status.
             let mut reasons = [Reason::Status(number(status)?)]
                 .into_iter()
                 .chain(Reason::ALL);
@@ -173,7 +181,8 @@ fn write(operation: &str, writer: Writer, arguments: &[&[u8]]) -> Option<Request
     })
 }
 
-/// The reply as RESP. `None` stands for that to the check of the store.
+/// Encodes a reply as RESP, as the Redis scripts would give it. Without a `reply`, it encodes the
+/// answer to the filter's check of the store.
 pub fn encode_reply(nonce: u64, now: Timestamp, reply: Option<&Reply>) -> Vec<u8> {
     let framed = |words: &[&[u8]]| frame(nonce, now, words);
     let texts = |words: &[&str]| frame(nonce, now, words);
@@ -276,6 +285,7 @@ fn number<T: std::str::FromStr>(word: &[u8]) -> Option<T> {
     std::str::from_utf8(word).ok()?.parse().ok()
 }
 
+/// Parses a number of bytes, which may not exceed the largest response.
 fn size(word: &[u8]) -> Option<usize> {
     number(word).filter(|bytes| *bytes <= MAX_RESPONSE_BYTES)
 }

@@ -8,6 +8,7 @@ use tokio::time::sleep;
 /// The pause after a failed `accept`.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
+/// Repeats `attempt` until it yields a connection, with a warning and a pause after each failure.
 pub async fn accept<T, F: Future<Output = io::Result<T>>>(attempt: impl Fn() -> F) -> T {
     loop {
         match attempt().await {

@@ -51,6 +51,7 @@ pub async fn serve_probes(listener: TcpListener, probed: Arc<dyn Probed>) {
     }
 }
 
+/// Answers one request on a connection, and closes it after `LIFETIME` at the latest.
 async fn serve(socket: TcpStream, probed: Arc<dyn Probed>) {
     let service = service_fn(|request: Request<_>| {
         let head = request.map(drop);

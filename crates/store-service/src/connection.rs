@@ -53,12 +53,13 @@ struct Admission {
 }
 
 pub trait Socket: AsyncRead + AsyncWrite + Unpin + Send + 'static {
-    /// Returns whether the peer speaks HTTP/2.
+    /// Sets the socket up, and returns whether the peer speaks HTTP/2.
     fn prepare(&self, state: &State) -> impl Future<Output = bool> + Send;
 }
 
 impl Socket for TcpStream {
-    /// A peer that sends nothing, such as a TCP probe, is no refusal.
+    /// Peeks at the first bytes for HTTP/2's preface. A peer that sends nothing, such as a TCP
+    /// probe, is not counted as a refusal.
     async fn prepare(&self, state: &State) -> bool {
         // With Nagle's algorithm, a reply would wait for the acknowledgement of the one before it.
         let _ = self.set_nodelay(true);
@@ -83,7 +84,8 @@ impl Socket for UnixStream {
     }
 }
 
-/// Serves a connection until it closes, is too old, or `stop` changes.
+/// Serves a connection until it closes or is retired: when `stop` changes, it is too old or unused,
+/// or its peer doesn't read. The streams of a retired connection get some time to move to another.
 pub async fn serve(socket: impl Socket, state: Arc<State>, mut stop: watch::Receiver<()>) {
     let patience = state.settings.limits.patience;
     let max_age = state.settings.max_connection_age;
@@ -134,7 +136,7 @@ pub async fn serve(socket: impl Socket, state: Arc<State>, mut stop: watch::Rece
 }
 
 impl Connection {
-    /// Ends after `time`, unless a stream has been admitted by then.
+    /// Completes after `time` if no stream has been admitted by then, and otherwise never.
     async fn stays_unused_for(&self, time: Duration) {
         sleep(time).await;
         if self.has_admitted.load(Ordering::Relaxed) {
@@ -142,6 +144,7 @@ impl Connection {
         }
     }
 
+    /// Starts the stream that a request opens, or refuses it with a gRPC status in the headers.
     fn answer(&self, request: Request<Incoming>) -> Response<Either<Frames, Empty<Bytes>>> {
         let admitted = match self.admit(&request) {
             Ok(_) if *self.is_retired.borrow() => Err(RETIRED),

@@ -9,7 +9,8 @@ use tokio::time::sleep;
 use crate::probe::RETRY_PAUSE;
 use crate::state::State;
 
-/// The engine probes by itself.
+/// Polls the engine's health for as long as the service runs, and passes it on to the log, the
+/// readiness, the gauge and `has_lost_store`. It sends no probes, because the engine does.
 pub async fn watch(state: &State, engine: &Engine, has_lost_store: watch::Sender<bool>) {
     let mut logged = None;
     loop {

@@ -16,11 +16,12 @@ use crate::settings::{Limits, Settings};
 use crate::state::State;
 use crate::store::Store;
 
-/// A service that runs until it is dropped.
+/// A service that runs until it is dropped. The drop waits for its thread to end.
 pub struct Local(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
 
 impl Local {
-    /// There is no token, so the socket belongs in a private folder.
+    /// Starts the thread that serves `socket`. There is no token, so the socket belongs in a
+    /// private folder.
     pub fn start(socket: &Path, engine: Engine) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -48,6 +49,7 @@ impl Drop for Local {
     }
 }
 
+/// Serves each connection to the socket, and never retires one for its age.
 async fn accept_filters(listener: UnixListener, engine: Engine) {
     // There is no other instance to which a filter could move.
     let settings = Settings {

@@ -66,7 +66,8 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
         }))
     }
 
-    /// Copies only bytes that span chunks. Returns `None` if the stream ends before them.
+    /// Reads exactly `length` bytes, or returns `None` if the stream ends before them. It copies
+    /// only if they span chunks.
     async fn take(&mut self, length: usize) -> Option<Bytes> {
         let mut whole = BytesMut::new();
         while whole.len() < length {

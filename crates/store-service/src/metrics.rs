@@ -131,7 +131,8 @@ impl Metrics {
 }
 
 impl Counted {
-    /// Returns `None` if the gauge has reached `limit`. Only the server's thread counts.
+    /// Increments the gauge until the result is dropped, or returns `None` if it has reached
+    /// `limit`. The check and the increment don't race, because only the server's thread counts.
     pub fn below(gauge: &Gauge, limit: usize) -> Option<Self> {
         let count = usize::try_from(gauge.get()).ok()?;
         if count >= limit {

@@ -28,15 +28,15 @@ enum Condition {
 /// Probes Redis for as long as the service runs. A refusal also makes the client connect again, before a filter meets it.
 pub async fn watch(state: &State, redis: &Redis, has_lost_redis: watch::Sender<bool>) {
     let mut logged = None;
-    let mut number = 0_u64;
+    let mut key_number = 0_u64;
 
     loop {
         // It has the form of a record's name, which the user's key pattern may demand, but is no request's hash.
-        let key = format!("{}{number:064x}", state.settings.key_prefix);
+        let key = format!("{}{key_number:064x}", state.settings.key_prefix);
         let probed = probe(state, redis, &key).await;
         if probed.is_err() {
             // In a cluster, another shard may work.
-            number = number.wrapping_add(1);
+            key_number = key_number.wrapping_add(1);
         }
 
         let condition = match probed {
@@ -69,12 +69,14 @@ pub async fn watch(state: &State, redis: &Redis, has_lost_redis: watch::Sender<b
     }
 }
 
-/// Until the instance is ready, this writes and waits for the replicas.
+/// Runs the probe script on `key`, and returns why it has failed, if it has. Until the instance is
+/// ready, it also tries EVALSHA, writes, and waits for the replicas.
 async fn probe(state: &State, redis: &Redis, key: &str) -> Result<(), Cause> {
     if state.has_written.load(Ordering::Relaxed) {
         return ask(redis, &["EVAL", SCRIPT, "1", key]).await.map(drop);
     }
 
+    // No script has this digest. The error NOSCRIPT shows that the user may call EVALSHA.
     ask(redis, &["EVALSHA", NO_DIGEST, "1", key]).await?;
     let reply = ask(redis, &["EVAL", SCRIPT, "1", key, "1"]).await?;
     if reply.ends_with(b"hashes\r\n") {
@@ -86,6 +88,8 @@ async fn probe(state: &State, redis: &Redis, key: &str) -> Result<(), Cause> {
     Ok(())
 }
 
+/// Sends a command, and returns the reply or the cause of its failure. The error NOSCRIPT counts as
+/// a reply.
 async fn ask(redis: &Redis, words: &[&str]) -> Result<Vec<u8>, Cause> {
     let Outcome::Reply(reply) = redis.probe(words, TIMEOUT).await else {
         return Err(Cause::NoAnswer);

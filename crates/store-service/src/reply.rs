@@ -36,7 +36,9 @@ pub struct Replies {
 pub struct Frames(pub mpsc::Receiver<Frame<Bytes>>);
 
 impl Reply {
-    /// `stream_budget` bounds the replies of one stream. The filter takes [`NOT_SENT`] as proof that nothing has run.
+    /// Turns a command's outcome into its reply, and counts it. A reply that doesn't fit
+    /// `stream_budget` or the shared budget is replaced by an error. The filter takes `NOT_SENT` as
+    /// proof that nothing has run.
     pub fn of(outcome: Outcome, state: &State, stream_budget: &Budget) -> Self {
         let metrics = &state.metrics;
         match outcome {
@@ -123,10 +125,12 @@ impl Replies {
             message.parts.extend(reply.parts);
         }
 
-        // The parts return when the bytes have left the process.
+        // The message owns its parts of the budgets, so they are given back only when its bytes
+        // have been sent.
         Some(Bytes::from_owner(message))
     }
 
+    /// Takes the next reply if it is ready. One that is still pending is kept in `first`.
     fn next_ready(&mut self) -> Option<Reply> {
         let mut pending = self.queue.try_recv().ok()?;
         match pending.try_recv() {
@@ -147,7 +151,8 @@ pub fn notice(text: &[u8]) -> Bytes {
     message.into()
 }
 
-/// The budgets keep `length` far below 4 GiB.
+/// Returns the header of an uncompressed gRPC message, with capacity for its `length` bytes. The
+/// budgets keep `length` far below 4 GiB.
 fn begin_message(length: usize) -> Vec<u8> {
     let mut message = Vec::with_capacity(HEADER_BYTES + length);
     message.push(0);

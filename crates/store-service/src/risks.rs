@@ -17,6 +17,8 @@ use crate::state::State;
 
 const PAUSE: Duration = Duration::from_secs(600);
 
+/// Asks the servers every `PAUSE` whether they can lose records, once Redis has been reached. It
+/// logs what changes, and sets the gauges.
 pub async fn watch(state: &State, redis: &Redis) {
     let mut servers = EvictionWatch::new(PAUSE);
     let start = Instant::now();
@@ -65,6 +67,7 @@ fn set_gauges(metrics: &Metrics, servers: &EvictionWatch) {
         .set(servers.is_without_aof().into());
 }
 
+/// Runs the filter's eviction check for one range of slots. Returns `None` without a valid reply.
 async fn ask(state: &State, redis: &Redis, range: usize) -> Option<Report> {
     let command = eviction::argv(&state.settings.key_prefix, range, 1);
     let Outcome::Reply(reply) = redis.probe(&command, TIMEOUT).await else {

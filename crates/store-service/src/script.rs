@@ -31,7 +31,9 @@ impl Script {
     }
 }
 
-/// Every listed script touches only its one key, and names that begin with that key. None takes a key from its arguments.
+/// Returns the script that a command calls, if it is a listed one and its key has the prefix.
+/// Checking that key is enough: every listed script touches only it and names that begin with it,
+/// and none takes a key from its arguments.
 pub fn check(words: &[&[u8]], key_prefix: &str) -> Result<Script, OfCommand> {
     let (script, key) = match words {
         [b"EVALSHA", name, b"1", key, ..] => (SCRIPTS.get(name), key),

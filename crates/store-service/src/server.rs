@@ -42,6 +42,8 @@ pub fn block_on(runtime: &Runtime, service: BoxFuture<'_, ()>) {
     runtime.block_on(service);
 }
 
+/// Serves until `stop` completes and the drain time has passed, then retires all connections and
+/// waits for them to close.
 async fn serve_until(
     listener: TcpListener,
     admin: Option<TcpListener>,
@@ -51,6 +53,7 @@ async fn serve_until(
 ) {
     let state = Arc::new(State::new(settings, store));
     let mut background = JoinSet::new();
+    // Each connection holds a receiver. A send retires them all, and `closed` waits for the last.
     let connections = watch::Sender::new(());
     let has_lost_store = watch::Sender::new(false);
 
@@ -82,6 +85,7 @@ async fn serve_until(
     log::info!("stopped");
 }
 
+/// Watches the store's health and risks for as long as the service runs.
 async fn watch_store(state: Arc<State>, has_lost_store: watch::Sender<bool>) {
     match &state.store {
         Store::Redis(redis) => {
@@ -94,7 +98,8 @@ async fn watch_store(state: Arc<State>, has_lost_store: watch::Sender<bool>) {
     }
 }
 
-/// Each connection holds a receiver of `connections` until it has closed.
+/// Accepts and serves connections up to their limit, and never returns. Each connection holds a
+/// receiver of `connections` until it has closed.
 async fn accept_filters(
     listener: TcpListener,
     state: &Arc<State>,

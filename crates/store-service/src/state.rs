@@ -50,7 +50,9 @@ impl State {
 }
 
 impl Probed for State {
-    /// A later outage of the store is no reason: it would take all instances away, and their return would prolong it.
+    /// Says why the instance is not ready: it is stopping, or the store has not accepted a write
+    /// yet. A later outage of the store is no reason: it would take all instances away, and their
+    /// return would prolong it.
     fn unreadiness(&self) -> Option<&'static str> {
         if self.is_stopping.load(Ordering::Relaxed) {
             Some("stopping")
@@ -75,7 +77,7 @@ impl Budget {
         Self(Arc::new(Semaphore::new(amount)))
     }
 
-    /// Waits in line.
+    /// Waits in line until `amount` is available, and takes it. Returns `None` if it exceeds `u32`.
     pub async fn take(&self, amount: usize) -> Option<Part> {
         Arc::clone(&self.0)
             .acquire_many_owned(amount.try_into().ok()?)

@@ -17,22 +17,23 @@ pub enum Store {
 }
 
 impl Store {
-    /// Calls `on_outcome` once, also with a refusal. `words` are those of a command that runs `script`.
+    /// Hands a command to Redis or to the database. `words` are those of a command that runs
+    /// `script`. `on_outcome` is called exactly once, also for a refusal.
     pub(crate) fn send(
         &self,
         script: Script,
         words: &[&[u8]],
-        limit: Duration,
+        timeout: Duration,
         on_outcome: impl FnOnce(Result<Outcome, OfCommand>) + Send + 'static,
     ) {
         match self {
             Self::Redis(redis) => {
-                redis.send(words, limit, Box::new(|outcome| on_outcome(Ok(outcome))))
+                redis.send(words, timeout, Box::new(|outcome| on_outcome(Ok(outcome))))
             }
             Self::Database(engine) => match decode(script, words) {
                 Ok(call) => engine.submit(
                     call,
-                    limit,
+                    timeout,
                     Box::new(|outcome| on_outcome(Ok(to_redis_outcome(outcome)))),
                 ),
                 Err(refusal) => on_outcome(Err(refusal)),

@@ -18,8 +18,9 @@ use crate::reply::{PendingReply, Replies, Reply, notice};
 use crate::script::{self, Script};
 use crate::state::{Budget, Part, State};
 
-/// A command that times out costs all streams their connection to Redis, so an impatient filter doesn't get its way. Redis ignores
-/// what comes too late for that filter.
+/// The least timeout of a command, however short the filter's is, because a command that times out
+/// costs all streams their connection to Redis. Redis ignores a command that comes too late for its
+/// filter.
 const MIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// Half of the longest `store.redis.timeout`.
 pub const MAX_TIMEOUT: Duration = Duration::from_secs(15);
@@ -55,7 +56,8 @@ struct SentCommand {
 }
 
 impl Stream {
-    /// Runs until either side ends the stream. Commands that the client doesn't have by then are never sent.
+    /// Reads commands and writes replies at the same time until either side ends the stream, then
+    /// sends the gRPC status. Commands that were not handed to the store by then are never sent.
     pub async fn run(self, body: Incoming) {
         let (queue, pending) = mpsc::channel(self.state.settings.limits.stream_commands);
 
@@ -88,6 +90,8 @@ impl Stream {
         }
     }
 
+    /// Reads the stream's commands, hands each to the store or refuses it, and queues its pending
+    /// reply. It waits while the queue or a budget is exhausted. An error ends the stream.
     async fn read(
         &self,
         body: Incoming,
@@ -95,7 +99,7 @@ impl Stream {
     ) -> Result<(), OfStream> {
         let state = &*self.state;
         let limits = &state.settings.limits;
-        let limit = self.command_timeout();
+        let command_timeout = self.command_timeout();
         let mut messages = Messages::new(body);
         let reply_bytes = Budget::new(limits.stream_reply_bytes);
 
@@ -112,14 +116,14 @@ impl Stream {
                 let words = take_command(&mut rest)?;
 
                 // The reply takes its place in the queue before the command runs, which keeps the replies in order.
-                let Ok(place) = queue.reserve().await else {
+                let Ok(queue_slot) = queue.reserve().await else {
                     return Ok(());
                 };
                 let turn = state.commands.take(1).await;
                 let (reply, pending) = oneshot::channel();
-                place.send(pending);
+                queue_slot.send(pending);
 
-                let is_late = arrived_at.elapsed() >= limit;
+                let is_late = arrived_at.elapsed() >= command_timeout;
                 let script = match self.check(&words, is_late) {
                     Ok(script) => script,
                     Err(refusal) => {
@@ -136,16 +140,19 @@ impl Stream {
                     arrived_at,
                     reply,
                 };
-                state.store.send(script, &words, limit, move |outcome| {
-                    command.finish(outcome)
-                });
+                state
+                    .store
+                    .send(script, &words, command_timeout, move |outcome| {
+                        command.finish(outcome)
+                    });
             }
         }
 
         Ok(())
     }
 
-    /// The error for a command without a reply should arrive before the filter gives the whole stream up.
+    /// Returns how long a command may take. That is less than the filter's timeout, so that the
+    /// error for a command without a reply arrives before the filter gives the whole stream up.
     fn command_timeout(&self) -> Duration {
         match self.filter_timeout {
             Some(time) => (time * 4 / 5).clamp(MIN_TIMEOUT, MAX_TIMEOUT),
@@ -159,7 +166,9 @@ impl Stream {
         if is_late { Err(OVERLOADED) } else { Ok(script) }
     }
 
-    /// Sends every reply that is owed. Returns `None` if the peer doesn't take them.
+    /// Sends the replies in order until the queue ends. A filter that understands them also gets
+    /// the greeting first, and the farewell when the connection is retired. Returns `None` if the
+    /// peer doesn't take a message.
     async fn write(&self, mut replies: Replies) -> Option<()> {
         let mut owes_farewell = self.filter_timeout.is_some();
         if owes_farewell {
@@ -183,6 +192,8 @@ impl Stream {
         }
     }
 
+    /// Sends one frame, or returns `None` if the peer is gone or doesn't take it in time. The
+    /// latter also retires the connection.
     async fn send(&self, frame: Frame<Bytes>) -> Option<()> {
         let sent = timeout(self.state.settings.limits.patience, self.frames.send(frame)).await;
         if sent.is_err() {
@@ -201,7 +212,8 @@ impl Stream {
             .await;
     }
 
-    /// Waits until the filter should have left.
+    /// Waits until the connection is retired, and then for as long as a filter that gets the
+    /// farewell may take to leave.
     async fn overstayed(&self) {
         self.retired().await;
         if self.filter_timeout.is_some() {
@@ -211,7 +223,7 @@ impl Stream {
 }
 
 impl SentCommand {
-    /// Returns the command's parts of the budgets, and hands its reply to the stream.
+    /// Gives the command's parts of the budgets back, and hands its reply to the stream.
     fn finish(self, outcome: Result<Outcome, OfCommand>) {
         drop(self.turn);
         drop(self.message_part);

@@ -7,7 +7,8 @@ use crate::file::{file_error, read_text};
 /// A token of a cloud has a few KiB, and Linux passes no variable of 128 KiB to Envoy.
 const MAX_KIB: usize = 64;
 
-/// Leaves out the line break and the byte order mark that `echo` and editors add. An error is a message that names the file.
+/// Reads a password from a file, without the line break and the byte order mark that `echo` and
+/// editors add. An error is a message that names the file.
 pub fn read_password(file: &Path) -> Result<String, String> {
     let text = String::from_utf8(read_text(file, MAX_KIB)?)
         .map_err(|_| file_error(file, "the password is not UTF-8"))?;

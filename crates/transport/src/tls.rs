@@ -16,7 +16,7 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// For a library that takes the provider of the process, as `reqwest` does.
+/// Makes `provider` the default of the process, for libraries that use that one, such as `reqwest`.
 pub fn install_provider() {
     // An error means that it is installed already.
     let _ = Arc::unwrap_or_clone(provider()).install_default();
@@ -39,7 +39,8 @@ pub fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, String> {
         .map_err(|_| file_error(file, "expected a private key as PEM, without a passphrase"))
 }
 
-/// Fails at PEM that the readers above accept, and Envoy's doesn't.
+/// Fails if a PEM file has a flaw that the readers above accept and Envoy doesn't: a byte order
+/// mark, or text after the end of a block on the same line.
 pub fn check_for_envoy(file: &Path) -> Result<(), String> {
     let bytes = read(file, MAX_KIB)?;
 

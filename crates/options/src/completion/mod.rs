@@ -82,7 +82,7 @@ impl Provided<'_> {
         }
 
         let unworkable = scopes::unworkable(&config, self.verifies_tokens);
-        // The other rules of a file without `run` may be in use, so it starts.
+        // A file without `run` only gets warnings, because its other rules may be in use.
         if source.run().is_some() && !unworkable.is_empty() {
             return Err(unworkable
                 .into_iter()
@@ -102,7 +102,9 @@ impl Provided<'_> {
     }
 }
 
-/// Only the text as it is written shows a syntax error, a repeated field, or an error in what the command replaces.
+/// Returns the file's configuration as a JSON object, or its errors, apart from the lack of what
+/// the command adds. It is checked before it is completed, because only the original text shows a
+/// syntax error, a repeated field, or an error in what the command replaces.
 fn as_written(source: &Plugin) -> Result<Object, Vec<ConfigError>> {
     let written = manifest::plain_json(source);
     let mut errors = match config::load(&written) {
@@ -156,7 +158,8 @@ fn complete_execution(top: &mut Object, limits: Timeouts, is_tls: bool) -> Resul
     Ok(())
 }
 
-/// `jwt_authn` lets every request pass, so the filter has to refuse those without a token.
+/// Sets `require_caller` on each rule whose scope has a JWT claim. `jwt_authn` lets every request
+/// pass, so the filter has to refuse those without a token.
 fn require_callers(top: &mut Object) {
     let default_scope = top
         .get("defaults")
@@ -181,7 +184,8 @@ fn has_jwt_claim(scope: &Value) -> bool {
         .any(|part| get(part, "jwt_claim").is_some())
 }
 
-/// Keeps the header `server`. Otherwise a replay would name Envoy, unlike the response that it repeats.
+/// Adds `server` to the kept response headers of each rule that neither keeps nor drops it.
+/// Otherwise a replay would name Envoy, unlike the response that it repeats.
 fn keep_server(top: &mut Object) {
     const KEPT: &str = "keep_response_headers";
     let defaults = defaults(top);

@@ -36,6 +36,7 @@ pub fn unworkable(config: &Config, verifies_tokens: bool) -> Vec<ConfigWarning> 
         .collect()
 }
 
+/// Returns a warning if no request under `run` can have some part of the rule's scope.
 fn scope_warning(config: &Config, rule: &Rule, verifies_tokens: bool) -> Option<ConfigWarning> {
     let index = config
         .rules

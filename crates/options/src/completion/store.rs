@@ -27,6 +27,9 @@ const PAGE_BYTES: u64 = 4096;
 const RECORDS: RangeInclusive<u64> = 1..=1 << 24;
 const BYTES: RangeInclusive<u64> = 1 << 20..=64 << 30;
 
+/// Fills in the configuration's `store` for the store that the options name. Without one, the
+/// default is Envoy's memory. A database also goes under `store.redis`, since the filter reaches it
+/// through the store service. Fails if the file names a server itself.
 pub fn complete_store(top: &mut Object, store: &Store) -> Result<(), ConfigError> {
     let written = top
         .get("store")
@@ -72,8 +75,9 @@ pub fn complete_store(top: &mut Object, store: &Store) -> Result<(), ConfigError
     Ok(())
 }
 
-/// Without quotas, one caller could fill the database for all. Rows get half of the limit, and responses a third, because a row of just
-/// over half a page takes a whole one.
+/// Derives `max_records` and `max_bytes` from the database's size limit, so that one caller can't
+/// fill it for all. Rows get half of the limit, and responses a third, because a row of just over
+/// half a page takes a whole one.
 fn add_quotas(settings: &mut Object, size_limit: u64) {
     let bytes = size_limit / 3;
     // The least `max_bytes` is too much for so small a limit.
@@ -87,7 +91,7 @@ fn add_quotas(settings: &mut Object, size_limit: u64) {
     add_quota(settings, "max_bytes", bytes, BYTES);
 }
 
-/// A quota that the file has, in either spelling, stays.
+/// Sets a quota to `amount`, clamped to `range`, unless the file has it in either spelling.
 fn add_quota(settings: &mut Object, name: &str, amount: u64, range: RangeInclusive<u64>) {
     if !settings.contains_key(&camel_case(name)) {
         let amount = amount.clamp(*range.start(), *range.end());

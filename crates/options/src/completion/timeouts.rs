@@ -63,6 +63,7 @@ fn unheeded_timeout(timeout: Duration, config: &Config) -> Option<ConfigWarning>
     })
 }
 
+/// A warning if no rule is detached, or if one has another limit than `--execute-timeout`.
 fn unheeded_execute_timeout(timeout: Duration, config: &Config) -> Option<ConfigWarning> {
     let limits: Vec<Duration> = config
         .active_rules()

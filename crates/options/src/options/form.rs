@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::reader::Reader;
 
-/// Gives a path as the file that is written needs it.
+/// Rewrites a path so that it is right in the file that is being written.
 pub type Place<'a> = &'a dyn Fn(&Path) -> PathBuf;
 type Read<T> = Box<dyn Fn(&mut Reader<'_>, &'static str) -> T>;
 

@@ -146,7 +146,7 @@ fn key_set() -> Form<Option<String>> {
     )
 }
 
-/// `true` is any free port.
+/// An address, or `true` for any free port, or `false` for none.
 fn address_or_switch() -> Form<Option<SocketAddr>> {
     let parse = |text: &str| match text {
         "false" => Ok(None),

@@ -175,7 +175,7 @@ impl StoreArgs {
         }
     }
 
-    /// How a message calls `store` or `redis`.
+    /// Returns the flag, variable or setting that has given `store` or `redis`, for messages.
     pub(crate) fn spelling(&self, name: &str) -> &'static str {
         match (self.origin(name), name) {
             (Some(Origin::Variable), _) => variable_name(name),
@@ -241,7 +241,7 @@ fn file_or_url() -> Form<Option<String>> {
     )
 }
 
-/// Envoy takes one address.
+/// A single Redis URL, because Envoy takes only one address.
 fn one_redis() -> Form<Vec<String>> {
     let parse = |text: &str| check_redis_for_file(text).map(|()| text.to_owned());
     Form::new(

@@ -35,7 +35,8 @@ struct Choice<'a> {
 }
 
 impl Store {
-    /// Returns the store, and a warning for each option without effect. `file` has the options under `run`, and their folder.
+    /// Decides which store the flags, the variables and the file mean. Returns it with a warning
+    /// for each option without effect. `file` has the options under `run`, and their folder.
     pub(crate) fn choose(
         given: &StoreArgs,
         file: Option<(&StoreOptions, &Path)>,
@@ -48,7 +49,7 @@ impl Store {
             warnings: Vec::new(),
         };
 
-        let address = choice.address(file.map(|(options, _)| options))?;
+        let address = choice.merge_file(file.map(|(options, _)| options))?;
         let folder = match file {
             Some((_, folder)) if !given.is_named() => folder,
             _ => Path::new(""),
@@ -65,8 +66,12 @@ impl Store {
 }
 
 impl Choice<'_> {
-    /// Takes the file's options if they apply, and returns the option whose address counts.
-    fn address(&mut self, file: Option<&StoreOptions>) -> Result<Option<&'static str>, InputError> {
+    /// Merges the file's options into the given ones, unless a flag or a variable names another
+    /// store. Returns which option has the address: `store`, `redis`, or neither.
+    fn merge_file(
+        &mut self,
+        file: Option<&StoreOptions>,
+    ) -> Result<Option<&'static str>, InputError> {
         let given = self.given_address(file)?;
 
         if let Some(file) = file {
@@ -126,6 +131,8 @@ impl Choice<'_> {
         }
     }
 
+    /// Builds the Redis store at `urls`, and refuses or warns of options that don't fit it.
+    /// `address` is the option that has the URLs: `store` or `redis`.
     fn redis(&mut self, address: &'static str, urls: &[String]) -> Result<Store, InputError> {
         let is_in_arguments = self.given.origin(address) == Some(Origin::Flag);
         let redis = RedisStore::new(
@@ -161,6 +168,8 @@ impl Choice<'_> {
         Ok(Store::Redis(Box::new(redis)))
     }
 
+    /// Builds the SQLite or PostgreSQL store that `text` names, and refuses or warns of options
+    /// that don't fit it. Paths are relative to `folder`.
     fn database(&mut self, text: &str, folder: &Path) -> Result<Store, InputError> {
         self.refuse_redis_options()?;
 
@@ -202,6 +211,7 @@ impl Choice<'_> {
         }))
     }
 
+    /// Returns `Store::Unnamed`, or fails if an option is given that needs a store.
     fn unnamed(&self) -> Result<Store, InputError> {
         self.refuse_redis_options()?;
         if self.options.store_limit.is_some() || self.options.store_password_file.is_some() {
@@ -221,6 +231,7 @@ impl Choice<'_> {
         Ok(())
     }
 
+    /// Adds a warning about an option, under its flag or its name in the file, whichever gave it.
     fn warn(&mut self, name: &str, message: &str) {
         let path = if self.given.origin(name).is_some() {
             flag_name(name)

@@ -23,7 +23,9 @@ pub struct RedisLogin {
 }
 
 impl RedisStore {
-    /// Reads the password of a store that was chosen for [`Client::Envoy`](super::Client::Envoy).
+    /// Works out the address, the user and the password with which both Envoy and the command reach
+    /// Redis. It reads the password and checks the TLS files. The store must have been chosen for
+    /// `Client::Envoy`.
     pub fn login(&self) -> Result<RedisLogin, InputError> {
         if self.has_exposed_password() {
             return Err(usage(format!(

@@ -72,7 +72,8 @@ impl RedisStore {
         self.servers.iter().map(address).collect()
     }
 
-    /// Reads the files that the options name.
+    /// Builds what the client needs to connect, and reads the password and certificate files for
+    /// that.
     pub fn access(&self) -> Result<Access, InputError> {
         self.access_with(self.user.as_deref(), self.password()?.as_deref())
     }
@@ -85,7 +86,8 @@ impl RedisStore {
         })
     }
 
-    /// A `user` or a `password` replaces that of each URL.
+    /// Builds what the client needs to connect, and checks that the URLs fit together. A `user` or
+    /// a `password` replaces that of each URL.
     pub(super) fn access_with(
         &self,
         user: Option<&str>,
@@ -149,6 +151,8 @@ impl RedisStore {
         }
     }
 
+    /// Returns the TLS files, after checking that they are complete, readable and valid, and that
+    /// the URLs use TLS.
     pub(super) fn certificates(&self) -> Result<Certificates, InputError> {
         if self.client_certificate.is_some() != self.client_key.is_some() {
             return Err(usage(

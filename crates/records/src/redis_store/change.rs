@@ -19,6 +19,8 @@ const RESOLVE: &str = include_str!("../scripts/resolve.lua");
 const COMPACT_RIGHTS: &str =
     "to change a compact record, the user needs the permissions +getrange +strlen +set";
 
+/// Makes `change` with one script, if the record's state allows it and the record is still as it
+/// was `found`. If the call itself fails, the error is marked as unconfirmed.
 pub fn apply(
     node: &mut Node,
     found: &Found,
@@ -53,7 +55,8 @@ pub fn apply(
                 "--by and --note: a compact record holds {MAX_NOTE_BYTES} bytes of them together. Nothing was changed"
             )));
         }
-        // A script calls a record unreadable if it may not read it, too.
+        // The script also says `unreadable` if the user lacks a permission that it needs. That is
+        // the cause if a plain read succeeds.
         Some(b"unreadable") if is_compact && is_readable(node, &found.redis_key)? => {
             let message = format!(
                 "Redis at {}: {COMPACT_RIGHTS}. Nothing was changed",

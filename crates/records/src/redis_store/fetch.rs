@@ -59,15 +59,17 @@ pub fn read(
 ) -> Result<Read, Error> {
     let mut read = Read::default();
     let of_other_type = match likely {
-        RecordFormat::Hash => read.hashes(node, keys, with_response)?,
+        RecordFormat::Hash => read.add_hashes(node, keys, with_response)?,
         RecordFormat::Compact => {
-            let of_other_type = read.strings(node, keys, with_response)?;
+            let of_other_type = read.add_strings(node, keys, with_response)?;
             let of_other_type: Vec<&str> = of_other_type.into_iter().map(|(key, _)| key).collect();
-            read.hashes(node, &of_other_type, with_response)?
+            read.add_hashes(node, &of_other_type, with_response)?
         }
     };
 
-    for (key, pttl) in read.strings(node, &of_other_type, with_response)? {
+    // The keys that are left are no hashes. One that is no string either is unreadable, which needs
+    // no time, hence the 0.
+    for (key, pttl) in read.add_strings(node, &of_other_type, with_response)? {
         read.add(node, key, Err(FOREIGN), pttl, 0)?;
     }
 
@@ -75,8 +77,9 @@ pub fn read(
 }
 
 impl Read {
-    /// Returns the keys that hold something else.
-    fn hashes<'a>(
+    /// Reads `keys` as hashes in one round trip, and adds their records. Returns the keys that hold
+    /// another type.
+    fn add_hashes<'a>(
         &mut self,
         node: &mut Node,
         keys: &[&'a str],
@@ -118,20 +121,22 @@ impl Read {
         Ok(of_other_type)
     }
 
-    /// Returns the keys that hold something else, each with the answer to PTTL.
-    fn strings<'a>(
+    /// Reads `keys` as compact records in one round trip, and adds them. Returns the keys that hold
+    /// no string, each with the answer to PTTL.
+    fn add_strings<'a>(
         &mut self,
         node: &mut Node,
         keys: &[&'a str],
         with_response: bool,
     ) -> Result<Vec<(&'a str, RedisResult<Value>)>, Error> {
-        let last = if with_response {
+        // For GETRANGE, -1 is the end of the string.
+        let last_byte = if with_response {
             -1
         } else {
             compact::HEAD_BYTES as i64 - 1
         };
         let (answers, now) = ask(node, keys, |commands, key| {
-            commands.cmd("GETRANGE").arg(key).arg(0).arg(last);
+            commands.cmd("GETRANGE").arg(key).arg(0).arg(last_byte);
             commands.cmd("PTTL").arg(key);
         })?;
 

@@ -19,6 +19,7 @@ pub struct KeyScan {
     cursor: Option<u64>,
     /// The form of most records in the latest step.
     likely: RecordFormat,
+    /// About how many keys the server has, and how many of them the steps have passed.
     keys: u64,
     passed: u64,
 }
@@ -37,6 +38,7 @@ impl KeyScan {
         }
     }
 
+    /// Sends one SCAN, and returns the next cursor and the keys. The cursor 0 means the end.
     fn keys_from(&mut self, cursor: u64) -> Result<(u64, Vec<Vec<u8>>), Error> {
         let mut replies = self.node.query_each(|commands| {
             commands

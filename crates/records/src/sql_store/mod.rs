@@ -74,7 +74,8 @@ impl Records for Database {
         let shown = shown(found, change).ok_or_else(|| Fence::Unreadable.refusal())?;
 
         if matches!(change, Change::Forget { .. }) && found.state == State::Completed {
-            // It only keeps an alert quiet. If the store takes no write, the next one says so.
+            // The note only prevents a false alert about a lost record, so its failure is ignored.
+            // If the store takes no writes, the change below reports that.
             let _ = note_forgotten(&mut *self.backend, &key, &shown.owner);
         }
 
@@ -95,7 +96,7 @@ impl Records for Database {
             }
         };
 
-        let reply = execute(&mut *self.backend, key, request).map_err(unwritten)?;
+        let reply = execute(&mut *self.backend, key, request).map_err(write_error)?;
         let fence = if reply == Reply::Applied {
             return Ok(());
         } else if reply == Reply::Changed {
@@ -117,11 +118,13 @@ impl Records for Database {
     }
 }
 
-/// Only the exact name of a key stands for it.
+/// Parses a record's name. Returns `None` for any spelling but the exact one.
 fn key_of(name: &str) -> Option<Key> {
     Key::parse(name.as_bytes()).filter(|key| key.name() == name)
 }
 
+/// Returns what the row must still have for the change to apply: the state, owner and attempt that
+/// the operator saw. `None` if the owner or the attempt is malformed.
 fn shown(found: &Found, change: &Change<'_>) -> Option<Shown> {
     Some(Shown {
         state: found.state.stored(),
@@ -131,6 +134,7 @@ fn shown(found: &Found, change: &Change<'_>) -> Option<Shown> {
     })
 }
 
+/// Builds the note of who has resolved the record and why. Fails if a text is too long for a row.
 fn resolution(found: &Found, Signature { by, note }: Signature<'_>) -> Result<Resolution, Error> {
     if by.len().max(note.len()) > MAX_TEXT_BYTES {
         return Err(Error::invalid(format!(
@@ -150,7 +154,8 @@ fn unavailable(error: sql::Error) -> Error {
     Error::store(error.message)
 }
 
-fn unwritten(sql::Error { kind, message }: sql::Error) -> Error {
+/// Converts the error of a write, and marks it as unconfirmed unless nothing can have been written.
+fn write_error(sql::Error { kind, message }: sql::Error) -> Error {
     match kind {
         sql::ErrorKind::Conflict | sql::ErrorKind::Full => {
             Error::new(ErrorKind::Denied, message + ". Nothing was changed")

@@ -13,7 +13,8 @@ use crate::kind::Kind;
 use crate::labels::Labels;
 use crate::record::{FORMAT, Found, Resolved, State};
 
-/// `None` if the row has expired. Leases and expiry go by the store's clock, and moments and ages by the time of day.
+/// Turns a row into the record that operators see, or returns `None` if it has expired. Leases and
+/// expiry go by the store's clock, and moments and ages by the time of day.
 pub fn interpret(
     store: Kind,
     name: String,
@@ -88,6 +89,8 @@ pub fn interpret(
     })
 }
 
+/// Returns the record's state at `now`. It is unreadable if its fingerprint has another version, or
+/// if `response` was read and has the wrong length.
 fn state(head: &Head, response: Option<&[u8]>, now: Timestamp) -> State {
     if head.fingerprint_version != FINGERPRINT_VERSION {
         return State::of_other_fingerprint();

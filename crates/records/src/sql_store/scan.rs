@@ -14,7 +14,7 @@ const STEP: usize = 2_000;
 pub struct RowScan {
     database: Database,
     prefix: String,
-    /// The last one is under way.
+    /// The ranges that are left. The last one is being read.
     ranges: Vec<[Key; 2]>,
     after: Option<Key>,
     only_open: bool,
@@ -23,6 +23,8 @@ pub struct RowScan {
 }
 
 impl RowScan {
+    /// Prepares a scan of the selected ranges of keys. It may query the database, to choose between
+    /// all rows and only the open ones, and to estimate their number.
     pub fn new(mut database: Database, selection: Selection<'_>) -> Result<Self, Error> {
         let Selection {
             prefix,

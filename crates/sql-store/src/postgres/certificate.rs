@@ -33,7 +33,8 @@ impl Certificate {
         Ok(())
     }
 
-    /// As in libpq, the common name counts only without alternative names, and `*` stands for one label.
+    /// Returns whether the subject's common name matches the server's `name`. As in libpq, the
+    /// common name counts only without alternative names, and `*` stands for one label.
     pub fn has_common_name(&self, name: &ServerName<'_>) -> bool {
         if !matches!(self.0.get::<SubjectAltName>(), Ok(None)) {
             return false;
@@ -63,7 +64,9 @@ impl Certificate {
             .into())
     }
 
-    /// rustls has this for a bare key only under TLS 1.3. Under 1.2, a scheme may stand for several curves.
+    /// Verifies a TLS 1.2 handshake signature with this certificate's public key. rustls can do
+    /// that for a bare key only under TLS 1.3. Under 1.2, a scheme may stand for several curves, so
+    /// each is tried.
     pub fn verify_tls12_signature(
         &self,
         message: &[u8],

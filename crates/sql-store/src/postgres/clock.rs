@@ -22,6 +22,7 @@ pub struct Reading {
 }
 
 impl Reading {
+    /// The store's time in milliseconds: the server's clock with the correction for its jumps.
     pub const fn store(&self) -> i64 {
         self.server.saturating_add(self.correction)
     }

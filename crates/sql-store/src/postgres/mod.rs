@@ -53,6 +53,7 @@ const SIZE: &str = "SELECT pg_total_relation_size('idempotency_v1.records'), pg_
 const SAMPLE: &str =
     "SELECT coalesce(sum(octet_length(head) + octet_length(response) + 200), 0)::bigint
     FROM idempotency_v1.records TABLESAMPLE SYSTEM ($1)";
+/// About how much of the table is read to estimate the size of its live rows.
 const SAMPLED_BYTES: f64 = 4e6;
 
 /// The latest reading of the server's clock. It outlasts a connection, as a jump at a failover does.
@@ -85,14 +86,17 @@ impl Connector {
         }
     }
 
-    /// Only the first connection creates the tables. If they are missing later, the records are too.
+    /// Opens a connection. Only the first one may create the tables: if they are missing later, the
+    /// records are lost, which must not go unnoticed. A later one fails while a statement of an
+    /// earlier connection is stalled.
     pub fn connect(&mut self) -> Result<Connection, Error> {
         let has_tried = std::mem::replace(&mut self.has_tried, true);
         let connection = Connection::open(&self.server, self.timeout, !self.has_connected)?;
         if self.has_connected {
             setup::refuse_while_stalled(&connection.session, self.timeout)?;
         } else if has_tried && connection.is_new {
-            // The start lines, which say so otherwise, are over.
+            // The first attempt has failed, so the messages at startup could not report the new
+            // table.
             log::info!("records are in {}, in a new table", self.server);
         }
 
@@ -115,7 +119,9 @@ impl Connection {
         })
     }
 
-    /// Runs a statement that continues [`WITH_TIME`]. Returns the rows that have a record, and the time.
+    /// Runs `WITH_TIME` followed by `rest`, and returns the rows that have a record, and the time.
+    /// If the server's clock has jumped, it writes the correction and fails with `Conflict`, so
+    /// that the caller reads again.
     fn query_with_time(
         &self,
         rest: &str,
@@ -151,6 +157,9 @@ impl Connection {
         Ok((rows, now))
     }
 
+    /// Changes the stored correction of the clock to `to` milliseconds, unless it is no longer
+    /// `from`. If a publication forbids the update, it gives the table a replica identity and tries
+    /// once more.
     fn correct_clock(&self, from: i64, to: i64) -> Result<(), Error> {
         let correct = || {
             self.session
@@ -181,7 +190,7 @@ impl Connection {
         })
     }
 
-    fn number(&self, statement: &str, parameters: &[Parameter<'_>]) -> Result<u64, Error> {
+    fn query_number(&self, statement: &str, parameters: &[Parameter<'_>]) -> Result<u64, Error> {
         let rows = self.session.query(statement, parameters)?;
         let number: i64 = column(first(&rows)?, 0)?;
         Ok(number.try_into().unwrap_or_default())
@@ -207,11 +216,11 @@ impl Backend for Connection {
         // `place` counts the wanted keys from 1.
         let mut rows = vec![None; wanted.len()];
         for row in &found {
-            let place = usize::try_from(column::<i64>(row, 2)? - 1)
+            let slot = usize::try_from(column::<i64>(row, 2)? - 1)
                 .ok()
                 .and_then(|place| rows.get_mut(place))
                 .ok_or_else(unexpected)?;
-            *place = Some(Row {
+            *slot = Some(Row {
                 version: column(row, 3)?,
                 expires: timestamp(column(row, 4)?),
                 head: column(row, 5)?,
@@ -256,6 +265,8 @@ impl Backend for Connection {
         ];
         let rows = self.session.write(SWAP, &parameters)?;
 
+        // The statement returns the versions that it has written. They are random, so each
+        // identifies its swap.
         let mut written = column::<Option<Vec<i64>>>(first(&rows)?, 0)?.unwrap_or_default();
         written.sort_unstable();
         Ok(each(swaps, |swap| {
@@ -304,23 +315,25 @@ impl Backend for Connection {
     }
 
     fn estimate_rows(&mut self) -> Result<u64, Error> {
-        self.number("SELECT greatest(reltuples::bigint, pg_stat_get_live_tuples(oid)) FROM pg_class WHERE oid = 'idempotency_v1.records'::regclass", &[])
+        self.query_number("SELECT greatest(reltuples::bigint, pg_stat_get_live_tuples(oid)) FROM pg_class WHERE oid = 'idempotency_v1.records'::regclass", &[])
     }
 
-    /// A table doesn't shrink, but uses the room of deleted rows again. So one that has reached the limit is full only while its rows are.
+    /// Says that the table is full if its size has reached `limit` and its live rows, estimated
+    /// from a sample, fill three quarters of that. The size alone doesn't tell: a table never
+    /// shrinks, but reuses the space of deleted rows.
     fn lack_of_room(&mut self, limit: Option<u64>) -> Result<Option<String>, Error> {
         let Some(limit) = limit else { return Ok(None) };
 
         let sizes = self.session.query(SIZE, &[])?;
-        let total: i64 = column(first(&sizes)?, 0)?;
-        let heap: i64 = column(first(&sizes)?, 1)?;
-        if total < signed(limit) {
+        let total_bytes: i64 = column(first(&sizes)?, 0)?;
+        let heap_bytes: i64 = column(first(&sizes)?, 1)?;
+        if total_bytes < signed(limit) {
             return Ok(None);
         }
 
-        let share = (SAMPLED_BYTES / heap.max(1) as f64).min(1.0);
+        let share = (SAMPLED_BYTES / heap_bytes.max(1) as f64).min(1.0);
         let percent = (share * 100.0) as f32;
-        let sampled_bytes = self.number(SAMPLE, &[(&percent, Type::FLOAT4)])?;
+        let sampled_bytes = self.query_number(SAMPLE, &[(&percent, Type::FLOAT4)])?;
         let live_bytes = sampled_bytes as f64 / share;
         if live_bytes < limit as f64 * 0.75 {
             return Ok(None);

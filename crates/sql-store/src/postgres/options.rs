@@ -12,7 +12,8 @@ use crate::error::Error;
 
 pub const EXPECTED: &str = "expected postgres://USER@HOST:PORT/DATABASE, with options such as ?sslmode=verify-full&sslrootcert=FILE";
 
-/// Options that the driver lacks, each with the values that ask for no more than it does anyway. None stands for any.
+/// Options that the driver lacks, each with the values that ask for no more than it does anyway. An
+/// empty list accepts any value.
 const SATISFIED: [(&str, &[&str]); 11] = [
     ("gssencmode", &["disable", "prefer"]),
     ("gssdelegation", &["0"]),
@@ -39,7 +40,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Files are relative to `folder`.
+    /// Parses the query of a URL. Files are relative to `folder`.
     pub fn parse(query: &str, folder: &Path) -> Result<Self, Error> {
         let mut options = Self::default();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -54,6 +55,8 @@ impl Options {
         Ok(options)
     }
 
+    /// Takes in one option: checks it, keeps it as a TLS setting, or passes it on to the driver.
+    /// `value` is decoded, and `pair` is `name=value` as the URL has it.
     fn read(&mut self, name: &str, value: &str, pair: &str, folder: &Path) -> Result<(), Error> {
         if let Some((_, values)) = SATISFIED.iter().find(|(known, _)| *known == name) {
             if values.is_empty() || values.contains(&value) {
@@ -98,35 +101,37 @@ impl Options {
         Ok(())
     }
 
-    /// The driver's settings for the URL without its query.
+    /// Builds the driver's settings from `base`, the URL without its query, and the options for the
+    /// driver. Fails if an option names another host or port than `base`.
     pub fn config(&self, base: &str) -> Result<Config, Error> {
         let parse = |query: &str| format!("{base}?{query}").parse::<Config>();
         let address = parse("").map_err(|_| Error::invalid(EXPECTED))?;
         let all = parse(&self.for_driver.join("&")).map_err(|_| Error::invalid(self.refusal()))?;
 
         // libpq takes the option in place of the address, and the driver would try the address first.
-        let has_two = |name| {
+        let given_twice = |name| {
             Error::invalid(format!(
                 "{name} is in the address and among the options: leave out one"
             ))
         };
         if !address.get_hosts().is_empty() {
             if address.get_hosts() != all.get_hosts() {
-                return Err(has_two("host"));
+                return Err(given_twice("host"));
             }
             if all
                 .get_ports()
                 .iter()
                 .any(|port| !address.get_ports().contains(port))
             {
-                return Err(has_two("port"));
+                return Err(given_twice("port"));
             }
         }
 
         Ok(all)
     }
 
-    /// Only a server on this machine may do without TLS, unless the URL says so.
+    /// Decides whether to use TLS, and what to verify. Without `sslmode` or `ssl`, that is
+    /// `verify-full`, except for a server on this machine with no TLS option, which gets `prefer`.
     pub fn tls(self, is_local: bool) -> Result<(SslMode, Tls), Error> {
         let is_plain = is_local && self.tls == Tls::default() && !self.has_system_roots;
         let default_mode = if self.demands_tls {
@@ -136,7 +141,7 @@ impl Options {
         } else {
             "verify-full"
         };
-        let of_file = if self.tls.ca_file.is_some() {
+        let ca_if_given = if self.tls.ca_file.is_some() {
             Verification::Ca
         } else {
             Verification::None
@@ -149,12 +154,12 @@ impl Options {
                 ));
             }
             "disable" => (SslMode::Disable, Verification::None),
-            "allow" | "prefer" => (SslMode::Prefer, of_file),
+            "allow" | "prefer" => (SslMode::Prefer, ca_if_given),
             // Anybody gets a certificate for some name from those CAs.
             "require" | "verify-ca" if self.has_system_roots => {
                 (SslMode::Require, Verification::Name)
             }
-            "require" => (SslMode::Require, of_file),
+            "require" => (SslMode::Require, ca_if_given),
             "verify-ca" => (SslMode::Require, Verification::Ca),
             "verify-full" => (SslMode::Require, Verification::Name),
             _ => {
@@ -173,7 +178,9 @@ impl Options {
         ))
     }
 
-    /// Names the first option that the driver refuses. Its own message could have a value, and so could what follows a password with `&`.
+    /// Words the error for the first option that the driver refuses, without its value, which the
+    /// driver's own message could show. It names nothing after a password, because that may be the
+    /// rest of a password with `&` in it.
     fn refusal(&self) -> String {
         for pair in &self.for_driver {
             let Some((name, _)) = pair.split_once('=') else {

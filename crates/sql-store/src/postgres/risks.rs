@@ -49,6 +49,7 @@ const RISKS: [(&str, &str); 8] = [
     ),
 ];
 
+/// Evaluates all conditions of `RISKS` in one query, and returns the sentences of those that hold.
 pub fn find(session: &Session, size_limit: Option<u64>) -> Result<Vec<String>, Error> {
     let conditions = RISKS.map(|(condition, _)| condition).join(", ");
     let statement = format!(

@@ -24,9 +24,10 @@ pub struct Postgres {
 }
 
 impl Postgres {
-    /// Files in the URL are relative to `folder`.
+    /// Parses a `postgres://` URL. Files in the URL are relative to `folder`.
     pub(crate) fn parse(text: &str, folder: &Path) -> Result<Self, Error> {
-        // A part of such a password would be taken for the host, and be shown.
+        // With an unescaped `@`, `/` or `?`, a part of the password would be taken for the host,
+        // and be shown in messages.
         let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
         if rest
             .rsplit_once('@')

@@ -48,6 +48,8 @@ pub struct Failure {
 }
 
 impl Session {
+    /// Connects to the first host that accepts. The session has a runtime of its own, so its
+    /// methods block.
     pub fn open(server: &Postgres, timeout: Duration) -> Result<Self, Error> {
         let name = format!("PostgreSQL at {server}");
         let tls = server.tls.connector()?;
@@ -88,7 +90,8 @@ impl Session {
         )
     }
 
-    /// Like [`Self::query`], but fails unless the commit is as safe as the server's settings say.
+    /// Runs a statement that writes, and fails if the server warns meanwhile. PostgreSQL only warns
+    /// when it stops waiting for a synchronous standby, which may then lack the commit.
     pub fn write(
         &self,
         statement: &str,
@@ -147,15 +150,15 @@ fn connect(
     let mut failure = Error::invalid(format!("{name}: the URL has no host"));
 
     for host in hosts {
-        let turn = share(timeout, hosts.len());
-        let addresses = runtime.block_on(addresses(host, turn));
-        let turn = host
+        let host_timeout = share(timeout, hosts.len());
+        let addresses = runtime.block_on(addresses(host, host_timeout));
+        let address_timeout = host
             .get_connect_timeout()
             .copied()
-            .unwrap_or(share(turn, addresses.len()));
+            .unwrap_or(share(host_timeout, addresses.len()));
 
         for address in addresses {
-            match connect_to(runtime, name, turn, address, tls) {
+            match connect_to(runtime, name, address_timeout, address, tls) {
                 Ok(connected) => return Ok(connected),
                 Err(error) => failure = error,
             }
@@ -170,7 +173,8 @@ fn share(time: Duration, attempts: usize) -> Duration {
     time / u32::try_from(attempts).unwrap_or(u32::MAX).max(1)
 }
 
-/// Connects to one address. If a second attempt without TLS fails too, the error is that of the first.
+/// Connects to one address. Under `sslmode=prefer`, a failure that TLS may have caused is followed
+/// by an attempt without TLS. If that fails too, the error is that of the first.
 fn connect_to(
     runtime: &Runtime,
     name: &str,
@@ -197,7 +201,8 @@ fn connect_to(
     Err(error)
 }
 
-/// The host at each of its addresses. If it has none, the driver says why.
+/// Resolves the host's name, and returns its settings once for each IP address. If there is nothing
+/// to resolve or the lookup fails, it returns them unchanged, and the driver reports any failure.
 async fn addresses(host: &Config, timeout: Duration) -> Vec<Config> {
     let ([Host::Tcp(name)], [], [port]) =
         (host.get_hosts(), host.get_hostaddrs(), host.get_ports())
@@ -213,6 +218,7 @@ async fn addresses(host: &Config, timeout: Duration) -> Vec<Config> {
     }
 }
 
+/// Blocks until `work` is done or `timeout` has passed. `name` is the server's, for messages.
 fn wait<T>(
     runtime: &Runtime,
     name: &str,
@@ -231,7 +237,8 @@ fn wait<T>(
     }
 }
 
-/// The detail of a server's error may quote a row, so only its message is used.
+/// Turns an error of the driver into ours, with its kind and any advice. The detail of a server's
+/// error may quote a row, so only its message is used.
 fn explain(name: &str, error: &tokio_postgres::Error) -> Error {
     let said = match error.as_db_error() {
         Some(from_server) => from_server.message().to_owned(),

@@ -23,7 +23,8 @@ const STALLED: &str = "SELECT lower(wait_event) FROM pg_stat_activity
     WHERE usename = current_user AND datname = current_database() AND application_name = current_setting('application_name')
     AND lower(wait_event) IN ('syncrep', 'walsync', 'walwrite', 'relation') AND query_start < now() - $1 * interval '1 second'";
 
-/// Returns whether the tables are new. Only with `may_create` is their absence no failure.
+/// Checks that the database has this version's tables, and creates them if they are missing and
+/// `may_create` is set. Returns whether it has created them.
 pub fn prepare(session: &Session, server: &Postgres, may_create: bool) -> Result<bool, Error> {
     let name = session.name();
     let rows = session.query(INSPECT, &[])?;
@@ -63,7 +64,9 @@ pub fn prepare(session: &Session, server: &Postgres, may_create: bool) -> Result
     Ok(false)
 }
 
-/// The server's process goes on waiting when its client has given up. One more after each timeout would use up `max_connections`.
+/// Fails while an earlier statement of this application is still waiting in the server. The
+/// server's process goes on waiting when its client has given up, so one more after each timeout
+/// would use up `max_connections`.
 pub fn refuse_while_stalled(session: &Session, timeout: Duration) -> Result<(), Error> {
     let rows = session.query(STALLED, &[(&(timeout.as_secs_f64() / 2.0), Type::FLOAT8)])?;
     let Some(row) = rows.first() else {
@@ -81,9 +84,9 @@ pub fn refuse_while_stalled(session: &Session, timeout: Duration) -> Result<(), 
     )))
 }
 
-/// Returns whether this call has made the tables.
+/// Creates the tables. Returns `false` if another instance has just done so.
 fn create(session: &Session, server: &Postgres, has_schema: bool) -> Result<bool, Error> {
-    // PostgreSQL demands the right to create a schema even if that exists.
+    // The first line creates the schema, for which PostgreSQL demands the right even if it exists.
     let script = if has_schema {
         SCHEMA.split_once('\n').map_or(SCHEMA, |(_, tables)| tables)
     } else {

@@ -50,6 +50,7 @@ struct Verifier {
 }
 
 impl Tls {
+    /// Reads the certificate files, and builds the driver's TLS connector.
     pub fn connector(&self) -> Result<MakeRustlsConnect, Error> {
         let provider = provider();
         let verifier = self.verifier(provider.signature_verification_algorithms)?;
@@ -69,6 +70,8 @@ impl Tls {
         Ok(MakeRustlsConnect::new(config))
     }
 
+    /// Builds the verifier of the server's certificate. It trusts the CAs in `ca_file`, or else
+    /// those of the machine.
     fn verifier(&self, algorithms: WebPkiSupportedAlgorithms) -> Result<Verifier, Error> {
         let mut roots = RootCertStore::empty();
         let mut named = Vec::new();
@@ -89,6 +92,7 @@ impl Tls {
     }
 }
 
+/// Reads the client's certificate chain and private key, and fails if they are known not to match.
 fn client_certificate(
     chain: &Path,
     key: &Path,
@@ -116,6 +120,7 @@ fn tls_error(error: rustls::Error) -> Error {
 }
 
 impl ServerCertVerifier for Verifier {
+    /// Checks the chain and then the name, as far as `verification` demands.
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -130,7 +135,8 @@ impl ServerCertVerifier for Verifier {
 
         let parsed = Certificate::parse(end_entity);
         match &parsed {
-            // There is no chain to verify.
+            // A self-signed certificate that `sslrootcert` lists is trusted as it is, with no chain
+            // to verify.
             Ok(parsed) if parsed.is_self_issued() && self.named.contains(end_entity) => {
                 parsed.check_time(now)?
             }

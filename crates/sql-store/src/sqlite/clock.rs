@@ -51,7 +51,8 @@ impl Machine {
 }
 
 impl Mark {
-    /// The time for one who has only found this mark in the file.
+    /// Moves a mark that was read from the file forward to `now`, by only as much as both the
+    /// uptime and the time of day have advanced. After a reboot, that is nothing.
     pub fn confirmed(&self, now: Machine) -> Self {
         let is_same_boot = !now.boot.is_empty() && now.boot == self.machine.boot;
         let by_uptime = now.uptime.saturating_sub(self.machine.uptime);
@@ -68,7 +69,7 @@ impl Mark {
         }
     }
 
-    /// The time for the process that has made this mark.
+    /// Moves a mark that this process has made forward to `now`, by the uptime alone.
     pub fn advanced(&self, now: Machine) -> Self {
         let passed = (now.uptime - self.machine.uptime).max(0);
         Self {

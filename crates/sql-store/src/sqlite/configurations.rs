@@ -6,7 +6,8 @@ use super::File;
 use crate::backend::signed;
 use crate::error::Error;
 
-/// `expires` is that of the latest record: when the configuration came into use, and from its replacement on when it ended.
+/// `expires` is the latest expiry among all records: as of when the configuration came into use,
+/// or, once `is_replaced`, as of its replacement.
 const TABLE: &str = "CREATE TABLE IF NOT EXISTS configurations (json TEXT NOT NULL, expires INTEGER NOT NULL, is_replaced INTEGER NOT NULL) STRICT";
 const MAX_CONFIGURATIONS: i64 = 64;
 
@@ -20,7 +21,8 @@ impl File {
             let latest: i64 =
                 connection.query_row("SELECT coalesce(max(expires), 0) FROM records", [], |row| row.get(0))?;
 
-            // One that has written no record doesn't count.
+            // The outgoing configuration is dropped if it has written no record, which the
+            // unchanged latest expiry shows. Otherwise it is marked as replaced.
             connection.execute("DELETE FROM configurations WHERE NOT is_replaced AND json <> ?1 AND expires = ?2", (json, latest))?;
             connection.execute(
                 "UPDATE configurations SET is_replaced = true, expires = ?2 WHERE NOT is_replaced AND json <> ?1",

@@ -63,8 +63,9 @@ impl File {
             .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, !is_wanted);
     }
 
-    /// Fails unless the open files are those that a restart would find.
-    fn check_place(&self) -> Result<(), Error> {
+    /// Fails unless the open files are those that a restart would find. If the served file was
+    /// moved or its log deleted, it first tries to save the log's records into the file.
+    fn check_files_in_place(&self) -> Result<(), Error> {
         let error = |kind, why: &str| Error::new(kind, format!("{}: {why}", self.path.display()));
 
         let Some(served) = &self.served else {
@@ -88,7 +89,8 @@ impl File {
             return Ok(());
         }
 
-        // Only this connection still has the log. After a conflict, it stays open.
+        // Only this connection still has the deleted log. If the checkpoint fails, `Conflict` makes
+        // the engine keep the connection, and try again.
         let kind = if self.checkpoint() == Ok(true) {
             ErrorKind::Unavailable
         } else {
@@ -100,13 +102,14 @@ impl File {
         ))
     }
 
-    /// Runs `work` in a transaction that begins with this statement.
+    /// Runs `work` in a transaction that starts with the statement `begin`, and rolls back if it
+    /// fails. A file that is displaced or damaged gets no checkpoint when it is closed.
     fn transact<T>(
         &mut self,
         begin: &str,
         work: impl FnOnce(&mut Self) -> rusqlite::Result<T>,
     ) -> Result<T, Error> {
-        if let Err(error) = self.check_place() {
+        if let Err(error) = self.check_files_in_place() {
             self.checkpoint_on_close(false);
             return Err(error);
         }
@@ -141,6 +144,8 @@ impl File {
         self.connection.prepare_cached(sql)?.execute([])
     }
 
+    /// Returns the present time as a mark: from the clock in memory if this process serves the
+    /// file, and otherwise from the mark in the file.
     fn now(&mut self) -> rusqlite::Result<Mark> {
         let in_memory = self
             .served
@@ -152,6 +157,7 @@ impl File {
         }
     }
 
+    /// Returns the present time, and notes the moment from which the deadline of `swap` counts.
     fn read_time(&mut self) -> rusqlite::Result<Now> {
         self.read_at = Instant::now();
         let now = self.now()?;
@@ -161,7 +167,8 @@ impl File {
         })
     }
 
-    /// Writes the time into the file if `is_stale` says so of the mark there. Only the process that serves it does.
+    /// Writes the present time into the file if `is_stale(stored, now)` holds. Does nothing unless
+    /// this process serves the file.
     fn renew_mark(&mut self, is_stale: impl Fn(&Mark, &Mark) -> bool) -> rusqlite::Result<()> {
         let now = self.now()?;
         let Some(served) = &self.served else {

@@ -31,6 +31,8 @@ impl File {
         Ok(file)
     }
 
+    /// Opens a connection, and checks that the file is a store of this version. The connection
+    /// makes no checkpoint when it closes, so a file that is refused stays unchanged.
     fn connect(path: &Path, timeout: Duration) -> Result<Self, Error> {
         if rusqlite::version_number() < MIN_SQLITE {
             return Err(Error::invalid(format!(
@@ -40,12 +42,12 @@ impl File {
         }
 
         let found = path.metadata().map_err(|error| missing(path, &error))?;
-        // SQLite would delete its log.
+        // SQLite would delete the log of an empty file.
         if found.is_file() && found.len() == 0 {
             return Err(empty(path));
         }
 
-        // The neighbours are beside the target of a link.
+        // SQLite keeps the `-wal` and `-shm` files beside the target of a symbolic link.
         let path = &path.canonicalize().map_err(|error| missing(path, &error))?;
         refuse_single_mount(path)?;
 
@@ -83,6 +85,8 @@ impl File {
         })
     }
 
+    /// Opens the file for the engine: checks that it is in place, writable and not known as
+    /// damaged, moves its log into it, and starts the clock in memory at the first connection.
     pub(super) fn open_to_serve(served: &Arc<Served>) -> Result<Self, Error> {
         let path = &served.path;
         let failed = |error| failure(path, &error);
@@ -92,7 +96,7 @@ impl File {
         served.check_repair(|| Self::is_intact(path))?;
 
         let file = Self::connect(path, BUSY_TIMEOUT)?;
-        // A backup comes without a log.
+        // A restored backup is not in WAL mode yet.
         file.connection
             .pragma_update(None, "journal_mode", "WAL")
             .map_err(failed)?;

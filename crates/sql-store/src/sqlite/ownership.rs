@@ -24,7 +24,9 @@ pub struct Ownership {
 }
 
 impl Ownership {
-    /// Locks the file. Call it before this process has the file open: to close a file ends all locks that the process has on it.
+    /// Takes the exclusive right to serve the file, and creates a missing one if `may_create` is
+    /// set. Call it before this process has the file open: closing a file ends all locks that the
+    /// process has on it.
     pub fn take(path: &Path, may_create: bool) -> Result<Self, Error> {
         let invalid =
             |why: &dyn std::fmt::Display| Error::invalid(format!("{}: {why}", path.display()));
@@ -61,6 +63,7 @@ impl Ownership {
         File::open_to_serve(&self.served)
     }
 
+    /// Returns the risks that come from the file's permissions and its file system.
     pub fn risks(&self) -> Vec<String> {
         let is_shared = self
             .served
@@ -81,7 +84,8 @@ impl Ownership {
     }
 }
 
-/// Returns whether this call has made the file. The file appears whole or not at all, so an empty one is never ours.
+/// Creates an empty store at `path`, and returns `false` if another process was faster. It is built
+/// under a temporary name and appears whole or not at all, so an empty file is never ours.
 fn create(path: &Path) -> Result<bool, Error> {
     let invalid = |why: &dyn std::fmt::Display| {
         Error::invalid(format!("can't create {}: {why}", path.display()))

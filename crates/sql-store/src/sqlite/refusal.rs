@@ -17,6 +17,7 @@ pub fn missing(path: &Path, error: &std::io::Error) -> Error {
     Error::invalid(format!("{}: {why}", path.display()))
 }
 
+/// Fails unless the file has our application ID, as `is_ours` says, and this schema version.
 pub fn check_identity(path: &Path, is_ours: bool, version: i32) -> Result<(), Error> {
     let why = match version {
         SCHEMA_VERSION if is_ours => return Ok(()),
@@ -31,6 +32,7 @@ pub fn check_identity(path: &Path, is_ours: bool, version: i32) -> Result<(), Er
     )))
 }
 
+/// Turns an error of SQLite into ours, with its kind and the file's name.
 pub fn failure(path: &Path, error: &rusqlite::Error) -> Error {
     if is_damage(error) {
         return damaged(path);

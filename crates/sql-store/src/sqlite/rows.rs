@@ -101,28 +101,30 @@ impl Backend for File {
     }
 
     fn estimate_rows(&mut self) -> Result<u64, Error> {
-        self.transact("BEGIN", |file| file.number("SELECT count(*) FROM records"))
+        self.transact("BEGIN", |file| {
+            file.query_number("SELECT count(*) FROM records")
+        })
     }
 
     fn lack_of_room(&mut self, limit: Option<u64>) -> Result<Option<String>, Error> {
-        let [pages, unused, page_bytes] = self.transact("BEGIN", |file| {
+        let [pages, unused_pages, page_bytes] = self.transact("BEGIN", |file| {
             Ok([
-                file.number("PRAGMA page_count")?,
-                file.number("PRAGMA freelist_count")?,
-                file.number("PRAGMA page_size")?,
+                file.query_number("PRAGMA page_count")?,
+                file.query_number("PRAGMA freelist_count")?,
+                file.query_number("PRAGMA page_size")?,
             ])
         })?;
 
         let path = self.path.display();
         if let Some(limit) = limit
-            && pages.saturating_sub(unused) * page_bytes >= limit
+            && pages.saturating_sub(unused_pages) * page_bytes >= limit
         {
             return Ok(Some(format!(
                 "{path} has reached its limit of {limit} bytes: raise --store-limit, or shorten record_ttl"
             )));
         }
 
-        Ok(volume::lack_of_room(&self.path, unused * page_bytes))
+        Ok(volume::lack_of_room(&self.path, unused_pages * page_bytes))
     }
 
     fn risks(&mut self, _: Option<u64>) -> Result<Vec<String>, Error> {
@@ -134,19 +136,21 @@ impl Backend for File {
 }
 
 impl File {
+    /// Reads one row with the wanted bytes of its response. A short response comes with the query,
+    /// and a longer one is read in place.
     fn read_row(&self, Wanted { key, bytes }: &Wanted<'_>) -> rusqlite::Result<Option<Row>> {
         let mut select = self.connection.prepare_cached(
             "SELECT version, expires, head, rowid, length(response), CASE WHEN length(response) <= ?2 THEN response END
             FROM records WHERE key = ?1",
         )?;
-        let inline = if bytes.is_empty() {
+        let max_inline_bytes = if bytes.is_empty() {
             0
         } else {
             signed(MAX_INLINE_BYTES)
         };
 
         select
-            .query_row((&key.0, inline), |row| {
+            .query_row((&key.0, max_inline_bytes), |row| {
                 let piece = self.read_piece(row, bytes)?;
                 Ok(Row {
                     version: row.get(0)?,
@@ -183,6 +187,8 @@ impl File {
         Ok(piece)
     }
 
+    /// Updates the row if it still has the expected version, or inserts it if none was expected and
+    /// there is none. Returns whether it has written.
     fn swap_row(&self, swap: &Swap<'_>) -> rusqlite::Result<bool> {
         let Swap {
             key: Key(key),
@@ -210,7 +216,7 @@ impl File {
         Ok(changed? == 1)
     }
 
-    fn number(&self, query: &str) -> rusqlite::Result<u64> {
+    fn query_number(&self, query: &str) -> rusqlite::Result<u64> {
         let number: i64 = self
             .connection
             .prepare_cached(query)?

@@ -39,7 +39,8 @@ pub struct Memory {
 }
 
 impl Served {
-    /// Looks without SQLite, which might recover or convert a file of another program.
+    /// Opens the file and checks that it is a store that can be served. It does so without SQLite,
+    /// which might recover or convert a file of another program.
     pub fn new(path: PathBuf) -> Result<Self, Error> {
         let invalid = |why: &str| Error::invalid(format!("{}: {why}", path.display()));
 
@@ -86,7 +87,8 @@ impl Served {
         self.memory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the path still leads to the file that was served, and its beginning is as it was.
+    /// Fails unless the path still leads to the served file, with a valid header. From the first
+    /// connection on, the header must also say WAL mode.
     pub fn check(&self) -> Result<(), Error> {
         let why = match inode(&self.path) {
             None => "it was deleted or moved: put it back",
@@ -113,7 +115,8 @@ impl Served {
             && self.handle.metadata().is_ok_and(|found| found.nlink() > 0)
     }
 
-    /// SQLite would open the file all the same, and leave read-only files beside it.
+    /// Fails if the file, or its `-wal` or `-shm` file, is read-only for this user. SQLite would
+    /// open it all the same, and leave read-only files beside it.
     pub fn check_access(&self) -> Result<(), Error> {
         for suffix in ["", "-wal", "-shm"] {
             let path = beside(&self.path, suffix);
@@ -132,7 +135,8 @@ impl Served {
         self.memory().damaged_as_of = Some(self.changed_at());
     }
 
-    /// A write can spread damage, so such a file stays closed until it has changed and `is_whole`.
+    /// Fails if the file was found damaged, unless it has changed since and `is_whole` confirms the
+    /// repair. A write can spread damage, so the file stays closed until then.
     pub fn check_repair(
         &self,
         is_whole: impl FnOnce() -> Result<bool, Error>,
@@ -158,7 +162,8 @@ impl Served {
             .unwrap_or_default()
     }
 
-    /// Returns whether the file is one with a write-ahead log.
+    /// Fails unless the file's header is that of a store of this version. Returns whether the file
+    /// is in WAL mode.
     fn check_header(&self) -> Result<bool, Error> {
         let mut header = [0; HEADER_BYTES];
         let length = self

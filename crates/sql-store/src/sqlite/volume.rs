@@ -38,21 +38,25 @@ impl Volume {
     }
 }
 
-/// The quotas of callers follow from the limit, so it must come before the volume's end. Free space would change with each start.
+/// Returns the volume's size less one and a half reserves, between 1 MiB and `DEFAULT_SIZE_LIMIT`.
+/// The quotas of callers follow from the limit, so it must be reached before the volume is full. It
+/// ignores the free space, which would differ at each start.
 pub fn default_size_limit(path: &Path) -> u64 {
     let volume = Volume::of(path).or_else(|| Volume::of(path.parent()?));
-    let room = volume.map_or(u64::MAX, |volume| {
+    let usable_bytes = volume.map_or(u64::MAX, |volume| {
         volume.size.saturating_sub(volume.reserve() * 3 / 2) / MIB * MIB
     });
-    room.clamp(MIB, DEFAULT_SIZE_LIMIT)
+    usable_bytes.clamp(MIB, DEFAULT_SIZE_LIMIT)
 }
 
-/// Why the disk has no room for new records. A file never shrinks, so its `unused` bytes are room too, but not for the log.
-pub fn lack_of_room(path: &Path, unused: u64) -> Option<String> {
+/// Says why the disk has no room for new records, if its free space is below the reserve. The
+/// file's `unused_bytes` count as free, since they are reused. The log can't use them, so an eighth
+/// of the reserve must be left without them.
+pub fn lack_of_room(path: &Path, unused_bytes: u64) -> Option<String> {
     let volume = Volume::of(path)?;
     let reserve = volume.reserve();
-    let free = volume.free.saturating_add(log_bytes(path));
-    if free.saturating_add(unused) >= reserve && free >= reserve / 8 {
+    let free_bytes = volume.free.saturating_add(log_bytes(path));
+    if free_bytes.saturating_add(unused_bytes) >= reserve && free_bytes >= reserve / 8 {
         return None;
     }
 
@@ -73,7 +77,8 @@ fn log_bytes(path: &Path) -> u64 {
     beside(path, "-wal").metadata().map_or(0, |log| log.len())
 }
 
-/// `path` has no link in it. Only Linux tells its mounts.
+/// Fails if the file itself is a mount point, as when a container mounts it without its folder.
+/// `path` must be canonical. Only Linux lists its mounts, so this passes elsewhere.
 pub fn refuse_single_mount(path: &Path) -> Result<(), Error> {
     let mount_point = escape_for_mountinfo(path);
     let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
@@ -99,6 +104,7 @@ fn escape_for_mountinfo(path: &Path) -> String {
     text
 }
 
+/// Returns a warning if the file is on a network, FUSE, in-memory or overlay file system.
 #[cfg(target_os = "linux")]
 pub fn risk_of_file_system(path: &Path) -> Option<&'static str> {
     // The magic numbers of statfs(2).
