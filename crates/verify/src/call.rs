@@ -23,7 +23,8 @@ pub fn is_call(headers: &HeaderMap) -> bool {
     grpc::is_grpc(content_type(headers))
 }
 
-/// Adds to a call what every gRPC client sends. Other requests stay as they are.
+/// Validates a gRPC call, and adds what every gRPC client sends: HTTP/2 and `te: trailers`. Refuses
+/// gRPC-Web, and leaves other requests as they are.
 pub fn prepare(
     headers: &mut HeaderMap,
     body: &[u8],

@@ -8,7 +8,8 @@ use reqwest::{Certificate, Client, Identity, Proxy, Url, redirect, retry};
 
 use crate::curl::{Protocol, Transfer};
 
-/// A client for the host of `url`.
+/// Builds a client for the host of `url` with curl's transfer options. It never retries, follows a
+/// redirect, reuses a connection, or takes a proxy from the environment.
 pub fn client(transfer: &Transfer, url: &Url, timeout: Duration) -> Result<Client, String> {
     tls::install_provider();
 
@@ -31,7 +32,7 @@ pub fn client(transfer: &Transfer, url: &Url, timeout: Duration) -> Result<Clien
     }
 
     if let Some(file) = &transfer.ca_file {
-        let roots = Certificate::from_pem_bundle(&read("--cacert", file)?)
+        let roots = Certificate::from_pem_bundle(&read_option_file("--cacert", file)?)
             .ok()
             .filter(|roots| !roots.is_empty());
         builder =
@@ -43,10 +44,10 @@ pub fn client(transfer: &Transfer, url: &Url, timeout: Duration) -> Result<Clien
 
     if let Some(file) = &transfer.certificate_file {
         let key = match &transfer.key_file {
-            Some(file) => read("--key", file)?,
+            Some(file) => read_option_file("--key", file)?,
             None => Vec::new(),
         };
-        let pem = [read("--cert", file)?, key].join(&b'\n');
+        let pem = [read_option_file("--cert", file)?, key].join(&b'\n');
         let wrong =
             "--cert and --key: expected a certificate and a key without a password, in PEM format";
         builder = builder.identity(Identity::from_pem(&pem).map_err(|_| wrong)?);
@@ -66,11 +67,13 @@ pub fn client(transfer: &Transfer, url: &Url, timeout: Duration) -> Result<Clien
     builder.build().map_err(describe)
 }
 
-/// The error leaves out the name, since curl lets a password follow it.
-fn read(option: &str, file: &str) -> Result<Vec<u8>, String> {
+/// Reads the file that an option names. The error leaves out the file's name, since curl lets a
+/// password follow it.
+fn read_option_file(option: &str, file: &str) -> Result<Vec<u8>, String> {
     idempotency_manifest::limits::read_as(option, file.as_ref()).map_err(|error| error.0)
 }
 
+/// Parses a value of `--resolve`: `HOST:PORT:ADDRESS`, with one address or several.
 fn parse_resolve(entry: &str) -> Option<(&str, u16, Vec<SocketAddr>)> {
     let (host, rest) = entry.trim_start_matches('+').split_once(':')?;
     let (port, addresses) = rest.split_once(':')?;
@@ -85,7 +88,7 @@ fn parse_resolve(entry: &str) -> Option<(&str, u16, Vec<SocketAddr>)> {
     Some((host, port, sockets))
 }
 
-/// The innermost cause, without the URL.
+/// Describes an error by its innermost cause, without the URL.
 pub fn describe(error: reqwest::Error) -> String {
     if error.is_timeout() {
         return "no response within --timeout".to_owned();

@@ -11,7 +11,7 @@ use crate::curl::{Protocol, Transfer};
 use crate::exchange::receive;
 use crate::options::Options;
 
-/// How many waits a number gets to arrive, and then to come to rest.
+/// How often the counter waits for an execution to show, and then for the number to stop rising.
 const MAX_ROUNDS: u32 = 4;
 const NOISY: &str = "it changes while no request is sent";
 
@@ -24,7 +24,8 @@ pub struct Counter {
 }
 
 impl Counter {
-    /// The counter takes from `transfer` whom to trust and how to get there, but not the client certificate.
+    /// Creates a counter that reads `url`. It takes the trusted certificates and the network path
+    /// from `transfer`, but not the client certificate.
     pub fn new(url: &str, options: &Options, transfer: &Transfer) -> Result<Self, String> {
         let url = plain_url(url)?;
         let pointer = options.count_pointer.clone().unwrap_or_default();
@@ -43,6 +44,7 @@ impl Counter {
         })
     }
 
+    /// Fetches the service's current number of executions.
     async fn read(&self) -> Result<u64, String> {
         let request = self.client.get(self.url.clone());
         let head = request.send().await.map_err(describe)?;
@@ -58,12 +60,13 @@ impl Counter {
         })
     }
 
+    /// Takes the first reading, which later ones are compared with.
     pub async fn begin(&mut self) -> Result<(), String> {
         self.last = self.read().await?;
         Ok(())
     }
 
-    /// Fails if something else moves the number.
+    /// Waits once, and fails if the number changes although no request was sent.
     pub async fn expect_rest(&mut self) -> Result<(), String> {
         if self.advance().await? == 0 {
             Ok(())
@@ -81,7 +84,8 @@ impl Counter {
             .ok_or_else(|| "it went down".to_owned())
     }
 
-    /// The executions since the last call. The counter waits longer for the `expected` ones, and keeps to that pace from then on.
+    /// Returns the executions since the last reading, and waits longer for the `expected` ones. If
+    /// they show late, all later waits are longer too.
     pub async fn rise(&mut self, expected: u64) -> Result<u64, String> {
         let mut rise = self.advance().await?;
         let mut rounds = 1;

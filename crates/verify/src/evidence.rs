@@ -66,6 +66,7 @@ pub struct Marker {
 }
 
 impl Marker {
+    /// The headers that may mark a replay: the given one, or else the usual ones.
     pub fn names(given: Option<&HeaderName>) -> Vec<String> {
         match given {
             Some(name) => vec![name.to_string()],
@@ -73,6 +74,7 @@ impl Marker {
         }
     }
 
+    /// Finds the first of `names` that marks `retry` as a replay, and not `first`.
     pub fn find(names: &[String], first: &Response, retry: &Response) -> Option<Self> {
         let marker = |name: &String| Self {
             name: name.clone(),
@@ -81,6 +83,7 @@ impl Marker {
         names.iter().map(marker).find(|marker| marker.is_on(retry))
     }
 
+    /// Whether a response has this marker, and so claims to be a replay.
     pub fn is_on(&self, response: &Response) -> bool {
         let says_replay = |value: &str| {
             !value.eq_ignore_ascii_case("false") && self.on_execution.as_deref() != Some(value)
@@ -93,7 +96,7 @@ impl Marker {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Source {
     SameExecution,
-    /// With what shows it.
+    /// Holds the sign of the other execution, in words.
     OtherExecution(String),
     Unknown,
 }
@@ -106,11 +109,13 @@ pub struct Evidence {
 }
 
 impl Evidence {
+    /// Whether a response is marked as a replay. `None` if no marker is known.
     pub fn is_marked(&self, response: &Response) -> Option<bool> {
         self.marker.as_ref().map(|marker| marker.is_on(response))
     }
 
-    /// `counted` is the number of executions that `--count` saw beyond the earlier one.
+    /// Decides whether `later` is a replay of `earlier` or comes from another execution. `counted`
+    /// is the number of executions that `--count` saw beyond the earlier one.
     pub fn source(&self, earlier: &Response, later: &Response, counted: Option<u64>) -> Source {
         let differs = self
             .distinct
@@ -124,7 +129,7 @@ impl Evidence {
             (Some(0), _, _) | (_, Some(false), _) => Source::SameExecution,
             (None, None, Some(true)) if earlier.body == later.body => Source::SameExecution,
             (None, None, Some(false)) => rerun("the response has no replay marker"),
-            // Another body belies the marker.
+            // There is no marker, or a different body contradicts it.
             (None, None, Some(true) | None) => Source::Unknown,
         }
     }

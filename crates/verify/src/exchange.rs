@@ -32,6 +32,7 @@ pub struct Step {
     pub request: Request,
 }
 
+/// A request that was sent, and its response or error.
 #[derive(Clone)]
 pub struct Exchange {
     pub step: Step,
@@ -45,7 +46,7 @@ pub struct Response {
     pub version: Version,
     pub status: StatusCode,
     pub headers: HeaderMap,
-    /// Decoded.
+    /// The body, decompressed if it was gzip.
     pub body: Bytes,
     pub trailers: HeaderMap,
     /// The request was a gRPC call.
@@ -109,15 +110,17 @@ impl Response {
         self.header("x-idempotency-refusal")
     }
 
-    /// Of the redirects, only 303 says that the request was carried out. The filter may refuse with a 2xx.
+    /// Whether the response says that the request was carried out, by a 2xx or a 303. No other
+    /// redirect says so, and a refusal of the filter is no result even with a 2xx.
     pub fn is_result(&self) -> bool {
         let status = self.meaning();
         (status.is_success() || (status == StatusCode::SEE_OTHER && !self.is_call))
             && self.refusal().is_none()
     }
 
-    /// An error that is about the request, not about its credentials, its timing or the server. The filter's statuses are settings,
-    /// so its own word comes first.
+    /// Whether the response rejects the request itself, and not its credentials or timing, and is
+    /// no fault of the server. The filter's statuses are configurable, so its refusal header counts
+    /// first.
     pub fn is_refusal(&self) -> bool {
         match self.refusal() {
             Some(
@@ -138,6 +141,7 @@ impl Response {
         }
     }
 
+    /// Whether the response says that another request with this key is still running.
     pub fn is_in_flight(&self) -> bool {
         match self.refusal() {
             Some(kind) => kind == "in-flight",
@@ -155,6 +159,7 @@ impl Exchange {
             .filter(|response| response.is_result())
     }
 
+    /// Whether there is a response, and it passes `test`.
     pub fn is(&self, test: impl FnOnce(&Response) -> bool) -> bool {
         self.response.as_ref().is_ok_and(test)
     }
@@ -187,6 +192,8 @@ pub enum Timing {
 /// The error of an exchange that ended by [`Timing::HangUp`].
 pub const HUNG_UP: &str = "hung up before the response";
 
+/// Sends a request once with the given timing, and reads its response. A failure or a hang-up is
+/// recorded as the exchange's error.
 pub async fn send(step: Step, timing: Timing) -> Exchange {
     let Request {
         client,
@@ -197,10 +204,10 @@ pub async fn send(step: Step, timing: Timing) -> Exchange {
         ..
     } = step.request.clone();
     let (tell_sent, mut sent) = watch::channel(Instant::now());
-    let (barrier, patience) = match timing {
+    let (barrier, hang_up_after) = match timing {
         Timing::Plain => (None, None),
         Timing::Together(barrier) => (Some(barrier), None),
-        Timing::HangUp(patience) => (None, Some(patience)),
+        Timing::HangUp(hang_up_after) => (None, Some(hang_up_after)),
     };
 
     let gate = Box::pin(async move {
@@ -219,11 +226,12 @@ pub async fn send(step: Step, timing: Timing) -> Exchange {
     }));
 
     let hang_up = async {
-        let Some(patience) = patience else {
+        let Some(hang_up_after) = hang_up_after else {
             return std::future::pending().await;
         };
+        // `TimedBody` signals when it is dropped, which is once the request is written.
         let _ = sent.changed().await;
-        sleep(patience).await;
+        sleep(hang_up_after).await;
     };
     let head = tokio::select! {
         biased;

@@ -46,7 +46,8 @@ enum Container {
     Array(usize),
 }
 
-/// The members of valid JSON, at any depth.
+/// Finds the members with a string or a number in valid JSON, at any depth. It scans by hand,
+/// because it needs the byte range of each value.
 fn parse_json(json: &[u8]) -> Vec<Field> {
     let mut fields = Vec::new();
     let mut path = Vec::new();
@@ -136,7 +137,8 @@ pub enum Syntax {
 }
 
 impl Syntax {
-    /// The content decides first, because `curl -d` calls JSON a form.
+    /// Detects the syntax of a body. The content decides first, because `curl -d` labels JSON as a
+    /// form.
     pub fn new(body: &[u8], content_type: &[u8]) -> Self {
         if serde_json::from_slice::<serde::de::IgnoredAny>(body).is_ok() {
             Self::Json
@@ -158,7 +160,8 @@ impl Syntax {
         }
     }
 
-    /// The body with [`PROBE`], if it has a place for a field. An item more in a list could be a payment more.
+    /// Adds the field `PROBE` to a JSON object or a form. Other bodies give `None`: one more item
+    /// in a list could be one more payment.
     pub fn with_probe(self, body: &[u8]) -> Option<Vec<u8>> {
         match self {
             Self::Json => {

@@ -23,7 +23,8 @@ impl Report {
             .map_err(|error| error.to_string())
     }
 
-    /// A check that decides the exit code without failing is an `error`.
+    /// Converts a check into a test case. One that makes the run unsuccessful without failing is an
+    /// `error`.
     fn test_case(&self, checked: &Checked) -> TestCase {
         let Checked {
             check,
@@ -44,7 +45,7 @@ impl Report {
         let detail = xml_text(&outcome.detail);
         let text = xml_text(&self.explanation(outcome).join("\n"));
 
-        // A success takes neither.
+        // These setters do nothing on a success, whose text goes to `system-out` below.
         status
             .set_message(format!("{}: {detail}", outcome.verdict.in_words()))
             .set_description(&text);
@@ -59,7 +60,7 @@ impl Report {
     }
 }
 
-/// XML allows neither character, and `quick_junit` leaves them in.
+/// Replaces U+FFFE and U+FFFF, which XML forbids and `quick_junit` leaves in.
 fn xml_text(text: &str) -> String {
     text.replace(['\u{fffe}', '\u{ffff}'], " ")
 }

@@ -16,7 +16,8 @@ pub struct Format {
 }
 
 impl Format {
-    /// The format of `user_key`; a UUID if that is empty. The random part is long enough never to meet a real key.
+    /// Derives a format from `user_key`, or takes a UUID if that is empty. The random part is long
+    /// enough never to collide with a real key.
     pub fn new(user_key: &str) -> Self {
         let bare = user_key.trim_matches('"');
         let quote = if bare.len() < user_key.len() {
@@ -45,7 +46,8 @@ impl Format {
         }
     }
 
-    /// Like [`Self::new`], for a rule that may take only some keys.
+    /// Derives a format like `new`, and adapts it to the format, length and syntax that `policy`
+    /// accepts.
     pub fn within(user_key: &str, policy: &KeyPolicy, is_in_header: bool) -> Self {
         let mut format = Self::new(if policy.format == KeyFormat::Uuid {
             ""
@@ -73,6 +75,7 @@ impl Format {
         self.fill(&format!("{:1<MALFORMED_LENGTH$}", self.pattern))
     }
 
+    /// Makes a key by replacing each `x` and `n` of `pattern` with a random digit.
     fn fill(&self, pattern: &str) -> Result<String, String> {
         let mut random = vec![0; pattern.len()];
         let source = idempotency_transport::tls::provider().secure_random;

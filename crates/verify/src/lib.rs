@@ -60,7 +60,9 @@ pub struct Verification {
 }
 
 impl Verification {
-    /// With the filter's `config`, the checks expect what the request's rule promises. An error names the wrong option.
+    /// Parses the options and prepares every request, without sending any. With the filter's
+    /// `config`, the checks expect what the request's rule promises. An error names the wrong
+    /// option.
     pub fn plan(options: &Options, config: Option<&Config>) -> Result<Self, String> {
         let template = Template::new(&options.curl, options, config)
             .map_err(|why| format!("--curl: {why}"))?;

@@ -74,7 +74,7 @@ impl Outcome {
         .showing(proof)
     }
 
-    /// A failure after which nothing more is sent.
+    /// A failure by a double execution, after which nothing more is sent.
     pub fn double(detail: impl Into<String>, cause: &'static str, proof: &[&Exchange]) -> Self {
         Self {
             is_double_execution: true,
@@ -108,6 +108,7 @@ impl Outcome {
         Self::new(Verdict::Skipped, detail)
     }
 
+    /// Sets the exchanges that the report shows as proof.
     pub fn showing(self, exchanges: &[&Exchange]) -> Self {
         Self {
             exchanges: exchanges.iter().copied().cloned().collect(),
@@ -148,7 +149,8 @@ impl Findings {
             .count()
     }
 
-    /// Whether this check makes the run unsuccessful. Without a replayed retry, nothing is shown.
+    /// Whether this check makes the run unsuccessful. An untestable `retry` always does, since the
+    /// run then proves nothing.
     pub fn counts_against(checked: &Checked, is_strict: bool) -> bool {
         match checked.outcome.verdict {
             Verdict::Fail => true,

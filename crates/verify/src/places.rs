@@ -28,18 +28,20 @@ pub struct Places {
     possible_key: Option<String>,
 }
 
-fn is_related(name: &str) -> bool {
+fn mentions_idempotency(name: &str) -> bool {
     name.to_ascii_lowercase().contains("idempoten")
 }
 
+/// Whether a name says that it is an idempotency key.
 fn is_key(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
-    is_related(&name)
+    mentions_idempotency(&name)
         && ENDINGS
             .iter()
             .any(|ending| name.trim_end_matches(']').ends_with(ending))
 }
 
+/// Whether a name is one that some APIs use for their key, such as `request_id`.
 fn may_be_key(name: &str) -> bool {
     let letters = name
         .to_ascii_lowercase()
@@ -48,8 +50,9 @@ fn may_be_key(name: &str) -> bool {
         || OTHER_NAMES.split(' ').any(|end| letters.ends_with(end))
 }
 
-/// A place where the request may have a key. Most have none there, so it gets a warning and no refusal. An `id` inside a JSON body is
-/// that of something else.
+/// Describes a header or field that may hold a key under an ordinary name. Most hold none, so this
+/// leads to a warning and not to an error. An `id` nested in a JSON body doesn't count, since it
+/// identifies something else.
 fn find_possible_key(request: &Request, only_headers: bool) -> Option<String> {
     if let Some(name) = request
         .headers
@@ -72,12 +75,13 @@ fn find_possible_key(request: &Request, only_headers: bool) -> Option<String> {
     }
 
     let is_in_text = matches!(request.syntax(), Syntax::Opaque)
-        && is_related(&String::from_utf8_lossy(&request.body));
+        && mentions_idempotency(&String::from_utf8_lossy(&request.body));
     is_in_text.then(|| "the body, which is neither JSON nor a form,".to_owned())
 }
 
 impl Places {
-    /// The places that the rule reads. Of several that make a key together, only one is replaced.
+    /// Finds the places from which the rule reads its key. Of several parts that make one key, only
+    /// one is replaced. If the request has no key, the rule's header is added.
     pub fn from_rule(request: &Request, rule: &Rule) -> Result<Self, String> {
         let header_source = [KeySource(vec![KeyPart::Header(rule.header.clone())])];
         let sources = if rule.key_from.is_empty() {
@@ -173,7 +177,8 @@ impl Places {
         Some((name, places))
     }
 
-    /// Finds the places by the options and by usual names. Fails where a guess could overwrite another value, or miss one whose name says that it is a key.
+    /// Finds the places by the options and by usual names, or else adds `idempotency-key`. Fails if
+    /// a guess could overwrite another value, or miss one whose name says that it is a key.
     pub fn find(request: &Request, options: &Options) -> Result<Self, String> {
         let headers = &request.headers;
         let mut in_query = fields::parse_form(request.query());
@@ -206,7 +211,7 @@ impl Places {
             && options.key_field.is_none()
             && let Some(name) = headers
                 .keys()
-                .find(|name| is_related(name.as_str()) && !is_key(name.as_str()))
+                .find(|name| mentions_idempotency(name.as_str()) && !is_key(name.as_str()))
         {
             return Err(format!(
                 "the header {name} may be a key; name the key's place with --key-header or --key-field"
@@ -244,7 +249,8 @@ impl Places {
         self.in_query.is_empty() && self.in_body.is_empty()
     }
 
-    /// What the user must know before anything is sent.
+    /// Tells the user, before anything is sent, which places get fresh keys and what is sent as it
+    /// is.
     pub fn in_words(&self) -> String {
         let headers = self
             .headers

@@ -92,6 +92,7 @@ fn not_testable(why: &str) -> Task {
 }
 
 impl Plan {
+    /// Prepares the requests of every check, or the reason why a check sends none.
     pub fn new(
         template: &Template,
         options: &Options,
@@ -197,7 +198,7 @@ impl Plan {
         self.checks().into_iter().flat_map(|(_, steps, _)| steps)
     }
 
-    /// Assumes that every request runs.
+    /// The most executions that the plan can cause, which is if every request runs.
     pub fn most_executions(&self) -> usize {
         self.steps().map(|step| step.times).sum()
     }
@@ -210,6 +211,8 @@ fn mismatch(label: &'static str, changed: Request, control: Request) -> Task {
     }
 }
 
+/// Plans the `other-body` check. It expects a refusal, or a replay if the rule's fingerprint
+/// ignores the added field.
 fn other_body(template: &Template, first: &Request) -> Result<Task, String> {
     const LABEL: &str = "request with a field added to its body";
 
@@ -243,6 +246,7 @@ fn other_query(template: &Template, first: &Request) -> Result<Task, String> {
     ))
 }
 
+/// Plans the `other-caller` check: the first request with the headers of `--other-caller`.
 fn other_caller(first: &Request, options: &Options) -> Result<Task, String> {
     if options.other_caller.is_empty() {
         return Ok(skipped("needs --other-caller"));
@@ -276,6 +280,7 @@ fn other_caller(first: &Request, options: &Options) -> Result<Task, String> {
     Ok(Task::OtherCaller(once("other caller's request", request)))
 }
 
+/// Plans the `second-proxy` check: the first request once for each address of `--also`.
 fn second_proxy(template: &Template, first: &Request, options: &Options) -> Result<Task, String> {
     if options.also.is_empty() {
         return Ok(skipped("needs --also"));

@@ -87,7 +87,8 @@ pub struct ShownExchange {
 }
 
 pub struct Redactor {
-    /// What a server must not get into the output by repeating it. The longest come first.
+    /// The values of the requests, which are hidden if a server echoes them. The longest come
+    /// first.
     secrets: Vec<String>,
     /// A request has a body whose values are unknown, so they could not be found in an error.
     has_opaque_body: bool,
@@ -120,7 +121,8 @@ impl Redactor {
         }
     }
 
-    /// Text from a server: without secrets, without control characters, and short.
+    /// Makes text from a server safe to show: hides secrets, replaces control characters, and
+    /// shortens it.
     fn clean(&self, text: &str) -> String {
         let mut text = text.to_owned();
         for secret in &self.secrets {
@@ -147,6 +149,7 @@ impl Redactor {
         }
     }
 
+    /// Redacts a response. Only the body of an error is shown as text, and any other as a digest.
     fn response(&self, response: &Response) -> ShownResponse {
         let fields = response.headers.iter().chain(&response.trailers);
         let headers = fields.filter_map(|(name, value)| self.response_header(name.as_str(), value));
@@ -170,7 +173,7 @@ impl Redactor {
 
     /// The name and the value of a header, if it may be shown.
     fn response_header(&self, name: &str, value: &HeaderValue) -> Option<(String, String)> {
-        let value = text(value);
+        let value = header_text(value);
 
         let shown = if name.ends_with("location") {
             let without_query = value.split(['?', '#']).next();
@@ -201,6 +204,7 @@ impl Redactor {
     }
 }
 
+/// Redacts a request: hides all values but the harmless ones, and shows only the size of the body.
 /// The keys are shown: they were made for this run, and find its executions in the service.
 pub fn request(request: &Request) -> ShownRequest {
     let shown = |value: &str, is_harmless: bool| {
@@ -229,7 +233,7 @@ pub fn request(request: &Request) -> ShownRequest {
     let headers = request.headers.iter().map(|(name, value)| {
         (
             name.to_string(),
-            shown(&text(value), HARMLESS.contains(&name.as_str())),
+            shown(&header_text(value), HARMLESS.contains(&name.as_str())),
         )
     });
 
@@ -243,12 +247,14 @@ pub fn request(request: &Request) -> ShownRequest {
     }
 }
 
+/// Collects every value of a request that may be a credential, with its parts and the spellings in
+/// which a server may echo it.
 fn find_secrets(request: &Request) -> Vec<String> {
     let headers = request
         .headers
         .iter()
         .filter(|(name, _)| !HARMLESS.contains(&name.as_str()));
-    let mut values: Vec<_> = headers.map(|(_, value)| text(value)).collect();
+    let mut values: Vec<_> = headers.map(|(_, value)| header_text(value)).collect();
     let query = request.url.query().unwrap_or_default().split('&');
     values.extend(query.map(|pair| {
         pair.split_once('=')
@@ -287,7 +293,8 @@ fn spellings(secret: &str) -> [String; 3] {
     ]
 }
 
-/// Every value of the body, as it is written and as it is meant. `None` if the body can't be taken apart.
+/// Collects every value of the body, both as it is written and with JSON escapes resolved. `None`
+/// if the body can't be taken apart.
 fn body_values(request: &Request) -> Option<Vec<String>> {
     let syntax = request.syntax();
     let body = &request.body;
@@ -321,7 +328,7 @@ fn is_sensitive(name: &str) -> bool {
         .any(|word| name.to_ascii_lowercase().contains(word))
 }
 
-fn text(value: &HeaderValue) -> String {
+fn header_text(value: &HeaderValue) -> String {
     String::from_utf8_lossy(value.as_bytes()).into_owned()
 }
 
@@ -333,10 +340,10 @@ fn digest(bytes: &[u8]) -> String {
     )
 }
 
-fn shorten(text: &str, letters: usize) -> String {
+fn shorten(text: &str, max_chars: usize) -> String {
     let end = text
         .char_indices()
-        .nth(letters)
+        .nth(max_chars)
         .and_then(|(at, _)| text.get(..at));
     end.map_or_else(|| text.to_owned(), |start| format!("{start}…"))
 }

@@ -19,7 +19,7 @@ impl Report {
         self.findings.is_ok(self.is_strict)
     }
 
-    /// The exchanges, the cause and the note.
+    /// The lines that explain an outcome: its redacted exchanges, its likely cause and its note.
     pub fn explanation(&self, outcome: &Outcome) -> Vec<String> {
         let mut lines = Vec::new();
         for exchange in &outcome.exchanges {

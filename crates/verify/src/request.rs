@@ -45,6 +45,8 @@ impl Request {
         self.url.query().unwrap_or_default().as_bytes()
     }
 
+    /// The request with the field `PROBE` added to its body. `None` if the body has no place for
+    /// it.
     pub fn with_other_body(&self) -> Option<Self> {
         let body = if self.is_call() {
             call::with_probe(&self.headers, &self.body)

@@ -22,6 +22,7 @@ impl Attributes for NoAttributes {
     }
 }
 
+/// Calls `read` with the request's head as the filter would see it.
 fn with_head<T>(request: &Request, read: impl FnOnce(&RequestHead<'_>) -> T) -> T {
     let url = &request.url;
     let authority = request
@@ -46,7 +47,8 @@ fn with_head<T>(request: &Request, read: impl FnOnce(&RequestHead<'_>) -> T) -> 
     })
 }
 
-/// `named` is the rule that the request's route names.
+/// Finds the enforced rule that covers a request, and fails if there is none. `named` is the rule
+/// that the request's route names.
 pub fn covering(
     config: &Config,
     named: Option<&str>,
@@ -73,7 +75,8 @@ pub fn covering(
     }
 }
 
-/// Whether the filter reads the same key from both requests.
+/// Whether the filter reads the same key from both requests. Always `false` for a rule without
+/// `key.from`.
 pub fn has_same_key(rule: &Rule, requests: [&Request; 2]) -> bool {
     let [first, second] =
         requests.map(|request| with_head(request, |head| read_key(rule, head, &request.body)));
@@ -92,7 +95,7 @@ pub fn ignores_probe(rule: &Rule) -> bool {
     }
 }
 
-/// Why the rule lets the request of a check run, if it does.
+/// Returns why a check must be skipped, if the rule lets its request run by design.
 pub fn lets_run(rule: &Rule, check: Check) -> Option<&'static str> {
     let parts = match &rule.scope {
         Scope::Shared => &[][..],

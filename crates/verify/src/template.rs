@@ -28,6 +28,7 @@ pub struct Template {
 }
 
 impl Template {
+    /// Parses the user's request, and finds its rule and the places and format of its key.
     /// `command` is a curl command line, or `@FILE`.
     pub fn new(command: &str, options: &Options, config: Option<&Config>) -> Result<Self, String> {
         let (request, transfer) = parse(command, options.timeout)?;
@@ -64,7 +65,8 @@ impl Template {
         Ok(template)
     }
 
-    /// Asks the filter's own code whether a fresh key replaces the user's.
+    /// Fails if the filter's own code would still read the user's key from a request with a fresh
+    /// one.
     fn check_replaced(&self) -> Result<(), String> {
         if let Some(rule) = &self.rule
             && rule::has_same_key(rule, [&self.request, &self.with_fresh_key()?])
@@ -90,6 +92,7 @@ impl Template {
         self.with_key(self.key_format.fresh()?)
     }
 
+    /// The user's request with `key` in each of the key's places.
     pub fn with_key(&self, key: String) -> Result<Request, String> {
         let mut request = self.request.clone();
         for name in &self.places.headers {
@@ -113,7 +116,7 @@ impl Template {
         })
     }
 
-    /// `None` if the key is in a field.
+    /// The user's request without its key headers. `None` if the key is in a field.
     pub fn without_key(&self) -> Option<Request> {
         let mut request = self.request.clone();
         for name in &self.places.headers {
@@ -122,7 +125,8 @@ impl Template {
         self.places.is_only_headers().then_some(request)
     }
 
-    /// `request` for the proxy at `address`. The request keeps its host, which routes and fingerprints depend on.
+    /// Readdresses `request` to the proxy at `address`. It keeps its `Host`, which routes and
+    /// fingerprints depend on, and so goes over HTTP/1.1.
     pub fn through(
         &self,
         request: &Request,
@@ -183,6 +187,8 @@ fn replace_values(bytes: &[u8], fields: &[Field], key: &str) -> Vec<u8> {
     bytes
 }
 
+/// Turns a curl command line, or `@FILE`, into a request with its client. Refuses safe methods, and
+/// transfer options that the client can't follow.
 fn parse(command: &str, timeout: Duration) -> Result<(Request, Transfer), String> {
     let line = String::from_utf8(curl::content(command)?).map_err(|_| "the file is not UTF-8")?;
     let Curl {

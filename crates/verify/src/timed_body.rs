@@ -39,7 +39,8 @@ impl Body for TimedBody {
     }
 }
 
-/// An empty body is never polled, but each is dropped once the request is written.
+/// Signals the time at which the request was sent. That happens on drop because an empty body is
+/// never polled, while every body is dropped once the request is written.
 impl Drop for TimedBody {
     fn drop(&mut self) {
         self.tell_sent.send_replace(Instant::now());

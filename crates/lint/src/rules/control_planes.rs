@@ -12,6 +12,8 @@ use crate::model::kubernetes::Index;
 use crate::model::reach::Reach;
 use crate::report::Report;
 
+/// Runs the checks of Istio or Envoy Gateway for each filter that is not in one of Envoy's chains.
+/// If the control plane is unknown, only the routes are checked.
 pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Report) {
     let index = Index::new(manifest);
     istio::check_instances(&index, report);

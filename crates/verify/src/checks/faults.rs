@@ -17,6 +17,8 @@ use crate::outcome::Outcome;
 /// Below this, the duration of an execution is lost in the jitter of the network.
 const MIN_WORK: Duration = Duration::from_millis(10);
 
+/// Runs the `hang-up` check: disconnects halfway through a request, retries it, and expects one
+/// execution. `is_detached` is `None` if the request's rule is unknown.
 pub async fn hang_up(
     session: &mut Session,
     baseline: &Baseline,
@@ -47,18 +49,21 @@ pub async fn hang_up(
 
     // The server must notice the hang-up before the retry comes.
     sleep(baseline.work).await;
-    let before = session.rise(0).await;
-    if let Some(runs @ 2..) = before {
+    let runs_before_retry = session.rise(0).await;
+    if let Some(runs @ 2..) = runs_before_retry {
         return ran_repeatedly(runs, &first);
     }
 
-    let uncounted_runs = u64::from(before == Some(0));
-    let (retry, after) = session
+    let uncounted_runs = u64::from(runs_before_retry == Some(0));
+    let (retry, runs_after_retry) = session
         .retry(retry, retry.times, uncounted_runs, invites_retry)
         .await;
-    let counted = before
-        .zip(after)
-        .map(|(before, after)| before.saturating_add(after));
+    let counted =
+        runs_before_retry
+            .zip(runs_after_retry)
+            .map(|(runs_before_retry, runs_after_retry)| {
+                runs_before_retry.saturating_add(runs_after_retry)
+            });
     let proof = [&first, &retry];
 
     if let Some(runs @ 2..) = counted {
@@ -72,7 +77,7 @@ pub async fn hang_up(
     let is_marked = retry
         .result()
         .and_then(|result| session.evidence.is_marked(result));
-    if before == Some(0)
+    if runs_before_retry == Some(0)
         && is_marked != Some(true)
         && (retry.result().is_some() || counted == Some(0))
     {
@@ -122,7 +127,8 @@ fn without_result(retry: &Exchange, is_detached: Option<bool>, proof: &[&Exchang
     Outcome::inconclusive(retry)
 }
 
-/// A client also tries again after a 5xx, and some servers have freed the key by then.
+/// Whether a client would try again after this response: while the request is in flight, or after a
+/// 5xx that is not final. Some servers have freed the key by then.
 fn invites_retry(response: &Response) -> bool {
     let is_final = response.refusal() == Some("failed") || response.is_refusal();
     response.is_in_flight() || (response.meaning().is_server_error() && !is_final)
@@ -136,6 +142,8 @@ fn ran_repeatedly(runs: u64, exchange: &Exchange) -> Outcome {
     )
 }
 
+/// Runs the `race` check: sends copies of one request at once, and expects one execution. It passes
+/// only if some of them are seen to overlap with that execution.
 pub async fn race(session: &mut Session, baseline: &Baseline, step: &Step) -> Outcome {
     let together = Timing::Together(Arc::new(Barrier::new(step.times)));
     let requests: JoinSet<_> = (0..step.times)
@@ -144,7 +152,7 @@ pub async fn race(session: &mut Session, baseline: &Baseline, step: &Step) -> Ou
     session.requests_sent += step.times;
     let mut exchanges = requests.join_all().await;
 
-    // The execution comes first: the earliest result that is not marked as a replay.
+    // Sort the request that ran to the front: the earliest result that is not marked as a replay.
     exchanges.sort_by_key(|exchange| match exchange.result() {
         Some(result) => (
             false,
@@ -205,7 +213,7 @@ pub async fn race(session: &mut Session, baseline: &Baseline, step: &Step) -> Ou
         return Outcome::without_evidence(open).showing(&[open]);
     }
 
-    // Without a refusal to prove it, a duplicate must have left well within the time of an execution.
+    // A duplicate that got a result overlapped only if it was sent well within the execution.
     let has_waited = |duplicate: &Exchange| {
         let apart = duplicate.sent.max(winner.sent) - duplicate.sent.min(winner.sent);
         duplicate.result().is_some()
@@ -229,7 +237,8 @@ pub async fn race(session: &mut Session, baseline: &Baseline, step: &Step) -> Ou
     ))
 }
 
-/// A proxy's own retries are invisible to the client, which gets one response.
+/// Runs the `server-error` check: sends a request that fails, and expects one execution. It needs
+/// `--count`, since a proxy's own retries are invisible to the client.
 pub async fn server_error(session: &mut Session, step: &Step) -> Outcome {
     if session.counter.is_none() {
         return Outcome::not_testable("--count does not work");

@@ -30,6 +30,8 @@ pub struct ExecutionDetectors {
     pub markers: Vec<String>,
 }
 
+/// Runs the checks of the plan in order. Nothing more is sent after a double execution, or if the
+/// first retry is not seen to be replayed. Fails only if `--count` can't be read at the start.
 pub async fn run(
     plan: &Plan,
     detectors: ExecutionDetectors,
@@ -59,7 +61,7 @@ pub async fn run(
         }
     }
 
-    let opening = replay::open(&mut session, plan, &detectors.markers);
+    let opening = replay::run_first_checks(&mut session, plan, &detectors.markers);
     let (opening, took) = timed(Check::Retry, progress, opening).await;
     let Opening {
         retry,
@@ -85,7 +87,7 @@ pub async fn run(
 
     for (check, task) in &plan.later {
         let (outcome, took) = match (&baseline, task) {
-            (Some(baseline), _) if !has_double(&checks) => {
+            (Some(baseline), _) if !has_double_execution(&checks) => {
                 timed(
                     *check,
                     progress,
@@ -137,14 +139,15 @@ fn into_findings(session: Session, checks: Vec<Checked>, is_unreachable: bool) -
     }
 }
 
-fn has_double(checks: &[Checked]) -> bool {
+fn has_double_execution(checks: &[Checked]) -> bool {
     checks
         .iter()
         .any(|checked| checked.outcome.is_double_execution)
 }
 
+/// The outcome of a check that is left out because of the `earlier` ones.
 fn not_sent(earlier: &[Checked]) -> Outcome {
-    if has_double(earlier) {
+    if has_double_execution(earlier) {
         Outcome::skipped("stopped at the first double execution")
     } else if earlier
         .iter()
@@ -156,6 +159,8 @@ fn not_sent(earlier: &[Checked]) -> Outcome {
     }
 }
 
+/// Runs one of the checks after `retry` and `new-key`. If one of its requests was counted more than
+/// once, that overrules the check's own outcome.
 async fn perform(session: &mut Session, baseline: &Baseline, check: Check, task: &Task) -> Outcome {
     let outcome = match task {
         Task::Mismatch { changed, control } => {
@@ -166,7 +171,7 @@ async fn perform(session: &mut Session, baseline: &Baseline, check: Check, task:
             };
             refusals::mismatch(session, baseline, changed, control, cause).await
         }
-        Task::Replayed(step) => replay::unread_change(session, baseline, step).await,
+        Task::Replayed(step) => replay::ignored_change(session, baseline, step).await,
         Task::MissingKey(step) => refusals::missing_key(session, baseline, step).await,
         Task::MalformedKey(step) => refusals::malformed_key(session, baseline, step).await,
         Task::OtherCaller(step) => sharing::other_caller(session, baseline, step).await,

@@ -7,7 +7,9 @@ use crate::evidence::Source;
 use crate::exchange::{Exchange, Response, Step};
 use crate::outcome::{Outcome, Verdict};
 
-/// `cause` explains a replay of the first response.
+/// Sends a changed request with the first one's key, and expects a refusal. `control` is the same
+/// change with a new key, and shows whether the refusal is about the key. `cause` is the likely
+/// cause if the request is not refused.
 pub async fn mismatch(
     session: &mut Session,
     baseline: &Baseline,
@@ -58,6 +60,7 @@ pub async fn mismatch(
     refused(&exchange)
 }
 
+/// Passes if the request was refused, and is inconclusive otherwise.
 fn refused(exchange: &Exchange) -> Outcome {
     if exchange.is(Response::is_refusal) {
         Outcome::pass(format!(
@@ -70,7 +73,8 @@ fn refused(exchange: &Exchange) -> Outcome {
     }
 }
 
-/// A refusal is about the key only if the filter says so, or if the same request gets a result with a good key.
+/// Passes if the request was refused because of its key. That is known only if the filter says so,
+/// or if the same request gets a result with a good key.
 fn refused_for_key(baseline: &Baseline, exchange: &Exchange) -> Outcome {
     if baseline.takes_new_keys || exchange.is(|response| response.refusal().is_some()) {
         refused(exchange)
@@ -80,6 +84,7 @@ fn refused_for_key(baseline: &Baseline, exchange: &Exchange) -> Outcome {
     }
 }
 
+/// Runs the `missing-key` check: a request without a key must not reach the service.
 pub async fn missing_key(session: &mut Session, baseline: &Baseline, step: &Step) -> Outcome {
     let (exchange, counted) = session.send_new(step).await;
     if exchange.result().is_some() || counted > Some(0) {
@@ -93,7 +98,8 @@ pub async fn missing_key(session: &mut Session, baseline: &Baseline, step: &Step
     refused_for_key(baseline, &exchange)
 }
 
-/// Servers differ in what they call malformed, so one that accepts the key must honour it.
+/// Runs the `malformed-key` check: an overlong key must be refused, or else run only once. Both
+/// pass, because servers differ in what they call malformed.
 pub async fn malformed_key(session: &mut Session, baseline: &Baseline, step: &Step) -> Outcome {
     let (first, counted) = session.send_new(step).await;
     if let Some(double) = session.repeated.take() {

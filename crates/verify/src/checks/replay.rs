@@ -30,7 +30,7 @@ const TRANSFER_HEADERS: [&str; 9] = [
     "trace",
 ];
 
-/// What the two checks found.
+/// What the first two checks, `retry` and `new-key`, found.
 pub struct Opening {
     pub retry: Outcome,
     /// `None` if `new-key` was not sent.
@@ -49,7 +49,9 @@ impl From<Outcome> for Opening {
     }
 }
 
-pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Opening {
+/// Runs the `retry` and `new-key` checks: sends the first request, its retry, and a request with a
+/// new key. On the way, it finds the replay marker and drops evidence that proves unreliable.
+pub async fn run_first_checks(session: &mut Session, plan: &Plan, markers: &[String]) -> Opening {
     let (first, _) = session.send_new(&plan.first).await;
     if let Some(double) = session.repeated.take() {
         return double.into();
@@ -103,7 +105,8 @@ pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Ope
         )
         .into();
     }
-    // `--distinct` is not proven yet, and to prove it would cost another execution.
+    // Another body suggests a second execution. `--distinct` is not proven yet, and proving it
+    // would cost one more execution, so stop here.
     if replay.body != result.body && counted.is_none() {
         return seeming_rerun(cause_of_rerun(session, replay), &proof).into();
     }
@@ -113,7 +116,7 @@ pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Ope
 
     let (with_new_key, new_key_counted) = session.send_new(&plan.new_key).await;
     let new_key = check_new_key(session, &first, &result, &with_new_key, new_key_counted);
-    // `--distinct` may just have proved useless.
+    // Judge the retry again, since `check_new_key` may have dropped evidence.
     if session.evidence.source(&result, replay, counted) != Source::SameExecution {
         return Opening {
             new_key: Some(new_key),
@@ -150,8 +153,8 @@ fn advice_without_result(first: &Exchange) -> &'static str {
     }
 }
 
-/// Checks a change that the rule leaves out of its fingerprint.
-pub async fn unread_change(session: &mut Session, baseline: &Baseline, step: &Step) -> Outcome {
+/// Sends a change that the rule leaves out of its fingerprint, and expects a replay.
+pub async fn ignored_change(session: &mut Session, baseline: &Baseline, step: &Step) -> Outcome {
     let (exchange, counted) = session.send_known(step).await;
     let proof = [&baseline.first, &exchange];
     let label = step.label;
@@ -192,6 +195,7 @@ pub fn seeming_rerun(cause: &'static str, proof: &[&Exchange]) -> Outcome {
     .noting("If the body changes without an execution, --count can show that.")
 }
 
+/// Classifies a retry that got no result although the first request did.
 fn without_result(first: &Exchange, retry: &Exchange, counted: Option<u64>) -> Outcome {
     let answer = retry.answer();
     let proof = [first, retry];
@@ -286,7 +290,8 @@ fn check_new_key(
     }
 }
 
-/// Compares a result with its replay.
+/// Compares a result with its replay. Fails if the status, body, trailers or `RESULT_HEADERS`
+/// differ, and only notes other headers that do.
 pub fn compare(
     result: &Response,
     replay: &Response,

@@ -12,6 +12,7 @@ use crate::outcome::Outcome;
 
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
+/// The state that the checks of one run share.
 pub struct Session {
     pub evidence: Evidence,
     /// `None` once the counter has proved unreliable.
@@ -41,13 +42,15 @@ impl Session {
 
     /// Sends a retry, and again for as long as its response `asks_again`.
     ///
-    /// Any response but the filter's `in-flight` may come from a service that ran. So the wait ends after `max_ambiguous` of those, or
-    /// when the count rises by more than `due`, the executions of this key that have yet to be counted.
+    /// Returns the last exchange, and the executions counted meanwhile. Any response but the
+    /// filter's `in-flight` may come from a service that ran. So the loop ends after
+    /// `max_ambiguous` of those, or when the count rises by more than `uncounted_runs`, the
+    /// executions of this key that have yet to be counted.
     pub async fn retry(
         &mut self,
         step: &Step,
         mut max_ambiguous: usize,
-        due: u64,
+        uncounted_runs: u64,
         asks_again: fn(&Response) -> bool,
     ) -> (Exchange, Option<u64>) {
         let deadline = Instant::now() + self.timeout;
@@ -63,7 +66,7 @@ impl Session {
 
             if is_ambiguous || is_last {
                 let expected = if exchange.result().is_some() {
-                    due.saturating_sub(total)
+                    uncounted_runs.saturating_sub(total)
                 } else {
                     0
                 };
@@ -71,7 +74,7 @@ impl Session {
                     .count(&exchange, expected)
                     .await
                     .map(|rise| rise.saturating_add(total));
-                if is_last || counted > Some(due) {
+                if is_last || counted > Some(uncounted_runs) {
                     return (exchange, counted);
                 }
                 total = counted.unwrap_or(total);
@@ -82,16 +85,19 @@ impl Session {
         }
     }
 
-    /// Sends a request whose key is new, so that a result is an execution, and counts.
+    /// Sends a request with a new key, and returns the exchange and the executions that `--count`
+    /// saw. A result is expected to count as one.
     pub async fn send_new(&mut self, step: &Step) -> (Exchange, Option<u64>) {
         self.send_counted(step, true).await
     }
 
-    /// Sends a request whose key is known, and counts.
+    /// Sends a request with a key that was used before, and returns the exchange and the executions
+    /// that `--count` saw.
     pub async fn send_known(&mut self, step: &Step) -> (Exchange, Option<u64>) {
         self.send_counted(step, false).await
     }
 
+    /// Sends a request and counts its executions. More than one is recorded in `self.repeated`.
     async fn send_counted(&mut self, step: &Step, is_new: bool) -> (Exchange, Option<u64>) {
         let exchange = self.send(step, Timing::Plain).await;
 
@@ -105,7 +111,8 @@ impl Session {
         (exchange, counted)
     }
 
-    /// The executions since the last call, up to the end of `last`.
+    /// Counts the executions since the last reading, up to the end of `last`. If `last` got no
+    /// response, it may still run, so the counter is given up.
     pub async fn count(&mut self, last: &Exchange, expected: u64) -> Option<u64> {
         if self.counter.is_some() && last.response.is_err() {
             self.distrust_counter("a request without a response may still run");
@@ -113,7 +120,8 @@ impl Session {
         self.rise(expected).await
     }
 
-    /// The executions since the last call.
+    /// Counts the executions since the last reading, and waits longer for the `expected` ones.
+    /// `None` without a counter, or if it fails, in which case it is given up.
     pub async fn rise(&mut self, expected: u64) -> Option<u64> {
         match self.counter.as_mut()?.rise(expected).await {
             Ok(rise) => Some(rise),

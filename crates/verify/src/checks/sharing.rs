@@ -11,6 +11,7 @@ fn is_mismatch(response: &Response) -> bool {
     response.refusal() == Some("mismatch")
 }
 
+/// Runs the `other-caller` check: the first request's key must run anew for another caller.
 pub async fn other_caller(session: &mut Session, baseline: &Baseline, step: &Step) -> Outcome {
     let (exchange, counted) = session.send_known(step).await;
     let proof = [&baseline.first, &exchange];
@@ -39,6 +40,7 @@ pub async fn other_caller(session: &mut Session, baseline: &Baseline, step: &Ste
     }
 }
 
+/// Runs the `second-proxy` check: each proxy of `--also` must replay the first response.
 pub async fn second_proxy(session: &mut Session, baseline: &Baseline, steps: &[Step]) -> Outcome {
     let mut outcome = Outcome::pass("each proxy of --also replays the first response");
 
@@ -54,6 +56,7 @@ pub async fn second_proxy(session: &mut Session, baseline: &Baseline, steps: &[S
     outcome
 }
 
+/// Retries the first request at one other proxy, and expects a replay.
 async fn check_proxy(session: &mut Session, baseline: &Baseline, step: &Step) -> Outcome {
     let (exchange, counted) = session.send_known(step).await;
     let proof = [&baseline.first, &exchange];

@@ -20,7 +20,7 @@ use self::shell::Word;
 pub struct Curl {
     pub request: ClientRequest,
     pub transfer: Transfer,
-    /// An option that changes how the request travels, and that `transfer` lacks.
+    /// An option that changes how the request is sent, and that `transfer` can't express.
     pub unread_transfer: Option<String>,
     /// The headers whose value only a shell knows, each with a sentence that says so.
     pub unexpanded: Vec<(String, String)>,
@@ -58,7 +58,7 @@ const IRRELEVANT: &str = "-s --silent -S --show-error -v --verbose -i --include 
 const IRRELEVANT_WITH_VALUE: &str = "-m --max-time --connect-timeout --retry --retry-delay --retry-max-time \
     -o --output -w --write-out -c --cookie-jar -D --dump-header --max-redirs --output-dir --max-filesize -Y \
     --speed-limit -y --speed-time --etag-save --libcurl";
-/// Options that leave the request as it is, and change its way.
+/// Options that change how the request is sent, but not the request itself.
 const TRANSFER_OPTIONS: &str = "-0 --http1.0 --http3 --http3-only -1 --tlsv1 --tlsv1.0 --tlsv1.1 --tlsv1.2 --tlsv1.3 -4 \
     --ipv4 -6 --ipv6 -p --proxytunnel --proxy-insecure --location-trusted --post301 --post302 --post303 --no-keepalive \
     --tcp-nodelay --no-alpn --ssl-no-revoke --raw --trace-time --ssl-revoke-best-effort --ca-native --cert-status --no-sessionid \
@@ -112,7 +112,8 @@ impl Curl {
         }
     }
 
-    /// Like [`Self::parse`], but a header's value may have a variable, which stays as it is written.
+    /// Parses a command line like `parse`, but allows a shell variable in a header's value. The
+    /// variable stays as it is written, and the header is listed in `unexpanded`.
     pub fn parse_with_variables(line: &str) -> Result<Self, String> {
         let is_program =
             |word: &Word| matches!(word.text.as_str(), "curl" | "curl.exe" | "/usr/bin/curl");
@@ -122,7 +123,8 @@ impl Curl {
         let mut unexpanded = Vec::new();
 
         while let Some(word) = words.next() {
-            // Only the value that is attached to an option may need a shell.
+            // A shell expansion is tolerated only in an option's value, not in its name or in a
+            // URL.
             let (options, attached) = words::options_in(&word.text);
             let mut attached = match (attached, word.unexpanded) {
                 (None, Some(why)) => return Err(why),
@@ -189,7 +191,7 @@ impl Parser {
                 if !user.contains(':') {
                     return Err(not_understood("-u without a colon and a password"));
                 }
-                header("authorization", basic(user.as_bytes()));
+                header("authorization", basic_authorization(user.as_bytes()));
             }
             "-b" | "--cookie" => {
                 let cookie = value()?;
@@ -266,6 +268,7 @@ impl Parser {
         Ok(())
     }
 
+    /// Adds the header of each line. As in curl, `name;` stands for a header with an empty value.
     fn add_headers(&mut self, lines: &[u8]) -> Result<(), String> {
         let lines = String::from_utf8_lossy(lines);
 
@@ -295,6 +298,7 @@ impl Parser {
         }
     }
 
+    /// Appends to the body, with a `&` between the parts as in curl.
     fn add_data(&mut self, bytes: &[u8]) {
         let data = self.data.get_or_insert_default();
         if !data.is_empty() {
@@ -303,6 +307,7 @@ impl Parser {
         data.extend(bytes);
     }
 
+    /// Builds the request from the options that were read, with curl's defaults.
     fn finish(mut self) -> Result<Curl, String> {
         self.apply_url()?;
         self.apply_option_headers();
@@ -317,6 +322,8 @@ impl Parser {
         Ok(self.curl)
     }
 
+    /// Sets the request's scheme, host and path as curl would send them. A user in the URL becomes
+    /// Basic authentication, and a default port is dropped.
     fn apply_url(&mut self) -> Result<(), String> {
         let request = &mut self.curl.request;
 
@@ -338,7 +345,7 @@ impl Parser {
             }
             self.option_headers
                 .entry("authorization")
-                .or_insert_with(|| basic(&user));
+                .or_insert_with(|| basic_authorization(&user));
             request.authority = host.to_owned();
         }
 
@@ -352,6 +359,8 @@ impl Parser {
         Ok(())
     }
 
+    /// Adds the headers of options such as `-A`, `-u` and `-b` unless `-H` gave them, and the empty
+    /// ones.
     fn apply_option_headers(&mut self) {
         if let Some(token) = &self.bearer {
             self.option_headers
@@ -371,6 +380,7 @@ impl Parser {
         }
     }
 
+    /// Appends `--url-query` to the path, or with `-G` the data.
     fn apply_queries(&mut self) {
         if self.is_query
             && let Some(data) = self.data.take()
@@ -406,7 +416,7 @@ pub fn not_understood(part: &str) -> String {
     format!("not understood, and it may change the request: {part}")
 }
 
-fn basic(user: &[u8]) -> String {
+fn basic_authorization(user: &[u8]) -> String {
     format!("Basic {}", STANDARD.encode(user))
 }
 

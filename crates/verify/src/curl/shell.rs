@@ -21,6 +21,8 @@ pub struct Word {
     pub unexpanded: Option<String>,
 }
 
+/// Splits a command line into words, and resolves quotes and escapes. A word that a shell would
+/// expand is marked, and other shell syntax is an error.
 pub fn split(line: &str) -> Result<Vec<Word>, String> {
     let letters = line.chars().peekable();
     let mut splitter = Splitter {
@@ -33,7 +35,8 @@ pub fn split(line: &str) -> Result<Vec<Word>, String> {
 
     match splitter.read() {
         Ok(()) => Ok(splitter.words),
-        // What follows `$(` only looks wrong.
+        // An expansion in the current word is the real cause: the `(` of `$(`, for example, only
+        // looks like an error of its own.
         Err(why) => Err(splitter
             .unexpanded
             .take()
@@ -42,6 +45,7 @@ pub fn split(line: &str) -> Result<Vec<Word>, String> {
 }
 
 impl Splitter<'_> {
+    /// Consumes the whole line, and collects its words.
     fn read(&mut self) -> Result<(), String> {
         while let Some(letter) = self.letters.next() {
             match letter {
@@ -49,16 +53,16 @@ impl Splitter<'_> {
                 '#' if self.word.is_none() => {
                     while self.letters.next_if(|next| *next != '\n').is_some() {}
                 }
-                '\\' if self.skips_line_break() => {}
+                '\\' if self.skip_line_break() => {}
                 '\\' => {
                     let escaped = self.letters.next().ok_or("it ends with a backslash")?;
                     self.push(escaped);
                 }
-                '\'' => self.single_quoted()?,
-                '"' => self.double_quoted()?,
-                '$' if self.letters.next_if_eq(&'\'').is_some() => self.with_escapes()?,
+                '\'' => self.read_single_quoted()?,
+                '"' => self.read_double_quoted()?,
+                '$' if self.letters.next_if_eq(&'\'').is_some() => self.read_ansi_c_quoted()?,
                 // Bash translates `$"…"`, which changes nothing without a catalogue.
-                '$' if self.letters.next_if_eq(&'"').is_some() => self.double_quoted()?,
+                '$' if self.letters.next_if_eq(&'"').is_some() => self.read_double_quoted()?,
                 '^' if self
                     .letters
                     .peek()
@@ -81,7 +85,7 @@ impl Splitter<'_> {
                 }
                 _ => {
                     self.has_brace |= letter == '{';
-                    self.push_unless_expanded(letter)?;
+                    self.push_and_mark_expansion(letter)?;
                 }
             }
         }
@@ -110,6 +114,7 @@ impl Splitter<'_> {
             .extend(letter.encode_utf8(&mut [0; 4]).bytes());
     }
 
+    /// Finishes the current word, if there is one. Fails if it is not UTF-8 or has a NUL.
     fn end_word(&mut self) -> Result<(), String> {
         self.has_brace = false;
         let Some(bytes) = self.word.take() else {
@@ -128,10 +133,12 @@ impl Splitter<'_> {
         Ok(())
     }
 
-    fn skips_line_break(&mut self) -> bool {
+    /// Consumes a line break (CR, LF or both) if one comes next, and returns whether it did.
+    fn skip_line_break(&mut self) -> bool {
         self.letters.next_if_eq(&'\r').is_some() | self.letters.next_if_eq(&'\n').is_some()
     }
 
+    /// Whether `text` comes next.
     fn is_before(&self, text: &str) -> bool {
         self.letters.clone().take(text.len()).eq(text.chars())
     }
@@ -142,26 +149,28 @@ impl Splitter<'_> {
         self.letters.clone().find(|letter| !is_of_name(letter)) == Some('=')
     }
 
-    /// The next character between quotes. Even empty quotes begin a word.
-    fn in_quotes(&mut self) -> Result<char, String> {
+    /// Consumes the next character between quotes. It also begins a word, since even empty quotes
+    /// do.
+    fn next_in_quotes(&mut self) -> Result<char, String> {
         self.word.get_or_insert_default();
         self.letters
             .next()
             .ok_or_else(|| "a quote is not closed".to_owned())
     }
 
-    fn single_quoted(&mut self) -> Result<(), String> {
+    fn read_single_quoted(&mut self) -> Result<(), String> {
         loop {
-            match self.in_quotes()? {
+            match self.next_in_quotes()? {
                 '\'' => return Ok(()),
                 letter => self.push(letter),
             }
         }
     }
 
-    fn double_quoted(&mut self) -> Result<(), String> {
+    /// Reads up to the closing double quote, and refuses the quoting of Windows's cmd.
+    fn read_double_quoted(&mut self) -> Result<(), String> {
         loop {
-            match self.in_quotes()? {
+            match self.next_in_quotes()? {
                 '"' if self.letters.peek() == Some(&'"') => {
                     return Err(format!("\"\" {CMD_QUOTING}"));
                 }
@@ -169,18 +178,18 @@ impl Splitter<'_> {
                 '^' if self.is_before("\\^") || self.is_before("%^") => {
                     return Err(format!("^ {CMD_QUOTING}"));
                 }
-                '\\' if self.skips_line_break() => {}
+                '\\' if self.skip_line_break() => {}
                 '\\' => {
                     let escaped = self.letters.next_if(|next| "$`\"\\".contains(*next));
                     self.push(escaped.unwrap_or('\\'));
                 }
-                letter => self.push_unless_expanded(letter)?,
+                letter => self.push_and_mark_expansion(letter)?,
             }
         }
     }
 
     /// Adds a character, and marks the word if a shell would begin an expansion there.
-    fn push_unless_expanded(&mut self, letter: char) -> Result<(), String> {
+    fn push_and_mark_expansion(&mut self, letter: char) -> Result<(), String> {
         if let Some(part) = self.expansion_at(letter)?
             && self.unexpanded.is_none()
         {
@@ -194,7 +203,8 @@ impl Splitter<'_> {
         Ok(())
     }
 
-    /// The expansion that begins with `letter`, as an error may show it.
+    /// Returns the beginning of the shell expansion at `letter`, in a form that is safe to show in
+    /// an error. Fails for a variable of Windows's cmd.
     fn expansion_at(&self, letter: char) -> Result<Option<String>, String> {
         let part = match (letter, self.letters.clone().next()) {
             ('`', _) => "`".to_owned(),
@@ -232,7 +242,7 @@ impl Splitter<'_> {
             .collect()
     }
 
-    /// Tells `%NAME%` from two escapes of a URL, such as `%C3%A9`.
+    /// Whether the `%` just read begins `%NAME%`, and not two escapes of a URL such as `%C3%A9`.
     fn is_variable_of_cmd(&self, name: &str) -> bool {
         let begins_escape = |at| {
             self.letters
@@ -247,30 +257,32 @@ impl Splitter<'_> {
             && !(begins_escape(0) && begins_escape(name.len() + 1))
     }
 
-    /// `$'…'`, which browsers write for a value with a quote, a `!` or a control character.
-    fn with_escapes(&mut self) -> Result<(), String> {
+    /// Reads the rest of `$'…'`, which browsers write for a value with a quote, a `!` or a control
+    /// character.
+    fn read_ansi_c_quoted(&mut self) -> Result<(), String> {
         loop {
-            match self.in_quotes()? {
+            match self.next_in_quotes()? {
                 '\'' => return Ok(()),
-                '\\' => self.escape()?,
+                '\\' => self.read_escape()?,
                 letter => self.push(letter),
             }
         }
     }
 
-    fn escape(&mut self) -> Result<(), String> {
+    /// Reads what follows a backslash in `$'…'`, and adds the character or byte that it stands for.
+    fn read_escape(&mut self) -> Result<(), String> {
         let wrong = |kind| format!("\\{kind} in $'…' is not read: write the character itself");
-        if let Some(number) = self.number(8, 3) {
+        if let Some(number) = self.read_number(8, 3) {
             self.word
                 .get_or_insert_default()
                 .push(u8::try_from(number).map_err(|_| wrong('7'))?);
             return Ok(());
         }
 
-        let letter = match self.in_quotes()? {
+        let letter = match self.next_in_quotes()? {
             'x' => {
                 let byte = self
-                    .number(16, 2)
+                    .read_number(16, 2)
                     .and_then(|number| u8::try_from(number).ok());
                 self.word
                     .get_or_insert_default()
@@ -278,7 +290,7 @@ impl Splitter<'_> {
                 return Ok(());
             }
             kind @ ('u' | 'U') => {
-                let number = self.number(16, if kind == 'u' { 4 } else { 8 });
+                let number = self.read_number(16, if kind == 'u' { 4 } else { 8 });
                 number.and_then(char::from_u32).ok_or_else(|| wrong(kind))?
             }
             'c' => return Err(wrong('c')),
@@ -301,7 +313,8 @@ impl Splitter<'_> {
         Ok(())
     }
 
-    fn number(&mut self, radix: u32, max_digits: usize) -> Option<u32> {
+    /// Consumes up to `max_digits` digits, and returns their value. `None` if no digit comes next.
+    fn read_number(&mut self, radix: u32, max_digits: usize) -> Option<u32> {
         let digits = std::iter::from_fn(|| self.letters.next_if(|next| next.is_digit(radix)));
         u32::from_str_radix(&digits.take(max_digits).collect::<String>(), radix).ok()
     }

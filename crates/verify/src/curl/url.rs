@@ -1,6 +1,7 @@
 //! What curl makes of a URL before it sends it.
 
-/// Curl reads `{a,b}` and `[1-9]` as several URLs, so browsers put a backslash in front of each bracket.
+/// Removes the backslashes in front of brackets, and refuses a URL with a glob. Curl reads `{a,b}`
+/// and `[1-9]` as several URLs, so browsers put a backslash in front of each bracket.
 pub fn without_globs(url: &str) -> Result<String, String> {
     let mut plain = String::new();
     let mut letters = url.chars();
@@ -35,7 +36,8 @@ fn is_range(rest: &str) -> bool {
         .all(|end| end.parse::<u64>().is_ok() || end.len() == 1)
 }
 
-/// RFC 3986 section 5.2.4. The query stays as it is.
+/// Resolves the `.` and `..` segments of a path as in RFC 3986 section 5.2.4. The query stays as it
+/// is.
 pub fn without_dot_segments(target: &str) -> String {
     let (path, query) = target
         .split_at_checked(target.find('?').unwrap_or(target.len()))

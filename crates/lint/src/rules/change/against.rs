@@ -12,7 +12,7 @@ use crate::report::{Finding, Report, Severity};
 use crate::rules::change;
 use crate::run_store::{CompareRunStores, RunFile, RunStoreChange};
 
-/// A filter of either side.
+/// A filter in the old files or in the new ones.
 struct Instance<'a> {
     file: &'a str,
     group: usize,
@@ -48,7 +48,8 @@ pub fn read(old: &[PathBuf], new: &[PathBuf], separately: bool) -> Result<Option
     Ok(Some(set))
 }
 
-/// `reports` has one for each group of `new`.
+/// Pairs the old filters with the new ones, and reports the changes in each pair and each filter
+/// without a partner. `reports` has one report for each group of `new`.
 pub fn check(
     new: &Set,
     old: &Set,
@@ -149,7 +150,7 @@ impl Instance<'_> {
         resource.map_or("", |resource| resource.identity().1)
     }
 
-    /// A configuration alone has only the name of its file.
+    /// The filter's name, or the file's name for a bare plugin configuration.
     fn name(&self) -> &str {
         match self.filter.name.as_str() {
             "" => self.file.rsplit('/').next().unwrap_or_default(),
@@ -157,6 +158,7 @@ impl Instance<'_> {
         }
     }
 
+    /// The sorted names of the rules, as one string. `None` if the configuration is invalid.
     fn rule_names(&self) -> Option<String> {
         let rules = &self.config.as_ref()?.rules;
         let names: BTreeSet<&str> = rules.iter().map(|rule| &*rule.name).collect();
@@ -181,7 +183,8 @@ const PAIRING_KEYS: [fn(&Instance<'_>) -> Option<String>; 6] = [
     |instance| instance.rule_names(),
 ];
 
-/// Pairs old and new filters: by the closest match in name, location and rules, and the last two with each other.
+/// Pairs old and new filters by the closest match in name, location and rules. If exactly one of
+/// each is left over, those two are a pair as well.
 fn pair_filters(old: &[Instance<'_>], new: &[Instance<'_>]) -> BTreeSet<Pair> {
     let mut unpaired_old: BTreeMap<usize, _> = old.iter().enumerate().collect();
     let mut unpaired_new: BTreeMap<usize, _> = new.iter().enumerate().collect();
@@ -204,7 +207,8 @@ fn pair_filters(old: &[Instance<'_>], new: &[Instance<'_>]) -> BTreeSet<Pair> {
         return pairs;
     }
 
-    // A mesh puts one resource into many chains, so a dump has copies of it. They have the partner of their original.
+    // A mesh puts one resource into many chains, so a config dump has copies of a filter. Each copy
+    // gets the partner of the paired filter with the same configuration.
     let partners_of_old: BTreeMap<_, _> = pairs
         .iter()
         .filter_map(|pair| Some((&old.get(pair.old)?.filter.plugin.json, pair.new)))
@@ -266,12 +270,14 @@ fn pair_by_key(
     pairs
 }
 
-/// Whether a filter is in Envoy's own configuration, and its partner is not.
+/// Whether a filter may be one of the copies that a mesh makes of a resource: it is in Envoy's own
+/// configuration, and its partner is not.
 fn may_be_copy(instance: &Instance<'_>, partner: Option<&Instance<'_>>) -> bool {
     instance.filter.host == Host::Envoy
         && partner.is_some_and(|partner| partner.filter.host != Host::Envoy)
 }
 
+/// Reports each change from `old` to `new` that harms retries.
 fn compare(
     old: &Instance<'_>,
     new: &Instance<'_>,
@@ -310,7 +316,7 @@ fn compare(
     }
 }
 
-/// Locates a change in the new filter's configuration.
+/// Turns a change into a finding that points at the setting in the new filter's configuration.
 fn to_finding(change: Change, filter: &Filter, config: &Config) -> Finding {
     let Change {
         kind,
@@ -323,9 +329,10 @@ fn to_finding(change: Change, filter: &Filter, config: &Config) -> Finding {
     } = change;
     let Filter { path, plugin, .. } = filter;
 
-    // Some changes of the store are outside the configuration.
-    let is_written = setting.starts_with("store") || setting.starts_with("run.");
-    let setting = if kind == Kind::Store && !is_written {
+    // Some changes of the store, such as another `vm_id`, are outside the plugin configuration.
+    // Their findings point at `store`.
+    let is_in_config = setting.starts_with("store") || setting.starts_with("run.");
+    let setting = if kind == Kind::Store && !is_in_config {
         "store"
     } else {
         setting

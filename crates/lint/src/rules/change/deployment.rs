@@ -59,16 +59,16 @@ impl Deployment {
         let mut deployment = Self {
             plugin: Plugin::new(manifest, filter),
             variables: ModuleSettings::new(filter).variable_values(),
-            routes: routes(manifest, filter),
+            routes: route_overrides(manifest, filter),
             ..Self::default()
         };
 
         if let Some(redis) = config.redis() {
             deployment.endpoints = endpoints(manifest, &redis.cluster);
             deployment.redis = if redis.service.is_some() {
-                behind_service(manifest)
+                redis_behind_service(manifest)
             } else {
-                behind_link(manifest, &redis.cluster)
+                redis_behind_link(manifest, &redis.cluster)
             };
         }
 
@@ -79,7 +79,8 @@ impl Deployment {
         Self { run_store, ..self }
     }
 
-    /// For an Envoy that stays the same, and whose routes have no metadata.
+    /// A deployment whose routes have no metadata, for an Envoy that stays the same across the
+    /// change.
     pub fn without_overrides() -> Self {
         Self {
             routes: Some(BTreeSet::new()),
@@ -91,6 +92,7 @@ impl Deployment {
         self.variables.get(name).map(|value| value.trim())
     }
 
+    /// The route overrides that the filter obeys under `config`. `None` if they are unknown.
     fn overrides(&self, config: &Config) -> Option<BTreeSet<&Override>> {
         if config.route_metadata {
             Some(self.routes.as_ref()?.iter().collect())
@@ -110,7 +112,7 @@ impl Deployment {
         )
     }
 
-    /// Whether routes choose other rules than before.
+    /// Returns a change if routes choose other rules under `new` than under the old `config`.
     pub(super) fn route_change(&self, config: &Config, new: Version<'_>) -> Option<Change> {
         let before = self.overrides(config);
         let after = new.deployment.overrides(new.config);
@@ -137,12 +139,14 @@ impl Deployment {
 /// The name that Envoy has for the plugin, which a mesh resource and its dump have in common.
 pub fn plugin_name(manifest: &Manifest, filter: &Filter) -> Option<String> {
     let Plugin { vm_id, name, .. } = Plugin::new(manifest, filter)?;
-    // Without the suffix of a `WasmPlugin`.
+    // Istio may add a suffix that begins with `~` to the name of a `WasmPlugin`.
     Some(format!("{vm_id} {}", name.split('~').next()?))
 }
 
 impl Plugin {
-    /// Meshes derive the names as Istio's `model/extensions.go` and Envoy Gateway's `translator/wasm.go` do.
+    /// Works out the names that Envoy has for a filter's plugin. `None` if the files don't show
+    /// them. For a mesh, this follows Istio's `model/extensions.go` and Envoy Gateway's
+    /// `translator/wasm.go`.
     fn new(manifest: &Manifest, filter: &Filter) -> Option<Self> {
         let settings = ModuleSettings::new(filter);
         let root_id = if filter.is_native {
@@ -194,7 +198,7 @@ impl Plugin {
 }
 
 impl Server {
-    /// `None` without a valid URL.
+    /// Describes the server that Redis URLs name. `None` if none of them is valid.
     pub fn from_urls<'a>(
         urls: impl Iterator<Item = &'a str>,
         sentinel: Option<&str>,
@@ -225,7 +229,8 @@ fn endpoints(manifest: &Manifest, cluster: &str) -> BTreeSet<String> {
         .unwrap_or_default()
 }
 
-fn behind_link(manifest: &Manifest, cluster: &str) -> Option<Server> {
+/// Follows `cluster` through its internal listener to the Redis that `redis_proxy` connects to.
+fn redis_behind_link(manifest: &Manifest, cluster: &str) -> Option<Server> {
     let target = Cluster::named(manifest, cluster)?.any_internal_target()?;
     let listener = Listener::named(manifest, target)?;
     let addresses = endpoints(manifest, listener.any_redis_cluster()?);
@@ -237,8 +242,8 @@ fn behind_link(manifest: &Manifest, cluster: &str) -> Option<Server> {
     })
 }
 
-/// The Redis of the containers that run `serve-store`.
-fn behind_service(manifest: &Manifest) -> Option<Server> {
+/// Finds the Redis in the arguments and variables of the containers that run `serve-store`.
+fn redis_behind_service(manifest: &Manifest) -> Option<Server> {
     let resources = manifest.resources.iter().map(Resource::new);
     let words: Vec<&str> = resources
         .flat_map(|resource| resource.texts_in_containers_with("serve-store"))
@@ -255,7 +260,9 @@ fn behind_service(manifest: &Manifest) -> Option<Server> {
     Server::from_urls(urls, sentinel)
 }
 
-fn routes(manifest: &Manifest, filter: &Filter) -> Option<BTreeSet<Override>> {
+/// Collects the routes of the filter's chain that name a rule or switch the filter off. `None` if
+/// the files lack the route table.
+fn route_overrides(manifest: &Manifest, filter: &Filter) -> Option<BTreeSet<Override>> {
     let (manager, _) = ConnectionManager::containing(manifest, filter)?;
     let table = manager.routes(manifest)?;
     let routes = RouteTable::from(&table.node).routes_with_metadata();

@@ -90,7 +90,7 @@ impl Change {
     }
 }
 
-/// Every change from `old` to `new` that harms retries.
+/// Finds every change from `old` to `new` that harms retries.
 pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
     let enforced = old.config.enforced_rules();
     // Without an enforced rule there are no records to lose.

@@ -2,12 +2,14 @@
 
 use super::{Change, Kind, Version, pause_advice};
 
+/// Finds the changes of `protect` that make old records unreadable. `life` says in words how long
+/// those records live.
 pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
     let Some(before) = &old.config.protect else {
         return Vec::new();
     };
 
-    // Without `seal_with`, only records from before its removal are protected.
+    // Without `seal_with`, new records are not encrypted, so there may be no encrypted one left.
     let is_sealing = before.seal_with.is_some();
     let Some(after) = &new.config.protect else {
         let change = Change::certain(

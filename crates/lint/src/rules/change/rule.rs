@@ -12,7 +12,8 @@ use super::{Change, Kind, describe_life, pause_advice};
 
 const UUID_LENGTH: usize = 36;
 
-/// `old` is enforced. `new` is `None` if no rule takes the retry.
+/// Finds the differences between the enforced rule `old` and its successor that harm retries. `new`
+/// is `None` if no rule takes the retry.
 pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
     let Some(new) = new.filter(|new| new.mode == Mode::Enforce) else {
         return vec![Change::certain(
@@ -29,15 +30,15 @@ pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
         )];
     };
 
-    let mut changes = store_key(old, new);
-    // Without its record a retry is compared with nothing.
+    let mut changes = store_key_changes(old, new);
+    // With another store key a retry finds no record, so its fingerprint doesn't matter.
     if changes.is_empty() {
-        changes.extend(fingerprint(old, new));
+        changes.extend(fingerprint_change(old, new));
     }
-    changes.extend(limits(old, new));
-    changes.extend(added_source(old, new));
-    changes.extend(grpc_calls(old, new));
-    changes.extend(mcp_calls(old, new));
+    changes.extend(limit_changes(old, new));
+    changes.extend(added_source_change(old, new));
+    changes.extend(grpc_change(old, new));
+    changes.extend(mcp_change(old, new));
 
     if (old.on_abandoned, new.on_abandoned) == (OnAbandoned::Retain, OnAbandoned::Takeover) {
         changes.push(Change::possible(
@@ -54,13 +55,13 @@ pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
     changes
 }
 
-/// The changes by which the same request has another store key, or none.
-fn store_key(old: &Rule, new: &Rule) -> Vec<Change> {
+/// Finds the changes that give the same request another store key, or none.
+fn store_key_changes(old: &Rule, new: &Rule) -> Vec<Change> {
     let mut changes = Vec::new();
 
     if old.scope != new.scope {
         let is_reordered =
-            parts(old).iter().collect::<BTreeSet<_>>() == parts(new).iter().collect();
+            scope_parts(old).iter().collect::<BTreeSet<_>>() == scope_parts(new).iter().collect();
         let advice = if is_reordered {
             "list the parts in their old order: it is part of the store key, and has no other effect"
                 .to_owned()
@@ -86,7 +87,7 @@ fn store_key(old: &Rule, new: &Rule) -> Vec<Change> {
     }
 
     // Only the key's value is in the store key, not its source.
-    if !sources(old).is_subset(&sources(new)) {
+    if !key_sources(old).is_subset(&key_sources(new)) {
         let result = match new.missing_key {
             MissingKey::Pass => "run again",
             MissingKey::Reject => "get 400, or run again if they have another key there",
@@ -129,7 +130,8 @@ fn keep_advice(old: &Rule, setting: &str) -> String {
     )
 }
 
-fn fingerprint(old: &Rule, new: &Rule) -> Option<Change> {
+/// Returns a change if `new` no longer accepts a fingerprint that records of `old` may have.
+fn fingerprint_change(old: &Rule, new: &Rule) -> Option<Change> {
     let is_known =
         |recipe: &FingerprintSpec| new.fingerprint == *recipe || new.older_recipes.contains(recipe);
     if !is_known(&old.fingerprint) {
@@ -168,9 +170,10 @@ fn fingerprint(old: &Rule, new: &Rule) -> Option<Change> {
     ))
 }
 
-fn added_source(old: &Rule, new: &Rule) -> Option<Change> {
-    let before = sources(old);
-    let after = sources(new);
+/// Returns a change if `new` reads the key from more sources, which may disagree in a retry.
+fn added_source_change(old: &Rule, new: &Rule) -> Option<Change> {
+    let before = key_sources(old);
+    let after = key_sources(new);
     if !before.is_subset(&after) || before == after {
         return None;
     }
@@ -190,7 +193,8 @@ fn added_source(old: &Rule, new: &Rule) -> Option<Change> {
     ))
 }
 
-fn grpc_calls(old: &Rule, new: &Rule) -> Option<Change> {
+/// Returns a change if `new` no longer protects gRPC calls, or gives them less time to end.
+fn grpc_change(old: &Rule, new: &Rule) -> Option<Change> {
     let before = old.grpc_calls.as_ref()?;
 
     let Some(after) = &new.grpc_calls else {
@@ -232,7 +236,7 @@ fn grpc_calls(old: &Rule, new: &Rule) -> Option<Change> {
     ))
 }
 
-fn mcp_calls(old: &Rule, new: &Rule) -> Option<Change> {
+fn mcp_change(old: &Rule, new: &Rule) -> Option<Change> {
     if !old.mcp || new.mcp {
         return None;
     }
@@ -252,15 +256,15 @@ fn mcp_calls(old: &Rule, new: &Rule) -> Option<Change> {
     ))
 }
 
-/// The limits that refuse a retry before its record is looked up.
-fn limits(old: &Rule, new: &Rule) -> Vec<Change> {
+/// Finds the limits that `new` tightens. They refuse a retry before its record is looked up.
+fn limit_changes(old: &Rule, new: &Rule) -> Vec<Change> {
     let is_uuid = old.key.format == KeyFormat::Uuid;
     let longest_key = if is_uuid {
         old.key.max_length.min(UUID_LENGTH)
     } else {
         old.key.max_length
     };
-    let has_header = sources(old)
+    let has_header = key_sources(old)
         .iter()
         .flat_map(|source| &source.0)
         .any(|part| matches!(part, KeyPart::Header(_)));
@@ -295,7 +299,7 @@ fn limits(old: &Rule, new: &Rule) -> Vec<Change> {
             "a longer key get 400",
         ));
     }
-    if new.max_scope_length < old.max_scope_length && parts(new).iter().any(is_limited) {
+    if new.max_scope_length < old.max_scope_length && scope_parts(new).iter().any(is_limited) {
         changes.push(narrower_limit(
             old,
             "max_scope_length",
@@ -328,14 +332,15 @@ fn narrower_limit(old: &Rule, setting: &'static str, result: &str) -> Change {
     )
 }
 
-fn parts(rule: &Rule) -> &[ScopePart] {
+fn scope_parts(rule: &Rule) -> &[ScopePart] {
     match &rule.scope {
         Scope::Shared => &[],
         Scope::Parts(parts) => parts,
     }
 }
 
-fn sources(rule: &Rule) -> BTreeSet<KeySource> {
+/// Where a rule reads its key: `key.from`, or else its header.
+fn key_sources(rule: &Rule) -> BTreeSet<KeySource> {
     if rule.key_from.is_empty() {
         return BTreeSet::from([KeySource(vec![KeyPart::Header(rule.header.clone())])]);
     }

@@ -33,6 +33,8 @@ impl Loss {
     }
 }
 
+/// Finds the changes of the store that lose records or weaken them. `life` says in words how long
+/// the old records live.
 pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
     let mut changes = Vec::new();
 
@@ -49,7 +51,7 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
 
             let loss = table_loss(old, new, before, after);
             if loss.is_none_or(|loss| loss.unless.is_some()) {
-                changes.extend(table_size(new, before, after, life));
+                changes.extend(table_size_change(new, before, after, life));
             }
             Vec::from_iter(loss)
         }
@@ -106,6 +108,7 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
     changes
 }
 
+/// Finds a change after which the filter opens another embedded table than before.
 fn table_loss(
     old: Version<'_>,
     new: Version<'_>,
@@ -137,7 +140,8 @@ fn table_loss(
     }
 }
 
-/// The native module's default is a name that `namespace` can have too.
+/// The name of the embedded table: `namespace`, or else the plugin's name for the native module. So
+/// setting `namespace` to that name keeps the native module's table.
 fn table_name<'a>(
     settings: &'a SharedDataConfig,
     plugin: Option<&'a Plugin>,
@@ -169,8 +173,9 @@ fn plugin_loss(old: &Plugin, new: &Plugin, has_default_namespace: bool) -> Optio
     Some(Loss { setting, unless })
 }
 
-/// The Wasm module can't resize a table. The native one can, and `max_bytes` is only a limit in both.
-fn table_size(
+/// Returns a change if the Wasm module would need a table of another size, which it can't resize.
+/// The native module can, and `max_bytes` is only a limit in both.
+fn table_size_change(
     new: Version<'_>,
     before: &SharedDataConfig,
     after: &SharedDataConfig,
@@ -199,6 +204,8 @@ fn table_size(
     ))
 }
 
+/// Finds a change that leads to another Redis. The most direct evidence that both versions have
+/// decides: the store under `run`, the server, the gateway, the endpoints, and last the settings.
 fn redis_loss(
     old: Version<'_>,
     new: Version<'_>,

@@ -19,7 +19,8 @@ const MAX_STEPS: usize = 100_000_000;
 /// What it costs to match a request against a rule, in steps.
 const MATCH_STEPS: usize = 8;
 
-/// By the index of an old rule and that of its successor, if it has an active one: a request that goes this way.
+/// Maps the index of an old rule and that of its successor to an example of a request that moves
+/// from one to the other. The successor is `None` if no active rule takes the request.
 type Successions = BTreeMap<(usize, Option<usize>), Option<String>>;
 
 /// A rule of either configuration.
@@ -47,6 +48,8 @@ struct Candidates {
     indexes: Vec<usize>,
 }
 
+/// Compares each enforced old rule with every new rule that gets some of its requests. Where routes
+/// name a rule, or the search gives up, the new rule of the same name counts as a successor.
 pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
     let before = &old.config.rules;
     let after = &new.config.rules;
@@ -55,8 +58,8 @@ pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
         .enumerate()
         .map(|(at, rule)| (&*rule.name, at))
         .collect();
-    let same_name = |rule: &Rule| by_name.get(&*rule.name).copied();
-    let kept = kept_rules(before, after, same_name);
+    let index_of_namesake = |rule: &Rule| by_name.get(&*rule.name).copied();
+    let kept = kept_rules(before, after, index_of_namesake);
 
     let mut successions = Successions::new();
     let is_complete = search(before, after, &kept, &mut successions).is_ok();
@@ -68,7 +71,7 @@ pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
         if rule.mode != Mode::Enforce {
             continue;
         }
-        let Some(successor) = same_name(rule) else {
+        let Some(successor) = index_of_namesake(rule) else {
             continue;
         };
 
@@ -114,6 +117,7 @@ pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
     changes
 }
 
+/// Compares `old` with the rule at the index `successor`, and attributes the changes to that rule.
 fn differences(
     old: &Rule,
     rules: &[Rc<Rule>],
@@ -130,18 +134,18 @@ fn differences(
         })
 }
 
-/// The rules that both lists have in the same order, and without a change that matters, each as `(is_new, index)`. A request
-/// that matches no others needs no look.
+/// Finds the rules that both lists have in the same order and without a harmful change, each as
+/// `(is_new, index)`. The search can skip a request that matches only these.
 fn kept_rules(
     before: &[Rc<Rule>],
     after: &[Rc<Rule>],
-    same_name: impl Fn(&Rule) -> Option<usize>,
+    index_of_namesake: impl Fn(&Rule) -> Option<usize>,
 ) -> BTreeSet<(bool, usize)> {
     let mut kept = BTreeSet::new();
     let mut last_kept = None;
 
     for (index, old) in before.iter().enumerate() {
-        let Some(new_index) = same_name(old) else {
+        let Some(new_index) = index_of_namesake(old) else {
             continue;
         };
         let Some(new) = after.get(new_index) else {
@@ -161,6 +165,7 @@ fn kept_rules(
     kept
 }
 
+/// The kind and the text of a rule's path matcher, in a form that can be compared and sorted.
 fn path_text(rule: &Rule) -> (&'static str, &str) {
     match &rule.matcher.path {
         PathMatcher::Any => ("any", ""),
@@ -170,20 +175,26 @@ fn path_text(rule: &Rule) -> (&'static str, &str) {
     }
 }
 
+/// Fills `successions` by trying one path for each combination of path matchers that match
+/// together. On `TooComplex`, the successions found so far stay.
 fn search(
     before: &[Rc<Rule>],
     after: &[Rc<Rule>],
     kept: &BTreeSet<(bool, usize)>,
     successions: &mut Successions,
 ) -> Result<(), TooComplex> {
-    let room = Cell::new(combinations::MAX_TOTAL_AUTOMATON_BYTES);
+    let automaton_bytes_left = Cell::new(combinations::MAX_TOTAL_AUTOMATON_BYTES);
     let mut groups: BTreeMap<_, (Pattern<'_>, Vec<Entry<'_>>)> = BTreeMap::new();
     for (is_new, rules) in [(false, before), (true, after)] {
         for (index, rule) in rules.iter().enumerate() {
             let is_wide = rule.mode != Mode::Off;
-            let (pattern, entries) = groups
-                .entry((path_text(rule), is_wide))
-                .or_insert_with(|| (Pattern::new(&rule.matcher.path, is_wide, &room), Vec::new()));
+            let (pattern, entries) =
+                groups.entry((path_text(rule), is_wide)).or_insert_with(|| {
+                    (
+                        Pattern::new(&rule.matcher.path, is_wide, &automaton_bytes_left),
+                        Vec::new(),
+                    )
+                });
             pattern.is_wanted |= !kept.contains(&(is_new, index));
             entries.push(Entry {
                 is_new,
@@ -218,7 +229,7 @@ fn search(
     if is_complete { Ok(()) } else { Err(TooComplex) }
 }
 
-/// Tries each host that the rules of one path tell apart.
+/// Records the successions on `path` for each host and port that the rules tell apart.
 fn try_hosts<'a>(
     entries: impl Iterator<Item = Entry<'a>>,
     path: &[u8],
@@ -264,6 +275,7 @@ fn try_hosts<'a>(
     Ok(())
 }
 
+/// Indexes rules by each host that they name. A rule without hosts counts as one for every host.
 fn group_by_host<'a>(entries: impl Iterator<Item = Entry<'a>>) -> EntriesByHost<'a> {
     let mut by_host = EntriesByHost::new();
 
@@ -327,6 +339,8 @@ fn is_wildcard(name: &[u8]) -> bool {
     name.first().is_none_or(|first| *first == b'.')
 }
 
+/// Records, for each method, which enforced old rule and which new rule take a request for `host`
+/// and `path`. The example shows the host only if `is_host_named`.
 fn try_methods(
     entries: &[Entry<'_>],
     host: &[u8],

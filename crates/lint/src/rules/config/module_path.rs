@@ -11,7 +11,8 @@ use crate::report::Report;
 /// Where Envoy looks for a native module that is given by name.
 const SEARCH_PATH: &str = "ENVOY_DYNAMIC_MODULES_SEARCH_PATH";
 
-/// A missing module is only a note unless `is_required`, because the path is often that of a container.
+/// Reports each module whose file does not exist on this machine. That is only a note unless
+/// `is_required`, because the path is often that of a container.
 pub fn check(set: &Set, group: &Group, is_required: bool, report: &mut Report) {
     for instance in group.manifest.instances() {
         if instance.settings.is_null() {

@@ -13,7 +13,8 @@ use crate::report::Report;
 const KINDS: &str = "WasmPlugin TrafficExtension EnvoyFilter VirtualService EnvoyExtensionPolicy EnvoyPatchPolicy EnvoyProxy \
     BackendTrafficPolicy ClientTrafficPolicy SecurityPolicy Gateway GatewayClass HTTPRoute GRPCRoute";
 
-/// `is_elsewhere` says that the filter of another group is enough.
+/// Reports each file of a group that lacks an idempotency filter. With `is_elsewhere`, another
+/// group has a filter, and the finding is only a warning.
 pub fn check_filter(group: &Group, is_elsewhere: bool, is_separate: bool, report: &mut Report) {
     const ADVICE: &str = "a filter is found by its configuration (store and rules), or by \"idempotency\" in its name, \
                           root_id or module; give a file of routes together with the file that loads the filter";
@@ -24,14 +25,15 @@ pub fn check_filter(group: &Group, is_elsewhere: bool, is_separate: bool, report
         .iter()
         .any(|filter| filter.host == Host::None);
 
-    // The filter of a reader can be in another file, unless this one shows all that a request passes, or the set has no filter.
-    let is_beside_filter = |reader: &Filter| {
+    // A reader's filter may be in a file that was not given. It must be beside the reader only if
+    // the files show all that a request passes, or are the whole set and have no filter.
+    let needs_filter_beside = |reader: &Filter| {
         let is_in_whole_set = reader.host != Host::None && !is_elsewhere && !is_separate;
         reader.host == Host::EnvoyGateway || manifest.is_closed || is_in_whole_set
     };
     if !manifest.filters.is_empty()
         || is_link_plugin
-        || !manifest.readers.iter().all(is_beside_filter)
+        || !manifest.readers.iter().all(needs_filter_beside)
     {
         return;
     }
@@ -54,7 +56,7 @@ pub fn check_filter(group: &Group, is_elsewhere: bool, is_separate: bool, report
     }
 }
 
-/// Finds a kind that is mistyped, so that its resource is in no check.
+/// Reports a resource whose kind is mistyped, since no other check would look at it.
 pub fn check_kinds(manifest: &Manifest, report: &mut Report) {
     for resource in &manifest.resources {
         let kind = resource.kind();
@@ -88,7 +90,7 @@ pub fn check_kinds(manifest: &Manifest, report: &mut Report) {
     }
 }
 
-/// Notes each resource that an earlier one has the name of.
+/// Notes each resource that has the same kind, namespace and name as an earlier one.
 pub fn check_duplicates(set: &Set, reports: &mut [Report]) {
     let mut first = HashMap::new();
 

@@ -13,6 +13,8 @@ use crate::paths::route_table::Destinations;
 use crate::paths::trie::{Hosts, Trie};
 use crate::report::Report;
 
+/// Warns of rules with a mistyped method or path, and of those that get no requests because an
+/// earlier rule takes them all or no route does.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     let paths: Vec<PathSet> = config
         .rules
@@ -132,10 +134,10 @@ fn check_methods(rule: &Rule, warnings: &mut RuleWarnings<'_>) {
     }
 }
 
-/// Returns `false` if the rule's path matches hardly any request.
+/// Warns of a path that matches hardly any request, and returns `false` in that case.
 fn check_path(rule: &Rule, paths: &PathSet, warnings: &mut RuleWarnings<'_>) -> bool {
     if let PathMatcher::Exact(path) | PathMatcher::Prefix(path) = &rule.matcher.path
-        && let Some(pattern) = pattern_in(path)
+        && let Some(pattern) = placeholder_in(path)
     {
         let message = format!(
             "{pattern} is not a wildcard: exact and prefix are compared as text, so {path} covers hardly any request"
@@ -155,14 +157,15 @@ fn check_path(rule: &Rule, paths: &PathSet, warnings: &mut RuleWarnings<'_>) -> 
     true
 }
 
-/// Any token is a method, so the filter accepts `PSOT`, `*` and `POST|PUT`.
+/// Whether a method looks like a typo or a pattern. Any token is a valid method, so the filter
+/// itself accepts `PSOT`, `*` and `POST|PUT`.
 fn is_mistyped(method: &str) -> bool {
     let is_near = |known: &&str| strsim::damerau_levenshtein(method, known) == 1;
     method.contains(['*', '|', '.', '\'']) || ["POST", "PUT", "PATCH", "DELETE"].iter().any(is_near)
 }
 
 /// Finds an apparent placeholder in a literal path.
-fn pattern_in(path: &str) -> Option<&str> {
+fn placeholder_in(path: &str) -> Option<&str> {
     let braces = path
         .find('{')
         .and_then(|begin| path.get(begin..))
@@ -175,6 +178,7 @@ fn pattern_in(path: &str) -> Option<&str> {
     star.or(braces).or(named)
 }
 
+/// Whether `wide` matches every method and every host that `narrow` matches.
 pub fn covers_methods_and_hosts(wide: &Matcher, narrow: &Matcher) -> bool {
     let methods: BTreeSet<&String> = wide.methods.iter().collect();
     if !narrow.methods.iter().all(|method| methods.contains(method)) {

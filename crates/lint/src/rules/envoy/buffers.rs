@@ -13,9 +13,9 @@ use crate::paths::route_table;
 use crate::report::Report;
 
 /// Envoy Gateway's default for the listener's buffer.
-const GATEWAYS_BUFFER: u64 = 32 * 1024;
+const GATEWAY_BUFFER_BYTES: u64 = 32 * 1024;
 /// Envoy Gateway's default for the window of an HTTP/2 stream.
-const GATEWAYS_WINDOW: u64 = 64 * 1024;
+const GATEWAY_WINDOW_BYTES: u64 = 64 * 1024;
 
 /// A limit that a resource of a mesh sets.
 struct MeshLimit<'m> {
@@ -32,8 +32,9 @@ struct PatchedLimit<'m> {
     patch: PatchContent<'m>,
 }
 
-/// The buffer limit is that of the route or virtual host. Without one, it is the listener's over HTTP/1, and the
-/// stream's window over HTTP/2.
+/// Reports the buffer limits in a filter's chain that are below the largest request of its rules.
+/// The limit that applies is that of the route or virtual host. Without one, it is the listener's
+/// over HTTP/1, and the stream's window over HTTP/2.
 pub fn check_chain(
     manifest: &Manifest,
     manager: ConnectionManager<'_>,
@@ -41,7 +42,7 @@ pub fn check_chain(
     config: &Config,
     report: &mut Report,
 ) {
-    let largest = largest_request(config);
+    let largest = largest_request_bytes(config);
     let overlap = check_routes(manifest, manager, filter, config, report);
 
     let mut check_limit = |path: &str, limit: Field<u64>| {
@@ -86,7 +87,7 @@ fn check_routes(
         return Overlap::Yes;
     }
 
-    let largest = largest_request(config);
+    let largest = largest_request_bytes(config);
     let rules = RuleSet::new(config);
     let entry = ConnectionManager::entry(manifest, filter);
     let mut without_limit = Overlap::No;
@@ -104,14 +105,14 @@ fn check_routes(
             return;
         };
 
-        if let Some(room) = limit.value
-            && room < largest
+        if let Some(limit_bytes) = limit.value
+            && limit_bytes < largest
         {
-            let (overlap, rule) = visited.find(&rules, |rule| rule.held_bytes() > room);
+            let (overlap, rule) = visited.find(&rules, |rule| rule.held_bytes() > limit_bytes);
             let largest = rule.map_or(largest, Rule::held_bytes);
             report_too_small(
                 limit.name,
-                room,
+                limit_bytes,
                 largest,
                 (manager.path(), limit.span),
                 &overlap,
@@ -123,17 +124,17 @@ fn check_routes(
     without_limit
 }
 
-/// The limits that patches and policies set for the listeners of a mesh.
+/// Reports the buffer limits that the patches, policies or defaults of a mesh set too low.
 pub fn check_mesh(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let largest = largest_request(config);
+    let largest = largest_request_bytes(config);
     let mut limits: Vec<_> = manifest.resources.iter().flat_map(gateway_limits).collect();
     limits.extend(patched_limits(manifest, filter));
 
     for limit in &limits {
-        let room = quantity(limit.value).unwrap_or(u64::MAX);
-        if room < largest {
+        let limit_bytes = quantity(limit.value).unwrap_or(u64::MAX);
+        if limit_bytes < largest {
             let at = (limit.path, limit.value.span());
-            report_too_small(limit.name, room, largest, at, &Overlap::Yes, report);
+            report_too_small(limit.name, limit_bytes, largest, at, &Overlap::Yes, report);
         }
     }
 
@@ -153,24 +154,24 @@ fn check_gateway_defaults(
         (
             "the listener's buffer",
             [BUFFER, ClientTrafficPolicy::BUFFER],
-            GATEWAYS_BUFFER,
+            GATEWAY_BUFFER_BYTES,
         ),
         (
             "the window of an HTTP/2 stream",
             [WINDOW, ClientTrafficPolicy::WINDOW],
-            GATEWAYS_WINDOW,
+            GATEWAY_WINDOW_BYTES,
         ),
     ];
-    let too_low = defaults.into_iter().find(|(_, names, room)| {
-        largest > *room && !limits.iter().any(|limit| names.contains(&limit.name))
+    let too_low = defaults.into_iter().find(|(_, names, limit_bytes)| {
+        largest > *limit_bytes && !limits.iter().any(|limit| names.contains(&limit.name))
     });
 
-    if let Some((what, _, room)) = too_low {
+    if let Some((what, _, limit_bytes)) = too_low {
         report.warn(
             Code::BufferLimit,
             (&filter.path, filter.settings.span()),
             format!(
-                "nothing in this file raises {what}: Envoy Gateway sets {room} bytes, and larger \
+                "nothing in this file raises {what}: Envoy Gateway sets {limit_bytes} bytes, and larger \
                  requests are refused before the filter can read them"
             ),
             "set connection.bufferLimit and http2.initialStreamWindowSize in a ClientTrafficPolicy, or patch the listener",
@@ -178,7 +179,7 @@ fn check_gateway_defaults(
     }
 }
 
-fn largest_request(config: &Config) -> u64 {
+fn largest_request_bytes(config: &Config) -> u64 {
     config
         .active_rules()
         .map(Rule::held_bytes)
@@ -186,7 +187,8 @@ fn largest_request(config: &Config) -> u64 {
         .unwrap_or(0)
 }
 
-/// The limits of the `EnvoyFilter`s that may reach the filter. A later patch of the same listeners replaces an earlier one.
+/// Collects the buffer limits of the `EnvoyFilter`s that may reach the filter. A later patch of the
+/// same listeners replaces an earlier one.
 fn patched_limits<'m>(manifest: &'m Manifest, filter: &Filter) -> Vec<MeshLimit<'m>> {
     let filter_selection = manifest.owning_resource(filter).map(Selection::new);
 
@@ -257,7 +259,7 @@ fn gateway_limits(resource: &Placed) -> Vec<MeshLimit<'_>> {
     limits
 }
 
-/// A number, or a quantity of Kubernetes such as `64Ki`.
+/// Parses a number, or a Kubernetes quantity such as `64Ki`.
 fn quantity(node: &Node) -> Option<u64> {
     let Some(text) = node.text() else {
         return node.integer();
@@ -278,10 +280,10 @@ fn quantity(node: &Node) -> Option<u64> {
     digits.parse::<u64>().ok()?.checked_mul(unit)
 }
 
-/// Envoy answers before the filter has seen the whole request.
+/// Reports a limit at which Envoy refuses a request before the filter has seen all of it.
 fn report_too_small(
     name: &str,
-    room: u64,
+    limit_bytes: u64,
     largest: u64,
     at: (&str, Span),
     overlap: &Overlap,
@@ -292,7 +294,7 @@ fn report_too_small(
         Code::BufferLimit,
         at,
         format!(
-            "{name}: Envoy holds {room} bytes of a request, and max_request_body_bytes is {largest}: a larger request is \
+            "{name}: Envoy holds {limit_bytes} bytes of a request, and max_request_body_bytes is {largest}: a larger request is \
              refused before the filter can read it"
         ),
         format!("raise {name} above every max_request_body_bytes"),

@@ -7,6 +7,8 @@ use crate::codes::Code;
 use crate::model::envoy::{ConnectionManager, RouteTable};
 use crate::report::Report;
 
+/// Reports the headers by which a client can choose one of the filter's clusters, or ask for
+/// retries.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     let Some((manager, _)) = ConnectionManager::containing(manifest, filter) else {
         return;
@@ -26,7 +28,8 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
 }
 
-/// Any listener can reach the filter's clusters, also one without the filter.
+/// Reports each `cluster_header` by which a client can send a request to the Redis link or the
+/// execution cluster. It looks at all listeners, since one without the filter reaches them too.
 fn check_clusters(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     let link = config
         .redis()

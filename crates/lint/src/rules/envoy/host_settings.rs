@@ -11,6 +11,7 @@ use crate::model::kubernetes::resources;
 use crate::report::Report;
 use crate::spelling::did_you_mean;
 
+/// Checks how the module is loaded, and the buffers, upgrades and path normalization around it.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     if filter.host == Host::None {
         return;
@@ -73,7 +74,8 @@ pub fn check_reader(manifest: &Manifest, reader: &Filter, report: &mut Report) {
     check_capabilities(reader, false, report);
 }
 
-/// The `filters` of an upgrade replace `http_filters` for each request that asks for it, whatever its method.
+/// Warns of an upgrade whose own filter list lacks the filter. The `filters` of an upgrade replace
+/// `http_filters` for each request that asks for it, whatever its method.
 fn check_upgrades(
     manager: ConnectionManager<'_>,
     entry: Option<HttpFilter<'_>>,
@@ -100,6 +102,7 @@ pub fn rule_with_body(config: &Config) -> Option<&Rule> {
     })
 }
 
+/// Reports a missing `allow_on_headers_stop_iteration` if a rule needs the request's body.
 fn check_stop_iteration(filter: &Filter, config: &Config, report: &mut Report) {
     let Some(Rule { name, .. }) = rule_with_body(config) else {
         return;
@@ -146,6 +149,7 @@ fn check_stop_iteration(filter: &Filter, config: &Config, report: &mut Report) {
     }
 }
 
+/// Reports a failure policy that lets requests pass a crashed VM, or never replaces that VM.
 /// `is_pair` says that the instance is a reader, or has one.
 fn check_failure_policy(manifest: &Manifest, filter: &Filter, is_pair: bool, report: &mut Report) {
     let Field {
@@ -154,10 +158,11 @@ fn check_failure_policy(manifest: &Manifest, filter: &Filter, is_pair: bool, rep
         span,
     } = ModuleSettings::new(filter).failure_policy();
     let at = (filter.path.as_str(), span);
-    let is_policy = filter.host == Host::EnvoyGateway;
-    // An EnvoyExtensionPolicy can't ask for a new VM, and the reader is for those who can't patch it.
+    let is_envoy_gateway = filter.host == Host::EnvoyGateway;
+    // Only an `EnvoyPatchPolicy` can set `FAIL_RELOAD` under Envoy Gateway, and those who use a
+    // reader often can't have one.
     let can_reload =
-        !(is_policy && is_pair) || resources::<EnvoyPatchPolicy>(manifest).next().is_some();
+        !(is_envoy_gateway && is_pair) || resources::<EnvoyPatchPolicy>(manifest).next().is_some();
 
     if policy == Some("FAIL_OPEN") {
         let is_reader = manifest
@@ -175,7 +180,7 @@ fn check_failure_policy(manifest: &Manifest, filter: &Filter, is_pair: bool, rep
             "set failure_policy: FAIL_RELOAD (Istio: failStrategy: FAIL_RELOAD; Envoy Gateway: failOpen: false)",
         );
     } else if policy != Some("FAIL_RELOAD") && can_reload {
-        let location = if is_policy {
+        let location = if is_envoy_gateway {
             " in an EnvoyPatchPolicy"
         } else {
             ""
@@ -189,7 +194,8 @@ fn check_failure_policy(manifest: &Manifest, filter: &Filter, is_pair: bool, rep
     }
 }
 
-/// A VM has only the variables that are listed for it.
+/// Reports each environment variable that the configuration needs and that is not listed for the
+/// VM.
 fn check_environment(filter: &Filter, config: &Config, report: &mut Report) {
     let settings = ModuleSettings::new(filter);
     let Field {
@@ -211,7 +217,8 @@ fn check_environment(filter: &Filter, config: &Config, report: &mut Report) {
     }
 }
 
-/// A function that Envoy withholds fails in each request, or keeps the module from loading.
+/// Reports the functions that the module needs and `allowed_capabilities` lacks. A function that
+/// Envoy withholds fails in each request, or keeps the module from loading.
 fn check_capabilities(filter: &Filter, is_detached: bool, report: &mut Report) {
     /// The module works without these, and the list that version 0.2.0 shipped lacks them.
     const FOR_DETACHED: [&str; 1] = ["proxy_on_done"];

@@ -21,6 +21,7 @@ const OTHER_SPELLINGS: &str = r".*([%;\\\x80-\xff]|/[/.]).*";
 /// Each condition on the path takes an automaton.
 const MAX_CONDITIONS: usize = 1_000;
 
+/// Reports each active rule with a request that the filter's matcher may skip.
 pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
     let Some(matcher) = filter.matcher.as_ref().and_then(Matcher::from_extension) else {
         return;
@@ -52,7 +53,8 @@ pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
     }
 }
 
-/// The line of an instance's matcher, and a rule whose requests it may skip, or that it is too complex to tell.
+/// Finds the first rule whose requests the matcher of an instance may skip. Returns the matcher's
+/// span with the rule's name, or with `TooComplex` if the search gave up.
 pub fn skips_rule<'c>(
     instance: &Filter,
     config: &'c Config,
@@ -73,7 +75,7 @@ pub fn skips_rule<'c>(
 
 /// Whether a matcher may skip a POST on the paths of a rule.
 pub fn may_skip_post(matcher: Matcher<'_>, rule: &Rule) -> Result<bool, TooComplex> {
-    let skipped = Search::new(matcher).skipped(&rule_pattern(&rule.matcher.path), "POST")?;
+    let skipped = Search::new(matcher).skipped_path(&rule_pattern(&rule.matcher.path), "POST")?;
     Ok(skipped.is_some())
 }
 
@@ -83,6 +85,7 @@ enum Skipped {
     OtherSpelling(String),
 }
 
+/// A search for requests that a matcher skips, with a cache and a limit on its steps.
 struct Search<'m> {
     matcher: Matcher<'m>,
     conditions: Vec<(ConditionId<'m>, String)>,
@@ -90,7 +93,8 @@ struct Search<'m> {
     automata: Option<Vec<Automaton>>,
     /// The results by pattern and method.
     known: HashMap<(String, String), Option<String>>,
-    /// The states of all searches. Those with many conditions count several times.
+    /// How many states all searches have visited. A state with many conditions counts several
+    /// times.
     steps: usize,
 }
 
@@ -106,11 +110,15 @@ struct State {
 impl<'m> Search<'m> {
     fn new(matcher: Matcher<'m>) -> Self {
         let conditions = matcher.path_conditions();
-        let is_read = conditions.len() <= MAX_CONDITIONS && !matcher.has_custom_match();
+        let is_supported = conditions.len() <= MAX_CONDITIONS && !matcher.has_custom_match();
         let automata = conditions
             .iter()
             .map(|(_, pattern)| Automaton::from_pattern(pattern));
-        let automata = if is_read { automata.collect() } else { None };
+        let automata = if is_supported {
+            automata.collect()
+        } else {
+            None
+        };
 
         Self {
             matcher,
@@ -121,7 +129,7 @@ impl<'m> Search<'m> {
         }
     }
 
-    /// A request of the rule that may be skipped, and its method.
+    /// Finds a request of the rule that the matcher may skip, and returns it with its method.
     fn skipped_request(&mut self, rule: &Rule) -> Result<Option<(Skipped, String)>, TooComplex> {
         // The filter refuses case variants of a method, which a service may treat as equal.
         let methods = rule
@@ -131,13 +139,13 @@ impl<'m> Search<'m> {
             .flat_map(|method| [method.clone(), method.to_ascii_lowercase()]);
 
         for method in methods {
-            if self.skipped(".*", &method)?.is_none() {
+            if self.skipped_path(".*", &method)?.is_none() {
                 continue;
             }
-            if let Some(path) = self.skipped(&rule_pattern(&rule.matcher.path), &method)? {
+            if let Some(path) = self.skipped_path(&rule_pattern(&rule.matcher.path), &method)? {
                 return Ok(Some((Skipped::Covered(path), method)));
             }
-            if let Some(path) = self.skipped(OTHER_SPELLINGS, &method)? {
+            if let Some(path) = self.skipped_path(OTHER_SPELLINGS, &method)? {
                 return Ok(Some((Skipped::OtherSpelling(path), method)));
             }
         }
@@ -145,8 +153,8 @@ impl<'m> Search<'m> {
         Ok(None)
     }
 
-    /// A path of the pattern that may be skipped.
-    fn skipped(&mut self, pattern: &str, method: &str) -> Result<Option<String>, TooComplex> {
+    /// Finds a path that matches `pattern`, and that the matcher may skip for `method`.
+    fn skipped_path(&mut self, pattern: &str, method: &str) -> Result<Option<String>, TooComplex> {
         let key = (pattern.to_owned(), method.to_owned());
         if let Some(known) = self.known.get(&key) {
             return Ok(known.clone());
@@ -170,7 +178,7 @@ impl<'m> Search<'m> {
         let mut seen = BTreeSet::from([begin.clone()]);
         let mut open = VecDeque::from([(begin, "/".to_owned())]);
         while let Some((state, path)) = open.pop_front() {
-            let ends: Vec<bool> = automata
+            let met_conditions: Vec<bool> = automata
                 .iter()
                 .zip(&state.conditions)
                 .map(|(automaton, id)| automaton.is_match(*id))
@@ -178,7 +186,7 @@ impl<'m> Search<'m> {
             let request = Request {
                 method,
                 conditions: &self.conditions,
-                ends: &ends,
+                met_conditions: &met_conditions,
             };
             if wanted.is_match(state.wanted) && request.evaluate(self.matcher).may_skip {
                 return Ok(Some(path));
@@ -189,6 +197,7 @@ impl<'m> Search<'m> {
                 return Err(TooComplex);
             }
 
+            // Letters come first, so that the example path is readable.
             let bytes = (b'a'..=b'~').chain(b'!'..b'a').chain(0x80..=0xff);
             for byte in bytes.filter(|byte| *byte != b'#') {
                 if let Some(next) = state.next(byte, wanted, automata)
@@ -238,11 +247,12 @@ struct Verdict {
     may_match_nothing: bool,
 }
 
+/// A made-up request, of which only the method and the path are known.
 struct Request<'a> {
     method: &'a str,
     conditions: &'a [(ConditionId<'a>, String)],
     /// Which of the conditions the path meets.
-    ends: &'a [bool],
+    met_conditions: &'a [bool],
 }
 
 impl Request<'_> {
@@ -308,6 +318,7 @@ impl Request<'_> {
         }
     }
 
+    /// Evaluates what a matched entry leads to: a nested matcher or an action.
     fn follow(&self, on_match: OnMatch<'_>) -> Verdict {
         match on_match.nested_matcher() {
             Some(matcher) => self.evaluate(matcher),
@@ -318,6 +329,7 @@ impl Request<'_> {
         }
     }
 
+    /// Evaluates a predicate. `None` if method and path don't decide it.
     fn holds(&self, predicate: Predicate<'_>) -> Option<bool> {
         // One true part decides an "or", and one false part decides an "and".
         let (parts, decides) = match predicate.kind()? {
@@ -340,15 +352,16 @@ impl Request<'_> {
         known.iter().all(Option::is_some).then_some(!decides)
     }
 
-    /// Whether the path meets a condition on it.
+    /// Whether the request's path meets a condition. `None` if the condition is not about the path.
     fn meets(&self, condition: ConditionId<'_>) -> Option<bool> {
         let at = self
             .conditions
             .iter()
             .position(|(known, _)| *known == condition)?;
-        self.ends.get(at).copied()
+        self.met_conditions.get(at).copied()
     }
 
+    /// The value of a matcher's input, which is known only for the method.
     fn value(&self, input: MatchInput<'_>) -> Option<&str> {
         (input.request_header() == Some(":method")).then_some(self.method)
     }

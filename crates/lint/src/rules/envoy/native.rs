@@ -17,6 +17,8 @@ pub const NEEDS_URL_ADVICE: &str =
     "give store.redis.url, such as redis://10.0.0.1:6379, in place of store.redis.cluster";
 const SEE: &str = "see docs/reference/native.md";
 
+/// Reports what a native module can't work with: a download, a Redis cluster in place of a URL,
+/// attributes that it can't read, and an internal execution listener.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     if !filter.is_native {
         return;
@@ -61,7 +63,8 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
 }
 
-/// Claims have to be copied after the last `jwt_authn` in front of the filter.
+/// Reports a rule that needs JWT claims if no filter copies them into filter state between the last
+/// `jwt_authn` and this filter.
 fn check_claims(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     let Some(index) = config.rules.iter().position(|rule| needs_claims(rule)) else {
         return;
@@ -86,7 +89,7 @@ fn check_claims(manifest: &Manifest, filter: &Filter, config: &Config, report: &
     }
 }
 
-/// Envoy skips a filter if its module fails to download.
+/// Reports a module that is downloaded, since Envoy leaves the filter out if the download fails.
 fn check_source(manifest: &Manifest, filter: &Filter, report: &mut Report) {
     let settings = ModuleSettings::new(filter);
     let in_filter = settings

@@ -23,6 +23,7 @@ const AUTH_FILTERS: [&str; 9] = [
     "GcpAuthnFilterConfig",
 ];
 
+/// Reports the filters that are on the wrong side of the idempotency filter in its chain.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     check_insertion(filter, report);
 
@@ -104,6 +105,7 @@ fn with_kinds<'m>(
         .filter(|(kind, _)| kinds.contains(kind))
 }
 
+/// Reports a mesh resource that inserts the filter in front of authentication.
 fn check_insertion(filter: &Filter, report: &mut Report) {
     let phase = ModuleSettings::new(filter).phase_before_auth();
     let first = filter
@@ -123,7 +125,8 @@ fn check_insertion(filter: &Filter, report: &mut Report) {
     }
 }
 
-/// A scope with a JWT claim needs a filter that verifies the token.
+/// Reports a scope with a JWT claim if no filter in front verifies the token, or no provider stores
+/// the claims under the scope's `metadata_key`.
 fn check_scope_sources(
     entries: &[HttpFilter<'_>],
     before: &[HttpFilter<'_>],
@@ -189,7 +192,7 @@ fn may_hide_jwt_authn(entry: &HttpFilter<'_>) -> bool {
             && entry.contains_type(".JwtAuthentication"))
 }
 
-/// Two filters on one request must not find each other's claims.
+/// Reports two filters in one chain that share a Redis key prefix, and so find each other's claims.
 pub fn check_pairs(loaded: &[(&Filter, Config)], report: &mut Report) {
     for (index, (filter, config)) in loaded.iter().enumerate() {
         for (earlier, earlier_config) in loaded.iter().take(index) {

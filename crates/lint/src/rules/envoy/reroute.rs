@@ -18,8 +18,10 @@ pub struct Rerouting<'m> {
     chain: usize,
     /// The filter's position in `entries`.
     position: usize,
-    /// Envoy chooses the route anew only when a filter asks for it, and only the native module can ask. A matcher and
-    /// `HeaderMutation` do too, to find their settings for the route.
+    /// Whether the filter still sees the first route after an earlier filter has changed it. Envoy
+    /// chooses the route anew only when a filter asks for it, which the Wasm module can't.
+    /// The native module, a matcher and `HeaderMutation` do ask, the last two to find their
+    /// settings for the route.
     sees_first_route: bool,
 }
 
@@ -53,8 +55,13 @@ impl<'m> Rerouting<'m> {
         earlier.rev().map(|(_, entry)| entry).collect()
     }
 
-    /// The first filter that can move a request from this route to another although the route has no protection.
-    fn exit(&self, visited: &VisitedRoute<'_, '_>, config: &Config) -> Option<HttpFilter<'m>> {
+    /// Finds the first filter that can move a request from this unprotected route to another route,
+    /// where it then runs unprotected too.
+    fn unprotected_rerouter(
+        &self,
+        visited: &VisitedRoute<'_, '_>,
+        config: &Config,
+    ) -> Option<HttpFilter<'m>> {
         let first = self.first_unprotected(visited, config)?;
         let mut others = self.rerouters(first).map(|(_, entry)| entry);
         others.find(|entry| entry.is_enabled(&visited.levels) && !contains_grpc_lua(entry.node()))
@@ -108,7 +115,8 @@ impl<'m> Rerouting<'m> {
     }
 }
 
-/// Reports that the metadata of a route could apply to a request that takes another.
+/// Reports the filters that change the route, so that the settings of one route apply to a request
+/// that takes another.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     let Some(rerouting) = Rerouting::new(manifest, filter) else {
         return;
@@ -144,12 +152,13 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
 }
 
-/// Reports routes without protection that a client selects by a header or a parameter, and that another filter can make its request leave.
+/// Warns of an unprotected route that a client can select by a header or a parameter, if another
+/// filter can then move the request to a different route.
 fn check_exits(rerouting: &Rerouting<'_>, table: &Placed, config: &Config, report: &mut Report) {
     route_table::walk(&table.node, config, |visited| {
         let condition = visited.route().condition();
         let is_chosen = condition.headers().next().is_some() || condition.tests_query();
-        if is_chosen && let Some(exit) = rerouting.exit(visited, config) {
+        if is_chosen && let Some(exit) = rerouting.unprotected_rerouter(visited, config) {
             let kind = exit.kind();
             report.warn(
                 Code::RouteStale,

@@ -11,7 +11,7 @@ use crate::model::envoy::{
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table::VisitedRoute;
 use crate::report::Report;
-use crate::rules::resending::mirrored;
+use crate::rules::resending::warn_of_mirror;
 
 const ONLY_SAFE: &str = "allow only retry_on: connect-failure,refused-stream,reset-before-request on covered routes, and then set \
                          trust_route_retries: true";
@@ -19,7 +19,7 @@ const HEDGED: &str =
     "hedging sends a second request while the first still runs: both execute under one claim";
 const NO_HEADER: &str = "take this header out of covered routes";
 
-/// The router of one connection manager.
+/// Checks the settings by which the router of one connection manager may send a request twice.
 pub struct RetryCheck<'a> {
     manifest: &'a Manifest,
     filter: &'a Filter,
@@ -30,15 +30,16 @@ pub struct RetryCheck<'a> {
     is_execution_listener: bool,
 }
 
-/// A setting that the guard doesn't cover.
+/// The context of a finding about a setting that the retry guard doesn't cover.
 struct Uncovered<'a> {
     path: &'a str,
     overlap: &'a Overlap,
-    /// `None` if there is no guard.
+    /// Why the guard doesn't cover the setting. `None` if no guard applies.
     gap: Option<GuardGap>,
 }
 
 impl<'a> RetryCheck<'a> {
+    /// A check of the router in the filter's own chain.
     pub fn for_clients(manifest: &'a Manifest, filter: &'a Filter, config: &'a Config) -> Self {
         let mut guard = None;
         let mut header_sources = Vec::new();
@@ -58,6 +59,7 @@ impl<'a> RetryCheck<'a> {
         }
     }
 
+    /// A check of the router in the execution listener.
     pub fn for_executions(
         manifest: &'a Manifest,
         filter: &'a Filter,
@@ -74,8 +76,9 @@ impl<'a> RetryCheck<'a> {
         }
     }
 
-    /// Checks a route that requests of these rules may take.
-    pub fn route(
+    /// Checks the retries, hedging and mirrors of a route and its clusters, if requests of `rules`
+    /// may take the route.
+    pub fn check_route(
         &self,
         visited: &VisitedRoute<'_, '_>,
         path: &str,
@@ -90,7 +93,8 @@ impl<'a> RetryCheck<'a> {
             return;
         };
 
-        // `--into` leaves the routes of a shadow rule as they are, and it always adds the guard.
+        // With a guard, only enforced rules count: `envoy-snippet --into` always adds the guard,
+        // and leaves the routes of a shadow rule as they are.
         let (overlap, _) = visited.find(rules, |rule| {
             self.guard.is_none() || rule.mode == Mode::Enforce
         });
@@ -101,7 +105,7 @@ impl<'a> RetryCheck<'a> {
         let gap = self
             .guard
             .as_ref()
-            .and_then(|guard| self.gap(guard, visited, &retries));
+            .and_then(|guard| self.find_guard_gap(guard, visited, &retries));
         let is_covered = self.guard.is_some() && gap.is_none();
         let uncovered = Uncovered {
             path,
@@ -118,9 +122,9 @@ impl<'a> RetryCheck<'a> {
                 .policy
                 .filter(|policy| policy.allows_retries() || has_count_header)
             {
-                self.policy(policy, &uncovered, report);
+                self.check_policy(policy, &uncovered, report);
             }
-            self.headers(&retries, &uncovered, report);
+            self.check_headers(&retries, &uncovered, report);
         }
 
         for cluster in action
@@ -130,9 +134,9 @@ impl<'a> RetryCheck<'a> {
             // A direct execution has a router of its own, without the guard.
             let (direct, _) = visited.find(rules, |rule| rule.is_direct);
             if !is_covered {
-                self.cluster_policy(cluster, &uncovered, report);
+                self.check_cluster_policy(cluster, &uncovered, report);
             } else if direct != Overlap::No {
-                self.cluster_policy(
+                self.check_cluster_policy(
                     cluster,
                     &Uncovered {
                         path,
@@ -144,7 +148,7 @@ impl<'a> RetryCheck<'a> {
             }
 
             if let Some(span) = cluster.mirrors_span() {
-                mirrored(cluster.path(), span, report);
+                warn_of_mirror(cluster.path(), span, report);
             }
         }
 
@@ -158,7 +162,7 @@ impl<'a> RetryCheck<'a> {
     }
 
     /// Checks the settings that a patch merges into routes. The first of the `levels` that has a setting decides.
-    pub fn patch(
+    pub fn check_patch(
         &self,
         levels: &[RouteLevel<'_>],
         path: &str,
@@ -174,12 +178,13 @@ impl<'a> RetryCheck<'a> {
         if let Some(policy) = levels.iter().find_map(|level| level.retry_policy())
             && policy.allows_retries()
         {
-            self.policy(policy, &uncovered, report);
+            self.check_policy(policy, &uncovered, report);
         }
         check_copies(levels, &uncovered, report);
     }
 
-    fn gap(
+    /// Returns why the retry guard doesn't cover the retries of a route, or `None` if it does.
+    fn find_guard_gap(
         &self,
         guard: &Guard<'_>,
         visited: &VisitedRoute<'_, '_>,
@@ -217,12 +222,17 @@ impl<'a> RetryCheck<'a> {
         rule.mode == Mode::Enforce && rule.execute_timeout().is_some() == self.is_execution_listener
     }
 
-    fn cluster_policy(&self, cluster: Cluster<'_>, uncovered: &Uncovered<'_>, report: &mut Report) {
+    fn check_cluster_policy(
+        &self,
+        cluster: Cluster<'_>,
+        uncovered: &Uncovered<'_>,
+        report: &mut Report,
+    ) {
         if let Some(policy) = cluster
             .retry_policy()
             .filter(|policy| policy.allows_retries())
         {
-            self.policy(
+            self.check_policy(
                 policy,
                 &Uncovered {
                     path: cluster.path(),
@@ -233,7 +243,14 @@ impl<'a> RetryCheck<'a> {
         }
     }
 
-    fn policy(&self, policy: RetryPolicy<'_>, uncovered: &Uncovered<'_>, report: &mut Report) {
+    /// Reports a retry policy with unsafe conditions, with safe ones that a rule doesn't trust, or
+    /// with a timeout for each try.
+    fn check_policy(
+        &self,
+        policy: RetryPolicy<'_>,
+        uncovered: &Uncovered<'_>,
+        report: &mut Report,
+    ) {
         let retry_on = policy.retry_on();
         if retry_on.value.is_empty() {
             return;
@@ -252,7 +269,14 @@ impl<'a> RetryCheck<'a> {
         }
     }
 
-    fn headers(&self, retries: &RouteRetries<'_>, uncovered: &Uncovered<'_>, report: &mut Report) {
+    /// Reports the request headers by which the configuration asks the router for retries or
+    /// hedging.
+    fn check_headers(
+        &self,
+        retries: &RouteRetries<'_>,
+        uncovered: &Uncovered<'_>,
+        report: &mut Report,
+    ) {
         if retries.conditions().is_empty() {
             return;
         }
@@ -284,6 +308,7 @@ impl<'a> RetryCheck<'a> {
         }
     }
 
+    /// Warns at the first rule that lacks `trust_route_retries` although the retries are safe.
     fn warn_of_distrust(&self, uncovered: &Uncovered<'_>, report: &mut Report) {
         let is_distrusting = |rule: &Rule| rule.mode != Mode::Off && !rule.trust_route_retries;
         let Some(index) = self
@@ -350,7 +375,7 @@ fn check_copies(levels: &[RouteLevel<'_>], uncovered: &Uncovered<'_>, report: &m
     }
 
     if let Some(span) = RouteLevel::mirrors_span(levels) {
-        mirrored(uncovered.path, span, report);
+        warn_of_mirror(uncovered.path, span, report);
     }
 }
 
@@ -363,6 +388,7 @@ fn warn_of_try_limit(setting: &str, at: (&str, Span), report: &mut Report) {
     );
 }
 
+/// Reports a route on which the retry guard would stop the safe retry of a refused HTTP/2 stream.
 fn check_refused_streams(retries: &RouteRetries<'_>, at: (&str, Span), report: &mut Report) {
     const MESSAGE: &str = "the retry guard stops the retry of a refused HTTP/2 stream: its key is blocked although nothing ran";
     const MARK: &str = "give the route metadata: { filter_metadata: { idempotency_retry_guard: { only_safe_resets: true } } }";

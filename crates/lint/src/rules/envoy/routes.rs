@@ -11,6 +11,8 @@ use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table::{self, VisitedRoute};
 use crate::report::Report;
 
+/// Checks the route table of the filter's chain. If the files don't show it, checks every table and
+/// patch that belongs to no other chain.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     let manager = ConnectionManager::containing(manifest, filter);
     let check = Check {
@@ -22,7 +24,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     };
 
     if let Some(table) = manager.and_then(|(manager, _)| manager.routes(manifest)) {
-        check.table((&table.node).into(), &table.path, report);
+        check.check_table((&table.node).into(), &table.path, report);
         return;
     }
 
@@ -42,7 +44,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             .iter()
             .any(|chain| table.path.starts_with(&chain.path) && is_other_chain(chain));
         if !is_in_other_chain {
-            check.separate(table, report);
+            check.check_unattached(table, report);
         }
     }
 }
@@ -66,9 +68,9 @@ pub fn check_execution_table(
     };
 
     let mut found = Report::default();
-    check.table((&table.node).into(), &table.path, &mut found);
+    check.check_table((&table.node).into(), &table.path, &mut found);
 
-    // Where both listeners have the same routes, the user has one place to mend.
+    // If both listeners have the same routes, one fix serves both, so don't repeat the findings.
     let main_table =
         ConnectionManager::containing(manifest, filter).and_then(|(main, _)| main.routes(manifest));
     let hosts = RouteTable::from(&table.node).hosts_as_json();
@@ -100,10 +102,10 @@ struct Check<'a> {
 
 impl Check<'_> {
     /// Checks a table or a patch that is not tied to a chain.
-    fn separate(&self, placed: &Placed, report: &mut Report) {
+    fn check_unattached(&self, placed: &Placed, report: &mut Report) {
         let patch = PatchContent::new(&placed.node);
         let value = patch.value().unwrap_or(&placed.node);
-        self.table(value.into(), &placed.path, report);
+        self.check_table(value.into(), &placed.path, report);
 
         if RouteTable::from(value).has_routes() {
             return;
@@ -123,22 +125,23 @@ impl Check<'_> {
             .action()
             .map_or(route.level(), |action| action.level());
         self.retries
-            .patch(&[action, route.level()], &placed.path, &overlap, report);
+            .check_patch(&[action, route.level()], &placed.path, &overlap, report);
     }
 
     /// Checks a route configuration, virtual host or route.
-    fn table(&self, table: RouteTable<'_>, path: &str, report: &mut Report) {
+    fn check_table(&self, table: RouteTable<'_>, path: &str, report: &mut Report) {
         route_table::walk(table, self.config, |visited| {
-            self.route(visited, &format!("{path}{}", visited.path), report)
+            self.check_route(visited, &format!("{path}{}", visited.path), report)
         });
     }
 
-    fn route(&self, visited: &VisitedRoute<'_, '_>, path: &str, report: &mut Report) {
+    /// Checks a route's metadata and, if it takes covered requests, its retries and clusters.
+    fn check_route(&self, visited: &VisitedRoute<'_, '_>, path: &str, report: &mut Report) {
         let Some(action) = visited.route().action() else {
             return;
         };
 
-        self.metadata(visited.route(), path, report);
+        self.check_metadata(visited.route(), path, report);
 
         if !visited.runs(self.entry) {
             return;
@@ -148,7 +151,7 @@ impl Check<'_> {
             return;
         }
 
-        self.retries.route(visited, path, self.rules, report);
+        self.retries.check_route(visited, path, self.rules, report);
 
         for cluster in action
             .clusters()
@@ -158,7 +161,8 @@ impl Check<'_> {
         }
     }
 
-    fn metadata(&self, route: Route<'_>, path: &str, report: &mut Report) {
+    /// Reports route metadata that the filter ignores, or that names an unknown rule.
+    fn check_metadata(&self, route: Route<'_>, path: &str, report: &mut Report) {
         let Some(metadata) = route.metadata() else {
             return;
         };
@@ -189,6 +193,7 @@ impl Check<'_> {
     }
 }
 
+/// Warns of a cluster that may use HTTP/1.1, and keeps idle connections for Envoy's default hour.
 fn check_idle_connections(cluster: Cluster<'_>, report: &mut Report) {
     if cluster.has_explicit_http2() || cluster.has_idle_timeout() {
         return;

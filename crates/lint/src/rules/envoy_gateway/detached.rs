@@ -12,6 +12,8 @@ use crate::report::Report;
 use crate::rules::mesh::detached::{INLINE, check_resource};
 use crate::rules::mesh::matches::http_rule_may_take;
 
+/// Reports the policies on the filter's routes that a detached request would skip or be misrouted
+/// by.
 pub fn check<'m>(
     index: &Index<'m>,
     attachment: &Attachment<'m>,
@@ -50,7 +52,8 @@ fn is_behind_wasm(settings: &ProxySettings<'_>, filter: &str) -> bool {
     order.first() == Some(&"wasm")
 }
 
-/// The execution listener chooses the route again, with the headers that authentication has set.
+/// Reports a header that authentication sets and a route matches on. The execution listener chooses
+/// the route again with that header, and so may choose another.
 fn check_late_headers<'m>(
     index: &Index<'m>,
     attachment: &Attachment<'m>,

@@ -21,6 +21,8 @@ struct GateUsage<'a> {
     uncertainty: Option<&'a str>,
 }
 
+/// Checks the filter order, variables and clusters of each `EnvoyProxy` that may apply to the
+/// filter.
 pub fn check<'m>(
     index: &Index<'m>,
     attachment: &Attachment<'m>,
@@ -53,6 +55,7 @@ pub fn check<'m>(
     }
 }
 
+/// Reports a Gateway's own `EnvoyProxy` that is ignored because its class merges Gateways.
 fn check_merging<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mut Report) {
     let gateways = attachment.known_gateways(index);
     if gateways.is_empty()
@@ -158,14 +161,16 @@ fn check_order(
         );
         error_unless(report, uncertainty, Code::FilterOrder, at, message, advice);
 
-        // One entry often puts the filter in front of several.
+        // One entry of `filterOrder` often puts the filter in front of several others. If no policy
+        // uses any of them, one warning is enough.
         if used.is_empty() {
             break;
         }
     }
 }
 
-/// If the filter lacks a variable, Envoy may reject the new listener and keep the one without the filter.
+/// Warns of each variable that the filter needs and the `EnvoyProxy` doesn't give its pods. Without
+/// it, Envoy may reject the new listener and keep the one without the filter.
 fn check_variables(
     settings: &ProxySettings<'_>,
     filter: &Filter,
@@ -199,7 +204,8 @@ fn check_variables(
     }
 }
 
-/// An `EnvoyProxy` has no effect until a Gateway or its class names it.
+/// Reports a store cluster that is defined in an `EnvoyProxy` which neither the filter's Gateway
+/// nor its class names.
 fn check_cluster(
     index: &Index<'_>,
     settings: &ProxySettings<'_>,

@@ -9,7 +9,8 @@ use crate::report::Report;
 use crate::rules::mesh::jwt::{CODE, REFUSED, keys};
 use crate::rules::mesh::severity::error_unless;
 
-/// Envoy Gateway puts the claims under the name of their provider.
+/// Reports each `metadata_key` of a scope that is not the name of a JWT provider on the filter's
+/// routes. Envoy Gateway puts the claims under the name of their provider.
 pub fn check<'m>(
     index: &Index<'m>,
     attachment: &Attachment<'m>,

@@ -29,6 +29,7 @@ const DRAIN: drain::Texts = drain::Texts {
     setting: "shutdown.drainTimeout of the EnvoyProxy",
 };
 
+/// Runs all checks for a filter that an `EnvoyExtensionPolicy` loads.
 pub fn check_filter<'m>(
     index: &Index<'m>,
     policy: EnvoyExtensionPolicy<'m>,

@@ -13,6 +13,7 @@ use crate::rules::mesh::severity::error_unless;
 
 const CODE: Code = Code::PatchTarget;
 
+/// Reports each listener that has the filter, and lacks a patch that other listeners get.
 pub fn check<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mut Report) {
     let policies = attachment.patch_policies(index);
     if policies.is_empty() {
@@ -95,7 +96,8 @@ fn patched_listeners<'m>(
     patched
 }
 
-/// Envoy Gateway takes patches either for a Gateway or, if it merges those, for their class.
+/// Reports a patch policy with the wrong kind of target. It must target the `GatewayClass` if
+/// Gateways are merged, and the Gateway otherwise.
 fn check_target(policy: EnvoyPatchPolicy<'_>, merging: Option<Merging<'_>>, report: &mut Report) {
     let at = policy.target_location();
     match (policy.targets().next(), merging) {

@@ -18,6 +18,7 @@ const CODE: Code = Code::PolicyConflict;
 
 type OtherPolicy<'m> = Neighbour<'m, EnvoyExtensionPolicy<'m>>;
 
+/// Checks the targets and the status of the filter's policy, and its conflicts with other policies.
 pub fn check<'m>(
     index: &Index<'m>,
     attachment: &Attachment<'m>,
@@ -40,7 +41,8 @@ pub fn check<'m>(
     }
 }
 
-/// A more specific policy replaces the filter's, unless it merges and lacks the filter's `list`.
+/// Reports a more specific policy that replaces the filter's on covered routes. One that merges and
+/// lacks the filter's `list` replaces nothing.
 fn check_narrower<'m>(
     index: &Index<'m>,
     neighbor: &OtherPolicy<'m>,
@@ -77,6 +79,7 @@ fn check_narrower<'m>(
     );
 }
 
+/// Reports the targets and sections that the filter's policy and its patch policies name in vain.
 fn check_targets<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mut Report) {
     let policy = attachment.policy;
     for (kind, name) in policy.targets() {
@@ -110,6 +113,7 @@ fn check_targets<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mu
     }
 }
 
+/// Reports a `sectionName` that the target doesn't have.
 fn check_section<'m>(
     index: &Index<'m>,
     policy: EnvoyExtensionPolicy<'_>,
@@ -134,7 +138,7 @@ fn check_section<'m>(
     }
 }
 
-/// A policy from `kubectl get` has the verdict of Envoy Gateway.
+/// Reports the rejections in a policy's status, which the output of `kubectl get` includes.
 fn check_status(policy: EnvoyExtensionPolicy<'_>, report: &mut Report) {
     for rejection in policy.rejections() {
         let reason = rejection.reason.unwrap_or("no reason");
@@ -150,6 +154,7 @@ fn check_status(policy: EnvoyExtensionPolicy<'_>, report: &mut Report) {
     }
 }
 
+/// Reports another policy with the same target. Envoy Gateway applies only the older of the two.
 fn report_equal(policy: EnvoyExtensionPolicy<'_>, neighbor: &OtherPolicy<'_>, report: &mut Report) {
     const ADVICE: &str = "merge the two policies into one, with the filter's entries last";
     let (kind, name, _) = neighbor.target.id;
@@ -176,7 +181,8 @@ fn report_equal(policy: EnvoyExtensionPolicy<'_>, neighbor: &OtherPolicy<'_>, re
     }
 }
 
-/// With `mergeType`, a route's policy replaces only the lists that it has.
+/// Reports the extensions of a less specific policy that the filter's policy switches off. With
+/// `mergeType`, a route's policy replaces only the lists that it has.
 fn check_wider(attachment: &Attachment<'_>, neighbor: &OtherPolicy<'_>, report: &mut Report) {
     let policy = attachment.policy;
     let merges = policy.merges() && neighbor.target.is_gateway();

@@ -29,6 +29,7 @@ pub fn check<'m>(
     replicas::check(SeveralPods::most_certain(found), filter, config, report);
 }
 
+/// Finds the autoscaler, `DaemonSet` or replica count by which an `EnvoyProxy` has several pods.
 fn several_pods(settings: &ProxySettings<'_>) -> Option<SeveralPods> {
     let autoscaler = settings.find(EnvoyProxy::autoscaler);
     let several = if let Some(several) = autoscaler.and_then(SeveralPods::from_autoscaler) {

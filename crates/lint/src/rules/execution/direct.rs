@@ -20,6 +20,8 @@ const USE_LISTENER: &str =
     "remove it, or use \"execution\": \"detached\", whose listener has the routes";
 const REMOVE_INTERNAL: &str = "remove the header in the cluster's http_filters, as docs/reference/execution.md#direct-execution shows";
 
+/// Reports the filters, route settings and cluster settings that don't work with direct execution.
+/// Does nothing unless an active rule is direct.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     let Some(index) = config
         .rules
@@ -64,16 +66,16 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 
     let manager = ConnectionManager::containing(manifest, filter);
     if let Some((manager, position)) = manager {
-        check.later_filters(manager, position);
-        check.earlier_filters(filter, manager, position);
+        check.check_later_filters(manager, position);
+        check.check_earlier_filters(filter, manager, position);
     }
 
     if let Some(table) = manager.and_then(|(manager, _)| manager.routes(manifest)) {
-        check.table((&table.node).into(), &table.path);
+        check.check_table((&table.node).into(), &table.path);
         return;
     }
 
-    check.separate_routes();
+    check.check_unattached_routes();
     let what = if filter.host == Host::None {
         "this is a plugin configuration"
     } else {
@@ -103,7 +105,8 @@ struct Check<'a> {
 }
 
 impl Check<'_> {
-    fn later_filters(&mut self, manager: ConnectionManager<'_>, position: usize) {
+    /// Reports the filters behind the idempotency filter, which a direct execution skips.
+    fn check_later_filters(&mut self, manager: ConnectionManager<'_>, position: usize) {
         let entries = manager.http_filters();
         for later in entries.iter().skip(position + 1) {
             if later.is_router() || later.is_of_retry_guard() {
@@ -122,11 +125,12 @@ impl Check<'_> {
         if let Some(router) = entries.last()
             && !router.upstream_filters_of_user().is_empty()
         {
-            self.skipped(router.upstream_filters_setting(), manager.path());
+            self.report_skipped(router.upstream_filters_setting(), manager.path());
         }
     }
 
-    fn earlier_filters(
+    /// Reports the filters in front whose choice of a route or a host a direct execution ignores.
+    fn check_earlier_filters(
         &mut self,
         filter: &Filter,
         manager: ConnectionManager<'_>,
@@ -159,7 +163,7 @@ impl Check<'_> {
     }
 
     /// Checks a route configuration, a virtual host or a route.
-    fn table(&mut self, table: RouteTable<'_>, path: &str) {
+    fn check_table(&mut self, table: RouteTable<'_>, path: &str) {
         route_table::walk(table, self.config, |visited| {
             let Some(action) = visited.route().action() else {
                 return;
@@ -173,11 +177,11 @@ impl Check<'_> {
                 return;
             }
 
-            self.route(visited.route(), action, &format!("{path}{}", visited.path));
+            self.check_route(visited.route(), action, &format!("{path}{}", visited.path));
             let [_, host, table] = visited.settings();
             let host_path = visited.path.rsplit_once('.').map_or("", |(host, _)| host);
-            self.skipped(host.header_changes(), &format!("{path}{host_path}"));
-            self.skipped(table.header_changes(), path);
+            self.report_skipped(host.header_changes(), &format!("{path}{host_path}"));
+            self.report_skipped(table.header_changes(), path);
         });
 
         self.overlap = Overlap::Yes;
@@ -193,21 +197,22 @@ impl Check<'_> {
         }
     }
 
-    fn route(&mut self, route: Route<'_>, action: RouteAction<'_>, path: &str) {
-        self.skipped(route.level().header_changes(), path);
-        self.destination(action.destination(), path);
-        self.chosen_cluster(action.weighted_choices(), path);
+    fn check_route(&mut self, route: Route<'_>, action: RouteAction<'_>, path: &str) {
+        self.report_skipped(route.level().header_changes(), path);
+        self.check_destination(action.destination(), path);
+        self.report_cluster_choices(action.weighted_choices(), path);
 
         for (index, cluster) in action.weighted_clusters().enumerate() {
             let path = format!("{path}.route.weighted_clusters.clusters[{index}]");
-            self.skipped(cluster.level().header_changes(), &path);
-            self.destination(cluster, &path);
+            self.report_skipped(cluster.level().header_changes(), &path);
+            self.check_destination(cluster, &path);
         }
     }
 
-    fn destination(&mut self, destination: Destination<'_>, path: &str) {
-        self.skipped(destination.rewrites(), path);
-        self.chosen_cluster(destination.cluster_choices(), path);
+    /// Checks the rewrites and the cluster of a route's action, or of one of its weighted clusters.
+    fn check_destination(&mut self, destination: Destination<'_>, path: &str) {
+        self.report_skipped(destination.rewrites(), path);
+        self.report_cluster_choices(destination.cluster_choices(), path);
 
         let Some(Field {
             value: name, span, ..
@@ -226,10 +231,12 @@ impl Check<'_> {
             return;
         };
 
-        self.cluster(name, cluster);
+        self.check_cluster(name, cluster);
     }
 
-    fn cluster(&mut self, name: &str, cluster: Cluster<'_>) {
+    /// Reports the settings of a cluster that misdirect a direct execution or misrepresent its
+    /// caller.
+    fn check_cluster(&mut self, name: &str, cluster: Cluster<'_>) {
         if let Some((choice, span)) = cluster.host_choice() {
             self.overlap.report(
                 self.report,
@@ -240,7 +247,7 @@ impl Check<'_> {
             );
         }
 
-        self.skipped(cluster.subsets(), cluster.path());
+        self.report_skipped(cluster.subsets(), cluster.path());
 
         if let Some(span) = cluster.proxy_protocol() {
             self.overlap.report(
@@ -263,7 +270,7 @@ impl Check<'_> {
         }
     }
 
-    fn chosen_cluster(&mut self, choices: Vec<(&str, Span)>, path: &str) {
+    fn report_cluster_choices(&mut self, choices: Vec<(&str, Span)>, path: &str) {
         for (name, span) in choices {
             self.overlap.report(
                 self.report,
@@ -275,7 +282,7 @@ impl Check<'_> {
         }
     }
 
-    fn skipped(&mut self, settings: Vec<(&str, Span)>, path: &str) {
+    fn report_skipped(&mut self, settings: Vec<(&str, Span)>, path: &str) {
         for (name, span) in settings {
             self.overlap.report(
                 self.report,
@@ -288,7 +295,7 @@ impl Check<'_> {
     }
 
     /// Checks the routes that are not tied to a chain: those of a mesh, and patches.
-    fn separate_routes(&mut self) {
+    fn check_unattached_routes(&mut self) {
         let manifest = self.manifest;
         for table in &manifest.routes {
             let is_in_chain = manifest
@@ -297,44 +304,45 @@ impl Check<'_> {
                 .any(|chain| table.path.starts_with(&chain.path));
 
             match table.kind() {
-                VirtualService::KIND => self.virtual_service(Resource::new(table).into()),
-                HttpRoute::KIND => self.http_route(Resource::new(table).into()),
+                VirtualService::KIND => self.check_virtual_service(Resource::new(table).into()),
+                HttpRoute::KIND => self.check_http_route(Resource::new(table).into()),
                 _ if is_in_chain => {}
-                _ => self.table_or_patch(table),
+                _ => self.check_table_or_patch(table),
             }
         }
     }
 
-    fn table_or_patch(&mut self, placed: &Placed) {
+    /// Checks a route table, or what a patch adds to routes.
+    fn check_table_or_patch(&mut self, placed: &Placed) {
         let path = &placed.path;
         let Some(value) = PatchContent::new(&placed.node).value() else {
-            self.table((&placed.node).into(), path);
+            self.check_table((&placed.node).into(), path);
             return;
         };
 
-        self.table(value.into(), path);
+        self.check_table(value.into(), path);
 
         let route = Route::from(value);
         if !route.has_condition() {
-            self.skipped(route.level().header_changes(), path);
+            self.report_skipped(route.level().header_changes(), path);
             if let Some(action) = route.action() {
-                self.route(route, action, path);
+                self.check_route(route, action, path);
             }
         }
     }
 
-    fn virtual_service(&mut self, service: VirtualService<'_>) {
+    fn check_virtual_service(&mut self, service: VirtualService<'_>) {
         for (index, route) in service.routes().enumerate() {
             if istio_route_may_take(self.rules, route) {
-                self.skipped(route.changes(), &service.route_path(index));
+                self.report_skipped(route.changes(), &service.route_path(index));
             }
         }
     }
 
-    fn http_route(&mut self, route: HttpRoute<'_>) {
+    fn check_http_route(&mut self, route: HttpRoute<'_>) {
         for (index, rule) in route.rules().enumerate() {
             if http_rule_may_take(self.rules, rule) {
-                self.skipped(rule.changes(), &route.rule_path(index));
+                self.report_skipped(rule.changes(), &route.rule_path(index));
             }
         }
     }

@@ -24,6 +24,8 @@ const REPORT_HEADERS: [&str; 3] = [
     "x-idempotency-execution-redirected",
 ];
 
+/// Checks the timeouts of the clients' listener. Then follows `execute_cluster` to the execution
+/// listener, and checks the cluster, the listener and its routes.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     if filter.host == Host::None {
         return;
@@ -82,7 +84,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         );
     }
 
-    check_idle(
+    check_stream_idle_timeout(
         manager,
         "execute_timeout",
         longest,
@@ -93,7 +95,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     context::check(&detour, report);
 }
 
-/// The listener for clients must not give up on a stream while its client waits.
+/// Reports a `stream_idle_timeout` that ends a client's stream while the filter lets it wait.
 fn check_client_timeouts(main: ConnectionManager<'_>, config: &Config, report: &mut Report) {
     let longest_wait = config
         .active_rules()
@@ -102,12 +104,12 @@ fn check_client_timeouts(main: ConnectionManager<'_>, config: &Config, report: &
         .max();
     if let Some(longest) = longest_wait {
         let effect = "the client gets 504 or 408 while it waits";
-        check_idle(main, "wait_timeout", longest, effect, report);
+        check_stream_idle_timeout(main, "wait_timeout", longest, effect, report);
     }
 
     if let Some((longest, setting)) = client_limit(config) {
         let effect = "the client then gets 504 or 408 while its execution goes on";
-        check_idle(main, setting, longest, effect, report);
+        check_stream_idle_timeout(main, setting, longest, effect, report);
     }
 }
 
@@ -150,7 +152,8 @@ fn socket_listener<'a>(manifest: &'a Manifest, cluster: Cluster<'_>) -> Option<L
         .find(|listener| listener.address().and_then(Address::to_text).as_ref() == Some(&address))
 }
 
-/// The route must time out first, or the outcome of the execution is unknown.
+/// Reports the routes of the execution listener whose timeout is not below `execute_timeout`. The
+/// route must time out first, or the outcome of the execution is unknown.
 fn check_route_timeouts(table: &Placed, detour: &Detour<'_>, report: &mut Report) {
     let Detour { config, rules, .. } = detour;
     let seconds = |rule: &Rule| rule.execute_timeout().unwrap_or_default().as_secs_f64();
@@ -169,8 +172,10 @@ fn check_route_timeouts(table: &Placed, detour: &Detour<'_>, report: &mut Report
             span,
             ..
         } = action.timeout_seconds();
+        // To Envoy, a timeout of zero means none.
         let outlasts = |execution: f64| timeout == 0.0 || timeout >= execution;
-        // Istio's routes have no timeout, and a copy of them is for all rules.
+        // An execution listener in a mesh may copy Istio's routes, which have no timeout and serve
+        // all rules. That is not reported.
         if !outlasts(shortest)
             || (timeout == 0.0 && detour.main.is_none() && !config.execute_if.is_empty())
         {
@@ -195,6 +200,7 @@ fn check_route_timeouts(table: &Placed, detour: &Detour<'_>, report: &mut Report
     });
 }
 
+/// Reports retries, shared connections and default circuit breakers in the execution cluster.
 fn check_cluster(name: &str, cluster: Cluster<'_>, report: &mut Report) {
     let retries = cluster.retry_policy().map(|policy| policy.span());
     if retries.is_some() || cluster.has_misplaced_retry_policy() {
@@ -231,6 +237,7 @@ fn check_cluster(name: &str, cluster: Cluster<'_>, report: &mut Report) {
     }
 }
 
+/// Reports an idempotency filter in the execution listener's own chain.
 fn check_loop(manifest: &Manifest, manager: ConnectionManager<'_>, report: &mut Report) {
     let filters = manager.http_filters();
     let index = manifest
@@ -252,7 +259,8 @@ fn check_loop(manifest: &Manifest, manager: ConnectionManager<'_>, report: &mut 
     }
 }
 
-/// The first filter of the execution listener must tell how each execution ended.
+/// Reports each of `REPORT_HEADERS` that the first filter of the execution listener doesn't set.
+/// They tell the idempotency filter how an execution ended.
 fn check_report_headers(manager: ConnectionManager<'_>, report: &mut Report) {
     let first = manager.http_filters().first().copied();
     let mutation = first.filter(|entry| entry.is_header_mutation());
@@ -260,7 +268,7 @@ fn check_report_headers(manager: ConnectionManager<'_>, report: &mut Report) {
         .into_iter()
         .flat_map(HttpFilter::added_response_headers)
         .collect();
-    // The retry guard only corrects some values.
+    // The retry guard's entries only correct some values, so they don't count as setting a header.
     added.retain(|header| !header.value().contains(retry_guard::NAMESPACE));
 
     for name in REPORT_HEADERS {
@@ -291,7 +299,8 @@ fn check_report_headers(manager: ConnectionManager<'_>, report: &mut Report) {
     }
 }
 
-fn check_idle(
+/// Reports a `stream_idle_timeout` that is not above `longest`, the value of the setting `name`.
+fn check_stream_idle_timeout(
     manager: ConnectionManager<'_>,
     name: &str,
     longest: Duration,

@@ -40,6 +40,8 @@ const UNCOMPARED: [&str; 21] = [
 ];
 const ADVICE: &str = "give each listener an execution listener with its own routes, as `idempotency envoy-snippet --into` does";
 
+/// Reports the filters that the execution listener lacks, and the first route in which it differs
+/// from the clients' listener.
 pub fn check(detour: &Detour<'_>, report: &mut Report) {
     let Some((main, _)) = detour.main else { return };
     check_filters(detour, main, report);
@@ -77,7 +79,8 @@ pub fn check(detour: &Detour<'_>, report: &mut Report) {
     );
 }
 
-/// Without both tables, only the sources of the routes can be compared.
+/// Reports that the two listeners get their routes from different sources. That is all that can be
+/// compared if the files lack one of the tables.
 fn check_route_source(detour: &Detour<'_>, main: ConnectionManager<'_>, report: &mut Report) {
     if main.is_bare_list() || main.has_route_source_of(detour.execution) {
         return;
@@ -109,6 +112,8 @@ fn first_unmatched(routes: &RoutesByHost, counterparts: &RoutesByHost) -> Option
     None
 }
 
+/// Reports each filter behind the idempotency filter that the execution listener doesn't have with
+/// the same settings.
 fn check_filters(detour: &Detour<'_>, main: ConnectionManager<'_>, report: &mut Report) {
     let execution_filters = detour.execution.http_filters();
 
@@ -139,7 +144,8 @@ fn check_filters(detour: &Detour<'_>, main: ConnectionManager<'_>, report: &mut 
     }
 }
 
-/// Two routers may differ in the retry guard.
+/// Whether two filters have the same configuration. Of two routers, only the user's upstream
+/// filters are compared, since they may differ in the retry guard.
 fn does_the_same(left: HttpFilter<'_>, right: HttpFilter<'_>) -> bool {
     if !(left.is_router() && right.is_router()) {
         return left.has_config_of(right);
@@ -172,6 +178,7 @@ impl ComparedRoute {
     }
 }
 
+/// Collects the routes that detached requests may take, in a form that can be compared.
 fn routes_by_host(detour: &Detour<'_>, table: &Placed) -> RoutesByHost {
     let rules = || detour.config.rules_through_listener();
     let methods: BTreeSet<&str> = rules()
@@ -207,7 +214,7 @@ fn routes_by_host(detour: &Detour<'_>, table: &Placed) -> RoutesByHost {
         let routes = by_host
             .entry(visited.host().domains().map(str::to_owned).collect())
             .or_default();
-        // A route changes nothing if the one for all paths follows it, and does the same.
+        // Drop the routes right before a catch-all route with the same effect: they are redundant.
         while compared_route.takes_all
             && routes
                 .last()
@@ -218,7 +225,8 @@ fn routes_by_host(detour: &Detour<'_>, table: &Placed) -> RoutesByHost {
         routes.push(compared_route);
     });
 
-    // A host without such routes answers 404, where another host of the other table may not.
+    // Keep a host that has no route for detached requests. It answers them with 404, while the
+    // other table may pass them to a different host.
     for host in RouteTable::from(&table.node).virtual_hosts() {
         let hosts = Hosts::new(host.domains());
         if rules().any(|rule| Hosts::from_rule(&rule.matcher.hosts).overlap(&hosts)) {
@@ -237,7 +245,8 @@ fn routes_by_host(detour: &Detour<'_>, table: &Placed) -> RoutesByHost {
     by_host
 }
 
-/// A route, its action, a virtual host or a table without what may differ.
+/// Removes the `UNCOMPARED` settings from the JSON of a route, its action, a virtual host or a
+/// table.
 fn comparable_settings(level: Value) -> Value {
     let Value::Object(members) = level else {
         return level;

@@ -9,7 +9,8 @@ use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table;
 use crate::rules::envoy::matcher;
 
-/// `position` is the filter's index in the chain.
+/// Finds why calls of `rules` don't pass the Lua filter right behind the idempotency filter, which
+/// is at `position` in the chain. `None` if they do, or don't need to.
 pub fn fault(
     manifest: &Manifest,
     manager: ConnectionManager<'_>,
@@ -34,18 +35,19 @@ pub fn fault(
             Some(entry) => Fault::in_front((manager.path(), entry.span())),
             None => Fault::missing((manager.path(), filter.span())),
         };
-        return Some(fault.unless(hiding_place(manifest, manager, behind)));
+        return Some(fault.unless(why_lua_may_be_hidden(manifest, manager, behind)));
     };
 
     if distance > 0 {
         return Some(Fault::apart((manager.path(), entry.span())));
     }
 
-    disabled(manifest, manager, *filter, *entry, config, rules)
-        .or_else(|| skipped(manager, *entry, config, rules))
+    disabled_lua_fault(manifest, manager, *filter, *entry, config, rules)
+        .or_else(|| skipped_lua_fault(manager, *entry, config, rules))
 }
 
-/// gRPC needs HTTP/2 or a bridge, and Envoy's own answer to a call of gRPC-Web keeps its body.
+/// Whether gRPC-Web is the only way for a call to reach the filter, since plain gRPC needs HTTP/2
+/// or a bridge. Envoy's own answer to gRPC-Web keeps its body, so it needs no Lua filter.
 fn takes_only_grpc_web(manager: ConnectionManager<'_>, position: usize) -> bool {
     let entries = manager.http_filters();
     manager.accepts_only_http1()
@@ -58,8 +60,8 @@ fn takes_only_grpc_web(manager: ConnectionManager<'_>, position: usize) -> bool 
             .any(|entry| entry.mentions("grpc_http1_bridge"))
 }
 
-/// Where the code may be although the chain doesn't show it.
-fn hiding_place(
+/// Returns why the Lua code may be behind the filter although the chain doesn't show it.
+fn why_lua_may_be_hidden(
     manifest: &Manifest,
     manager: ConnectionManager<'_>,
     behind: &[HttpFilter<'_>],
@@ -83,7 +85,9 @@ fn hiding_place(
     }
 }
 
-fn disabled(
+/// Finds a route that runs `filter` for calls of `rules`, and disables the Lua filter `entry`. A
+/// certain fault wins over an uncertain one.
+fn disabled_lua_fault(
     manifest: &Manifest,
     manager: ConnectionManager<'_>,
     filter: HttpFilter<'_>,
@@ -126,7 +130,8 @@ fn disabled(
         .min_by_key(|fault| fault.uncertainty.is_some())
 }
 
-fn skipped(
+/// Returns a fault if the matcher around the Lua filter `entry` may skip calls of `rules`.
+fn skipped_lua_fault(
     manager: ConnectionManager<'_>,
     entry: HttpFilter<'_>,
     config: &Config,
@@ -141,13 +146,13 @@ fn skipped(
         .active_rules()
         .filter(|rule| rules(rule))
         .map(|rule| matcher::may_skip_post(conditions, rule));
-    let is_read = results.find(|result| !matches!(result, Ok(false)))?.is_ok();
+    let is_decided = results.find(|result| !matches!(result, Ok(false)))?.is_ok();
 
     let asks_more = conditions
         .inputs()
         .iter()
         .any(|input| !matches!(input.header(), Some(":method" | ":path")));
-    let uncertainty = (!is_read || asks_more)
+    let uncertainty = (!is_decided || asks_more)
         .then_some("the matcher is too complex, or asks for more than method and path");
 
     let cause = "a matcher skips the Lua filter for gRPC replays for covered calls";

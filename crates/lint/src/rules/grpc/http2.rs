@@ -14,6 +14,7 @@ const ADVICE: &str = "set explicit_http_config: { http2_protocol_options: {} }";
 /// Filters that turn a call into a request of HTTP/1.1.
 const BRIDGES: [&str; 2] = ["grpc_http1_reverse_bridge", "grpc_json_reverse_transcoder"];
 
+/// Reports the clusters that get protected gRPC calls and speak only HTTP/1.1.
 pub fn check_routes(
     manifest: &Manifest,
     manager: ConnectionManager<'_>,
@@ -75,6 +76,7 @@ pub fn check_routes(
     }
 }
 
+/// Reports an execution cluster that drops the trailers of detached gRPC calls.
 pub fn check_execution(manifest: &Manifest, config: &Config, report: &mut Report) {
     if let Some(name) = &config.execute_cluster
         && let Some(cluster) = Cluster::named(manifest, name)

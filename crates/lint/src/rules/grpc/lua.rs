@@ -57,6 +57,7 @@ impl Fault {
         }
     }
 
+    /// Sets the reason why the files don't prove the fault. With `None`, the fault is certain.
     pub fn unless(self, uncertainty: Option<&str>) -> Self {
         Self {
             uncertainty: uncertainty.map(str::to_owned),
@@ -83,7 +84,8 @@ pub fn skips_only_unmarked(matcher: Matcher<'_>) -> bool {
         && matcher.on_no_match().is_none()
 }
 
-/// Reports the fault that `find` has for the detached rules, or else that for the inline ones.
+/// Reports the fault that `find` returns for the detached gRPC rules, or else for the inline ones.
+/// The native module needs no Lua filter.
 pub fn check(
     filter: &Filter,
     config: &Config,

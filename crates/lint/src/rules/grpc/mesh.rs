@@ -26,6 +26,7 @@ pub fn fault_in_istio(manifest: &Manifest, filter: &Filter) -> Option<Fault> {
             if !extension.selection().is_apart(&selection)
                 && contains_grpc_lua(&extension.placed().node)
             {
+                // `?` returns "no fault" as soon as one Lua filter is in the right position.
                 faults.push(extension_fault(extension, loader, filter)?);
             }
         }
@@ -63,6 +64,7 @@ pub fn check_envoy_gateway(
     });
 }
 
+/// Returns a fault if the policy lacks the Lua filter, or `filterOrder` doesn't put it behind.
 fn fault_in_envoy_gateway(
     manifest: &Manifest,
     policy: EnvoyExtensionPolicy<'_>,
@@ -92,6 +94,7 @@ fn fault_in_envoy_gateway(
     Some(Fault::in_front((policy.path(), entry.span())).unless(settings.uncertainty))
 }
 
+/// Returns a fault unless the Lua filter of `extension` is certain to run behind the filter.
 fn extension_fault(
     extension: TrafficExtension<'_>,
     loader: Extension<'_>,
@@ -113,6 +116,7 @@ fn extension_fault(
     }
 }
 
+/// Returns a fault unless `patch` inserts the Lua filter right behind the filter.
 fn patch_fault(patch: ConfigPatch<'_>, loader: Extension<'_>, filter: &Filter) -> Option<Fault> {
     let at = patch.operation_location();
     let names_filter = patch.anchor().is_some_and(|anchor| {

@@ -15,6 +15,7 @@ use crate::report::Report;
 
 pub use self::mesh::check_envoy_gateway;
 
+/// Runs the gRPC checks for each chain that has the filter, or else for its mesh resources.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     let places: Vec<_> = (manifest.places(filter).into_iter())
         .filter_map(|(index, position)| {
@@ -46,6 +47,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     http2::check_execution(manifest, config, report);
 }
 
+/// Warns of a JSON transcoder in front of the filter, and of `grpc_web` behind it.
 fn check_translators(manager: ConnectionManager<'_>, filter_position: usize, report: &mut Report) {
     for (position, entry) in manager.http_filters().into_iter().enumerate() {
         let kind = entry.kind();

@@ -18,7 +18,7 @@ const TRANSLATORS: [(&str, Code); 4] = [
     ("grpc_json_transcoder", Code::GrpcTranscoder),
 ];
 
-/// Looks for the rules that refuse gRPC.
+/// The rules that refuse gRPC calls.
 pub fn rules(config: &Config) -> RuleSet<'_> {
     RuleSet::filtered(config, refuses)
 }
@@ -27,7 +27,8 @@ fn refuses(rule: &Rule) -> bool {
     rule.mode == Mode::Enforce && rule.grpc == Unprotectable::Reject && rule.grpc_calls.is_none()
 }
 
-/// A rule that refuses the calls of some service. One without a package is known by the capital in the rule's path.
+/// Finds a rule that refuses the calls of some gRPC service. The path of a service without a
+/// package looks like any other, so it counts only if the rule's path begins with a capital.
 fn rule_refusing_any_call(config: &Config) -> Option<&Rule> {
     let route = |path| RouteMatch {
         path: RoutePath::Regex(path),
@@ -58,7 +59,8 @@ pub fn refusing_rule<'c>(refusing: &RuleSet<'c>, route: &RouteMatch<'_>) -> Opti
     if overlap == Overlap::Yes { rule } else { None }
 }
 
-/// `filter_position` is the filter's index in the chain.
+/// Warns if a filter of the chain makes gRPC calls of other requests, and a rule refuses those
+/// calls. `filter_position` is the idempotency filter's index in the chain.
 pub fn check(
     manager: ConnectionManager<'_>,
     filter_position: usize,

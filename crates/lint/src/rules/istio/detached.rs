@@ -22,6 +22,7 @@ const LAST_FILTERS: [&str; 7] = [
     ".alpn",
 ];
 
+/// Reports the plugins, patches and port settings that a detached request would miss.
 pub fn check<'m>(
     index: &Index<'m>,
     proxies: &Proxies<'_, 'm>,
@@ -59,6 +60,7 @@ fn is_foreign<'m>(extension: Extension<'m>, proxies: &Proxies<'_, 'm>) -> bool {
         && !extension.selection().is_apart(&proxies.selection)
 }
 
+/// Reports the other plugins that Istio may put behind the filter.
 fn check_plugins<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Report) {
     let wasm_plugins = index.all::<WasmPlugin>().map(|plugin| *plugin);
     let extensions = index.all::<TrafficExtension>().map(|extension| *extension);
@@ -75,6 +77,8 @@ fn check_plugins<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut 
     }
 }
 
+/// Reports the patches of an `EnvoyFilter` that add a filter behind the plugins, or change an
+/// inbound route of a sidecar.
 fn check_patches(filter: Extension<'_>, is_sidecar: bool, report: &mut Report) {
     let context = if is_sidecar {
         Context::SidecarInbound
@@ -108,6 +112,7 @@ fn check_patches(filter: Extension<'_>, is_sidecar: bool, report: &mut Report) {
     }
 }
 
+/// Whether a patch is known to insert its filter behind all of Istio's plugins.
 fn is_behind_plugins(patch: ConfigPatch<'_>) -> bool {
     match (patch.operation(), patch.anchor()) {
         (Some(Operation::Add), _) => !matches!(patch.filter_class(), Some("AUTHN" | "AUTHZ")),
@@ -132,13 +137,16 @@ fn report_skipped(extension: Extension<'_>, at: Location<'_>, remedy: &str, repo
     );
 }
 
-/// A sidecar takes no other of these settings for its own service.
+/// Reports `useClientProtocol`. Of the settings that need the client's connection, it is the only
+/// one that a sidecar applies to its own service.
 fn check_inbound_protocol(resource: Resource<'_>, report: &mut Report) {
     let mut needs = resource.client_needs();
     needs.retain(|(name, _)| name == "useClientProtocol");
     report_needs(resource, needs, report);
 }
 
+/// Reports the Services of the filter's pods that would be called with the execution listener's
+/// protocol in place of the client's.
 fn check_ports<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Report) {
     let selects_proxies = |service: &Service<'m>| {
         let selector = service.pod_selector();

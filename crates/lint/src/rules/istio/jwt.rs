@@ -8,6 +8,8 @@ use crate::model::kubernetes::Index;
 use crate::report::Report;
 use crate::rules::mesh::jwt::{CODE, REFUSED, keys};
 
+/// Reports a `metadata_key` other than Istio's `payload`, and proxies that none of the
+/// `RequestAuthentication`s applies to.
 pub fn check(
     index: &Index<'_>,
     proxies: &Proxies<'_, '_>,

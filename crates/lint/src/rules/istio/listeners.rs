@@ -14,7 +14,8 @@ use crate::rules::mesh::targets::UNPROTECTED;
 
 const CODE: Code = Code::NotInserted;
 
-/// Istio counts the listeners of a gateway as CLIENT, and those of a waypoint as SERVER.
+/// Reports a `type`, `mode`, port or `context` with which Istio never inserts the module. Istio
+/// counts the listeners of a gateway as CLIENT, and those of a waypoint as SERVER.
 pub fn check(instance: &Filter, proxies: &Proxies<'_, '_>, report: &mut Report) {
     const ADVICE: &str = "remove match: only a sidecar needs mode: SERVER";
 
@@ -60,7 +61,7 @@ fn never_inserted(proxy: &str, counted: &str, mode: &str) -> String {
     )
 }
 
-/// The `context` of an `EnvoyFilter`'s patches must be that of its proxies.
+/// Reports an `EnvoyFilter` whose HTTP filter patches all have a `context` that its proxies lack.
 fn check_context(proxies: &Proxies<'_, '_>, report: &mut Report) {
     let (proxy, wanted, wrong_contexts): (_, _, &[Context]) = match proxies.kind {
         Proxy::Gateway => (
@@ -102,7 +103,8 @@ fn check_context(proxies: &Proxies<'_, '_>, report: &mut Report) {
     }
 }
 
-/// Needs no index, because no proxy has a listener of this context.
+/// Reports the patches with `context: WAYPOINT`. Istio applies them to no proxy, so this check
+/// needs no index.
 pub fn check_waypoint_context(manifest: &Manifest, report: &mut Report) {
     for resource in envoy_filters(manifest) {
         for patch in resource

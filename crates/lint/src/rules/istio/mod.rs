@@ -30,7 +30,7 @@ const DRAIN: drain::Texts = drain::Texts {
     setting: "terminationDrainDuration in the pods' annotation proxy.istio.io/config",
 };
 
-/// For each filter and reader, also one whose configuration has errors.
+/// Checks that each filter and reader matches a listener, even if its configuration has errors.
 pub fn check_instances(index: &Index<'_>, report: &mut Report) {
     for instance in index.manifest.filters.iter().chain(&index.manifest.readers) {
         if let Some(loader) = index.loader(instance)
@@ -41,6 +41,7 @@ pub fn check_instances(index: &Index<'_>, report: &mut Report) {
     }
 }
 
+/// Runs the checks for a filter with a valid configuration that an Istio resource loads.
 pub fn check_filter<'m>(
     index: &Index<'m>,
     resource: Extension<'m>,

@@ -7,6 +7,7 @@ use crate::report::Report;
 pub const NEVER: &str = "its requests never meet the filter";
 const OPAQUE: [&str; 3] = ["tcp", "tls", "https"];
 
+/// Reports an error if every port of the `services` is declared as TCP or TLS.
 pub fn check(services: &[Service<'_>], report: &mut Report) {
     let Some(service) = services.first() else {
         return;

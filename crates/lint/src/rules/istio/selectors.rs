@@ -10,6 +10,7 @@ use crate::rules::mesh::targets::{UNPROTECTED, report_namespace};
 
 const CODE: Code = Code::NotInserted;
 
+/// Reports a selector that is meant for a waypoint, or that matches no pod in its namespace.
 pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Report) {
     const TARGETS: &str =
         "replace the selector with targetRefs that name the waypoint's Gateway or its Services";
@@ -82,7 +83,8 @@ fn report_nearest_workload<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, rep
     }
 }
 
-/// Without the gateway's pods, the namespace of its `Gateway` stands for theirs.
+/// Reports a resource that is in another namespace than the gateways which `VirtualService`s name.
+/// The files lack the gateway's pods, so the namespace of its `Gateway` stands for theirs.
 fn check_gateways_namespace(index: &Index<'_>, proxies: &Proxies<'_, '_>, report: &mut Report) {
     let resource = proxies.resource;
     let filter_namespace = proxies.selection.namespace;

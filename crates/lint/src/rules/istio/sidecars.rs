@@ -10,7 +10,8 @@ use crate::rules::mesh::targets::UNPROTECTED;
 
 const CODE: Code = Code::NotInserted;
 
-/// A selector also matches pods that have no proxy.
+/// Reports the first selected workload that has no sidecar. If all have one, checks the ports of
+/// the Services.
 pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Report) {
     const ADVICE: &str =
         "give the pods a sidecar, narrow the selector, or name a waypoint's Services in targetRefs";
@@ -65,7 +66,7 @@ fn explain(missing: NoSidecar) -> (&'static str, Option<&'static str>) {
     }
 }
 
-/// A sidecar takes the protocol of a port from the Services of its pod.
+/// Checks the Services of the first selected workload, which decide the protocol of its ports.
 fn check_services<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Report) {
     if proxies.kind != Proxy::Sidecar {
         return;

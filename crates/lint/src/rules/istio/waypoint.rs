@@ -14,6 +14,7 @@ use crate::report::Report;
 
 const CODE: Code = Code::Bypassed;
 
+/// Checks each Service or Gateway that the `targetRefs` of a waypoint's filter name.
 pub fn check<'m>(
     index: &Index<'m>,
     proxies: &Proxies<'_, 'm>,
@@ -46,7 +47,8 @@ pub fn check<'m>(
     check_other_services(index, proxies, &services, report);
 }
 
-/// Returns the Gateway of the Service's waypoint.
+/// Reports what keeps a Service's requests from its waypoint. Returns that waypoint's Gateway, if
+/// the files have it.
 fn check_service<'m>(
     index: &Index<'m>,
     service: Service<'m>,
@@ -91,6 +93,7 @@ fn check_service<'m>(
     gateway
 }
 
+/// Reports a waypoint whose `waypoint-for` label has one of the `wrong` values.
 fn check_traffic<'m>(index: &Index<'m>, gateway: Gateway<'m>, wrong: &[&str], report: &mut Report) {
     if let Some(traffic) = gateway
         .waypoint_traffic(index)
@@ -108,7 +111,8 @@ fn check_traffic<'m>(index: &Index<'m>, gateway: Gateway<'m>, wrong: &[&str], re
     }
 }
 
-/// A plugin attaches to the Service that the client called, not to the pods behind it.
+/// Warns of a Service that is no target, and selects the same pods as one that is. A plugin
+/// attaches to the Service that the client called, not to the pods behind it.
 fn check_other_services(
     index: &Index<'_>,
     proxies: &Proxies<'_, '_>,
@@ -155,6 +159,7 @@ fn check_other_services(
     }
 }
 
+/// Warns if nothing in the files gives the waypoint a cluster for the store.
 fn check_cluster(
     index: &Index<'_>,
     gateway: Gateway<'_>,

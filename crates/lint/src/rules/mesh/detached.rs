@@ -10,6 +10,7 @@ use crate::report::Report;
 
 pub const INLINE: &str = "or let the rule run inline";
 
+/// Reports what a route of a `VirtualService` and its destinations need of the client's connection.
 pub fn check_virtual_route(
     index: &Index<'_>,
     service: VirtualService<'_>,
@@ -22,6 +23,7 @@ pub fn check_virtual_route(
     }
 }
 
+/// Reports what a route's rule and the resources that it names need of the client's connection.
 pub fn check_rule<'m>(
     index: &Index<'m>,
     route: Route<'m>,
@@ -50,6 +52,7 @@ fn check_backend(index: &Index<'_>, host: &str, namespace: &str, report: &mut Re
     }
 }
 
+/// Reports each of `needs`: the settings of a resource that don't work in an execution listener.
 pub fn report_needs(resource: Resource<'_>, needs: Vec<(String, Span)>, report: &mut Report) {
     for (name, span) in needs {
         report.error(

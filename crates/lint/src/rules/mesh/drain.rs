@@ -18,7 +18,8 @@ pub struct Texts {
     pub setting: &'static str,
 }
 
-/// `longest` is the longest timeout of the filter's routes.
+/// Warns if a rollout can cut off a request whose rule then lets the retry run again. `drain` is
+/// the drain time that the files set, and `longest` the longest timeout of the filter's routes.
 pub fn check(
     drain: Option<Duration>,
     longest: Duration,
@@ -28,7 +29,8 @@ pub fn check(
     report: &mut Report,
 ) {
     let mut rules = config.rules.iter().enumerate();
-    // A webhook's rule runs again after every unknown outcome, and `retain` would lose its event.
+    // Rules with `on_unknown: release`, as for webhooks, are meant to run again after an unknown
+    // outcome. `retain` would lose their events.
     let Some((index, rule)) = rules.find(|(_, rule)| {
         rule.mode != Mode::Off
             && rule.on_abandoned != OnAbandoned::Retain

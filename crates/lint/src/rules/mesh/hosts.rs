@@ -9,6 +9,8 @@ use crate::report::Report;
 
 pub const CODE: Code = Code::RuleHosts;
 
+/// Reports each rule that a client can evade with another `Host` header: any host if
+/// `accepts_any_host`, or else the same host with another port.
 pub fn check(filter: &Filter, config: &Config, accepts_any_host: bool, report: &mut Report) {
     let for_all: Vec<&Rule> = config
         .active_rules()
@@ -60,7 +62,8 @@ fn host_only_with_port(hosts: &[HostPattern]) -> Option<&str> {
     })
 }
 
-/// Whether a route takes requests of a rule, and also the same with a host of its wildcard that no rule has.
+/// Whether a route's `wildcard` host is wider than the hosts of a rule whose requests it takes,
+/// with no other rule to cover the rest.
 pub fn is_wider(
     config: &Config,
     rules: &RuleSet<'_>,
@@ -85,6 +88,7 @@ fn has_all_hosts(rule: &Rule) -> bool {
     rule.matcher.hosts.is_empty() || rule.matcher.hosts.contains(&HostPattern::Any)
 }
 
+/// Whether `wide` is known to match all methods and paths of `narrow`.
 fn covers_paths(wide: &Rule, narrow: &Rule) -> bool {
     let has_methods = narrow
         .matcher

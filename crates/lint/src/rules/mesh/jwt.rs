@@ -11,7 +11,7 @@ use crate::rules::envoy::order::metadata_keys;
 pub const CODE: Code = Code::ScopeJwt;
 pub const REFUSED: &str = "every covered request is refused with 400";
 
-/// Each `metadata_key` of the scopes, and its first place.
+/// Maps each `metadata_key` in the scopes of active rules to the location of its first use.
 pub fn keys<'c>(filter: &'c Filter, config: &'c Config) -> BTreeMap<&'c str, (&'c str, Span)> {
     let mut found = BTreeMap::new();
 

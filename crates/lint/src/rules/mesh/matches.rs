@@ -48,7 +48,8 @@ impl<'m> From<RuleMatch<'m>> for RouteMatch<'m> {
     }
 }
 
-/// The requests of each condition. A route without conditions takes every request of its hosts.
+/// Turns each condition of a route into the set of requests that it takes on `hosts`. A route
+/// without conditions takes every request of its hosts.
 pub fn matches<'m>(
     conditions: impl Iterator<Item: Into<RouteMatch<'m>>>,
     hosts: &[&'m str],

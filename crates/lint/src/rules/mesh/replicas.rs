@@ -17,6 +17,7 @@ pub struct SeveralPods {
 }
 
 impl SeveralPods {
+    /// Finds the most certain reason why one of the `workloads` has several pods.
     pub fn from_workloads<'m>(index: &Index<'m>, workloads: &[&Workload<'m>]) -> Option<Self> {
         let scalers: ById<'m, Autoscaler<'m>> = index
             .all::<Autoscaler>()
@@ -93,6 +94,7 @@ fn above_one(count: Option<u64>) -> Option<u64> {
     count.filter(|count| *count > 1)
 }
 
+/// Reports a filter that uses the embedded store on a proxy with several pods.
 pub fn check(several: Option<SeveralPods>, filter: &Filter, config: &Config, report: &mut Report) {
     let is_embedded = matches!(config.store, StoreConfig::SharedData(_))
         && config.active_rules().next().is_some();

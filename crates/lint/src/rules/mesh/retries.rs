@@ -50,7 +50,7 @@ impl Fault {
     }
 }
 
-/// Checks an entry of `http`.
+/// Finds the unsafe retries and the mirrors in an entry of a `VirtualService`'s `http`.
 pub fn virtual_route_faults(route: VirtualRoute<'_>, path: &str) -> Vec<Fault> {
     let mut faults = Vec::from_iter(virtual_route_retries(route, path));
     faults.extend(route.mirror_spans().map(|span| Fault::mirror(path, span)));
@@ -80,7 +80,7 @@ fn virtual_route_retries(route: VirtualRoute<'_>, path: &str) -> Option<Fault> {
     Some(Fault::error(at, message, ADVICE))
 }
 
-/// Checks a rule of an `HTTPRoute`.
+/// Finds the retries and the mirror in a rule of an `HTTPRoute`.
 pub fn http_rule_faults(rule: RouteRule<'_>, path: &str) -> Vec<Fault> {
     const ADVICE: &str = "remove retry, which can't be limited to connect-failure and refused-stream: a BackendTrafficPolicy or a VirtualService can";
 
@@ -99,6 +99,7 @@ pub fn http_rule_faults(rule: RouteRule<'_>, path: &str) -> Vec<Fault> {
     faults
 }
 
+/// Finds the retry settings of a policy that may resend an executed request.
 pub fn traffic_policy_faults(policy: BackendTrafficPolicy<'_>) -> Vec<Fault> {
     let Some(retry) = policy.retry() else {
         return Vec::new();

@@ -23,6 +23,7 @@ use crate::rules::grpc::refused;
 const SHADOWED: &str =
     "another route takes the rules' paths, and this one only gets other spellings or longer names";
 
+/// The state of one pass over the routes of a mesh.
 struct Walk<'a, 'm> {
     index: &'a Index<'m>,
     reach: &'a Reach<'a, 'm>,
@@ -30,15 +31,16 @@ struct Walk<'a, 'm> {
     rules: RuleSet<'a>,
     /// The rules whose requests take the routes in an execution listener of the mesh's proxies.
     detached: RuleSet<'a>,
-    /// How the paths of all rules begin.
+    /// The prefix that the paths of all active rules share.
     beginning: &'a str,
-    /// Whether a segment ends there in all of them.
+    /// Whether a path segment ends after that prefix in every rule.
     ends_segment: bool,
-    /// `None` until a route takes covered requests.
-    longest: Option<Duration>,
+    /// The longest timeout of a route that takes covered requests. `None` until there is such a
+    /// route.
+    longest_timeout: Option<Duration>,
     /// Whether a rule is only for some hosts.
     has_hosts: bool,
-    /// The hosts of a route that takes covered requests are known.
+    /// Whether the walk has met a route that takes covered requests and names its hosts.
     has_seen_hosts: bool,
 }
 
@@ -102,32 +104,33 @@ pub fn check<'m>(
         }),
         beginning,
         ends_segment,
-        longest: None,
+        longest_timeout: None,
         has_hosts,
         has_seen_hosts: false,
     };
 
-    walk.virtual_services(report);
+    walk.check_virtual_services(report);
     for route in index.all::<HttpRoute>() {
-        walk.http_route(*route, report);
+        walk.check_http_route(*route, report);
     }
     let refusing = LazyCell::new(|| refused::rules(config));
     for route in index.all::<GrpcRoute>() {
-        walk.grpc_route(*route, &refusing, report);
+        walk.check_grpc_route(*route, &refusing, report);
     }
-    walk.traffic_policies(report);
+    walk.check_traffic_policies(report);
 
     if has_hosts && !walk.has_seen_hosts {
         report.unchecked(HOSTS);
     }
-    if walk.longest.is_none() {
+    if walk.longest_timeout.is_none() {
         report.unchecked("the retries of the filter's own routes");
     }
-    walk.longest.unwrap_or_default()
+    walk.longest_timeout.unwrap_or_default()
 }
 
 impl<'m> Walk<'_, 'm> {
-    fn virtual_services(&mut self, report: &mut Report) {
+    /// Checks each `VirtualService`, once for every one that delegates to it, or else on its own.
+    fn check_virtual_services(&mut self, report: &mut Report) {
         let index = self.index;
         let roots_by_delegate: ById<'m, VirtualService<'m>> = index
             .all::<VirtualService>()
@@ -141,13 +144,15 @@ impl<'m> Walk<'_, 'm> {
             }
 
             for root in roots {
-                self.virtual_service(service, root, report);
+                self.check_virtual_service(service, root, report);
             }
         }
     }
 
-    /// `root` has the hosts and gateways: the resource itself, or one that delegates to it. The first route that matches wins.
-    fn virtual_service(
+    /// Checks the routes of a `VirtualService` that take covered requests. `root` has the hosts and
+    /// gateways: the resource itself, or one that delegates to it. The first route that matches
+    /// wins, so one that takes all paths of the rules shadows those after it.
+    fn check_virtual_service(
         &mut self,
         service: VirtualService<'m>,
         root: VirtualService<'m>,
@@ -187,12 +192,15 @@ impl<'m> Walk<'_, 'm> {
             }
 
             let are_path_only = route.conditions().map(VirtualMatch::is_path_only);
-            is_shadowed |= self.longest_cover(are_path_only, &matches).is_some();
+            is_shadowed |= self
+                .longest_covering_prefix_len(are_path_only, &matches)
+                .is_some();
         }
     }
 
-    /// The longest prefix wins.
-    fn http_route(&mut self, route: Route<'m>, report: &mut Report) {
+    /// Checks the rules of an `HTTPRoute` that take covered requests. The longest prefix wins, so
+    /// one that takes all paths of the filter's rules shadows the shorter ones.
+    fn check_http_route(&mut self, route: Route<'m>, report: &mut Report) {
         let hosts = self.hostnames(route);
         let list = HostList::from_route(route);
         let rules: Vec<_> = route
@@ -200,7 +208,10 @@ impl<'m> Walk<'_, 'm> {
             .map(|rule| (rule, matches(rule.conditions(), &hosts)))
             .collect();
         let covers = rules.iter().filter_map(|(rule, matches)| {
-            self.longest_cover(rule.conditions().map(RuleMatch::is_path_only), matches)
+            self.longest_covering_prefix_len(
+                rule.conditions().map(RuleMatch::is_path_only),
+                matches,
+            )
         });
         let cover = covers.max();
 
@@ -234,7 +245,9 @@ impl<'m> Walk<'_, 'm> {
         }
     }
 
-    fn grpc_route(&mut self, route: Route<'m>, refusing: &RuleSet<'_>, report: &mut Report) {
+    /// Checks the hosts and backends of a `GRPCRoute`, and warns if a rule of `refusing` gets its
+    /// calls.
+    fn check_grpc_route(&mut self, route: Route<'m>, refusing: &RuleSet<'_>, report: &mut Report) {
         let hosts = self.hostnames(route);
         let list = HostList::from_route(route);
 
@@ -280,7 +293,8 @@ impl<'m> Walk<'_, 'm> {
         }
     }
 
-    fn traffic_policies(&self, report: &mut Report) {
+    /// Checks the retries of each `BackendTrafficPolicy` that may apply to covered requests.
+    fn check_traffic_policies(&self, report: &mut Report) {
         if matches!(self.reach, Reach::Istio(_)) {
             return;
         }
@@ -306,7 +320,8 @@ impl<'m> Walk<'_, 'm> {
         }
     }
 
-    /// An uncertain match counts, because the client chooses the spelling of its path.
+    /// Whether a route with these matches may take detached requests. An uncertain match counts,
+    /// because the client chooses the spelling of its path.
     fn may_detach(&self, matches: &[RouteMatch<'_>]) -> bool {
         overlap(&self.detached, matches) != Overlap::No
     }
@@ -319,8 +334,9 @@ impl<'m> Walk<'_, 'm> {
         }
     }
 
-    /// The length of the longest prefix, without further conditions, that has the paths of all rules.
-    fn longest_cover(
+    /// Finds the longest prefix among `matches` that takes the paths of all rules and has no other
+    /// condition, and returns its length.
+    fn longest_covering_prefix_len(
         &self,
         are_path_only: impl Iterator<Item = bool>,
         matches: &[RouteMatch<'_>],
@@ -329,14 +345,14 @@ impl<'m> Walk<'_, 'm> {
             .zip(matches)
             .filter(|(is_path_only, _)| *is_path_only);
         plain
-            .filter(|(_, route_match)| self.is_cover(route_match))
+            .filter(|(_, route_match)| self.covers_all_rule_paths(route_match))
             .filter_map(|(_, route_match)| prefix(route_match))
             .map(str::len)
             .max()
     }
 
     /// Whether a route's prefix has the paths of all rules.
-    fn is_cover(&self, route: &RouteMatch<'_>) -> bool {
+    fn covers_all_rule_paths(&self, route: &RouteMatch<'_>) -> bool {
         let RoutePath::Segments(path) = route.path else {
             return prefix(route).is_some_and(|prefix| self.beginning.starts_with(prefix));
         };
@@ -356,11 +372,11 @@ impl<'m> Walk<'_, 'm> {
         timeout: Option<Duration>,
         report: &mut Report,
     ) {
-        self.longest = self.longest.max(Some(timeout.unwrap_or_default()));
+        self.longest_timeout = self.longest_timeout.max(Some(timeout.unwrap_or_default()));
         self.check_hosts(list, matches, report);
     }
 
-    /// Looks for a host by which a client can leave the rules.
+    /// Warns of the first host of a covered route that the rules' `hosts` lack.
     fn check_hosts(
         &mut self,
         list: &HostList<'_>,
@@ -418,6 +434,8 @@ impl<'m> Walk<'_, 'm> {
     }
 }
 
+/// Reports the faults of a route. Errors become warnings if the overlap is uncertain or another
+/// route shadows this one, and a shadowed route's warnings are dropped.
 fn report_faults(faults: Vec<Fault>, overlap: &Overlap, is_shadowed: bool, report: &mut Report) {
     let uncertainty = match overlap {
         Overlap::No => return,

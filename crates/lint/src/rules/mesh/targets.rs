@@ -7,7 +7,8 @@ use crate::spelling::did_you_mean;
 
 pub const UNPROTECTED: &str = "requests run unprotected";
 
-/// A policy or a plugin attaches only to a target in its own namespace.
+/// Reports a target that is missing from the files, or is in another namespace. A policy or a
+/// plugin attaches only to a target in its own namespace.
 pub fn check_target<'m>(
     index: &Index<'m>,
     resource: Resource<'m>,

@@ -5,7 +5,9 @@ use crate::model::gateway::{Gateway, GatewayClass, GrpcRoute, HttpRoute};
 use crate::model::kubernetes::{Index, Kind, KnownFields, Resource, Service};
 use crate::report::Report;
 
-/// `domain` is in the name of the control plane's controller, and `parameters` is the kind of settings that the checks follow.
+/// Lists as unchecked the unknown fields, foreign controllers and parameters, and unusual route
+/// parents in the files. `domain` is in the name of the control plane's controller, and
+/// `parameters` is the kind of settings that the checks follow.
 pub fn note_all(
     index: &Index<'_>,
     known: &[KnownFields],
@@ -52,7 +54,8 @@ pub fn note_fields(resource: Resource<'_>, known: &[KnownFields], report: &mut R
     }
 }
 
-/// Other projects have kinds of the same names.
+/// Lists a resource as unchecked if its `apiVersion` is outside `domain`, since other projects have
+/// kinds of the same names.
 pub fn note_api(resource: Resource<'_>, domain: &str, report: &mut Report) {
     if resource
         .api_version()

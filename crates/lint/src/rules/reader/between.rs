@@ -14,7 +14,7 @@ pub struct Between {
     pub span: Span,
 }
 
-/// From the worst to the best.
+/// What a filter between the two does to a request, ordered from the worst to the best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
     ChangesBody,
@@ -100,6 +100,7 @@ const EFFECTS: [(Effect, &[&str]); 4] = [
 const ISTIO_FILTERS: [&str; 3] = ["istio.metadata_exchange", "istio.stats", "istio.alpn"];
 
 impl Between {
+    /// Classifies an entry of a filter chain by what it does to a request.
     pub fn from_entry(entry: HttpFilter<'_>, path: &str) -> Self {
         let filter = entry.without_matcher();
         let name = filter.name().unwrap_or("a filter");
@@ -127,7 +128,7 @@ impl Between {
         }
     }
 
-    /// Another plugin of a mesh.
+    /// Describes another plugin of a mesh, whose effect is unknown.
     pub fn plugin(name: &str, path: &str, span: Span) -> Self {
         Self {
             kind: format!("the plugin {name}"),
@@ -137,6 +138,7 @@ impl Between {
         }
     }
 
+    /// Reports this filter, unless it is harmless.
     pub fn report(&self, report: &mut Report) {
         const CODE: Code = Code::ReaderBetween;
         const ADVICE: &str = "put it in front of the reader";

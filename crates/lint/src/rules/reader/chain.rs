@@ -10,7 +10,8 @@ use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table;
 use crate::rules::envoy::matcher;
 
-/// Returns `None` if the reader is not in the chain.
+/// Works out where a reader is relative to the filter in one chain, and whether it gets all of the
+/// filter's requests. `None` if the reader is not in that chain.
 pub fn position(
     manifest: &Manifest,
     reader: &Filter,

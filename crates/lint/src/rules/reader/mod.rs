@@ -28,6 +28,7 @@ struct Need<'m> {
     positions: Vec<(usize, ReaderPosition)>,
 }
 
+/// Reports each filter whose reader is missing or misplaced, and each reader that no filter uses.
 pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Report) {
     let needs = find_needs(manifest, loaded);
     let positions = needs.iter().flat_map(|need| &need.positions);
@@ -64,9 +65,10 @@ pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Rep
 }
 
 impl Need<'_> {
-    /// The reader that is meant for the filter. `serving` has the readers that are in front of any filter.
+    /// Picks the best placed reader as the one that is meant for the filter. `serving` has the
+    /// indexes of the readers that are in front of any filter.
     fn intended_reader(&self, serving: &BTreeSet<usize>) -> Option<&(usize, ReaderPosition)> {
-        // The resource of another filter's reader is not a misconfigured one for this filter.
+        // A reader that serves another filter is not a misconfigured reader of this one.
         let serves_other_filter = |index: &usize, position: &ReaderPosition| {
             self.place.is_none()
                 && serving.contains(index)
@@ -80,6 +82,7 @@ impl Need<'_> {
     }
 }
 
+/// Lists each place of each filter that uses a reader, with the positions of all readers to it.
 fn find_needs<'m>(manifest: &Manifest, loaded: &[(&'m Filter, Config)]) -> Vec<Need<'m>> {
     let mut needs = Vec::new();
 
@@ -126,7 +129,8 @@ fn uses_reader(filter: &Filter, config: &Config) -> bool {
     config.body_from == BodyFrom::Reader && filter.host != Host::None && !filter.is_native
 }
 
-/// Returns `None` if the two have nothing to do with each other.
+/// Works out where a reader is relative to a filter, from their chain or else from the resources
+/// that load them. `None` if the filter is in a chain that lacks the reader.
 fn position(
     manifest: &Manifest,
     reader: &Filter,
@@ -164,6 +168,8 @@ fn position(
     })
 }
 
+/// Reports what is wrong with a reader's position, and the harmful filters between it and the
+/// filter.
 fn report_position(reader: &Filter, position: &ReaderPosition, report: &mut Report) {
     let path = reader.path.as_str();
     match position {
@@ -207,6 +213,7 @@ fn report_position(reader: &Filter, position: &ReaderPosition, report: &mut Repo
     }
 }
 
+/// Reports a filter without a reader: as a warning if the files may not show it, else as an error.
 fn report_missing(manifest: &Manifest, need: &Need<'_>, report: &mut Report) {
     const CODE: Code = Code::ReaderMissing;
     const ADVICE: &str = "load the module once more right in front of the filter, with the configuration {\"role\": \"body_reader\"}";

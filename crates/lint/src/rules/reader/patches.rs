@@ -32,6 +32,8 @@ impl Patch<'_> {
     }
 }
 
+/// Works out where the reader ends up relative to the filter, by applying the patches as Istio
+/// does.
 pub fn position(manifest: &Manifest, reader: &Filter, filter: &Filter) -> ReaderPosition {
     let patches = patches(manifest);
     let find = |instance| patches.iter().find(|patch| patch.inserts(instance));
@@ -55,6 +57,7 @@ pub fn position(manifest: &Manifest, reader: &Filter, filter: &Filter) -> Reader
         return ReaderPosition::Undefined(span, ADVICE);
     }
 
+    // The patch that is anchored at a filter of Istio, and not at the other patch's filter.
     let first = if reader_patch.anchor == filter_patch.name() {
         filter_patch
     } else if filter_patch.anchor == reader_patch.name()
@@ -130,7 +133,8 @@ fn patches(manifest: &Manifest) -> Vec<Patch<'_>> {
     found
 }
 
-/// The order of the filters that the patches insert around one filter of Istio.
+/// Applies the patches to a chain that has only `istio_filter`, and returns them in the order of
+/// their filters. A patch whose anchor is not in the chain yet is left out.
 fn apply<'p, 'm>(
     patches: impl Iterator<Item = &'p Patch<'m>>,
     istio_filter: Option<&str>,

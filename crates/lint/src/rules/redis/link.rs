@@ -14,6 +14,8 @@ use crate::spelling::did_you_mean;
 const SEE: &str =
     "compare with envoy/redis.yaml, or print its parts with `idempotency envoy-snippet`";
 
+/// Follows `store.redis.cluster` of a Wasm filter to Redis, and reports the parts that are missing
+/// or wrong. The store service has checks of its own.
 pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: &mut Report) {
     if filter.host == Host::None || filter.is_native || redis.service.is_some() {
         return;
@@ -44,7 +46,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
                 Host::Istio | Host::EnvoyGateway => names::USE_SERVICE,
                 Host::None | Host::Envoy => SEE,
             };
-            no_cluster(manifest, redis, at, advice, report);
+            report_missing_cluster(manifest, redis, at, advice, report);
         }
         return;
     };
@@ -141,7 +143,8 @@ fn check_internal_link(
     check_proxy(manifest, listener.path(), proxy, redis, report);
 }
 
-pub fn no_cluster(
+/// Reports that `store.redis.cluster` names no cluster in the files.
+pub fn report_missing_cluster(
     manifest: &Manifest,
     redis: &RedisConfig,
     at: (&str, Span),
@@ -262,6 +265,7 @@ fn check_transport(cluster: Cluster<'_>, report: &mut Report) {
     }
 }
 
+/// Warns of each endpoint that is an abstract Unix socket, which has no permissions.
 fn check_sockets(cluster: Cluster<'_>, report: &mut Report) {
     let sockets = cluster.endpoints().filter_map(Address::pipe_path);
     for (_, span) in sockets.filter(|(name, _)| name.starts_with('@')) {
@@ -274,7 +278,7 @@ fn check_sockets(cluster: Cluster<'_>, report: &mut Report) {
     }
 }
 
-/// The link must stay up while requests drain.
+/// Warns of an inbound Redis listener. A drain closes it while running requests still need it.
 fn check_direction(listener: Listener<'_>, report: &mut Report) {
     let is_inbound = listener.is_inbound();
     if !is_inbound.value {
@@ -289,7 +293,7 @@ fn check_direction(listener: Listener<'_>, report: &mut Report) {
     );
 }
 
-/// An internal listener needs its bootstrap extension.
+/// Reports that the bootstrap extension for internal listeners is missing, if it is.
 pub fn check_extension(manifest: &Manifest, at: (&str, Span), report: &mut Report) {
     if manifest.has_internal_listener_extension {
         return;
@@ -308,6 +312,7 @@ pub fn check_extension(manifest: &Manifest, at: (&str, Span), report: &mut Repor
     );
 }
 
+/// Checks the `op_timeout`, the upstream cluster and the failover settings of `redis_proxy`.
 fn check_proxy(
     manifest: &Manifest,
     path: &str,
@@ -358,7 +363,9 @@ fn check_proxy(
     }
 }
 
-/// The filter ends a connection with a short command, which the proxy must hold back beyond `op_timeout`, and scripts not at all.
+/// Warns of flush settings that keep `redis_proxy` with the former primary after a failover. The
+/// filter ends a connection by sending a short command, which the proxy must buffer for longer than
+/// `op_timeout`. Scripts are longer, and must be flushed at once.
 fn check_failover(path: &str, proxy: RedisProxy<'_>, report: &mut Report) {
     let size = proxy.flush_bytes();
     let time = proxy.flush_seconds();

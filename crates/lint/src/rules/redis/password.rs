@@ -6,6 +6,7 @@ use crate::codes::Code;
 use crate::model::envoy::{Cluster, DataSource};
 use crate::report::Report;
 
+/// Reports Redis credentials that begin with a byte order mark or end with a newline.
 pub fn check(set: &Set, group: &Group, report: &mut Report) {
     for cluster in Cluster::all(&group.manifest) {
         let Some(file) = set.files.get(group.holder(cluster.path(), Span::NONE)) else {
@@ -42,7 +43,8 @@ pub fn check(set: &Set, group: &Group, report: &mut Report) {
     }
 }
 
-/// The bytes of a `DataSource`. A file that can't be read here is often one of a container.
+/// Reads the bytes of a `DataSource`. `None` if its file can't be read here, which is no fault: the
+/// path is often that of a container.
 fn content(file: &File, source: DataSource<'_>) -> Option<Vec<u8>> {
     if let Some(path) = source.filename() {
         return limits::read(&file.beside(path)?).ok();

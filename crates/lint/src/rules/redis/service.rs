@@ -15,6 +15,7 @@ use crate::rules::mesh::names as mesh;
 const HTTP2: Code = Code::StoreServiceHttp2;
 const SEE: &str = "name an HTTP/2 cluster that leads to `idempotency serve-store`: see docs/deploy/store-service.md";
 
+/// Checks the token of the store service, and that its cluster exists and speaks HTTP/2.
 pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: &mut Report) {
     let Some(service) = &redis.service else {
         return;
@@ -48,11 +49,12 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
         None if mesh::check_cluster(manifest, filter, redis, at, report) => {
             check_port(manifest, name, report)
         }
-        None => link::no_cluster(manifest, redis, at, SEE, report),
+        None => link::report_missing_cluster(manifest, redis, at, SEE, report),
     }
 }
 
-/// A mesh takes the protocol of a cluster from the port of its Service.
+/// Checks that the Service behind a mesh's `cluster` has the port, and marks it as HTTP/2. A mesh
+/// takes the protocol of a cluster from that port.
 fn check_port(manifest: &Manifest, cluster: &str, report: &mut Report) {
     let outbound = parse_outbound_cluster(cluster);
     let in_istio = outbound.and_then(|(port, host)| Some((host.split('.').next()?, port)));
@@ -105,7 +107,8 @@ fn check_port(manifest: &Manifest, cluster: &str, report: &mut Report) {
     }
 }
 
-/// Whoever may read a resource, or the configuration of one of its proxies, could change every record.
+/// Reports a token whose value is written in a resource other than a Secret. Whoever may read the
+/// resource, or the configuration of one of its proxies, could change every record.
 fn check_token(manifest: &Manifest, filter: &Filter, service: &ServiceConfig, report: &mut Report) {
     let Some(name) = service.token_env.as_deref() else {
         return;
