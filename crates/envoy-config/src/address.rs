@@ -91,7 +91,8 @@ impl Address {
         })
     }
 
-    /// `None` if `host` is neither a name nor an IP address.
+    /// Creates an address without credentials; `None` if `host` is neither a name nor an IP
+    /// address.
     pub fn new(protocol: Protocol, is_tls: bool, host: &str, port: u16) -> Option<Self> {
         Some(Self {
             protocol,
@@ -166,6 +167,7 @@ impl fmt::Display for Address {
     }
 }
 
+/// Checks that the text is a host name or an IP address, and returns it without IPv6 brackets.
 fn parse_host(text: &str) -> Option<String> {
     let host = text.trim_matches(['[', ']']);
     let is_name = !host.is_empty()

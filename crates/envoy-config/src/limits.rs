@@ -40,7 +40,8 @@ pub fn http2_window(config: &Config) -> Option<u64> {
     (config.protects_grpc() && buffer > DEFAULT_HTTP2_WINDOW).then(|| buffer.min(MAX_HTTP2_WINDOW))
 }
 
-/// The route times out just before the filter would, and so tells it how the execution ended.
+/// Returns the route's timeout for an `execute_timeout`: 10% less, but at most 100 ms less. The
+/// route then times out before the filter does, and so tells it how the execution ended.
 pub fn route_timeout(execute_timeout: Duration) -> Duration {
     execute_timeout - (execute_timeout / 10).min(Duration::from_millis(100))
 }

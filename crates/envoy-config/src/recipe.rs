@@ -64,6 +64,7 @@ pub(crate) fn allowances(recipes: &[Recipe]) -> String {
     comments.join("\n")
 }
 
+/// Writes a YAML node as JSON, with the members in their written order.
 fn as_json(node: &Yaml<'_>) -> String {
     match node {
         Yaml::Mapping(members) => {

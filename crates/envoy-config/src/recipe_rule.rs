@@ -53,7 +53,8 @@ impl Setting {
 }
 
 impl RecipeRule {
-    /// `None` unless the recipe is one rule in block style, with a path.
+    /// Splits a recipe's YAML into its settings, each with its comments. Returns `None` unless the
+    /// recipe is one rule in block style, with a path.
     pub fn parse(recipe: &'static Recipe) -> Option<Self> {
         let documents = MarkedYaml::load_from_str(recipe.yaml).ok()?;
         let [rule] = documents.first()?.data.as_sequence()?.as_slice() else {

@@ -45,6 +45,8 @@ struct Excerpt {
 }
 
 impl Entries<'_> {
+    /// Builds the entries in their order: the filter, and for Wasm the body reader in front and the
+    /// gRPC Lua filter behind, if the configuration needs them.
     pub fn filters(&self) -> Vec<HttpFilter> {
         let module = Scalar::quoted(self.module);
         let plugin = Plugin::new(self.json.trim());
@@ -86,7 +88,8 @@ impl Entries<'_> {
         HttpFilter::Skipping(Skipping::new(filter, prefixes))
     }
 
-    /// The execution listener, if a rule needs one. The names of several have their `number`, from the second on.
+    /// Builds the execution listener, if a rule needs one. `number` counts these listeners from 1,
+    /// and is appended to the names from the second on.
     pub fn execution(&self, routes: Routes, number: usize) -> Option<Execution> {
         self.config.rules_through_listener().next()?;
         let cluster = self.config.execute_cluster.as_ref()?;
@@ -110,7 +113,7 @@ impl Entries<'_> {
     }
 }
 
-/// The name with its number, from the second on.
+/// Appends `number` to the name, unless it is the first.
 fn numbered(name: &str, separator: char, number: usize) -> String {
     if number > 1 {
         format!("{name}{separator}{number}")
@@ -201,7 +204,8 @@ pub fn has_direct_rule(config: &Config) -> bool {
     config.active_rules().any(|rule| rule.is_direct)
 }
 
-/// All rules share one route, which must time out before the filter gives up on any of them.
+/// The shortest `execute_timeout` of the rules that use the execution listener. They share one
+/// route, which must time out before the filter gives up on any of them.
 pub fn shortest_execution(config: &Config) -> Option<Duration> {
     config
         .rules_through_listener()
@@ -209,6 +213,8 @@ pub fn shortest_execution(config: &Config) -> Option<Duration> {
         .min()
 }
 
+/// Chooses the route's timeout: just below the shortest `execute_timeout`, or else Envoy's default,
+/// raised to the longest `wait_timeout`.
 fn timeout(config: &Config) -> Timeout {
     if let Some(shortest) = shortest_execution(config) {
         return Timeout::BelowExecution(route_timeout(shortest).into());
@@ -232,7 +238,7 @@ pub fn longest_silence(config: &Config) -> Duration {
 
 /// An idle timeout that outlasts every execution, and a duplicate that still waits.
 pub fn idle_timeout(config: &Config) -> Seconds {
-    let for_executions = idle_seconds(longest_execution(config));
+    let for_executions = idle_seconds(longest_execution_seconds(config));
     let wait = longest_wait(config).as_secs();
 
     let seconds = if wait >= for_executions {
@@ -243,17 +249,18 @@ pub fn idle_timeout(config: &Config) -> Seconds {
     Duration::from_secs(seconds).into()
 }
 
-/// The idle timeout for requests that may be idle for so many seconds.
-fn idle_seconds(longest: u64) -> u64 {
-    longest.saturating_add(10).max(20)
+/// Returns an idle timeout 10 seconds above the longest silence, and at least 20 seconds.
+fn idle_seconds(silence_seconds: u64) -> u64 {
+    silence_seconds.saturating_add(10).max(20)
 }
 
 /// The longest `execute_timeout` in seconds, rounded up.
-fn longest_execution(config: &Config) -> u64 {
+fn longest_execution_seconds(config: &Config) -> u64 {
     let longest = config.longest_execute_timeout().unwrap_or_default();
     u64::try_from(longest.as_millis().div_ceil(1000)).unwrap_or(u64::MAX)
 }
 
+/// The longest `wait_timeout` of the rules that let duplicates wait; zero if there are none.
 fn longest_wait(config: &Config) -> Duration {
     let waiting = config
         .active_rules()

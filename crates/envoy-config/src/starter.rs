@@ -152,12 +152,14 @@ impl Display for Caller {
 }
 
 impl Starter<'_> {
-    /// A file with `run` has no earlier records whose fingerprints must stay.
+    /// Whether the fingerprint compares bodies by value, not byte by byte. It does with gRPC, and
+    /// in a file with `run`, which has no earlier records whose fingerprints must stay the same.
     fn compares_values(&self) -> bool {
         self.has_grpc || !self.head.run.is_empty()
     }
 
-    /// A file without the setting gets a warning when somebody raises `record_ttl`.
+    /// Whether the file raises `failed_ttl` to `record_ttl`. Left at a lower default, it would
+    /// cause a warning.
     fn raises_failed_ttl(&self) -> bool {
         self.record_ttl > FAILED_TTL
     }
@@ -170,14 +172,16 @@ impl Starter<'_> {
         self.timeouts.respond_timeout(self.execute_timeout())
     }
 
-    /// A retry waits as long as the first attempt's client.
+    /// Returns how long a duplicate waits: as long as the first attempt's client, within the
+    /// setting's range.
     fn wait_timeout(&self) -> Duration {
         self.respond_timeout()
             .unwrap_or(self.execute_timeout())
             .clamp(MIN_WAIT, MAX_WAIT)
     }
 
-    /// The name and the prefix of each rule.
+    /// Returns the name and the path prefix of each rule. A name that is taken gets the rule's
+    /// number.
     fn rules(&self) -> Vec<(Scalar, Option<Scalar>)> {
         if self.paths.is_empty() {
             return vec![(Scalar::plain("default"), None)];

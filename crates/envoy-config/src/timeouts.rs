@@ -28,7 +28,8 @@ impl Timeouts {
         outlasts_client.then_some(client)
     }
 
-    /// Adds a limit for the execution that is beyond the client's, unless one is given.
+    /// Lets an execution outlast its client: unless `execution` is given, it becomes twice the
+    /// client's limit, kept between `LATE_EXECUTION` and `MAX_EXECUTE_TIMEOUT`.
     #[must_use]
     pub fn with_late_answers(self) -> Self {
         let twice = self.client.unwrap_or(TIMEOUT).saturating_mul(2);

@@ -14,7 +14,9 @@ use crate::diagnostic::{Diagnostic, Error, found};
 pub const FILTERS: &str = "http_filters";
 const PAYLOAD: &str = "payload_in_metadata";
 
-/// The filter's position: as late as it can be, since any filter may authenticate, and those in front keep the client's connection.
+/// Chooses the filter's index in `http_filters`: as late as possible, since any filter may
+/// authenticate, and those in front still see the client's connection. Only transcoders stay behind
+/// it, and limits if all rules are inline.
 pub fn position(manager: ConnectionManager<'_>, config: &Config) -> Result<usize, Diagnostic> {
     let filters = manager.http_filters();
     let before_router = match filters.split_last() {
@@ -25,7 +27,8 @@ pub fn position(manager: ConnectionManager<'_>, config: &Config) -> Result<usize
         }
     };
 
-    // In an execution listener, a limit would count apart from that for the other requests.
+    // Filters behind this one are copied to the execution listener, where a rate or bandwidth limit
+    // would have a second, separate counter.
     let is_inline = config.longest_execute_timeout().is_none();
     let filters_behind = before_router
         .iter()
@@ -80,7 +83,9 @@ pub fn insert(
     Ok(())
 }
 
-/// Lets `jwt_authn` leave the claims where the scopes read them.
+/// Sets `payload_in_metadata` on each `jwt_authn` provider, so that the scopes find their claims.
+/// Refuses the file if the providers use another key already, or if there are several and a scope
+/// lacks the issuer.
 pub fn provide_claims(
     manager: ConnectionManager<'_>,
     config: &Config,

@@ -66,7 +66,8 @@ impl From<EditError> for Error {
     }
 }
 
-/// The part of the text for something that the checks have found.
+/// Unwraps the result of looking up, in the editable text, something that the manifest has at
+/// `span`. If it is missing, the error says that this line can't be edited.
 pub fn found<T>(part: Option<T>, span: Span) -> Result<T, EditError> {
     part.ok_or(EditError::Unfit(span.line))
 }

@@ -43,7 +43,9 @@ struct Copies {
 }
 
 impl Executions {
-    /// Returns the cluster for a manager that is still unchanged, if a rule needs one. The filter will be at `position`.
+    /// Finds or creates the execution listener for a manager, and returns the name of its cluster;
+    /// `None` if no rule needs one. The manager must still be unchanged, and will get the filter at
+    /// `position`.
     pub fn cluster_for(
         &mut self,
         manager: &mut Part,
@@ -69,6 +71,7 @@ impl Executions {
         Ok(Some(cluster))
     }
 
+    /// Renders each execution listener and the cluster that leads to it.
     pub fn into_parts(self) -> Result<ExecutionParts, EditError> {
         let mut parts = ExecutionParts::default();
 
@@ -84,6 +87,8 @@ impl Executions {
 }
 
 impl Copies {
+    /// Copies what an execution listener needs from a manager: the `COPIED_SETTINGS`, with the
+    /// routes adapted, and the filters from `position` on.
     fn from_manager(
         manager: &mut Part,
         position: usize,
@@ -133,6 +138,7 @@ fn render_listener(template: &Execution, mut copies: Copies) -> Result<Part, Edi
         }
     }
 
+    // The copied filters go behind the template's first filter.
     for (index, filter) in (1..).zip(copies.filters) {
         manager.insert(FILTERS, index, filter);
     }

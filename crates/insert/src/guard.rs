@@ -26,7 +26,8 @@ pub fn add(manager: &mut Part) -> Result<(), EditError> {
     Ok(())
 }
 
-/// Puts the guard in front of the router's own filters, if it has any.
+/// Inserts the guard at the front of the router's `upstream_http_filters`. An empty list also gets
+/// the codec, which must be its last filter.
 pub fn add_to_router(router: &mut Part) -> Result<(), EditError> {
     let unfit = EditError::Unfit(router.line().unwrap_or(1));
     if router.get("typed_config").is_none() {
@@ -54,7 +55,7 @@ pub fn add_to_router(router: &mut Part) -> Result<(), EditError> {
     Ok(())
 }
 
-/// Lets the guard pass the retries of this route's resets.
+/// Marks the route's metadata with `only_safe_resets`, so that the guard lets it retry resets.
 pub fn mark_only_safe_resets(route: &mut Part) -> Result<(), EditError> {
     let namespaces = field_or_empty(field_or_empty(route, "metadata")?, "filter_metadata")?;
     let settings = Part::parse(&format!("{{ {}: true }}", RetryGuard::ONLY_SAFE_RESETS))?;
@@ -63,6 +64,7 @@ pub fn mark_only_safe_resets(route: &mut Part) -> Result<(), EditError> {
     Ok(())
 }
 
+/// Returns a field of `parent`, and first adds it as an empty mapping if it is missing.
 fn field_or_empty<'p>(parent: &'p mut Part, name: &str) -> Result<&'p mut Part, EditError> {
     let unfit = EditError::Unfit(parent.line().unwrap_or(1));
     if parent.get(name).is_none() {

@@ -8,6 +8,8 @@ use idempotency_manifest::edit::Part;
 
 use crate::diagnostic::{Diagnostic, Error, found};
 
+/// Raises the listener's buffer, the HTTP/2 stream window and the idle timeout where they are too
+/// low, and records each change.
 pub fn raise(
     manager: ConnectionManager<'_>,
     config: &Config,

@@ -5,7 +5,8 @@ use idempotency_manifest::{Host, Manifest};
 
 use crate::diagnostic::{Diagnostic, Error};
 
-/// The managers of the wanted listeners. Each filter chain of a listener has its own manager.
+/// Selects the connection managers of the listeners named in `wanted`, or of the only HTTP listener
+/// if none is named. Each filter chain of a listener has its own manager.
 pub fn choose<'m>(
     manifest: &'m Manifest,
     wanted: &[String],
@@ -30,6 +31,7 @@ pub fn choose<'m>(
     Ok(managers)
 }
 
+/// Refuses a file that loads the module already.
 fn check_filter_is_absent(manifest: &Manifest) -> Result<(), Diagnostic> {
     let Some(filter) = manifest
         .instances()
@@ -80,6 +82,7 @@ pub fn is_in_bootstrap(path: &str) -> bool {
         .any(|start| path.starts_with(start))
 }
 
+/// Whether `name` is the listener's name, its address or its port.
 fn is_called(listener: Listener<'_>, name: &str) -> bool {
     listener.name() == name
         || address(listener)
@@ -91,6 +94,7 @@ fn describe_all(listeners: &[Listener<'_>]) -> String {
     descriptions.join(", ")
 }
 
+/// Names a listener for a message, by its name or else its port, with its line.
 fn describe(listener: Listener<'_>) -> String {
     let address = address(listener).unwrap_or_default();
     let port = address.rsplit(':').next().unwrap_or_default();

@@ -10,6 +10,8 @@ use crate::listeners::is_in_bootstrap;
 
 const EXTENSIONS: &str = "bootstrap_extensions";
 
+/// Appends the listeners and clusters of the executions and the store to `static_resources`, and
+/// enables internal listeners if they are needed. Fails if one of the names is taken.
 pub fn add(
     manifest: &Manifest,
     root: &mut Part,

@@ -69,12 +69,12 @@ pub struct Planner<'m> {
     config: &'m Config,
     rules: RuleSet<'m>,
     header_sources: Vec<HttpFilter<'m>>,
-    /// Whether a filter behind ours can give a request any route.
+    /// Whether a filter behind the idempotency filter can give a request any route.
     is_rerouted: bool,
 }
 
 impl<'m> Planner<'m> {
-    /// `position` is that of the filter in the chain.
+    /// Creates the planner for a manager that will have the filter at `position` in its chain.
     pub fn new(
         manifest: &'m Manifest,
         manager: ConnectionManager<'m>,
@@ -111,6 +111,8 @@ impl<'m> Planner<'m> {
         plans
     }
 
+    /// Decides what one route needs. Returns `None` if it forwards nothing, takes no request of a
+    /// rule in this mode, or is not in a list of routes.
     fn plan(&self, visited: &VisitedRoute<'_, '_>, mode: Mode) -> Option<Plan> {
         let action = visited.route().action()?;
         let retries = RouteRetries::of(self.manifest, &visited.levels, &self.header_sources)?;
@@ -140,6 +142,7 @@ impl<'m> Planner<'m> {
         })
     }
 
+    /// Works out which requests of the rules in this mode can take the route; `None` if none can.
     fn takes(&self, visited: &VisitedRoute<'_, '_>, mode: Mode) -> Option<Takes> {
         let rules: Vec<&Rule> = self
             .config
@@ -164,6 +167,8 @@ impl<'m> Planner<'m> {
         (!names_rule && has_methods && visited.takes_detours(self.config)).then_some(Takes::Detours)
     }
 
+    /// Decides whether the route takes requests of the rule. If a later filter can reroute, every
+    /// route does.
     fn overlap(&self, visited: &VisitedRoute<'_, '_>, rule: &Rule) -> Overlap {
         if self.is_rerouted {
             return Overlap::Yes;
@@ -173,6 +178,8 @@ impl<'m> Planner<'m> {
         overlap
     }
 
+    /// Lists the route's settings that would harm a covered request: retries that the guard doesn't
+    /// cover, hedging, mirrors, and a buffer smaller than the largest body.
     fn faults(
         &self,
         visited: &VisitedRoute<'_, '_>,
@@ -225,6 +232,7 @@ impl<'m> Planner<'m> {
         !is_trusted || retries.limits_tries() || !retries.has_only_safe_conditions()
     }
 
+    /// Decides what the route needs so that a refused HTTP/2 stream doesn't block its key.
     fn resets(
         &self,
         visited: &VisitedRoute<'_, '_>,
@@ -245,7 +253,9 @@ impl<'m> Planner<'m> {
         }
     }
 
-    /// How the paths of the route's inline rules begin. Other spellings of them still meet the guard on the route itself.
+    /// Collects the path prefixes of the enforced inline rules on this route; an empty one stands
+    /// for all paths. Other spellings of these paths miss the copies, and stay on the original
+    /// route under the guard.
     fn inline_prefixes(&self, visited: &VisitedRoute<'_, '_>, takes: Takes) -> BTreeSet<String> {
         let mut prefixes = BTreeSet::new();
 
@@ -266,6 +276,8 @@ impl<'m> Planner<'m> {
         prefixes
     }
 
+    /// Collects the `execute_timeout` and the name of each detached rule on this route. Rules that
+    /// only may apply count if none is certain to.
     fn execute_timeouts(&self, visited: &VisitedRoute<'_, '_>) -> BTreeSet<(Duration, String)> {
         let mut certain = BTreeSet::new();
         let mut possible = BTreeSet::new();

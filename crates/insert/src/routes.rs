@@ -58,7 +58,8 @@ impl Routes {
         }
     }
 
-    /// Changes the table of the manager for clients.
+    /// Applies the plans to the route table of the listener for clients, and reports each change.
+    /// Routes of shadow rules only get a warning.
     pub fn change(&self, manager: &mut Part, result: &mut Inserted) -> Result<(), Error> {
         for plan in &self.plans {
             let table = found(manager.get_mut(TABLE), plan.span)?;
@@ -88,12 +89,14 @@ impl Routes {
         Ok(())
     }
 
-    /// Changes the execution listener's copy of that table. There a route ends just before the filter would give up.
+    /// Applies the plans to the execution listener's copy of the route table. Routes of detached
+    /// rules also get a timeout that ends just before the filter would give up.
     pub fn adapt_to_execution(&self, table: &mut Part, result: &mut Inserted) -> Result<(), Error> {
-        // The listener for clients has removed them, and its filters may have set them since.
+        // The listener for clients has already stripped these headers. Any that are present now
+        // were set by its filters, and must stay.
         table.remove("internal_only_headers");
 
-        // These add no route, so they come first.
+        // Shadow plans go first: they insert no route, so the positions in all plans stay valid.
         for plan in &self.shadow_plans {
             limit_execution(plan, host_of(plan, table)?)?;
         }
@@ -116,6 +119,8 @@ impl Routes {
         Ok(())
     }
 
+    /// Carries out one plan in its virtual host: marks the route for the retry guard, and inserts
+    /// copies in front of it that take the covered requests with safe settings.
     fn apply(&self, plan: &Plan, host: &mut Part) -> Result<(), Error> {
         if plan.resets == Resets::Marked {
             guard::mark_only_safe_resets(route_of(plan, host)?)?;
@@ -151,6 +156,8 @@ impl Routes {
         Ok(())
     }
 
+    /// Builds a copy of the route that matches only the requests in `plan.takes`, with each fault
+    /// overridden: no retries, hedging or mirrors, and a buffer that is large enough.
     fn without_faults(&self, plan: &Plan, host: &mut Part) -> Result<Part, Error> {
         let mut copy = with_conditions(plan, route_of(plan, host)?, &self.conditions(plan.takes))?;
 
@@ -184,10 +191,10 @@ impl Routes {
     fn conditions(&self, takes: Takes) -> Vec<String> {
         let escaped: Vec<String> = self.methods.iter().map(|method| escape(method)).collect();
         // The filter covers `post` too.
-        let of_rules = regex_matcher(":method", &format!("(?i){}", escaped.join("|")), "");
+        let rule_methods = regex_matcher(":method", &format!("(?i){}", escaped.join("|")), "");
 
         match takes {
-            Takes::Methods => vec![of_rules],
+            Takes::Methods => vec![rule_methods],
             Takes::UnsafeMethods => {
                 vec![regex_matcher(
                     ":method",
@@ -195,10 +202,11 @@ impl Routes {
                     ", invert_match: true",
                 )]
             }
-            Takes::Detours => vec![of_rules, regex_matcher(":path", DETOUR, "")],
+            Takes::Detours => vec![rule_methods, regex_matcher(":path", DETOUR, "")],
         }
     }
 
+    /// Words the message about a route that is split; `None` if the plan has no faults.
     fn describe_split(&self, plan: &Plan) -> Option<String> {
         let first_fault = plan.faults.first()?;
         let methods = self.methods.join(" and ");
@@ -228,6 +236,7 @@ impl Routes {
         })
     }
 
+    /// Words the message about how the route now retries resets; `None` if that is unchanged.
     fn describe_resets(&self, plan: &Plan) -> Option<String> {
         let Resets::Narrowed {
             inline_prefixes,
@@ -306,6 +315,7 @@ impl Plan {
         }
     }
 
+    /// Returns a retry policy that turns retries off, even if a header asks for them.
     const fn no_retries(&self) -> &'static str {
         if self.has_retry_headers {
             NO_RETRIES_BY_HEADER
@@ -314,6 +324,7 @@ impl Plan {
         }
     }
 
+    /// Lists what the copy of the route loses, for a message: `retries and hedging`.
     fn losses(&self) -> String {
         let names = self.faults.iter().map(|fault| match fault {
             Fault::Retries(_) if self.limits_tries => "retries with their time limits",
@@ -337,7 +348,9 @@ fn route_of<'p>(plan: &Plan, host: &'p mut Part) -> Result<&'p mut Part, Error> 
     Ok(found(host.find_mut(&path), plan.span)?)
 }
 
-/// Gives a route of the execution listener the shortest `execute_timeout` of its rules, and returns that.
+/// Sets the timeout of an execution listener's route to just below the shortest `execute_timeout`
+/// of its rules, and removes its other time limits. Returns that `execute_timeout`, or `None` if
+/// the route has no detached rule.
 fn limit_execution(plan: &Plan, host: &mut Part) -> Result<Option<Duration>, Error> {
     let Some(&(limit, _)) = plan.execute_timeouts.first() else {
         return Ok(None);
@@ -357,7 +370,9 @@ fn limit_execution(plan: &Plan, host: &mut Part) -> Result<Option<Duration>, Err
     Ok(Some(limit))
 }
 
-/// A copy of the route that retries no reset which may follow an execution.
+/// Builds a copy of the route that retries only what never reached the service. If a header asks
+/// for unsafe retries (`is_by_header`), narrower conditions wouldn't help, so the copy has no
+/// retries at all.
 fn narrowed_route(plan: &Plan, host: &mut Part, is_by_header: bool) -> Result<Part, Error> {
     let mut route = route_of(plan, host)?.copy();
     let action = found(route.get_mut("route"), plan.span)?;
@@ -376,6 +391,7 @@ fn narrowed_route(plan: &Plan, host: &mut Part, is_by_header: bool) -> Result<Pa
     Ok(route)
 }
 
+/// Copies the route, and adds these header matchers to its `match`.
 fn with_conditions(plan: &Plan, route: &Part, header_matchers: &[String]) -> Result<Part, Error> {
     let mut copy = route.copy();
 

@@ -16,7 +16,8 @@ const UNSAFE_CODES: [Code; 4] = [
     Code::UpgradeFilters,
 ];
 
-/// Returns the warnings about the printed result, or refuses it if it has an error or an unsafe warning.
+/// Runs the checks of `validate` on the printed result, and returns its warnings. Refuses the
+/// result if it has an error, or a warning in `UNSAFE_CODES`.
 pub fn check(name: &str, printed: &Printed) -> Result<Vec<Diagnostic>, Error> {
     let file = File {
         name: name.to_owned(),
@@ -26,7 +27,7 @@ pub fn check(name: &str, printed: &Printed) -> Result<Vec<Diagnostic>, Error> {
     let mut warnings = Vec::new();
 
     for finding in findings(file)? {
-        // That buffer has been raised.
+        // The loader's warning about Envoy's buffer is moot: `limits::raise` has seen to it.
         let is_about_buffer = finding.message == buffer_warning("").message;
         if finding.severity == Severity::Note || is_about_buffer {
             continue;
@@ -71,7 +72,7 @@ fn to_diagnostic(finding: &Finding, printed: &Printed) -> Diagnostic {
         format!("\n  -> {advice}")
     };
 
-    // The copies of a route may or may not share a line.
+    // Drop "(and N more with this line)": the count depends on how copies of a route are printed.
     let message = message.split(" (and ").next().unwrap_or(message);
 
     Diagnostic {

@@ -136,7 +136,8 @@ pub fn validate_with(
     })
 }
 
-/// The findings of a text that is not on a disk, without those that its comments allow.
+/// Checks a single file that is held in memory. Returns its findings, without those that its
+/// comments allow.
 pub fn findings(file: File) -> Result<Vec<Finding>, InputError> {
     let set = Set::from_file(file)?;
     let reports = set

@@ -20,6 +20,8 @@ pub fn complete(set: &mut Set, loader: &mut ConfigLoader<'_>) -> Vec<Option<Load
         .collect()
 }
 
+/// Runs `loader` on a group that is a bare plugin configuration, and replaces the configuration
+/// with the result if that is valid. Returns `None` if there is nothing to complete.
 fn complete_group(
     group: &mut Group,
     files: &[File],
@@ -39,7 +41,8 @@ fn complete_group(
     Some(completed)
 }
 
-/// Adds the filter to the report. Returns its configuration, unless that has errors.
+/// Loads the filter's configuration, and adds its errors, warnings and summary to the report.
+/// `completed` is the result of `complete` for its group. Returns `None` if there are errors.
 pub fn load(
     filter: &Filter,
     completed: Option<&LoadedConfig>,
@@ -100,6 +103,8 @@ fn setting_path(filter: &Filter, setting: &str) -> String {
     }
 }
 
+/// Warns of numbers such as `1.000`, whose point looks like a thousands separator but is read as a
+/// decimal point.
 fn check_numbers(filter: &Filter, report: &mut Report) {
     for number in filter.plugin.grouped_numbers() {
         let written = number.unquoted.as_deref().unwrap_or_default();

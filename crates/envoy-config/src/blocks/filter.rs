@@ -180,7 +180,8 @@ struct PathPrefix {
     prefix: Scalar,
 }
 
-/// The functions that the module needs where Envoy restricts them.
+/// Lists the host functions that the module needs where Envoy restricts them. They are read from
+/// the YAML template, so that there is only one list.
 pub fn capabilities() -> impl Iterator<Item = &'static str> {
     let restriction = include_str!("../../templates/blocks/filter/capabilities.yaml");
     let (_, listed) = restriction

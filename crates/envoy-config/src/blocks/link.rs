@@ -96,7 +96,8 @@ impl Link {
         }
     }
 
-    /// A link with the name and the timeout that this store needs.
+    /// Creates a link with the cluster name that `store` expects, and a timeout below the store's
+    /// own.
     pub fn from_config(store: &RedisConfig, topology: Topology, nodes: Nodes) -> Self {
         // The timeout stays below half of the store's, or at a quarter if a shard may hang.
         let share = if matches!(topology, Topology::Cluster { .. }) {

@@ -59,7 +59,8 @@ impl Service {
         }
     }
 
-    /// With TLS, the service's certificate must come from a CA in `ca_file`.
+    /// Creates the cluster for a service. With TLS, its certificate must come from a CA in
+    /// `ca_file`.
     pub fn from_address(address: &Address, ca_file: &str) -> Self {
         let mut service = Self::new(address.into());
         if address.is_tls {

@@ -41,7 +41,8 @@ impl Socket {
         }
     }
 
-    /// An IP address is no server name (RFC 6066 section 3).
+    /// The name to send as SNI; `None` for an IP address, which is not allowed there (RFC 6066
+    /// section 3).
     pub(super) fn server_name(&self) -> Option<String> {
         (!self.is_ip()).then(|| self.host.clone())
     }

@@ -24,6 +24,7 @@ pub struct Redis {
     pub client_certificate: Option<(PathBuf, PathBuf)>,
 }
 
+/// Builds the cluster of the protected service. `roots` is the file with the trusted CAs.
 pub fn service(address: &Address, roots: &Path) -> Service {
     Service {
         tries_each_address: true,
@@ -36,6 +37,7 @@ pub fn service(address: &Address, roots: &Path) -> Service {
     }
 }
 
+/// Builds the cluster from which `jwt_authn` fetches its keys.
 pub fn key_server(address: &Address, roots: &Path) -> Service {
     Service {
         name: KEY_CLUSTER,
@@ -53,6 +55,7 @@ fn server(address: &Address, roots: &Path) -> Service {
     server
 }
 
+/// Builds the link to Redis, with the login and TLS that its address asks for.
 pub fn link(redis: &Redis, store: &RedisConfig, roots: &Path) -> Link {
     let topology = if redis.is_cluster {
         // The timeout includes the TLS handshake with a remote node.
@@ -74,6 +77,7 @@ pub fn link(redis: &Redis, store: &RedisConfig, roots: &Path) -> Link {
     }
 }
 
+/// Builds the TLS settings for Redis. Its own CA file, if there is one, replaces `roots`.
 fn tls(redis: &Redis, roots: &Path) -> Tls {
     let ca_path = redis.ca_file.as_deref().unwrap_or(roots);
     let trusted_ca = Scalar::quoted(&ca_path.to_string_lossy());

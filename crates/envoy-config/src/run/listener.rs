@@ -46,7 +46,8 @@ enum Peers<'a> {
     Others { kept: BTreeSet<&'a str> },
 }
 
-/// The listener for clients.
+/// Builds the listener for clients, with one filter chain for the trusted peers, if there are any,
+/// and one for all others.
 pub fn ingress(run: &Run) -> impl Display {
     let none_kept = Peers::Others {
         kept: BTreeSet::new(),
@@ -103,7 +104,8 @@ fn needs_trust(name: &str) -> bool {
     is_forwarded && !["x-forwarded-for", "x-forwarded-proto"].contains(&&*name)
 }
 
-/// The forwarding headers by which a proxy shows, but for those that are `kept`.
+/// Lists the common forwarding headers, whose presence reveals a proxy in front, except those in
+/// `kept`.
 fn usual_names(kept: &BTreeSet<&str>) -> impl Iterator<Item = &'static str> {
     let usual = [
         "x-forwarded-for",

@@ -91,6 +91,7 @@ pub struct Paths {
 }
 
 impl Run {
+    /// Renders Envoy's bootstrap. It refers to the files of the filter and the routes.
     pub fn bootstrap(&self) -> String {
         let admin = match self.admin {
             Some(address) => Admin::Port(address.into()),
@@ -130,14 +131,14 @@ impl Run {
         })
     }
 
-    /// The filter with this plugin configuration.
+    /// Renders the file from which Envoy loads the filter, with this plugin configuration.
     pub fn filter(&self, json: &str) -> String {
         let vm = Vm::from_config(Scalar::from_path(&self.paths.module), &self.config);
         let filter = WasmFilter::new(vm, Plugin::new(json));
         FilterFile { filter }.to_string()
     }
 
-    /// Where the certificate for clients is, if there is one.
+    /// Renders the file that tells Envoy where the certificate for clients is; `None` without TLS.
     pub fn certificate(&self) -> Option<String> {
         let file = CertificateFile {
             tls: self.tls.as_ref()?,
@@ -146,7 +147,8 @@ impl Run {
         Some(file.to_string())
     }
 
-    /// The routes of the listener for clients. The service has `timeout` to begin its response.
+    /// Renders the routes of the listener for clients. The service has `timeout` to begin its
+    /// response.
     pub fn routes(&self, timeout: Duration, idle: Duration) -> String {
         let mut limits = Vec::new();
         if self.is_transparent {
@@ -163,8 +165,10 @@ impl Run {
         self.routes_file(routes::EXECUTION, vec![limit], idle)
     }
 
+    /// Renders a route table with a route for each of `limits`. With gRPC, each is preceded by one
+    /// for gRPC calls.
     fn routes_file(&self, name: &'static str, limits: Vec<Limit>, idle: Duration) -> String {
-        let protocols: &[bool] = if self.has_grpc() {
+        let grpc_flags: &[bool] = if self.has_grpc() {
             &[true, false]
         } else {
             &[false]
@@ -173,7 +177,7 @@ impl Run {
         RoutesFile {
             name,
             upstream: &self.upstream,
-            protocols,
+            protocols: grpc_flags,
             limits,
             idle: Seconds::Millis(idle),
         }

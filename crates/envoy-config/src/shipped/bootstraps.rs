@@ -202,7 +202,8 @@ pub fn apis() -> Result<Bootstrap, ScanError> {
     Ok(bootstrap)
 }
 
-/// A filter for payments in front of a service on the same machine.
+/// Builds the bootstrap that most examples share: the filter in front of a local payment service,
+/// with an execution listener.
 fn example(about: &str, filter: HttpFilter) -> Bootstrap {
     let idle_timeout = (LATE_EXECUTION + Duration::from_secs(10)).into();
     let execution = Execution {
@@ -216,6 +217,7 @@ fn example(about: &str, filter: HttpFilter) -> Bootstrap {
     )
 }
 
+/// Builds a bootstrap with one listener and a local service, and no execution listener.
 fn plain(about: &str, filter: HttpFilter, routes: Routes) -> Bootstrap {
     let listener = Listener::new(Socket::local(PORT), vec![filter], routes);
     Bootstrap::new(about, listener, Service::new(Socket::local(SERVICE_PORT)))
@@ -239,6 +241,7 @@ fn link(redis: Socket) -> Link {
     Link::new(Platform::Envoy, Topology::Single, Nodes::new([redis]))
 }
 
+/// Builds the example bootstrap with its records in Redis, behind `link`.
 fn linked(about: &str, link: Link) -> Bootstrap {
     let filter = wasm(plugins::payments(JsonStore::Link(link.name.clone())));
     Bootstrap {
@@ -247,6 +250,8 @@ fn linked(about: &str, link: Link) -> Bootstrap {
     }
 }
 
+/// Adds the execution listener, and adapts the idle timeout and the service's limits to detached
+/// requests.
 fn with_execution(mut bootstrap: Bootstrap, execution: Execution) -> Bootstrap {
     bootstrap.listener.idle_timeout = execution.idle_timeout;
     bootstrap.listener.longest_idle = LongestIdle::Detached;
@@ -257,6 +262,7 @@ fn with_execution(mut bootstrap: Bootstrap, execution: Execution) -> Bootstrap {
     }
 }
 
+/// Builds a bootstrap for the rules of recipes, with an execution listener if one is detached.
 fn with_recipes(about: &str, recipes: &Recipes, host: VirtualHost) -> Bootstrap {
     let filter = wasm(recipes.plugin());
     if !recipes.is_detached {

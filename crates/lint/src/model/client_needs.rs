@@ -30,6 +30,8 @@ pub(super) fn client_needs(part: &Node) -> Vec<(String, Span)> {
     find_all([part], |node| Some(needs_of_node(node))).concat()
 }
 
+/// Lists what this one node uses besides the request itself: listed settings and types, matches on
+/// JWT claims, and variables in a format string.
 fn needs_of_node(node: &Node) -> Vec<(String, Span)> {
     let mut found = Vec::new();
 

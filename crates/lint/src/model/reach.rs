@@ -36,6 +36,8 @@ impl<'m> Reach<'_, 'm> {
         !matches!(self, Self::Istio(proxies) if proxies.accepts_any_host())
     }
 
+    /// Decides whether the proxies use a `VirtualService`. The most certain answer among its
+    /// `gateways` counts; without any, it applies inside the mesh.
     pub fn virtual_service_usage(&self, index: &Index<'m>, service: VirtualService<'m>) -> Usage {
         let proxies = match self {
             Self::Istio(proxies) if !proxies.is_only_in_server_sidecars() => proxies,
@@ -69,6 +71,7 @@ impl<'m> Reach<'_, 'm> {
         usages.max().unwrap_or_else(in_mesh)
     }
 
+    /// Decides whether the proxies use a rule of an `HTTPRoute` or a `GRPCRoute`.
     pub fn rule_usage(&self, index: &Index<'m>, route: Route<'m>, rule: RouteRule<'_>) -> Usage {
         match self {
             Self::Istio(proxies) if proxies.is_only_in_server_sidecars() => Usage::No,
@@ -83,7 +86,8 @@ impl<'m> Reach<'_, 'm> {
     }
 }
 
-/// `namespace` completes a short host, such as `pay` for `pay.shop.svc.cluster.local`.
+/// Decides whether the proxies use the routes for a host inside the mesh. `namespace` completes a
+/// short host, such as `pay` for `pay.shop.svc.cluster.local`.
 fn host_usage<'m>(
     index: &Index<'m>,
     proxies: &Proxies<'_, 'm>,
@@ -138,7 +142,7 @@ fn waypoint_usage<'m>(
             return Usage::from(targets_class || targets_waypoint);
         }
 
-        // The files show both places that could name a waypoint.
+        // The files have both the Service and its Namespace, and neither names a waypoint.
         if index.namespace(*service).is_some() {
             return Usage::No;
         }
@@ -151,7 +155,9 @@ fn waypoint_usage<'m>(
     }
 }
 
-/// Whether the proxies use the routes of one of Istio's own Gateways. One that the set lacks is taken to be the filter's.
+/// Decides whether the proxies use the routes of one of Istio's own Gateways, by comparing its
+/// selector with their pods, or else with their labels. A Gateway that the files lack is assumed to
+/// select them.
 fn gateway_usage(proxies: &Proxies<'_, '_>, gateway: Option<IstioGateway<'_>>) -> Usage {
     if matches!(proxies.kind, Proxy::Waypoint | Proxy::Sidecar) {
         return Usage::No;

@@ -46,7 +46,7 @@ impl Automaton {
         self.0.memory_usage()
     }
 
-    /// The state after the first bytes of a text.
+    /// Feeds `text` to the automaton from its start, and returns the state that it reaches.
     pub fn after(&self, text: &[u8]) -> Option<StateID> {
         let anchored = start::Config::new().anchored(Anchored::Yes);
         let start = self.0.start_state(&anchored).ok()?;
@@ -68,6 +68,7 @@ impl Automaton {
         self.0.next_state(state, byte)
     }
 
+    /// Whether the text that led to `state` matches if it ends there.
     pub fn is_match(&self, state: StateID) -> bool {
         self.0.is_match_state(self.0.next_eoi_state(state))
     }

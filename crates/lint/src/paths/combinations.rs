@@ -32,6 +32,7 @@ impl Budget {
 /// A path matcher, which several rules may share.
 pub struct Pattern<'a> {
     matcher: &'a PathMatcher,
+    /// The literal text with which every matching path begins.
     beginning: &'a [u8],
     /// Whether the pattern ignores case and a final slash, as in all rules that aren't off.
     is_lenient: bool,
@@ -46,9 +47,9 @@ pub struct Pattern<'a> {
 /// How far a pattern has read.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Progress {
-    /// So many bytes of its beginning.
+    /// This many bytes of the literal beginning have matched.
     Beginning(usize),
-    /// An exact path and a slash.
+    /// The whole of an exact path has matched, and then a slash.
     Slash,
     /// Whatever follows may match.
     Open,
@@ -68,6 +69,7 @@ impl<'a> Pattern<'a> {
         }
     }
 
+    /// Whether compiling the regex was tried and has failed.
     pub fn lacks_automaton(&self) -> bool {
         matches!(self.automaton.get(), Some(None))
     }
@@ -97,7 +99,8 @@ impl<'a> Pattern<'a> {
         automaton
     }
 
-    /// The progress after `read` bytes of the beginning.
+    /// Returns the progress once `read` bytes of the literal beginning have matched. At its end, a
+    /// regex goes on in its automaton; without one, any continuation counts as a match.
     fn after(&self, read: usize) -> Progress {
         if read < self.beginning.len() {
             return Progress::Beginning(read);
@@ -116,7 +119,7 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    /// `None` if no path that goes on with `byte` matches.
+    /// Advances the pattern by one byte. Returns `None` if no path that continues this way matches.
     fn next(&self, progress: Progress, byte: u8) -> Option<Progress> {
         match progress {
             Progress::Beginning(read) => match self.beginning.get(read) {
@@ -140,6 +143,7 @@ impl<'a> Pattern<'a> {
         }
     }
 
+    /// Whether the pattern matches a path that ends at this point.
     fn is_match(&self, progress: Progress) -> bool {
         let has_slash = match self.matcher {
             PathMatcher::Exact(path) | PathMatcher::Prefix(path) => path.ends_with('/'),
@@ -167,7 +171,8 @@ struct Reader {
     progress: Progress,
 }
 
-/// Calls `visit` with the shortest path of each combination that has a wanted pattern, and with the patterns' indexes.
+/// Finds each set of patterns that match some path together and include a wanted one. Calls `visit`
+/// once for each, with its shortest path and the patterns' indexes. Fails when `budget` runs out.
 pub fn each_combination(
     patterns: &[Pattern<'_>],
     budget: &mut Budget,
@@ -238,7 +243,7 @@ fn matching_patterns(patterns: &[Pattern<'_>], readers: &[Reader]) -> Vec<usize>
         .collect()
 }
 
-/// Enough bytes to reach every state that can follow.
+/// Chooses the bytes to try after `path`: few, but enough to reach every state that can follow.
 fn next_bytes(patterns: &[Pattern<'_>], readers: &[Reader], path: &[u8]) -> Vec<u8> {
     let mut bytes: Vec<u8> = Vec::new();
     let mut has_expression = false;

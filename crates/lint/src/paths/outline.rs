@@ -25,7 +25,7 @@ impl Outline {
         outline.finish()
     }
 
-    /// One outline for each alternative.
+    /// Builds one outline for each top-level alternative of the regex.
     pub fn from_regex(regex: &Hir) -> Vec<Self> {
         match regex.kind() {
             HirKind::Capture(group) => Self::from_regex(&group.sub),
@@ -43,6 +43,7 @@ impl Outline {
         }
     }
 
+    /// Appends the literal parts of `regex`, and a wildcard for each part that varies.
     fn extend(&mut self, regex: &Hir) {
         match regex.kind() {
             HirKind::Empty | HirKind::Look(_) => {}
@@ -61,7 +62,8 @@ impl Outline {
         }
     }
 
-    /// Appends the wildcard that stands for all that `regex` matches.
+    /// Appends a wildcard that covers all that `regex` matches: `SEGMENT` if it stays within a
+    /// segment, and `REST` if it can match a slash or leave the segment empty.
     fn push_wildcard(&mut self, regex: &Hir) {
         let may_vanish =
             self.0.last() == Some(&b'/') && regex.properties().minimum_len() == Some(0);
@@ -79,6 +81,7 @@ impl Outline {
         }
     }
 
+    /// Appends a byte in lower case or a wildcard, unless the wildcard before it covers it already.
     fn push(&mut self, byte: u8) {
         match (self.0.last(), byte) {
             (Some(&REST), _) => {}
@@ -87,7 +90,8 @@ impl Outline {
                 self.0.push(REST);
             }
             (Some(&SEGMENT), _) if byte != b'/' => {}
-            // A service may read what follows in another way.
+            // A service may normalize `//`, escapes, parameters and non-ASCII bytes, so the rest
+            // of the path is unknown.
             (Some(b'/'), b'/') | (_, b'%' | b';' | 0x80..) => self.0.push(REST),
             _ => self.0.push(byte.to_ascii_lowercase()),
         }
@@ -112,7 +116,7 @@ pub fn parse(pattern: &str) -> Option<Hir> {
         .ok()
 }
 
-/// The letter of a class that has just its two cases.
+/// Returns the letter of a class such as `[Aa]`, which is how `(?i)a` is parsed.
 fn cased_letter(class: &Class) -> Option<u8> {
     let Class::Bytes(class) = class else {
         return None;
@@ -152,7 +156,8 @@ fn has_slash(regex: &Hir) -> bool {
     }
 }
 
-/// A path that the expression matches, if its first choices make one.
+/// Builds an example path that the regex matches, from the first of each alternative and the fewest
+/// repetitions. Returns `None` if that gives no valid path, although another choice might.
 pub fn sample(regex: &Hir) -> Option<String> {
     let mut path = Vec::new();
     let mut end = None;
@@ -170,7 +175,8 @@ pub fn sample(regex: &Hir) -> Option<String> {
     String::from_utf8(path).ok()
 }
 
-/// Appends the first choices of `regex` to `path`, or returns `None` if they make no path. `end` is where the first `$` stands.
+/// Appends an example of what `regex` matches to `path`, or returns `None` if it finds none. `end`
+/// receives the length of the path at the first `$`.
 fn append_sample(regex: &Hir, path: &mut Vec<u8>, end: &mut Option<usize>) -> Option<()> {
     match regex.kind() {
         HirKind::Empty => {}

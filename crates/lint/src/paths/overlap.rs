@@ -17,7 +17,8 @@ use crate::report::Report;
 
 pub use super::path_set::RoutePath;
 
-/// How often the paths that earlier routes leave are searched with automata, which are slow to build.
+/// How many automaton searches a `RuleSet` makes for a path that no earlier route takes. Automata
+/// are slow to build.
 const MAX_SEARCHES: usize = 100;
 
 /// The conditions of a route that a rule has too. A client can meet all others.
@@ -69,7 +70,8 @@ pub struct Requests<'a> {
 }
 
 impl Requests<'_> {
-    /// The condition that leaves open whether the route takes requests of this rule.
+    /// Names a condition of the route that can't be compared with this rule, if there is one. The
+    /// overlap is then uncertain.
     fn unchecked_condition(&self, rule: &Rule) -> Option<&str> {
         if self.unread.is_some() {
             return self.unread;
@@ -101,10 +103,12 @@ fn names_host(rule: &Rule, host: &str) -> bool {
 
 /// What takes requests away from a route before it is tried.
 pub trait Precedence {
+    /// Whether an earlier route may take this request.
     fn takes_request(&self, _method: &str, _path: &str) -> bool {
         false
     }
 
+    /// Whether other virtual hosts list all of these hosts, and so get their requests.
     fn takes_hosts(&self, _hosts: &Hosts) -> bool {
         false
     }
@@ -112,7 +116,8 @@ pub trait Precedence {
 
 impl Precedence for () {}
 
-/// The rules of a configuration, of which some are looked for.
+/// The rules of a configuration, indexed for comparison with routes. Only overlaps with the
+/// *wanted* rules are reported.
 pub struct RuleSet<'c> {
     rules: Vec<IndexedRule<'c>>,
     wanted: Trie,
@@ -131,12 +136,13 @@ struct IndexedRule<'c> {
 }
 
 impl<'c> RuleSet<'c> {
-    /// Looks for the rules that are not off.
+    /// Indexes the rules, and marks all that are not off as wanted.
     pub fn new(config: &'c Config) -> Self {
         Self::filtered(config, |_| true)
     }
 
-    /// Looks for the rules that are not off and pass the test.
+    /// Indexes the rules, and marks as wanted those that are not off and pass `is_wanted`. The
+    /// others are kept because they can take requests away from a later rule.
     pub fn filtered(config: &'c Config, is_wanted: impl Fn(&Rule) -> bool) -> Self {
         let mut set = Self {
             rules: Vec::new(),
@@ -174,7 +180,7 @@ impl<'c> RuleSet<'c> {
         set
     }
 
-    /// The rule of this name, and whether it is looked for.
+    /// Returns the rule of this name, and whether it is wanted.
     pub fn named(&self, name: &str) -> Option<(&'c Rule, bool)> {
         self.by_name.get(name).copied()
     }
@@ -184,7 +190,8 @@ impl<'c> RuleSet<'c> {
         self.overlap_with(route, |_| true).0
     }
 
-    /// Like [`Self::overlap`] for the rules that pass the test, and one of them.
+    /// Like `overlap`, but only for the rules that pass `test`. Also returns the rule that
+    /// overlaps.
     pub fn overlap_with(
         &self,
         route: &RouteMatch,
@@ -205,7 +212,8 @@ impl<'c> RuleSet<'c> {
         self.find(&requests, &hosts, &(), test)
     }
 
-    /// The closest overlap with a rule that passes the test, and that rule.
+    /// Compares a route with the wanted rules that pass `test`, and returns the most certain
+    /// overlap with its rule. `before` tells which requests never reach the route.
     pub fn find(
         &self,
         route: &Requests,
@@ -213,8 +221,8 @@ impl<'c> RuleSet<'c> {
         before: &impl Precedence,
         test: impl Fn(&Rule) -> bool,
     ) -> (Overlap, Option<&'c Rule>) {
-        let mut closest = Overlap::No;
-        let mut closest_rule = None;
+        let mut strongest = Overlap::No;
+        let mut strongest_rule = None;
 
         let search = self.wanted.find(hosts, &route.paths.outlines, |position| {
             let Some(candidate) = self.rules.get(position) else {
@@ -225,30 +233,31 @@ impl<'c> RuleSet<'c> {
             }
 
             let overlap = self.compare(route, hosts, before, candidate);
-            let is_closer = match overlap {
+            let is_stronger = match overlap {
                 Overlap::No => false,
-                Overlap::Maybe(_) => closest == Overlap::No,
+                Overlap::Maybe(_) => strongest == Overlap::No,
                 Overlap::Yes => true,
             };
-            if is_closer {
-                closest = overlap;
-                closest_rule = Some(candidate.rule);
+            if is_stronger {
+                strongest = overlap;
+                strongest_rule = Some(candidate.rule);
             }
 
             // With an unread condition, no later rule can make the overlap certain.
-            closest == Overlap::Yes || (closest != Overlap::No && route.unread.is_some())
+            strongest == Overlap::Yes || (strongest != Overlap::No && route.unread.is_some())
         });
 
-        if search.is_err() && closest == Overlap::No {
-            closest = Overlap::Maybe(
+        if search.is_err() && strongest == Overlap::No {
+            strongest = Overlap::Maybe(
                 "too many rules are alike to tell whether one covers this route".to_owned(),
             );
         }
 
-        (closest, closest_rule)
+        (strongest, strongest_rule)
     }
 
-    /// Whether the route takes requests of this one rule.
+    /// Decides whether the route takes requests of one rule, by method, host and path. The answer
+    /// is `Yes` only if a shared path is found that no earlier route takes.
     fn compare(
         &self,
         route: &Requests,
@@ -310,7 +319,9 @@ impl<'c> RuleSet<'c> {
         ))
     }
 
-    /// Whether a path that the route shares with the rule passes the test; `false` if that is not certain. `sample` is a shared path.
+    /// Searches for a path that the route shares with the rule and that passes `test`. It tries
+    /// `sample`, which is a shared path, then a few longer ones, and last the automata. `false`
+    /// means only that none was found.
     fn any_shared_path(
         &self,
         route: &Requests,
@@ -322,7 +333,7 @@ impl<'c> RuleSet<'c> {
             return true;
         }
 
-        // An earlier route may have this path, and not those below it.
+        // An earlier route may take exactly `sample`, but not a longer path.
         for suffix in ["~", "/~", "0", "z"] {
             let longer = format!("{sample}{suffix}");
             let is_shared = candidate.paths.contains(&longer) == Some(true)
@@ -340,7 +351,8 @@ impl<'c> RuleSet<'c> {
                 .shares_written_path(&candidate.rule.matcher.path, test)
     }
 
-    /// Whether an earlier rule that is not looked for gets all requests that the route and this rule share.
+    /// Whether an earlier, unwanted rule gets all requests with this method that the route shares
+    /// with `candidate`. The first rule that matches wins, so `candidate` never sees them.
     fn is_preceded(
         &self,
         candidate: &IndexedRule,

@@ -80,7 +80,7 @@ impl Text {
 }
 
 impl<'a> PathSet<'a> {
-    /// The paths in any case, with and without their last slash.
+    /// Builds the set of paths that a rule covers: in any case, with and without the last slash.
     pub fn from_rule(matcher: &'a PathMatcher) -> Self {
         let texts = match matcher {
             PathMatcher::Exact(path) => {
@@ -96,7 +96,8 @@ impl<'a> PathSet<'a> {
         Self::from_texts(texts, true)
     }
 
-    /// A rule that is off matches only as it is written.
+    /// Builds the set of paths that a rule in mode `off` exempts. Such a rule matches only as it is
+    /// written, with no allowance for case or the last slash.
     pub fn from_exemption(matcher: &'a PathMatcher) -> Self {
         match matcher {
             PathMatcher::Any => Self::from_route(RoutePath::Any, false),
@@ -108,7 +109,8 @@ impl<'a> PathSet<'a> {
         }
     }
 
-    /// As in Envoy, `ignores_case` has no effect on an expression.
+    /// Builds the set of paths that a route matches. As in Envoy, `ignores_case` has no effect on a
+    /// regex.
     pub fn from_route(path: RoutePath, ignores_case: bool) -> Self {
         let texts = match path {
             RoutePath::Any | RoutePath::Unknown(_) | RoutePath::Prefix("") => {
@@ -126,6 +128,8 @@ impl<'a> PathSet<'a> {
         Self::from_texts(texts, ignores_case)
     }
 
+    /// Builds a set from exact paths and prefixes. Those that don't begin with a slash match
+    /// nothing.
     fn from_texts(mut texts: Vec<Text>, ignores_case: bool) -> Self {
         texts.retain(|text| text.path.starts_with('/'));
 
@@ -146,6 +150,8 @@ impl<'a> PathSet<'a> {
         }
     }
 
+    /// Builds the set of paths that `pattern` matches. The outlines and the sample come from
+    /// `written`, which is the pattern without what the loader adds to a rule's regex.
     fn from_regex(pattern: &str, written: &str, compiled: Option<&'a PathMatcher>) -> Self {
         let parsed = outline::parse(written);
         let outlines = match &parsed {
@@ -164,7 +170,8 @@ impl<'a> PathSet<'a> {
         }
     }
 
-    /// Outlines that meet those of every set which includes this one.
+    /// Returns the outlines with which to search for sets that include this one. Such a set must
+    /// have the sample path, so the outline of that path is enough, and finds fewer candidates.
     pub fn sample_outlines(&self) -> Vec<Outline> {
         match &self.sample {
             Some(path) => vec![Outline::from_text(path, false)],
@@ -213,7 +220,8 @@ impl<'a> PathSet<'a> {
         }
     }
 
-    /// Whether one of the texts takes the path, or all paths with this prefix.
+    /// Whether one of the set's exact paths or prefixes matches `path`. With `is_prefix`, it must
+    /// match every path that begins with `path`. Always `false` for a regex.
     fn has_text(&self, path: &str, is_prefix: bool) -> bool {
         let Form::Texts {
             texts,
@@ -266,6 +274,7 @@ impl<'a> PathSet<'a> {
         }
     }
 
+    /// Decides `includes` with automata, unless the sample of `subset` disproves it already.
     fn includes_by_search(&self, subset: &Self) -> bool {
         if let Some(path) = &subset.sample
             && self.contains(path) != Some(true)
@@ -298,7 +307,9 @@ impl<'a> PathSet<'a> {
         }
     }
 
-    /// Compares the paths of a route with those of a rule, within the limit of the index that has found one of them.
+    /// Finds a path that this route's set shares with a rule's. It tries likely samples first, then
+    /// the automata, and last the spellings that a service decodes. Using automata is charged to
+    /// the budget of `index`.
     pub fn shared_with(&self, rule: &Self, index: &Trie) -> Result<Shared, TooComplex> {
         for path in self.likely_shared_paths(rule) {
             if rule.contains(&path) == Some(true) && self.contains(&path) == Some(true) {
@@ -319,13 +330,14 @@ impl<'a> PathSet<'a> {
             return Ok(Shared::Nothing);
         };
         Ok(match self.form {
-            // The route is written for this spelling.
+            // A literal route names this spelling on purpose, so the overlap counts as certain.
             Form::Texts { .. } => Shared::Path(spelling),
             Form::Regex { .. } => Shared::Spelling(spelling),
         })
     }
 
-    /// The route's sample, the rule's sample, and the first continued by the deeper segments of the second.
+    /// Guesses three paths that both sets may have: the route's sample, the rule's sample, and the
+    /// route's continued by the rule's deeper segments. `/v1` and `/a/pay` give `/v1/pay`.
     fn likely_shared_paths(&self, rule: &Self) -> [String; 3] {
         let route_sample = self.sample.as_deref().unwrap_or("/");
         let rule_sample = rule.sample.as_deref().unwrap_or("/");

@@ -15,7 +15,7 @@ pub struct MatchReader<'a> {
     methods: BTreeSet<&'a str>,
     /// The methods that each expression takes; `None` if it is too large.
     by_pattern: HashMap<String, Option<Vec<&'a str>>>,
-    /// Only gRPC calls count, so a route that asks for them leaves nothing to later routes.
+    /// Whether only gRPC calls are considered. A route's `grpc` condition is then always met.
     pub has_only_calls: bool,
 }
 
@@ -33,7 +33,8 @@ impl<'a> MatchReader<'a> {
         }
     }
 
-    /// The requests of a route, and whether it takes every one of them.
+    /// Translates a route's `match` into the requests that it can take. The flag says whether it
+    /// takes all of them, which is not so if it has further conditions, such as on a header.
     pub fn read(&mut self, condition: RouteCondition<'_>) -> (Requests<'a>, bool) {
         let template = condition.path_template().map(template_pattern);
         let path = route_path(condition, template.as_deref());
@@ -73,7 +74,9 @@ impl<'a> MatchReader<'a> {
         (requests, takes_all)
     }
 
-    /// Takes from a route the methods of earlier ones that differ from it in nothing else. `taken` has those by their other conditions.
+    /// Removes from `requests` the methods that earlier routes with otherwise equal conditions have
+    /// taken, and records this route's methods for later ones. `taken` maps those other conditions,
+    /// as JSON, to the methods.
     pub fn leave_to_earlier(
         &mut self,
         condition: RouteCondition<'_>,

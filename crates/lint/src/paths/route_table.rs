@@ -39,7 +39,8 @@ struct VisitedHost<'w, 'm> {
     index: Trie,
 }
 
-/// Visits each route of a route configuration or a virtual host, or the route itself.
+/// Calls `visit` for each route of a table, in order. In a patch, `table` may be a single virtual
+/// host or route.
 pub fn walk<'m>(
     table: impl Into<RouteTable<'m>>,
     config: &'m Config,
@@ -59,6 +60,9 @@ pub fn walk_calls<'m>(
     walk_with(reader, table.into(), visit);
 }
 
+/// Visits the routes of each virtual host in order, and tracks which requests earlier routes have
+/// taken. The routes of a host's `matcher` come last, and their conditions count as not fully
+/// known.
 fn walk_with<'m>(
     mut reader: MatchReader<'m>,
     table: RouteTable<'m>,
@@ -126,7 +130,7 @@ impl<'m> VisitedRoute<'_, 'm> {
         self.levels[1].into()
     }
 
-    /// Whether a request with this method can take it.
+    /// Whether a request with this method can take the route.
     pub fn has_method(&self, method: &str) -> bool {
         self.requests.has_method(method)
     }
@@ -141,7 +145,9 @@ impl<'m> VisitedRoute<'_, 'm> {
         self.find(rules, |_| true).0
     }
 
-    /// Like [`Self::overlap`] for the rules that pass the test, and one of them that may apply.
+    /// Finds a wanted rule that passes `test` and applies on this route, and says how certain that
+    /// is. A rule named in the route's metadata replaces the comparison of paths. No rule applies
+    /// on a route that is switched off or shadowed by an earlier one.
     pub fn find<'c>(
         &self,
         rules: &RuleSet<'c>,
@@ -176,7 +182,7 @@ impl<'m> VisitedRoute<'_, 'm> {
             && config.active_rules().any(has_host)
     }
 
-    /// Whether an earlier route takes all its requests.
+    /// Whether a single earlier route takes all requests of this one.
     fn is_shadowed(&self) -> bool {
         let Requests { paths, methods, .. } = self.requests;
         self.host.has_earlier(&paths.sample_outlines(), |earlier| {
@@ -243,7 +249,8 @@ struct IndexedRoute<'m> {
 }
 
 impl<'m> Destinations<'m> {
-    /// `None` unless the table lists all its routes.
+    /// Indexes the routes of a table by host and path. Returns `None` unless the table lists all
+    /// its routes.
     pub fn new(table: RouteTable<'m>, config: &'m Config) -> Option<Self> {
         if !table.lists_all_routes() {
             return None;
@@ -275,7 +282,8 @@ impl<'m> Destinations<'m> {
         Some(all)
     }
 
-    /// Whether a route may take requests of the rule.
+    /// Whether any route may take requests of the rule, whose hosts and paths are `hosts` and
+    /// `paths`. A route whose metadata names the rule always counts.
     pub fn take(&self, rule: &Rule, hosts: &Hosts, paths: &PathSet) -> Result<bool, TooComplex> {
         if self.named.contains(rule.name.as_str()) {
             return Ok(true);

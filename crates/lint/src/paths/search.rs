@@ -22,7 +22,8 @@ pub fn path_bytes() -> impl Iterator<Item = u8> {
         .filter(|byte| !b"?#".contains(byte))
 }
 
-/// A regular expression for the plain paths that a rule covers.
+/// Writes the paths that a rule covers as a regular expression. It allows any case and an optional
+/// last slash, but no escapes, parameters or empty segments.
 pub fn rule_pattern(matcher: &PathMatcher) -> String {
     match matcher {
         PathMatcher::Any => ".*".to_owned(),
@@ -72,13 +73,18 @@ impl Automaton {
         false
     }
 
-    /// A shortest path of `self` that is also one of `rule`. With `is_decoded`, `rule` gets it without escapes, parameters
-    /// and empty segments.
+    /// Finds a short path that both `self` and `rule` match. With `is_decoded`, `rule` sees the
+    /// path as a service reads it: with escapes decoded, and without `;` parameters and empty
+    /// segments.
     pub fn shared_path(&self, rule: &Self, is_decoded: bool) -> Result<Option<String>, TooComplex> {
         self.shared_path_where(rule, is_decoded, |_| true)
     }
 
-    /// Like [`Self::shared_path`], for a path that passes the test. It tries each last step into a match, not each path.
+    /// Searches for a path that both automata match and that passes `test`.
+    ///
+    /// The search is not exhaustive: only the first path that reaches each state is extended. Other
+    /// paths to a matching state are tested, but their continuations are not. So `Ok(None)` doesn't
+    /// prove that no shared path passes `test`.
     pub fn shared_path_where(
         &self,
         rule: &Self,
@@ -99,7 +105,7 @@ impl Automaton {
             queue: VecDeque::from([Candidate {
                 state: start,
                 path: "/".to_owned(),
-                is_new: true,
+                is_first_to_reach: true,
             }]),
         };
         let mut failed_tests = 0;
@@ -115,7 +121,7 @@ impl Automaton {
                 return Err(TooComplex);
             }
 
-            if candidate.is_new {
+            if candidate.is_first_to_reach {
                 search.expand(&candidate);
             }
         }
@@ -146,8 +152,8 @@ struct JointState {
 struct Candidate {
     state: JointState,
     path: String,
-    /// Whether this is the first path that leads to the state.
-    is_new: bool,
+    /// Whether this is the first path to reach the state. Only that one is extended.
+    is_first_to_reach: bool,
 }
 
 impl SharedPathSearch<'_> {
@@ -155,7 +161,8 @@ impl SharedPathSearch<'_> {
         self.route.is_match(state.route) && self.rule.is_match(state.rule)
     }
 
-    /// Continues a path with each byte, in each of its spellings.
+    /// Extends a path by each possible byte. With `is_decoded`, that includes the byte's escapes,
+    /// and the rule sees neither repeated slashes nor `;` parameters.
     fn expand(&mut self, from: &Candidate) {
         for byte in path_bytes() {
             if !self.is_decoded {
@@ -174,7 +181,9 @@ impl SharedPathSearch<'_> {
         }
     }
 
-    /// Queues the path that goes on with `sent`. The route sees those bytes, and the rule sees `read` in their place.
+    /// Queues the path extended by `sent`. The route sees those bytes, and the rule sees `read` in
+    /// their place. A path to a known state is queued only if it is a match, so that it gets
+    /// tested.
     fn step(&mut self, from: &Candidate, sent: &[u8], read: Option<u8>, in_parameter: bool) {
         let mut state = from.state;
         state.route = self.route.advance(state.route, sent);
@@ -188,13 +197,13 @@ impl SharedPathSearch<'_> {
             return;
         }
 
-        let is_new = self.seen.insert(state);
-        if is_new || self.is_shared(state) {
+        let is_first_to_reach = self.seen.insert(state);
+        if is_first_to_reach || self.is_shared(state) {
             let path = format!("{}{}", from.path, String::from_utf8_lossy(sent));
             self.queue.push_back(Candidate {
                 state,
                 path,
-                is_new,
+                is_first_to_reach,
             });
         }
     }

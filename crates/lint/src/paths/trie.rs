@@ -49,7 +49,8 @@ impl Hosts {
         &self.0
     }
 
-    /// One host of these, which a pattern must take to take them all.
+    /// Returns one concrete host of the set, with `~` in place of a wildcard. Patterns that don't
+    /// match it can't include the whole set, so it narrows a search for those that do.
     pub fn sample(&self) -> Self {
         let pattern = self.0.first().map_or("*", String::as_str);
         Self(vec![pattern.replace('*', "~")])
@@ -72,15 +73,15 @@ impl Hosts {
             return true;
         }
 
-        !subset.0.is_empty() && subset.0.iter().all(|host| self.take(host))
+        !subset.0.is_empty() && subset.0.iter().all(|host| self.matches_host(host))
     }
 
-    /// Whether a pattern takes the host, with or without its port.
-    fn take(&self, host: &str) -> bool {
+    /// Whether one of the patterns matches the host, with or without its port.
+    fn matches_host(&self, host: &str) -> bool {
         let (name, _port) = split_pattern(host);
         self.0
             .iter()
-            .any(|pattern| takes(pattern, host) || takes(pattern, name))
+            .any(|pattern| pattern_matches(pattern, host) || pattern_matches(pattern, name))
     }
 
     /// The keys of these hosts in a [`Trie`].
@@ -93,7 +94,8 @@ impl Hosts {
     }
 }
 
-/// The host's name backwards, so that its wildcard comes last.
+/// Turns a host pattern into a trie key: its name backwards, so that a leading `*` comes last. The
+/// port is left out.
 fn host_key(pattern: &str) -> Vec<u8> {
     let (name, _port) = split_pattern(pattern);
     let mut key: Vec<u8> = name
@@ -108,6 +110,7 @@ fn host_key(pattern: &str) -> Vec<u8> {
     key
 }
 
+/// Whether some host may match both patterns. A pattern without a port fits any port.
 fn patterns_overlap(left: &str, right: &str) -> bool {
     let (left, left_port) = split_pattern(left);
     let (right, right_port) = split_pattern(right);
@@ -117,10 +120,10 @@ fn patterns_overlap(left: &str, right: &str) -> bool {
 
     let wildcards_meet = (left.ends_with('*') && right.contains('*'))
         || (right.ends_with('*') && left.contains('*'));
-    wildcards_meet || takes(left, right) || takes(right, left)
+    wildcards_meet || pattern_matches(left, right) || pattern_matches(right, left)
 }
 
-fn takes(pattern: &str, host: &str) -> bool {
+fn pattern_matches(pattern: &str, host: &str) -> bool {
     pattern == host
         || pattern
             .strip_prefix('*')
@@ -158,6 +161,8 @@ struct TrieNode {
 }
 
 impl Trie {
+    /// Stores `entry`, an index into the caller's own list, under each pair of a host and an
+    /// outline.
     pub fn insert(&mut self, hosts: &Hosts, outlines: &[Outline], entry: usize) {
         if self.nodes.is_empty() {
             self.nodes.push(TrieNode::default());
@@ -177,6 +182,7 @@ impl Trie {
         }
     }
 
+    /// Returns the index of the child of `parent` for `byte`, and adds that node if it is missing.
     fn child_or_insert(&mut self, parent: usize, byte: u8) -> usize {
         let new = self.nodes.len();
         let Some(TrieNode { children, .. }) = self.nodes.get_mut(parent) else {
@@ -192,7 +198,13 @@ impl Trie {
         new
     }
 
-    /// Whether a candidate passes the test, which may be asked about one candidate several times.
+    /// Calls `test` on the entries that may share a request with the query, and returns whether it
+    /// accepted one.
+    ///
+    /// The query is the requests to one of `hosts` whose path fits one of `outlines`. An outline
+    /// only approximates a set of paths, so `test` must make the exact comparison. It may get the
+    /// same entry several times. Fails with `TooComplex` when the searches of this trie have used
+    /// up their shared budget of steps.
     pub fn find(
         &self,
         hosts: &Hosts,
@@ -222,7 +234,8 @@ impl Trie {
                 }
             }
 
-            // A whole segment may be nothing but a parameter.
+            // The wildcard may match nothing. Its slash may vanish too, since a service drops a
+            // segment that is only a parameter: it reads `/a/;v=1/b` as `/a/b`.
             if let [SEGMENT, rest @ ..] | [b'/', SEGMENT, rest @ ..] = key {
                 stack.push((position, rest));
             }
@@ -236,11 +249,12 @@ impl Trie {
         Ok(false)
     }
 
-    /// Counts a comparison of automata that a test is about to make.
+    /// Charges the budget for a comparison of automata that a `test` is about to make.
     pub fn spend_on_automata(&self) -> Result<(), TooComplex> {
         self.spend(STEPS_PER_SEARCH)
     }
 
+    /// Charges steps to the budget that all searches share, or fails if too few are left.
     fn spend(&self, steps: usize) -> Result<(), TooComplex> {
         let spent = self.steps.get() + steps;
         if spent > BASE_STEPS + self.searches.get() * STEPS_PER_SEARCH {

@@ -20,6 +20,7 @@ pub struct Allowance {
 }
 
 impl Allowance {
+    /// Parses `CODE` or `CODE@PLACE`.
     pub fn new(text: &str) -> Self {
         let (code, place) = match text.split_once('@') {
             Some((code, place)) => (code, Some(place)),
@@ -33,6 +34,7 @@ impl Allowance {
         }
     }
 
+    /// Collects the allowances from a file's `# validate --allow` comments.
     pub fn in_comments(file: &[u8]) -> Vec<Self> {
         let text = String::from_utf8_lossy(file);
         let comments = text
@@ -55,7 +57,8 @@ impl Allowance {
         covers
     }
 
-    /// What is wrong with the allowance, once it has seen all findings.
+    /// Explains why the allowance has suppressed nothing; call it after all findings were checked.
+    /// An unused allowance is fine if its code is valid and it names no place.
     pub fn error(&self) -> Option<String> {
         if self.is_used {
             return None;
@@ -78,6 +81,7 @@ impl Allowance {
         Some(format!("--allow {code}@{place} matches no finding"))
     }
 
+    /// Whether the allowance names the finding's code, or for a warning of the loader, its setting.
     /// An error in the configuration can't be allowed: the filter does not load with it.
     fn has_code(&self, finding: &Finding) -> bool {
         if finding.code != Code::Config {

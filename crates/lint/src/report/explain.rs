@@ -55,7 +55,7 @@ impl Explanation {
     }
 }
 
-/// Turns `[body reader](body-reader.md)` into `body reader (docs/reference/execution.md#the-body-reader)`.
+/// Turns Markdown links into plain text: `[label](page.md)` becomes `label (docs/page.md)`.
 fn spell_out_links(markdown: &str) -> String {
     let mut text = String::new();
     let mut rest = markdown;

@@ -48,7 +48,8 @@ impl FileOutcome {
 }
 
 impl Outcome {
-    /// `reports` has one report for each group of the set.
+    /// Distributes the findings of all groups to their files, and applies the `--allow` arguments
+    /// in `allowed`. `reports` has one report for each group of the set.
     pub fn new(set: &Set, reports: Vec<Report>, allowed: &[String]) -> Self {
         let mut outcome = Self::default();
         for file in &set.files {
@@ -59,8 +60,8 @@ impl Outcome {
         }
 
         for (index, (group, report)) in set.groups.iter().zip(reports).enumerate() {
-            outcome.take_instances(set, index, group, report.filters);
-            outcome.take_findings(set, group, report.findings);
+            outcome.record_instances(set, index, group, report.filters);
+            outcome.record_findings(set, group, report.findings);
             outcome.unchecked.extend(report.unchecked);
         }
         outcome.warn_of_unreadable_files(set);
@@ -83,8 +84,10 @@ impl Outcome {
         }
     }
 
-    /// Counts the group's instances for their files. One in an xDS file counts for the file that refers to it, and a filter also for its own.
-    fn take_instances(
+    /// Records the group's filters, link filters and body readers under their files. One in an xDS
+    /// file counts for the file that refers to it, and a filter also for its own. A file that is in
+    /// several groups is counted only for the first.
+    fn record_instances(
         &mut self,
         set: &Set,
         group_index: usize,
@@ -98,7 +101,7 @@ impl Outcome {
 
         for filter in filters {
             if let Some(file) = home_file(&filter.path) {
-                self.take_filter(group, file, filter);
+                self.record_filter(group, file, filter);
             }
         }
 
@@ -116,7 +119,7 @@ impl Outcome {
     }
 
     /// Lists a filter under the file in which it is written, and under `holder` if that only refers to it.
-    fn take_filter(&mut self, group: &Group, holder: usize, filter: FilterSummary) {
+    fn record_filter(&mut self, group: &Group, holder: usize, filter: FilterSummary) {
         let origin = group.origin(&filter.path, Span::NONE);
         let Some(origin_file) = self.files.get_mut(origin.file) else {
             return;
@@ -140,7 +143,7 @@ impl Outcome {
     }
 
     /// Moves each finding to the file and line where it is written, unless a comment allows it.
-    fn take_findings(&mut self, set: &Set, group: &Group, findings: Vec<Finding>) {
+    fn record_findings(&mut self, set: &Set, group: &Group, findings: Vec<Finding>) {
         let mut resources: Vec<&Placed> = group.manifest.resources.iter().collect();
         resources.sort_by_key(|resource| resource.node.span());
         let referred_text = read_referred_files(group);
@@ -232,8 +235,9 @@ impl Outcome {
     }
 }
 
-/// Many routes can take one setting, from their virtual host or by a YAML alias. The first of their findings stands for all.
-/// This comes after `--allow`, whose places may name single routes.
+/// Merges the findings that report the same problem at the same line, and notes their number in the
+/// first. Many routes can share one setting, from their virtual host or by a YAML alias. This must
+/// run after `--allow`, whose places may name single routes.
 fn one_for_each_line(findings: Vec<Finding>) -> Vec<Finding> {
     let mut kept: Vec<(Finding, usize)> = Vec::new();
     let mut first_positions = HashMap::new();
@@ -291,6 +295,7 @@ fn read_referred_files(group: &Group) -> Vec<u8> {
     text
 }
 
+/// Collects the `# validate --allow` comments of a file and of the files that its group refers to.
 fn allowances_in_comments(holder: Option<&File>, referred_text: &[u8]) -> Vec<Allowance> {
     let mut allowances = match holder {
         Some(file) => Allowance::in_comments(&file.bytes),

@@ -86,7 +86,7 @@ fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{plural}")
 }
 
-/// How many things of each kind were checked.
+/// Lists what was checked, such as `2 files` and `1 filter`, for the last line.
 fn checked(set: &Set, outcome: &Outcome) -> Vec<String> {
     let mut counts = vec![
         count(set.files.len() - set.unreadable.len(), "file"),
@@ -126,6 +126,7 @@ fn count_parts(set: &Set, parts_of: fn(&Manifest) -> &[Placed]) -> usize {
     total
 }
 
+/// Lists what was not checked, for the last line.
 fn unchecked(set: &Set, outcome: &Outcome) -> Vec<String> {
     let mut unchecked: Vec<String> = outcome.unchecked.iter().cloned().collect();
 
@@ -217,7 +218,7 @@ fn write_finding(text: &mut String, finding: &Finding, styles: &Styles) {
     }
 }
 
-/// The last line about a file, which says whether it is ok.
+/// Words the last line about a file: `ok` with its rules, or its numbers of errors and warnings.
 fn summary(file: &FileOutcome, strict: bool, styles: &Styles) -> String {
     let errors = file.count(Severity::Error);
     let warnings = file.count(Severity::Warning);

@@ -84,7 +84,8 @@ impl<'m> Cluster<'m> {
         .copied()
     }
 
-    /// The extension by which the cluster takes its host from the request, and its line.
+    /// Finds a cluster type or load balancer that picks the upstream host from the request, such as
+    /// `ring_hash`. Returns its name and its line.
     pub fn host_choice(self) -> Option<(&'static str, Span)> {
         for setting in ["type", "lb_policy", "cluster_type", "load_balancing_policy"] {
             let Some(value) = self.0.node.get(setting) else {
@@ -188,7 +189,7 @@ impl<'m> Cluster<'m> {
         self.0.node.get(HTTP2).is_some()
     }
 
-    /// With `auto_config`, TLS negotiates the protocol.
+    /// Whether the cluster is set to HTTP/2, or may negotiate it over TLS with `auto_config`.
     pub fn can_speak_http2(self) -> bool {
         match self.http_options() {
             Some(_) => self.has_explicit_http2() || self.has_http_option(&["auto_config"]),
@@ -196,6 +197,7 @@ impl<'m> Cluster<'m> {
         }
     }
 
+    /// Whether the cluster is certain to use HTTP/1, explicitly or by Envoy's default.
     pub fn speaks_only_http1(self) -> bool {
         match self.http_options() {
             Some(_) => self.has_http_option(&[EXPLICIT, "http_protocol_options"]),
@@ -229,7 +231,8 @@ impl<'m> Cluster<'m> {
         !self.speaks_only_http1() || enable_trailers.is_some_and(Node::is_true)
     }
 
-    /// Whether the cluster sends over HTTP/1.1 or HTTP/2 by itself, where the retry guard is known to see the bytes.
+    /// Whether Envoy is known to count the bytes sent to this cluster, which the retry guard relies
+    /// on. That excludes aggregate and composite clusters, a custom `upstream_config`, and HTTP/3.
     pub fn counts_sent_bytes(self) -> bool {
         let cluster = &self.0.node;
         let kind = self.custom_type().unwrap_or_default();
@@ -261,7 +264,8 @@ impl<'m> Cluster<'m> {
         RouteLevel::mirrors_span(&[self.http_options()?.into()])
     }
 
-    /// What the cluster reads besides the request.
+    /// Lists what the cluster reads besides the request itself, such as the original destination or
+    /// the protocol of the client's connection.
     pub fn needs(self) -> Vec<Need> {
         let cluster = &self.0.node;
         let mut found = needs(cluster);

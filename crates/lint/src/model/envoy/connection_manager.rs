@@ -49,7 +49,8 @@ impl<'m> ConnectionManager<'m> {
         self.0.manager.span()
     }
 
-    /// A bare list has no settings, and may be only a part of the chain.
+    /// Whether this is only a list of HTTP filters. It then has no settings, and may be only a part
+    /// of the chain.
     pub fn is_bare_list(self) -> bool {
         !self.0.is_manager()
     }
@@ -80,7 +81,9 @@ impl<'m> ConnectionManager<'m> {
         manifest.route_table(self.0)
     }
 
-    /// The manager's route table. With scopes, their own tables, and those that no manager has inline.
+    /// Lists the route tables that the manager may use. That is normally its one table. With
+    /// `scoped_routes`, it is those written inside this manager and those that stand outside every
+    /// manager.
     pub fn possible_tables(self, manifest: &Manifest) -> Vec<Placed> {
         if let Some(table) = self.routes(manifest) {
             return vec![table];
@@ -117,7 +120,8 @@ impl<'m> ConnectionManager<'m> {
             .any(|list| list.any(&names_header))
     }
 
-    /// Envoy takes no caller for an internal one unless it is told to.
+    /// Whether the manager has `internal_address_config`, without which Envoy treats no caller as
+    /// internal.
     pub fn has_internal_callers(self) -> bool {
         self.0.manager.get("internal_address_config").is_some()
     }
@@ -155,7 +159,7 @@ impl<'m> ConnectionManager<'m> {
         stream_window(&self.0.manager).read(Node::integer)
     }
 
-    /// Zero turns the timeout off.
+    /// The `stream_idle_timeout`, or Envoy's default. Zero turns it off.
     pub fn stream_idle_seconds(self) -> Field<f64> {
         Field::new(&self.0.manager, &["stream_idle_timeout"])
             .read(Node::seconds)

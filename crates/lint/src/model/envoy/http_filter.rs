@@ -93,13 +93,14 @@ impl<'m> HttpFilter<'m> {
         RATE_LIMITS.contains(&self.kind())
     }
 
-    /// Whether both do the same, whatever their names are.
+    /// Whether both filters have the same configuration, whatever their names are.
     pub fn has_config_of(self, other: Self) -> bool {
         let config = |filter: Self| filter.raw_config().unwrap_or(filter.0).to_json();
         config(self) == config(other)
     }
 
-    /// Whether the filter writes the metadata of this namespace, or the filter state of this key.
+    /// Whether the filter writes the metadata namespace or the filter state named `key`. For Lua,
+    /// this is a guess from the text of the script.
     pub fn writes_state(self, key: &str) -> bool {
         let package = self.package().unwrap_or_default();
         if key.strip_prefix("envoy.filters.http.") == Some(package) {
@@ -121,7 +122,8 @@ impl<'m> HttpFilter<'m> {
         self.writes_state(VERDICT)
     }
 
-    /// Whether it chooses the host or the connection to it, by other means than a header.
+    /// Whether the filter influences the upstream host or the connection to it, other than by a
+    /// header.
     pub fn steers_router(self) -> bool {
         let is_for_router = |key: &str| ROUTER_STATE.iter().any(|start| key.starts_with(start));
         self.contains_type(".StatefulSession")
@@ -153,7 +155,8 @@ impl<'m> HttpFilter<'m> {
             .find_map(|level| RouteLevel::from(*level).filter_setting(name))
     }
 
-    /// All that one level tells this filter.
+    /// Collects what a route, virtual host or table sets for this filter: its
+    /// `typed_per_filter_config` entry, and `rate_limits` for a rate limit filter.
     pub fn settings_in(self, level: RouteLevel<'_>) -> Vec<&Node> {
         let mut settings = Vec::new();
 
@@ -316,32 +319,32 @@ impl<'m> HttpFilter<'m> {
         below.split('.').next()
     }
 
-    /// For `compressor`.
+    /// Whether a `compressor` filter is set to compress requests.
     pub fn compresses_requests(self) -> bool {
         self.setting(&["request_direction_config"]).is_some()
     }
 
-    /// For `decompressor`.
+    /// Whether a `decompressor` filter decompresses requests, as it does by default.
     pub fn decompresses_requests(self) -> bool {
         let enabled = self.setting(&["request_direction_config", "common_config", "enabled"]);
         enabled.is_none_or(|enabled| enabled.flag("default_value"))
     }
 
-    /// For `bandwidth_limit`.
+    /// Whether a `bandwidth_limit` filter throttles requests.
     pub fn limits_request_bandwidth(self) -> bool {
         self.setting(&["enable_mode"])
             .and_then(Node::text)
             .is_some_and(|mode| mode.starts_with("REQUEST"))
     }
 
-    /// For `ext_proc`.
+    /// Whether an `ext_proc` filter sends the request body to its processor.
     pub fn sends_request_body(self) -> bool {
         self.setting(&["processing_mode", "request_body_mode"])
             .and_then(Node::text)
             .is_some_and(|mode| mode != "NONE")
     }
 
-    /// For `jwt_authn`.
+    /// Whether a `jwt_authn` filter fetches keys from a server.
     pub fn has_remote_jwks(self) -> bool {
         self.config()
             .is_some_and(|config| config.any(&|node| node.get("remote_jwks").is_some()))

@@ -66,6 +66,7 @@ impl<'m> Matcher<'m> {
         self.0
     }
 
+    /// The entries of `matcher_list`, each as its predicate and what follows from a match.
     pub fn list(self) -> impl Iterator<Item = (Option<Predicate<'m>>, Option<OnMatch<'m>>)> {
         let entries = self.0.list_at(&["matcher_list", "matchers"]).iter();
         entries.map(|entry| {
@@ -133,7 +134,7 @@ impl<'m> OnMatch<'m> {
         self.0.get("matcher").map(Matcher)
     }
 
-    /// An action without a type may be any.
+    /// Whether the action is `SkipFilter`, or has no type and so could be.
     pub fn may_skip_filter(self) -> bool {
         self.0
             .get("action")
@@ -203,6 +204,7 @@ impl<'m> StringMatcher<'m> {
         self.0.text_field("exact")
     }
 
+    /// Translates the test into a regex for the whole text; `None` for an unknown kind of test.
     pub fn to_regex(self) -> Option<String> {
         let pattern = if let Some(exact) = self.exact() {
             escape(exact)
@@ -240,6 +242,7 @@ fn header_name(input: &Node) -> Option<&str> {
     input.text_field("header_name")
 }
 
+/// Lists the entries of a `matcher_tree`: first the exact ones, then the prefixes.
 fn tree_entries(tree: &Node) -> impl Iterator<Item = TreeEntry<'_>> {
     [("exact_match_map", false), ("prefix_match_map", true)]
         .into_iter()

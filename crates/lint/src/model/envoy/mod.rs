@@ -184,6 +184,7 @@ pub fn enabled_settings(node: &Node, names: &[&'static str]) -> Vec<(&'static st
     enabled
 }
 
+/// Whether a setting is anything but null, `false` or an empty list.
 fn is_on(setting: &Node) -> bool {
     let value = setting.to_json();
     !(value.is_null() || value == false || value.as_array().is_some_and(Vec::is_empty))

@@ -95,7 +95,7 @@ impl<'m> ModuleSettings<'m> {
         Field::new(self.node, &[name]).read(Node::text)
     }
 
-    /// `None` if nothing is restricted, as with an empty list.
+    /// The functions that the module may call; `None` if it is unrestricted, as with an empty list.
     pub fn allowed_capabilities(self) -> Option<Capabilities<'m>> {
         const RESTRICTION: &str = "capability_restriction_config";
         let restriction = self
@@ -124,7 +124,7 @@ impl<'m> ModuleSettings<'m> {
             .map(|variables| variables.map(names_of_variables).unwrap_or_default())
     }
 
-    /// The VM's environment, as far as the file has the values.
+    /// Collects the VM's environment variables whose values are written in the file.
     pub fn variable_values(self) -> BTreeMap<String, String> {
         let mut values = BTreeMap::new();
 
@@ -160,7 +160,8 @@ impl<'m> ModuleSettings<'m> {
         self.node.at(&ENVOY_VARIABLES)?.get(VALUES)
     }
 
-    /// Where the module is; `None` for code that is remote or inline.
+    /// Finds the module's file or library name, and the line that gives it; `None` for code that is
+    /// remote or inline.
     pub fn location(self, manifest: &'m Manifest) -> Option<(ModuleLocation<'m>, Span)> {
         if let Some(file) = self.local_file(manifest) {
             return Some((ModuleLocation::File(file.text()?), file.span()));
@@ -213,7 +214,9 @@ impl<'m> ModuleSettings<'m> {
         modules.filter_map(|(path, module)| Some((path, module.at(&["source", "remote"])?.span())))
     }
 
-    /// Envoy Gateway's policy only names a native module, and an `EnvoyProxy` says where it is.
+    /// Finds the entries of `dynamicModules` with this module's name, each with the path of its
+    /// `EnvoyProxy`. Envoy Gateway's policy only names a native module; these entries say where it
+    /// is.
     fn gateway_modules(self, manifest: &'m Manifest) -> impl Iterator<Item = (&'m str, &'m Node)> {
         manifest
             .resources_by_kind("EnvoyProxy")

@@ -11,7 +11,8 @@ use super::route::Levels;
 /// One of the guard's filters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum GuardPart {
-    /// Only an execution listener has this part. In any other, the idempotency filter sets that state.
+    /// Sets the filter state that marks a request as claimed. Only an execution listener has this
+    /// part; elsewhere the idempotency filter sets the state.
     Claimed,
     ReportScript,
     Ending,
@@ -29,7 +30,8 @@ pub struct Guard<'m> {
 }
 
 impl<'m> Guard<'m> {
-    /// The guard of the manager that has the idempotency filter at `position`.
+    /// Finds the guard behind the idempotency filter, which is at `position` in the manager's
+    /// chain.
     pub fn behind(manager: ConnectionManager<'m>, position: usize) -> Option<Self> {
         Self::in_chain(manager.http_filters().get(position..)?)
     }
@@ -44,6 +46,7 @@ impl<'m> Guard<'m> {
         Some(guard)
     }
 
+    /// Finds the guard's filters in front of the router and inside it; `None` if any is missing.
     fn in_chain(chain: &[HttpFilter<'m>]) -> Option<Self> {
         let router = chain.last().filter(|last| last.is_router())?;
 
@@ -69,7 +72,7 @@ pub fn is_guarded(upstream_filters: &[HttpFilter<'_>]) -> bool {
     find_parts(upstream_filters, &IN_ROUTER).is_some()
 }
 
-/// The filters that are these parts, one right behind the other.
+/// Finds consecutive filters in `chain` that are exactly these parts, in this order.
 fn find_parts<'m>(chain: &[HttpFilter<'m>], parts: &[GuardPart]) -> Option<Vec<HttpFilter<'m>>> {
     let is_match = |filters: &&[HttpFilter<'m>]| {
         filters
@@ -87,6 +90,8 @@ impl<'m> HttpFilter<'m> {
         self.guard_part().is_some()
     }
 
+    /// Identifies which of the guard's filters this is, by its exact script, header or filter
+    /// state.
     fn guard_part(self) -> Option<GuardPart> {
         match self.kind() {
             "Lua" if self.has_script(RetryGuard::REPORT_SCRIPT) => Some(GuardPart::ReportScript),

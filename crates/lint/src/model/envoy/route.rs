@@ -102,7 +102,8 @@ impl<'m> RouteTable<'m> {
         self.0.list(HOSTS).iter().map(VirtualHost)
     }
 
-    /// Each virtual host with its path below the table, and then the table itself, which may be one.
+    /// Lists each virtual host with its path below the table. The table itself comes last, with an
+    /// empty path, because a patch may have a virtual host or a route in its place.
     pub fn hosts_with_paths(self) -> impl Iterator<Item = (String, VirtualHost<'m>)> {
         let listed = self
             .virtual_hosts()
@@ -116,7 +117,8 @@ impl<'m> RouteTable<'m> {
         self.0.get(HOSTS).map(Node::to_json)
     }
 
-    /// The line of the headers that it removes from the requests of external callers, if there are any.
+    /// The line of `internal_only_headers`, which Envoy removes from external requests; `None` if
+    /// the list is empty.
     pub fn internal_only_headers_span(self) -> Option<Span> {
         enabled_settings(self.0, &["internal_only_headers"])
             .pop()
@@ -242,6 +244,7 @@ impl<'m> VirtualHost<'m> {
     }
 }
 
+/// Whether a mirror policy is fixed at 0% of the requests, with no runtime key to raise that.
 fn mirrors_nothing(mirror: &Node) -> bool {
     let numerator = mirror.at(&["runtime_fraction", "default_value", "numerator"]);
     let runtime_key = mirror.at(&["runtime_fraction", "runtime_key"]);
@@ -249,6 +252,7 @@ fn mirrors_nothing(mirror: &Node) -> bool {
     numerator.and_then(Node::integer) == Some(0) && runtime_key.is_none()
 }
 
+/// Collects the forwarding routes at any depth below `node`.
 fn collect_routes<'m>(node: &'m Node, found: &mut Vec<Route<'m>>) {
     if Route(node).action().is_some() {
         found.push(Route(node));
@@ -305,7 +309,8 @@ impl<'m> Route<'m> {
         self.metadata().is_some_and(RouteMetadata::is_off)
     }
 
-    /// Whether it is the route by which `run` tells the requests that the filter has let pass.
+    /// Whether the route matches on the filter's verdict, as `run` does to recognise the requests
+    /// that the filter has let pass.
     pub fn reads_verdict(self) -> bool {
         self.0
             .list_at(&["match", "filter_state"])
@@ -313,7 +318,8 @@ impl<'m> Route<'m> {
             .any(|state| state.text_field("key") == Some(VERDICT))
     }
 
-    /// The line of each random choice that the route has, with the parts among which that chooses.
+    /// Lists the random choices on this route, each with its line and its alternatives: the host's
+    /// routes for a `runtime_fraction`, and the clusters for `weighted_clusters`.
     pub fn chances(self, host: VirtualHost<'m>) -> Vec<(Span, &'m [Node])> {
         let mut choices = Vec::new();
 
@@ -334,7 +340,8 @@ impl<'m> Route<'m> {
 }
 
 impl<'m> RouteMetadata<'m> {
-    /// Envoy's YAML reads the key `off` as `false`.
+    /// Whether the metadata has `off: true`. Envoy's YAML reads the key `off` as `false`, so that
+    /// key counts too.
     pub fn is_off(self) -> bool {
         self.0.flag("off") || self.0.flag("false")
     }
@@ -349,13 +356,14 @@ impl<'m> RouteAction<'m> {
         RouteLevel(self.0)
     }
 
-    /// Zero turns the timeout off.
+    /// The route's timeout, or Envoy's default. Zero turns it off.
     pub fn timeout_seconds(self) -> Field<f64> {
         Field::new(self.0, &["timeout"])
             .read(Node::seconds)
             .or(ROUTE_SECONDS)
     }
 
+    /// The line that makes Envoy follow redirects itself, in the current or the deprecated form.
     pub fn internal_redirect_span(self) -> Option<Span> {
         if let Some(policy) = self.0.get("internal_redirect_policy") {
             return Some(policy.span());
@@ -436,7 +444,8 @@ impl<'m> RouteLevel<'m> {
         self.0
     }
 
-    /// In bytes. The value is `None` if it is no number.
+    /// The limit of the request buffer in bytes, if this level sets one. The value is `None` if it
+    /// is not a number.
     pub fn buffer_limit(self) -> Option<Field<Option<u64>>> {
         let limit = Field::new(self.0, &[Self::BUFFER_LIMIT]).present()?;
         Some(limit.map(Node::integer))
@@ -450,7 +459,9 @@ impl<'m> RouteLevel<'m> {
         self.0.get("hedge_policy").map(HedgePolicy)
     }
 
-    /// The line of the mirror policies that apply. The first level that has any decides, also by one that mirrors nothing.
+    /// Finds the line of the mirror policies in effect; `None` if nothing is mirrored. The first
+    /// level that has any policies overrides the later ones, even if its own mirror 0% of the
+    /// requests.
     pub fn mirrors_span(levels: &[Self]) -> Option<Span> {
         let mirrors = levels
             .iter()
@@ -498,7 +509,9 @@ impl<'m> RetryPolicy<'m> {
             .collect()
     }
 
-    /// Whether it allows retries only for requests without a method. Envoy then also ignores the headers that ask for retries.
+    /// Whether the policy rules out every retry: it has `num_retries: 0`, and applies only to
+    /// requests without `:method`, which don't exist. Envoy then also ignores the headers that ask
+    /// for retries.
     pub fn matches_no_request(self) -> bool {
         let [matcher] = self.0.list("retriable_request_headers") else {
             return false;
@@ -527,6 +540,7 @@ impl<'m> RetryPolicy<'m> {
 }
 
 impl HedgePolicy<'_> {
+    /// Whether the policy can send a request again while an earlier try still runs.
     pub fn sends_copies(self) -> bool {
         self.0.flag("hedge_on_per_try_timeout") || self.0.get("initial_requests").is_some()
     }

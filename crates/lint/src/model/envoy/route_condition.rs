@@ -89,7 +89,8 @@ impl<'m> RouteCondition<'m> {
                 .is_some_and(|fields| fields.len() == 1)
     }
 
-    /// All but its conditions on the method, in a form that can be compared.
+    /// Returns the `match` as JSON without its conditions on `:method`, so that two routes can be
+    /// compared. The names of its own fields are normalized to camel case.
     pub fn without_methods(self) -> serde_json::Value {
         let mut fields = serde_json::Map::new();
         for (name, value) in self.0.members() {
@@ -130,7 +131,8 @@ impl<'m> HeaderCondition<'m> {
             .or_else(|| self.legacy_exact())
     }
 
-    /// The values that the condition takes unless it is inverted.
+    /// Translates the condition into a regex for the header's value, ignoring `invert_match`.
+    /// Returns `None` for a kind of condition that isn't read.
     pub fn to_regex(self) -> Option<String> {
         if let Some(regex) = self.string_match().and_then(StringMatcher::to_regex) {
             return Some(regex);

@@ -76,7 +76,9 @@ pub enum RefusedStreams {
 }
 
 impl<'m> RouteRetries<'m> {
-    /// `filters` are those whose headers reach the router. Returns `None` for a route that forwards nothing.
+    /// Collects all that affects the retries of a route from its levels, its clusters and
+    /// `filters`, which are the filters whose headers reach the router. Returns `None` for a route
+    /// that forwards nothing.
     pub fn of(
         manifest: &'m Manifest,
         levels: &Levels<'m>,
@@ -109,7 +111,8 @@ impl<'m> RouteRetries<'m> {
         })
     }
 
-    /// The conditions of the route's own policy and of the headers.
+    /// Lists the retry conditions from the route's policy and from headers, but not from clusters.
+    /// A policy with `num_retries: 0` counts only if a header can raise that number.
     pub fn conditions(&self) -> Vec<&'m str> {
         if self.is_switched_off() {
             return Vec::new();
@@ -125,7 +128,8 @@ impl<'m> RouteRetries<'m> {
         conditions
     }
 
-    /// Whether the route's policy rules out every retry, also one that a header asks for. That of a cluster would replace it.
+    /// Whether the route's policy rules out every retry, even one that a header asks for. This
+    /// fails if a cluster has a policy, which replaces the route's.
     pub fn is_switched_off(&self) -> bool {
         self.policy.is_some_and(RetryPolicy::matches_no_request) && !self.has_cluster_policy()
     }
@@ -154,9 +158,11 @@ impl<'m> RouteRetries<'m> {
             .all(|condition| SAFE_RETRIES.contains(condition))
     }
 
-    /// The first reason why a guard in the router may not cover these retries.
+    /// Returns the first reason why the retry guard may not cover these retries, or `None` if it
+    /// covers them.
     pub fn guard_gap(&self, config: &Config) -> Option<GuardGap> {
-        // The module of 0.5.0 then releases a key after a reset that is followed by no healthy host.
+        // With `trust_route_retries`, version 0.5.0 of the module releases the key if a try is
+        // reset and its retry finds no healthy host.
         if config.enforced_rules().any(|rule| rule.trust_route_retries) {
             return Some(GuardGap::TrustedRetries);
         }
@@ -186,6 +192,8 @@ impl<'m> RouteRetries<'m> {
         clusters.iter().copied().find_map(cluster_gap)
     }
 
+    /// Classifies how the route retries a refused HTTP/2 stream. Clusters that speak only HTTP/1
+    /// have no such streams.
     pub fn refused_streams(&self) -> RefusedStreams {
         let has_only_http1 = match &self.clusters {
             Some(clusters) => clusters.iter().all(|cluster| cluster.speaks_only_http1()),
@@ -207,7 +215,8 @@ impl<'m> RouteRetries<'m> {
         self.all_conditions().into_iter().any(is_unsafe_reset)
     }
 
-    /// Whether a header asks for the retry of such a reset, so that no change of the policy's conditions prevents it.
+    /// Whether a header asks to retry a reset that may follow an execution. Changing the policy's
+    /// conditions can't prevent that retry.
     pub fn has_header_for_unsafe_resets(&self) -> bool {
         self.headers
             .iter()
@@ -299,6 +308,7 @@ fn is_format_string(condition: &str) -> bool {
     condition.contains('%')
 }
 
+/// Returns why the retry guard can't be relied on for this cluster, if there is a reason.
 fn cluster_gap(cluster: Cluster<'_>) -> Option<GuardGap> {
     if !cluster.counts_sent_bytes() {
         return Some(GuardGap::UnseenCluster);
@@ -308,6 +318,8 @@ fn cluster_gap(cluster: Cluster<'_>) -> Option<GuardGap> {
     (!filters.is_empty() && !is_guarded(&filters)).then_some(GuardGap::ClusterFilters)
 }
 
+/// Collects the retry headers that `filters` or the route's levels add, including those in the
+/// levels' settings for these filters.
 fn retry_headers<'m>(
     manifest: &Manifest,
     levels: &[RouteLevel<'m>],

@@ -64,6 +64,7 @@ pub struct Attachment<'m> {
 }
 
 impl<'m> Attachment<'m> {
+    /// Resolves the policy's targets, and the Gateways to which the routes among them are attached.
     pub fn new(index: &Index<'m>, policy: EnvoyExtensionPolicy<'m>) -> Self {
         let targets = policy.resolve_targets(index);
 
@@ -153,7 +154,8 @@ impl<'m> Attachment<'m> {
         self.in_effect(index, BackendTrafficPolicy::RETRY)
     }
 
-    /// The other policies of a kind, once for each of their targets that concerns this one.
+    /// Finds the other policies of kind `P` that may share a route with the filter's policy. A
+    /// policy is listed once for each such target.
     pub fn neighbours<P>(&self, index: &Index<'m>) -> Vec<Neighbour<'m, P>>
     where
         P: Kind<'m> + Deref<Target = Policy<'m>> + Copy,
@@ -180,7 +182,8 @@ impl<'m> Attachment<'m> {
         found
     }
 
-    /// Like [`Self::neighbours`], without the wider ones if every target has a policy of its own that replaces their `field`.
+    /// Finds the neighbours whose `field` may take effect. Wider policies are left out if each of
+    /// the filter's targets has a policy of its own that overrides that field.
     fn in_effect<P>(&self, index: &Index<'m>, field: &str) -> Vec<Neighbour<'m, P>>
     where
         P: Kind<'m> + Deref<Target = Policy<'m>> + Copy,
@@ -213,6 +216,7 @@ impl<'m> Attachment<'m> {
             || self.targets_parent(route)
     }
 
+    /// Whether the policy targets a Gateway or listener to which the route is attached.
     fn targets_parent(&self, route: Route<'m>) -> bool {
         route.parents().any(|parent| {
             self.target_sections
@@ -221,7 +225,8 @@ impl<'m> Attachment<'m> {
         })
     }
 
-    /// How another policy's target stands to this policy; `None` if the two share no route.
+    /// Decides whether another policy's target is narrower than, the same as or wider than the
+    /// targets of the filter's policy. Returns `None` if they share no route.
     fn relation(&self, index: &Index<'m>, target: Target<'m>) -> Option<Relation> {
         let narrowest = self
             .target_sections
@@ -264,7 +269,8 @@ impl<'m> Attachment<'m> {
     }
 }
 
-/// Compares two sections of one resource. `None` stands for the whole resource.
+/// Compares the neighbour's section of a resource with the filter's, where `None` stands for the
+/// whole resource. Returns `None` for two different sections.
 fn section_level(of_filter: Option<&str>, of_neighbour: Option<&str>) -> Option<Level> {
     match (of_filter, of_neighbour) {
         (None, Some(_)) => Some(Level::Narrower),

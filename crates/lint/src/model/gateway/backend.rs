@@ -18,7 +18,8 @@ pub struct Backend<'m> {
 }
 
 impl<'m> Backend<'m> {
-    /// The backends of the policies that load a filter.
+    /// Collects the backends of the policies that load a filter. A policy may target only routes,
+    /// so the Gateways that patch policies and client traffic policies name count as its own too.
     pub fn all(manifest: &'m Manifest) -> Vec<Self> {
         let mut gateways_of_other_policies = BTreeSet::new();
         for policy in resources::<EnvoyPatchPolicy>(manifest) {
@@ -56,6 +57,8 @@ impl<'m> Backend<'m> {
         self.node.text_field("name")
     }
 
+    /// Returns the names of the backend's clusters, or one with a placeholder if no Gateway is
+    /// known.
     pub fn clusters(&self) -> Vec<String> {
         let cluster = |gateway: &str| format!("{}{gateway}/0", self.prefix);
         if self.gateways.is_empty() {
@@ -68,6 +71,7 @@ impl<'m> Backend<'m> {
             .collect()
     }
 
+    /// Whether `name` is one of the backend's clusters. If no Gateway is known, any Gateway fits.
     pub fn has_cluster(&self, name: &str) -> bool {
         let gateway = name
             .strip_prefix(&self.prefix)

@@ -15,7 +15,8 @@ const DEFAULT_ORDER: &str = "custom_response health_check fault cors csrf header
 view!(EnvoyProxy(Resource) = "EnvoyProxy");
 
 impl<'m> EnvoyProxy<'m> {
-    /// `namespace` is that of the resource with the reference.
+    /// Looks up the `EnvoyProxy` that a `parametersRef` names. `namespace` is that of the referring
+    /// resource, and the default.
     pub fn from_reference(
         index: &Index<'m>,
         reference: ParametersRef<'m>,
@@ -63,7 +64,8 @@ impl<'m> EnvoyProxy<'m> {
         self.scaling("envoyDeployment")
     }
 
-    /// The inner `None` is a value that is no duration.
+    /// Reads `shutdown.drainTimeout`: `None` if it is absent, and `Some(None)` if it is not a
+    /// duration.
     #[allow(clippy::option_option)]
     pub(super) fn drain_timeout(self) -> Option<Option<Duration>> {
         self.spec("shutdown")?
@@ -93,7 +95,9 @@ pub struct FilterOrder<'m> {
 }
 
 impl FilterOrder<'_> {
-    /// The types of filters that a listener has, in their order. Each entry moves one, if the listener has the other type.
+    /// Returns the filter types for which `is_present` holds, in the order in which they run.
+    /// Starting from the default order, each entry of `filterOrder` moves one type before or after
+    /// another, if both are present.
     pub fn sort(self, is_present: &dyn Fn(&str) -> bool) -> Vec<&'static str> {
         let mut chain: Vec<&str> = DEFAULT_ORDER
             .split(' ')

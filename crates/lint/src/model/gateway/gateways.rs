@@ -16,7 +16,8 @@ impl<'m> Gateway<'m> {
         index.get(self.class_name()?, "")
     }
 
-    /// With `addresses`, a Gateway can use pods that were deployed in another way.
+    /// Whether the Gateway is certain to get pods of its own. With `addresses`, it can use pods
+    /// that were deployed in another way.
     pub fn has_own_pods(self) -> bool {
         self.spec("addresses").is_none()
     }

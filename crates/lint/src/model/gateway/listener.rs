@@ -48,7 +48,8 @@ impl<'m> Listener<'m> {
         for parent in route.parent_refs() {
             for listener in Self::from_target(index, parent.resolve(route.namespace())) {
                 let has_port = parent.port().is_none() || parent.port() == listener.port();
-                let has_host = hosts.is_empty() || hosts.iter().any(|host| listener.shares(host));
+                let has_host =
+                    hosts.is_empty() || hosts.iter().any(|host| listener.overlaps_host(host));
                 if has_port && has_host {
                     found.push(listener);
                 }
@@ -73,7 +74,8 @@ impl<'m> Listener<'m> {
         })
     }
 
-    /// Listeners on one port share one of Envoy, which has the name of the first, or that of the port.
+    /// Returns the two names that Envoy's listener for this one may have. A Gateway's listeners on
+    /// one port share one Envoy listener, which is named after the first of them or after the port.
     pub fn envoy_names(self) -> [String; 2] {
         let first = Self::from_gateway(self.gateway)
             .find(|listener| listener.port() == self.port())
@@ -92,12 +94,14 @@ impl<'m> Listener<'m> {
         self.node.text_field("hostname").unwrap_or("*")
     }
 
-    fn shares(self, host: &str) -> bool {
+    /// Whether the listener's hostname and `host` overlap. Either may be a wildcard.
+    fn overlaps_host(self, host: &str) -> bool {
         is_within(host, self.hostname()) || is_within(self.hostname(), host)
     }
 }
 
-/// The hosts for which a route gets requests: its own, or else those of its listeners, or else any.
+/// Returns the hosts for which a route gets requests: its own, or else those of its listeners. Adds
+/// `*` if the files don't show those listeners.
 pub fn effective_hostnames<'m>(index: &Index<'m>, route: Route<'m>) -> Vec<&'m str> {
     let route_hosts = route.hostnames();
     if !route_hosts.is_empty() {

@@ -68,6 +68,7 @@ impl<'m> PatchOperation<'m> {
         Some((name, span))
     }
 
+    /// Whether the operation's `jsonPath` names a Wasm filter of this policy.
     pub fn changes_filter_in(self, policy: EnvoyExtensionPolicy<'_>) -> bool {
         self.json_path()
             .is_some_and(|path| path.contains(&format!("/{}/wasm/", policy.name())))

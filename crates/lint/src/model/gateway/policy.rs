@@ -68,17 +68,20 @@ impl<'m> Policy<'m> {
             .is_some_and(|merge_type| !merge_type.is_null())
     }
 
-    /// Whether the policy replaces this field of a wider policy.
+    /// Whether the policy overrides `field` of a wider policy: it sets the field, or isn't merged
+    /// at all.
     pub(super) fn replaces(self, field: &str) -> bool {
         self.spec(field).is_some() || self.spec("mergeType").is_none()
     }
 
-    /// Envoy Gateway's order among policies, the oldest first.
+    /// The key by which Envoy Gateway orders conflicting policies, the oldest first; `None` without
+    /// a creation time.
     pub fn seniority(self) -> Option<(&'m str, &'m str, &'m str)> {
         Some((self.creation_time()?, self.namespace(), self.name()))
     }
 
-    /// Only a policy from `kubectl get` has a status.
+    /// Lists the conditions `Accepted: False` in the policy's status. Only a policy from
+    /// `kubectl get` has one.
     pub fn rejections(self) -> impl Iterator<Item = Rejection<'m>> {
         self.node()
             .list_at(&["status", "ancestors"])
@@ -165,7 +168,8 @@ impl<'m> ExtensionEntry<'m> {
         self.0.span()
     }
 
-    /// An entry without a name is known by its content.
+    /// Whether this entry is a copy of `original`: by name, or by content if `original` has no
+    /// name.
     pub fn repeats(self, original: Self) -> bool {
         match original.name() {
             Some(name) => self.name() == Some(name),
@@ -218,7 +222,8 @@ impl<'m> SecurityPolicy<'m> {
         self.spec(gate.field).is_some()
     }
 
-    /// The headers that the policy sets on a request whose route stays as it was chosen before.
+    /// Lists the request headers that JWT or external authentication sets without `recomputeRoute`.
+    /// They come too late to affect the choice of the route.
     pub fn late_headers(self) -> impl Iterator<Item = (&'m str, Span)> {
         let mut names: Vec<&'m Node> = Vec::new();
 
@@ -252,7 +257,8 @@ impl<'m> SecurityPolicy<'m> {
 pub struct Retry<'m> {
     pub path: String,
     pub span: Span,
-    /// `None` also if it has neither list, because Envoy Gateway then drops it.
+    /// `None` if `retryOn` is absent, or has neither `triggers` nor `httpStatusCodes`: Envoy
+    /// Gateway then drops it.
     pub retry_on: Option<RetryOn<'m>>,
 }
 
@@ -273,7 +279,7 @@ impl<'m> BackendTrafficPolicy<'m> {
         })
     }
 
-    /// `None` if the policy doesn't retry.
+    /// Reads the policy's `retry`; `None` if it is absent or has `numRetries: 0`.
     pub fn retry(self) -> Option<Retry<'m>> {
         let retry = self.spec(Self::RETRY)?;
         if retry.get("numRetries").and_then(Node::integer) == Some(0) {
@@ -302,7 +308,7 @@ impl<'m> RetryOn<'m> {
         })
     }
 
-    /// `None` for the default ones.
+    /// The listed triggers; `None` if there are none, so that the defaults apply.
     pub fn triggers(self) -> Option<impl Iterator<Item = &'m str>> {
         (!self.triggers.is_empty()).then(|| self.triggers.iter().filter_map(Node::text))
     }

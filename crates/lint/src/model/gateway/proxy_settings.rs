@@ -34,7 +34,9 @@ impl<'m> ProxySettings<'m> {
             .collect()
     }
 
-    /// The settings of a Gateway; `None` if the set doesn't show them.
+    /// Finds the `EnvoyProxy` resources of a Gateway; `None` if the files don't show them. One with
+    /// `mergeGateways` on the class applies alone. Otherwise the Gateway's own comes first, and
+    /// that of the class applies if there is none or it is inherited.
     fn from_gateway(index: &Index<'m>, gateway: Gateway<'m>) -> Option<Self> {
         if let Some(Merging {
             proxy,
@@ -65,7 +67,8 @@ impl<'m> ProxySettings<'m> {
         })
     }
 
-    /// If the set doesn't show the way to an `EnvoyProxy`, its only one is taken to be meant.
+    /// Assumes that the only `EnvoyProxy` in the files applies, and none if there are several. This
+    /// is the fallback when the references can't be followed.
     fn guess(index: &Index<'m>) -> Self {
         let mut proxies: Vec<_> = index.all::<EnvoyProxy>().collect();
         if proxies.len() > 1 {
@@ -102,7 +105,7 @@ pub struct Merging<'m> {
 }
 
 impl<'m> Merging<'m> {
-    /// The first that applies to any of the filter's Gateways.
+    /// Finds the first `EnvoyProxy` that merges one of the filter's Gateways.
     pub fn from_attachment(index: &Index<'m>, attachment: &Attachment<'m>) -> Option<Self> {
         let gateways = attachment.known_gateways(index);
         if gateways.is_empty() {
@@ -114,6 +117,8 @@ impl<'m> Merging<'m> {
             .find_map(|gateway| Self::from_gateway(index, gateway))
     }
 
+    /// Returns the `EnvoyProxy` of the Gateway's class if it has `mergeGateways`. Guesses if the
+    /// files don't show the class or its `EnvoyProxy`.
     pub fn from_gateway(index: &Index<'m>, gateway: Gateway<'m>) -> Option<Self> {
         match gateway.class_proxy(index) {
             Some(Some(proxy)) if proxy.merges_gateways() => Some(Self {
@@ -125,6 +130,7 @@ impl<'m> Merging<'m> {
         }
     }
 
+    /// Takes any `EnvoyProxy` with `mergeGateways` in the files, and marks it as uncertain.
     pub fn guess(index: &Index<'m>) -> Option<Self> {
         let proxy = index
             .all::<EnvoyProxy>()
@@ -139,7 +145,8 @@ impl<'m> Merging<'m> {
 }
 
 impl<'m> Gateway<'m> {
-    /// The `EnvoyProxy` of its class, if that has one. The outer `None` says that the set doesn't show it.
+    /// Looks up the `EnvoyProxy` of the Gateway's class. Returns `Some(None)` if the class names
+    /// none, and `None` if the files lack the class or the resource that it names.
     #[allow(clippy::option_option)]
     pub fn class_proxy(self, index: &Index<'m>) -> Option<Option<EnvoyProxy<'m>>> {
         match self.class(index)?.parameters() {

@@ -73,7 +73,7 @@ impl<'m> RouteRule<'m> {
         self.filter("RequestMirror").map(Node::span)
     }
 
-    /// `None` if the rule doesn't retry.
+    /// The line of the rule's `retry`; `None` if it is absent or has `attempts: 0`.
     pub fn retry_span(self) -> Option<Span> {
         let retry = self.0.get("retry")?;
         (retry.get("attempts").and_then(Node::integer) != Some(0)).then(|| retry.span())
@@ -101,7 +101,8 @@ impl<'m> RouteRule<'m> {
         client_needs(self.0)
     }
 
-    /// The rule's backends, and the resources of its filters. `namespace` is the route's.
+    /// Lists the resources that the rule refers to: its backends, and the `extensionRef`s of its
+    /// filters. `namespace` is the route's, and the default for a reference.
     pub fn references(self, namespace: &'m str) -> impl Iterator<Item = Id<'m>> {
         let backends = self.0.list("backendRefs").iter();
         let filters = self.0.list("filters").iter();
@@ -167,7 +168,8 @@ impl<'m> RuleMatch<'m> {
         is_path_only(self.0)
     }
 
-    /// How the paths of the gRPC calls begin; `None` for any service.
+    /// Returns the path prefix of the gRPC calls that match, `/SERVICE/` or `/SERVICE/METHOD`;
+    /// `None` if the service is left open or is a regex.
     pub fn call_prefix(self) -> Option<String> {
         let call = self.0.get("method")?;
         if call.text_field("type") == Some("RegularExpression") {
@@ -180,7 +182,7 @@ impl<'m> RuleMatch<'m> {
     }
 }
 
-/// Whether a condition of either mesh asks for nothing but a path.
+/// Whether a route condition of Istio or of the Gateway API tests nothing but the path.
 pub fn is_path_only(condition: &Node) -> bool {
     condition
         .members()

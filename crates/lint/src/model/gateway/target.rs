@@ -20,7 +20,8 @@ impl<'m> Target<'m> {
         self.id.0 == GATEWAY
     }
 
-    /// The name of each listener or rule of the resource that this target names.
+    /// Lists the names of all sections of `resource`, which this target refers to: the listeners of
+    /// a Gateway, or the rules of a route. An unnamed one is `None`.
     pub fn sections_in(self, resource: Resource<'m>) -> Vec<Option<&'m str>> {
         let field = if self.is_gateway() {
             "listeners"
@@ -49,7 +50,8 @@ impl<'m> TargetRef<'m> {
         self.0.get("port")?.integer()
     }
 
-    /// `namespace` is that of the resource with the reference.
+    /// Turns the reference into a target. `namespace` is that of the referring resource, and the
+    /// default.
     pub fn resolve(self, namespace: &'m str) -> Target<'m> {
         let name = self.0.text_field("name").unwrap_or_default();
         let namespace = self.0.text_field("namespace").unwrap_or(namespace);
@@ -71,7 +73,8 @@ impl<'m> TargetSelector<'m> {
         self.0.text_field("kind")
     }
 
-    /// `namespace` is that of the policy.
+    /// Finds the resources that the selector matches by kind, labels and expressions. `namespace`
+    /// is that of the policy; a match in another one is marked as uncertain.
     pub fn resolve(self, index: &Index<'m>, namespace: &str) -> Vec<Target<'m>> {
         let from = self.0.at(&["namespaces", "from"]).and_then(Node::text);
         let crosses_namespaces = from.is_some_and(|from| from != "Same");

@@ -9,7 +9,9 @@ use crate::model::gateway::Gateway;
 use crate::model::kubernetes::{Index, Kind, parse_duration};
 
 impl Proxies<'_, '_> {
-    /// The shortest drain time; `None` if a pod has Istio's default. The annotation of a pod wins over the settings of the mesh.
+    /// Finds the shortest `terminationDrainDuration` of the selected pods. A pod's annotation wins
+    /// over the mesh's setting. If some pod has neither, or no pod is known, patches and Gateways
+    /// are consulted. `None` means Istio's default.
     pub fn drain_time(&self, index: &Index<'_>) -> Option<Duration> {
         let in_mesh = shortest(index, &["ConfigMap", "IstioOperator"]);
 
@@ -17,7 +19,7 @@ impl Proxies<'_, '_> {
         let of_pods = self
             .workloads
             .iter()
-            .map(|workload| find(workload.pod).or(in_mesh));
+            .map(|workload| find_drain_time(workload.pod).or(in_mesh));
         if let Some(Some(time)) = of_pods.min() {
             return Some(time);
         }
@@ -28,23 +30,25 @@ impl Proxies<'_, '_> {
             .iter()
             .filter(|workload| workload.labels.is_empty());
         patches
-            .filter_map(|patch| find(patch.pod))
+            .filter_map(|patch| find_drain_time(patch.pod))
             .chain(shortest(index, &[Gateway::KIND]))
             .min()
             .or(in_mesh)
     }
 }
 
+/// Finds the shortest drain time that a resource of these kinds sets.
 fn shortest(index: &Index<'_>, kinds: &[&str]) -> Option<Duration> {
     kinds
         .iter()
         .flat_map(|kind| index.with_kind(kind))
-        .filter_map(|resource| find(resource.node()))
+        .filter_map(|resource| find_drain_time(resource.node()))
         .min()
 }
 
-/// Finds the setting at any depth, also in the YAML of an annotation or of the mesh's ConfigMap.
-fn find(node: &Node) -> Option<Duration> {
+/// Finds `terminationDrainDuration` at any depth, also in the YAML of an annotation or of the
+/// mesh's `ConfigMap`.
+fn find_drain_time(node: &Node) -> Option<Duration> {
     const SETTING: &str = "terminationDrainDuration";
 
     if node.text().is_some_and(|text| text.contains(SETTING)) {
@@ -52,7 +56,7 @@ fn find(node: &Node) -> Option<Duration> {
         return documents
             .iter()
             .filter(|document| document.text().is_none())
-            .find_map(find);
+            .find_map(find_drain_time);
     }
 
     if let Some(time) = node.get(SETTING).and_then(parse_duration) {
@@ -60,5 +64,5 @@ fn find(node: &Node) -> Option<Duration> {
     }
 
     let values = node.members().iter().map(|(_, value)| value);
-    node.items().iter().chain(values).find_map(find)
+    node.items().iter().chain(values).find_map(find_drain_time)
 }

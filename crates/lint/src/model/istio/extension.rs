@@ -21,7 +21,7 @@ view!(EnvoyFilter(Extension) = "EnvoyFilter");
 view!(RequestAuthentication(Extension) = "RequestAuthentication");
 
 impl<'m> Extension<'m> {
-    /// Returns `None` unless Istio loads the instance with this resource.
+    /// Views the resource that loads `instance` as an Istio extension; `None` if it is not Istio's.
     pub fn from_loader(instance: &Filter, resource: Resource<'m>) -> Option<Self> {
         (instance.host == Host::Istio || resource.is::<EnvoyFilter>()).then_some(Self(resource))
     }
@@ -30,7 +30,8 @@ impl<'m> Extension<'m> {
         Selection::new(self.placed())
     }
 
-    /// Istio sorts plugins by phase, and then by falling priority. No priority is lower than any number.
+    /// Returns the key by which Istio orders plugins: by phase, and then by falling priority. A
+    /// plugin without a priority comes last in its phase.
     pub fn position(self) -> (usize, Reverse<Option<i64>>) {
         let phase = self.spec("phase").and_then(Node::text);
         let phase = PHASES
@@ -40,7 +41,7 @@ impl<'m> Extension<'m> {
         (phase, Reverse(self.placed().priority()))
     }
 
-    /// Istio applies patches by rising priority.
+    /// The priority of an `EnvoyFilter`, 0 by default. Istio applies the lowest first.
     pub fn patch_priority(self) -> i64 {
         self.placed().priority().unwrap_or(0)
     }
@@ -68,7 +69,8 @@ impl<'m> Extension<'m> {
         !entries.is_empty() && entries.iter().all(|entry| !entry.list("ports").is_empty())
     }
 
-    /// Whether Istio gives this plugin that name in a chain. That of a `WasmPlugin` has changed with Istio 1.30.
+    /// Whether `filter_name` is the name that Istio gives this plugin in a filter chain. A
+    /// `WasmPlugin` has two, because its name changed with Istio 1.30.
     pub fn has_filter_name(self, filter_name: &str) -> bool {
         let as_extension = filter_name.strip_prefix("extensions.istio.io/trafficextension/");
         let qualified_name = if self.is::<WasmPlugin>() {
@@ -109,7 +111,7 @@ impl<'m> Extension<'m> {
         })
     }
 
-    /// For a setting that [`Selection::lacks`] returns.
+    /// The location of a setting that `Selection::lacks` has named.
     pub fn setting_location(self, setting: &str) -> Location<'m> {
         if setting == "namespace" {
             self.namespace_location()

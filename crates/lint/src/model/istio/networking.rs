@@ -25,7 +25,8 @@ impl DestinationRule<'_> {
             .any(&|node| node.get("consistentHash").is_some())
     }
 
-    /// Whether the rule may apply to a host. `namespace` completes a short host. One that a file leaves open may be any.
+    /// Whether the rule may apply to a host. `namespace` completes a short host, and an empty
+    /// namespace matches any.
     pub fn may_apply_to(self, host: &str, namespace: &str) -> bool {
         let rule_host = self.spec("host").and_then(Node::text).unwrap_or_default();
         let (name, namespace) = split_host(host, namespace);
@@ -63,7 +64,8 @@ impl<'m> VirtualService<'m> {
         self.spec_location("hosts")
     }
 
-    /// The namespace, if it is given, and the name of each. The name `mesh` stands for all sidecars and waypoints.
+    /// Lists the entries of `gateways`, each as its namespace, if given, and its name. The name
+    /// `mesh` stands for all sidecars and waypoints.
     pub fn gateways(self) -> impl Iterator<Item = (Option<&'m str>, &'m str)> {
         let names = self.spec_texts("gateways").into_iter();
         names.map(|name| match name.split_once('/') {
@@ -108,7 +110,7 @@ impl<'m> VirtualRoute<'m> {
         parse_duration(self.0.get("timeout")?)
     }
 
-    /// Whether the route retries, as Istio does by default.
+    /// Whether the route retries. Without a `retries` setting it does, by Istio's default.
     pub fn retries(self) -> bool {
         if !self.forwards() {
             return false;
@@ -195,7 +197,9 @@ impl<'m> VirtualMatch<'m> {
     }
 }
 
-/// The port and the host in the name of one of Istio's outbound clusters. The host of a Service is its full name.
+/// Extracts the port and the host from a cluster name of the form `outbound|PORT|SUBSET|HOST`.
+/// Returns `None` for a host without a dot or one that ends in `.svc`, since Istio uses a Service's
+/// full name.
 pub fn parse_outbound_cluster(cluster: &str) -> Option<(u64, &str)> {
     let ["outbound", port, _subset, host] = *cluster.split('|').collect::<Vec<_>>() else {
         return None;

@@ -83,7 +83,7 @@ impl<'m> ConfigPatch<'m> {
         self.node.at(&["patch", "filterClass"])?.text()
     }
 
-    /// `None` for any.
+    /// The listeners that the patch is limited to; `None` if it applies to any.
     pub fn context(self) -> Option<Context> {
         match self.node.at(CONTEXT)?.text()? {
             "GATEWAY" => Some(Context::Gateway),
@@ -146,7 +146,8 @@ impl<'m> ConfigPatch<'m> {
             .and(self.filter_name())
     }
 
-    /// The setting by which this patch misses chains that `other` reaches.
+    /// Finds the first field of `match` that makes this patch miss filter chains that `other`
+    /// reaches. Returns its name and its line.
     pub fn lacks(self, other: Self) -> Option<(&'static str, Span)> {
         for path in LIMITS {
             let Some(limit) = self.node.at(path) else {

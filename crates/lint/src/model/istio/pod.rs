@@ -27,7 +27,9 @@ pub enum NoSidecar {
 }
 
 impl<'m> Workload<'m> {
-    /// Why the pods have no sidecar; `None` if they have one, or the files don't show it.
+    /// Works out why the pods get no sidecar; `None` if they have one, or the files don't show it.
+    /// A pod from the cluster is judged by its containers, and any other by Istio's rules for
+    /// injection.
     pub fn missing_sidecar(&self, index: &Index<'m>) -> Option<NoSidecar> {
         if self
             .templates()
@@ -85,6 +87,7 @@ impl<'m> Workload<'m> {
         self.runs_as("router") || self.templates().any(|name| name.contains("gateway"))
     }
 
+    /// The names of the injection templates that the pod asks for.
     fn templates(&self) -> impl Iterator<Item = &'m str> {
         let names = self
             .annotation("inject.istio.io/templates")

@@ -30,6 +30,8 @@ pub struct Proxies<'i, 'm> {
 }
 
 impl<'i, 'm> Proxies<'i, 'm> {
+    /// Works out which workloads and Gateways the resource selects, and what kind of proxy they
+    /// run.
     pub fn new(index: &'i Index<'m>, resource: Extension<'m>) -> Self {
         let selection = resource.selection();
         let targeted = targeted_gateways(index, &selection);
@@ -162,6 +164,8 @@ impl Proxy {
         }
     }
 
+    /// Classifies a workload's proxy by its container and templates, then by its labels. If neither
+    /// tells, it is a sidecar.
     pub fn from_workload<'m>(index: &Index<'m>, workload: &Workload<'m>) -> Self {
         if workload.runs_waypoint() {
             return Self::Waypoint;
@@ -178,6 +182,7 @@ impl Proxy {
         }
     }
 
+    /// Classifies a Gateway of the Gateway API by its class, if the files show it.
     fn from_gateway<'m>(index: &Index<'m>, name: &'m str, namespace: &'m str) -> Self {
         match index.get::<Gateway>(name, namespace) {
             Some(gateway) if gateway.is_waypoint() => Self::Waypoint,
@@ -186,6 +191,9 @@ impl Proxy {
         }
     }
 
+    /// Infers the kind of proxy that a resource selects. The first evidence decides: its targets,
+    /// an Istio `Gateway` for the same pods, the selected workloads, and last the selector's
+    /// labels.
     fn from_selection<'m>(
         index: &Index<'m>,
         selection: &Selection<'m>,
@@ -198,6 +206,8 @@ impl Proxy {
             ..
         } = selection;
 
+        // A target of another kind, such as a Service, means a waypoint. Of mixed kinds, the one
+        // that `Proxy` declares first wins.
         let of_targets = targets.iter().map(|&(kind, name)| match kind {
             Gateway::KIND => Self::from_gateway(index, name, namespace),
             _ => Self::Waypoint,

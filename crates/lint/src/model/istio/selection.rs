@@ -61,7 +61,8 @@ impl<'m> Selection<'m> {
         }
     }
 
-    /// The setting by which this selection lacks traffic that `other` has.
+    /// Names the first setting that makes this selection miss traffic that `other` selects. Returns
+    /// `None` if it has all of that traffic.
     pub fn lacks(&self, other: &Self) -> Option<&'static str> {
         let has_targets = self.targets.is_empty() == other.targets.is_empty()
             && self.targets.is_superset(&other.targets);
@@ -117,12 +118,14 @@ impl<'m> Selection<'m> {
         kinds.len() == 1 && self.targets.is_disjoint(&other.targets)
     }
 
+    /// Whether this selection may apply in the namespace of `other`.
     fn reaches_namespace(&self, other: &Self) -> bool {
         let is_everywhere = self.namespace == ROOT_NAMESPACE && self.targets.is_empty();
         let is_left_open = self.namespace.is_empty() || other.namespace.is_empty();
         self.namespace == other.namespace || is_everywhere || is_left_open
     }
 
+    /// Whether all selected listeners are limited to this mode.
     pub fn has_only(&self, mode: Mode) -> bool {
         self.listeners
             .iter()

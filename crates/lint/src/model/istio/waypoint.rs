@@ -57,7 +57,8 @@ impl<'m> Gateway<'m> {
             .or_else(|| self.class(index)?.label(WAYPOINT_FOR))
     }
 
-    /// A waypoint has only the clusters of its routes, of extension providers, and of [`REFERENCED_SERVICES`].
+    /// Whether this waypoint may have a cluster for `host`. A waypoint gets only the clusters of
+    /// its routes, of extension providers, and of the `referenced-services` annotation.
     pub fn waypoint_may_have_cluster(self, index: &Index<'m>, host: &str) -> bool {
         if index
             .all::<EnvoyFilter>()
@@ -95,6 +96,8 @@ fn references(filter: EnvoyFilter<'_>, waypoint: Gateway<'_>, host: &str) -> boo
     lists_host && targets_waypoint
 }
 
+/// Whether the node refers to `host`: in full, in the mesh's `extensionProviders`, or by its short
+/// name as a route's destination or backend.
 fn names_host(node: &Node, host: &str) -> bool {
     if let Some(text) = node.text()
         && (text == host || (text.contains("extensionProviders") && text.contains(host)))

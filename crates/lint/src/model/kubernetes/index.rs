@@ -12,7 +12,8 @@ use super::workload::Workload;
 pub struct ById<'m, V>(BTreeMap<Id<'m>, Vec<V>>);
 
 impl<'m, V> ById<'m, V> {
-    /// The values of a resource. An empty namespace, in `id` or in an entry, matches any.
+    /// Returns the values stored for a resource. An empty namespace, in `id` or in an entry,
+    /// matches any.
     pub fn get(&self, id: Id<'m>) -> impl Iterator<Item = &V> {
         let (kind, name, namespace) = id;
         let in_namespace = self

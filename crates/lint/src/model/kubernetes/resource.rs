@@ -109,7 +109,7 @@ impl<'m> Resource<'m> {
         format!("the {} {}", self.kind(), self.name())
     }
 
-    /// `NAMESPACE/NAME`, as if `kubectl` were given no namespace.
+    /// Returns `NAMESPACE/NAME`. A missing namespace is the one that `kubectl` uses by default.
     pub fn qualified_name(self) -> String {
         format!(
             "{}/{}",
@@ -118,7 +118,7 @@ impl<'m> Resource<'m> {
         )
     }
 
-    /// Kubernetes writes times in UTC, so their texts compare.
+    /// The `creationTimestamp` as text. Kubernetes writes it in UTC, so the texts sort by time.
     pub fn creation_time(self) -> Option<&'m str> {
         self.node().at(&["metadata", "creationTimestamp"])?.text()
     }
@@ -138,7 +138,8 @@ impl<'m> Resource<'m> {
         is_store(&self.pod_selector())
     }
 
-    /// Every text in those of its containers whose command or arguments have this word.
+    /// Finds the containers whose command or arguments include `word`, and returns all strings in
+    /// them.
     pub fn texts_in_containers_with(self, word: &str) -> Vec<&'m str> {
         let containers = find_all([self.node()], |node| {
             let mut words = node.list("command").iter().chain(node.list("args"));
@@ -213,6 +214,8 @@ impl<'m> Resource<'m> {
         (self.path(), self.node().span_at(&["spec", field]))
     }
 
+    /// The kind under which the resource is indexed. It tells Istio's `Gateway` from that of the
+    /// Gateway API by its fields.
     pub(super) fn indexed_kind(self) -> &'m str {
         match self.kind() {
             "Gateway" if self.spec("selector").or(self.spec("servers")).is_some() => ISTIO_GATEWAY,

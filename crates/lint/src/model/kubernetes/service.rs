@@ -59,7 +59,8 @@ impl<'m> ServicePort<'m> {
         self.0.span_at(&["appProtocol"])
     }
 
-    /// Whether Istio knows the port's protocol, and needn't take that of each client.
+    /// Whether the port declares a protocol that Istio knows. Otherwise Istio detects the protocol
+    /// of each client.
     pub fn declares_protocol(self) -> bool {
         const KNOWN: &str =
             "http http2 https grpc grpc-web kubernetes.io/h2c tcp tls udp mongo mysql redis";

@@ -15,7 +15,9 @@ pub struct Workload<'m> {
 }
 
 impl<'m> Workload<'m> {
-    /// Leaves out what serves no client: pods that end, old `ReplicaSet`s, and the store service of the Helm chart.
+    /// Reads a pod, or the pod template of a controller. Returns `None` for other kinds, and for
+    /// what serves no client: pods that have ended or are being deleted, `ReplicaSet`s, and the
+    /// store service of the Helm chart.
     pub fn from_resource(resource: Resource<'m>) -> Option<Self> {
         let pod = match resource.kind() {
             "Pod" if !has_ended(resource.node()) => resource.node(),
