@@ -7,7 +7,8 @@ use crate::clock::Timestamp;
 use crate::config::OnAbandoned;
 use crate::record::{ClaimTerms, Record, RecordState, in_flight};
 
-/// The record after any operation but a completion; `None` deletes it.
+/// Returns the record as it is after a renewal, a failure or a release. `None` means that it is to
+/// be deleted.
 #[must_use]
 pub fn changed<R>(
     found: Option<Record<R>>,
@@ -56,7 +57,8 @@ pub fn changed<R>(
     }
 }
 
-/// The record after a completion; `response` is what the store keeps of it.
+/// Returns the record as it is after a completion. `response` is what the store keeps of the
+/// response.
 #[must_use]
 pub fn completed<R>(
     found: Option<Record<R>>,

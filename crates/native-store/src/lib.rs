@@ -10,7 +10,7 @@ pub mod table;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Ignores poisoning, because a panic leaves the native module's data usable.
+/// Locks a mutex and ignores poisoning, because a panic leaves the native module's data usable.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

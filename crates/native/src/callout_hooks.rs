@@ -92,6 +92,8 @@ const unsafe fn borrow_array<'a, T>(first: *const T, count: usize) -> &'a [T] {
     unsafe { slice::from_raw_parts(first, count) }
 }
 
+/// Copies an array of Envoy's header lines.
+///
 /// # Safety
 /// As for [`borrow_array`].
 unsafe fn copy_lines(lines: *const Line, count: usize) -> HeaderBlock {

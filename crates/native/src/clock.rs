@@ -26,6 +26,8 @@ pub struct Pace {
 }
 
 impl Pace {
+    /// Sets the period, with the next tick one period from now, and wakes the ticker to adjust its
+    /// sleep.
     pub fn set(&self, period: Duration) {
         let period = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
         self.period.store(period, Ordering::Relaxed);

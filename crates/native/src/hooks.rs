@@ -161,7 +161,9 @@ pub extern "C" fn envoy_dynamic_module_on_http_filter_config_scheduled(
     plugin.on_main_thread(config, number);
 }
 
-/// Runs a hook that concerns only streams with an exchange. Returns `None` as [`StreamHandle::enter`] does.
+/// Runs `act` on the stream's exchange, and returns its action as a status for Envoy. A stream
+/// without an exchange continues. Returns `None` if the configuration was destroyed or `act`
+/// panicked.
 fn decide(
     stream: &StreamHandle,
     hook: &str,
@@ -184,13 +186,14 @@ const fn status(action: Action) -> u32 {
     }
 }
 
-/// Envoy passes each local reply to every filter. This hook and those below ignore their arguments.
+/// Lets a local reply pass: Envoy shows each one to every filter. This hook and those below ignore
+/// their arguments.
 #[unsafe(no_mangle)]
 pub extern "C" fn envoy_dynamic_module_on_http_filter_local_reply() -> u32 {
     CONTINUE
 }
 
-/// Routes choose their rule by their metadata.
+/// Refuses a per-route configuration, because routes choose their rule by their metadata.
 #[unsafe(no_mangle)]
 pub extern "C" fn envoy_dynamic_module_on_http_filter_per_route_config_new() -> *const c_void {
     log::error!(

@@ -6,8 +6,10 @@ use crate::abi::{self, Buffer};
 
 struct EnvoyLog;
 
-/// `envoy_dynamic_module_type_log_level` counts up from trace, and the `log` crate counts down.
-/// The Redis client warns of every failed attempt, so the lines of other crates count as debug output.
+/// Converts a line's level to Envoy's.
+///
+/// `envoy_dynamic_module_type_log_level` counts up from trace, and the `log` crate counts down. The
+/// Redis client warns of every failed attempt, so the lines of other crates count as debug output.
 fn level(metadata: &Metadata<'_>) -> u32 {
     let level = if metadata.target().starts_with("idempotency") {
         metadata.level()

@@ -52,6 +52,7 @@ impl Metrics {
             (status == 0).then_some(Metric { id, change })
         };
         let panics = define(Kind::Counter, "idempotency.panics");
+        // Each live configuration holds a clone of `OUTBOX`, and this one has none yet.
         let is_only_configuration = Arc::strong_count(&OUTBOX) == 1;
         let ids = Ids::define(settings, define);
         let metrics = Self {
@@ -74,6 +75,8 @@ impl Metrics {
         Some(metrics)
     }
 
+    /// Calls a metric's function with `by`: that adds to a counter or a gauge, or records a
+    /// histogram's value. Does nothing for a metric that Envoy refused to define.
     pub fn change(&self, metric: Option<Metric>, by: u64) {
         if let Some(Metric { id, change }) = metric {
             // SAFETY: the configuration outlives its workers, and there are no labels.
@@ -81,6 +84,7 @@ impl Metrics {
         }
     }
 
+    /// Raises or lowers a gauge. The gauge `outbox` is also tracked for the whole process.
     pub fn shift(&self, gauge: Gauge, by: i64) {
         if by == 0 {
             return;

@@ -12,7 +12,7 @@ thread_local! {
     pub static PLANTED: std::cell::RefCell<Option<Vec<u8>>> = const { std::cell::RefCell::new(None) };
 }
 
-/// Logs the first panic.
+/// Installs a panic hook that logs only the first panic.
 pub fn log_first() {
     panic::set_hook(Box::new(|panic| {
         static IS_LOGGED: AtomicBool = AtomicBool::new(false);
@@ -22,7 +22,8 @@ pub fn log_first() {
     }));
 }
 
-/// Returns `None` if `run` panics. Tests inject panics by `_place`.
+/// Calls `run`, and catches and counts its panic, in which case it returns `None`. Tests inject
+/// panics by `_place`.
 pub fn guard<T>(_place: &str, run: impl FnOnce() -> T) -> Option<T> {
     let result = panic::catch_unwind(AssertUnwindSafe(|| {
         #[cfg(any(test, feature = "test-hooks"))]

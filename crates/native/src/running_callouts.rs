@@ -26,7 +26,8 @@ struct Running {
 }
 
 impl Running {
-    /// Returns whether `add` has succeeded. Drops a body for which the worker has no room.
+    /// Lets `add` add a part to the response, and drops the body if the worker has no room for it.
+    /// Returns whether `add` has succeeded.
     fn receive(&mut self, add: impl FnOnce(&mut Response) -> bool) -> bool {
         let is_added = guard("callout_response", || add(&mut self.response)) == Some(true);
 
@@ -43,7 +44,8 @@ impl Running {
 }
 
 impl RunningCallouts {
-    /// Sends a callout of the worker in `cell`.
+    /// Sends a callout of the worker in `cell`, and tracks it. If that fails, the worker is told at
+    /// once.
     pub fn start(&self, envoy: Config, cell: &Arc<WorkerCell>, callout: &Callout) {
         match guard("config_scheduled", || callout.send(envoy)) {
             Some(Ok(id)) => {
@@ -79,7 +81,7 @@ impl RunningCallouts {
         }
     }
 
-    /// Drops what has arrived of the response.
+    /// Drops what has arrived of the response, and tells the worker that none will come.
     pub fn fail(&self, id: u64) {
         if let Some(Running { cell, id, .. }) = self.take(id) {
             cell.deliver(id, Answer::Missing);

@@ -28,7 +28,8 @@ impl StreamHandle {
         })
     }
 
-    /// Runs a stream hook. Returns `None` if the configuration was destroyed or the hook panicked.
+    /// Runs a stream hook on the worker, and drops the stream's exchange if it panics. Returns
+    /// `None` if the configuration was destroyed or the hook panicked.
     pub fn enter<T>(&self, hook: &str, act: impl FnOnce(&mut Worker<Envoy>) -> T) -> Option<T> {
         self.cell.enter(|worker| {
             let result = guard(hook, || act(worker));

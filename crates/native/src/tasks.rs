@@ -13,7 +13,8 @@ use crate::panics::{UNCOUNTED, guard};
 /// The most answers that one callback delivers, and the most callouts that it sends. Another callback continues.
 pub const MAX_PER_CALLBACK: usize = 64;
 
-/// Without a stream, only the main thread can be woken for the tasks that remain.
+/// Runs pending tasks on the current thread, and schedules the rest on the main thread. Without a
+/// stream, no other thread can be woken.
 pub fn run_without_stream(worker: &mut Worker<Envoy>) {
     run_tasks(worker);
     if worker.host().tasks.are_pending() {
@@ -53,6 +54,8 @@ pub fn run_tasks(worker: &mut Worker<Envoy>) {
     }
 }
 
+/// Passes the result of a callout to the worker, which reads the response from its host during the
+/// call.
 fn deliver_answer(worker: &mut Worker<Envoy>, id: CalloutId, answer: Answer) {
     let (lines, response) = match answer {
         Answer::Unsent(error) => return worker.on_unsent(id, error),
@@ -69,6 +72,6 @@ fn deliver_answer(worker: &mut Worker<Envoy>, id: CalloutId, answer: Answer) {
 
     worker.host().answer.replace(response);
     worker.on_callout(id, size);
-    // The worker leaves a body for which it has no room.
+    // Free what the worker has not taken, such as a body for which it has no room.
     worker.host().answer.take();
 }

@@ -11,7 +11,7 @@ use crate::worker_cell::WorkerCell;
 
 static CELLS: Mutex<Vec<Weak<WorkerCell>>> = Mutex::new(Vec::new());
 
-/// Registers the workers with the ticker thread.
+/// Registers the workers with the ticker thread, and starts or wakes that thread.
 pub fn start(cells: &[Arc<WorkerCell>]) -> Result<(), String> {
     lock(&CELLS).extend(cells.iter().map(Arc::downgrade));
 
@@ -30,6 +30,7 @@ pub fn start(cells: &[Arc<WorkerCell>]) -> Result<(), String> {
     Ok(())
 }
 
+/// Sends each worker its tick when it is due, and sleeps until the next one. Never returns.
 fn run() {
     loop {
         let cells = live_cells();
@@ -42,6 +43,7 @@ fn run() {
             }
             next_tick = next_tick.min(cell.pace.next_tick());
         }
+        // The sleeping thread must not keep the cells alive.
         drop(cells);
 
         // A changed pace or a new worker ends the wait.

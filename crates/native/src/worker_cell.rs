@@ -27,6 +27,7 @@ pub struct WorkerCell {
 }
 
 impl WorkerCell {
+    /// Opens a worker in a new cell, and makes the cell the inbox for its Redis replies.
     pub fn open(
         envoy: Envoy,
         pace: Arc<Pace>,
@@ -44,14 +45,17 @@ impl WorkerCell {
         Ok(cell)
     }
 
-    /// Returns `None` if the configuration was destroyed or `act` panics.
+    /// Locks the worker and runs `act` on it. Returns `None` if the configuration was destroyed or
+    /// `act` panics.
     pub fn with<T>(&self, act: impl FnOnce(&mut Worker<Envoy>) -> T) -> Option<T> {
         let mut locked = lock(&self.worker);
         let Confined(worker) = locked.as_mut()?;
         guard("worker_cell", || act(worker))
     }
 
-    /// Runs a hook, which must catch its own panics, then applies the queued stream actions.
+    /// Runs a hook on the worker's Envoy thread, and schedules or runs the tasks that it leaves.
+    /// Then releases the lock and applies the queued stream actions. The hook must catch its own
+    /// panics.
     pub fn enter<T>(&self, hook: impl FnOnce(&mut Worker<Envoy>) -> Option<T>) -> Option<T> {
         let (result, actions) = self.with(|worker| {
             worker.host().is_outside_envoy = false;
@@ -72,7 +76,8 @@ impl WorkerCell {
         result
     }
 
-    /// Submits tasks to the worker from another thread.
+    /// Adds tasks from another thread, and wakes the worker's thread for them. If no stream is
+    /// open, runs them on this thread instead.
     pub fn send(&self, add_task: impl FnOnce(&mut PendingTasks)) {
         self.with(|worker| {
             add_task(&mut worker.host().tasks);

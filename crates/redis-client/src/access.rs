@@ -71,6 +71,7 @@ fn password(variable: &str) -> Result<String, String> {
         })
 }
 
+/// Parses a configured URL and adds the password. Refuses a URL that has a password of its own.
 fn connection_info(url: &str, password: Option<&str>) -> Result<ConnectionInfo, String> {
     let info = RedisUrl::parse_with_scheme(url).and_then(|url| url.connection_info());
     let info = info.map_err(|error| format!("store.redis.url: {error}"))?;

@@ -27,7 +27,8 @@ pub enum Verdict {
     NoWrite(RedisError),
 }
 
-/// `key` is any key of this server, with a record or without. An error is one of the connection.
+/// Makes a write that changes nothing, and waits until enough replicas have it. `key` is any key of
+/// this server, with a record or without. An error is one of the connection.
 pub async fn pass(context: &Context, node: &mut Node, key: &[u8]) -> RedisResult<Verdict> {
     match write_and_wait(context, node, key, false).await? {
         // A node that imports the key's slot serves it only after `ASKING`.
@@ -41,6 +42,7 @@ pub async fn pass(context: &Context, node: &mut Node, key: &[u8]) -> RedisResult
     }
 }
 
+/// Sends `NO_OP_WRITE` and `WAIT` in one pipeline, and interprets their replies.
 async fn write_and_wait(
     context: &Context,
     node: &mut Node,
@@ -62,6 +64,7 @@ async fn write_and_wait(
         .ignore_errors()
         .query_async(node.unchecked())
         .await?;
+    // The last two replies are the write's, which is 1, and the number of replicas that have it.
     match replies.as_slice() {
         [.., Value::ServerError(error), _] => Ok(Verdict::NoWrite(error.clone().into())),
         [.., Value::Int(1), Value::ServerError(error)] => Ok(Verdict::NoWait(error.clone().into())),

@@ -29,7 +29,8 @@ pub struct Connection {
 }
 
 impl Client {
-    /// `timeout` limits the wait for each connection and each reply.
+    /// Creates a client with a runtime of its own. `timeout` limits the wait for each connection
+    /// and each reply.
     pub fn new(access: &Access, timeout: Duration) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -59,6 +60,7 @@ impl Client {
         })
     }
 
+    /// Blocks on a future for at most the client's timeout.
     fn wait_for<T>(&self, result: impl Future<Output = RedisResult<T>>) -> RedisResult<T> {
         let in_time = async { tokio::time::timeout(self.timeout, result).await };
         let result = self.runtime.block_on(in_time).map_err(io::Error::from)?;

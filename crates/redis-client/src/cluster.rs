@@ -35,7 +35,7 @@ impl Shards {
             .map_or(0, |shard| shard.load(Ordering::Relaxed).into())
     }
 
-    /// `ranges` maps the first slot of each range to its shard.
+    /// Assigns each slot to its shard. `ranges` maps the first slot of each range to its shard.
     fn set(&self, ranges: &BTreeMap<u16, usize>) {
         for (slot, shard) in (0..).zip(self.0.iter()) {
             let index = ranges

@@ -46,6 +46,7 @@ pub enum DisconnectReason {
 }
 
 impl ConnectionSlot {
+    /// Spawns the task that connects, and returns its handle at once.
     pub fn open(
         context: &Arc<Context>,
         topology: Topology,
@@ -78,12 +79,15 @@ impl ConnectionSlot {
         self.state.wait_for(is_another).await.ok()?.clone()
     }
 
+    /// Asks for the connection with this `number` to be replaced.
     pub fn report(&self, number: u64, reason: DisconnectReason) {
         let _ = self.disconnects.send((number, reason));
     }
 }
 
-/// Maintains a connection, and reports whether the server is part of a cluster.
+/// Connects, publishes the connection in `state`, and connects again whenever it must be replaced.
+/// Switches to cluster mode if the server turns out to be a cluster node. Ends when the slot has no
+/// handle left.
 async fn maintain(
     context: Arc<Context>,
     mut topology: Topology,
@@ -174,7 +178,8 @@ async fn wait_for_disconnect(
             () = topology.moved_from(context, addresses) => return Some(DisconnectReason::Dead),
         };
 
-        // A refusal can last, and the nodes of a cluster redirect to a new primary.
+        // A refusal can last, so it replaces a connection at most once per `POLL_INTERVAL`. It
+        // never does in a cluster, whose nodes redirect to a new primary.
         let is_ignored = reason == DisconnectReason::Refused
             && (opened_at.elapsed() < POLL_INTERVAL || matches!(topology, Topology::Cluster(_)));
         if reported_number == number && !is_ignored {
@@ -183,23 +188,25 @@ async fn wait_for_disconnect(
     }
 }
 
-/// Enforces [`MAX_TIMED_OUT_BYTES`]. Returns when the slot has no handle left.
+/// Sums the sizes of the commands that time out while a new connection is being opened, and closes
+/// the old one beyond `MAX_TIMED_OUT_BYTES`. Returns when the slot has no handle left.
 async fn limit_timed_out(
     state: &watch::Sender<State>,
     disconnects: &mut UnboundedReceiver<(u64, DisconnectReason)>,
-    total: &mut usize,
+    timed_out_bytes: &mut usize,
 ) {
     while let Some((number, reason)) = disconnects.recv().await {
-        if let DisconnectReason::TimedOut(size) = reason {
-            *total = total.saturating_add(size);
-            if *total > MAX_TIMED_OUT_BYTES {
+        if let DisconnectReason::TimedOut(command_bytes) = reason {
+            *timed_out_bytes = timed_out_bytes.saturating_add(command_bytes);
+            if *timed_out_bytes > MAX_TIMED_OUT_BYTES {
                 close(state, number);
             }
         }
     }
 }
 
-/// A cluster client that can't read the slots keeps every command in memory. One that still works must stay.
+/// Closes the current connection if it fails a probe. A cluster client that can't read the slots
+/// keeps every command in memory. One that still works must stay.
 async fn close_if_dead(state: watch::Sender<State>) {
     let old = state.borrow().clone();
     if let Some((number, old)) = old
@@ -209,6 +216,7 @@ async fn close_if_dead(state: watch::Sender<State>) {
     }
 }
 
+/// Withdraws the current connection, if it is the one with this `number`.
 fn close(state: &watch::Sender<State>, number: u64) {
     state.send_if_modified(|state| state.take_if(|(current, _)| *current == number).is_some());
 }

@@ -53,7 +53,8 @@ impl Context {
         })
     }
 
-    /// What the password file has now. `None` for a pipe, which can be read only once, and for a file that is being replaced.
+    /// Reads the password file again. Returns `None` for a pipe, which can be read only once, and
+    /// for a file that is being replaced.
     pub fn current_password(&self) -> Option<String> {
         let file = self.password_file.as_ref().filter(|path| path.is_file())?;
         idempotency_transport::read_password(file)

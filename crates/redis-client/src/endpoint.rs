@@ -19,7 +19,7 @@ pub struct Shard {
     pub slots: Vec<RangeInclusive<u16>>,
 }
 
-/// Returns `None` for a Unix socket.
+/// Returns a server's host and port, or `None` for a Unix socket.
 #[must_use]
 pub fn endpoint_of(info: &ConnectionInfo) -> Option<Endpoint> {
     let (Tcp(host, port) | TcpTls { host, port, .. }) = info.addr() else {
@@ -71,6 +71,7 @@ pub fn parse_shards(reply: &Value, seed: &ConnectionInfo) -> Option<Vec<Shard>> 
     Some(shards)
 }
 
+/// Parses one range of `CLUSTER SLOTS`, as a shard that has only those slots.
 fn parse_range(range: &Value, seed: &ConnectionInfo) -> Option<Shard> {
     let [Value::Int(first), Value::Int(last), primary, replicas @ ..] = range.as_sequence()? else {
         return None;
@@ -82,7 +83,7 @@ fn parse_range(range: &Value, seed: &ConnectionInfo) -> Option<Shard> {
     })
 }
 
-/// The host is empty if the node that replied doesn't know it.
+/// Parses a node's host and port. The host is empty if the node that replied doesn't know it.
 fn parse_node(node: &Value) -> Option<Endpoint> {
     let [host, Value::Int(port), ..] = node.as_sequence()? else {
         return None;

@@ -91,11 +91,13 @@ impl Redis {
         Ok(Self { requests, shards })
     }
 
-    /// Returns 0 for a single server, and until the cluster's slots are known.
+    /// Returns the index of the shard that has this slot: 0 for a single server, and until the
+    /// cluster's slots are known.
     pub fn shard_of(&self, slot: u16) -> usize {
         self.shards.of(slot)
     }
 
+    /// Sends a filter's command. `on_outcome` is called exactly once, usually on the Redis thread.
     pub fn send(&self, words: &[impl AsRef<[u8]>], timeout: Duration, on_outcome: OnOutcome) {
         self.submit(words, Instant::now() + timeout, Some(timeout), on_outcome);
     }
@@ -110,6 +112,8 @@ impl Redis {
         outcome.await.unwrap_or(Outcome::Missing)
     }
 
+    /// Passes a command to the Redis thread. Only a filter's command has a `timeout`, from which
+    /// the wait for replicas is derived.
     fn submit(
         &self,
         words: &[impl AsRef<[u8]>],
@@ -189,7 +193,8 @@ async fn serve(
             connection_slots.push(ConnectionSlot::open(&context, topology, cluster.clone()));
         }
 
-        // The first connection stands in for one that is still opening, but not for one that failed: its shard may hang.
+        // Use the first connection until the shard's own has opened once. After that, never fall
+        // back to it: the shard may hang, and would block that connection too.
         let index = shards.of(request.slot) % MAX_CLUSTER_CONNECTIONS;
         let of_shard = connection_slots
             .get(index)

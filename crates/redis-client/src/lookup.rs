@@ -42,7 +42,8 @@ impl Resolver {
         }
     }
 
-    /// The result is kept for as long as the lookup took, at most [`CONNECT_TIMEOUT`].
+    /// Starts a lookup in a task of its own. A successful result is kept for as long as the lookup
+    /// took, at most `CONNECT_TIMEOUT`.
     fn start(&self, endpoint: Endpoint) -> Lookup {
         let lookups = Arc::clone(&self.0);
         let began = Instant::now();

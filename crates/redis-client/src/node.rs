@@ -60,7 +60,8 @@ impl Node {
         Self::attempt(context, info, &addresses, &config).await
     }
 
-    /// Connects for the cluster client, which sets no timeout for that.
+    /// Connects for the cluster client. Adds a timeout, which that client doesn't set, and delays
+    /// an error.
     pub async fn open_in_cluster(
         context: &Arc<Context>,
         info: &ConnectionInfo,
@@ -70,8 +71,11 @@ impl Node {
         fail_slowly(opened.unwrap_or_else(|elapsed| Err(io::Error::from(elapsed).into()))).await
     }
 
-    /// Starts an attempt every [`RETRY_INTERVAL`] until one ends. TCP resends a lost handshake only after a second or more, and cancelling
-    /// an attempt early would never let a slow one succeed.
+    /// Connects, with another parallel attempt every `RETRY_INTERVAL`, and returns the result of
+    /// the first that ends.
+    ///
+    /// TCP resends a lost handshake only after a second or more, and cancelling an attempt early
+    /// would never let a slow one succeed.
     async fn open_with(
         context: &Arc<Context>,
         info: &ConnectionInfo,
@@ -88,6 +92,8 @@ impl Node {
         }
     }
 
+    /// Makes one attempt to connect: opens a socket to whichever address accepts first, logs in,
+    /// and spawns the task that drives the connection.
     async fn attempt(
         context: &Arc<Context>,
         info: &ConnectionInfo,
@@ -153,7 +159,8 @@ impl Node {
             .await;
     }
 
-    /// Replies are matched to commands by their order, so after a stray reply all later ones are wrong too.
+    /// Sends a command, and closes the connection if the reply belongs to another one. Replies are
+    /// matched to commands by their order, so after a stray reply all later ones are wrong too.
     async fn request(&mut self, command: &Cmd) -> RedisResult<Value> {
         let reply = self.connection.req_packed_command(command).await?;
         if is_stray(command, &reply) {
@@ -164,6 +171,8 @@ impl Node {
     }
 }
 
+/// Opens a TCP connection, with TLS if `info` asks for it. Each name that the certificate may have
+/// is tried on a new connection.
 async fn open_socket(
     context: &Arc<Context>,
     info: &ConnectionInfo,
@@ -213,7 +222,7 @@ pub fn word_of(command: &Cmd, index: usize) -> Option<&[u8]> {
     Some(word)
 }
 
-/// Returns `None` unless the command calls a script as the filter does.
+/// Returns the nonce of a command that calls a script as the filter does, and `None` for any other.
 pub fn nonce_of(command: &Cmd) -> Option<u64> {
     if !word_of(command, 0)?.starts_with(b"EVAL") {
         return None;

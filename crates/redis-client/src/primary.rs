@@ -23,9 +23,10 @@ use crate::node::{Node, nonce_of, word_of};
 use crate::warnings::Topic;
 use crate::{KEY_WORD, RETRY_INTERVAL, SCRIPT_WORD, shortage};
 
-/// The replies that don't wait: with them nothing runs, and no owner takes a write for stored. An error in their place would hide the
-/// record, and `on_store_error: allow` would run its request again. An upload must go on too, so that the primary can replay
-/// its response; the last part waits for all.
+/// The replies that don't wait for the replicas. None of them lets a request run, or tells an owner
+/// that its write is stored. An error in their place would hide the record, and
+/// `on_store_error: allow` would run its request again. An upload must go on too, so that the
+/// primary can replay its response; the last part waits for all.
 const UNAWAITED_REPLIES: [&[u8]; 13] = [
     b"in_flight",
     b"completed",
@@ -53,7 +54,7 @@ pub fn set_cluster_context(context: &Arc<Context>) {
 #[derive(Clone)]
 pub struct Primary {
     pub node: Node,
-    /// `None` if no reply waits.
+    /// `None` if `min_replicas` is 0.
     replication: Option<Arc<Replication>>,
 }
 
@@ -83,9 +84,14 @@ impl Primary {
 }
 
 impl Replication {
+    /// Sends a filter's script, and holds back a reply that confirms a write until enough replicas
+    /// have the write. Answers `NOREPLICAS` instead if they don't confirm it, or are known to be
+    /// missing.
     async fn request(&self, node: &mut Node, command: &Cmd, key: &[u8]) -> RedisResult<Value> {
-        // A claim that gets no answer blocks its key until it is released, and releases are slow in an outage. The result of an
-        // unprotected request has no record either, but must be written: it keeps the retries from running.
+        // During a shortage, refuse the claim of a new key without writing it. It would block its
+        // key until it is released, and releases are slow in an outage. The result of an
+        // unprotected request has no record either, but must be written: it keeps the retries from
+        // running.
         if shortage::exists(&self.context, &self.server)
             && is_claim(command)
             && node
@@ -103,18 +109,20 @@ impl Replication {
         }
 
         // Any barrier that begins from now on covers this reply.
-        let earlier = self.begun.load(Relaxed);
+        let begun_before = self.begun.load(Relaxed);
         let mut passed = self.passed.lock().await;
-        if *passed > earlier {
+        if *passed > begun_before {
             return Ok(reply);
         }
         if shortage::exists(&self.context, &self.server) {
             return self.too_few_replicas();
         }
 
-        // The other replies of the same read from the socket join this barrier.
+        // Yield, so that this barrier also covers the other replies of the same read from the
+        // socket.
         tokio::task::yield_now().await;
         let number = self.begun.fetch_add(1, Relaxed) + 1;
+        // If the barrier fails or this future is cancelled, dropping `pending` begins a shortage.
         let mut pending = PendingBarrier {
             replication: self,
             key,
@@ -179,7 +187,8 @@ impl Drop for PendingBarrier<'_> {
     }
 }
 
-/// Knows only this version's scripts. Another version's claim is written, refused and released.
+/// Whether the command calls one of this version's claim scripts. Another version's claim is not
+/// recognized, so in a shortage it is written, refused and released.
 fn is_claim(command: &Cmd) -> bool {
     let Some(called) = word_of(command, SCRIPT_WORD) else {
         return false;
@@ -190,7 +199,10 @@ fn is_claim(command: &Cmd) -> bool {
         .any(|script| called == script.sha1.as_bytes() || called == script.source.as_bytes())
 }
 
-/// A script's reply has the nonce, the time and then its word. Any other reply is an error to the filter.
+/// Whether a reply must be held back until the replicas have its write.
+///
+/// A script's reply is an array of the nonce, the time and then its word. What is not an array is
+/// an error to the filter, and need not wait.
 fn must_wait(reply: &Value) -> bool {
     match reply.as_sequence() {
         Some([_, _, Value::BulkString(word), ..]) => !UNAWAITED_REPLIES.contains(&word.as_slice()),
@@ -199,7 +211,8 @@ fn must_wait(reply: &Value) -> bool {
     }
 }
 
-/// The error of `min-replicas-to-write`. To the filter, the command may have run, and the cluster client doesn't repeat it.
+/// Builds a `NOREPLICAS` reply, the error of `min-replicas-to-write`. To the filter, the command
+/// may have run, and the cluster client doesn't repeat it.
 fn refusal(cause: &str) -> RedisResult<Value> {
     redis::parse_redis_value(
         format!("-NOREPLICAS {cause} (no confirmation by the replicas)\r\n").as_bytes(),

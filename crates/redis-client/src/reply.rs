@@ -5,7 +5,7 @@ use std::io::Write as _;
 use idempotency::store::redis::resp::{push_bulk, push_length};
 use redis::{RedisResult, Value};
 
-/// The reply as RESP; `None` if there was none.
+/// Encodes a server's reply or error as RESP. Returns `None` if there was none.
 pub fn encode(reply: RedisResult<Value>) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     match reply {
@@ -22,7 +22,8 @@ pub fn encode(reply: RedisResult<Value>) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Returns `None` for reply types that this filter's commands never produce.
+/// Appends a value as RESP. Returns `None` for reply types that this filter's commands never
+/// produce.
 #[allow(
     clippy::wildcard_enum_match_arm,
     reason = "the crate may add kinds of values"

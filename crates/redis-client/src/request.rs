@@ -26,12 +26,13 @@ pub type OnOutcome = Box<dyn FnOnce(Outcome) + Send>;
 /// A pending command. Its callback always runs.
 pub struct Request {
     pub command: Cmd,
+    /// The bytes of the command's words.
     pub size: usize,
     pub slot: u16,
     /// `None` for a probe, whose timeout says nothing about the time that the filters leave to the replicas.
     pub timeout: Option<Duration>,
     pub deadline: Instant,
-    /// What is true if nothing else happens.
+    /// The outcome so far. Dropping the request passes it to the callback.
     pub outcome: Outcome,
     pub on_outcome: Option<OnOutcome>,
 }
@@ -44,7 +45,8 @@ impl Drop for Request {
     }
 }
 
-/// Sends a request, sets its outcome, and reports a connection that must be replaced.
+/// Sends a request, and reports a connection that must be replaced. The request's callback runs at
+/// the end, when the request is dropped.
 pub async fn carry(mut request: Request, mut connection_slot: ConnectionSlot) {
     let deadline = request.deadline;
     let mut used = None;
@@ -70,7 +72,11 @@ pub async fn carry(mut request: Request, mut connection_slot: ConnectionSlot) {
     }
 }
 
-/// Returns `None` if there is no connection in time. `used` gets the number of the last connection that carried the command.
+/// Waits for a connection and sends the command, and does so again if a single server turns out to
+/// be a cluster node.
+///
+/// Returns `None` if there is no connection in time. `used` gets the number of the last connection
+/// that carried the command.
 async fn send(
     request: &mut Request,
     connection_slot: &mut ConnectionSlot,
@@ -99,6 +105,7 @@ async fn send(
     }
 }
 
+/// Returns why this error calls for a new connection, if it does.
 fn disconnect_reason(error: &RedisError) -> Option<DisconnectReason> {
     let refusal = refusal_of(error);
 
@@ -113,7 +120,9 @@ fn disconnect_reason(error: &RedisError) -> Option<DisconnectReason> {
     }
 }
 
-/// Reads an error as the filter does, which also knows how Redis 6 words the error of a command in a script.
+/// Returns the reason to reconnect, if the error is a refusal that a new connection may mend. It
+/// reads the error as the filter does, which also knows how Redis 6 words the error of a command in
+/// a script.
 fn refusal_of(error: &RedisError) -> Option<DisconnectReason> {
     let text = format!("{} {}", error.code()?, error.detail().unwrap_or_default());
     let Fault::Unavailable(cause) = Fault::of_error(text.as_bytes()) else {

@@ -63,7 +63,8 @@ impl Sentinels {
         }
     }
 
-    /// Returns the primary of the newest failover.
+    /// Asks all Sentinels at once, and returns the primary of the newest failover that they report.
+    /// Fails if none answers, or if some are silent and the others have missed a known failover.
     pub async fn primary(
         &mut self,
         context: &Arc<Context>,
@@ -122,7 +123,8 @@ impl Sentinels {
 }
 
 impl Sentinel {
-    /// Returns this Sentinel's failover epoch and primary.
+    /// Asks this Sentinel for its failover epoch and primary, within `time_limit`. Also returns the
+    /// Sentinel itself, so that the caller of many at once knows whose reply it is.
     async fn primary(
         &mut self,
         context: &Arc<Context>,
@@ -134,6 +136,7 @@ impl Sentinel {
         (self, reply)
     }
 
+    /// Queries the epoch and the primary's address. The connection is kept only after a success.
     async fn request(&mut self, context: &Arc<Context>, name: &str) -> RedisResult<Report> {
         // During a failover only the second reply has the new address.
         let mut commands = redis::pipe();
@@ -157,7 +160,8 @@ impl Sentinel {
         })
     }
 
-    /// A Sentinel uses the Redis password or none, and has no databases.
+    /// Takes the kept connection, or opens one: first without a login, and with one if `PING`
+    /// fails. A Sentinel uses the Redis password or none, and has no databases.
     async fn take_connection(&mut self, context: &Arc<Context>) -> RedisResult<Node> {
         if let Some(connection) = self.connection.take() {
             return Ok(connection);

@@ -15,6 +15,7 @@ use crate::context::Context;
 use crate::node::Node;
 use crate::{CONNECT_TIMEOUT, POLL_INTERVAL, RETRY_INTERVAL, lock};
 
+/// Whether this server is known to have too few replicas.
 pub fn exists(context: &Context, server: &ConnectionInfo) -> bool {
     let shortages = lock(&context.shortages);
     if shortages.is_empty() {
@@ -25,7 +26,8 @@ pub fn exists(context: &Context, server: &ConnectionInfo) -> bool {
     begins_at.is_some_and(|begins_at| *begins_at <= Instant::now())
 }
 
-/// Begins a shortage after `delay`, unless the replicas answer before. `key` is any key of this server.
+/// Marks a server as short of replicas from `delay` on, and spawns a task that removes the mark
+/// once they answer. `key` is any key of this server.
 pub fn begin(context: &Arc<Context>, server: &ConnectionInfo, key: &[u8], delay: Duration) {
     let Ok(runtime) = Handle::try_current() else {
         return;
@@ -52,7 +54,8 @@ pub fn begin(context: &Arc<Context>, server: &ConnectionInfo, key: &[u8], delay:
     });
 }
 
-/// Returns when the shortage is over. It has a connection of its own, because `WAIT` would hold up the replays.
+/// Repeats barriers until the replicas pass one in time, or the server refuses the write. It has a
+/// connection of its own, because `WAIT` would hold up the replays.
 async fn watch(context: &Arc<Context>, server: &ConnectionInfo, key: &[u8]) -> RedisResult<()> {
     loop {
         // After a failover the address leads to the new primary, while an open connection stays with the old one.

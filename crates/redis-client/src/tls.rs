@@ -34,6 +34,7 @@ impl Certificates {
         self.load(&Warnings::default()).map(drop)
     }
 
+    /// Reads the files, and builds a TLS configuration from them.
     fn load(&self, warnings: &Warnings) -> io::Result<ClientConfig> {
         let roots = match &self.ca_file {
             Some(file) => load_roots(file)?,
@@ -97,6 +98,8 @@ impl Tls {
         connector.connect(name, socket).await
     }
 
+    /// Returns the cached connector, or loads the certificates again if it is older than
+    /// `CERTIFICATES_TTL`.
     fn connector(&self, warnings: &Warnings) -> io::Result<TlsConnector> {
         let mut loaded = lock(&self.connector);
         if let Some((loaded_at, connector)) = &*loaded
@@ -125,6 +128,8 @@ fn load_roots(file: &Path) -> io::Result<RootCertStore> {
     Ok(roots)
 }
 
+/// Loads the system's root certificates. Warns of those that can't be read, and fails if none is
+/// left.
 fn load_system_roots(warnings: &Warnings) -> io::Result<RootCertStore> {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();

@@ -24,7 +24,7 @@ pub enum Topology {
 }
 
 impl Topology {
-    /// Returns `None` without an address.
+    /// Chooses the topology for the configured role. Returns `None` without an address.
     pub fn of(access: &Access) -> Option<Self> {
         let first = access.servers.first()?;
         Some(match &access.role {
@@ -38,7 +38,8 @@ impl Topology {
         })
     }
 
-    /// Resolves the server and its current addresses. The cluster client discovers nodes itself.
+    /// Finds the server and resolves its current addresses. Never returns for a cluster, whose
+    /// client discovers nodes itself.
     async fn find(
         &mut self,
         context: &Arc<Context>,
@@ -53,7 +54,8 @@ impl Topology {
         Ok((server, addresses))
     }
 
-    /// Connects, and also returns the server's resolved addresses. `primaries` stand in for lost seeds.
+    /// Connects, and also returns the server's resolved addresses. A cluster's known `primaries`
+    /// serve as further seeds, in case the configured ones are gone.
     pub async fn connect(
         &mut self,
         context: &Arc<Context>,

@@ -45,7 +45,7 @@ impl RedisUrl {
             .collect()
     }
 
-    /// `None` for a Unix socket. An IPv6 address has no brackets.
+    /// Returns the host and the port, or `None` for a Unix socket. An IPv6 address has no brackets.
     pub fn host_and_port(&self) -> Option<(String, u16)> {
         if self.is_unix_socket() {
             return None;
@@ -90,7 +90,7 @@ impl RedisUrl {
         self.0.query().is_some() || self.0.fragment().is_some()
     }
 
-    /// What this crate's clients connect with.
+    /// Converts the URL to the settings that this crate's clients connect with.
     pub fn connection_info(&self) -> Result<ConnectionInfo, UrlError> {
         self.0
             .clone()
@@ -102,7 +102,7 @@ impl RedisUrl {
     }
 }
 
-/// The URL for `HOST:PORT`; `None` for any other text.
+/// Turns `HOST:PORT` into a `redis://` URL. Returns `None` for any other text.
 fn with_scheme(text: &str) -> Option<String> {
     let (host, port) = text.rsplit_once(':')?;
     let host = host.trim_matches(['[', ']']);
@@ -124,7 +124,8 @@ fn decode(text: &str) -> Option<String> {
     (!decoded.is_empty()).then(|| decoded.into_owned())
 }
 
-/// Splits only at the commas before a scheme, because a password or a path may contain others.
+/// Splits a list of addresses at its commas. Unless all are `HOST:PORT`, it splits only before a
+/// scheme, because a password or a path may contain commas.
 fn split_list(list: &str) -> Vec<String> {
     let parts = list.split(',').map(str::trim_start);
     if parts.clone().all(|part| with_scheme(part).is_some()) {

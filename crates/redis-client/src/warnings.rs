@@ -31,6 +31,7 @@ pub enum Topic {
 pub struct Warnings(Mutex<HashMap<Topic, Instant>>);
 
 impl Warnings {
+    /// Logs a warning, unless its topic was logged within `INTERVAL`.
     pub fn warn(&self, topic: Topic, text: Arguments<'_>) {
         let mut logged_at = lock(&self.0);
         if let Some(time) = logged_at.get(&topic)

@@ -54,7 +54,7 @@ pub(super) struct BodyDraft {
 }
 
 impl BodyDraft {
-    /// Returns `None` if the response is too long to encode.
+    /// Copies a response into a new draft. Returns `None` if it is too long to encode.
     pub(super) fn of(tag: [u8; 16], owner: Owner, response: &[u8]) -> Option<Self> {
         let length = u32::try_from(response.len()).ok()?;
         let mut value = Vec::with_capacity(response.len().saturating_add(MARK_BYTES));
@@ -77,7 +77,8 @@ impl BodyDraft {
         self.mark.length.saturating_add(MARK_BYTES as u32)
     }
 
-    /// The value for this generation, and its mark.
+    /// Writes the mark for this generation after the response, in place of any earlier one. Returns
+    /// the slot's value and the mark.
     pub(super) fn stamp(&mut self, generation: u64) -> (&[u8], BodyMark) {
         let mark = BodyMark {
             generation,
@@ -106,7 +107,8 @@ pub(super) fn take_response(mut value: Vec<u8>, expected: &BodyMark) -> Option<V
     (checksum(&value) == expected.checksum).then_some(value)
 }
 
-/// Guards against torn or foreign bytes, not against forged ones: everything that can write to the host's map is trusted.
+/// Computes a fast 64-bit hash. It guards against torn or foreign bytes, not against forged ones:
+/// everything that can write to the host's map is trusted.
 pub(super) fn checksum(bytes: &[u8]) -> u64 {
     const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
 

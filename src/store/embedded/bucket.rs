@@ -50,6 +50,8 @@ impl Bucket {
         }
     }
 
+    /// Parses format 2, and checks that the header matches the entries and that each of them is
+    /// valid.
     fn read_v2(bytes: Vec<u8>, ways: u8) -> Option<Self> {
         let (header, entries) = bytes.split_first_chunk::<HEADER_BYTES>()?;
         let (_magic_and_format, header) = header.split_first_chunk::<4>()?;
@@ -131,11 +133,11 @@ impl Bucket {
     }
 
     /// Cancels in-flight reservations and appends their slots to `slots`.
-    pub(super) fn take_rooms(&mut self, slots: &mut Vec<u8>) {
+    pub(super) fn cancel_reservations(&mut self, slots: &mut Vec<u8>) {
         for at in 0..self.len() {
-            if let Some(mut entry) = self.get(at).filter(|entry| entry.room > 0) {
+            if let Some(mut entry) = self.get(at).filter(|entry| entry.reserved_bytes > 0) {
                 slots.push(entry.slot);
-                entry.room = 0;
+                entry.reserved_bytes = 0;
                 self.put(at, &entry);
             }
         }
@@ -154,7 +156,8 @@ impl Bucket {
         self.raw_entries().iter().map(entry::held_bytes).sum()
     }
 
-    /// Returns the ledger account for the next version.
+    /// Builds the ledger account for the bucket's next version: its grant, and the caller that
+    /// holds the most bytes in it.
     pub(super) fn account(&self) -> Account {
         let held = self
             .raw_entries()
@@ -183,7 +186,7 @@ impl Bucket {
         )
     }
 
-    /// Finds an unused slot, starting at `start`.
+    /// Finds an unused slot. The search begins at `start` modulo `ways`, and wraps around.
     pub(super) fn free_slot(&self, ways: u8, start: u8) -> Option<u8> {
         let taken_slots = self
             .raw_entries()
@@ -199,9 +202,9 @@ impl Bucket {
 
     /// Replaces the entry at `at`, or appends it.
     pub(super) fn put(&mut self, at: usize, entry: &Entry) {
-        let from = HEADER_BYTES + at * ENTRY_BYTES;
-        match self.bytes.get_mut(from..from + ENTRY_BYTES) {
-            Some(place) => place.copy_from_slice(&entry.encode()),
+        let offset = HEADER_BYTES + at * ENTRY_BYTES;
+        match self.bytes.get_mut(offset..offset + ENTRY_BYTES) {
+            Some(stored) => stored.copy_from_slice(&entry.encode()),
             None => self.bytes.extend_from_slice(&entry.encode()),
         }
     }
@@ -209,13 +212,15 @@ impl Bucket {
     /// Takes an entry out; the last one moves to its place.
     pub(super) fn remove(&mut self, at: usize) {
         let last = self.len().saturating_sub(1);
-        let from = HEADER_BYTES + last * ENTRY_BYTES;
+        let last_offset = HEADER_BYTES + last * ENTRY_BYTES;
         if at < last {
-            self.bytes
-                .copy_within(from..from + ENTRY_BYTES, HEADER_BYTES + at * ENTRY_BYTES);
+            self.bytes.copy_within(
+                last_offset..last_offset + ENTRY_BYTES,
+                HEADER_BYTES + at * ENTRY_BYTES,
+            );
         }
         if at <= last {
-            self.bytes.truncate(from);
+            self.bytes.truncate(last_offset);
         }
     }
 

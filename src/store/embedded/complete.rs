@@ -48,6 +48,7 @@ struct WrittenBody {
     mark: BodyMark,
 }
 
+/// The measures that make a response fit, in the order in which they are taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Tried {
     Nothing,
@@ -60,6 +61,8 @@ enum Tried {
 }
 
 impl<C: Cas> SharedDataStore<C> {
+    /// Stores a response and marks its record as completed. A response that doesn't fit is kept as
+    /// a tombstone, or as its status alone.
     pub(super) fn complete(
         &mut self,
         claim: &ClaimRef,
@@ -71,16 +74,19 @@ impl<C: Cas> SharedDataStore<C> {
         let decoded = StoredResponse::decode(response).map_err(|_| StoreError::Unreadable)?;
         let place = self.place_of(&claim.key);
 
-        let is_bare =
+        let has_only_status =
             decoded.body.is_none() && decoded.headers.is_empty() && decoded.origin.is_none();
-        let draft = if is_bare {
+        let draft = if has_only_status {
             None
         } else {
             BodyDraft::of(place.tag, claim.owner, response)
         };
         if let Some(draft) = &draft {
-            // This is a decaying maximum, because reserving too much is cheaper than another write.
-            self.usual_size = draft.size().max(self.usual_size - self.usual_size / 64);
+            // The typical size is a maximum that decays by 1/64 with each response, because
+            // reserving too much is cheaper than another write.
+            self.typical_body_bytes = draft
+                .size()
+                .max(self.typical_body_bytes - self.typical_body_bytes / 64);
         }
 
         let mut saving = Saving {
@@ -97,14 +103,17 @@ impl<C: Cas> SharedDataStore<C> {
         };
         let outcome = self.try_complete(&completion, &mut saving);
 
-        // Whatever is still here was not published.
+        // Clear a body that was written but never published.
         if let Some(WrittenBody { slot, mark }) = saving.written {
             self.clear_slot(place.bucket, slot, mark);
         }
         outcome
     }
 
-    /// Records any written but unpublished slot in `saving`.
+    /// Writes the draft to the record's slot and publishes the completed entry. Starts over after
+    /// each conflict, and after each step that makes room.
+    ///
+    /// A slot that was written but not published is left in `saving`, for the caller to clear.
     fn try_complete(
         &mut self,
         completion: &Completion<'_>,
@@ -145,10 +154,11 @@ impl<C: Cas> SharedDataStore<C> {
 
             let status = completion.decoded.status;
             let kept = if let Some(draft) = &mut saving.draft {
-                if seat.room < draft.size() {
-                    self.set_aside(completion, loaded, &seat, saving)?;
+                if seat.reserved_bytes < draft.size() {
+                    self.reserve_for_draft(completion, loaded, &seat, saving)?;
                     continue;
                 }
+                // The remembered slot was wrong, and the right one must be read before the bucket.
                 if seat.slot != slot {
                     self.remember_slot(&claim.owner, seat.slot);
                     continue;
@@ -198,7 +208,7 @@ impl<C: Cas> SharedDataStore<C> {
 
     /// Reserves space for the draft in the bucket, with a larger grant if needed. Failing that, frees space or shrinks the draft. The
     /// caller then retries.
-    fn set_aside(
+    fn reserve_for_draft(
         &mut self,
         completion: &Completion<'_>,
         mut loaded: Loaded,
@@ -208,7 +218,7 @@ impl<C: Cas> SharedDataStore<C> {
         let Completion {
             place, claim, now, ..
         } = completion;
-        let room = saving.draft.as_ref().map_or(0, BodyDraft::size);
+        let reserved_bytes = saving.draft.as_ref().map_or(0, BodyDraft::size);
 
         // For a lost record, reserve an entry tagged with its owner, which claims can't find.
         let entry = loaded.bucket.get(seat.at).unwrap_or_else(|| Entry {
@@ -216,7 +226,7 @@ impl<C: Cas> SharedDataStore<C> {
             slot: seat.slot,
             fingerprint_version: FINGERPRINT_VERSION,
             caller: place.caller,
-            room,
+            reserved_bytes,
             record: Record {
                 fingerprint: claim.fingerprint,
                 owner: claim.owner,
@@ -226,7 +236,13 @@ impl<C: Cas> SharedDataStore<C> {
                 state: RecordState::InFlight { lease_until: *now },
             },
         });
-        loaded.bucket.put(seat.at, &Entry { room, ..entry });
+        loaded.bucket.put(
+            seat.at,
+            &Entry {
+                reserved_bytes,
+                ..entry
+            },
+        );
 
         let granted = if loaded.bucket.held_bytes() <= u64::from(loaded.bucket.granted) {
             Ok(())
@@ -234,11 +250,13 @@ impl<C: Cas> SharedDataStore<C> {
             self.grant(place, &mut loaded.bucket)
         };
         let Err(missing) = granted else {
+            // A conflict needs no handling, since the caller reads the bucket again anyway.
             self.swap_for_seat(place.bucket, &mut loaded, seat)?;
             return Ok(());
         };
 
-        let may_fit = u64::from(room) <= self.group_budget;
+        // The group is out of space. Each call takes the next measure: sweep, evict, shorten.
+        let may_fit = u64::from(reserved_bytes) <= self.group_budget;
         if may_fit && saving.tried < Tried::Sweep && self.sweep_is_due(place.bucket, *now) {
             saving.tried = Tried::Sweep;
             self.sweep(place.bucket, *now, None);
@@ -259,7 +277,7 @@ impl<C: Cas> SharedDataStore<C> {
 impl Saving {
     /// Replaces the draft with a shorter tombstone, or else with none, which keeps only the status.
     fn shorten(&mut self, completion: &Completion<'_>) {
-        let length = self.draft.take().map_or(0, |draft| draft.size() as usize);
+        let previous_bytes = self.draft.take().map_or(0, |draft| draft.size() as usize);
         if self.tried >= Tried::Tombstone {
             self.tried = Tried::Status;
             return;
@@ -272,7 +290,7 @@ impl Saving {
             && bytes.len() <= MAX_TOMBSTONE_BYTES
         {
             let draft = BodyDraft::of(completion.place.tag, completion.claim.owner, &bytes);
-            self.draft = draft.filter(|draft| (draft.size() as usize) < length);
+            self.draft = draft.filter(|draft| (draft.size() as usize) < previous_bytes);
         }
     }
 }

@@ -57,12 +57,13 @@ pub(super) struct Entry {
     /// The caller charged for it.
     pub(super) caller: Caller,
     /// The slot bytes reserved while in flight, including the mark.
-    pub(super) room: u32,
+    pub(super) reserved_bytes: u32,
     pub(super) record: Record<Kept>,
 }
 
 impl Entry {
-    /// The mark that the slot's value must carry.
+    /// Returns the mark that the value in the entry's slot must carry, or `None` if the entry has
+    /// no body.
     pub(super) fn body_mark(&self) -> Option<BodyMark> {
         match self.record.state {
             RecordState::Completed {
@@ -98,7 +99,7 @@ impl Entry {
         let mut checksum = 0;
         let state = match record.state {
             RecordState::InFlight { lease_until } => {
-                length = self.room;
+                length = self.reserved_bytes;
                 lease_or_generation = lease_until.as_millis();
                 IN_FLIGHT
             }
@@ -139,7 +140,7 @@ impl Entry {
         bytes
     }
 
-    /// `None` for anything that [`encode`](Self::encode) did not write.
+    /// Parses an entry. Returns `None` for anything that `encode` did not write.
     pub(super) fn decode(bytes: &[u8; ENTRY_BYTES]) -> Option<Self> {
         let [state, reason, slot, fingerprint_version] = array(bytes, 0);
         let status = u16::from_le_bytes(array(bytes, 4));
@@ -152,7 +153,7 @@ impl Entry {
             return None;
         }
 
-        let room = if state == IN_FLIGHT { length } else { 0 };
+        let reserved_bytes = if state == IN_FLIGHT { length } else { 0 };
         let state = match state {
             IN_FLIGHT => RecordState::InFlight {
                 lease_until: Timestamp::from_millis(lease_or_generation),
@@ -179,7 +180,7 @@ impl Entry {
             slot,
             fingerprint_version,
             caller: caller_of(bytes),
-            room,
+            reserved_bytes,
             record: Record {
                 fingerprint: Fingerprint::from_bytes(array(bytes, 48)),
                 owner: Owner::from_bytes(array(bytes, 32)),
@@ -296,7 +297,7 @@ pub(super) mod tests {
                         slot,
                         fingerprint_version,
                         caller: Caller::from_number(caller),
-                        room: if matches!(state, RecordState::InFlight { .. }) {
+                        reserved_bytes: if matches!(state, RecordState::InFlight { .. }) {
                             attempt
                         } else {
                             0
@@ -322,7 +323,7 @@ pub(super) mod tests {
             prop_assert_eq!(tag_of(&bytes), entry.tag);
             prop_assert_eq!(slot_of(&bytes), entry.slot);
             prop_assert_eq!(is_expired(&bytes, now), now >= entry.record.expires);
-            let held = entry.body_mark().map_or(u64::from(entry.room), |mark| u64::from(mark.length) + MARK_BYTES as u64);
+            let held = entry.body_mark().map_or(u64::from(entry.reserved_bytes), |mark| u64::from(mark.length) + MARK_BYTES as u64);
             prop_assert_eq!(held_bytes(&bytes), held);
             let last = Entry { caller: Caller::from_number(u64::MAX), ..Entry::decode(&bytes).unwrap() }.encode();
             prop_assert!(last.ends_with(&[0xff; 8]), "the last field ends the entry");

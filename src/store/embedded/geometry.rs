@@ -89,9 +89,10 @@ impl Geometry {
         1 + u64::from(self.groups) + u64::from(self.buckets) * (1 + u64::from(self.ways))
     }
 
+    /// Maps a hash evenly onto the buckets, by scaling it from the range of `u64` to their number.
     pub(super) fn bucket_of(&self, hash: u64) -> u32 {
-        let place = (u128::from(hash) * u128::from(self.buckets)) >> 64;
-        u32::try_from(place).unwrap_or(0)
+        let bucket = (u128::from(hash) * u128::from(self.buckets)) >> 64;
+        u32::try_from(bucket).unwrap_or(0)
     }
 
     /// The ledger group of a bucket.
@@ -144,6 +145,7 @@ impl Geometry {
     }
 }
 
+/// Finds, by binary search, the fewest buckets that hold `max_records` within `REFUSAL_CHANCE`.
 fn smallest_buckets(max_records: u32) -> u32 {
     // At one record per way half the buckets overflow; at eight per bucket practically none do.
     let mut too_few = max_records / u32::from(WAYS);
@@ -162,7 +164,8 @@ fn smallest_buckets(max_records: u32) -> u32 {
     enough
 }
 
-/// `P(Poisson(mean) > WAYS)`, for a mean of no more than about `WAYS`.
+/// Computes the chance that a bucket with this mean load overflows: `P(Poisson(mean) > WAYS)`, for
+/// a mean of no more than about `WAYS`.
 fn overflow_chance(mean: f64) -> f64 {
     let mut term = 1.0;
     let mut below = 0.0;
@@ -178,6 +181,7 @@ fn overflow_chance(mean: f64) -> f64 {
         term *= mean / f64::from(count + 1);
     }
 
+    // The terms lack the factor `exp(-mean)`. Dividing by their sum stands in for it.
     above / (above + below)
 }
 

@@ -52,7 +52,7 @@ pub(super) fn first_grant(budget: u64, buckets: u32) -> u32 {
 pub(super) struct GrantTable(Vec<u8>);
 
 impl GrantTable {
-    /// A ledger that was never written.
+    /// Creates the ledger of a group that has none yet, in which each bucket has `granted` bytes.
     pub(super) fn unwritten(buckets: u32, granted: u32) -> Self {
         let total = u64::from(granted) * u64::from(buckets);
         let account = Account {
@@ -81,7 +81,7 @@ impl GrantTable {
         &self.0
     }
 
-    /// Everything granted in the group.
+    /// Returns the bytes granted to all buckets of the group.
     pub(super) fn total(&self) -> u64 {
         let total = self.0.get(MAGIC.len()..).and_then(<[u8]>::first_chunk);
         total.map_or(u64::MAX, |total| u64::from_le_bytes(*total))
@@ -90,18 +90,18 @@ impl GrantTable {
     /// Returns how much must be freed before `bytes` more fit in the group's budget and the caller's share.
     pub(super) fn missing(&self, bytes: u64, budget: u64, caller: Caller) -> Shortfall {
         let total = self.total();
-        let free = budget.saturating_sub(total);
+        let free_bytes = budget.saturating_sub(total);
 
         // No caller exceeds the total, so most requests can skip the scan.
-        let excess = if caller.excess(total, free) == 0 {
+        let excess_bytes = if caller.excess(total, free_bytes) == 0 {
             0
         } else {
-            caller.excess(self.held_by(caller), free)
+            caller.excess(self.held_by(caller), free_bytes)
         };
 
         Shortfall {
-            bytes: bytes.saturating_sub(free).max(excess),
-            over_share: (excess > 0).then_some(caller),
+            bytes: bytes.saturating_sub(free_bytes).max(excess_bytes),
+            over_share: (excess_bytes > 0).then_some(caller),
         }
     }
 
@@ -120,7 +120,9 @@ impl GrantTable {
             .sum()
     }
 
-    /// Grants at least `wanted` for the bucket's next version. Returns the grant or the shortfall.
+    /// Raises the grant of the bucket at `position` to at least `wanted.granted` bytes. An increase
+    /// includes some spare bytes, so that the bucket need not ask again soon. Returns the new grant
+    /// or the shortfall.
     pub(super) fn grant(
         &mut self,
         position: usize,
@@ -129,19 +131,21 @@ impl GrantTable {
         caller: Caller,
     ) -> Result<u32, Shortfall> {
         let known = self.account(position);
-        let more = u64::from(wanted.granted.saturating_sub(known.granted));
+        let extra_bytes = u64::from(wanted.granted.saturating_sub(known.granted));
 
         let mut granted = known.granted;
-        if more > 0 {
-            let missing = self.missing(more, budget, caller);
+        if extra_bytes > 0 {
+            let missing = self.missing(extra_bytes, budget, caller);
             if missing.bytes > 0 {
                 return Err(missing);
             }
 
-            let free = budget.saturating_sub(self.total()).saturating_sub(more);
+            let free_bytes = budget
+                .saturating_sub(self.total())
+                .saturating_sub(extra_bytes);
             let buckets = u32::try_from(self.0.len() / ACCOUNT_BYTES).unwrap_or(u32::MAX);
-            let spare = first_grant(free, buckets);
-            granted = wanted.granted.saturating_add(spare);
+            let spare_bytes = first_grant(free_bytes, buckets);
+            granted = wanted.granted.saturating_add(spare_bytes);
         }
 
         // Written even if nothing changes: a sweep that takes grants back must see that the bucket relies on this one.
@@ -149,9 +153,10 @@ impl GrantTable {
         Ok(granted)
     }
 
-    /// Updates a bucket's account, unless the stored one is newer.
+    /// Replaces a bucket's account and adjusts the total, unless the stored account is newer.
     pub(super) fn settle(&mut self, position: usize, account: Account) {
         let known = self.account(position);
+        // Versions wrap around, so a difference in the upper half of the range is negative.
         let is_older = account.version.wrapping_sub(known.version) > u32::MAX / 2;
         if is_older {
             return;

@@ -27,7 +27,8 @@ pub(super) struct GroupSweep {
 }
 
 impl<C: Cas> SharedDataStore<C> {
-    /// Requests a grant for the bucket's contents. A ledger error denies it, which safely yields a tombstone.
+    /// Asks the group's ledger for a grant that covers the bucket's contents, and sets it in
+    /// `bucket`. A ledger error denies it, which safely yields a tombstone.
     pub(super) fn grant(&mut self, place: &Place, bucket: &mut Bucket) -> Result<(), Shortfall> {
         const DENIED: Shortfall = Shortfall {
             bytes: u64::MAX,
@@ -95,8 +96,9 @@ impl<C: Cas> SharedDataStore<C> {
         due
     }
 
-    /// Reclaims unused grants from `first`, then from its group's next buckets in rotation. With `wanted`, also evicts the oldest bodies
-    /// and stops once enough is free.
+    /// Reclaims unused grants: from the bucket `first`, then from the next buckets of its group in
+    /// rotation. With `wanted`, also evicts the oldest bodies, and stops once that many bytes are
+    /// free.
     pub(super) fn sweep(&mut self, first: u32, now: Timestamp, wanted: Option<Shortfall>) {
         let group = self.geometry.group_of(first);
         let Ok((ledger, _)) = self.load_ledger(group) else {
@@ -105,10 +107,10 @@ impl<C: Cas> SharedDataStore<C> {
         let buckets = self.geometry.buckets_in(group);
 
         let mut settled = Vec::new();
-        let mut freed = 0_u64;
+        let mut freed_bytes = 0_u64;
         for step in 0..=buckets.min(SWEEP_BUCKETS) {
             let missing = wanted.map(|wanted| Shortfall {
-                bytes: wanted.bytes.saturating_sub(freed),
+                bytes: wanted.bytes.saturating_sub(freed_bytes),
                 ..wanted
             });
             if missing.is_some_and(|missing| missing.bytes == 0) {
@@ -121,10 +123,11 @@ impl<C: Cas> SharedDataStore<C> {
                 self.next_to_sweep(group, buckets)
             };
             let position = self.geometry.position_of(bucket);
-            let granted = ledger.account(position).granted;
+            let granted_bytes = ledger.account(position).granted;
             // A bucket keeps its grant if the read or the swap fails.
-            if let Ok(Some(account)) = self.sweep_bucket(bucket, now, granted, missing) {
-                freed = freed.saturating_add(granted.saturating_sub(account.granted).into());
+            if let Ok(Some(account)) = self.sweep_bucket(bucket, now, granted_bytes, missing) {
+                freed_bytes = freed_bytes
+                    .saturating_add(granted_bytes.saturating_sub(account.granted).into());
                 settled.push((position, account));
             }
         }
@@ -149,6 +152,8 @@ impl<C: Cas> SharedDataStore<C> {
         }
     }
 
+    /// Returns the next bucket in this worker's rotation through the group, and advances the
+    /// rotation.
     fn next_to_sweep(&mut self, group: u32, buckets: u32) -> u32 {
         let Some(sweep) = self.sweeps.get_mut(group as usize) else {
             return group;
@@ -159,30 +164,33 @@ impl<C: Cas> SharedDataStore<C> {
         self.geometry.bucket_at(group, position)
     }
 
-    /// Reclaims a bucket's unused grant and evicts old bodies to cover `missing`. Returns its new account.
+    /// Shrinks a bucket's grant to the bytes that it uses, after dropping expired records and
+    /// reservations, and evicting old bodies to cover `missing`.
+    ///
+    /// Returns its new account, or `None` if there is nothing to reclaim or every swap conflicts.
     fn sweep_bucket(
         &mut self,
         index: u32,
         now: Timestamp,
-        granted: u32,
+        ledger_grant: u32,
         missing: Option<Shortfall>,
     ) -> Result<Option<Account>, StoreError> {
         for _ in 0..MAX_SWEEP_TRIES {
             let mut loaded = self.load_bucket(index)?;
             self.drop_expired(index, &mut loaded, now);
             // A worker that completes its record requests the room again. A crashed one does not.
-            loaded.bucket.take_rooms(&mut loaded.leftovers);
+            loaded.bucket.cancel_reservations(&mut loaded.leftovers);
             let evicted = match missing {
-                Some(missing) => self.evict_bodies(index, &mut loaded, granted, missing),
+                Some(missing) => self.evict_bodies(index, &mut loaded, ledger_grant, missing),
                 None => 0,
             };
 
-            let used = u32::try_from(loaded.bucket.held_bytes()).unwrap_or(u32::MAX);
-            if used >= granted && used >= loaded.bucket.granted {
+            let used_bytes = u32::try_from(loaded.bucket.held_bytes()).unwrap_or(u32::MAX);
+            if used_bytes >= ledger_grant && used_bytes >= loaded.bucket.granted {
                 return Ok(None);
             }
 
-            loaded.bucket.granted = used;
+            loaded.bucket.granted = used_bytes;
             let account = loaded.bucket.account();
             if self.swap_bucket(index, &mut loaded)? {
                 self.events.evicted_bodies = self.events.evicted_bodies.saturating_add(evicted);
@@ -200,11 +208,11 @@ impl<C: Cas> SharedDataStore<C> {
         &mut self,
         index: u32,
         loaded: &mut Loaded,
-        granted: u32,
+        ledger_grant: u32,
         missing: Shortfall,
     ) -> u64 {
         let mut evicted = 0;
-        while u64::from(granted).saturating_sub(loaded.bucket.held_bytes()) < missing.bytes {
+        while u64::from(ledger_grant).saturating_sub(loaded.bucket.held_bytes()) < missing.bytes {
             let bodies = loaded.bucket.entries().filter(|(_, entry)| {
                 entry.body_mark().is_some()
                     && missing

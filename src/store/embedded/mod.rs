@@ -90,7 +90,7 @@ pub struct SharedDataStore<C> {
     first_grant: u32,
     sweeps: Vec<GroupSweep>,
     /// The typical slot size of a response, in bytes.
-    usual_size: u32,
+    typical_body_bytes: u32,
     /// Caches each claim's slot by two bytes of its owner. A collision only costs a retry.
     slots: Vec<u8>,
     events: StoreEvents,
@@ -139,7 +139,7 @@ impl<C: Cas> SharedDataStore<C> {
             when_full: config.when_full,
             group_budget,
             first_grant,
-            usual_size: 0,
+            typical_body_bytes: 0,
             slots: vec![0; REMEMBERED_SLOTS],
             sweeps: vec![GroupSweep::default(); geometry.groups() as usize],
             events: StoreEvents::default(),
@@ -151,11 +151,13 @@ impl<C: Cas> SharedDataStore<C> {
     }
 
     fn remember_slot(&mut self, owner: &Owner, slot: u8) {
-        if let Some(place) = self.slots.get_mut(slot_cache_index(owner)) {
-            *place = slot;
+        if let Some(cached) = self.slots.get_mut(slot_cache_index(owner)) {
+            *cached = slot;
         }
     }
 
+    /// Returns the slot that the owner's claim probably has. The caller must check it against the
+    /// entry.
     fn remembered_slot(&self, owner: &Owner) -> u8 {
         self.slots
             .get(slot_cache_index(owner))
@@ -211,7 +213,8 @@ impl<C: Cas> Store for SharedDataStore<C> {
                 (ClaimDecision::Completed, Some(entry)) => {
                     let response = match self.read_response(&place, &entry)? {
                         Some(response) => response,
-                        // Another worker may have emptied the slot before it changes the entry.
+                        // Another worker may have emptied the slot and be about to change the
+                        // entry, so read again. If the entry stays the same, its body is lost.
                         None if without_body.as_ref() != Some(&entry) => {
                             without_body = Some(entry);
                             continue;

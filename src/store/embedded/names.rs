@@ -66,7 +66,9 @@ impl Names {
     }
 }
 
-/// Injective: letters, digits, `_`, `.` and `-` stand for themselves, other bytes are escaped as `%XX`; a long
+/// Escapes a namespace for use in a name, so that no two namespaces give the same text.
+///
+/// Letters, digits, `_`, `.` and `-` stand for themselves, and other bytes become `%XX`. A long
 /// namespace becomes `~` and its SHA-256, and `~` itself is always escaped.
 fn escaped(namespace: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'.').remove(b'-');

@@ -173,7 +173,8 @@ fn encode(geometry: &Geometry, max_records: u32, first_grant: u32, seed: Seed) -
     bytes
 }
 
-/// The table and the `max_records` it was made for, the first grant and the seed; `None` if this build can't read such a table.
+/// Parses a descriptor into the geometry with the `max_records` it was made for, the first grant
+/// and the seed. Returns `None` if this build can't read such a table.
 fn decode(bytes: &[u8]) -> Option<((Geometry, u32), u32, Seed)> {
     let (numbers, seed) = bytes.strip_prefix(&MAGIC)?.split_last_chunk()?;
     let (numbers, []) = numbers.as_chunks::<4>() else {

@@ -28,8 +28,11 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// Store keys are hashes of what clients send, so a client could look for keys that share a bucket. The table's secret seed decides
-    /// where they are. Seed and key have fixed lengths, which makes a plain hash of both as good as an HMAC.
+    /// Computes a key's bucket and tag.
+    ///
+    /// Store keys are hashes of what clients send, so a client could look for keys that share a
+    /// bucket. The table's secret seed prevents that. Seed and key have fixed lengths, which makes
+    /// a plain hash of both as good as an HMAC.
     fn of(key: &StoreKey, geometry: &Geometry, seed: &Seed) -> Self {
         let hash = Sha256::new()
             .chain_update(seed)
@@ -63,7 +66,7 @@ pub(super) struct Seat {
     pub(super) at: usize,
     pub(super) slot: u8,
     /// The bytes reserved in the slot.
-    pub(super) room: u32,
+    pub(super) reserved_bytes: u32,
     /// The number of records evicted for it.
     evicted: u64,
 }
@@ -102,14 +105,15 @@ impl<C: Cas> SharedDataStore<C> {
         self.swap_bucket(place.bucket, &mut loaded)
     }
 
-    /// Finds or allocates the record's seat.
+    /// Returns the position of the key's entry, or else picks a free one, which may evict a record.
     pub(super) fn seat(
         &mut self,
         place: &Place,
         bucket: &mut Bucket,
         owner: &Owner,
     ) -> Result<Seat, StoreError> {
-        // A lost record may have a reserved seat: see `set_aside`.
+        // While a lost record is recreated, its owner is the tag of a placeholder entry: see
+        // `reserve_for_draft`.
         let reserved = || {
             bucket
                 .find(owner.bytes())
@@ -119,7 +123,7 @@ impl<C: Cas> SharedDataStore<C> {
             return Ok(Seat {
                 at,
                 slot: entry.slot,
-                room: entry.room,
+                reserved_bytes: entry.reserved_bytes,
                 evicted: 0,
             });
         }
@@ -134,7 +138,7 @@ impl<C: Cas> SharedDataStore<C> {
         Ok(Seat {
             at: bucket.len(),
             slot,
-            room: 0,
+            reserved_bytes: 0,
             evicted,
         })
     }
@@ -143,10 +147,10 @@ impl<C: Cas> SharedDataStore<C> {
     fn make_room(&mut self, place: &Place, bucket: &mut Bucket) -> Result<u64, StoreError> {
         // Seeded hashing makes each bucket a random sample, so it reflects a caller's share of the table.
         let ways = u64::from(self.geometry.ways());
-        let free = ways.saturating_sub(bucket.len() as u64);
-        let held = bucket.held_by(place.caller);
-        let is_over_share = free > 0 && place.caller.excess(held, free) > 0;
-        if free > 0 && !is_over_share {
+        let free_ways = ways.saturating_sub(bucket.len() as u64);
+        let held_records = bucket.held_by(place.caller);
+        let is_over_share = free_ways > 0 && place.caller.excess(held_records, free_ways) > 0;
+        if free_ways > 0 && !is_over_share {
             return Ok(0);
         }
 
@@ -156,7 +160,7 @@ impl<C: Cas> SharedDataStore<C> {
             WhenFull::Reject => None,
         };
         let Some((at, entry)) = oldest else {
-            return Err(if is_over_share && is_heavy(held, ways) {
+            return Err(if is_over_share && is_heavy(held_records, ways) {
                 StoreError::OverShare
             } else {
                 StoreError::Full
@@ -168,7 +172,12 @@ impl<C: Cas> SharedDataStore<C> {
         Ok(1)
     }
 
-    /// Publishes a record in its seat; `false` on a swap conflict.
+    /// Writes the record's entry at its seat and swaps the bucket. Returns `false` on a swap
+    /// conflict.
+    ///
+    /// A record in flight keeps the bytes that are reserved for its response. If the bucket's grant
+    /// allows it, the reservation grows to the size of a typical response, which saves a write on
+    /// completion.
     pub(super) fn publish(
         &mut self,
         place: &Place,
@@ -177,21 +186,23 @@ impl<C: Cas> SharedDataStore<C> {
         record: Record<Kept>,
         now: Timestamp,
     ) -> Result<bool, StoreError> {
-        let mut room = 0;
+        let mut reserved_bytes = 0;
         if let RecordState::InFlight { lease_until } = record.state {
             self.remember_slot(&record.owner, seat.slot);
 
-            // Reserve space for a typical response if possible, which saves a write on completion.
-            let more = if now < lease_until {
-                self.usual_size.saturating_sub(seat.room)
+            // A released record stays in flight with a lease that has ended. No response will come
+            // for it, so its reservation doesn't grow.
+            let extra_bytes = if now < lease_until {
+                self.typical_body_bytes.saturating_sub(seat.reserved_bytes)
             } else {
                 0
             };
-            let free = u64::from(loaded.bucket.granted).saturating_sub(loaded.bucket.held_bytes());
-            room = if u64::from(more) <= free {
-                seat.room.saturating_add(more)
+            let free_bytes =
+                u64::from(loaded.bucket.granted).saturating_sub(loaded.bucket.held_bytes());
+            reserved_bytes = if u64::from(extra_bytes) <= free_bytes {
+                seat.reserved_bytes.saturating_add(extra_bytes)
             } else {
-                seat.room
+                seat.reserved_bytes
             };
         }
 
@@ -200,14 +211,15 @@ impl<C: Cas> SharedDataStore<C> {
             slot: seat.slot,
             fingerprint_version: FINGERPRINT_VERSION,
             caller: place.caller,
-            room,
+            reserved_bytes,
             record,
         };
         loaded.bucket.put(seat.at, &entry);
         self.swap_for_seat(place.bucket, &mut loaded, seat)
     }
 
-    /// Swaps a bucket and counts the seat's evictions.
+    /// Swaps a bucket and counts the records that were evicted for the seat. Returns `false` on a
+    /// swap conflict.
     pub(super) fn swap_for_seat(
         &mut self,
         index: u32,
@@ -221,7 +233,10 @@ impl<C: Cas> SharedDataStore<C> {
         Ok(swapped)
     }
 
-    /// Removes expired records, clearing their bodies first.
+    /// Removes expired records from the loaded bucket, which the caller still has to swap.
+    ///
+    /// Published bodies are cleared at once. The slots of records in flight are cleared after the
+    /// swap.
     pub(super) fn drop_expired(&mut self, index: u32, loaded: &mut Loaded, now: Timestamp) {
         let mut from = 0;
         while let Some((at, entry)) = loaded.bucket.next_expired(from, now) {
@@ -277,6 +292,7 @@ impl<C: Cas> SharedDataStore<C> {
         }
     }
 
+    /// Reads the response of a completed entry, or makes a tombstone if only its status was kept.
     /// Returns `None` if the entry's slot doesn't hold its body.
     pub(super) fn read_response(
         &mut self,
@@ -330,7 +346,8 @@ impl<C: Cas> SharedDataStore<C> {
     }
 }
 
-/// The key's entry, unless its fingerprint can't be compared.
+/// Looks up the key's entry, which may have expired. A live entry with another fingerprint version
+/// is unreadable, because its fingerprint can't be compared.
 pub(super) fn find(
     bucket: &Bucket,
     place: &Place,
@@ -346,7 +363,8 @@ pub(super) fn find(
     Ok(Some(entry))
 }
 
-/// The oldest completed record of this caller, or of the one that holds the most records of the bucket.
+/// Picks the record to evict: the oldest completed one of `only_of`, or without it, of the caller
+/// that holds the most records of the bucket.
 fn oldest_completed(bucket: &Bucket, only_of: Option<Caller>) -> Option<(usize, Entry)> {
     let completed = bucket
         .entries()
@@ -377,7 +395,8 @@ pub(super) fn load<C: Cas>(cas: &C, name: &str) -> Result<Slot, StoreError> {
     cas.load(name).map_err(|_| StoreError::Unavailable)
 }
 
-/// Returns `false` on a conflict, and counts it.
+/// Writes `value` if the stored one is still the one that was `seen`. Returns `false` on a
+/// conflict, and counts it.
 pub(super) fn swap<C: Cas>(
     cas: &C,
     name: &str,

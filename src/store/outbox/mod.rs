@@ -26,7 +26,8 @@ use crate::record::{Reason, in_flight_ttl};
 use crate::request::caller::Caller;
 use crate::response::replay::{status_of, tombstone_of};
 
-/// A worker that ends can't pause. After this many bytes, it keeps only the status of a response that it would have to inflate.
+/// Limits the work of making tombstones in a worker that shuts down, which can't spread it over
+/// callbacks. After inflating this many bytes, it keeps only the status of a compressed response.
 const MAX_INFLATED_BYTES: usize = 16 << 20;
 /// The limit on queued releases. In an outage each refused request adds one.
 const MAX_RELEASES: u64 = 65_536;
@@ -50,8 +51,8 @@ pub struct EntryId(u64);
 struct Entry {
     claim: ClaimRef,
     write: Write,
-    /// The response's bytes, or the release's place.
-    room: Reservation,
+    /// What the entry takes of a budget: the bytes of its response, or one of the `MAX_RELEASES`.
+    reservation: Reservation,
     lock_ttl: Duration,
     record_ttl: Duration,
     next_try: Timestamp,
@@ -61,7 +62,7 @@ struct Entry {
     /// Failed attempts since the last renewal.
     failures: u8,
     /// Consecutive renewals preceded by repeated failures.
-    rounds: u8,
+    failed_rounds: u8,
     in_flight: InFlight,
     /// Whether the entry's latest operation has failed.
     is_retry: bool,
@@ -108,6 +109,7 @@ impl Schedule {
         self.retries = Due::new();
     }
 
+    /// Takes the next entry that is due: a first attempt, or else a retry if the pace allows one.
     fn next_due(&mut self, entries: &BTreeMap<EntryId, Entry>, now: Timestamp) -> Option<EntryId> {
         if let Some(id) = pop_due(&mut self.first_attempts, entries, now) {
             return Some(id);
@@ -150,9 +152,11 @@ pub struct Outbox {
     next_id: u64,
     releases: Rc<Budget>,
     bytes: Rc<Budget>,
-    /// What was inflated to make tombstones, until the worker has counted it as effort.
+    /// The bytes that were inflated to make tombstones, and that the worker has not yet counted as
+    /// effort.
     inflated_bytes: usize,
-    /// Adopted writes that the gauge has had since their spill, until the worker has taken them off.
+    /// Adopted writes that the gauge `outbox` has counted since their spill. The worker must not
+    /// count them twice.
     adopted_in_gauge: usize,
 }
 
@@ -240,6 +244,8 @@ impl Outbox {
         self.insert(claim, write, &terms, now, count);
     }
 
+    /// Adds an entry and schedules its first attempt. A response that exceeds the budget is
+    /// degraded. A write beyond `MAX_WRITES`, or a release beyond its limit, is dropped.
     fn insert(
         &mut self,
         claim: ClaimRef,
@@ -253,13 +259,13 @@ impl Outbox {
         }
 
         let caller = claim.key.caller();
-        let inflated = inflated_bytes(&write);
-        let is_costly = inflated > 0 && self.inflated_bytes >= MAX_INFLATED_BYTES;
-        let (smaller, room) = if write == Write::Release {
-            let Ok(place) = self.releases.reserve(caller, 1) else {
+        let bytes_to_inflate = inflated_bytes(&write);
+        let is_costly = bytes_to_inflate > 0 && self.inflated_bytes >= MAX_INFLATED_BYTES;
+        let (smaller, reservation) = if write == Write::Release {
+            let Ok(reservation) = self.releases.reserve(caller, 1) else {
                 return count(Counter::OutboxDropped);
             };
-            (None, place)
+            (None, reservation)
         } else {
             let reduce = if is_costly { status_of } else { tombstone_of };
             fit(&write, caller, &self.bytes, reduce)
@@ -268,7 +274,7 @@ impl Outbox {
         if smaller.is_some() {
             count(Counter::Tombstones);
             if !is_costly {
-                self.inflated_bytes = self.inflated_bytes.saturating_add(inflated);
+                self.inflated_bytes = self.inflated_bytes.saturating_add(bytes_to_inflate);
             }
         }
         let write = smaller.unwrap_or(write);
@@ -277,15 +283,16 @@ impl Outbox {
         let entry = Entry {
             claim,
             write,
-            room,
+            reservation,
             lock_ttl: terms.lock_ttl,
             record_ttl: terms.record_ttl,
             next_try: terms.first_try,
             pause: FIRST_PAUSE,
+            // Renew early, so that failing attempts don't use up what is left of the lease.
             renew_at: now.after(terms.lock_ttl / 12),
             give_up: terms.give_up,
             failures: 0,
-            rounds: 0,
+            failed_rounds: 0,
             in_flight: InFlight::Nothing,
             is_retry: false,
         };
@@ -296,7 +303,8 @@ impl Outbox {
         self.next_id = self.next_id.wrapping_add(1);
     }
 
-    /// Returns the next due operation, which is in flight until [`Self::settle`].
+    /// Starts the next operation that is due: an entry's write, or the renewal of its lease.
+    /// Outcomes go before releases. The operation is in flight until `settle` gets its result.
     pub fn take_due(&mut self, now: Timestamp) -> Option<(EntryId, ClaimRef, Write)> {
         let id = self
             .writes_due
@@ -328,7 +336,8 @@ impl Outbox {
             .map(|entry| entry.renew_at)
     }
 
-    /// Lets every outcome be retried when it is due. Once the store answers, owners have only a short grace to write.
+    /// Refills the tokens for retries of outcomes, so that none is held back. Once the store
+    /// answers again, owners have only a short grace period to write.
     pub fn on_store_reachable(&mut self) {
         self.writes_due.pace = Pace::OF_OUTCOMES;
     }
@@ -352,7 +361,8 @@ impl Outbox {
         due.push(Reverse((entry.due_at(), id)));
     }
 
-    /// Handles the result of an operation from [`Self::take_due`].
+    /// Handles the result of an operation from `take_due`: removes the entry if it is finished or
+    /// given up, and otherwise schedules its next operation.
     pub fn settle(
         &mut self,
         id: EntryId,
@@ -369,6 +379,7 @@ impl Outbox {
         entry.in_flight = InFlight::Nothing;
         entry.is_retry = answer.is_err();
 
+        // Only retries that fail count against the pace.
         if was_retry && answer.is_ok() {
             let schedule = if entry.is_release() {
                 &mut self.releases_due
@@ -392,18 +403,18 @@ impl Outbox {
                 entry.on_renewed(now);
 
                 // Redis is up but this write keeps timing out, so drop its body.
-                let length = held_bytes(&entry.write);
-                if entry.rounds >= MAX_FAILED_ROUNDS
+                let response_bytes = held_bytes(&entry.write);
+                if entry.failed_rounds >= MAX_FAILED_ROUNDS
                     && let Some(smaller) =
-                        degraded(&entry.write, length.saturating_sub(1), tombstone_of)
+                        degraded(&entry.write, response_bytes.saturating_sub(1), tombstone_of)
                 {
                     count(Counter::Tombstones);
                     self.inflated_bytes = self
                         .inflated_bytes
                         .saturating_add(inflated_bytes(&entry.write));
-                    entry.room.shrink_to(held_bytes(&smaller));
+                    entry.reservation.shrink_to(held_bytes(&smaller));
                     entry.write = smaller;
-                    entry.rounds = 0;
+                    entry.failed_rounds = 0;
                 }
             }
             Ok(WriteReply::Applied) => return self.forget(id),
@@ -411,7 +422,8 @@ impl Outbox {
                 count(Counter::Tombstones);
                 return self.forget(id);
             }
-            // Nothing ran under it, and a caller could add such writes without limit.
+            // Give up the record of a redirect if the store has no room. No request ran under its
+            // claim, and a caller could add such writes without limit.
             Err(StoreError::Full | StoreError::OverShare) if entry.claim.is_of_redirect() => {
                 return self.forget(id);
             }
@@ -436,7 +448,8 @@ impl Outbox {
         self.schedule(id);
     }
 
-    /// Keeps the response of a write that has failed for another reason than its size.
+    /// Resets the failure counts of a write that has failed for another reason than its size, so
+    /// that its response is not degraded.
     pub fn excuse(&mut self, id: EntryId) {
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.reset_failures();
@@ -497,20 +510,20 @@ fn fit(
     budget: &Rc<Budget>,
     reduce: Reduce,
 ) -> (Option<Write>, Reservation) {
-    if let Ok(room) = budget.reserve(caller, held_bytes(write)) {
-        return (None, room);
+    if let Ok(reservation) = budget.reserve(caller, held_bytes(write)) {
+        return (None, reservation);
     }
 
     // A tombstone may exceed the share, so that the client still learns the status.
     let smaller = degraded(write, budget.free(), reduce);
     match budget.reserve_beyond_share(caller, smaller.as_ref().map_or(0, held_bytes)) {
-        Ok(room) => (smaller, room),
+        Ok(reservation) => (smaller, reservation),
         Err(_) => (degraded(write, 0, reduce), budget.begin(caller)),
     }
 }
 
-/// Reduces a response to what fits `room` bytes: a tombstone, its status, or else a failure. Returns `None` for other writes.
-fn degraded(write: &Write, room: u64, reduce: Reduce) -> Option<Write> {
+/// Reduces a response to what fits `max_bytes` bytes: a tombstone, its status, or else a failure. Returns `None` for other writes.
+fn degraded(write: &Write, max_bytes: u64, reduce: Reduce) -> Option<Write> {
     let Write::Complete {
         response,
         record_ttl,
@@ -518,7 +531,7 @@ fn degraded(write: &Write, room: u64, reduce: Reduce) -> Option<Write> {
     else {
         return None;
     };
-    let fits = |kept: &[u8]| kept.len() as u64 <= room;
+    let fits = |kept: &[u8]| kept.len() as u64 <= max_bytes;
 
     let tombstone = reduce(response).unwrap_or_default();
     let kept = if fits(&tombstone) {
@@ -559,25 +572,26 @@ impl Entry {
         self.renew_at <= now && !self.is_release()
     }
 
-    /// Sets the time of the next renewal, and ends the round of attempts before this one.
+    /// Sets the time of the next renewal, and counts whether the write has kept failing since the
+    /// last one.
     fn on_renewed(&mut self, now: Timestamp) {
         self.renew_at = now.after((self.lock_ttl / 3).max(MIN_RENEWAL));
 
         if self.failures >= FAILURES_PER_ROUND {
-            self.rounds = self.rounds.saturating_add(1);
+            self.failed_rounds = self.failed_rounds.saturating_add(1);
         } else {
-            self.rounds = 0;
+            self.failed_rounds = 0;
         }
         self.failures = 0;
     }
 
     fn reset_failures(&mut self) {
         self.failures = 0;
-        self.rounds = 0;
+        self.failed_rounds = 0;
     }
 }
 
-/// The bytes that are inflated to degrade a write.
+/// Returns how many bytes must be inflated to make a tombstone of a write.
 fn inflated_bytes(write: &Write) -> usize {
     if let Write::Complete { response, .. } = write {
         inflated_length(response)

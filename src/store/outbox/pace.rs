@@ -10,12 +10,13 @@ const BURST_MILLIS: u64 = 1500;
 pub(super) struct Pace {
     /// The time in which the bucket gains one token.
     millis_per_token: u64,
-    /// When the bucket is full again.
+    /// When the bucket is full again, in milliseconds. Taking a token moves this time forward.
     full_at: u64,
 }
 
 impl Pace {
-    /// 500 a second, so that a shard that is back is found within its grace among the writes for one that is not.
+    /// 500 a second. The writes for a shard that has recovered must get their turn within its grace
+    /// period, even among those for a shard that is still down.
     pub const OF_OUTCOMES: Self = Self {
         millis_per_token: 2,
         full_at: 0,

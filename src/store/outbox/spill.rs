@@ -69,14 +69,19 @@ impl Spill {
 }
 
 impl Outbox {
-    /// Appends all pending writes to the `earlier` spill. Responses beyond `room` bytes in all, or their caller's share of them, are
-    /// degraded.
+    /// Serializes all pending writes, after those of the `earlier` spill. Responses beyond
+    /// `max_bytes` in all, or beyond their caller's share of that, are degraded.
     #[must_use]
-    pub fn spill(&self, earlier: &[u8], room: u64, now: Timestamp) -> Spill {
+    pub fn spill(&self, earlier: &[u8], max_bytes: u64, now: Timestamp) -> Spill {
         // A VM's memory never shrinks, so a buffer that grows by doubling would take three times its size for good.
-        let response_bytes: u64 = self.entries.values().map(|entry| entry.room.bytes()).sum();
+        let response_bytes: u64 = self
+            .entries
+            .values()
+            .map(|entry| entry.reservation.bytes())
+            .sum();
+        // The 2 bytes are the status of a failure, and the extra entry is that of `keep_in_gauge`.
         let entry_bytes = (self.len() + 1) * (FRAMING_BYTES + FIXED_BYTES + 2);
-        let capacity = 1 + earlier.len() + entry_bytes + response_bytes.min(room) as usize;
+        let capacity = 1 + earlier.len() + entry_bytes + response_bytes.min(max_bytes) as usize;
         let mut spill = Spill {
             bytes: Vec::with_capacity(capacity),
             writes: 0,
@@ -88,14 +93,15 @@ impl Outbox {
             spill.bytes.extend_from_slice(earlier);
         }
 
-        // The earlier spill's responses count against the same room.
-        let budget = Budget::new(room);
+        // The earlier spill's responses count against the same limit. Each reservation is kept
+        // until the end, because dropping it would free its bytes.
+        let budget = Budget::new(max_bytes);
         let mut reservations = Vec::new();
         for (caller, entry) in encoded_entries(earlier) {
-            let size = budget
+            let held_bytes = budget
                 .free()
                 .min(entry.len().saturating_sub(FIXED_BYTES) as u64);
-            if let Ok(reservation) = budget.reserve_beyond_share(caller, size) {
+            if let Ok(reservation) = budget.reserve_beyond_share(caller, held_bytes) {
                 reservations.push(reservation);
             }
         }
@@ -136,7 +142,8 @@ impl Outbox {
         self.adopt_part(bytes, 0, usize::MAX, now, count);
     }
 
-    /// Takes over up to `limit` writes from `offset` on. Returns the offset of the next one, unless the spill has ended.
+    /// Takes over up to `limit` writes of a spill, from the byte `offset` on. Inflating a response
+    /// counts against the limit too. Returns the offset to continue at, or `None` at the end.
     pub fn adopt_part(
         &mut self,
         bytes: &[u8],
@@ -158,6 +165,7 @@ impl Outbox {
             writes += 1;
 
             let (caller, encoded) = next_entry(&mut reader)?;
+            // An entry of 4 bytes is the count that `keep_in_gauge` wrote.
             if let Ok(in_gauge) = <[u8; 4]>::try_from(encoded) {
                 let in_gauge = (u32::from_le_bytes(in_gauge) as usize).min(super::MAX_WRITES);
                 self.adopted_in_gauge = self.adopted_in_gauge.saturating_add(in_gauge);
@@ -177,8 +185,10 @@ impl Outbox {
     }
 }
 
-/// The claims of a spill that its store most likely has: those of executions, or else those of releases. Also returns for how long
-/// its writes matter.
+/// Lists the claims of a spill that its store most likely has, and says for how long its writes
+/// matter.
+///
+/// These are the claims of executed requests, or if there are none, those of releases.
 #[must_use]
 pub fn spilled_claims(bytes: &[u8]) -> (Vec<ClaimRef>, Duration) {
     let mut executed = Vec::new();
@@ -186,7 +196,7 @@ pub fn spilled_claims(bytes: &[u8]) -> (Vec<ClaimRef>, Duration) {
     let mut max_remaining = Duration::ZERO;
 
     for entry in entries(bytes) {
-        // The owner of a redirect is the same in every store.
+        // The record of a redirect has the same owner in every store, so it identifies none.
         if entry.claim.is_of_redirect() {
             continue;
         }
@@ -216,11 +226,12 @@ fn encoded_entries(bytes: &[u8]) -> impl Iterator<Item = (Caller, &[u8])> {
     std::iter::from_fn(move || next_entry(&mut reader))
 }
 
+/// Strips the version byte. A spill of another version yields nothing.
 fn body_of(spill: &[u8]) -> &[u8] {
     spill.strip_prefix(&[VERSION]).unwrap_or_default()
 }
 
-/// Reads the next entry that names no caller, with the caller that was named before it.
+/// Reads the next entry and its caller, which an entry of 8 bytes in front of it names.
 fn next_entry<'a>(reader: &mut Reader<'a>) -> Option<(Caller, &'a [u8])> {
     let mut caller = Caller::UNKNOWN;
     loop {
@@ -244,6 +255,8 @@ struct Spilled {
     wait: Duration,
 }
 
+/// Encodes one write as an entry, without the length in front. `remaining` is the time until it is
+/// given up, and `wait` the time until its next attempt, which only a release keeps.
 fn encode(
     claim: &ClaimRef,
     write: &Write,
@@ -282,17 +295,18 @@ fn encode(
     bytes
 }
 
+/// Parses what `encode` wrote. Returns `None` for any other entry.
 fn decode(caller: Caller, bytes: &[u8]) -> Option<Spilled> {
     let mut reader = Reader(bytes);
     let key = StoreKey::from_bytes(*reader.array()?).of_caller(caller);
     let owner = Owner::from_bytes(*reader.array()?);
     let fingerprint = Fingerprint::from_bytes(*reader.array()?);
     let attempt = u32::from_le_bytes(*reader.array()?);
-    let lock_ttl = duration(&mut reader)?;
-    let record_ttl = duration(&mut reader)?;
-    let remaining = duration(&mut reader)?;
+    let lock_ttl = read_duration(&mut reader)?;
+    let record_ttl = read_duration(&mut reader)?;
+    let remaining = read_duration(&mut reader)?;
     let [kind, reason] = *reader.array::<2>()?;
-    let ttl = duration(&mut reader)?;
+    let ttl = read_duration(&mut reader)?;
 
     let write = match kind {
         COMPLETE => Write::Complete {
@@ -339,7 +353,7 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn duration(reader: &mut Reader<'_>) -> Option<Duration> {
+fn read_duration(reader: &mut Reader<'_>) -> Option<Duration> {
     Some(Duration::from_millis(u64::from_le_bytes(*reader.array()?)))
 }
 

@@ -72,7 +72,7 @@ pub struct PendingCommand {
     /// Orders the jobs of a caller; 0 until it is queued.
     pub(super) number: u64,
     /// The most bytes of a response that the current attempt carries.
-    room: usize,
+    room_bytes: usize,
     /// Redis may have been unreachable lately, so an expired lease doesn't show that its owner has crashed.
     suspects_outage: bool,
     call: Call,
@@ -125,7 +125,7 @@ impl PendingCommand {
             command,
             step: Step::Whole,
             number: 0,
-            room: MAX_RESPONSE_BYTES,
+            room_bytes: MAX_RESPONSE_BYTES,
             suspects_outage: false,
             call: Call::Name,
             has_relied_on_other_job: false,
@@ -144,7 +144,8 @@ impl PendingCommand {
         }
     }
 
-    /// Keeps a claim from taking an expired lease on a single server for a crash.
+    /// Notes that Redis may have been unreachable lately. A claim that finds an expired lease on a
+    /// single server then doesn't conclude that its owner has crashed.
     pub const fn suspect_outage(&mut self) {
         self.suspects_outage = true;
     }
@@ -165,6 +166,7 @@ impl PendingCommand {
             .map_or(Caller::UNKNOWN, |operation| operation.store_key().caller())
     }
 
+    /// Returns the class that the job's next step has in the congestion window.
     pub(super) fn class(&self) -> Class {
         match (&self.step, self.operation()) {
             (Step::Upload(_), _) => Class::Upload,
@@ -182,6 +184,7 @@ impl PendingCommand {
         }
     }
 
+    /// Returns the response to be stored, if the job is a completion.
     fn upload(&self) -> Option<Upload<'_>> {
         let Operation::Write(
             claim,
@@ -206,6 +209,8 @@ impl PendingCommand {
         matches!(&self.step, Step::Download(download) if download.reservation.is_none())
     }
 
+    /// Tries to reserve the memory for a download's whole response. `needs_memory` tells whether
+    /// that has failed.
     pub(super) fn reserve_memory(&mut self, context: &Context) {
         let caller = self.caller();
         if let Step::Download(download) = &mut self.step {
@@ -216,35 +221,37 @@ impl PendingCommand {
         }
     }
 
-    /// Limits the next attempt to `room` bytes of a response. Returns its size, and how many bytes its reply may add.
-    pub(super) fn fit(&mut self, room: usize, context: &Context) -> (usize, usize) {
-        self.room = room;
-        self.store_outcome_first_above(room);
+    /// Limits the next attempt to `room_bytes` of a response, and splits a completion that is
+    /// longer. Returns the attempt's estimated size in bytes, and how many bytes its reply may add.
+    pub(super) fn fit(&mut self, room_bytes: usize, context: &Context) -> (usize, usize) {
+        self.room_bytes = room_bytes;
+        self.split_if_longer_than(room_bytes);
 
-        let carried = match (&self.step, self.upload()) {
+        let carried_bytes = match (&self.step, self.upload()) {
             (Step::Whole, Some(upload)) => upload.response.len(),
-            (Step::Upload(offset), Some(upload)) => upload.part(*offset, room).len(),
-            (Step::Download(download), _) => download.missing().min(room),
+            (Step::Upload(offset), Some(upload)) => upload.part(*offset, room_bytes).len(),
+            (Step::Download(download), _) => download.missing().min(room_bytes),
             (Step::Whole | Step::Outcome | Step::Upload(_), _) => 0,
         };
         let script_bytes = self
             .script(&context.scripts)
             .map_or(0, |script| script.called(self.call).1.len());
         let label_bytes = self.operation().map_or(0, Operation::label_bytes);
-        let bytes = COMMAND_BYTES + script_bytes + carried + label_bytes;
+        let bytes = COMMAND_BYTES + script_bytes + carried_bytes + label_bytes;
 
         // Only the reply to a claim may bring a response whose size is unknown.
         let is_claim = matches!(
             (&self.step, self.operation()),
             (Step::Whole, Some(Operation::Claim(_)))
         );
-        let offered = if is_claim { room } else { 0 };
+        let offered_bytes = if is_claim { room_bytes } else { 0 };
 
-        (bytes, offered)
+        (bytes, offered_bytes)
     }
 
-    /// Splits a completion whose response is longer than `bytes`, and returns whether it did.
-    fn store_outcome_first_above(&mut self, bytes: usize) -> bool {
+    /// Switches a completion whose response is longer than `bytes` to separate steps: first its
+    /// outcome, then its response in parts. Returns whether it did.
+    fn split_if_longer_than(&mut self, bytes: usize) -> bool {
         let is_split = matches!(self.step, Step::Whole)
             && self
                 .upload()
@@ -275,7 +282,8 @@ impl PendingCommand {
             || (self.failures == 0 && now >= self.queue_deadline)
     }
 
-    /// Takes the time that the job has waited for its turn off its timeout.
+    /// Extends the deadline of a job that leaves its queue, so that waiting while Redis answered
+    /// others doesn't count against its timeout.
     pub(super) fn end_wait(&mut self, replied_at: Timestamp, context: &Context) {
         self.deadline = self.deadline_after(replied_at, context);
     }
@@ -285,6 +293,8 @@ impl PendingCommand {
         self.deadline = self.deadline.max(now.after(context.attempt_timeout()));
     }
 
+    /// Returns the job's deadline, given that Redis last answered at `replied_at`. Until an attempt
+    /// fails, the timeout counts from that answer.
     fn deadline_after(&self, replied_at: Timestamp, context: &Context) -> Timestamp {
         if self.failures == 0 {
             self.deadline.max(replied_at.after(context.timeout))
@@ -313,7 +323,7 @@ impl PendingCommand {
         encode_command(out, &self.argv(context, now));
     }
 
-    /// Starts an attempt and returns its command.
+    /// Starts an attempt, with a new nonce and deadline, and returns the words of its command.
     pub fn argv(&mut self, context: &mut Context, now: Timestamp) -> Vec<Cow<'_, [u8]>> {
         self.nonce = context.next_nonce();
         self.attempt_deadline = now.after(context.attempt_timeout()).min(self.deadline);
@@ -322,6 +332,7 @@ impl PendingCommand {
             .clock
             .after(range_of_slot(self.slot), now, time_left);
 
+        // Making the outcome's tombstone inflates the response, which counts against a limit.
         if let (Step::Outcome, Some(upload)) = (&self.step, self.upload()) {
             context.inflatable_bytes = context
                 .inflatable_bytes
@@ -346,8 +357,10 @@ impl PendingCommand {
                 let wait = self.queue_deadline.since(now).saturating_add(*grace);
                 upload.push_outcome(&mut argv, wait);
             }
-            (Step::Upload(offset), Some(upload)) => upload.push_part(&mut argv, *offset, self.room),
-            (Step::Download(download), _) => download.push_arguments(&mut argv, self.room),
+            (Step::Upload(offset), Some(upload)) => {
+                upload.push_part(&mut argv, *offset, self.room_bytes)
+            }
+            (Step::Download(download), _) => download.push_arguments(&mut argv, self.room_bytes),
             (Step::Whole | Step::Outcome | Step::Upload(_), _) => {
                 self.push_whole(&mut argv, operation, context)
             }
@@ -375,7 +388,11 @@ impl PendingCommand {
         };
 
         let outage = text(if self.suspects_outage { "1" } else { "0" });
-        argv.extend([decimal(self.room as u64), millis(context.grace), outage]);
+        argv.extend([
+            decimal(self.room_bytes as u64),
+            millis(context.grace),
+            outage,
+        ]);
 
         let labels = match claim.provenance.labels.as_str() {
             "" => ABSENT,
@@ -384,7 +401,8 @@ impl PendingCommand {
         argv.extend([identity.unwrap_or(text(ABSENT)), labels.as_bytes().into()]);
     }
 
-    /// Interprets a reply.
+    /// Interprets the reply to the current attempt, and returns whether the job has ended, goes on,
+    /// or got the reply of another one. Also learns Redis's clock from it.
     #[must_use]
     pub fn settle(mut self, reply: &Value<'_>, context: &mut Context, now: Timestamp) -> Settled {
         let values = match reply {
@@ -392,7 +410,7 @@ impl PendingCommand {
             Value::Error(error) if *error == NOT_WRITTEN.as_bytes() => {
                 return self.fail_unsent(Cause::NoReplicas, context, now);
             }
-            Value::Error(error) => return self.refused(Fault::of_error(error), context, now),
+            Value::Error(error) => return self.on_fault(Fault::of_error(error), context, now),
             Value::Simple(_) | Value::Integer(_) | Value::Bulk(_) | Value::Null => {
                 return Settled::Strayed(self);
             }
@@ -410,6 +428,7 @@ impl PendingCommand {
         }
         context.replied_at = Some(now);
 
+        // The script did nothing, because the attempt's deadline had passed on Redis's clock.
         if let [Value::Bulk(b"late")] = words {
             self.late_replies = self.late_replies.saturating_add(1);
             if self.late_replies <= MAX_LATE_REPLIES && !self.has_expired(now, context, now) {
@@ -422,15 +441,16 @@ impl PendingCommand {
         let Command::Operation { ticket, .. } = self.command else {
             return Settled::Eviction(eviction::read(words));
         };
-        match self.read(words) {
+        match self.read_reply(words) {
             Ok(Some(answer)) => Settled::Answered(ticket, answer, self.quiet_at),
             Ok(None) => self.begin_step(context, now),
-            Err(fault) => self.refused(fault, context, now),
+            Err(fault) => self.on_fault(fault, context, now),
         }
     }
 
-    /// Returns the operation's result, or moves to its next step.
-    fn read(&mut self, words: &[Value<'_>]) -> Result<Option<Answer>, Fault> {
+    /// Reads what a script has answered. Returns the operation's result, or `None` after moving the
+    /// job to its next step.
+    fn read_reply(&mut self, words: &[Value<'_>]) -> Result<Option<Answer>, Fault> {
         if let Step::Download(download) = &mut self.step {
             let reply = download.on_reply(words)?;
             return Ok(reply.map(|reply| Answer::Claim(Ok(reply))));
@@ -449,7 +469,8 @@ impl PendingCommand {
         Ok(Some(Answer::Write(Ok(read_write(words)?))))
     }
 
-    /// Returns the result of a claim with this fingerprint, or moves on to a download or to another claim.
+    /// Reads the reply to a claim with this fingerprint. Returns its result, or `None` if the job
+    /// goes on: with a download, or with another claim while the response is being uploaded.
     fn read_claim_reply(
         &mut self,
         fingerprint: Fingerprint,
@@ -471,6 +492,7 @@ impl PendingCommand {
         Ok(None)
     }
 
+    /// Resets the attempts and the timeout for the job's next step, and has the job sent again.
     fn begin_step(mut self, context: &Context, now: Timestamp) -> Settled {
         self.call = Call::Name;
         self.failures = 0;
@@ -479,7 +501,8 @@ impl PendingCommand {
         self.cause = None;
         self.deadline = now.after(context.timeout);
 
-        // The outbox continues an upload, but a download that ends is lost.
+        // Each part of a download gets more time to queue. The outbox continues an upload that was
+        // given up, but nothing continues a download.
         if let Step::Download(_) = self.step {
             let max_download_time = context.timeout.saturating_mul(MAX_DOWNLOAD_TIMEOUTS);
             let max_queued_time = context.timeout.saturating_mul(MAX_QUEUED_TIMEOUTS);
@@ -490,7 +513,9 @@ impl PendingCommand {
         Settled::Again(self)
     }
 
-    fn refused(mut self, fault: Fault, context: &mut Context, now: Timestamp) -> Settled {
+    /// Handles an error reply or an unusable one: sends the job again if the script was missing,
+    /// and otherwise fails the attempt or the job.
+    fn on_fault(mut self, fault: Fault, context: &mut Context, now: Timestamp) -> Settled {
         match fault {
             Fault::NoScript if self.call == Call::Name => {
                 let sha1 = self.script(&context.scripts).map(|script| script.sha1);
@@ -520,7 +545,8 @@ impl PendingCommand {
         self.fail_unsent(cause, context, now)
     }
 
-    /// Handles a failed attempt that has not reached Redis.
+    /// Counts a failed attempt, without assuming that it has reached Redis. Retries once if time
+    /// remains and the cause is transient or the command can be split, and otherwise gives up.
     pub(super) fn fail_unsent(
         mut self,
         cause: Cause,
@@ -532,15 +558,16 @@ impl PendingCommand {
         self.failures = self.failures.saturating_add(1);
 
         // The response's size may be the cause.
-        let is_smaller = self.store_outcome_first_above(MAX_OUTCOME_BYTES);
-        if self.failures == 1 && (cause.is_transient() || is_smaller) && now < self.deadline {
+        let is_split = self.split_if_longer_than(MAX_OUTCOME_BYTES);
+        if self.failures == 1 && (cause.is_transient() || is_split) && now < self.deadline {
             return Settled::Again(self);
         }
 
         self.give_up()
     }
 
-    /// Fails the job without a retry.
+    /// Ends the job without a retry. The answer tells whether nothing has run, an upload was
+    /// interrupted, or the store is unavailable.
     #[must_use]
     pub fn give_up(self) -> Settled {
         match self.command {
@@ -558,6 +585,8 @@ impl PendingCommand {
         }
     }
 
+    /// Ends the job with `error`. A claim that has already seen a record answers `Interrupted` or
+    /// its last reply instead, because `error` could let the request run unprotected.
     fn answer_error(self, error: StoreError) -> Settled {
         let Command::Operation { ticket, operation } = self.command else {
             return Settled::Eviction(None);

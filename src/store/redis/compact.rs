@@ -52,7 +52,7 @@ pub fn fields(value: &[u8]) -> Option<Fields> {
         if state != b'u' {
             return None;
         }
-        fields.push(("part:bytes", text(parts.len())));
+        fields.push(("part:bytes", to_bytes(parts.len())));
     }
     if matches!(state, b'c' | b'u') {
         fields.push(("response", response.to_vec()));
@@ -81,6 +81,7 @@ struct Head<'a> {
 }
 
 impl<'a> Head<'a> {
+    /// Parses a record up to its response. Returns `None` for a foreign or truncated string.
     fn read(value: &'a [u8]) -> Option<Self> {
         let rest = &mut value.strip_prefix(&MAGIC)?;
         let [state] = take(rest)?;
@@ -92,13 +93,16 @@ impl<'a> Head<'a> {
         };
 
         let mut fields = vec![
-            ("v", text(2)),
-            ("state", text(word)),
+            ("v", to_bytes(2)),
+            ("state", to_bytes(word)),
             ("owner", hex(&take::<16>(rest)?).into_bytes()),
             ("fingerprint", hex(&take::<32>(rest)?).into_bytes()),
-            ("fingerprint_version", text(u8::from_be_bytes(take(rest)?))),
-            ("attempt", text(u32::from_be_bytes(take(rest)?))),
-            ("created", text(f64::from_be_bytes(take(rest)?))),
+            (
+                "fingerprint_version",
+                to_bytes(u8::from_be_bytes(take(rest)?)),
+            ),
+            ("attempt", to_bytes(u32::from_be_bytes(take(rest)?))),
+            ("created", to_bytes(f64::from_be_bytes(take(rest)?))),
         ];
 
         let response_bytes = usize::try_from(u32::from_be_bytes(take(rest)?)).ok()?;
@@ -130,7 +134,7 @@ fn push_texts(fields: &mut Fields, texts: &[u8]) -> Option<()> {
         let content = terminated.strip_suffix(&[0])?;
         is_resolved |= name == "resolved_at" && !content.is_empty();
 
-        // Any other empty text only keeps the place for a later one.
+        // An empty text is only a placeholder in front of a later one, except in these fields.
         let may_be_empty = matches!(name, "rule" | "trace" | "request")
             || (is_resolved && name.starts_with("resolved_"));
         if !content.is_empty() || may_be_empty {
@@ -143,12 +147,12 @@ fn push_texts(fields: &mut Fields, texts: &[u8]) -> Option<()> {
 
 /// Appends the fields of a record whose request or upload is still in progress.
 fn push_progress(fields: &mut Fields, deadline_name: &'static str, rest: &mut &[u8]) -> Option<()> {
-    fields.push((deadline_name, text(f64::from_be_bytes(take(rest)?))));
+    fields.push((deadline_name, to_bytes(f64::from_be_bytes(take(rest)?))));
 
     let optional = [
-        ("grace_lease", text(f64::from_be_bytes(take(rest)?))),
-        ("grace_until", text(f64::from_be_bytes(take(rest)?))),
-        ("part:total", text(u32::from_be_bytes(take(rest)?))),
+        ("grace_lease", to_bytes(f64::from_be_bytes(take(rest)?))),
+        ("grace_until", to_bytes(f64::from_be_bytes(take(rest)?))),
+        ("part:total", to_bytes(u32::from_be_bytes(take(rest)?))),
     ];
     fields.extend(optional.into_iter().filter(|(_, number)| number != b"0"));
 
@@ -159,6 +163,6 @@ fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
     rest.split_off(..N)?.try_into().ok()
 }
 
-fn text(value: impl std::fmt::Display) -> Vec<u8> {
+fn to_bytes(value: impl std::fmt::Display) -> Vec<u8> {
     value.to_string().into_bytes()
 }

@@ -85,8 +85,11 @@ impl Context {
         self.last_nonce
     }
 
-    /// Notes that the attempt with this nonce found a script missing. Returns `false` if another one did so while this one was under
-    /// way: a text is forty times as long as a command, and one is enough.
+    /// Decides whether the attempt with this nonce, which found a script missing, has to send the
+    /// script's text.
+    ///
+    /// Returns `false` if another job took that on while this attempt was under way: a text is
+    /// forty times as long as a command, and one is enough.
     pub(super) fn is_first_to_miss(&mut self, sha1: &'static str, nonce: u64) -> bool {
         let age = |nonce: u64| self.last_nonce.wrapping_sub(nonce);
         let is_first = self

@@ -183,7 +183,8 @@ impl EvictionWatch {
         Some(self.worst.clone())
     }
 
-    /// The first policy that drops keys, or else `Unknown` if a server doesn't report its own.
+    /// Returns the worst policy of all servers: the first that drops keys, or else `Unknown` if a
+    /// server doesn't report its own, or else `Keeps`.
     fn worst_reported(&self) -> &Eviction {
         let mut worst = &Eviction::Keeps;
         for report in self.by_range.values() {
@@ -220,7 +221,8 @@ impl EvictionWatch {
     }
 }
 
-/// Returns a key in this range of slots.
+/// Finds a key in this range of slots by trying numbered names. It routes the check to the range's
+/// server.
 pub(super) fn key(key_prefix: &str, range: usize) -> String {
     let mut names = (0..MAX_NAMES).map(|number| format!("{key_prefix}{number}:{KEY}"));
     names
@@ -228,13 +230,14 @@ pub(super) fn key(key_prefix: &str, range: usize) -> String {
         .unwrap_or_else(|| [key_prefix, KEY].concat())
 }
 
-/// The command that asks the server of this range.
+/// Builds the command that checks the server of this range.
 #[must_use]
 pub fn argv(key_prefix: &str, range: usize, nonce: u64) -> Vec<Cow<'static, [u8]>> {
     let words = [&b"EVAL"[..], SCRIPT.as_bytes(), b"1"].map(Cow::Borrowed);
     let arguments = [
         key(key_prefix, range),
         nonce.to_string(),
+        // The deadline: a check is never too late.
         u64::MAX.to_string(),
     ];
     words
@@ -257,6 +260,7 @@ pub fn read(words: &[Value<'_>]) -> Option<Report> {
         _ => return None,
     };
 
+    // `server` holds `cluster_enabled`, the version and `aof_enabled`, as far as they are known.
     let is_too_old = |version| std::str::from_utf8(version).is_ok_and(ignores_min_replicas);
     Some(Report {
         eviction,

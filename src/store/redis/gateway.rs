@@ -44,13 +44,13 @@ pub fn encode(dialect: Dialect, argv: &[Cow<'_, [u8]>]) -> Encoded {
     }
 }
 
-/// Converts the reply to exactly one RESP value.
+/// Converts a gateway's reply to RESP. Returns `None` unless it holds exactly one value.
 #[must_use]
 pub fn answer(dialect: Dialect, answer: &[u8]) -> Option<Cow<'_, [u8]>> {
     let value = match dialect {
         Dialect::UpstashBase64 => Cow::Owned(from_json(answer)?),
         Dialect::Webdis => Cow::Borrowed(answer),
-        Dialect::UpstashResp2 => Cow::Borrowed(without_frame(answer).unwrap_or(answer)),
+        Dialect::UpstashResp2 => Cow::Borrowed(unwrap_pipeline(answer).unwrap_or(answer)),
     };
 
     let is_one_value = decode(&value).is_ok_and(|(_, rest)| rest.is_empty());
@@ -74,8 +74,11 @@ fn encode_for_webdis(argv: &[Cow<'_, [u8]>]) -> Encoded {
     }
 }
 
-/// The `headers` have no `content-type`, so serverless-redis-http refuses every claim. With it, it would take claims but no response,
-/// which needs a command in the path, and each request would run again after its lease.
+/// Encodes a command as a JSON pipeline, or in the path if its last word is binary.
+///
+/// The `headers` deliberately have no `content-type`, so that serverless-redis-http refuses every
+/// claim. Otherwise it would accept claims but no responses, which need a command in the path, and
+/// each request would run again after its lease.
 fn encode_for_upstash(
     argv: &[Cow<'_, [u8]>],
     headers: &'static [(&'static str, &'static str)],
@@ -118,7 +121,7 @@ fn push_json(out: &mut Vec<u8>, argv: &[Cow<'_, [u8]>]) {
 }
 
 /// Unwraps a pipeline's one-element array. Scripts return arrays or errors, so a one-word reply is not mistaken for a wrapper.
-fn without_frame(answer: &[u8]) -> Option<&[u8]> {
+fn unwrap_pipeline(answer: &[u8]) -> Option<&[u8]> {
     let framed = answer.strip_prefix(b"*1\r\n")?;
     let (value, rest) = decode(framed).ok()?;
     (matches!(value, Value::Array(_) | Value::Error(_)) && rest.is_empty()).then_some(framed)
@@ -141,6 +144,8 @@ fn from_json(answer: &[u8]) -> Option<Vec<u8>> {
     Some(out)
 }
 
+/// Appends the RESP form of an object that holds one `result` or `error`. Returns `None` for any
+/// other JSON.
 fn push_result(out: &mut Vec<u8>, item: &Json) -> Option<()> {
     let Json::Object(members) = item else {
         return None;

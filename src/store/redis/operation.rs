@@ -42,7 +42,8 @@ impl Operation {
         argv
     }
 
-    /// Begins a call of any script for this operation's key.
+    /// Builds the words that every script call begins with: the command, the script, the number of
+    /// keys, this operation's key, the nonce and the deadline.
     pub(super) fn begin_argv<'a>(
         &self,
         key_prefix: &str,
@@ -98,7 +99,8 @@ impl Operation {
         }
     }
 
-    /// The owner and the fingerprint as a compact record holds them, for the operations that have a shortcut.
+    /// Returns the owner and the fingerprint as raw bytes, as a compact record holds them. Only
+    /// claims and completions have them, for the shortcuts in their scripts.
     pub(super) fn identity(&self) -> Option<Vec<u8>> {
         let fingerprint = match self {
             Self::Claim(claim) => &claim.terms.fingerprint,
@@ -108,6 +110,7 @@ impl Operation {
         Some([self.owner().bytes().as_slice(), fingerprint.bytes()].concat())
     }
 
+    /// Returns the length of the labels or the error text that the operation carries.
     pub(super) fn label_bytes(&self) -> usize {
         match self {
             Self::Claim(claim) => claim.provenance.labels.len(),
@@ -132,6 +135,7 @@ impl Operation {
     }
 }
 
+/// Appends the arguments of `claim.lua`, in the order in which it reads them.
 fn push_claim<'a>(argv: &mut Vec<Cow<'a, [u8]>>, claim: &'a Claim) {
     let terms = &claim.terms;
     let on_abandoned = match terms.on_abandoned {
@@ -156,6 +160,7 @@ fn push_claim<'a>(argv: &mut Vec<Cow<'a, [u8]>>, claim: &'a Claim) {
     argv.extend([rule, trace, request].map(|text| Cow::Borrowed(text.as_bytes())));
 }
 
+/// Appends the arguments of a write's script, in the order in which it reads them.
 fn push_write<'a>(argv: &mut Vec<Cow<'a, [u8]>>, claim: &ClaimRef, write: &'a Write) {
     match write {
         Write::Renew {
@@ -200,6 +205,7 @@ pub(super) fn push_claim_ref(argv: &mut Vec<Cow<'_, [u8]>>, claim: &ClaimRef) {
     argv.extend([decimal(FINGERPRINT_VERSION), decimal(claim.attempt)]);
 }
 
+/// Makes a command's word of a static text.
 pub(super) const fn text(text: &'static str) -> Cow<'static, [u8]> {
     Cow::Borrowed(text.as_bytes())
 }
@@ -208,6 +214,7 @@ fn owned(text: String) -> Cow<'static, [u8]> {
     Cow::Owned(text.into_bytes())
 }
 
+/// Makes a command's word of a duration, in milliseconds and at most `MAX_TTL`.
 pub(super) fn millis(duration: Duration) -> Cow<'static, [u8]> {
     decimal(duration.min(MAX_TTL).as_millis() as u64)
 }
@@ -300,7 +307,8 @@ pub fn read_write(words: &[Value<'_>]) -> Result<WriteReply, Fault> {
     }
 }
 
-/// A record without a valid fingerprint was not written by this filter.
+/// Parses a fingerprint in hexadecimal. A record without a valid one was not written by this
+/// filter, and is unreadable.
 pub(super) fn fingerprint(hex: &[u8]) -> Result<Fingerprint, Fault> {
     parse_hex(hex)
         .map(Fingerprint::from_bytes)

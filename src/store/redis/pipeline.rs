@@ -61,7 +61,11 @@ impl Pipeline {
         message
     }
 
-    /// Handles received bytes. On `false`, close the stream and call [`Self::on_end`].
+    /// Decodes the replies in received bytes, and passes each to the oldest attempt that awaits
+    /// one. Finished jobs are added to `settled`, and an incomplete reply is kept for the next
+    /// call.
+    ///
+    /// Returns `false` if the stream can't be trusted any more: close it and call `on_end`.
     #[must_use]
     pub fn on_data(
         &mut self,
@@ -104,9 +108,9 @@ impl Pipeline {
             return false;
         }
 
-        let read = data.len().saturating_sub(rest.len());
+        let consumed_bytes = data.len().saturating_sub(rest.len());
         self.partial = data;
-        self.partial.drain(..read);
+        self.partial.drain(..consumed_bytes);
         true
     }
 
@@ -126,7 +130,8 @@ impl Pipeline {
         }
     }
 
-    /// Checks timeouts. On `false`, close the stream and call [`Self::on_end`].
+    /// Ends the waiting jobs that have timed out. Returns `false` if a reply has been overdue for
+    /// two ticks: close the stream and call `on_end`.
     #[must_use]
     pub fn on_tick(
         &mut self,

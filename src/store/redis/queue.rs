@@ -35,7 +35,8 @@ pub struct FairQueue {
 }
 
 impl FairQueue {
-    /// A job keeps its number through all its steps, so a caller's oldest transfer ends first.
+    /// Adds a job to its group, in the order of the jobs' numbers. A job keeps its number through
+    /// all its steps, so a caller's oldest transfer ends first.
     pub fn push(&mut self, group: u64, job: PendingCommand) {
         let position = Position {
             group,

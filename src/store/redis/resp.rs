@@ -87,7 +87,7 @@ fn push_decimal(out: &mut Vec<u8>, number: usize) {
 pub fn decode(bytes: &[u8]) -> Result<(Value<'_>, &[u8]), DecodeError> {
     let mut decoder = Decoder {
         rest: bytes,
-        values: MAX_VALUES,
+        values_left: MAX_VALUES,
     };
     let value = decoder.value(MAX_DEPTH)?;
     Ok((value, decoder.rest))
@@ -96,12 +96,16 @@ pub fn decode(bytes: &[u8]) -> Result<(Value<'_>, &[u8]), DecodeError> {
 struct Decoder<'a> {
     rest: &'a [u8],
     /// How many values the reply may still have.
-    values: usize,
+    values_left: usize,
 }
 
 impl<'a> Decoder<'a> {
+    /// Reads one value, in which arrays may nest `depth` levels deep.
     fn value(&mut self, depth: u8) -> Result<Value<'a>, DecodeError> {
-        self.values = self.values.checked_sub(1).ok_or(DecodeError::Malformed)?;
+        self.values_left = self
+            .values_left
+            .checked_sub(1)
+            .ok_or(DecodeError::Malformed)?;
 
         let (kind, rest) = self.rest.split_first().ok_or(DecodeError::Incomplete)?;
         self.rest = rest;
@@ -138,7 +142,7 @@ impl<'a> Decoder<'a> {
         };
 
         // Check the length before allocating.
-        if length > self.values {
+        if length > self.values_left {
             return Err(DecodeError::Malformed);
         }
         let depth = depth.checked_sub(1).ok_or(DecodeError::Malformed)?;
@@ -149,7 +153,7 @@ impl<'a> Decoder<'a> {
             .map(Value::Array)
     }
 
-    /// Returns `None` for the null length, -1.
+    /// Reads the length of a bulk string or an array. Returns `None` for the null length, -1.
     fn length(&mut self) -> Result<Option<usize>, DecodeError> {
         match self.number()? {
             -1 => Ok(None),
@@ -159,6 +163,8 @@ impl<'a> Decoder<'a> {
         }
     }
 
+    /// Reads a signed decimal number and its line ending. It looks only as far as the longest
+    /// number reaches, so that an endless line is malformed and not incomplete.
     fn number(&mut self) -> Result<i64, DecodeError> {
         let prefix = self.rest.get(..MAX_DIGITS + 2).unwrap_or(self.rest);
         let Some(end) = prefix.iter().position(|byte| *byte == b'\r') else {
@@ -184,6 +190,7 @@ impl<'a> Decoder<'a> {
         Ok(number)
     }
 
+    /// Reads up to the next line ending, and skips that.
     fn line(&mut self) -> Result<&'a [u8], DecodeError> {
         let end = self
             .rest

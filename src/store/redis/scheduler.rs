@@ -13,7 +13,7 @@ use crate::clock::Timestamp;
 const SMALL_RESPONSE_BYTES: usize = 1024;
 /// The most expired jobs that wait for the next tick. Until then, no further job is taken from a queue.
 const MAX_EXPIRED: usize = 1024;
-/// The most jobs that one call finds to be for a failing range.
+/// The most jobs that one call moves to the queues for failing ranges.
 const MAX_DEMOTED: usize = 1024;
 /// The most downloads that one call admits.
 const MAX_ADMITTED: usize = 16;
@@ -67,7 +67,8 @@ impl Ranges {
     }
 }
 
-/// Since when Redis has been silent, which is what a waiting job's timeout counts.
+/// The times from which the timeouts of waiting jobs count. A job times out only while Redis is
+/// silent.
 #[derive(Clone, Copy)]
 struct Silence {
     replied_at: Timestamp,
@@ -76,7 +77,8 @@ struct Silence {
 }
 
 impl Silence {
-    /// The replies for other ranges don't count for a job that waits apart.
+    /// Returns the time from which this job's timeout counts. If it waits in a queue for failing
+    /// ranges and its range still fails, the replies for other ranges don't count.
     fn since_for(self, job: &PendingCommand, is_suspect: bool) -> Timestamp {
         let is_failing = is_suspect && self.failing_ranges.has(job.slot());
         if is_failing {
@@ -88,6 +90,8 @@ impl Silence {
 }
 
 impl Scheduler {
+    /// Queues a job: with the downloads that wait for memory, with the jobs for failing ranges, or
+    /// else by its class and caller.
     pub fn push(&mut self, mut job: PendingCommand) {
         if job.number == 0 {
             self.last_number += 1;
@@ -122,8 +126,12 @@ impl Scheduler {
             && self.expired.is_empty()
     }
 
-    /// Returns the next job that the window has room for.
+    /// Takes the next job that the window has room for, and charges the window for it.
+    ///
+    /// On the way, it sets expired jobs aside for `expire`, and moves those whose range has begun
+    /// to fail to the queues for failing ranges.
     pub fn pop(&mut self, context: &Context, now: Timestamp) -> Option<Attempt> {
+        // The worker has inflated all that it may for now.
         if context.inflatable_bytes == 0 {
             return None;
         }
@@ -154,7 +162,8 @@ impl Scheduler {
                     continue;
                 }
 
-                // An attempt that is overdue early ends a connection that works, and with it the attempts of others.
+                // With only the rest of its time, the attempt would soon be overdue. That would
+                // close a working connection, and end the attempts of other jobs too.
                 if is_failing && self.is_connected {
                     job.allow_whole_attempt(context, now);
                 }
@@ -190,6 +199,8 @@ impl Scheduler {
         }
     }
 
+    /// Tries to reserve memory for waiting downloads. Those that get it move on to be sent, and the
+    /// others queue again.
     fn admit_downloads(&mut self, context: &Context) {
         for _ in 0..MAX_ADMITTED {
             let Some(mut job) = self.downloads.pop() else {

@@ -51,7 +51,8 @@ pub struct Scripts {
     pub download: Script,
 }
 
-/// A shortcut answers the usual case before Lua makes the functions of the forms, which takes longer than the commands.
+/// Assembles a script from the shared parts and its own file. A shortcut answers the usual case
+/// before Lua defines the functions for both record forms, which takes longer than the commands.
 macro_rules! script {
     ($join:ident, $writes_compact:literal, $file:literal, $sha1:literal $(, $shortcut:literal)?) => {
         Script {

@@ -55,19 +55,20 @@ impl<'a> Upload<'a> {
         argv.extend([text("outcome"), millis(wait), Cow::Owned(tombstone)]);
     }
 
-    /// Appends the arguments that store up to `room` bytes from `offset` on.
-    pub fn push_part(&self, argv: &mut Vec<Cow<'a, [u8]>>, offset: usize, room: usize) {
+    /// Appends the arguments that store up to `max_bytes` bytes from `offset` on.
+    pub fn push_part(&self, argv: &mut Vec<Cow<'a, [u8]>>, offset: usize, max_bytes: usize) {
         self.push_common(argv);
         argv.extend([
             text("part"),
             decimal(offset as u64),
-            Cow::Borrowed(self.part(offset, room)),
+            Cow::Borrowed(self.part(offset, max_bytes)),
         ]);
     }
 
-    pub fn part(&self, offset: usize, room: usize) -> &'a [u8] {
+    /// Returns up to `max_bytes` of the response, from `offset` on.
+    pub fn part(&self, offset: usize, max_bytes: usize) -> &'a [u8] {
         let rest = self.response.get(offset..).unwrap_or_default();
-        rest.get(..room).unwrap_or(rest)
+        rest.get(..max_bytes).unwrap_or(rest)
     }
 
     fn push_common(&self, argv: &mut Vec<Cow<'a, [u8]>>) {
@@ -107,7 +108,9 @@ impl Arrival {
     const MAX_CLAIMS: u8 = 12;
     const MAX_STALLS: u8 = 2;
 
-    /// Reads a reply of `claim.lua`. Returns `None` unless the claim is to be repeated.
+    /// Tracks an upload's progress from one reply of `claim.lua` to the next. Returns `None` if the
+    /// claim is not to be repeated: no upload is under way, it has stalled, or too many claims were
+    /// sent.
     pub fn follow(before: Option<Self>, reply: &ClaimReply, words: &[Value<'_>]) -> Option<Self> {
         let [Value::Bulk(b"in_flight"), _, _, _, received] = words else {
             return None;
@@ -175,18 +178,24 @@ impl Download {
         }))
     }
 
+    /// Returns how many bytes are still to be read.
     pub const fn missing(&self) -> usize {
         self.length.saturating_sub(self.response.len())
     }
 
-    /// Appends the arguments that read the next `room` bytes.
-    pub fn push_arguments<'a>(&'a self, argv: &mut Vec<Cow<'a, [u8]>>, room: usize) {
+    /// Appends the arguments that read the next `max_bytes` bytes.
+    pub fn push_arguments<'a>(&'a self, argv: &mut Vec<Cow<'a, [u8]>>, max_bytes: usize) {
         argv.push(Cow::Borrowed(&self.owner));
-        let numbers = [self.length, self.response.len(), room.min(self.missing())];
+        let numbers = [
+            self.length,
+            self.response.len(),
+            max_bytes.min(self.missing()),
+        ];
         argv.extend(numbers.map(|number| decimal(number as u64)));
     }
 
-    /// Reads the reply of `download.lua`. Returns the claim's result, or `None` while parts are missing.
+    /// Appends the part that `download.lua` has answered with. Returns the claim's result, or
+    /// `None` while parts are missing.
     ///
     /// # Errors
     /// Returns a [`Fault`] for an invalid reply, or a record that has changed.

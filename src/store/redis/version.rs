@@ -22,7 +22,8 @@ pub fn ignores_min_replicas(version: &str) -> bool {
     }
 }
 
-/// A vendor may append to the last number, as in "6.2.6-r1".
+/// Parses the digits that `part` begins with. A vendor may append to the last number, as in
+/// "6.2.6-r1".
 fn leading_number(part: &str) -> Option<u32> {
     let digits = part
         .split(|character: char| !character.is_ascii_digit())

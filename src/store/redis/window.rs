@@ -34,7 +34,7 @@ pub enum Class {
     Download,
     /// Parts of large responses.
     Upload,
-    /// All other commands for such a range.
+    /// All other commands for a range of slots whose latest command has failed.
     Suspect,
 }
 
@@ -101,10 +101,11 @@ pub struct Charge {
     counted_at: Timestamp,
 }
 
-/// How many bytes may be under way.
+/// Limits how many bytes may be under way.
 #[derive(Debug)]
 pub struct Window {
     size: usize,
+    /// The bytes of the attempts that await their replies.
     in_flight: ByClass<usize>,
     /// Bytes of unanswered attempts. They may still be on the path until Redis answers a later one.
     lost: usize,
@@ -116,7 +117,8 @@ pub struct Window {
     shortest_round_trip: Duration,
     /// When the path last carried a good part of the window.
     confirmed_at: Timestamp,
-    /// When a reply last met the target, or could blame the window for missing it.
+    /// When a reply was last on time, or was late with a window that could still shrink. If neither
+    /// happens for long, the path itself has become slower.
     explained_at: Timestamp,
 }
 
@@ -137,7 +139,8 @@ impl Default for Window {
 }
 
 impl Window {
-    /// Forgets a measurement that is too old: other workers may use the path by now.
+    /// Discards the measurement of the path once it is too old, and shrinks the window to at most
+    /// its initial size. Other workers may use the path by now.
     pub fn age(&mut self, now: Timestamp) {
         if now.since(self.confirmed_at) > MEASUREMENT_TTL {
             self.size = self.size.min(INITIAL_BYTES);
@@ -147,7 +150,8 @@ impl Window {
         }
     }
 
-    /// Whether a command of this class may be sent.
+    /// Whether a command of this class may be sent. Each class may always fill a quarter of the
+    /// window.
     pub fn is_open(&self, class: Class) -> bool {
         let in_flight = *self.in_flight.get(class);
         let has_room = match class {
@@ -160,6 +164,7 @@ impl Window {
         has_room || in_flight < self.size / 4
     }
 
+    /// Returns the bytes of the window that are neither in flight nor lost.
     pub fn free(&self) -> usize {
         self.size.saturating_sub(self.bytes_in_flight() + self.lost)
     }
@@ -171,12 +176,13 @@ impl Window {
             .sum()
     }
 
-    /// The size of the next part of a large response.
+    /// Returns the size in bytes of the next part of a large response.
     pub fn part(&self) -> usize {
         self.free().max(self.size / 4)
     }
 
-    /// The largest response that the next claim may bring.
+    /// Returns the size in bytes of the largest response that the next claim may bring: a quarter
+    /// of what earlier claims have left of half the window.
     pub fn offer(&self) -> usize {
         ((self.size / 2).saturating_sub(self.offered) / 4).max(MIN_OFFER_BYTES)
     }
@@ -200,14 +206,17 @@ impl Window {
         }
     }
 
-    /// Ends an attempt that says nothing about the path.
+    /// Takes an attempt's bytes out of the window, without resizing it.
     pub fn refund(&mut self, charge: &Charge) {
         let in_flight = self.in_flight.get_mut(charge.class);
         *in_flight = in_flight.saturating_sub(charge.bytes);
         self.offered = self.offered.saturating_sub(charge.offered);
     }
 
-    /// Ends an attempt that Redis answered. `timeout` is the time of one attempt.
+    /// Ends an attempt that Redis answered, and resizes the window. A round trip above the target
+    /// shrinks it in proportion. Otherwise it grows to what the path delivers in the target time.
+    ///
+    /// `timeout` is the time of one attempt.
     pub fn on_delivered(&mut self, charge: &Charge, timeout: Duration, now: Timestamp) {
         self.refund(charge);
         self.lost = 0;
@@ -217,20 +226,20 @@ impl Window {
         let round_trip = now.since(charge.sent_at);
         self.shortest_round_trip = self.shortest_round_trip.min(round_trip);
         let target = self.target(timeout);
-        let carried = self
+        let carried_bytes = self
             .delivered
             .wrapping_sub(charge.delivered)
             .min(charge.size as u64) as usize;
 
         if round_trip > target {
             // After a loss, the window returns to its floor reply by reply.
-            let floor = MIN_BYTES_AFTER_DELAY.min(self.size + charge.bytes);
+            let floor_bytes = MIN_BYTES_AFTER_DELAY.min(self.size + charge.bytes);
             let shrunk = scaled(charge.size, target, round_trip);
-            self.size = self.size.min(shrunk).max(floor);
+            self.size = self.size.min(shrunk).max(floor_bytes);
         } else {
             // A short round trip may end right after a large part that took much longer.
-            let time = now.since(charge.counted_at).max(target / 2);
-            let grown = scaled(carried, target, time).min(MAX_BYTES);
+            let elapsed = now.since(charge.counted_at).max(target / 2);
+            let grown = scaled(carried_bytes, target, elapsed).min(MAX_BYTES);
             self.size = self.size.max(grown);
         }
 
@@ -242,12 +251,13 @@ impl Window {
             self.explained_at = now;
         }
 
-        if carried >= charge.size / 4 {
+        if carried_bytes >= charge.size / 4 {
             self.confirmed_at = now;
         }
     }
 
-    /// Ends an attempt that was answered with an error. A slow one is the time-out of a proxy.
+    /// Ends an attempt that was answered with an error. A slow error is the timeout of a proxy, so
+    /// it counts as a loss.
     pub fn on_error(&mut self, charge: &Charge, timeout: Duration, now: Timestamp) {
         if now.since(charge.sent_at) > self.target(timeout) {
             self.on_lost(charge);
@@ -256,7 +266,8 @@ impl Window {
         }
     }
 
-    /// Ends an attempt without a reply.
+    /// Ends an attempt without a reply. Counts its bytes as lost and shrinks the window, unless
+    /// only its shard is at fault.
     pub fn on_lost(&mut self, charge: &Charge) {
         self.refund(charge);
 
@@ -270,7 +281,8 @@ impl Window {
         self.size = self.size.min(halved);
     }
 
-    /// The round trip that a full window should take.
+    /// Returns the round trip that a full window should take: the shortest one measured, plus some
+    /// time for queueing.
     fn target(&self, timeout: Duration) -> Duration {
         let shortest = if self.shortest_round_trip < timeout {
             // The queues of other workers look like a longer path, and each would raise the target of the next.

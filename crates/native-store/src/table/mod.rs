@@ -71,7 +71,9 @@ impl TableStore {
         self.table.usage()
     }
 
-    /// Frees space for a record, or returns why it cannot.
+    /// Frees some space: removes expired records, or else evicts one completed record or its
+    /// response, if `when_full` allows it. The caller then tries again. Returns the shortfall's
+    /// error if nothing was freed.
     fn make_room(&mut self, shortfall: &Shortfall, now: Timestamp) -> Result<(), StoreError> {
         if self.table.sweep_all(now) {
             return Ok(());
@@ -104,7 +106,8 @@ impl TableStore {
         Err(shortfall.error)
     }
 
-    /// Applies a fenced write. `change` builds the new record.
+    /// Applies a write if the claim still owns the record, and makes room for it as needed.
+    /// `change` builds the new record from the stored one, or returns `None` to delete it.
     fn change(
         &mut self,
         claim_ref: &ClaimRef,
@@ -182,7 +185,8 @@ impl Store for TableStore {
 
             let reply = match decide_claim(found, &claim.terms, now) {
                 ClaimDecision::Take { attempt } => {
-                    // Each record that a sweep reads costs a cache miss.
+                    // Sweep only if a record may have expired, because each one that is read costs
+                    // a cache miss.
                     if shard.first_expiry <= now.as_millis().div_ceil(1_000) {
                         table.sweep(&mut shard, BUCKETS_PER_SWEEP, now);
                     }

@@ -25,7 +25,8 @@ const BUCKETS_PER_SAMPLE: usize = 64;
 pub type StoredRecord = Record<Arc<[u8]>>;
 
 struct Entry {
-    /// The parts of a [`StoreKey`] that must be kept. All of it would take 16 bytes more of the allocator.
+    /// `key` and `caller` are the parts of a `StoreKey` that must be kept. A whole one would make
+    /// each allocation 16 bytes larger.
     key: [u8; 32],
     caller: u64,
     record: StoredRecord,
@@ -120,14 +121,16 @@ impl Table {
         has_swept
     }
 
-    /// Sweeps the shards until one yields expired records.
+    /// Sweeps whole shards, and stops after the first that had expired records. Returns whether any
+    /// were removed.
     pub fn sweep_all(&self, now: Timestamp) -> bool {
         let second = now.as_millis() / 1_000;
         if self.first_expiry.load(Ordering::Relaxed) > second {
             return false;
         }
 
-        // A worker that writes a record meanwhile lowers it again.
+        // The loop rebuilds the bound from the shards. A worker that writes a record meanwhile
+        // lowers it too.
         self.first_expiry.store(u64::MAX, Ordering::Relaxed);
 
         for shard in &self.shards {
@@ -140,7 +143,7 @@ impl Table {
             }
 
             if has_swept {
-                // The remaining shards are unchecked.
+                // The remaining shards are unchecked, so the next call must not return early.
                 self.first_expiry.fetch_min(0, Ordering::Relaxed);
                 return true;
             }
@@ -167,7 +170,8 @@ impl Table {
             .as_ref()
             .map_or(0, |entry| response_bytes(&entry.record));
         let bytes_after = response_bytes(&record);
-        // Only the caller of an operation knows its share. That of an adopted write may be unknown.
+        // A record stays charged to its first caller, since that of an adopted write may be
+        // unknown. If both are the same, use the key's: only that value knows the caller's share.
         let caller = match &found {
             Some(entry) if entry.caller() != key.caller() => entry.caller(),
             Some(_) | None => key.caller(),
@@ -178,8 +182,11 @@ impl Table {
                 .take(Resource::Record, caller, 1, limits.records)?;
         }
         if bytes_after > bytes_before {
-            let more = bytes_after - bytes_before;
-            if let Err(shortfall) = self.bytes.take(Resource::Bytes, caller, more, limits.bytes) {
+            let extra_bytes = bytes_after - bytes_before;
+            if let Err(shortfall) =
+                self.bytes
+                    .take(Resource::Bytes, caller, extra_bytes, limits.bytes)
+            {
                 if found.is_none() {
                     self.records.give_back(caller, 1);
                 }
@@ -222,7 +229,8 @@ impl Table {
             .give_back(entry.caller(), response_bytes(&entry.record));
     }
 
-    /// The record stays, so that its key is not run again.
+    /// Reduces a completed record's response to its status. The record stays, so that its key is
+    /// not run again.
     pub fn drop_response(&self, shard: &mut Shard, bucket: usize) {
         let Some(entry) = shard.entries.get_bucket_mut(bucket) else {
             return;
@@ -247,7 +255,7 @@ impl Shard {
             .map(|entry| &entry.record)
     }
 
-    /// Advances the cursor over at most `max_buckets` distinct buckets.
+    /// Returns the next `max_buckets` buckets, each at most once, and moves the cursor past them.
     fn next_buckets(&mut self, max_buckets: usize) -> impl Iterator<Item = usize> + use<> {
         let first = self.next;
         let buckets = self.entries.num_buckets();
@@ -257,7 +265,9 @@ impl Shard {
             .filter_map(move |step| first.wrapping_add(step).checked_rem(buckets))
     }
 
-    /// Samples the oldest completed record of the caller in `shortfall`, or else of the largest caller.
+    /// Picks a record to evict from a sample of buckets, and returns its bucket. It is the oldest
+    /// completed one of the caller in `shortfall`, or else of the caller that holds the most of the
+    /// sample.
     pub fn oldest(&mut self, shortfall: &Shortfall) -> Option<usize> {
         let mut candidates: Vec<_> = self
             .next_buckets(BUCKETS_PER_SAMPLE)

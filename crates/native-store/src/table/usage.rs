@@ -45,6 +45,7 @@ impl Usage {
         self.total.load(Ordering::Relaxed)
     }
 
+    /// Locks the one of the maps that counts this caller.
     #[allow(
         clippy::indexing_slicing,
         reason = "the remainder is below their number"
@@ -53,12 +54,13 @@ impl Usage {
         lock(&self.callers[caller.number() as usize % self.callers.len()])
     }
 
-    /// Reserves `more` of this `resource` for a caller.
+    /// Reserves an `amount` of records or bytes for a caller. Fails if the total would exceed
+    /// `limit`, or the caller is over its share. The shortfall then says whose records to evict.
     pub fn take(
         &self,
         resource: Resource,
         caller: Caller,
-        more: u64,
+        amount: u64,
         limit: u64,
     ) -> Result<(), Shortfall> {
         let mut callers = self.lock_callers(caller);
@@ -79,12 +81,12 @@ impl Usage {
                     error: StoreError::OverShare,
                 });
             }
-            if more <= free {
+            if amount <= free {
                 return Err(full);
             }
         }
 
-        let add = |total: u64| total.checked_add(more).filter(|total| *total <= limit);
+        let add = |total: u64| total.checked_add(amount).filter(|total| *total <= limit);
         let added = self
             .total
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
@@ -93,22 +95,22 @@ impl Usage {
         }
 
         if caller != Caller::UNKNOWN {
-            callers.insert(caller, held.saturating_add(more));
+            callers.insert(caller, held.saturating_add(amount));
         }
         Ok(())
     }
 
-    pub fn give_back(&self, caller: Caller, less: u64) {
-        if less == 0 {
+    pub fn give_back(&self, caller: Caller, amount: u64) {
+        if amount == 0 {
             return;
         }
 
-        self.total.fetch_sub(less, Ordering::Relaxed);
+        self.total.fetch_sub(amount, Ordering::Relaxed);
         if let Entry::Occupied(mut held) = self.lock_callers(caller).entry(caller) {
-            if *held.get() <= less {
+            if *held.get() <= amount {
                 held.remove();
             } else {
-                *held.get_mut() -= less;
+                *held.get_mut() -= amount;
             }
         }
     }

@@ -10,6 +10,8 @@ use crate::abi::{self, Buffer, Filter};
 const ROUTE_NAMESPACE: &str = "idempotency";
 
 impl Envoy {
+    /// Reads the attribute at a proxy-wasm path with the matching getter of the native ABI, and
+    /// encodes it as proxy-wasm does. Returns `None` if it is absent, or the path unknown.
     pub(super) fn read_attribute(
         &self,
         id: StreamId,

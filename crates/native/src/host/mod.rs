@@ -99,6 +99,7 @@ impl Envoy {
         }
     }
 
+    /// Gives a stream its id, and adds it to the open streams.
     fn open(&mut self, opened: &Arc<Stream>) {
         self.last_stream = self.last_stream.wrapping_add(1);
         opened.id.set(StreamId(self.last_stream));
@@ -118,7 +119,9 @@ impl Envoy {
         self.streams.get(&id.0).ok_or(REFUSED)
     }
 
-    /// Keeps a scheduler as long as any stream is open. Each hook ends with this. The newest stream is likely to stay longest.
+    /// Creates a scheduler from an open stream, if the worker has none. Each hook ends with this,
+    /// so there is one as long as any stream is open. It prefers the newest stream, which is likely
+    /// to stay longest.
     pub fn keep_scheduler(&mut self) {
         if self.scheduler.is_some() {
             return;
@@ -139,6 +142,7 @@ impl Envoy {
         };
 
         if !std::mem::replace(&mut self.is_scheduled, true) {
+            // The hook ignores the event's number.
             scheduler.call(0);
         }
         true
@@ -210,6 +214,7 @@ impl Host for Envoy {
         self.tasks.is_woken = true;
     }
 
+    /// Queues an HTTP request for the main thread, which sends it.
     fn callout(
         &mut self,
         cluster: &str,
@@ -244,6 +249,7 @@ impl Host for Envoy {
 
     const HAS_REDIS_CLIENT: bool = true;
 
+    /// Sends a command to the Redis thread, which delivers its outcome to this worker's inbox.
     fn command(
         &mut self,
         words: &[impl AsRef<[u8]>],
@@ -292,6 +298,8 @@ impl Host for Envoy {
         Ok(HeaderBlock::from_pairs(pairs))
     }
 
+    /// Copies `size` bytes of a body, from the offset `start` on, out of Envoy's chunks. Fails if
+    /// there are fewer.
     fn body(
         &self,
         id: StreamId,
@@ -301,7 +309,7 @@ impl Host for Envoy {
     ) -> Result<Vec<u8>, HostError> {
         let stream = self.stream(id)?;
         let filter = stream.filter;
-        let mut to_skip = start;
+        let mut bytes_to_skip = start;
         let mut body = Vec::with_capacity(size);
 
         for kind in stream.body_parts(direction) {
@@ -317,10 +325,10 @@ impl Host for Envoy {
             for chunk in chunks {
                 // SAFETY: Envoy filled it in just now.
                 let chunk = unsafe { chunk.bytes() };
-                let rest = chunk.get(to_skip..).unwrap_or_default();
-                to_skip = to_skip.saturating_sub(chunk.len());
-                let wanted = size.saturating_sub(body.len()).min(rest.len());
-                body.extend_from_slice(rest.get(..wanted).unwrap_or_default());
+                let rest = chunk.get(bytes_to_skip..).unwrap_or_default();
+                bytes_to_skip = bytes_to_skip.saturating_sub(chunk.len());
+                let wanted_bytes = size.saturating_sub(body.len()).min(rest.len());
+                body.extend_from_slice(rest.get(..wanted_bytes).unwrap_or_default());
             }
         }
 
@@ -335,6 +343,7 @@ impl Host for Envoy {
         self.read_attribute(id, path)
     }
 
+    /// Reads the owner that `offer` stored before an internal redirect.
     fn offered(&self, id: StreamId) -> Option<Vec<u8>> {
         self.attribute(id, &["filter_state", &self.handover_state])
             .ok()?
@@ -366,6 +375,7 @@ impl Host for Envoy {
         Ok(())
     }
 
+    /// Removes all headers of the response, and adds those that `lines` encodes.
     fn replace_response_head(&mut self, id: StreamId, lines: &[u8]) -> Result<(), HostError> {
         let old_lines = self.headers(id, HeaderMap::Response)?;
         let new_lines = HeaderBlock::parse(lines.to_vec()).map_err(|_| REFUSED)?;
@@ -396,6 +406,8 @@ impl Host for Envoy {
         check_call(unsafe { abi::http_set_filter_state_bytes(filter, key, value) })
     }
 
+    /// Stores the claim's owner in a filter state that survives an internal redirect. Does nothing
+    /// before Envoy 1.40, which lacks the call.
     fn offer(&mut self, id: StreamId, owner: &Owner) -> Result<(), HostError> {
         let Some(set_state) = self.set_state else {
             return Ok(());

@@ -45,7 +45,8 @@ impl Stream {
         })
     }
 
-    /// Handles the request headers.
+    /// Registers the stream and passes its request headers to the worker. A stream that gets no
+    /// exchange is removed again.
     pub fn begin(self: &Arc<Self>, worker: &mut Worker<Envoy>, end: bool) -> Action {
         worker.host().open(self);
         let (action, exchange) = worker.on_request_head(self.id.get(), end);
@@ -64,7 +65,8 @@ impl Stream {
         worker.host().close(self);
     }
 
-    /// Refuses a request whose hook has not decided.
+    /// Answers 503 to a request whose hook has panicked or has no worker. Returns the status that
+    /// stops the filter chain.
     pub fn refuse(&self) -> u32 {
         if !self.is_destroyed.get() {
             self.send_local_reply(503, Vec::new(), Buffer::of(""), "idempotency_panic");
@@ -72,7 +74,8 @@ impl Stream {
         abi::STOP
     }
 
-    /// The stream must be open.
+    /// Sends a local reply, with a gRPC status if the request is a gRPC call. The stream must be
+    /// open.
     fn send_local_reply(&self, status: u16, mut headers: Vec<Line>, body: Buffer, details: &str) {
         // Envoy would give a gRPC client the status OK, unless the reply has a status of its own.
         // SAFETY: the caller's headers are alive.
@@ -129,7 +132,8 @@ impl Stream {
         }
     }
 
-    /// Yields the buffered part of a body, then the new part.
+    /// Yields the ABI's ids for the parts of a body: the buffered part if this filter holds one,
+    /// then the part that has just arrived.
     pub(super) fn body_parts(&self, direction: Direction) -> impl Iterator<Item = u32> {
         let body = match direction {
             Direction::Request => abi::REQUEST_BODY,
@@ -143,7 +147,8 @@ impl Stream {
         buffered.into_iter().chain([body.received])
     }
 
-    /// The caller must not hold the worker's lock.
+    /// Sends a reply or resumes the stream, unless its exchange has ended. The caller must not hold
+    /// the worker's lock.
     pub fn carry_out(&self, action: StreamAction) {
         // A panic or the previous action has ended the exchange.
         if self.exchange.get().is_none() {
@@ -163,6 +168,8 @@ impl Stream {
         }
     }
 
+    /// Sends a reply: as an ordinary response if it is the upstream's or has a gRPC status, and
+    /// otherwise as a local reply.
     fn send(&self, mut reply: LocalReply) {
         let headers = HeaderBlock::parse(std::mem::take(&mut reply.headers)).ok();
         let lines = lines_of(headers.as_ref());
