@@ -27,6 +27,7 @@ pub enum Seen {
 }
 
 impl Slot {
+    /// Returns the version to pass to `Cas::swap`, so that it fails if the slot has changed since.
     #[must_use]
     pub const fn seen(&self) -> Seen {
         match self {

@@ -25,10 +25,10 @@ impl Timestamp {
     #[must_use]
     pub fn after(self, duration: Duration) -> Self {
         // `Duration::as_millis` needs 128 bits, which WebAssembly emulates.
-        let whole = duration.as_secs().saturating_mul(1_000);
+        let seconds_as_millis = duration.as_secs().saturating_mul(1_000);
         Self(
             self.0
-                .saturating_add(whole)
+                .saturating_add(seconds_as_millis)
                 .saturating_add(duration.subsec_millis().into()),
         )
     }

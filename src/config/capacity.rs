@@ -60,7 +60,8 @@ impl Config {
         Some(usable.saturating_sub(BYTES_PER_RESPONSE))
     }
 
-    /// Says under which conditions [`Self::sustained_keys_per_100_seconds`] holds. `None` if there is no such rate.
+    /// Describes the response size up to which [`Self::sustained_keys_per_100_seconds`] holds, and
+    /// the lower rate for larger responses. Returns `None` if there is no such rate.
     #[doc(hidden)]
     #[must_use]
     pub fn capacity_note(&self) -> Option<String> {
@@ -69,11 +70,11 @@ impl Config {
 
         let mut note = format!("while responses average at most {bytes} bytes with their headers");
         if bytes < EXAMPLE_RESPONSE_BYTES {
-            let stored = |bytes| u128::from(bytes + BYTES_PER_RESPONSE);
+            let stored_bytes = |bytes| u128::from(bytes + BYTES_PER_RESPONSE);
             let rate = if bytes == 0 {
                 0
             } else {
-                rate * stored(bytes) / stored(EXAMPLE_RESPONSE_BYTES)
+                rate * stored_bytes(bytes) / stored_bytes(EXAMPLE_RESPONSE_BYTES)
             };
             note += &format!(
                 ", and {} at {EXAMPLE_RESPONSE_BYTES} bytes",

@@ -30,7 +30,7 @@ pub struct Config {
     pub rules: Vec<Rc<Rule>>,
     /// The Envoy cluster for detached executions; set if any rule is detached.
     pub execute_cluster: Option<String>,
-    /// What must hold for a request to go there.
+    /// The conditions that a request must meet to go to `execute_cluster`.
     pub execute_if: Vec<Condition>,
     /// Where the filter gets the body of a request that it holds.
     pub body_from: BodyFrom,
@@ -174,7 +174,8 @@ pub struct Rule {
     pub older_recipes: Vec<FingerprintSpec>,
     pub body_timeout: Duration,
     pub body_deadline: Duration,
-    /// `body_deadline` if it is written, and the rule takes any size. Its default would cut off a large upload.
+    /// The `body_deadline` of a rule with an unlimited body, if it is set explicitly. Its default
+    /// would cut off a large upload.
     pub upload_deadline: Option<Duration>,
     /// `u64::MAX` for `"unlimited"`.
     pub max_request_body_bytes: u64,

@@ -29,7 +29,7 @@ pub struct NotProcessed {
     pub value: String,
 }
 
-/// Headers that HTTP, Envoy or this filter put on responses whatever became of the request.
+/// Headers that HTTP, Envoy or this filter put on responses regardless of the request's outcome.
 const TAKEN: [&str; 13] = [
     "content-*",
     "cache-control",
@@ -46,7 +46,7 @@ const TAKEN: [&str; 13] = [
     "x-idempotency-refused-key",
 ];
 
-/// The client never gets the control header, and it needs these.
+/// Headers that the client needs. They can't be the control header, which the filter removes.
 const FOR_THE_CLIENT: [&str; 4] = [
     "retry-after",
     "www-authenticate",

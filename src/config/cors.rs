@@ -12,7 +12,7 @@ const MAX_ORIGIN_BYTES: usize = 300;
 /// The origins that get CORS headers from the filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cors {
-    /// Whether requests with cookies or other credentials may read them.
+    /// Whether requests with cookies or other credentials may read the filter's responses.
     pub credentials: bool,
     origins: Vec<OriginPattern>,
 }
@@ -76,10 +76,12 @@ impl OriginPattern {
             Self::Subdomains(before, after) => origin
                 .strip_prefix(before)
                 .and_then(|rest| rest.strip_suffix(after))
-                .is_some_and(is_name),
+                .is_some_and(is_host_name),
         }
     }
 
+    /// Parses `*`, an origin, or an origin whose host begins with `*.`, into the form that a
+    /// browser sends.
     fn parse(text: &str) -> Option<Self> {
         if text == "*" {
             return Some(Self::Any);
@@ -106,7 +108,7 @@ impl OriginPattern {
         }
 
         if let Some(parent) = host.strip_prefix("*.") {
-            return is_name(parent)
+            return is_host_name(parent)
                 .then(|| Self::Subdomains(format!("{scheme}://"), format!(".{parent}{port}")));
         }
 
@@ -115,11 +117,11 @@ impl OriginPattern {
             .and_then(|rest| rest.strip_suffix(']'));
         let is_address = address
             .is_some_and(|address| is_made_of(address, |c| c.is_ascii_hexdigit() || c == ':'));
-        (is_address || is_name(host)).then(|| Self::Exact(format!("{scheme}://{host}{port}")))
+        (is_address || is_host_name(host)).then(|| Self::Exact(format!("{scheme}://{host}{port}")))
     }
 }
 
-fn is_name(host: &str) -> bool {
+fn is_host_name(host: &str) -> bool {
     host.split('.').all(|label| {
         is_made_of(label, |c| {
             c.is_ascii_alphanumeric() || matches!(c, '-' | '_')

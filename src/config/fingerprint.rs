@@ -112,7 +112,8 @@ settings! {
 }
 
 impl FingerprintSettings {
-    /// Returns the current and previous recipes, or `None` if a value is invalid.
+    /// Builds the current fingerprint specification and the previous ones. Returns `None` if a
+    /// value is invalid.
     pub(super) fn checked(&self) -> Option<(FingerprintSpec, Vec<FingerprintSpec>)> {
         let Self {
             authority,

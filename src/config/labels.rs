@@ -100,7 +100,7 @@ impl Labels {
             .any(|value| matches!(value.from, KeyPart::Body(_) | KeyPart::Protobuf(_)))
     }
 
-    /// Refuses what only the whole list shows.
+    /// Refuses a list with too many values, or with two values of one name.
     pub(super) fn check(&self, at: &str, problems: &mut Problems) {
         let count = self.values.len();
         if count > MAX_VALUES {

@@ -63,7 +63,8 @@ fn single_error(path: &str, message: &str) -> ConfigErrors {
     }])
 }
 
-/// A protobuf Struct starts with a line feed, which JSON also allows, so JSON is tried first.
+/// Parses JSON, or else a serialized `google.protobuf.Struct`. A protobuf Struct starts with a line
+/// feed, which JSON also allows, so JSON is tried first.
 fn parse(bytes: &[u8]) -> Result<Json, String> {
     let json = Json::parse(bytes);
     if json.is_err()
@@ -75,9 +76,10 @@ fn parse(bytes: &[u8]) -> Result<Json, String> {
     json
 }
 
+/// Reads the settings from the parsed document, and checks them.
 fn read(json: &Json, problems: &mut Problems) -> Option<Config> {
     let mut object = Object::begin(json, "", "an object with store and rules", problems)?;
-    // Editors find the JSON Schema by it.
+    // Editors use this field to find the JSON Schema.
     object.ignore("$schema");
 
     if let Json::Object(members) = json

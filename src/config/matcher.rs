@@ -40,7 +40,8 @@ pub enum PathMatcher {
 }
 
 impl PathMatcher {
-    /// Matches case-sensitively, and with a final slash only if the pattern has one. Rules that are off use this.
+    /// Recompiles a regular expression to match as it is written: case-sensitively, and with a
+    /// final slash only if the pattern has one. Rules that are off use this.
     pub(crate) fn into_written(self) -> Self {
         let Self::Regex(regex) = &self else {
             return self;
@@ -114,7 +115,7 @@ impl Value for HostPattern {
     }
 }
 
-/// A host name or address, with or without a port.
+/// Whether the text is a host name or an address, with or without a port.
 fn is_authority(text: &str) -> bool {
     if let Some(rest) = text.strip_prefix('[') {
         let Some((address, port)) = rest.split_once(']') else {
@@ -170,7 +171,7 @@ fn literal_prefix(pattern: &str) -> &str {
     let is_literal = |byte: &u8| byte.is_ascii_alphanumeric() || b"/_-".contains(byte);
     let mut length = pattern.bytes().take_while(is_literal).count();
 
-    // The last character may be missing, also in `a+*`.
+    // A quantifier that allows zero repeats makes the last literal optional, also in `a+*`.
     let quantifier = pattern.bytes().skip(length).find(|byte| *byte != b'+');
     if matches!(quantifier, Some(b'?' | b'*' | b'{')) {
         length = length.saturating_sub(1);

@@ -83,7 +83,8 @@ impl Rule {
         }
     }
 
-    /// The longest body that Envoy holds for this rule. One of any size passes without being held.
+    /// The longest body that Envoy holds for this rule. It is 0 for an unlimited body, which passes
+    /// without being held.
     #[must_use]
     pub const fn held_bytes(&self) -> u64 {
         if self.takes_any_size() {

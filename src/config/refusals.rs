@@ -194,7 +194,8 @@ impl Value for Formats {
         Kind::Object(NAMES.map(setting).to_vec(), Members::Any)
     }
 
-    /// A level with its own `default` inherits nothing, so that its API has one format. Otherwise its own formats come first.
+    /// Appends the formats of `fallback`, so that the own ones win. A level with its own `default`
+    /// inherits nothing, so that its API has one format.
     fn inherit(&mut self, fallback: &Self) {
         if self.get(DEFAULT).is_none() {
             self.0.extend(fallback.0.iter().cloned());

@@ -59,7 +59,7 @@ fn is_credential_header(name: &str) -> bool {
         .any(|known| known.eq_ignore_ascii_case(name))
 }
 
-/// Whether the attribute is such a header of the request, or all of its headers.
+/// Whether the attribute is a request header with credentials, or contains all request headers.
 pub(super) fn is_credential_attribute(path: &[String]) -> bool {
     match path {
         [request] => request == "request",
@@ -285,6 +285,7 @@ fn check_metadata_key(source: &SourceSettings, path: &str, problems: &mut Proble
     }
 }
 
+/// Refuses an attribute that can differ between a request and its retry.
 fn refuse_unstable(attribute: &str, path: &str, problems: &mut Problems) {
     if let Some((why, instead)) = instability(attribute) {
         problems.refuse(

@@ -35,6 +35,7 @@ impl StatusRules {
         }
     }
 
+    /// Looks a status up in the two lists. One that is in neither is a failure.
     #[must_use]
     pub fn meaning(&self, status: u16) -> StatusMeaning {
         if self.release.binary_search(&status).is_ok() {

@@ -63,6 +63,8 @@ const PLACEHOLDERS: [(&str, Placeholder); 8] = [
 ];
 
 impl Template {
+    /// Writes the JSON with each placeholder filled in. One without a value is `null` on its own,
+    /// and empty inside a longer string.
     pub(super) fn render(&self, values: &RefusalValues<'_>, jsonrpc_id: Option<&str>) -> Vec<u8> {
         let texts = self.0.iter().map(|piece| match piece {
             Piece::Literal(text) => Cow::from(text),
@@ -134,7 +136,7 @@ impl Value for Template {
 
     fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
         let mut parser = Parser::default();
-        parser.value(json, path, 0);
+        parser.push_value(json, path, 0);
 
         let bytes = parser.bytes;
         if bytes > MAX_BYTES {
@@ -171,6 +173,7 @@ impl Value for Template {
     }
 }
 
+/// Serializes JSON into the pieces of a template.
 #[derive(Default)]
 struct Parser {
     pieces: Vec<Piece>,
@@ -185,7 +188,7 @@ impl Parser {
         self.errors.push((path.to_owned(), message));
     }
 
-    fn literal(&mut self, text: &str) {
+    fn push_literal(&mut self, text: &str) {
         self.bytes += text.len();
         match self.pieces.last_mut() {
             Some(Piece::Literal(last)) => last.push_str(text),
@@ -193,18 +196,18 @@ impl Parser {
         }
     }
 
-    /// `level` counts the lists and objects around `json`.
-    fn value(&mut self, json: &Json, path: &str, level: usize) {
+    /// Appends a value as compact JSON. `level` counts the lists and objects around `json`.
+    fn push_value(&mut self, json: &Json, path: &str, level: usize) {
         match json {
-            Json::Null => self.literal("null"),
-            Json::Bool(value) => self.literal(&value.to_string()),
-            Json::Integer(value) => self.literal(&value.to_string()),
-            Json::Float(value) => match number(*value) {
-                Some(number) => self.literal(&number),
+            Json::Null => self.push_literal("null"),
+            Json::Bool(value) => self.push_literal(&value.to_string()),
+            Json::Integer(value) => self.push_literal(&value.to_string()),
+            Json::Float(value) => match format_number(*value) {
+                Some(number) => self.push_literal(&number),
                 None => self.refuse(path, got(json, "a finite number")),
             },
             Json::Text(text) => {
-                if let Err(message) = self.string(text) {
+                if let Err(message) = self.push_string(text) {
                     self.refuse(path, message);
                 }
             }
@@ -215,21 +218,22 @@ impl Parser {
                 );
             }
             Json::List(items) => {
-                self.literal("[");
+                self.push_literal("[");
                 for (index, item) in items.iter().enumerate() {
-                    self.literal(if index == 0 { "" } else { "," });
-                    self.value(item, &format!("{path}[{index}]"), level + 1);
+                    self.push_literal(if index == 0 { "" } else { "," });
+                    self.push_value(item, &format!("{path}[{index}]"), level + 1);
                 }
-                self.literal("]");
+                self.push_literal("]");
             }
-            Json::Object(members) => self.object(members, path, level),
+            Json::Object(members) => self.push_object(members, path, level),
         }
     }
 
-    fn object(&mut self, members: &[(String, Json)], path: &str, level: usize) {
+    /// Appends an object, and refuses a name that it has twice.
+    fn push_object(&mut self, members: &[(String, Json)], path: &str, level: usize) {
         let mut names = BTreeSet::new();
 
-        self.literal("{");
+        self.push_literal("{");
         for (name, value) in members {
             let path = member_path(path, name);
             let comma = if names.is_empty() { "" } else { "," };
@@ -237,13 +241,15 @@ impl Parser {
                 self.refuse(&path, "given twice, expected once".to_owned());
             }
 
-            self.literal(&format!("{comma}\"{}\":", escaped(name)));
-            self.value(value, &path, level + 1);
+            self.push_literal(&format!("{comma}\"{}\":", escaped(name)));
+            self.push_value(value, &path, level + 1);
         }
-        self.literal("}");
+        self.push_literal("}");
     }
 
-    fn string(&mut self, text: &str) -> Result<(), String> {
+    /// Appends a string, cut at its placeholders. A string that is just one placeholder becomes a
+    /// whole JSON value.
+    fn push_string(&mut self, text: &str) -> Result<(), String> {
         if let Some((name, "")) = text
             .strip_prefix("${")
             .and_then(|rest| rest.split_once('}'))
@@ -252,14 +258,14 @@ impl Parser {
             return Ok(());
         }
 
-        self.literal("\"");
+        self.push_literal("\"");
         let mut rest = text;
         while let Some((before, after)) = rest.split_once("${") {
-            self.literal(&escaped(before));
+            self.push_literal(&escaped(before));
 
             // `$${` stands for the characters `${`.
             if before.ends_with('$') {
-                self.literal("{");
+                self.push_literal("{");
                 rest = after;
                 continue;
             }
@@ -273,15 +279,16 @@ impl Parser {
             self.pieces.push(Piece::InString(Placeholder::named(name)?));
             rest = after;
         }
-        self.literal(&escaped(rest));
-        self.literal("\"");
+        self.push_literal(&escaped(rest));
+        self.push_literal("\"");
 
         Ok(())
     }
 }
 
-/// Writes an integral value without a fraction: a `google.protobuf.Struct` has only doubles, and a typed client reads no `409.0`.
-fn number(value: f64) -> Option<String> {
+/// Formats a finite number, without a fraction if it is integral. A `google.protobuf.Struct` has
+/// only doubles, and a typed client would refuse `409.0`.
+fn format_number(value: f64) -> Option<String> {
     if value.fract() == 0.0 && value.abs() <= MAX_EXACT_INTEGER {
         #[allow(
             clippy::cast_possible_truncation,

@@ -48,6 +48,7 @@ pub(crate) const fn store_name(has_service: bool) -> &'static str {
     if has_service { "the store" } else { "Redis" }
 }
 
+/// Warns about a long timeout, about Webdis, and about forwarding requests while the store is down.
 pub(super) fn warn_about_redis(
     store: &StoreSettings,
     on_store_error: &Field<OnStoreError>,
@@ -90,7 +91,8 @@ pub(super) fn warn_about_redis(
     }
 }
 
-/// A key that encrypts nothing is being introduced or retired.
+/// Warns about each key of `protect` that encrypts nothing. Such a key is being introduced or
+/// retired, so the warning says how long to keep it.
 pub(super) fn warn_about_keys(
     protect: &Field<ProtectSettings>,
     rules: &[RuleSettings],
@@ -102,13 +104,13 @@ pub(super) fn warn_about_keys(
     let Some((keys, keys_at)) = protect.keys.given() else {
         return;
     };
-    let Some((sealing, _)) = protect.seal_with.given() else {
+    let Some((sealing_id, _)) = protect.seal_with.given() else {
         return problems.warn(at, "new records are not protected without seal_with");
     };
 
     let (longest, setting) = longest_ttl(rules);
     for (index, key) in keys.iter().enumerate() {
-        if key.id == *sealing {
+        if key.id == *sealing_id {
             continue;
         }
 
@@ -139,7 +141,8 @@ fn longest_ttl(rules: &[RuleSettings]) -> (Duration, &'static str) {
     (ttl.unwrap_or_default(), setting)
 }
 
-/// A timeout for waiting has no effect where no rule waits.
+/// Warns about a `wait_timeout` in a rule that doesn't wait. One in `defaults` may be meant for
+/// another rule.
 pub(super) fn warn_about_waiting(rules: &[RuleSettings], problems: &mut Problems) {
     let waits =
         |rule: &RuleSettings| matches!(rule.shared.in_flight.known(), Some((InFlight::Wait, _)));
@@ -154,6 +157,7 @@ pub(super) fn warn_about_waiting(rules: &[RuleSettings], problems: &mut Problems
     }
 }
 
+/// Warns about the risky or ineffective settings of one rule.
 pub(super) fn warn_about_rule(rule: &SharedSettings, problems: &mut Problems) {
     if let Some((name, at)) = rule.header.given()
         && NEW_EACH_ATTEMPT.contains(&name.as_str())
@@ -202,7 +206,8 @@ pub(super) fn warn_about_rule(rule: &SharedSettings, problems: &mut Problems) {
     }
 }
 
-/// Where a key is optional, the body must arrive before the filter knows that there is none.
+/// Warns about an optional key that can be in the body: the whole body must arrive before the
+/// filter knows that there is none.
 fn warn_about_optional_body_key(rule: &SharedSettings, problems: &mut Problems) {
     if rule.missing_key.get() != Some(&MissingKey::Pass) {
         return;
@@ -220,7 +225,8 @@ fn warn_about_optional_body_key(rule: &SharedSettings, problems: &mut Problems) 
     }
 }
 
-/// A client that may retry for `record_ttl` does so above all when it got no result.
+/// Warns if `record_ttl` is raised above a `failed_ttl` that is left at its default. A client that
+/// may retry for `record_ttl` is most likely to do so when it got no result.
 fn warn_about_failed_ttl(rule: &SharedSettings, problems: &mut Problems) {
     let keeps_failures = [&rule.on_failure, &rule.on_unknown]
         .iter()
@@ -244,6 +250,7 @@ fn warn_about_failed_ttl(rule: &SharedSettings, problems: &mut Problems) {
     }
 }
 
+/// Warns about a scope that all callers share, or that can change between a request and its retry.
 fn warn_about_scope(rule: &SharedSettings, problems: &mut Problems) {
     let Some((scope, at)) = rule.scope.given() else {
         return;
@@ -307,6 +314,8 @@ fn warn_about_scope(rule: &SharedSettings, problems: &mut Problems) {
     }
 }
 
+/// Warns about a fingerprint that takes different requests for the same, or a retry for a different
+/// request.
 fn warn_about_fingerprint(rule: &SharedSettings, problems: &mut Problems) {
     let Some(fingerprint) = rule.fingerprint.get() else {
         return;
@@ -353,6 +362,7 @@ fn warn_about_fingerprint(rule: &SharedSettings, problems: &mut Problems) {
     }
 }
 
+/// Warns if no 2xx is replayed, or if a status below 400 releases the claim.
 fn warn_about_statuses(rule: &SharedSettings, problems: &mut Problems) {
     if let Some((statuses, at)) = rule.replay_statuses.given()
         && !has_class(statuses, 2)
@@ -385,6 +395,7 @@ fn has_class(statuses: &[ListedStatus], class: u8) -> bool {
     })
 }
 
+/// Warns about a `last_event` that no line of an event stream can match.
 fn warn_about_last_event(rule: &SharedSettings, problems: &mut Problems) {
     let Some((line, at)) = rule
         .event_streams

@@ -2,6 +2,7 @@
 
 use sha2::{Digest, Sha256};
 
+/// Hashes the length of `piece`, and then its bytes.
 pub(crate) fn update_framed(hasher: &mut Sha256, piece: &[u8]) {
     hasher.update(frame_length(piece.len()));
     hasher.update(piece);

@@ -2,7 +2,7 @@
 
 use super::hex_text::push_hex;
 
-/// See [`push_part`].
+/// The length in bytes of the fixed-length copy in [`push_part`].
 pub(crate) const SHORT_PART: usize = 32;
 
 /// A one in each byte of a word.
@@ -16,7 +16,9 @@ pub(crate) const fn bytes_equal(word: u64, byte: u8) -> u64 {
     !(((difference & LOW) + LOW) | difference | LOW)
 }
 
-/// The high bit of the first quote, backslash or control character of the word. Bits above it mean nothing.
+/// Finds the first quote, backslash or control character among the eight bytes of a little-endian
+/// word. The lowest set bit of the result is that byte's high bit, and 0 means none. Higher bits
+/// mean nothing.
 #[inline(always)]
 pub(crate) fn first_special(word: u64) -> u64 {
     let below = |word: u64, limit: u64| word.wrapping_sub(ONES * limit) & !word;
@@ -40,7 +42,8 @@ pub(crate) fn push_part(text: &[u8], start: usize, end: usize, out: &mut Vec<u8>
     }
 }
 
-/// Finds the first quote, backslash or control character, or the end of the text.
+/// Returns the offset of the first quote, backslash or control character from `at` on, or the end
+/// of the text. It scans eight bytes at a time.
 #[inline(always)]
 pub(crate) fn plain_end(text: &[u8], mut at: usize) -> usize {
     while let Some(word) = text.get(at..).and_then(<[u8]>::first_chunk) {
@@ -61,7 +64,7 @@ pub(crate) fn plain_end(text: &[u8], mut at: usize) -> usize {
     at
 }
 
-/// Writes a string's content.
+/// Appends a string with JSON's escapes, and without quotes.
 pub(crate) fn push_text(text: &str, out: &mut Vec<u8>) {
     let mut rest = text.as_bytes();
     while let Some((plain, [special, after @ ..])) = rest.split_at_checked(plain_end(rest, 0)) {

@@ -5,7 +5,8 @@ use std::ops::Range;
 
 use super::json_text::{plain_end, push_text};
 
-/// Finds the values of these members, as they are written. `None` if the text is not one object, or has one of them twice.
+/// Finds the byte ranges of these top-level members' values, in the order of `names`. Returns
+/// `None` if the text is not one object, or has one of them twice.
 pub(crate) fn find_members<const N: usize>(
     text: &[u8],
     names: [&str; N],
@@ -41,7 +42,8 @@ pub(crate) fn find_members<const N: usize>(
     }
 }
 
-/// Takes a punctuation mark, a string with its quotes, or a word. `None` at the end, and for a token that the end may have cut.
+/// Splits off the next punctuation mark, string with its quotes, or word. Returns `None` at the end
+/// of the text, and for a token that may be cut off there.
 pub(crate) fn next_token<'a>(text: &mut &'a [u8]) -> Option<&'a [u8]> {
     let is_punctuation = |byte: &u8| matches!(byte, b'{' | b'}' | b'[' | b']' | b',' | b':');
 
@@ -56,6 +58,8 @@ pub(crate) fn next_token<'a>(text: &mut &'a [u8]) -> Option<&'a [u8]> {
     text.split_off(..length)
 }
 
+/// Measures the string that `text` starts with, in bytes and with its quotes. `None` if it is never
+/// closed.
 fn string_length(text: &[u8]) -> Option<usize> {
     let mut at = 1;
     loop {
@@ -68,7 +72,8 @@ fn string_length(text: &[u8]) -> Option<usize> {
     }
 }
 
-/// Passes over the rest of a container. `None` if it never ends.
+/// Skips the rest of an object or array whose opening bracket is already taken. `None` if it never
+/// ends.
 pub(crate) fn skip_container(text: &mut &[u8]) -> Option<()> {
     let mut depth = 1_usize;
     while depth > 0 {
@@ -81,7 +86,8 @@ pub(crate) fn skip_container(text: &mut &[u8]) -> Option<()> {
     Some(())
 }
 
-/// Returns the name as pointers spell it, or `None` if it is no valid string.
+/// Strips the quotes from a member's name, and rewrites its escapes to the form that pointers use.
+/// Returns `None` if it is not a valid string.
 pub(crate) fn canonical_name(token: &[u8]) -> Option<Cow<'_, [u8]>> {
     let written = token.strip_prefix(b"\"")?.strip_suffix(b"\"")?;
     if !written.contains(&b'\\') {

@@ -47,7 +47,8 @@ impl<'a> Authority<'a> {
         }
     }
 
-    /// Whether the request may be meant for any host. A service gives its default one to a request that names none.
+    /// Whether the request could reach any host, because its authority is ambiguous or empty. A
+    /// service uses its default host for a request that names none.
     pub(crate) const fn may_be_any(&self) -> bool {
         self.is_ambiguous || self.host.is_empty()
     }
@@ -69,14 +70,14 @@ impl<'a> Authority<'a> {
 #[doc(hidden)]
 #[must_use]
 pub fn split_port(authority: &[u8]) -> (&[u8], Option<&[u8]>) {
-    let digits = authority
+    let digit_count = authority
         .iter()
         .rev()
         .take_while(|byte| byte.is_ascii_digit())
         .count();
     let split = authority
         .len()
-        .checked_sub(digits)
+        .checked_sub(digit_count)
         .and_then(|end| authority.split_at_checked(end));
     let Some((rest, port)) = split else {
         return (authority, None);

@@ -242,6 +242,7 @@ const fn has(mut traits: &[Trait], wanted: Trait) -> bool {
     false
 }
 
+/// Counts the names in `TABLE` that have this trait.
 const fn count(wanted: Trait) -> usize {
     let mut rows = TABLE;
     let mut count = 0;
@@ -254,6 +255,7 @@ const fn count(wanted: Trait) -> usize {
     count
 }
 
+/// Collects the names in `TABLE` that have this trait. `COUNT` must be their number.
 #[allow(
     clippy::indexing_slicing,
     reason = "it runs in the compiler, which refuses an index out of bounds"

@@ -145,11 +145,11 @@ pub fn serialize_pairs<N: AsRef<[u8]>, V: AsRef<[u8]>>(pairs: &[(N, V)]) -> Vec<
         .sum();
     let mut bytes = Vec::with_capacity(4 + SIZE_ENTRY_BYTES * pairs.len() + data_len);
 
-    bytes.extend_from_slice(&size(pairs.len()));
+    bytes.extend_from_slice(&encode_size(pairs.len()));
 
     for (name, value) in pairs {
-        bytes.extend_from_slice(&size(name.as_ref().len()));
-        bytes.extend_from_slice(&size(value.as_ref().len()));
+        bytes.extend_from_slice(&encode_size(name.as_ref().len()));
+        bytes.extend_from_slice(&encode_size(value.as_ref().len()));
     }
 
     for (name, value) in pairs {
@@ -161,7 +161,8 @@ pub fn serialize_pairs<N: AsRef<[u8]>, V: AsRef<[u8]>>(pairs: &[(N, V)]) -> Vec<
     bytes
 }
 
-/// Trims optional whitespace (RFC 9110 section 5.5); returns the offset and the value.
+/// Trims optional whitespace (RFC 9110 section 5.5). Returns the number of leading bytes that it
+/// removed, and the trimmed value.
 ///
 /// Envoy's HTTP/1 codec already trims it, but other codecs may not.
 #[doc(hidden)]
@@ -225,6 +226,7 @@ struct Pairs<'a> {
 }
 
 impl<'a> Pairs<'a> {
+    /// Splits a serialized map into its size table and its data. No bytes at all are an empty map.
     fn of(bytes: &'a [u8]) -> Option<Self> {
         let Some((count, rest)) = bytes.split_first_chunk() else {
             return bytes.is_empty().then(Self::default);
@@ -238,7 +240,8 @@ impl<'a> Pairs<'a> {
         })
     }
 
-    /// Advances to the next line with this name. The map must have been parsed.
+    /// Advances past the next header with this name, and returns its value. It skips the checks of
+    /// `next`, so `HeaderBlock::parse` must have accepted the bytes.
     fn next_value(&mut self, name: &[u8]) -> Option<&'a [u8]> {
         let Self {
             mut sizes,
@@ -247,6 +250,7 @@ impl<'a> Pairs<'a> {
 
         loop {
             let [name_len, value_len] = sizes.split_off_first()?.map(read_size);
+            // The name and the value each end with a NUL.
             let line = data.split_off(..name_len + value_len + 2)?;
             if name_len == name.len() && line.get(..name_len)?.eq_ignore_ascii_case(name) {
                 *self = Self { sizes, data };
@@ -283,8 +287,9 @@ const fn read_size(size: [u8; 4]) -> usize {
     u32::from_le_bytes(size) as usize
 }
 
-/// No map reaches the 4 GiB at which this would saturate: the host refuses one over 1 MiB.
-fn size(len: usize) -> [u8; 4] {
+/// Encodes a length as a little-endian `u32`. No map reaches the 4 GiB at which this would
+/// saturate: the host refuses one over 1 MiB.
+fn encode_size(len: usize) -> [u8; 4] {
     u32::try_from(len).unwrap_or(u32::MAX).to_le_bytes()
 }
 

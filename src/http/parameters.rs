@@ -13,6 +13,7 @@ pub(crate) fn split_parameters(line: &[u8]) -> (Vec<u8>, Vec<Parameter>) {
     let mut is_quoted = false;
     let mut is_escaped = false;
 
+    // The added semicolon ends the last parameter.
     for byte in line.iter().chain(b";") {
         match byte {
             b'=' if in_name => in_name = false,

@@ -4,14 +4,15 @@ use std::borrow::Cow;
 
 use crate::encoding::hex_text::{decode_byte, push_hex};
 
-/// Returns the interpretations a service might give a path.
+/// Returns each way in which a service might interpret a path: one for each combination of the
+/// flags below, and then the path as sent. A plain path has only the last.
 pub(crate) fn readings(path_and_query: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
-    let (path, first) = match plain_path(path_and_query) {
+    let (path, first_flags) = match plain_path(path_and_query) {
         Some(path) => (path, AS_SENT),
         None => (path_of(path_and_query), 0),
     };
 
-    (first..AS_SENT + 1).map(move |flags| {
+    (first_flags..AS_SENT + 1).map(move |flags| {
         if flags == AS_SENT {
             Cow::Borrowed(path)
         } else {
@@ -33,7 +34,8 @@ pub(crate) fn path_of(path_and_query: &[u8]) -> &[u8] {
         .unwrap_or_default()
 }
 
-/// Returns the path without the query, if it has only one reading.
+/// Returns the path without the query, if it has nothing that services interpret differently, such
+/// as an escape, a parameter or a dot segment.
 pub(crate) fn plain_path(path_and_query: &[u8]) -> Option<&[u8]> {
     let mut previous = 0;
     for (at, byte) in path_and_query.iter().enumerate() {
@@ -56,7 +58,8 @@ const COUNT_EMPTY_SEGMENTS: u8 = 4;
 const AS_SENT: u8 = 6;
 const IN_PLACE: u8 = KEEP_ESCAPED_SLASHES | KEEP_DOT_SEGMENTS;
 
-/// Normalizes escapes, and removes parameters (`;a=b`) and empty segments.
+/// Normalizes a path as a service might: decodes escapes, removes parameters (`;a=b`) and empty
+/// segments, and resolves dot segments. `flags` varies these steps.
 fn read_path(path: &[u8], flags: u8) -> Vec<u8> {
     let keeps_slashes = flags & KEEP_ESCAPED_SLASHES != 0;
     let keeps_dots = flags & KEEP_DOT_SEGMENTS != 0;
@@ -98,7 +101,7 @@ pub(crate) fn unescape(path: &[u8], keeps_slashes: bool) -> Vec<u8> {
             push_hex(&[*byte], &mut text);
         }
 
-        // The escape may be escaped itself.
+        // A decoded byte may complete another escape, as in `%25%34%31`.
         while let Some([b'%', high, low]) = text.last_chunk() {
             let Some(byte) = decode_byte([*high, *low]) else {
                 break;

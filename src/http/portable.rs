@@ -1,4 +1,4 @@
-//! Tells the requests that every HTTP hop of Envoy accepts, over HTTP/1.1 and over HTTP/2.
+//! Decides whether every HTTP hop of Envoy accepts a request, over HTTP/1.1 and over HTTP/2.
 //!
 //! Envoy's codecs disagree about malformed requests, and its filters may write what no codec would accept. A request that the
 //! execution listener refuses has an unknown outcome. Over HTTP/2, it can also close the connection that other requests share.

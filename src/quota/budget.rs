@@ -7,7 +7,8 @@ use std::rc::Rc;
 
 use crate::quota::share::{Caller, is_heavy};
 
-/// A number of bytes or places, of which callers reserve parts.
+/// A number of bytes, or of slots such as those for waiting requests, of which callers reserve
+/// parts.
 pub struct Budget {
     limit: u64,
     taken: Cell<u64>,
@@ -68,7 +69,8 @@ impl Budget {
         Ok(reservation)
     }
 
-    /// Like [`Self::reserve`], but the caller may hold twice as much as usual for each free byte. Alone it gets six sevenths.
+    /// Like [`Self::reserve`], but with a larger share: the caller may hold twice the usual
+    /// multiple of what is free. Alone it gets six sevenths of the budget.
     ///
     /// # Errors
     /// Fails if the limit or this larger share is exceeded.
@@ -111,10 +113,12 @@ impl Reservation {
         self.grow_within(bytes, 1)
     }
 
-    fn grow_within(&mut self, bytes: u64, shares: u64) -> Result<(), QuotaError> {
+    /// Reserves `bytes` more, if they are free and the caller is within its share.
+    /// `share_multiplier` scales that share, and is 1 for the usual one.
+    fn grow_within(&mut self, bytes: u64, share_multiplier: u64) -> Result<(), QuotaError> {
         let Budget { limit, held, .. } = &*self.budget;
-        let free = self.budget.free();
-        if bytes > free {
+        let free_bytes = self.budget.free();
+        if bytes > free_bytes {
             return Err(QuotaError::Full);
         }
         if bytes == 0 {
@@ -122,13 +126,17 @@ impl Reservation {
         }
 
         let callers = held.take();
-        let of_caller = callers
+        let caller_bytes = callers
             .get(&self.caller.number())
             .copied()
             .unwrap_or_default();
         held.set(callers);
-        if self.caller.excess(of_caller, free.saturating_mul(shares)) > 0 {
-            return Err(if is_heavy(of_caller, *limit) {
+        if self
+            .caller
+            .excess(caller_bytes, free_bytes.saturating_mul(share_multiplier))
+            > 0
+        {
+            return Err(if is_heavy(caller_bytes, *limit) {
                 QuotaError::OverShare
             } else {
                 QuotaError::Full
@@ -139,7 +147,8 @@ impl Reservation {
         Ok(())
     }
 
-    /// Counts exactly `bytes`, which are in memory already. So they may exceed the limit, as by the seal of a response.
+    /// Resizes the reservation to exactly `bytes`, without checking the limit or the share. It is
+    /// for data that is in memory already, such as a response that encryption has made longer.
     #[must_use]
     pub fn holding(mut self, bytes: u64) -> Self {
         self.shrink_to(bytes);
@@ -147,6 +156,7 @@ impl Reservation {
         self
     }
 
+    /// Adds `bytes` to the reservation, the caller's count and the budget, without any check.
     fn add(&mut self, bytes: u64) {
         if bytes == 0 {
             return;
@@ -154,8 +164,8 @@ impl Reservation {
 
         let Budget { taken, held, .. } = &*self.budget;
         let mut callers = held.take();
-        let of_caller = callers.entry(self.caller.number()).or_default();
-        *of_caller = of_caller.saturating_add(bytes);
+        let caller_bytes = callers.entry(self.caller.number()).or_default();
+        *caller_bytes = caller_bytes.saturating_add(bytes);
         held.set(callers);
 
         taken.set(taken.get().saturating_add(bytes));
@@ -174,9 +184,9 @@ impl Reservation {
         taken.set(taken.get().saturating_sub(released));
 
         let mut callers = held.take();
-        if let Some(of_caller) = callers.get_mut(&self.caller.number()) {
-            *of_caller = of_caller.saturating_sub(released);
-            if *of_caller == 0 {
+        if let Some(caller_bytes) = callers.get_mut(&self.caller.number()) {
+            *caller_bytes = caller_bytes.saturating_sub(released);
+            if *caller_bytes == 0 {
                 callers.remove(&self.caller.number());
             }
         }

@@ -14,7 +14,8 @@ use crate::request::scope::Reach;
 const TIMES_FREE: u64 = 3;
 const TIMES_FREE_IF_SHARED: u64 = 15;
 
-/// Whether a refusal is due to the caller's own usage. Otherwise there are too many callers, and the operator has to know.
+/// Whether a caller holds more than a quarter of the whole, so that a refusal is due to its own
+/// usage. Otherwise there are too many callers, and the operator has to know.
 #[must_use]
 pub const fn is_heavy(held: u64, whole: u64) -> bool {
     held > whole / 4
@@ -30,6 +31,7 @@ impl Caller {
             Reach::Caller | Reach::Everyone => return 0,
         };
 
+        // Each released unit lowers `held` by one, and raises the allowance by `times`.
         held.saturating_sub(free.saturating_mul(times))
             .div_ceil(times + 1)
     }

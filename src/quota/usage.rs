@@ -49,6 +49,7 @@ pub struct Usage {
     batch_amount: u64,
     loss_evidence: LossEvidence,
     next_search: Timestamp,
+    /// The number of searches so far, which picks the witness whose turn it is.
     searches: usize,
 }
 
@@ -77,6 +78,7 @@ enum Change {
     Lose(Owner),
 }
 
+/// The charges that expire in one period.
 struct Part {
     end: u64,
     total: u64,
@@ -99,13 +101,14 @@ enum LossEvidence {
 }
 
 impl Charge {
-    /// Charges `amount` for `ttl` from now on.
+    /// Creates a charge of `amount` that lasts for `ttl`, rounded up to the end of a period.
     #[must_use]
     pub fn new(caller: Caller, amount: u64, ttl: Duration, now: Timestamp) -> Self {
         let expires = now.after(ttl).as_millis();
-        let length = ((expires - now.as_millis()) / PERIODS_PER_TTL).next_power_of_two();
+        // A period is a power of two long, so setting the low bits gives its last millisecond.
+        let period_millis = ((expires - now.as_millis()) / PERIODS_PER_TTL).next_power_of_two();
         Self {
-            end: expires | (length - 1),
+            end: expires | (period_millis - 1),
             caller,
             amount,
             witness: None,
@@ -170,7 +173,8 @@ impl Usage {
     /// # Errors
     /// Fails if it exceeds the limit or the caller's share.
     pub fn admit(&mut self, charge: Charge, now: Timestamp) -> Result<(), QuotaError> {
-        // Only a fresh view may refuse: other workers make room, too.
+        // A small charge that fits this worker's view is only batched. A refusal needs a fresh
+        // view, because other workers may have made room.
         if !self.parts.is_empty() && self.fits_batch(&charge) && self.check(&charge, now).is_ok() {
             self.batch_amount += charge.amount;
             self.push(Change::Add(charge));
@@ -194,7 +198,7 @@ impl Usage {
         }
     }
 
-    /// Counts `new` in place of `old`, whatever the limit.
+    /// Counts `new` in place of `old`, without checking the limit.
     pub fn replace(&mut self, old: Option<Charge>, new: Charge) {
         if let Some(old) = old {
             self.push(Change::Remove(old));
@@ -209,7 +213,9 @@ impl Usage {
         }
     }
 
-    /// Returns the witnesses to look for in Redis. A search begins at half the limit, so that a loss is known before it refuses anything.
+    /// Returns the witnesses to look up in Redis now: all of them after a known loss, and otherwise
+    /// up to two per `SEARCH_PAUSE`. Searches begin after a refusal, or at half the limit, so that
+    /// a loss is known before it causes one.
     pub fn due_witnesses(&mut self, now: Timestamp) -> Vec<Witness> {
         if self.loss_evidence != LossEvidence::Lost && now < self.next_search {
             return Vec::new();
@@ -229,7 +235,8 @@ impl Usage {
             return all;
         }
 
-        // A restart loses the oldest one. A single shard may have only others, so they take turns.
+        // A restart of Redis loses the oldest witness, so that one is always checked. The loss of a
+        // single shard may affect only others, so they take turns.
         self.searches = self.searches.wrapping_add(1);
         let oldest = all.first();
         let in_turn = match self.searches.checked_rem(all.len()) {
@@ -251,6 +258,7 @@ impl Usage {
         self.batch_amount.saturating_add(charge.amount) <= self.limit / BATCHES_PER_LIMIT
     }
 
+    /// Applies a change to this worker's view, and queues it for the shared summary.
     fn push(&mut self, change: Change) {
         self.apply(change);
         self.batch.push(change);
@@ -267,14 +275,15 @@ impl Usage {
             .fold(0, |total, part| total.saturating_add(part.total))
     }
 
-    /// Whether a charge has room in this worker's view.
+    /// Checks that a charge fits the limit and the caller's share, in this worker's view.
     fn check(&self, charge: &Charge, now: Timestamp) -> Result<(), QuotaError> {
         let Charge { caller, amount, .. } = *charge;
         let total = self.total(now);
         let free = self.limit.saturating_sub(total);
         let left = free.checked_sub(amount).ok_or(QuotaError::Full)?;
 
-        // The share decides about the last unit of the charge.
+        // The charge fits if its last unit does: the caller then holds all its other units, and
+        // `left + 1` are free.
         let is_within_share =
             |held: u64| caller.excess(held.saturating_add(amount.saturating_sub(1)), left + 1) == 0;
         // No caller exceeds the total, so most requests can skip the scan.
@@ -303,7 +312,7 @@ impl Usage {
     }
 
     /// Adds a charge to this worker's view if it has room.
-    fn count(&mut self, charge: Option<Charge>, now: Timestamp) -> Result<(), QuotaError> {
+    fn check_and_add(&mut self, charge: Option<Charge>, now: Timestamp) -> Result<(), QuotaError> {
         let Some(charge) = charge else { return Ok(()) };
 
         self.check(&charge, now)?;
@@ -311,8 +320,9 @@ impl Usage {
         Ok(())
     }
 
-    /// Adds the batch and one more charge to the summary in one step, and returns whether that charge has room. If the host fails, the
-    /// worker continues with its own count.
+    /// Reloads the shared summary, adds the batch and `charge`, and writes it back by
+    /// compare-and-swap. Fails if `charge` has no room. If the host fails, the worker continues
+    /// with its own count.
     fn synchronize(&mut self, charge: Option<Charge>, now: Timestamp) -> Result<(), QuotaError> {
         let batch = std::mem::take(&mut self.batch);
         self.batch_amount = 0;
@@ -327,7 +337,7 @@ impl Usage {
             }
             self.parts.retain(|part| part.end > now.as_millis());
 
-            let counted = self.count(charge, now);
+            let counted = self.check_and_add(charge, now);
             let is_changed = counted.is_ok() || !batch.is_empty();
             if !is_changed {
                 return counted;
@@ -341,7 +351,7 @@ impl Usage {
             }
         }
 
-        self.count(charge, now)
+        self.check_and_add(charge, now)
     }
 
     /// Decodes the shared summary, or the earlier one if this one was never written.
@@ -355,6 +365,7 @@ impl Usage {
         }
     }
 
+    /// Applies a change to this worker's view only.
     fn apply(&mut self, change: Change) {
         match change {
             Change::Add(charge) => {
@@ -393,7 +404,8 @@ impl Part {
         self.end == charge.end && self.witness.is_some() == charge.witness.is_some()
     }
 
-    /// Only a part with a witness is limited to `max_total`.
+    /// Whether the charge fits into this part. Only a part with a witness is limited to
+    /// `max_total`.
     fn has_room(&self, charge: &Charge, max_total: u64) -> bool {
         charge.witness.is_none() || self.total.saturating_add(charge.amount) <= max_total
     }
@@ -402,6 +414,7 @@ impl Part {
         self.witness.is_some_and(|witness| witness.owner == owner)
     }
 
+    /// Counts a charge, and makes its witness the part's own.
     fn add(&mut self, charge: &Charge) {
         let hash = charge.caller.number();
         let amount = charge.amount;
@@ -434,6 +447,7 @@ impl Part {
         });
     }
 
+    /// Decodes one part in the module's format. A key of zeros means that it has no witness.
     fn read(rest: &mut Reader<'_>, has_witness: bool) -> Option<Self> {
         let end = read_number(rest)?;
         let total = read_number(rest)?;

@@ -10,7 +10,8 @@ use crate::find::Manifest;
 use crate::mesh::namespace;
 use crate::placed::Placed;
 
-/// What a file that loads the module takes for itself.
+/// The proxy and the resource names that a file claims when it loads the module. Files whose
+/// footprints conflict are alternatives.
 #[derive(Debug, Default)]
 pub struct Footprint {
     proxy: Option<Proxy>,
@@ -27,7 +28,8 @@ enum Proxy {
 }
 
 impl Footprint {
-    /// `None` if the file doesn't load the module.
+    /// Collects the proxy and the resource names of the file with this index. Returns `None` if the
+    /// file doesn't load the module.
     pub fn from_manifest(file: usize, manifest: &Manifest) -> Option<Self> {
         manifest.instances().next()?;
 
@@ -47,7 +49,8 @@ impl Footprint {
             };
             footprint.proxy = footprint.proxy.or(proxy);
 
-            // A WasmPlugin and a TrafficExtension of one name are two ways to do one thing.
+            // A WasmPlugin and a TrafficExtension of one name are two ways to do one thing, so the
+            // kind is left out to make them conflict.
             let kind = if proxy.is_some() { "" } else { resource.kind() };
             footprint.add_name(kind, resource);
         }
@@ -63,7 +66,7 @@ impl Footprint {
     }
 
     /// Adds the other footprint, unless the two conflict. Returns whether it was added.
-    fn join(&mut self, other: &Self) -> bool {
+    fn try_merge(&mut self, other: &Self) -> bool {
         if let (Some(ours), Some(theirs)) = (self.proxy, other.proxy)
             && ours != theirs
         {
@@ -85,7 +88,8 @@ impl Footprint {
     }
 }
 
-/// Groups of file indices. Each file is in at least one, and each group has all files that fit into it.
+/// Sorts files into groups that can be applied together, and returns their indices. Each file is in
+/// at least one group, and each group has all files that fit into it.
 pub fn groups(files: &[(usize, Option<Footprint>)]) -> Vec<Vec<usize>> {
     let mut with_module = Vec::new();
     let mut without_module = Vec::new();
@@ -104,14 +108,14 @@ pub fn groups(files: &[(usize, Option<Footprint>)]) -> Vec<Vec<usize>> {
         }
 
         // Files that have no group yet get the first chance to join.
-        let (old, new): (Vec<_>, Vec<_>) = with_module
+        let (already_grouped, ungrouped): (Vec<_>, Vec<_>) = with_module
             .iter()
             .copied()
             .partition(|(file, _)| grouped.contains(file));
         let mut combined = Footprint::default();
         let mut group = Vec::new();
-        for (file, footprint) in new.into_iter().chain(old) {
-            if combined.join(footprint) {
+        for (file, footprint) in ungrouped.into_iter().chain(already_grouped) {
+            if combined.try_merge(footprint) {
                 group.push(file);
             }
         }

@@ -9,7 +9,8 @@ use crate::placed::Placed;
 
 #[derive(Debug, Default)]
 pub struct Documents {
-    /// The beginning of each path, which names the file if it has neighbours.
+    /// The start of each path in messages. It is the file's name if the file is checked together
+    /// with others, and empty otherwise.
     pub prefix: String,
     /// The documents of the file itself.
     pub top_level: Vec<Node>,
@@ -27,8 +28,9 @@ pub struct XdsFile {
 }
 
 impl Documents {
-    /// Reads the files that `top_level` refers to, and those that they refer to.
-    pub fn following(
+    /// Reads the xDS files that `top_level` refers to, and those that they refer to in turn. `read`
+    /// gets a file's name, and returns `None` if it can't be read.
+    pub fn with_xds_files(
         top_level: Vec<Node>,
         read: impl Fn(&str) -> Result<Option<(PathBuf, Vec<Node>)>, InputError>,
     ) -> Result<Self, InputError> {
@@ -85,7 +87,9 @@ pub fn is_resource(document: &Node) -> bool {
             .any(|name| document.get(name).is_some())
 }
 
-/// Collects the paths of the files from which Envoy reads a part of its configuration. `line` is that of the first file that leads here.
+/// Collects the paths of the files from which Envoy reads a part of its configuration. Inside an
+/// xDS file, `line` is the line of the top-level file that leads to it, and replaces each path's
+/// own.
 fn collect_xds_paths(node: &Node, line: Option<usize>, found: &mut VecDeque<Node>) {
     if let Some(path) = node.at(&["path_config_source", "path"]) {
         found.push_back(Node {

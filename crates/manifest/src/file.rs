@@ -60,6 +60,8 @@ impl File {
         })
     }
 
+    /// Parses the file as a bare plugin configuration, or as documents of Envoy or Kubernetes with
+    /// the xDS files that they refer to.
     pub(crate) fn content(&self) -> Result<Content, InputError> {
         let bytes = self.text_bytes()?;
         let text = String::from_utf8_lossy(bytes);
@@ -75,7 +77,7 @@ impl File {
         let is_json_object = is_json && syntax::begins_as_json(&text, true);
         let as_written = match as_deployed {
             Ok(documents) if !is_plugin(&documents, is_json_object) => {
-                return self.follow(documents).map(Content::Documents);
+                return self.follow_references(documents).map(Content::Documents);
             }
             // A plugin configuration has other rules for types, so it is parsed again.
             Ok(_) => Node::parse_as_written(&text),
@@ -92,7 +94,7 @@ impl File {
                 };
                 Ok(Content::Plugin(plugin.into_bare()))
             }
-            // The loader reports the syntax error.
+            // Broken JSON is passed on, so that the filter's loader reports the syntax error.
             Err(Error::Syntax(..) | Error::Unexplained(..))
                 if syntax::begins_as_json(&text, is_json) =>
             {
@@ -102,7 +104,8 @@ impl File {
         }
     }
 
-    /// The plugin configuration in this file, unchecked. `filter` selects one if there are several.
+    /// Finds the plugin configuration in this file, without validating it. `filter` selects one by
+    /// name if there are several.
     pub fn plugin(&self, filter: Option<&str>) -> Result<Plugin, InputError> {
         let Manifest {
             mut filters,
@@ -112,7 +115,7 @@ impl File {
         let is_selected = |instance: &Filter| filter.is_none_or(|name| name == instance.name);
 
         filters.retain(is_selected);
-        // What a module is loaded with counts before a ConfigMap that only holds a configuration.
+        // A configuration that a module is loaded with wins over one that only sits in a ConfigMap.
         if filters.iter().any(|found| found.host != Host::None) {
             filters.retain(|found| found.host != Host::None);
         }
@@ -154,7 +157,8 @@ impl File {
         InputError(messages.join("\n"))
     }
 
-    /// JSON with a comment or without quotes is still YAML, so the extension tells an error from a choice.
+    /// Guesses whether the author meant to write JSON. Broken JSON, with a comment or without
+    /// quotes, can still be valid YAML, so the extension decides where there is one.
     fn is_meant_as_json(&self, text: &str) -> bool {
         match Path::new(&self.name).extension().and_then(OsStr::to_str) {
             Some("yaml" | "yml") => parse::is_json(text),
@@ -163,8 +167,8 @@ impl File {
         }
     }
 
-    /// Adds the xDS files that the documents refer to.
-    fn follow(&self, mut top_level: Vec<Node>) -> Result<Documents, InputError> {
+    /// Reads the xDS files that the documents refer to. A `/config_dump` is pruned instead.
+    fn follow_references(&self, mut top_level: Vec<Node>) -> Result<Documents, InputError> {
         // A dump has what Envoy read from other files.
         if top_level.iter().any(dump::is_dump) {
             top_level.iter_mut().for_each(dump::keep_what_is_in_use);
@@ -174,15 +178,16 @@ impl File {
             });
         }
 
-        Documents::following(top_level, |name| {
+        Documents::with_xds_files(top_level, |name| {
             let Some(path) = self.beside(name) else {
                 return Ok(None);
             };
-            Ok(parse::referred(&path)?.map(|documents| (path, documents)))
+            Ok(parse::read_referred(&path)?.map(|documents| (path, documents)))
         })
     }
 
-    /// Envoy resolves paths from its working directory, which may be any folder above the file.
+    /// Finds a file that this one refers to. Envoy resolves paths from its working directory, which
+    /// may be any folder above the file.
     pub fn beside(&self, path: &str) -> Option<PathBuf> {
         let in_ancestors = Path::new(&self.name)
             .ancestors()

@@ -42,12 +42,12 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// A plugin configuration that no module is loaded with in this file.
+    /// Wraps a plugin configuration that no module in this file is loaded with.
     pub(super) fn alone(name: &str, path: String, plugin: Plugin) -> Self {
         Self::new(name, Host::None, path, Node::NULL, plugin)
     }
 
-    /// A filter whose place in a chain is not known.
+    /// Creates a filter whose position in a chain is not known yet.
     pub fn new(name: &str, host: Host, path: String, settings: Node, plugin: Plugin) -> Self {
         let is_native = path.contains(&format!("spec.{NATIVE}["));
         Self {
@@ -63,7 +63,8 @@ impl Filter {
         }
     }
 
-    /// Whether the instance is a body reader. The native module has no such role, so its loader gets to refuse it.
+    /// Whether the instance is a body reader. The native module has no such role, so it counts as a
+    /// filter, and its loader refuses the setting.
     pub(super) fn is_reader(&self) -> bool {
         !self.is_native && is_body_reader(&self.plugin.json)
     }
@@ -74,8 +75,8 @@ impl Filter {
     }
 }
 
-/// Whether any identifier of the module contains this filter's name.
-pub fn names_us(settings: &Node) -> bool {
+/// Whether a module's name, ID, file or URL contains `idempotency`.
+pub fn is_named_idempotency(settings: &Node) -> bool {
     const IDENTIFIERS: [&[&str]; 10] = [
         &["name"],
         &["root_id"],

@@ -53,12 +53,14 @@ pub struct Chain {
 }
 
 impl Chain {
-    /// A bare list of filters has no settings of a connection manager.
+    /// Whether the chain has the settings of a connection manager, and is not a bare list of
+    /// filters.
     pub fn is_manager(&self) -> bool {
         self.manager.get("stat_prefix").is_some() || self.manager.get("@type").is_some()
     }
 }
 
+/// Where a chain loads a filter by ECDS. The fields are those of `Filter`.
 #[derive(Debug)]
 struct Discovery {
     chain: Option<(usize, usize)>,
@@ -144,6 +146,7 @@ impl Manifest {
             .cloned()
     }
 
+    /// Searches the documents of one file, and those of the xDS files that it refers to.
     fn add_file(&mut self, documents: &Documents) {
         let Documents {
             prefix,
@@ -172,6 +175,8 @@ impl Manifest {
         }
     }
 
+    /// Records a document by its Kubernetes kind, and searches it for filters and parts of Envoy's
+    /// configuration.
     fn add_document(&mut self, document: &Node, path: &str) {
         let placed = || Placed {
             path: path.to_owned(),
@@ -216,7 +221,8 @@ impl Manifest {
         self.walk(document, path, &Ancestors::default());
     }
 
-    /// What `kubectl get` prints for several resources. The API server may name their kind only in that of the list.
+    /// Adds each item of a Kubernetes list, which `kubectl get` prints for several resources. The
+    /// API server may leave out the items' kind, so `kind` has it from the list's own.
     fn add_list(&mut self, items: &Node, kind: &str, path: &str) {
         for (index, item) in items.items().iter().enumerate() {
             let path = format!("{path}items[{index}]: ");
@@ -238,7 +244,7 @@ impl Manifest {
         }
     }
 
-    /// Notes the settings of a bootstrap that apply to the whole process.
+    /// Records a bootstrap's `header_prefix`, unless it is the default.
     fn add_bootstrap(&mut self, bootstrap: &Node, path: &str) {
         if let Some(prefix) = bootstrap.get("header_prefix")
             && let Some(text) = prefix.text()
@@ -273,7 +279,8 @@ impl Manifest {
         }
     }
 
-    /// Places ECDS filters in the chains that refer to them, and applies patches.
+    /// Completes the filters once all documents are read: places ECDS filters in the chains that
+    /// refer to them, applies patches, and moves link filters and body readers to their own lists.
     fn resolve_filters(&mut self) {
         for filter in &mut self.filters {
             if filter.chain.is_none()
@@ -288,7 +295,7 @@ impl Manifest {
 
         self.link_filters = self
             .filters
-            .extract_if(.., |filter| filter.plugin.is_of_link())
+            .extract_if(.., |filter| filter.plugin.has_link_role())
             .collect();
         self.readers = self
             .filters

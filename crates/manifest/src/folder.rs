@@ -27,12 +27,12 @@ pub struct Listed {
 pub struct Listing {
     pub files: Vec<Listed>,
     pub skipped: Vec<Skipped>,
-    /// Real paths, so that links lead to nothing twice.
+    /// Canonical paths, so that a symbolic link can't list a file or a folder twice.
     seen: HashSet<PathBuf>,
 }
 
 impl Listing {
-    /// The paths in their order, with the content of each folder by name.
+    /// Lists the paths in their order, and replaces each folder with its files, sorted by name.
     pub fn from_paths(paths: &[PathBuf]) -> Result<Self, InputError> {
         let is_folder = |path: &Path| path != Path::new("-") && path.is_dir();
         let named = paths.iter().filter(|path| !is_folder(path));
@@ -65,12 +65,13 @@ impl Listing {
         });
     }
 
-    /// Returns whether the path was new.
+    /// Remembers the canonical path, and returns whether it was new.
     fn mark_seen(&mut self, path: &Path) -> bool {
         self.seen
             .insert(path.canonicalize().unwrap_or_else(|_| path.to_owned()))
     }
 
+    /// Lists the YAML and JSON files below a folder, and records why others are skipped.
     fn add_folder(&mut self, folder: &Path) -> io::Result<()> {
         let entries = folder.read_dir()?.map(|entry| Ok(entry?.path()));
         let mut entries = entries.collect::<io::Result<Vec<_>>>()?;

@@ -19,12 +19,14 @@ pub fn read(path: &Path) -> Result<Vec<u8>, InputError> {
 /// Like [`read`], with this name in an error.
 pub fn read_as(name: &str, path: &Path) -> Result<Vec<u8>, InputError> {
     // One byte more than the limit shows that the file exceeds it.
-    let enough = MAX_BYTES as u64 + 1;
+    let max_read_bytes = MAX_BYTES as u64 + 1;
     let mut bytes = Vec::new();
     let result = if path.as_os_str() == "-" {
-        std::io::stdin().take(enough).read_to_end(&mut bytes)
+        std::io::stdin()
+            .take(max_read_bytes)
+            .read_to_end(&mut bytes)
     } else {
-        std::fs::File::open(path).and_then(|file| file.take(enough).read_to_end(&mut bytes))
+        std::fs::File::open(path).and_then(|file| file.take(max_read_bytes).read_to_end(&mut bytes))
     };
 
     let length = result.map_err(|error| InputError(format!("{name}: {error}")))?;
@@ -67,7 +69,7 @@ impl std::fmt::Display for Limit {
     }
 }
 
-/// The room that a part of a file takes once its aliases are expanded.
+/// The size of a part of a file once its aliases are expanded.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Extent {
     pub values: usize,
@@ -75,7 +77,7 @@ pub struct Extent {
 }
 
 impl Extent {
-    /// Adds `more`, unless the sum exceeds a limit.
+    /// Adds `more`, and fails if the sum exceeds a limit.
     pub fn grow(&mut self, more: Self) -> Result<(), Limit> {
         self.values += more.values;
         self.bytes += more.bytes;

@@ -1,6 +1,6 @@
 //! The resources with which Istio and Envoy Gateway load a module, and their patches.
 
-use crate::filter::{Filter, Host, NATIVE, names_us};
+use crate::filter::{Filter, Host, NATIVE, is_named_idempotency};
 use crate::node::Node;
 use crate::placed::Placed;
 use crate::plugin::{Plugin, is_ours};
@@ -19,8 +19,8 @@ pub fn filters(document: &Node, path: &str) -> Vec<Filter> {
     let mut found = Vec::new();
     for module in modules(document, spec, path) {
         let start = module.config.map_or(module.settings.span(), Node::span);
-        let plugin = Plugin::tree(module.config, start);
-        if is_ours(&plugin.json) || names_us(&module.settings) {
+        let plugin = Plugin::from_tree(module.config, start);
+        if is_ours(&plugin.json) || is_named_idempotency(&module.settings) {
             found.push(Filter::new(
                 name,
                 module.host,
@@ -42,6 +42,7 @@ struct Module<'n> {
     path: String,
 }
 
+/// Lists the modules that a `WasmPlugin`, a `TrafficExtension` or an `EnvoyExtensionPolicy` loads.
 fn modules<'n>(document: &Node, spec: &'n Node, path: &str) -> Vec<Module<'n>> {
     match document.text_field("kind") {
         Some("WasmPlugin") => vec![Module {
@@ -104,7 +105,7 @@ fn policy_name(policy: &Placed) -> String {
     )
 }
 
-/// The namespace of a resource, where `kubectl` is given none.
+/// Returns the namespace of a resource, or `default` if it names none.
 pub fn namespace(resource: &Placed) -> &str {
     let (_, namespace) = resource.identity();
     if namespace.is_empty() {

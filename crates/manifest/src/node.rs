@@ -51,7 +51,7 @@ impl Node {
         }
     }
 
-    /// Says which file this node and all below it are in.
+    /// Sets the file of this node and of all below it.
     pub(crate) fn set_file(&mut self, file: Option<usize>) {
         self.file = file;
         for child in self.children_mut() {
@@ -60,12 +60,13 @@ impl Node {
     }
 
     /// Makes the line numbers of a document that was parsed from this string refer to the outer file.
-    pub fn place(&self, document: &mut Self) {
+    pub fn rebase_lines(&self, document: &mut Self) {
         document.set_file(self.file);
-        document.shift(self.lines_before_text(), self.last_line);
+        document.shift_lines(self.lines_before_text(), self.last_line);
     }
 
-    /// The number of lines before this string in the file. The parser reports its first non-blank line.
+    /// Counts the lines before this string in the file. The parser reports the string's first
+    /// non-blank line, so its leading blank lines are subtracted.
     pub fn lines_before_text(&self) -> usize {
         let blank = self.text().map_or(0, |text| {
             text.bytes().take_while(|byte| *byte == b'\n').count()
@@ -73,13 +74,14 @@ impl Node {
         self.value_line.saturating_sub(blank + 1)
     }
 
-    /// A string with escaped line feeds has more lines than it takes in the file, where it ends at `last`.
-    fn shift(&mut self, lines: usize, last: usize) {
+    /// Adds `lines` to all line numbers in this tree, up to the line `last`. The cap is needed
+    /// because a string with escaped line feeds has more lines than it takes in the file.
+    fn shift_lines(&mut self, lines: usize, last: usize) {
         for line in [&mut self.line, &mut self.value_line, &mut self.last_line] {
             *line = (*line + lines).min(last);
         }
         for child in self.children_mut() {
-            child.shift(lines, last);
+            child.shift_lines(lines, last);
         }
     }
 
@@ -126,7 +128,8 @@ impl Node {
         node.span()
     }
 
-    /// The node at a path such as `rules[0].match.path`, or its closest ancestor that exists.
+    /// Returns the node at a path such as `rules[0].match.path`. If there is none, the error is its
+    /// closest ancestor that exists.
     pub fn find(&self, path: &str) -> Result<&Self, &Self> {
         self.find_by(path, Self::get)
     }
@@ -210,6 +213,7 @@ impl Node {
         self.value == Value::Bool(true)
     }
 
+    /// Whether the member of this name is `true`.
     pub fn flag(&self, name: &str) -> bool {
         self.get(name).is_some_and(Self::is_true)
     }
@@ -222,6 +226,8 @@ impl Node {
         }
     }
 
+    /// Reads a non-negative integer in any form that protobuf's JSON allows: a number, a string or
+    /// a wrapper message.
     pub fn integer(&self) -> Option<u64> {
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
         let whole = |number: f64| (number.fract() == 0.0 && number >= 0.0).then_some(number as u64);
@@ -281,7 +287,7 @@ impl Node {
     }
 }
 
-/// Whether `spelled` is a proto name, or the JSON spelling of it.
+/// Whether `spelled` is the proto name `name`, or its JSON spelling in camel case.
 pub(super) fn spells_field(spelled: &str, name: &str) -> bool {
     // Most calls end here, and there are several for each member of a file.
     if spelled.len() > name.len() || spelled.as_bytes().first() != name.as_bytes().first() {

@@ -14,7 +14,7 @@ impl Node {
     /// Parses all documents of a YAML stream, or one JSON document, as Envoy or kubectl does.
     pub fn parse_all(text: &str) -> Result<Vec<Self>, Error> {
         let mut used = Extent::default();
-        let documents = as_deployed(text, 0, &mut used)?;
+        let documents = parse_as_deployed(text, 0, &mut used)?;
         for document in &documents {
             check_embedded(document, 0, &mut used)?;
         }
@@ -23,7 +23,7 @@ impl Node {
 
     /// Parses a plugin configuration, with the types of YAML 1.2.
     pub fn parse_as_written(text: &str) -> Result<Vec<Self>, Error> {
-        let (documents, is_json) = load(text, 0, &mut Extent::default())?;
+        let (documents, is_json) = parse_untyped(text, 0, &mut Extent::default())?;
         let reading = Reading {
             reader: Reader::Command,
             is_json,
@@ -40,16 +40,17 @@ impl Node {
             return Ok(Vec::new());
         };
 
-        let mut documents = as_deployed(text, 0, &mut Extent::default())?;
+        let mut documents = parse_as_deployed(text, 0, &mut Extent::default())?;
         for document in &mut documents {
-            self.place(document);
+            self.rebase_lines(document);
         }
         Ok(documents)
     }
 }
 
-/// The documents of a file that another one refers to; `None` if it can't be opened or parsed.
-pub fn referred(path: &Path) -> Result<Option<Vec<Node>>, InputError> {
+/// Reads the documents of a file that another one refers to. Returns `None` if it can't be opened
+/// or parsed, and fails if it exceeds a limit or its reader would refuse it.
+pub fn read_referred(path: &Path) -> Result<Option<Vec<Node>>, InputError> {
     if std::fs::File::open(path).is_err() {
         return Ok(None);
     }
@@ -68,8 +69,10 @@ pub fn is_json(text: &str) -> bool {
         .is_ok()
 }
 
-fn as_deployed(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Node>, Error> {
-    let (documents, is_json) = load(text, depth, used)?;
+/// Parses each document as Envoy or kubectl would, and normalizes protobuf's spellings. `depth` and
+/// `used` are what the enclosing file has taken of the limits.
+fn parse_as_deployed(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Node>, Error> {
+    let (documents, is_json) = parse_untyped(text, depth, used)?;
 
     let mut nodes = Vec::new();
     for document in documents {
@@ -82,8 +85,13 @@ fn as_deployed(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Node>,
     Ok(nodes)
 }
 
-/// The documents of a text, and whether it is JSON.
-fn load(text: &str, depth: usize, used: &mut Extent) -> Result<(Vec<Written>, bool), Error> {
+/// Parses a text into untyped documents, and says whether it is JSON. Retries YAML that only this
+/// parser refuses, after repairing its brackets or tabs.
+fn parse_untyped(
+    text: &str,
+    depth: usize,
+    used: &mut Extent,
+) -> Result<(Vec<Written>, bool), Error> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     if is_json(text) {
         return Ok((written::parse_json(text, depth, used)?, true));
@@ -109,7 +117,8 @@ fn load(text: &str, depth: usize, used: &mut Extent) -> Result<(Vec<Written>, bo
     Ok((documents?, false))
 }
 
-/// Counts the documents in strings against the limits of their file, so that whoever parses them later needs no limit.
+/// Counts the documents that are embedded in strings against the limits of their file, so that
+/// whoever parses them later needs no limit.
 fn check_embedded(node: &Node, depth: usize, used: &mut Extent) -> Result<(), Error> {
     let Some(text) = node.text().filter(|text| may_nest(text)) else {
         for child in node.children() {
@@ -129,7 +138,7 @@ fn check_embedded(node: &Node, depth: usize, used: &mut Extent) -> Result<(), Er
 }
 
 fn check_embedded_text(text: &str, depth: usize, used: &mut Extent) -> Result<(), Error> {
-    for document in &as_deployed(text, depth, used)? {
+    for document in &parse_as_deployed(text, depth, used)? {
         if document.text().is_none() {
             check_embedded(document, depth, used)?;
         }

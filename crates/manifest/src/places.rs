@@ -6,9 +6,10 @@ use crate::node::Node;
 use crate::placed::Placed;
 
 impl Manifest {
-    /// The index of each chain that has the instance, and its position there. Several chains can discover one instance.
+    /// Returns the index of each chain that has the instance, with its position there. Several
+    /// chains can load one instance by ECDS.
     pub fn places(&self, instance: &Filter) -> Vec<(usize, usize)> {
-        let discovers = |entry: &Node| {
+        let loads_by_ecds = |entry: &Node| {
             entry.get("config_discovery").is_some()
                 && entry.text_field("name") == Some(&instance.name)
         };
@@ -20,14 +21,14 @@ impl Manifest {
             .chains
             .get(chain)
             .and_then(|chain| chain.manager.list("http_filters").get(place));
-        if !entry.is_some_and(discovers) {
+        if !entry.is_some_and(loads_by_ecds) {
             return vec![(chain, place)];
         }
 
         let mut places = Vec::new();
         for (index, chain) in self.chains.iter().enumerate() {
             let entries = chain.manager.list("http_filters");
-            if let Some(place) = entries.iter().position(discovers) {
+            if let Some(place) = entries.iter().position(loads_by_ecds) {
                 places.push((index, place));
             }
         }

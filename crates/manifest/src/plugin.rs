@@ -22,18 +22,19 @@ pub struct Plugin {
     lines_before: usize,
     /// The line of the file where the configuration ends.
     last_line: usize,
-    /// The place of each name in the wide maps of `tree`, by the address of their members. Each name can have an error.
+    /// For each large map in `tree`, by the address of its members, the index of each name. Every
+    /// name can have an error, so a linear search per error would be quadratic.
     wide_maps: OnceLock<HashMap<usize, HashMap<String, usize>>>,
 }
 
 const RUN: &str = "run";
 /// The path of an error about the configuration as a whole.
 const ROOT_PATH: &str = "configuration";
-/// A map with more members is not searched from its beginning.
+/// A map with more members is searched through `wide_maps`.
 const MAX_LINEAR_SEARCH_FIELDS: usize = 64;
 
 impl Plugin {
-    /// A file that is meant as JSON, though it may have errors.
+    /// Wraps a file that is meant as JSON, though it may have errors.
     pub fn from_json(bytes: &[u8], tree: Option<Node>) -> Self {
         Self::new(bytes.to_vec(), tree, None, 0, usize::MAX)
     }
@@ -56,13 +57,14 @@ impl Plugin {
         }
     }
 
-    /// A YAML document, which the command converts for the filter.
+    /// Converts a YAML document to the JSON that the filter gets.
     pub fn from_yaml(mut document: Node) -> Self {
-        yaml::as_settings(&mut document);
-        Self::tree(Some(&document), document.span())
+        yaml::retype_as_settings(&mut document);
+        Self::from_tree(Some(&document), document.span())
     }
 
-    /// Marks the configuration as a whole file, whose field `run` is not for the filter.
+    /// Marks the configuration as a whole file, and removes the field `run` from its JSON, because
+    /// that is for the CLI.
     pub(super) fn into_bare(mut self) -> Self {
         self.is_bare = true;
         if self.run().is_some()
@@ -82,7 +84,8 @@ impl Plugin {
         self.tree.as_ref()?.get(RUN)
     }
 
-    /// The JSON for a string that has YAML, which the filter would not accept.
+    /// Converts a configuration that is a string of YAML, which the filter would not accept, to
+    /// JSON. Returns `None` for any other configuration.
     pub fn yaml_as_json(&self) -> Option<Vec<u8>> {
         if syntax::begins_as_json(&String::from_utf8_lossy(&self.json), false) {
             return None;
@@ -95,7 +98,8 @@ impl Plugin {
         Some(Self::from_yaml(tree.clone()).json)
     }
 
-    /// The numbers such as `1.000`, whose point the filter takes for a decimal one.
+    /// Finds numbers such as `1.000`, whose point may be meant to separate thousands. The filter
+    /// reads it as a decimal point.
     pub fn grouped_numbers(&self) -> Vec<&Node> {
         let is_grouped = |node: &&Node| {
             matches!(node.value, Value::Float(_))
@@ -114,7 +118,8 @@ impl Plugin {
         found
     }
 
-    /// What to change if the loader can't parse the configuration; empty if its message says it all.
+    /// Suggests a fix for a configuration that the loader can't parse. Returns an empty string if
+    /// there is nothing to add to the loader's message.
     pub fn advice(&self, error: &ConfigError) -> &'static str {
         if error.path != ROOT_PATH {
             return "";
@@ -146,13 +151,14 @@ impl Plugin {
         Some((text, syntax::json_error(text)?))
     }
 
-    pub(super) fn text(node: &Node) -> Self {
+    /// Reads a configuration that is embedded in a string. Line numbers refer to the outer file.
+    pub(super) fn from_string_node(node: &Node) -> Self {
         let text = node.text().unwrap_or_default();
         let mut tree = Node::parse_as_written(text)
             .ok()
             .and_then(|documents| documents.into_iter().next());
         if let Some(tree) = &mut tree {
-            node.place(tree);
+            node.rebase_lines(tree);
         }
 
         Self::new(
@@ -164,10 +170,11 @@ impl Plugin {
         )
     }
 
-    /// The configuration in an entry of a ConfigMap, if it is one.
+    /// Reads an entry of a `ConfigMap`, if it looks like a configuration of the filter or of its
+    /// body reader.
     pub(super) fn from_config_map_entry(entry: &Node) -> Option<Self> {
         let text = entry.text()?;
-        let plugin = Self::text(entry);
+        let plugin = Self::from_string_node(entry);
         let is_meant_as_json = syntax::begins_as_json(text, false);
         let Some(tree) = &plugin.tree else {
             return (is_meant_as_json && is_ours(&plugin.json)).then_some(plugin);
@@ -186,8 +193,9 @@ impl Plugin {
         }
     }
 
-    /// A configuration that is nested in a mesh resource or a `google.protobuf.Struct`.
-    pub fn tree(node: Option<&Node>, start: Span) -> Self {
+    /// Converts a configuration that is nested in a mesh resource or a `google.protobuf.Struct`.
+    /// Errors point to `start` if there is no node.
+    pub fn from_tree(node: Option<&Node>, start: Span) -> Self {
         let json = node
             .map(|node| node.to_json().to_string().into_bytes())
             .unwrap_or_default();
@@ -225,6 +233,7 @@ impl Plugin {
         node.line
     }
 
+    /// Like `Node::get`, but looks a large map up in `wide_maps`.
     fn member<'a>(&self, map: &'a Node, name: &str) -> Option<&'a Node> {
         let members = map.members();
         if members.len() <= MAX_LINEAR_SEARCH_FIELDS {
@@ -232,9 +241,11 @@ impl Plugin {
         }
 
         let wide_maps = self.wide_maps.get_or_init(|| self.index_wide_maps());
-        let places = wide_maps.get(&members.as_ptr().addr())?;
-        let place = places.get(name).or_else(|| places.get(&camel_case(name)))?;
-        members.get(*place).map(|(_, member)| member)
+        let indices = wide_maps.get(&members.as_ptr().addr())?;
+        let index = indices
+            .get(name)
+            .or_else(|| indices.get(&camel_case(name)))?;
+        members.get(*index).map(|(_, member)| member)
     }
 
     /// Computes `wide_maps`.
@@ -251,7 +262,7 @@ impl Plugin {
     }
 
     /// Whether the configuration gives the module its role in a link of version 0.1.0, and nothing else.
-    pub(super) fn is_of_link(&self) -> bool {
+    pub(super) fn has_link_role(&self) -> bool {
         let json = serde_json::from_slice::<serde_json::Value>(&self.json);
         json.is_ok_and(|json| json == serde_json::json!({ "role": "request_end_hold" }))
     }
@@ -283,7 +294,8 @@ impl Plugin {
     }
 }
 
-/// Whether a configuration belongs to this filter, to its body reader, or to the Redis link of version 0.1.
+/// Guesses from its words whether a configuration belongs to this filter, to its body reader, or to
+/// the Redis link of version 0.1. The text need not be valid JSON.
 pub fn is_ours(configuration: &[u8]) -> bool {
     let text = String::from_utf8_lossy(configuration);
     text.contains("request_end_hold")

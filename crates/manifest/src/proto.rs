@@ -178,6 +178,8 @@ const FREE_FORM: &[&str] = &[
     "static_layer",
 ];
 
+/// Rewrites the enums, booleans, lists and durations of a document to one spelling. Fails on what
+/// Envoy would refuse or misread.
 pub fn normalize(document: &mut Node, reader: Reader) -> Result<(), Error> {
     let resource_enums = match document.text_field("kind") {
         Some("WasmPlugin" | "TrafficExtension") => ISTIO_PLUGIN_ENUMS,
@@ -192,7 +194,7 @@ pub fn normalize(document: &mut Node, reader: Reader) -> Result<(), Error> {
         is_policy: document.text_field("kind") == Some("EnvoyExtensionPolicy"),
         is_for_envoy: reader == Reader::Envoy,
     };
-    messages.message("", document)
+    messages.normalize_message("", document)
 }
 
 /// Normalizes each resource of a Kubernetes list.
@@ -219,7 +221,9 @@ struct Messages {
 }
 
 impl Messages {
-    fn message(&self, field: &str, node: &mut Node) -> Result<(), Error> {
+    /// Normalizes `node`, the value of `field`, and everything below it. Drops null members, and
+    /// leaves free-form values as they are.
+    fn normalize_message(&self, field: &str, node: &mut Node) -> Result<(), Error> {
         if node.has_type("protobuf.Struct") || node.has_type("protobuf.Value") {
             return Ok(());
         }
@@ -233,10 +237,11 @@ impl Messages {
         let Value::Map(members) = &mut node.value else {
             return node
                 .children_mut()
-                .try_for_each(|item| self.message("", item));
+                .try_for_each(|item| self.normalize_message("", item));
         };
 
         members.retain(|(_, member)| !member.is_null());
+        // The keys of these two maps are the user's own, and are not fields of a message.
         let has_fields = !is_among(field, &["map", "typed_per_filter_config"]);
         if self.is_for_envoy && has_fields {
             check_spellings(members)?;
@@ -263,12 +268,13 @@ impl Messages {
                 };
                 self.respell(field_name, member);
             }
-            self.message(name, member)?;
+            self.normalize_message(name, member)?;
         }
 
         Ok(())
     }
 
+    /// Rewrites the value of a known enum, boolean, list or duration field to its usual spelling.
     fn respell(&self, name: &str, node: &mut Node) {
         let mut enums = ENVOY_ENUMS.iter().chain(self.resource_enums);
 
@@ -283,14 +289,15 @@ impl Messages {
         } else if self.is_for_envoy && is_among(name, LISTS) {
             *node = into_flat_list(std::mem::replace(node, Node::NULL));
         } else if self.is_for_envoy
-            && let Some(seconds) = duration(name, node)
+            && let Some(seconds) = duration_seconds(name, node)
         {
             node.value = Value::Text(format!("{seconds}s"));
         }
     }
 }
 
-/// Envoy takes a field in both of its spellings, and which one wins is a matter of chance.
+/// Refuses a field that is set in both snake case and camel case. Envoy accepts that, and which one
+/// wins is a matter of chance.
 fn check_spellings(members: &[(String, Node)]) -> Result<(), Error> {
     let is_camel = |name: &str| name.bytes().any(|byte| byte.is_ascii_uppercase());
     if !members.iter().any(|(name, _)| is_camel(name)) {
@@ -341,6 +348,7 @@ fn boolean(node: &Node) -> Option<bool> {
     }
 }
 
+/// Turns a node into a flat list with the same lines.
 fn into_flat_list(node: Node) -> Node {
     let Node {
         file,
@@ -364,7 +372,8 @@ fn into_flat_list(node: Node) -> Node {
     }
 }
 
-/// Envoy takes one item for a list, and the items of a list in a list.
+/// Appends the node's items to `items`. As in Envoy, a single value counts as a list of one, and
+/// nested lists are flattened.
 fn flatten(node: Node, items: &mut Vec<Node>) {
     match node.value {
         Value::List(nested) => nested.into_iter().for_each(|item| flatten(item, items)),
@@ -375,8 +384,8 @@ fn flatten(node: Node, items: &mut Vec<Node>) {
     }
 }
 
-/// The seconds of a `google.protobuf.Duration` that is written as a message.
-fn duration(name: &str, node: &Node) -> Option<f64> {
+/// Reads a timeout that is written as a message with `seconds` and `nanos`.
+fn duration_seconds(name: &str, node: &Node) -> Option<f64> {
     let Value::Map(members) = &node.value else {
         return None;
     };

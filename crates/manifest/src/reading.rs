@@ -31,6 +31,7 @@ impl Reader {
     }
 }
 
+/// Whether the document has a `kind`, directly or through a merge key.
 fn is_resource(document: &Written) -> bool {
     document.members().iter().any(
         |[name, value]| match name.scalar().map(|name| &*name.text) {
@@ -41,6 +42,7 @@ fn is_resource(document: &Written) -> bool {
     )
 }
 
+/// Whether the value has a field that is typical of Envoy, at any depth.
 fn is_for_envoy(value: &Written) -> bool {
     const ENVOY_FIELDS: [&str; 5] = [
         "@type",
@@ -62,6 +64,7 @@ fn is_for_envoy(value: &Written) -> bool {
             .any(|[name, value]| name.scalar().is_some_and(is_envoy_field) || is_for_envoy(value))
 }
 
+/// The rules by which a document gets its types: those of its reader, for YAML or for JSON.
 #[derive(Debug, Clone, Copy)]
 pub struct Reading {
     pub reader: Reader,
@@ -69,6 +72,7 @@ pub struct Reading {
 }
 
 impl Reading {
+    /// Converts a value as it is written into a typed node.
     pub fn node(self, written: &Written) -> Result<Node, Error> {
         let Written {
             line, last_line, ..
@@ -102,8 +106,9 @@ impl Reading {
         })
     }
 
+    /// Gives a scalar the type that the reader gives it.
     fn value(self, scalar: &Scalar, line: usize) -> Result<Value, Error> {
-        if unquoted(scalar).is_some_and(syntax::has_false_space) {
+        if unquoted(scalar).is_some_and(syntax::has_invisible_separator) {
             return Err(Error::syntax(line, syntax::INVISIBLE));
         }
 
@@ -115,11 +120,12 @@ impl Reading {
         value.ok_or_else(|| Error::syntax(line, "the value is not of the type of its tag"))
     }
 
-    /// Of two members with one name, Envoy and kubectl take the later one, also if a merge key brings it.
+    /// Converts the members of a map, and resolves merge keys and repeated names. Of two members
+    /// with one name, Envoy and kubectl take the later one, also if a merge key brings it.
     fn members(self, map: &Written) -> Result<Vec<(String, Node)>, Error> {
         let mut members = Members {
             list: Vec::with_capacity(map.members().len()),
-            places: BTreeMap::new(),
+            indices: BTreeMap::new(),
         };
         let mut defaults = Vec::new();
 
@@ -157,7 +163,7 @@ impl Reading {
 
         // By YAML's own rule, a map's members win wherever its merge key stands.
         for (name, node) in defaults.into_iter().rev() {
-            if !members.places.contains_key(&name) {
+            if !members.indices.contains_key(&name) {
                 members.put(name, node);
             }
         }
@@ -165,7 +171,8 @@ impl Reading {
         Ok(members.list)
     }
 
-    /// The members that a merge key brings, those that win last.
+    /// Returns the members that a merge key brings. Of two with one name, the one that wins comes
+    /// last.
     fn merged(self, value: &Written) -> Result<Vec<(String, Node)>, Error> {
         let maps = if let Content::List(items) = &*value.content {
             items
@@ -187,7 +194,8 @@ impl Reading {
         Ok(members)
     }
 
-    /// kubectl types a name like a value, and then writes it as text: `off` becomes `false`.
+    /// Converts a map's key to text. kubectl types a name like a value, and then writes it as text:
+    /// `off` becomes `false`.
     fn name(self, name: &Scalar, line: usize) -> Result<String, Error> {
         Ok(match (self.value(name, line)?, self.reader) {
             (Value::Text(text), _) => text,
@@ -199,6 +207,7 @@ impl Reading {
     }
 }
 
+/// Returns the scalar's text if it has neither quotes nor a tag.
 fn unquoted(scalar: &Scalar) -> Option<&str> {
     (scalar.is_plain && scalar.tag.is_none()).then_some(&scalar.text)
 }
@@ -206,13 +215,13 @@ fn unquoted(scalar: &Scalar) -> Option<&str> {
 /// The members of a map in their order, each name once.
 struct Members {
     list: Vec<(String, Node)>,
-    places: BTreeMap<String, usize>,
+    indices: BTreeMap<String, usize>,
 }
 
 impl Members {
-    /// Returns the member that this one replaces.
+    /// Adds a member, or replaces the value of one with the same name and returns that value.
     fn put(&mut self, name: String, node: Node) -> Option<Node> {
-        match self.places.entry(name) {
+        match self.indices.entry(name) {
             Entry::Occupied(place) => {
                 let (_, earlier) = self.list.get_mut(*place.get())?;
                 Some(std::mem::replace(earlier, node))

@@ -20,7 +20,7 @@ pub struct Set {
     pub skipped: Vec<Skipped>,
     /// The index of each file of a folder that can't be read, and the cause.
     pub unreadable: Vec<(usize, String)>,
-    /// The first group that has each file.
+    /// For each file, the first group that has it.
     homes: HashMap<usize, usize>,
     /// The bootstraps that the user has named.
     named_bootstraps: HashSet<usize>,
@@ -33,7 +33,7 @@ pub struct Group {
     /// Indices of the set's files.
     pub files: Vec<usize>,
     pub referred: Vec<Referred>,
-    /// The file for each beginning of a path.
+    /// The file that each path prefix stands for.
     prefixes: HashMap<String, usize>,
 }
 
@@ -55,7 +55,7 @@ pub struct SetFilter<'s> {
     pub filter: &'s Filter,
 }
 
-/// A place as its own file has it.
+/// A location as a file, a path inside that file, and a line.
 pub struct Origin<'p> {
     pub file: usize,
     pub path: &'p str,
@@ -63,11 +63,12 @@ pub struct Origin<'p> {
 }
 
 impl Set {
-    /// With `separately`, no file is the neighbour of another.
+    /// Reads files and folders, and sorts the files into groups that are checked together. With
+    /// `separately`, each file is a group of its own.
     pub fn read(paths: &[PathBuf], separately: bool) -> Result<Self, InputError> {
         let mut set = Self::default();
         let contents = set.parse(paths)?;
-        let known = if separately {
+        let file_indices = if separately {
             HashMap::new()
         } else {
             set.indices_by_real_path()
@@ -78,6 +79,7 @@ impl Set {
             .filter(|(_, content)| has_resources(content))
             .count();
         let joins_resources = !separately && resource_files > 1;
+        // Another tool's JSON is reported as a wrong configuration only if there is nothing else.
         let ignores_foreign = !separately
             && !contents
                 .iter()
@@ -97,16 +99,17 @@ impl Set {
                     set.groups.push(Group::alone(index, manifest));
                 }
                 Content::Documents(mut documents) if is_joined => {
-                    documents.mark(index, set.file_name(index));
+                    documents.label_with_file(index, set.file_name(index));
                     neighbours.insert(index, documents);
                 }
                 Content::Documents(documents) => {
-                    set.groups.push(Group::new(&[(index, &documents)], &known));
+                    set.groups
+                        .push(Group::new(&[(index, &documents)], &file_indices));
                 }
             }
         }
         set.drop_referred();
-        set.group_neighbours(&neighbours, &known);
+        set.group_neighbours(&neighbours, &file_indices);
 
         for (index, group) in set.groups.iter().enumerate() {
             for file in &group.files {
@@ -117,7 +120,8 @@ impl Set {
         Ok(set)
     }
 
-    /// A file that is not on a disk. Those that it refers to are looked for beside its name.
+    /// Makes a set of one file that need not be on disk. The files that it refers to are looked up
+    /// relative to its name.
     pub fn from_file(file: File) -> Result<Self, InputError> {
         let groups = vec![Group::alone(0, file.manifest()?)];
         Ok(Self {
@@ -136,7 +140,7 @@ impl Set {
             .flat_map(|(index, group)| self.filters_at_home(index, group))
     }
 
-    /// The filters of a group whose files are in no earlier group.
+    /// Returns the group's filters, except those whose file is also in an earlier group.
     fn filters_at_home<'s>(
         &'s self,
         index: usize,
@@ -174,7 +178,8 @@ impl Set {
         self.homes.get(&file) == Some(&group)
     }
 
-    /// Reads the files. Returns the content of each with its index.
+    /// Reads and parses the files, and records those that are skipped or unreadable. Returns the
+    /// content of each other file with its index.
     fn parse(&mut self, paths: &[PathBuf]) -> Result<Vec<(usize, Content)>, InputError> {
         let mut listing = Listing::from_paths(paths)?;
         let mut contents = Vec::new();
@@ -248,7 +253,7 @@ impl Set {
     fn group_neighbours(
         &mut self,
         neighbours: &HashMap<usize, Documents>,
-        known: &HashMap<PathBuf, usize>,
+        file_indices: &HashMap<PathBuf, usize>,
     ) {
         let mut footprints = Vec::new();
         for index in 0..self.files.len() {
@@ -263,11 +268,12 @@ impl Set {
                 .iter()
                 .filter_map(|file| Some((*file, neighbours.get(file)?)))
                 .collect();
-            self.groups.push(Group::new(&files, known));
+            self.groups.push(Group::new(&files, file_indices));
         }
     }
 
-    /// An xDS file is checked as a part of the files that refer to it. Of files that refer to each other, one stays.
+    /// Removes the groups of xDS files, which are checked as part of the files that refer to them.
+    /// Of files that refer to each other, one stays.
     fn drop_referred(&mut self) {
         let mut dropped = HashSet::new();
         for group in &self.groups {
@@ -284,7 +290,9 @@ impl Set {
 }
 
 impl Group {
-    fn new(files: &[(usize, &Documents)], known: &HashMap<PathBuf, usize>) -> Self {
+    /// Builds one manifest from these files. `file_indices` maps canonical paths to the set's
+    /// files.
+    fn new(files: &[(usize, &Documents)], file_indices: &HashMap<PathBuf, usize>) -> Self {
         let mut referred = Vec::new();
         for (_, documents) in files {
             for xds in &documents.referred {
@@ -292,7 +300,7 @@ impl Group {
                 referred.push(Referred {
                     prefix: format!("{}{}: ", documents.prefix, xds.name),
                     path: xds.path.clone(),
-                    file: real_path.and_then(|path| known.get(&path).copied()),
+                    file: real_path.and_then(|path| file_indices.get(&path).copied()),
                 });
             }
         }
@@ -317,15 +325,16 @@ impl Group {
         }
     }
 
-    /// The file of the group that has this place, or refers to the file that has it.
+    /// Returns the index of the group's file that contains this path and span, or that refers to
+    /// the xDS file that does.
     pub fn holder(&self, path: &str, span: Span) -> usize {
         span.file
-            .or_else(|| Some(self.split(path)?.0))
+            .or_else(|| Some(self.split_file_prefix(path)?.0))
             .or(self.files.first().copied())
             .unwrap_or_default()
     }
 
-    /// Translates a path and a span of the manifest.
+    /// Translates a path and a span of the manifest into a file, and the path inside that file.
     pub fn origin<'p>(&self, path: &'p str, span: Span) -> Origin<'p> {
         let line = span.line;
 
@@ -339,7 +348,7 @@ impl Group {
 
         // A patch in one file can change a filter in another, whose path then keeps the name of its file.
         let file = self.holder(path, span);
-        let path = match self.split(path) {
+        let path = match self.split_file_prefix(path) {
             Some((path_file, rest)) if path_file == file => rest,
             Some(_) | None => path,
         };
@@ -354,7 +363,8 @@ impl Group {
             .map_or("", |(prefix, _)| prefix)
     }
 
-    fn split<'p>(&self, path: &'p str) -> Option<(usize, &'p str)> {
+    /// Splits a path into the index of the file that its prefix names, and the rest.
+    fn split_file_prefix<'p>(&self, path: &'p str) -> Option<(usize, &'p str)> {
         path.match_indices(": ").find_map(|(at, separator)| {
             let (prefix, rest) = path.split_at_checked(at + separator.len())?;
             Some((*self.prefixes.get(prefix)?, rest))
@@ -363,8 +373,9 @@ impl Group {
 }
 
 impl Documents {
-    /// Makes the paths and spans differ from those of all other files.
-    fn mark(&mut self, index: usize, name: &str) {
+    /// Labels the paths with the file's name and the spans with its index, so that they differ from
+    /// those of all other files.
+    fn label_with_file(&mut self, index: usize, name: &str) {
         self.prefix = format!("{name}: ");
 
         let referred = self.referred.iter_mut().flat_map(|xds| &mut xds.documents);

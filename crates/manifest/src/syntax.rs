@@ -23,7 +23,7 @@ impl Error {
         Self::Syntax(line, cause.to_owned())
     }
 
-    pub(super) fn above(limit: Limit, line: usize) -> Self {
+    pub(super) fn over_limit(limit: Limit, line: usize) -> Self {
         Self::Refused(line, limit.to_string())
     }
 }
@@ -51,13 +51,15 @@ pub fn explain_yaml_error(text: &str, error: &ScanError) -> Error {
     let line = error.marker().line();
     // The parser reads ahead in brackets, and so meets its own limit before the command's lower one.
     if error.info() == "recursion limit exceeded" {
-        return Error::above(Limit::Depth, line);
+        return Error::over_limit(Limit::Depth, line);
     }
     yaml_cause(text, error).unwrap_or_else(|| Error::Unexplained(line, error.info().to_owned()))
 }
 
-/// To YAML a no-break space is a letter, so one that is meant as a separator silently changes the structure.
-pub fn has_false_space(plain: &str) -> bool {
+/// Whether an invisible character stands at the start of a plain scalar, or after its dash or a
+/// colon. To YAML a no-break space is a letter, so one that is meant as a separator silently
+/// changes the structure.
+pub fn has_invisible_separator(plain: &str) -> bool {
     !plain.is_ascii()
         && plain
             .split(':')
@@ -65,7 +67,8 @@ pub fn has_false_space(plain: &str) -> bool {
             .any(|rest| rest.starts_with(is_invisible))
 }
 
-/// Characters that come with text from a web page or a word processor.
+/// Whether this is a non-ASCII space or a zero-width character, as in text that is pasted from a
+/// web page or a word processor.
 pub fn is_invisible(c: char) -> bool {
     (c.is_whitespace() && !c.is_ascii())
         || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
@@ -89,7 +92,8 @@ pub fn invalid_utf8_line(bytes: &[u8]) -> Option<usize> {
     Some(valid.matches('\n').count() + 1)
 }
 
-/// Whether an object begins the text. Comments may stand before it, but those of YAML only if `hash_comments` is set.
+/// Whether the text starts with `{`, or is empty, after whitespace and comments. Comments with `#`
+/// are skipped only if `hash_comments` is set.
 pub fn begins_as_json(text: &str, hash_comments: bool) -> bool {
     let mut rest = text;
     loop {
@@ -129,7 +133,8 @@ fn split_at_error(text: &str, Position { line, column }: Position) -> Option<(&s
     text.split_at_checked(start + column.checked_sub(1)?)
 }
 
-/// The line of the comma, if that is the error. The parser reports it at the next token, often lines later.
+/// Returns the line of a trailing comma, if that causes the error at `position`. The parser reports
+/// it at the next token, often lines later.
 pub fn trailing_comma(text: &str, position: Position) -> Option<usize> {
     let (before, here) = split_at_error(text, position)?;
     let before = before.trim_ascii_end();
@@ -140,7 +145,7 @@ pub fn trailing_comma(text: &str, position: Position) -> Option<usize> {
 pub fn json_cause(text: &str, position: Position) -> Option<&'static str> {
     const WORDS: [&str; 6] = ["True", "False", "None", "TRUE", "FALSE", "NULL"];
     let (before, here) = split_at_error(text, position)?;
-    // A name belongs here if the text can go on with one.
+    // A name is expected here if the text is still valid, though unfinished, with one appended.
     let expects_name = || {
         serde_json::from_str::<serde_json::Value>(&format!("{before}\"\":"))
             .is_err_and(|error| error.is_eof())
@@ -169,7 +174,7 @@ pub fn json_cause(text: &str, position: Position) -> Option<&'static str> {
     })
 }
 
-/// The line and the cause of an error in YAML, if a line up to the parser's position shows it.
+/// Looks for a common mistake that explains a YAML error, in the lines up to the parser's position.
 fn yaml_cause(text: &str, error: &ScanError) -> Option<Error> {
     let error_line = error.marker().line();
 

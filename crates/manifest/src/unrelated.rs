@@ -10,14 +10,16 @@ use crate::plugin::{Plugin, is_ours};
 
 const UNRELATED: &str = "neither a configuration of the filter or Envoy, nor a Kubernetes resource";
 
-/// Why a file that the user did not name is not checked. `content` is `None` if it can't be parsed.
+/// Returns why a file that was found in a folder is skipped, or `None` if it is to be checked.
+/// `content` is `None` if the file can't be parsed.
 pub fn reason(file: &File, content: Option<&Content>) -> Option<&'static str> {
+    // Without its zero bytes, UTF-16 text can be searched too.
     let text = String::from_utf8_lossy(&file.bytes).replace('\0', "");
     let name = Path::new(&file.name)
         .file_stem()
         .unwrap_or_default()
         .to_string_lossy();
-    let is_values = name.split(['.', '-', '_']).any(|word| word == "values");
+    let is_helm_values = name.split(['.', '-', '_']).any(|word| word == "values");
 
     match content {
         Some(Content::Documents(documents)) => {
@@ -30,22 +32,25 @@ pub fn reason(file: &File, content: Option<&Content>) -> Option<&'static str> {
                 return None;
             }
         }
-        Some(Content::Plugin(plugin)) if !is_values && is_meant_for_filter(plugin) => return None,
+        Some(Content::Plugin(plugin)) if !is_helm_values && is_meant_for_filter(plugin) => {
+            return None;
+        }
         Some(Content::Plugin(_)) => {}
         None if is_template(&text) => return Some("a template: check what is made of it"),
         // What Envoy or kubectl would refuse must not pass as unrelated.
-        None if !is_values && resembles_configuration(&text) => return None,
+        None if !is_helm_values && resembles_configuration(&text) => return None,
         None => return Some("neither JSON nor YAML"),
     }
 
-    if is_values {
+    if is_helm_values {
         Some("the values of a Helm chart: check the output of `helm template`")
     } else {
         Some(UNRELATED)
     }
 }
 
-/// Whether a file is JSON with members, of which none resembles the filter's. Alone, it counts as a wrong configuration.
+/// Whether a file is a JSON object of another tool: it has members, and none resembles the
+/// filter's.
 pub fn is_foreign(content: &Content) -> bool {
     let Content::Plugin(plugin) = content else {
         return false;
@@ -104,7 +109,8 @@ fn resembles_configuration(text: &str) -> bool {
         .any(|word| text.contains(word))
 }
 
-/// Other tools have settings called `rules` or `store` too. One typo must not make a configuration unrelated.
+/// Guesses whether a configuration is this filter's. Other tools have settings called `rules` or
+/// `store` too, but one typo must not make a configuration unrelated.
 fn is_meant_for_filter(plugin: &Plugin) -> bool {
     let text = strip_bom(&plugin.json);
     let Ok(json) = serde_json::from_slice::<serde_json::Value>(text) else {

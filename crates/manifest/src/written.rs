@@ -61,9 +61,11 @@ impl Written {
     }
 }
 
-/// Parses a YAML stream that stands `depth` levels deep in a file, of which `used` is read already.
+/// Parses a YAML stream within the limits. For a stream that is embedded in a file, `depth` is its
+/// nesting there, and `used` is what the file has taken of the limits.
 pub fn parse_yaml(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Written>, Error> {
-    // The parser keeps every token of a bracket until it is closed, so the limit on values comes too late for it.
+    // The parser buffers every token of a bracket until it is closed, so the limit on values comes
+    // too late. The input is therefore cut off after too many separators without an event.
     let separators_ahead = Cell::new(0);
     let characters = text.chars().take_while(|c| {
         let separates = matches!(
@@ -78,17 +80,17 @@ pub fn parse_yaml(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Wri
     let mut line = 1;
     for event in Parser::new_from_iter(characters) {
         limits::check_separators(separators_ahead.replace(0))
-            .map_err(|limit| Error::above(limit, line))?;
+            .map_err(|limit| Error::over_limit(limit, line))?;
         let (event, span) = event.map_err(|error| syntax::explain_yaml_error(text, &error))?;
         line = span.start.line();
-        tree.take(event, line, span.end.line().max(line))?;
+        tree.on_event(event, line, span.end.line().max(line))?;
     }
 
     Ok(tree.documents)
 }
 
-/// Envoy and kubectl take a closing bracket in the column of its name, and the parser doesn't. Returns the text with such
-/// brackets indented, if it has any.
+/// Indents the closing brackets that stand in the column of their name, which Envoy and kubectl
+/// accept and the parser doesn't. Returns `None` if there are none, or if that doesn't help.
 pub fn indent_brackets(text: &str) -> Option<String> {
     const MAX_BRACKETS: usize = 64;
 
@@ -112,14 +114,15 @@ pub fn indent_brackets(text: &str) -> Option<String> {
 /// Like [`parse_yaml`], for a text that is known to be JSON. YAML's parser refuses some JSON, and `serde_json` has no lines.
 pub fn parse_json(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Written>, Error> {
     let mut tree = Tree::new(depth, used);
-    json_events(text, |event, line, _| tree.take(event, line, line))?;
+    json_events(text, |event, line, _| tree.on_event(event, line, line))?;
     Ok(tree.documents)
 }
 
-/// Gives `take` each event of such a text, with its line and its bytes.
+/// Tokenizes valid JSON into the YAML parser's events. Calls `on_event` with each event, its line
+/// and its byte range.
 pub fn json_events(
     text: &str,
-    mut take: impl FnMut(Event<'_>, usize, Range<usize>) -> Result<(), Error>,
+    mut on_event: impl FnMut(Event<'_>, usize, Range<usize>) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let mut rest = text;
     let mut line = 1;
@@ -158,7 +161,7 @@ pub fn json_events(
         };
 
         let start = text.len() - rest.len();
-        take(event, line, start..start + length)?;
+        on_event(event, line, start..start + length)?;
         rest = rest.get(length..).unwrap_or_default();
     }
 
@@ -184,6 +187,7 @@ struct Open {
     used_before: Extent,
 }
 
+/// A value with its size, which each alias of it counts against the limits again.
 #[derive(Clone)]
 struct Measured {
     written: Written,
@@ -203,7 +207,8 @@ impl<'a> Tree<'a> {
         }
     }
 
-    fn take(&mut self, event: Event<'_>, line: usize, last_line: usize) -> Result<(), Error> {
+    /// Adds one event of the parser to the tree.
+    fn on_event(&mut self, event: Event<'_>, line: usize, last_line: usize) -> Result<(), Error> {
         match event {
             Event::Scalar(text, style, anchor, tag) => {
                 let scalar = Scalar {
@@ -286,11 +291,12 @@ impl<'a> Tree<'a> {
 
     /// Counts a value against the limits.
     fn admit(&mut self, extent: Extent, height: usize, line: usize) -> Result<(), Error> {
-        let exceeded = |limit: Limit| Error::above(limit, line);
+        let exceeded = |limit: Limit| Error::over_limit(limit, line);
         limits::check_depth(self.depth + self.open.len() + height).map_err(exceeded)?;
         self.used.grow(extent).map_err(exceeded)
     }
 
+    /// Ends the innermost list or map, and adds it to its parent.
     fn close(&mut self, last_line: usize) {
         let Some(Open {
             line,
@@ -330,7 +336,8 @@ impl<'a> Tree<'a> {
         );
     }
 
-    /// Adds a whole value to what is open. The parser numbers anchors from 1.
+    /// Adds a finished value to the open list or map, or else as a document. An `anchor` of 0 means
+    /// none.
     fn add(&mut self, value: Measured, anchor: usize) {
         if anchor > 0 {
             self.anchors.insert(anchor, value.clone());

@@ -9,7 +9,8 @@ use saphyr::ScalarStyle;
 use crate::node::{Node, Value, spells_field};
 use crate::written::Scalar;
 
-/// Envoy disregards what a tag says, and turns each number that is not a 32-bit integer into a string.
+/// Types a scalar as Envoy does. Envoy disregards what a tag says, and turns each number that is
+/// not a 32-bit integer into a string.
 pub fn for_envoy(scalar: &Scalar) -> Value {
     let text = &*scalar.text;
     let is_text = match scalar.tag.as_deref() {
@@ -32,7 +33,7 @@ pub fn for_envoy(scalar: &Scalar) -> Value {
     }
 }
 
-/// kubectl reads YAML 1.1. `None` if the value contradicts its tag.
+/// Types a scalar as kubectl does, by YAML 1.1. Returns `None` if the value contradicts its tag.
 pub fn for_kubectl(scalar: &Scalar) -> Option<Value> {
     let text = &*scalar.text;
     let tag = scalar.tag.as_deref().map(|tag| {
@@ -102,7 +103,8 @@ fn number_by_yaml_1_1(text: &str) -> Option<Value> {
     }
 }
 
-/// The types of YAML 1.2, which include those of JSON. `None` if the value contradicts its tag.
+/// Types a scalar by YAML 1.2, whose types include those of JSON. Returns `None` if the value
+/// contradicts its tag.
 pub fn by_core_schema(scalar: &Scalar) -> Option<Value> {
     let style = if scalar.is_plain {
         ScalarStyle::Plain
@@ -125,7 +127,8 @@ pub fn by_core_schema(scalar: &Scalar) -> Option<Value> {
     })
 }
 
-/// An integer with a sign, and one of these prefixes for its radix. A leading zero alone makes it octal.
+/// Parses an integer with an optional sign, and optionally one of these prefixes for its radix. A
+/// leading zero alone makes it octal.
 fn integer(text: &str, prefixes: &[(&str, u32)]) -> Option<i64> {
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
     let prefixed = prefixes
@@ -153,10 +156,11 @@ fn is_null(spelling: &str) -> bool {
 }
 
 /// Types the values of a plugin configuration by their settings, so that `name: no` is a text and `log_fields: no` is not.
-pub fn as_settings(configuration: &mut Node) {
+pub fn retype_as_settings(configuration: &mut Node) {
     conform(configuration, &Kind::Object(settings(), Members::Any));
 }
 
+/// Changes the types in `node` to those that `kind` expects, where their spelling allows it.
 fn conform(node: &mut Node, kind: &Kind) {
     let spelling = node.unquoted.as_deref();
     match (kind, &mut node.value) {
@@ -187,7 +191,7 @@ fn conform(node: &mut Node, kind: &Kind) {
         {
             *value = Value::Text(spelling.to_owned());
         }
-        // The loader explains why `1.000` is ambiguous, but only a text shows it the zeros.
+        // Passed as text, `1.000` keeps its zeros, so the loader can explain why it is ambiguous.
         (Kind::Integer(_) | Kind::Size(_), value @ Value::Float(_))
             if let Some(spelling) = spelling.filter(|text| looks_grouped(text)) =>
         {

@@ -12,7 +12,7 @@ use crate::config::settings::{SharedSettings, in_rule};
 use crate::config::statuses::ListedStatus;
 use crate::http::name_set::NameSet;
 
-/// Compares settings of a rule, or of `defaults`, with each other.
+/// Refuses settings of a rule, or of `defaults`, that contradict each other.
 pub(super) fn compare(rule: &SharedSettings, problems: &mut Problems) {
     compare_ttls(&rule.record_ttl, "record_ttl", &rule.lock_ttl, problems);
     compare_ttls(&rule.failed_ttl, "failed_ttl", &rule.lock_ttl, problems);
@@ -32,7 +32,7 @@ pub(super) fn compare(rule: &SharedSettings, problems: &mut Problems) {
     }
 }
 
-/// Refuses a header of `control` or `not_processed` to which another setting gives a meaning.
+/// Refuses a header of `control` or `not_processed` that another setting also names.
 fn compare_service_headers(rule: &SharedSettings, problems: &mut Problems) {
     let control = rule
         .control
@@ -92,6 +92,7 @@ fn refuse_same_header(
     }
 }
 
+/// Refuses the origin `"*"` together with `credentials`.
 fn compare_cors(rule: &SharedSettings, problems: &mut Problems) {
     if let Some(cors) = rule.cors.get()
         && let Some((origins, origins_at)) = cors.origins.known()
@@ -106,6 +107,7 @@ fn compare_cors(rule: &SharedSettings, problems: &mut Problems) {
     }
 }
 
+/// Refuses a TTL below twice the `lock_ttl`. `name` is the TTL's setting.
 fn compare_ttls(
     ttl: &Field<Duration>,
     name: &str,
@@ -127,6 +129,7 @@ fn compare_ttls(
     let ttl = shown(*ttl);
     let lock_ttl = shown(*lock_ttl);
     let min_ttl = shown(min_ttl);
+    // The error is reported at the TTL, unless only `lock_ttl` is set, or only it is in the rule.
     match (ttl_at, lock_at) {
         (Some(at), _) if in_rule(at) || !lock_at.is_some_and(in_rule) => {
             problems.refuse(
@@ -144,6 +147,7 @@ fn compare_ttls(
     }
 }
 
+/// Refuses a status that is both replayed and released.
 fn compare_statuses(rule: &SharedSettings, problems: &mut Problems) {
     let Some((replay, replay_at)) = rule.replay_statuses.known() else {
         return;
@@ -172,6 +176,7 @@ fn compare_statuses(rule: &SharedSettings, problems: &mut Problems) {
     }
 }
 
+/// Refuses a response header that is both kept and dropped.
 fn compare_response_headers(rule: &SharedSettings, problems: &mut Problems) {
     let Some((kept, kept_at)) = rule.keep_response_headers.known() else {
         return;
@@ -195,7 +200,7 @@ fn compare_response_headers(rule: &SharedSettings, problems: &mut Problems) {
     }
 }
 
-/// Rejects `key.from` together with `header`.
+/// Refuses `key.from` together with `header`, if both are in the rule or both in `defaults`.
 fn compare_key(rule: &SharedSettings, problems: &mut Problems) {
     let Some(header_at) = rule.header.given_at() else {
         return;
@@ -209,6 +214,7 @@ fn compare_key(rule: &SharedSettings, problems: &mut Problems) {
     }
 }
 
+/// Refuses a scope that includes the key's own header.
 fn compare_scope(rule: &SharedSettings, problems: &mut Problems) {
     let Some((Scope::Parts(parts), scope_at)) = rule.scope.known() else {
         return;

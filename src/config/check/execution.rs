@@ -13,7 +13,7 @@ use crate::config::settings::{ExecutionKind, Mode, RuleSettings, SharedSettings,
 /// Minimum bytes reserved for a detached execution's headers and state.
 pub const MIN_EXECUTION_BYTES: u64 = 1024;
 
-/// Whether the rule is detached in either way, by its own setting or through `defaults`.
+/// Whether the rule's `execution` is `"detached"` or `"detached_direct"`.
 fn is_detached(rule: &SharedSettings) -> bool {
     matches!(
         rule.execution.known(),
@@ -87,6 +87,7 @@ fn warn_about_unused_timeouts(rules: &[RuleSettings], problems: &mut Problems) {
     }
 }
 
+/// Checks the timeouts of a detached rule, and refuses settings that need an inline one.
 fn check_detached_rule(path: &str, rule: &SharedSettings, problems: &mut Problems) {
     if rule.execute_timeout.is_absent() {
         problems.refuse_missing(
@@ -124,9 +125,9 @@ fn check_detached_rule(path: &str, rule: &SharedSettings, problems: &mut Problem
     }
 }
 
-/// Checks that the largest request fits on an otherwise idle worker.
+/// Checks that the rule's largest request and response fit into `limits.detached_bytes` together.
 fn check_room(rule: &SharedSettings, detached_bytes: &Field<u64>, problems: &mut Problems) {
-    let Some((room, room_at)) = detached_bytes.known() else {
+    let Some((limit_bytes, limit_at)) = detached_bytes.known() else {
         return;
     };
     let Some((SizeLimit::Bytes(request), request_at)) = rule.max_request_body_bytes.known() else {
@@ -137,18 +138,18 @@ fn check_room(rule: &SharedSettings, detached_bytes: &Field<u64>, problems: &mut
     };
 
     let needed = request.saturating_add(*response).max(MIN_EXECUTION_BYTES);
-    if *room >= needed {
+    if *limit_bytes >= needed {
         return;
     }
 
-    let at = room_at
+    let at = limit_at
         .or(most_specific(request_at, response_at))
         .unwrap_or("limits.detached_bytes");
     problems.refuse(
         at,
         format!(
             "a detached request of max_request_body_bytes {request} with max_response_body_bytes {response} has no \
-             room in limits.detached_bytes {room}, expected at least {needed}"
+             room in limits.detached_bytes {limit_bytes}, expected at least {needed}"
         ),
     );
 }

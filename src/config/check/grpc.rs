@@ -23,18 +23,19 @@ const MAY_HAVE_RUN: [Code; 7] = [
 /// Statuses of a call whose client has given up.
 const GIVEN_UP: [Code; 2] = [Code::Cancelled, Code::DeadlineExceeded];
 
+/// Checks each rule's gRPC settings against its `grpc` policy.
 pub(super) fn check_grpc(rules: &[RuleSettings], problems: &mut Problems) {
     let any_protects = rules.iter().any(|rule| rule.shared.protects_calls());
 
     for RuleSettings { path, shared, .. } in rules {
-        compare_lists(shared, problems);
+        compare_status_lists(shared, problems);
         if matches!(shared.mode.get(), Some(Mode::Off)) {
             continue;
         }
 
         match shared.grpc.get() {
             Some(GrpcPolicy::Protect) => {
-                check_statuses(shared, problems);
+                warn_about_risky_statuses(shared, problems);
                 check_sources(path, shared, problems);
                 check_fingerprint(path, shared, problems);
             }
@@ -46,7 +47,8 @@ pub(super) fn check_grpc(rules: &[RuleSettings], problems: &mut Problems) {
     }
 }
 
-fn compare_lists(rule: &SharedSettings, problems: &mut Problems) {
+/// Checks that `OK` is replayed and not released, and that no status is in both lists.
+fn compare_status_lists(rule: &SharedSettings, problems: &mut Problems) {
     let replay = rule.grpc_replay_statuses.given();
     if let Some((codes, at)) = replay
         && !codes.contains(&Code::Ok)
@@ -84,7 +86,8 @@ fn compare_lists(rule: &SharedSettings, problems: &mut Problems) {
     }
 }
 
-fn check_statuses(rule: &SharedSettings, problems: &mut Problems) {
+/// Warns about statuses that are risky to replay or to release.
+fn warn_about_risky_statuses(rule: &SharedSettings, problems: &mut Problems) {
     if let Some((codes, at)) = rule.grpc_replay_statuses.given()
         && let Some(names) = names_among(codes, &GIVEN_UP)
     {
@@ -106,6 +109,7 @@ fn check_statuses(rule: &SharedSettings, problems: &mut Problems) {
     }
 }
 
+/// Joins the names of the `risky` codes that `codes` has, for a message. `None` if it has none.
 fn names_among(codes: &[Code], risky: &[Code]) -> Option<String> {
     let names: Vec<_> = risky
         .iter()
@@ -115,10 +119,12 @@ fn names_among(codes: &[Code], risky: &[Code]) -> Option<String> {
     (!names.is_empty()).then(|| names.join(" or "))
 }
 
+/// Warns if every key source needs a query or a JSON body, which a gRPC call doesn't have.
 fn check_sources(path: &str, rule: &SharedSettings, problems: &mut Problems) {
     let sources = key_sources(rule);
-    let no_call_has = |part: &KeyPart| matches!(part, KeyPart::Body(_) | KeyPart::Query(_));
-    let is_unusable = |source: &KeySource| source.0.iter().any(no_call_has);
+    let is_absent_from_calls =
+        |part: &KeyPart| matches!(part, KeyPart::Body(_) | KeyPart::Query(_));
+    let is_unusable = |source: &KeySource| source.0.iter().any(is_absent_from_calls);
 
     if !sources.is_empty()
         && sources.iter().all(is_unusable)
@@ -131,6 +137,7 @@ fn check_sources(path: &str, rule: &SharedSettings, problems: &mut Problems) {
     }
 }
 
+/// Refuses a fingerprint without the body, and warns that pointers don't apply to gRPC calls.
 fn check_fingerprint(path: &str, rule: &SharedSettings, problems: &mut Problems) {
     match rule.fingerprint.get().and_then(|fingerprint| fingerprint.body.given()) {
         Some((BodyPart::Ignored, at)) => problems.refuse(
@@ -147,7 +154,8 @@ fn check_fingerprint(path: &str, rule: &SharedSettings, problems: &mut Problems)
     }
 }
 
-/// Checks a rule that doesn't protect calls. A setting in `defaults` may be meant for another rule.
+/// Reports gRPC settings in a rule that doesn't protect calls. A setting in `defaults` may be meant
+/// for another rule.
 fn check_unused(path: &str, rule: &SharedSettings, any_protects: bool, problems: &mut Problems) {
     let written = [
         rule.grpc_replay_statuses.given_at(),

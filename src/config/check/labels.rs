@@ -8,6 +8,7 @@ use crate::config::reader::problem::Problems;
 use crate::config::scope::{Scope, ScopePart};
 use crate::config::settings::{SharedSettings, StoreSettings};
 
+/// Validates a rule's labels, and warns about those that its other settings leave without effect.
 pub(super) fn check_labels(
     rule: &SharedSettings,
     store: Option<&StoreSettings>,

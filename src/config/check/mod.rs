@@ -18,8 +18,8 @@ use self::conflicts::compare;
 use self::execution::{check_any_size, check_detached};
 use self::grpc::check_grpc;
 use self::labels::check_labels;
-use self::rule::check_rule;
-use self::store::{check_store, compare_store};
+use self::rule::build_rule;
+use self::store::{build_store, compare_store};
 use crate::config::checked::{Config, ProtectConfig, Rule};
 use crate::config::key_source::KeyPart;
 use crate::config::reader::field::Field;
@@ -37,10 +37,12 @@ use crate::config::warnings::{
 /// Envoy never frees the counters of a rule.
 const MAX_COUNTED_RULES: usize = 64;
 
+/// Applies the defaults, checks the settings against each other, and builds the configuration.
 /// Returns `None` if a setting is invalid.
 pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> Option<Config> {
     if let Some(defaults) = settings.defaults.get() {
-        // Without built-in defaults: a rule may still set the other half of a pair.
+        // This runs before the built-in defaults apply, because a rule may still override the other
+        // setting of a conflicting pair.
         compare(defaults, problems);
     }
 
@@ -73,13 +75,13 @@ pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> O
 
     let rules = rules
         .iter()
-        .map(|rule| check_rule(rule).map(Rc::new))
+        .map(|rule| build_rule(rule).map(Rc::new))
         .collect::<Option<Vec<_>>>()?;
     let key_headers = key_headers(&rules);
     let statuses = settings.statuses.get()?.checked()?;
 
     Some(Config {
-        store: check_store(settings.store.get()?)?,
+        store: build_store(settings.store.get()?)?,
         on_store_error: settings.on_store_error.value()?,
         execute_cluster: settings.execute_cluster.value(),
         execute_if: settings.execute_if.value().unwrap_or_default(),
@@ -114,7 +116,8 @@ fn apply_defaults(settings: &mut PluginSettings) -> Vec<RuleSettings> {
     for rule in &mut rules {
         rule.own.complete();
         rule.shared.merge(&defaults);
-        // An optional object that only the rule has got nothing from `defaults`.
+        // An optional object that is in the rule but not in `defaults` still lacks its built-in
+        // defaults.
         rule.shared.complete();
     }
     rules
@@ -152,6 +155,7 @@ fn key_headers(rules: &[Rc<Rule>]) -> Vec<String> {
     headers
 }
 
+/// Builds the `protect` configuration, and refuses a `seal_with` that names none of its keys.
 fn check_protect(
     protect: &Field<ProtectSettings>,
     problems: &mut Problems,
@@ -175,6 +179,7 @@ fn check_protect(
     })
 }
 
+/// Refuses a rule without a name, or with the name of an earlier one.
 fn check_names(rules: &[RuleSettings], problems: &mut Problems) {
     for rule in rules {
         rule.own.refuse_missing(&rule.path, problems);
@@ -198,6 +203,7 @@ fn check_names(rules: &[RuleSettings], problems: &mut Problems) {
     }
 }
 
+/// Checks one rule's settings against each other, after `defaults` are merged in.
 fn compare_rule(RuleSettings { path, shared, .. }: &RuleSettings, problems: &mut Problems) {
     if shared.scope.is_absent() {
         let expected = Scope::expected(&());

@@ -17,7 +17,9 @@ use crate::config::statuses::StatusRules;
 use crate::encoding::json_pointer::Pointer;
 use crate::http::grpc::Code;
 
-pub(super) fn check_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Option<Rule> {
+/// Builds a rule from its merged settings. Returns `None` if one is missing or invalid, which has
+/// been reported already.
+pub(super) fn build_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Option<Rule> {
     let (kind, _) = shared.execution.known()?;
     let execution = match kind {
         ExecutionKind::Inline => Execution::Inline,
@@ -26,7 +28,8 @@ pub(super) fn check_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
         },
     };
     let on_abandoned = match (shared.on_abandoned.known()?, execution) {
-        // If the client has left, the record is the only trace of the execution.
+        // A detached rule retains by default: if the client has left, the record is the only trace
+        // of the execution.
         ((_, None), Execution::Detached { .. }) => OnAbandoned::Retain,
         ((on_abandoned, _), _) => *on_abandoned,
     };
@@ -53,7 +56,7 @@ pub(super) fn check_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
     let (fingerprint, older_recipes) = shared.fingerprint.get()?.checked()?;
 
     let mode = shared.mode.value()?;
-    let mut matcher = check_match(own.r#match.get()?)?;
+    let mut matcher = build_matcher(own.r#match.get()?)?;
     if mode == Mode::Off {
         matcher.path = matcher.path.into_written();
     }
@@ -168,13 +171,14 @@ fn body_pointers(sources: &[KeySource]) -> Vec<Pointer> {
 fn grpc_calls(rule: &SharedSettings) -> Option<GrpcCalls> {
     Some(GrpcCalls {
         end_timeout: rule.grpc_end_timeout.value()?,
-        replay: without_written(&rule.grpc_replay_statuses, &rule.grpc_release_statuses)?,
-        release: without_written(&rule.grpc_release_statuses, &rule.grpc_replay_statuses)?,
+        replay: except_given_in(&rule.grpc_replay_statuses, &rule.grpc_release_statuses)?,
+        release: except_given_in(&rule.grpc_release_statuses, &rule.grpc_replay_statuses)?,
     })
 }
 
-/// Returns the sorted codes of `list` that are not written in `other`.
-fn without_written(list: &Field<Vec<Code>>, other: &Field<Vec<Code>>) -> Option<Vec<Code>> {
+/// Returns the sorted codes of `list`, except those that the user has put into `other`. So an
+/// explicit status wins over the other list's default.
+fn except_given_in(list: &Field<Vec<Code>>, other: &Field<Vec<Code>>) -> Option<Vec<Code>> {
     let mut codes = list.value()?;
     if let Some((written, _)) = other.given() {
         codes.retain(|code| !written.contains(code));
@@ -183,11 +187,11 @@ fn without_written(list: &Field<Vec<Code>>, other: &Field<Vec<Code>>) -> Option<
     Some(codes)
 }
 
-fn check_match(settings: &MatchSettings) -> Option<Matcher> {
+fn build_matcher(settings: &MatchSettings) -> Option<Matcher> {
     let path = if settings.path.is_absent() {
         PathMatcher::Any
     } else {
-        check_path(settings.path.get()?)?
+        build_path_matcher(settings.path.get()?)?
     };
     let hosts = settings.hosts.value().unwrap_or_default();
 
@@ -198,7 +202,7 @@ fn check_match(settings: &MatchSettings) -> Option<Matcher> {
     })
 }
 
-fn check_path(path: &PathSettings) -> Option<PathMatcher> {
+fn build_path_matcher(path: &PathSettings) -> Option<PathMatcher> {
     let exact = path.exact.value().map(PathMatcher::Exact);
     let prefix = path.prefix.value().map(PathMatcher::Prefix);
     exact

@@ -15,7 +15,9 @@ use crate::config::settings::{
     SharedSettings, StoreSettings,
 };
 
-pub(super) fn check_store(store: &StoreSettings) -> Option<StoreConfig> {
+/// Builds the store's configuration. Returns `None` if a setting is missing or invalid, which has
+/// been reported already.
+pub(super) fn build_store(store: &StoreSettings) -> Option<StoreConfig> {
     if let Some(shared_data) = store.shared_data.get() {
         return Some(StoreConfig::SharedData(SharedDataConfig {
             namespace: shared_data.namespace.value(),
@@ -25,10 +27,10 @@ pub(super) fn check_store(store: &StoreSettings) -> Option<StoreConfig> {
         }));
     }
 
-    check_redis(store.redis.get()?).map(StoreConfig::Redis)
+    build_redis(store.redis.get()?).map(StoreConfig::Redis)
 }
 
-fn check_redis(redis: &RedisSettings) -> Option<RedisConfig> {
+fn build_redis(redis: &RedisSettings) -> Option<RedisConfig> {
     let urls = redis
         .urls
         .value()
@@ -44,12 +46,12 @@ fn check_redis(redis: &RedisSettings) -> Option<RedisConfig> {
     let service = if redis.service.is_absent() {
         None
     } else {
-        Some(check_service(redis.service.get()?)?)
+        Some(build_service(redis.service.get()?)?)
     };
     let gateway = if redis.gateway.is_absent() {
         None
     } else {
-        Some(check_gateway(redis.gateway.get()?)?)
+        Some(build_gateway(redis.gateway.get()?)?)
     };
 
     Some(RedisConfig {
@@ -70,15 +72,16 @@ fn check_redis(redis: &RedisSettings) -> Option<RedisConfig> {
     })
 }
 
-fn check_service(service: &ServiceSettings) -> Option<ServiceConfig> {
+fn build_service(service: &ServiceSettings) -> Option<ServiceConfig> {
     Some(ServiceConfig {
         authority: service.authority.value()?,
         token_env: service.token_env.value(),
     })
 }
 
-fn check_gateway(gateway: &GatewaySettings) -> Option<GatewayConfig> {
+fn build_gateway(gateway: &GatewaySettings) -> Option<GatewayConfig> {
     let dialect = gateway.dialect.value()?;
+    // The default of `token_env` is Upstash's, so Webdis gets a token only if one is configured.
     let has_token = dialect != Dialect::Webdis || gateway.token_env.given().is_some();
     let token_env = if has_token {
         gateway.token_env.value()
@@ -164,16 +167,16 @@ fn compare_sizes(max_records: &Field<u32>, max_bytes: &Field<u64>, problems: &mu
         return;
     }
 
-    let fitting = bytes / MIN_BYTES_PER_RECORD;
+    let max_fitting_records = bytes / MIN_BYTES_PER_RECORD;
     if let Some(at) = bytes_at {
         problems.refuse(
             at,
-            format!("got {bytes}, expected at least {needed} for max_records {records}, or max_records of at most {fitting}"),
+            format!("got {bytes}, expected at least {needed} for max_records {records}, or max_records of at most {max_fitting_records}"),
         );
     } else if let Some(at) = records_at {
         problems.refuse(
             at,
-            format!("got {records}, expected at most {fitting} for max_bytes {bytes}, or max_bytes of at least {needed}"),
+            format!("got {records}, expected at most {max_fitting_records} for max_bytes {bytes}, or max_bytes of at least {needed}"),
         );
     }
 }
@@ -195,6 +198,7 @@ pub fn longest_store_timeout(config: &crate::config::checked::Config) -> Duratio
     longest
 }
 
+/// Refuses a `lock_ttl` or a `wait_timeout` that is too short for the store's timeout.
 fn compare_with_redis(rule: &SharedSettings, redis: &RedisSettings, problems: &mut Problems) {
     refuse_short(
         &rule.lock_ttl,

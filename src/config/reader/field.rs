@@ -91,12 +91,12 @@ impl<T: Value> Field<T> {
         self.value.is_none() && self.path.is_none()
     }
 
-    /// Returns the value and its path.
+    /// Returns the value, and its path unless it is a built-in default.
     pub(crate) fn known(&self) -> Option<(&T, Option<&str>)> {
         Some((self.get()?, self.path.as_deref()))
     }
 
-    /// Returns the value and its path, unless it is a built-in default.
+    /// Returns the value and its path; `None` for a built-in default.
     pub(crate) fn given(&self) -> Option<(&T, &str)> {
         Some((self.get()?, self.path.as_deref()?))
     }
@@ -140,7 +140,8 @@ impl<'a> Object<'a> {
         })
     }
 
-    /// Looks up a member in snake or camel case, and sets `path` if it is present.
+    /// Looks up a member in snake or camel case, and sets `path` if it is present. Records `name`
+    /// as allowed, and refuses a member that is given twice.
     fn member(
         &mut self,
         name: &'static str,
@@ -250,6 +251,7 @@ impl<'a> Object<'a> {
     }
 }
 
+/// Appends a member's name to a path. An unusual name is quoted in brackets.
 pub(crate) fn member_path(parent: &str, name: &str) -> String {
     let is_plain = !name.is_empty()
         && name.len() <= 64
@@ -278,7 +280,8 @@ pub fn camel_case(name: &str) -> String {
     camel
 }
 
-/// The allowed name that `given` most likely stands for.
+/// Finds the allowed name that `given` is most likely a typo of. It may differ by one edit for
+/// every three characters, and by three at most.
 pub(crate) fn nearest(given: &str, allowed: &[&'static str]) -> Option<&'static str> {
     if given.len() > 64 {
         return None;

@@ -159,21 +159,22 @@ fn render_text(text: &str, out: &mut Excerpt) -> fmt::Result {
     out.write_char('"')
 }
 
+/// A writer that appends `…` and fails once it is full, which stops the rendering.
 #[derive(Default)]
 struct Excerpt {
     text: String,
-    length: usize,
+    char_count: usize,
 }
 
 impl fmt::Write for Excerpt {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         for c in text.chars() {
-            if self.length >= MAX_EXCERPT_CHARS {
+            if self.char_count >= MAX_EXCERPT_CHARS {
                 self.text.push('…');
                 return Err(fmt::Error);
             }
             self.text.push(c);
-            self.length += 1;
+            self.char_count += 1;
         }
         Ok(())
     }

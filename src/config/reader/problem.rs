@@ -51,6 +51,7 @@ pub(crate) struct Problems {
 }
 
 impl Problems {
+    /// Records an error about the value at `path`. An empty path is the whole configuration.
     pub(crate) fn refuse(&mut self, path: &str, message: impl Into<String>) {
         self.push(ConfigErrorKind::Invalid, path, message.into());
     }

@@ -10,8 +10,8 @@ pub(crate) fn parse_struct(bytes: &[u8]) -> Option<Json> {
     read_struct(bytes, MAX_DEPTH)
 }
 
-/// The value at `path` in the `filter_metadata` of a serialized `envoy.config.core.v3.Metadata`: a filter's name, and names
-/// of members below it.
+/// Decodes one value from the `filter_metadata` of a serialized `envoy.config.core.v3.Metadata`.
+/// `path` is a filter's name, followed by the names of members below it.
 pub(crate) fn metadata_value(metadata: &[u8], path: &[&str]) -> Option<Json> {
     let (filter, path) = path.split_first()?;
     let (name, parents) = path.split_last()?;
@@ -38,6 +38,7 @@ fn map_value<'a>(message: &'a [u8], key: &str) -> Option<&'a [u8]> {
     None
 }
 
+/// Returns the first length-delimited field with the number `wanted`.
 fn bytes_field(message: &[u8], wanted: u64) -> Option<&[u8]> {
     let mut rest = message;
     while !rest.is_empty() {
@@ -51,22 +52,23 @@ fn bytes_field(message: &[u8], wanted: u64) -> Option<&[u8]> {
     None
 }
 
-fn read_struct(bytes: &[u8], depth: u32) -> Option<Json> {
-    let depth = depth.checked_sub(1)?;
+fn read_struct(bytes: &[u8], levels_left: u32) -> Option<Json> {
+    let levels_left = levels_left.checked_sub(1)?;
 
     let mut rest = bytes;
     let mut members = Vec::new();
     while !rest.is_empty() {
         let entry = take_item(&mut rest)?;
-        members.push(read_entry(entry, depth)?);
+        members.push(read_entry(entry, levels_left)?);
     }
 
-    // A map has no order, and every Envoy is to write the same body for a refusal.
+    // A protobuf map has no order. Sorting makes every Envoy write the same body for a refusal.
     members.sort_by(|(a, _), (b, _)| a.cmp(b));
     Some(Json::Object(members))
 }
 
-fn read_entry(bytes: &[u8], depth: u32) -> Option<(String, Json)> {
+/// Decodes one entry of a `Struct`: its name in field 1, and its value in field 2.
+fn read_entry(bytes: &[u8], levels_left: u32) -> Option<(String, Json)> {
     let mut rest = bytes;
     // Absent fields have their default: an empty name, and a value of no kind, which JSON writes as null.
     let mut name = String::new();
@@ -76,7 +78,7 @@ fn read_entry(bytes: &[u8], depth: u32) -> Option<(String, Json)> {
         let field = take_field(&mut rest)?;
         match (field.number, field.value) {
             (1, Wire::Bytes(text)) => name = String::from_utf8(text.to_vec()).ok()?,
-            (2, Wire::Bytes(inner)) => value = read_value(inner, depth)?,
+            (2, Wire::Bytes(inner)) => value = read_value(inner, levels_left)?,
             _ => return None,
         }
     }
@@ -84,7 +86,8 @@ fn read_entry(bytes: &[u8], depth: u32) -> Option<(String, Json)> {
     Some((name, value))
 }
 
-fn read_value(bytes: &[u8], depth: u32) -> Option<Json> {
+/// Decodes a `google.protobuf.Value`. The field numbers are those of its `kind`.
+fn read_value(bytes: &[u8], levels_left: u32) -> Option<Json> {
     let mut rest = bytes;
     let mut value = Json::Null;
 
@@ -95,8 +98,8 @@ fn read_value(bytes: &[u8], depth: u32) -> Option<Json> {
             (2, Wire::Fixed64(bits)) => Json::Float(f64::from_bits(bits)),
             (3, Wire::Bytes(text)) => Json::Text(String::from_utf8(text.to_vec()).ok()?),
             (4, Wire::Varint(flag)) => Json::Bool(flag != 0),
-            (5, Wire::Bytes(inner)) => read_struct(inner, depth)?,
-            (6, Wire::Bytes(inner)) => read_list(inner, depth)?,
+            (5, Wire::Bytes(inner)) => read_struct(inner, levels_left)?,
+            (6, Wire::Bytes(inner)) => read_list(inner, levels_left)?,
             _ => return None,
         };
     }
@@ -104,14 +107,14 @@ fn read_value(bytes: &[u8], depth: u32) -> Option<Json> {
     Some(value)
 }
 
-fn read_list(bytes: &[u8], depth: u32) -> Option<Json> {
-    let depth = depth.checked_sub(1)?;
+fn read_list(bytes: &[u8], levels_left: u32) -> Option<Json> {
+    let levels_left = levels_left.checked_sub(1)?;
 
     let mut rest = bytes;
     let mut items = Vec::new();
     while !rest.is_empty() {
         let item = take_item(&mut rest)?;
-        items.push(read_value(item, depth)?);
+        items.push(read_value(item, levels_left)?);
     }
 
     Some(Json::List(items))
@@ -137,6 +140,8 @@ fn take_item<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     }
 }
 
+/// Decodes the next field and advances `rest`. The low three bits of its tag are the wire type, and
+/// the others are its number.
 fn take_field<'a>(rest: &mut &'a [u8]) -> Option<Field<'a>> {
     let tag = take_varint(rest)?;
     let value = match tag & 7 {

@@ -32,7 +32,7 @@ pub(crate) enum Unreadable {
     Comma,
     /// A point before exactly three digits, as in `1.000`.
     Grouped,
-    /// The value lies between two of the smallest unit.
+    /// The value is not a whole number of the smallest unit.
     Inexact,
     /// `M` in a duration.
     MinutesOrMonths,
@@ -41,7 +41,7 @@ pub(crate) enum Unreadable {
 }
 
 impl Unreadable {
-    /// What a message says beside the allowed values.
+    /// Returns the hint that an error message adds to the allowed values.
     pub(crate) fn cause(self) -> Option<&'static str> {
         Some(match self {
             Self::Malformed => return None,
@@ -64,10 +64,11 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
     duration(text).ok()
 }
 
+/// Parses a duration by adding up its terms, as in `1h30m`.
 pub(crate) fn duration(mut text: &str) -> Result<Duration, Unreadable> {
     let mut millis = 0_u64;
     loop {
-        let Term { number, unit, rest } = split(text)?;
+        let Term { number, unit, rest } = split_term(text)?;
         if unit == "M" {
             return Err(Unreadable::MinutesOrMonths);
         }
@@ -95,7 +96,7 @@ pub fn parse_size(text: &str) -> Result<u64, &'static str> {
 
 /// Parses a size such as `"256KiB"` into bytes.
 pub(crate) fn size(text: &str) -> Result<u64, Unreadable> {
-    let Term { number, unit, rest } = split(text)?;
+    let Term { number, unit, rest } = split_term(text)?;
     if !rest.is_empty() {
         return Err(Unreadable::Malformed);
     }
@@ -108,7 +109,7 @@ pub(crate) fn size(text: &str) -> Result<u64, Unreadable> {
 
 /// Parses a whole number without a unit.
 pub(crate) fn count(text: &str) -> Result<u64, Unreadable> {
-    let Term { number, unit, rest } = split(text)?;
+    let Term { number, unit, rest } = split_term(text)?;
     if !unit.is_empty() || !rest.is_empty() || number.contains('.') {
         return Err(Unreadable::Malformed);
     }
@@ -116,7 +117,7 @@ pub(crate) fn count(text: &str) -> Result<u64, Unreadable> {
     scaled(number, 1)
 }
 
-/// A regular expression for the text of a duration.
+/// Builds a regular expression for the text of a duration. It leaves out `M`, which is ambiguous.
 #[must_use]
 pub fn duration_pattern() -> String {
     let part = format!(
@@ -134,6 +135,7 @@ pub fn size_pattern() -> String {
 
 const NUMBER: &str = r"[0-9]+(\.[0-9]{1,9})?";
 
+/// Builds a regular expression that matches each spelling of these units, in any case.
 fn unit_pattern(units: &Units) -> String {
     let letter = |c: char| format!("[{}{c}]", c.to_ascii_uppercase());
     let names = units
@@ -154,7 +156,9 @@ struct Term<'a> {
     rest: &'a str,
 }
 
-fn split(text: &str) -> Result<Term<'_>, Unreadable> {
+/// Splits a number and its unit off the start of a text. Refuses a number whose comma or point is
+/// ambiguous.
+fn split_term(text: &str) -> Result<Term<'_>, Unreadable> {
     let (number, after_number) = split_while(text, |byte| {
         byte.is_ascii_digit() || matches!(byte, b'.' | b',')
     });
@@ -200,7 +204,7 @@ fn value_of(unit: &str, units: &Units) -> Result<u64, Unreadable> {
     found.map(|(_, value)| *value).ok_or(Unreadable::Malformed)
 }
 
-/// Multiplies a decimal number by a unit.
+/// Multiplies a decimal number by a unit, without rounding. Fails unless the product is whole.
 fn scaled(number: &str, unit: u64) -> Result<u64, Unreadable> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
     let whole: u64 = whole.parse().map_err(|_| Unreadable::Malformed)?;

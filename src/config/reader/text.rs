@@ -38,7 +38,8 @@ pub(crate) enum Text {
     ProblemTypeBase,
 }
 
-/// Forbidden headers, each list with its error hint. A trailing `*` matches any suffix.
+/// Forbidden headers: groups of name lists, each group with its error hint. A trailing `*` matches
+/// any suffix.
 pub(crate) type Refused = &'static [(&'static [&'static [&'static str]], &'static str)];
 
 pub(crate) const fn headers(of: Text) -> Items<String> {
@@ -142,7 +143,7 @@ impl Text {
         pattern.to_owned()
     }
 
-    /// Returns the normalized text, or a description of the expected format.
+    /// Validates and normalizes a text. The error describes the expected format.
     fn parse(self, text: &str) -> Result<String, String> {
         let length = text.len();
         let is_visible = is_visible(text);
@@ -191,10 +192,12 @@ impl Text {
         }
     }
 
+    /// Describes the expected format, followed by the reason why a text doesn't have it.
     fn because(self, reason: &str) -> String {
         format!("{}: {reason}", self.expected())
     }
 
+    /// Validates a path, and normalizes its escapes as those of a request's path are.
     fn parse_path(self, text: &str) -> Result<String, String> {
         if !text.starts_with('/') {
             return Err(self.because("it must begin with \"/\""));
@@ -226,6 +229,7 @@ impl Text {
         Ok(upper)
     }
 
+    /// Validates a header name, and checks that it is on none of the `refused` lists.
     fn parse_header(self, text: &str, refused: Refused) -> Result<String, String> {
         if text.starts_with(':') {
             return Err(self.because("a pseudo header is not one"));
@@ -283,6 +287,8 @@ fn is_media_type(text: &str) -> bool {
         .is_some_and(|(kind, subtype)| is_token(kind) && is_token(subtype))
 }
 
+/// Whether the text is an HTTP URL or a URN to which a name can be appended, and is safe in a
+/// `Link` header.
 fn is_problem_type_base(text: &str) -> bool {
     let rest = text
         .strip_prefix("https://")

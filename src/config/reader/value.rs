@@ -136,7 +136,7 @@ fn refuse_none<T: Value>(
     value
 }
 
-/// Like [`refuse_none`], for a quantity whose text can be unreadable for a reason.
+/// Like [`refuse_none`], but adds the hint for why a quantity is unreadable, if there is one.
 fn refuse_unreadable<T: Value>(
     value: Result<T, Unreadable>,
     json: &Json,
@@ -236,7 +236,7 @@ impl Value for u16 {
     }
 }
 
-/// A size in bytes, or none.
+/// A size in bytes, or no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SizeLimit {
     Bytes(u64),
@@ -272,7 +272,8 @@ impl Value for SizeLimit {
     }
 }
 
-/// A number may be a text: Envoy's YAML reader makes one of each integer that has more than 32 bits.
+/// Reads a whole number within `range`. It may be written as text, which `parse` reads: Envoy's
+/// YAML reader turns each integer of more than 32 bits into a string.
 fn number(
     json: &Json,
     range: &RangeInclusive<u64>,
@@ -305,7 +306,8 @@ fn within<T: PartialOrd>(value: T, range: &RangeInclusive<T>) -> Result<T, Unrea
 /// Beyond 2^53 a double no longer holds every integer.
 pub(crate) const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
 
-/// A float with an integral value is an integer: a `google.protobuf.Struct` has no other numbers.
+/// Reads a non-negative integer. A float with an integral value counts, because a
+/// `google.protobuf.Struct` has no other numbers.
 fn whole_number(json: &Json) -> Option<u64> {
     match json {
         Json::Integer(value) => u64::try_from(*value).ok(),
@@ -344,7 +346,7 @@ impl Value for Duration {
             }
         };
 
-        // Suggest a unit that puts the number in range.
+        // A bare number is always refused. The error suggests a unit that puts it in range.
         let candidates = [format!("{number}s"), format!("{number}ms")];
         let suggestion = candidates
             .iter()
@@ -386,7 +388,7 @@ pub fn shown(duration: Duration) -> String {
     format!("{millis}ms")
 }
 
-/// The position of a word among `words`.
+/// Returns the position of the given word among `words`, or refuses it.
 pub(crate) fn read_word(
     json: &Json,
     words: &[&str],
@@ -454,24 +456,24 @@ impl<T: Value + Ord> Value for Vec<T> {
             problems.refuse(path, got(json, items.expected));
         }
 
-        let mut read = Vec::new();
+        let mut parsed = Vec::new();
         for (index, item) in listed.iter().enumerate() {
             let path = format!("{path}[{index}]");
             match T::read(item, &items.of, &path, problems) {
-                Some(value) => read.push((value, item, path)),
+                Some(value) => parsed.push((value, item, path)),
                 None => is_valid = false,
             }
         }
 
         let mut seen = BTreeSet::new();
-        for (value, item, path) in &read {
+        for (value, item, path) in &parsed {
             if items.distinct && !seen.insert(value) {
                 problems.refuse(path, format!("{} is listed twice", item.excerpt()));
                 is_valid = false;
             }
         }
 
-        is_valid.then(|| read.into_iter().map(|(value, ..)| value).collect())
+        is_valid.then(|| parsed.into_iter().map(|(value, ..)| value).collect())
     }
 
     fn expected(items: &Items<T>) -> String {

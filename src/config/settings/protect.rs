@@ -57,7 +57,7 @@ impl Value for SealKey {
     }
 }
 
-/// By id: a list has each once.
+/// Keys are ordered by id alone, so that a list refuses two with the same id.
 impl Ord for SealKey {
     fn cmp(&self, other: &Self) -> Ordering {
         self.id.cmp(&other.id)

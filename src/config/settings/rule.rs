@@ -254,7 +254,8 @@ pub(in crate::config) fn in_rule(path: &str) -> bool {
     !path.starts_with("defaults")
 }
 
-/// Unlike other lists, this one has the valid rules even if others were refused: there may be more to say about them.
+/// Unlike other lists, this one keeps its valid items if others are refused, so that later checks
+/// can report their errors too.
 impl Value for Vec<RuleSettings> {
     type Allowed = ();
 
@@ -301,7 +302,7 @@ fn read_rule(json: &Json, path: String, problems: &mut Problems) -> Option<RuleS
     Some(RuleSettings { path, own, shared })
 }
 
-/// As `defaults`.
+/// Reads the `defaults` object.
 impl Value for SharedSettings {
     type Allowed = ();
 

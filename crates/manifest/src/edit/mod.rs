@@ -42,14 +42,15 @@ pub struct Document {
 #[derive(Debug)]
 pub struct Printed {
     pub text: String,
-    /// For each of its lines that comes from the source, or is a copy of one, that line.
+    /// Maps each line that is kept or copied from the source to its line there.
     pub source_lines: BTreeMap<usize, usize>,
     /// The source's lines with an alias that is written out, because it no longer has the value of its anchor.
     pub written_out: Vec<usize>,
 }
 
 impl Document {
-    /// The text must be within the limits, as that of a [`File`](crate::File) with a manifest is.
+    /// Parses one YAML or JSON document for editing. The text must be within the limits, as that of
+    /// a [`File`](crate::File) with a manifest is.
     pub fn parse(text: &str) -> Result<Self, EditError> {
         let has_carriage_returns = text.contains("\r\n");
         let text = text
@@ -66,17 +67,19 @@ impl Document {
         };
 
         Ok(Self {
-            root: read::tree(&text, is_json)?,
+            root: read::parse_root(&text, is_json)?,
             text,
             has_carriage_returns,
             is_json,
         })
     }
 
+    /// Applies the changes of the tree to the source text. Fails if the new text does not parse
+    /// back to the tree.
     pub fn print(&self) -> Result<Printed, EditError> {
         let (text, written_out) = Splicer::apply(&self.text, &self.root, self.is_json);
 
-        let result = read::tree(&text, self.is_json).map_err(|_| EditError::Unfit(1))?;
+        let result = read::parse_root(&text, self.is_json).map_err(|_| EditError::Unfit(1))?;
         let mut source_lines = BTreeMap::new();
         self.root
             .compare(&result, &mut source_lines)
@@ -94,7 +97,8 @@ impl Document {
         })
     }
 
-    /// This document as a part for another one, with its comments. Parts that were copied from that document keep their lines.
+    /// Turns this document into a part that can be inserted into another one, with its comments.
+    /// Parts that were copied from that other document keep their line numbers.
     pub fn into_part(mut self) -> Result<Part, EditError> {
         let text = self.print()?.text;
         self.root.forget_source_lines();

@@ -64,14 +64,15 @@ pub(super) struct Place {
 pub(super) enum Form {
     Scalar,
     Block,
-    /// With the offset behind its opening bracket.
+    /// A list or a map in brackets, with the offset after its opening bracket.
     Flow(usize),
     /// With the number of its anchor.
     Alias(usize),
 }
 
 impl Spelling {
-    /// Envoy reads a fraction or a large number in YAML as a string, and takes that for the number.
+    /// Whether Envoy reads both spellings as the same value. Envoy reads a fraction or a large
+    /// number in YAML as a string, and takes that for the number.
     fn is_read_as(&self, other: &Self) -> bool {
         self.json == other.json || self.is_quoted_form_of(other) || other.is_quoted_form_of(self)
     }
@@ -89,12 +90,13 @@ impl Origin {
 }
 
 impl Part {
-    /// A new part, from YAML that begins in column 0.
+    /// Parses a new part from YAML that begins in column 0.
     pub fn parse(yaml: &str) -> Result<Self, EditError> {
         Document::parse(yaml)?.into_part()
     }
 
-    /// Like [`Self::parse`], for each item of a list whose dashes are in column 0. A comment there belongs to the next item.
+    /// Parses each item of a YAML list into a new part. The dashes must be in column 0. A comment
+    /// in that column belongs to the next item.
     pub fn parse_items(yaml: &str) -> Result<Vec<Self>, EditError> {
         let mut items = Vec::<String>::new();
         let mut comment = String::new();
@@ -111,6 +113,7 @@ impl Part {
         items.iter().map(|item| Self::parse(item)).collect()
     }
 
+    /// Creates a string value.
     pub fn from_text(text: &str) -> Self {
         Self::new(Content::Scalar(Spelling {
             json: serde_json::json!(text).to_string(),
@@ -133,9 +136,9 @@ impl Part {
             Content::Scalar(spelling) => Content::Scalar(spelling.clone()),
             Content::List(items) => Content::List(items.iter().map(Self::copy).collect()),
             Content::Map(members) => {
-                let read = members.iter().filter(|(name, _)| !name.is_ignored);
+                let kept = members.iter().filter(|(name, _)| !name.is_ignored);
                 Content::Map(
-                    read.map(|(name, member)| (name.clone(), member.copy()))
+                    kept.map(|(name, member)| (name.clone(), member.copy()))
                         .collect(),
                 )
             }
@@ -163,6 +166,7 @@ impl Part {
         }
     }
 
+    /// Returns a copy that is printed as `text` wherever YAML's block style is allowed.
     pub(super) fn with_text(self, text: &str) -> Self {
         Self {
             origin: Origin::Text(text.to_owned()),
@@ -170,6 +174,8 @@ impl Part {
         }
     }
 
+    /// Clears the line numbers of the parts that this document's own text provides. Inserted and
+    /// replaced parts keep theirs.
     pub(super) fn forget_source_lines(&mut self) {
         if let Origin::Source(place) = &self.origin
             && !place.is_replaced
@@ -232,6 +238,7 @@ impl Part {
         self.line
     }
 
+    /// Like `get_mut`, but also returns a member whose value is null.
     fn member_mut(&mut self, name: &str) -> Option<&mut Self> {
         let position = self.position(name)?;
         let Content::Map(members) = &mut self.content else {
@@ -240,7 +247,7 @@ impl Part {
         Some(&mut members.get_mut(position)?.1)
     }
 
-    /// Of two members with one name, Envoy takes the later one.
+    /// Returns the index of a member. Of two members with one name, Envoy takes the later one.
     fn position(&self, wanted: &str) -> Option<usize> {
         let Content::Map(members) = &self.content else {
             return None;
@@ -250,11 +257,13 @@ impl Part {
             .rposition(|(name, _)| !name.is_ignored && spells_field(&name.text, wanted))
     }
 
-    /// The items of a member. Envoy takes one item for a list, and the items of a list in a list.
+    /// Returns the items of a member. As in Envoy, a single value counts as a list of one, and
+    /// nested lists are flattened.
     pub fn list_mut(&mut self, name: &str) -> Vec<&mut Self> {
         self.get_mut(name).map(Self::items_mut).unwrap_or_default()
     }
 
+    /// Returns this part as a flat list: a single value is one item, and null is none.
     fn items_mut(&mut self) -> Vec<&mut Self> {
         match self.content {
             Content::List(_) => self
@@ -289,7 +298,7 @@ impl Part {
         }
     }
 
-    /// A part of the source keeps its place and its anchor.
+    /// Replaces this part's value. A part of the source keeps its place and its anchor.
     pub fn replace(&mut self, value: Self) {
         let origin = match &self.origin {
             Origin::Source(place) => Origin::Source(Place {
@@ -305,7 +314,7 @@ impl Part {
         };
     }
 
-    /// Removes a member of a copy.
+    /// Removes a member. Use it only on a copy, because printing can't delete source text.
     pub fn remove(&mut self, wanted: &str) {
         if let Content::Map(members) = &mut self.content {
             members.retain(|(name, _)| !spells_field(&name.text, wanted));
@@ -333,6 +342,7 @@ impl Part {
         list.insert_item(index, item);
     }
 
+    /// Inserts `item` at an index of the flattened list, or at the end if the list is shorter.
     fn insert_item(&mut self, mut index: usize, item: Self) {
         let Content::List(items) = &mut self.content else {
             return;
@@ -379,7 +389,8 @@ impl Part {
         matches!(&self.content, Content::Scalar(spelling) if spelling.json == "null")
     }
 
-    pub(super) const fn place(&self) -> Option<&Place> {
+    /// Returns where this part is in the source text; `None` for a new part.
+    pub(super) const fn source_place(&self) -> Option<&Place> {
         if let Origin::Source(place) = &self.origin {
             Some(place)
         } else {
@@ -387,7 +398,8 @@ impl Part {
         }
     }
 
-    /// Fails with the line of the first difference. Maps each line of `other` to that of `self` in `lines`.
+    /// Checks that Envoy reads the same in both trees, and records in `lines` which line of `self`
+    /// each line of `other` matches. Fails with the line of the first difference.
     pub(super) fn compare(
         &self,
         other: &Self,

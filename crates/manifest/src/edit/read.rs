@@ -13,11 +13,13 @@ use crate::syntax::{self, Error};
 use crate::written::{self, Scalar};
 use crate::yaml;
 
-pub fn tree(text: &str, is_json: bool) -> Result<Part, EditError> {
-    let documents = match documents(text, is_json) {
-        // As in `parse`. A tab has the length of a space, so the places hold.
+/// Parses a text that must have exactly one document.
+pub fn parse_root(text: &str, is_json: bool) -> Result<Part, EditError> {
+    let documents = match parse_documents(text, is_json) {
+        // The parser refuses some tabs that Envoy allows. A space is as long as a tab, so the
+        // offsets stay valid.
         Err(Error::Unexplained(..)) if text.contains('\t') => {
-            documents(&text.replace('\t', " "), is_json)
+            parse_documents(&text.replace('\t', " "), is_json)
         }
         documents => documents,
     };
@@ -29,7 +31,7 @@ pub fn tree(text: &str, is_json: bool) -> Result<Part, EditError> {
     }
 }
 
-fn documents(text: &str, is_json: bool) -> Result<Vec<Part>, Error> {
+fn parse_documents(text: &str, is_json: bool) -> Result<Vec<Part>, Error> {
     let mut reader = Reader {
         text,
         is_json,
@@ -40,16 +42,18 @@ fn documents(text: &str, is_json: bool) -> Result<Vec<Part>, Error> {
     };
 
     if is_json {
-        written::json_events(text, |event, line, range| reader.take(event, line, range))?;
+        written::json_events(text, |event, line, range| {
+            reader.on_event(event, line, range)
+        })?;
         return Ok(reader.documents);
     }
 
-    // The parser counts characters.
+    // The parser's positions count characters, so they are converted to byte offsets.
     let offsets: Vec<usize> = text.char_indices().map(|(offset, _)| offset).collect();
     let offset = |index: usize| offsets.get(index).copied().unwrap_or(text.len());
     for event in Parser::new_from_iter(text.chars()) {
         let (event, span) = event.map_err(|error| syntax::explain_yaml_error(text, &error))?;
-        reader.take(
+        reader.on_event(
             event,
             span.start.line(),
             offset(span.start.index())..offset(span.end.index()),
@@ -85,7 +89,8 @@ struct PendingName {
 }
 
 impl Reader<'_> {
-    fn take(&mut self, event: Event<'_>, line: usize, span: Range<usize>) -> Result<(), Error> {
+    /// Adds one event of the parser to the tree. `span` is in bytes.
+    fn on_event(&mut self, event: Event<'_>, line: usize, span: Range<usize>) -> Result<(), Error> {
         let is_name = self.expects_name();
 
         match event {
@@ -96,11 +101,11 @@ impl Reader<'_> {
                 ));
             }
             Event::Scalar(text, style, anchor, tag) => {
-                let place = self.begin(span.start, Form::Scalar, anchor);
-                self.scalar(&text, style, tag.map(Cow::into_owned), place, line, span);
+                let place = self.begin_value(span.start, Form::Scalar, anchor);
+                self.add_scalar(&text, style, tag.map(Cow::into_owned), place, line, span);
             }
             Event::Alias(anchor) => {
-                let place = self.begin(span.start, Form::Alias(anchor), 0);
+                let place = self.begin_value(span.start, Form::Alias(anchor), 0);
                 self.cursor = span.end;
                 if let Some(content) = self.anchors.get(&anchor).map(|part| part.content.clone()) {
                     self.add(content, place, line);
@@ -129,6 +134,7 @@ impl Reader<'_> {
             .is_some_and(|open| matches!(open.content, Content::Map(_)) && open.name.is_none())
     }
 
+    /// Starts a list or a map, and notes whether it is written in brackets.
     fn open_collection(
         &mut self,
         content: Content,
@@ -136,7 +142,7 @@ impl Reader<'_> {
         line: usize,
         span: Range<usize>,
     ) {
-        let mut place = self.begin(span.start, Form::Block, anchor);
+        let mut place = self.begin_value(span.start, Form::Block, anchor);
 
         let bracket = next_token(self.text, span.start);
         if bracket < span.end && self.rest(bracket).starts_with(['[', '{']) {
@@ -152,6 +158,7 @@ impl Reader<'_> {
         });
     }
 
+    /// Ends the innermost list or map, and adds it to its parent.
     fn close_collection(&mut self) {
         let Some(open) = self.open.pop() else {
             return;
@@ -163,8 +170,9 @@ impl Reader<'_> {
         self.add(open.content, open.place, open.line);
     }
 
-    /// The place of a value that the parser has at `start`. It ends where the cursor is when it is added.
-    fn begin(&mut self, start: usize, form: Form, anchor: usize) -> Place {
+    /// Finds where a value and its entry begin, given the parser's offset `start`. Moves the cursor
+    /// past the dash of a list item. `add` sets the end later.
+    fn begin_value(&mut self, start: usize, form: Form, anchor: usize) -> Place {
         let mut entry = start;
         // Whether a colon or a dash stands before the value.
         let mut follows_indicator = false;
@@ -180,6 +188,7 @@ impl Reader<'_> {
                     follows_indicator = true;
                 }
                 (None, Content::Map(_)) => {
+                    // An explicit key (`? name`) begins at its question mark.
                     let token = find(self.text, self.cursor, |c| c != ',');
                     if self.rest(token).starts_with('?') {
                         entry = token.min(start);
@@ -189,7 +198,7 @@ impl Reader<'_> {
             }
         }
 
-        // The parser begins a list that isn't indented behind its first dash.
+        // For a list that isn't indented, the parser reports a start after the first dash.
         let start = if follows_indicator {
             start.min(next_token(self.text, self.cursor))
         } else {
@@ -204,7 +213,8 @@ impl Reader<'_> {
         }
     }
 
-    fn scalar(
+    /// Moves the cursor past a scalar, and adds it as a name or as a value.
+    fn add_scalar(
         &mut self,
         text: &str,
         style: ScalarStyle,
@@ -219,7 +229,7 @@ impl Reader<'_> {
                 let quote = next_token(self.text, span.start);
                 self.cursor = quote + quoted_length(self.rest(quote));
             }
-            // The parser has an absent value at the next token.
+            // The parser reports an absent value at the next token, which may be lines later.
             ScalarStyle::Plain if text.is_empty() && place.anchor == 0 && tag.is_none() => {
                 place.value.start = self.cursor;
             }
@@ -278,6 +288,7 @@ impl Reader<'_> {
         }
     }
 
+    /// Ends a value at the cursor, and adds it to the open list or map, or else as a document.
     fn add(&mut self, content: Content, mut place: Place, line: usize) {
         place.value.end = self.cursor.max(place.value.start);
         let anchor = place.anchor;
@@ -311,7 +322,8 @@ impl Reader<'_> {
     }
 }
 
-/// The first character from an offset on that passes the test, and is no space, comment, anchor or tag.
+/// Returns the offset of the next character that passes `test`, skipping whitespace, comments,
+/// anchors and tags.
 fn find(text: &str, mut offset: usize, test: impl Fn(char) -> bool) -> usize {
     while let Some(rest) = text.get(offset..)
         && let Some(first) = rest.chars().next()
@@ -326,12 +338,13 @@ fn find(text: &str, mut offset: usize, test: impl Fn(char) -> bool) -> usize {
     offset
 }
 
-/// The first character from an offset on that is no space, comment, anchor or tag.
+/// Returns the offset of the next character that is not whitespace, a comment, an anchor or a tag.
 fn next_token(text: &str, offset: usize) -> usize {
     find(text, offset, |_| true)
 }
 
-/// The parser's own end of a quoted scalar is behind the comment that follows it.
+/// Measures the quoted scalar that `text` starts with, in bytes and with its quotes. The parser's
+/// own span also covers a comment that follows.
 fn quoted_length(text: &str) -> usize {
     let mut characters = text.char_indices().peekable();
     let quote = characters.next().map(|(_, quote)| quote);
@@ -351,6 +364,7 @@ fn quoted_length(text: &str) -> usize {
     text.len()
 }
 
+/// Whether the text needs no quotes anywhere in YAML.
 fn is_word(text: &str) -> bool {
     text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '/')
         && text

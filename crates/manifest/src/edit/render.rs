@@ -14,21 +14,22 @@ pub enum Style {
 }
 
 impl Style {
-    /// A member, or an item.
+    /// Renders a member of a map, or an item of a list if there is no name.
     pub fn entry(self, name: Option<&Name>, part: &Part) -> String {
         let text = self.value(part);
         if self != Self::Block {
             return self.name_prefix(name) + &text;
         }
 
-        // The comment goes above the name or the dash, unless it is that of a first item.
+        // A leading comment moves above the name or the dash. In a list it belongs to the first
+        // item, and stays there.
         let is_list = matches!(part.content, Content::List(_));
-        let length = text
+        let comment_bytes = text
             .split_inclusive('\n')
             .take_while(|line| line.starts_with('#') && !is_list)
             .map(str::len)
             .sum();
-        let (comment, text) = text.split_at_checked(length).unwrap_or(("", &text));
+        let (comment, text) = text.split_at_checked(comment_bytes).unwrap_or(("", &text));
 
         match name.map(|name| self.name(name)) {
             None => format!("{comment}- {}", indent(text, 2)),
@@ -38,6 +39,8 @@ impl Style {
         }
     }
 
+    /// Renders a value: on one line if it is short and its children have no comments, and otherwise
+    /// with one entry per line.
     pub fn value(self, part: &Part) -> String {
         let comment = match &part.origin {
             Origin::Text(text) if self == Self::Block => return text.clone(),
@@ -65,7 +68,7 @@ impl Style {
         }
     }
 
-    /// In brackets, without comments.
+    /// Renders a value on one line, in brackets and without comments.
     pub fn one_line(self, part: &Part) -> String {
         match &part.content {
             Content::Scalar(spelling) => match &spelling.plain {
@@ -108,7 +111,7 @@ impl Style {
     }
 }
 
-/// Whether this text of a part can stand behind its name.
+/// Whether `text`, the rendering of `part`, can follow its name on the same line.
 pub fn is_inline(text: &str, part: &Part) -> bool {
     matches!(part.content, Content::Scalar(_))
         || (text.starts_with(['[', '{']) && !text.contains('\n'))

@@ -14,11 +14,13 @@ pub struct Splicer<'d> {
     splices: Vec<(Range<usize>, String)>,
     /// The value that each anchor has in the result.
     anchors: BTreeMap<usize, &'d Part>,
+    /// The lines of the aliases that had to be replaced with their values.
     written_out: Vec<usize>,
 }
 
 impl<'d> Splicer<'d> {
-    /// Returns the new text, and the lines of the aliases that are written out.
+    /// Applies the changes in `root` to its source text. Returns the new text, and the lines of the
+    /// aliases that had to be replaced with their values.
     pub fn apply(text: &'d str, root: &'d Part, is_json: bool) -> (String, Vec<usize>) {
         let flow = if is_json { Style::Json } else { Style::Flow };
         let mut splicer = Self {
@@ -28,39 +30,42 @@ impl<'d> Splicer<'d> {
             anchors: BTreeMap::new(),
             written_out: Vec::new(),
         };
-        if let Some(place) = root.place() {
+        if let Some(place) = root.source_place() {
             splicer.visit(root, place, false);
         }
 
         let mut result = String::new();
-        let mut done = 0;
+        let mut copied_to = 0;
         for (range, replacement) in splicer.splices {
-            result.push_str(text.get(done..range.start).unwrap_or_default());
+            result.push_str(text.get(copied_to..range.start).unwrap_or_default());
             result.push_str(&replacement);
-            done = done.max(range.end);
+            copied_to = copied_to.max(range.end);
         }
-        result.push_str(text.get(done..).unwrap_or_default());
+        result.push_str(text.get(copied_to..).unwrap_or_default());
 
         (result, splicer.written_out)
     }
 
+    /// Collects the splices for a part of the source, and for everything below it.
     fn visit(&mut self, part: &'d Part, place: &Place, is_in_brackets: bool) {
         self.anchors.insert(place.anchor, part);
         match place.form {
             _ if place.is_replaced => self.replace(part, place, is_in_brackets),
+            // The alias no longer has the value of its anchor, so it is written out.
             Form::Alias(anchor) if self.anchors.get(&anchor) != Some(&part) => {
                 self.written_out.extend(part.line);
                 self.replace(part, place, is_in_brackets);
             }
             Form::Alias(_) | Form::Scalar => {}
-            Form::Block => self.block(part, place),
-            Form::Flow(inside) => self.flow(part, inside),
+            Form::Block => self.visit_block(part, place),
+            Form::Flow(after_bracket) => self.visit_flow(part, after_bracket),
         }
     }
 
-    fn block(&mut self, part: &'d Part, place: &Place) {
+    /// Inserts the new entries of a list or a map in block style, and visits its other entries.
+    fn visit_block(&mut self, part: &'d Part, place: &Place) {
         let children = part.children();
-        let Some(first) = children.iter().find_map(|(_, child)| child.place()) else {
+        let Some(first) = children.iter().find_map(|(_, child)| child.source_place()) else {
             return;
         };
         let column = self.column(first.entry);
@@ -68,7 +73,7 @@ impl<'d> Splicer<'d> {
 
         let mut new = Vec::new();
         for (name, child) in children {
-            let Some(next) = child.place() else {
+            let Some(next) = child.source_place() else {
                 new.push(indent(&Style::Block.entry(name, child), column));
                 continue;
             };
@@ -91,17 +96,18 @@ impl<'d> Splicer<'d> {
         }
     }
 
-    fn flow(&mut self, part: &'d Part, inside: usize) {
+    /// Inserts the new entries of a list or a map in brackets, and visits its other entries.
+    fn visit_flow(&mut self, part: &'d Part, after_bracket: usize) {
         let mut new = Vec::new();
         let mut last = None;
         for (name, child) in part.children() {
-            let Some(next) = child.place() else {
+            let Some(next) = child.source_place() else {
                 new.push((name, child));
                 continue;
             };
 
             for (name, child) in new.drain(..) {
-                let (entry, space) = self.beside(Some(next), name, child);
+                let (entry, space) = self.render_beside(Some(next), name, child);
                 self.insert(next.entry, format!("{entry},{space}"));
             }
             self.visit(child, next, true);
@@ -109,9 +115,9 @@ impl<'d> Splicer<'d> {
         }
 
         // The remaining new entries go behind the last one of the source, or else behind the opening bracket.
-        let at = last.map_or(inside, |last| last.value.end);
+        let at = last.map_or(after_bracket, |last| last.value.end);
         for (index, (name, child)) in new.into_iter().enumerate() {
-            let (entry, space) = self.beside(last, name, child);
+            let (entry, space) = self.render_beside(last, name, child);
             if last.is_none() && index == 0 {
                 self.insert(at, entry);
             } else {
@@ -120,8 +126,9 @@ impl<'d> Splicer<'d> {
         }
     }
 
-    /// An entry between brackets, and the space that parts it from its neighbour. It has its own lines if the neighbour has.
-    fn beside(
+    /// Renders a new entry between brackets. Returns it with the whitespace that separates it from
+    /// its neighbour. It gets its own line if the neighbour has one.
+    fn render_beside(
         &self,
         neighbour: Option<&Place>,
         name: Option<&Name>,
@@ -138,6 +145,7 @@ impl<'d> Splicer<'d> {
         }
     }
 
+    /// Replaces the source text at `place` with a rendering of `part`, and keeps its anchor.
     fn replace(&mut self, part: &Part, place: &Place, is_in_brackets: bool) {
         let start = place.value.start;
         let column = self.column(place.entry) + 2;
@@ -158,7 +166,7 @@ impl<'d> Splicer<'d> {
             || is_inline(&text, part)
             || (anchor.is_none() && self.rest(place.entry).starts_with('-'));
 
-        // From the colon or the dash on, unless a comment is in between.
+        // The replacement starts right after the colon or the dash, unless a comment is in between.
         let before = self.text.get(..start).unwrap_or_default().trim_end();
         let follows_indicator = place.entry < start
             && before.ends_with([':', '-'])
@@ -183,7 +191,8 @@ impl<'d> Splicer<'d> {
         self.splices.push((at..at, text));
     }
 
-    /// Where the comments begin that stand right above an entry, in its column.
+    /// Returns the offset of the comment lines directly above an entry and in its column, or the
+    /// entry's own offset if there are none.
     fn above_comments(&self, mut entry: usize) -> usize {
         loop {
             let margin = self.line_before(entry);
@@ -205,7 +214,7 @@ impl<'d> Splicer<'d> {
         self.line_before(offset).chars().count()
     }
 
-    /// The line of an offset, up to there.
+    /// Returns the text from the start of the offset's line up to the offset.
     fn line_before(&self, offset: usize) -> &'d str {
         self.text
             .get(..offset)

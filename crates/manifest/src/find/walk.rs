@@ -3,13 +3,14 @@
 use std::rc::Rc;
 
 use super::{Chain, Discovery, Manifest};
-use crate::filter::{Filter, Host, names_us};
+use crate::filter::{Filter, Host, is_named_idempotency};
 use crate::node::{Node, Value};
 use crate::placed::Placed;
 use crate::plugin::{Plugin, is_ours};
 use crate::span::Span;
 
 impl Manifest {
+    /// Records what matters to the filter in `node` and in everything below it.
     pub(super) fn walk<'n>(&mut self, node: &'n Node, path: &str, ancestors: &Ancestors<'n>) {
         let mut ancestors = ancestors.clone();
 
@@ -28,7 +29,7 @@ impl Manifest {
                 let in_chain = path.ends_with("http_filters") || path.ends_with("httpFilters");
                 for (index, item) in items.iter().enumerate() {
                     if in_chain {
-                        ancestors.place = Some(index);
+                        ancestors.position_in_chain = Some(index);
                     }
                     self.walk(item, &format!("{path}[{index}]"), &ancestors);
                 }
@@ -62,6 +63,7 @@ impl Manifest {
             self.routes.push(placed());
         }
 
+        // An xDS server can supply resources that the file lacks.
         if node.get("config_source").is_some_and(is_remote) || is_remote(node) {
             self.is_closed = false;
         }
@@ -106,7 +108,7 @@ impl Manifest {
             && node.get("config_discovery").is_some()
         {
             let discovery = Discovery {
-                chain: ancestors.chain.zip(ancestors.place),
+                chain: ancestors.chain.zip(ancestors.position_in_chain),
                 insertion: ancestors.insertion(),
             };
             self.discoveries.entry(name.to_owned()).or_insert(discovery);
@@ -122,10 +124,10 @@ impl Manifest {
         match kind {
             "Wasm" => self
                 .filters
-                .extend(filter(node, typed.get("config"), path, ancestors)),
+                .extend(parse_filter(node, typed.get("config"), path, ancestors)),
             "DynamicModuleFilter" => {
                 self.filters
-                    .extend(filter(node, Some(typed), path, ancestors))
+                    .extend(parse_filter(node, Some(typed), path, ancestors))
             }
             "InternalListener" => self.has_internal_listener_extension = true,
             "ExtensionWithMatcher" => ancestors.matcher = Some(typed),
@@ -139,7 +141,7 @@ impl Manifest {
 pub(super) struct Ancestors<'n> {
     listener: Option<Rc<Placed>>,
     chain: Option<usize>,
-    place: Option<usize>,
+    position_in_chain: Option<usize>,
     insertion: Option<(&'n str, Span)>,
     matcher: Option<&'n Node>,
 }
@@ -184,7 +186,7 @@ fn is_route_patch(apply_to: &str) -> bool {
 }
 
 /// Parses an Envoy filter entry if it loads this module.
-fn filter(
+fn parse_filter(
     filter: &Node,
     settings: Option<&Node>,
     path: &str,
@@ -196,8 +198,8 @@ fn filter(
         .or_else(|| settings.get("configuration"));
     let plugin = configuration
         .and_then(plugin_in)
-        .unwrap_or_else(|| Plugin::tree(None, settings.span()));
-    if !is_ours(&plugin.json) && !names_us(settings) {
+        .unwrap_or_else(|| Plugin::from_tree(None, settings.span()));
+    if !is_ours(&plugin.json) && !is_named_idempotency(settings) {
         return None;
     }
 
@@ -212,7 +214,7 @@ fn filter(
         path: path.to_owned(),
         settings: settings.clone(),
         plugin,
-        chain: ancestors.chain.zip(ancestors.place),
+        chain: ancestors.chain.zip(ancestors.position_in_chain),
         insertion: ancestors.insertion(),
         matcher: ancestors.matcher.cloned(),
     })
@@ -222,15 +224,16 @@ fn filter(
 fn plugin_in(configuration: &Node) -> Option<Plugin> {
     let (kind, typed) = configuration.typed()?;
     match kind {
-        "StringValue" => typed.get("value").map(Plugin::text),
+        "StringValue" => typed.get("value").map(Plugin::from_string_node),
         "Struct" => {
             let value = typed.get("value").unwrap_or(typed);
-            Some(Plugin::tree(Some(value), value.span()))
+            Some(Plugin::from_tree(Some(value), value.span()))
         }
         _ => None,
     }
 }
 
+/// Appends a member's name to a path. A name with a separator in it is quoted in brackets.
 pub(super) fn join(path: &str, name: &str) -> String {
     let name = if name.contains(['.', ' ', '/']) {
         format!("[\"{name}\"]")
