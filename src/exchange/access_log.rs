@@ -37,7 +37,8 @@ impl<'a> LogEntry<'a> {
         }
     }
 
-    /// Passes the name and value of each filter state to `publish`: the line, and `with_fields` each of its parts.
+    /// Passes the name and value of each filter state to `publish`: the whole line and, if
+    /// `with_fields` is set, each of its parts.
     pub fn publish(&self, with_fields: bool, mut publish: impl FnMut(&'static str, String)) {
         let (group, word) = match self.outcome {
             LogOutcome::Word(word) => ("", word),

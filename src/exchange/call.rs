@@ -17,7 +17,8 @@ pub(super) struct OpenCall {
 }
 
 impl OpenCall {
-    /// Whether the sizes of further parts tell enough.
+    /// Whether the message's length prefix is complete, so that only the sizes of further parts
+    /// matter.
     pub const fn has_prefix(&self) -> bool {
         self.start.len() == PREFIX_BYTES
     }
@@ -27,7 +28,9 @@ impl OpenCall {
         &self.start
     }
 
-    /// Takes a part that doesn't end the call. `chunk` is as much of its start as is known, which behind a body reader of version 0.2 is nothing.
+    /// Tracks a part that doesn't end the call, and fails if the call is too large or not unary.
+    /// The part has `arrived` bytes, and `chunk` is as much of its start as is known: nothing
+    /// behind a body reader of version 0.2.
     pub fn on_part(
         &mut self,
         chunk: &[u8],
@@ -51,11 +54,13 @@ impl OpenCall {
         Ok(())
     }
 
-    /// Whether only the end is missing, for which `grpc_end_timeout` applies in place of `body_timeout`.
+    /// Whether the whole message has arrived and only the end of the call is missing. Then
+    /// `grpc_end_timeout` applies in place of `body_timeout`.
     pub const fn has_message(&self) -> bool {
         self.whole_at.is_some()
     }
 
+    /// Fails if the call has stayed open for `grpc_end_timeout` after its message.
     pub fn on_ticked(&self, rule: &Rule, now: Timestamp) -> Result<(), Rejection> {
         match (self.whole_at, &rule.grpc_calls) {
             (Some(whole_at), Some(calls)) if now.since(whole_at) >= calls.end_timeout => {
@@ -72,6 +77,8 @@ pub(super) fn check_ended(body: &[u8], rule: &Rule) -> Result<(), Rejection> {
     unary_message(body).map(drop).map_err(not_unary)
 }
 
+/// Parses the length prefix in `start`, and fails if it is invalid or announces too large a body.
+/// Returns `None` if it is incomplete.
 fn checked_prefix(start: &[u8], rule: &Rule) -> Result<Option<Prefix>, Rejection> {
     let prefix = Prefix::of(start).map_err(not_unary)?;
     if prefix.is_some_and(|prefix| prefix.body_bytes > rule.max_request_body_bytes) {

@@ -18,7 +18,8 @@ use crate::store::{Claim, ClaimRef, ClaimReply, StoreError, Write, WriteReply};
 
 const FIRST_POLL: Duration = Duration::from_millis(25);
 const MAX_POLL: Duration = Duration::from_secs(1);
-/// What an upload counts while it waits for an earlier attempt: Envoy reads two HTTP/2 stream windows, of 16 MiB by default.
+/// The most memory reserved for an upload while it waits for an earlier attempt: Envoy reads two
+/// HTTP/2 stream windows, of 16 MiB by default.
 const WAITING_UPLOAD_BYTES: u64 = 32 << 20;
 
 /// The claim is pending at the store.
@@ -28,7 +29,7 @@ pub(super) struct Claiming {
     digests: RequestDigests,
     /// The fingerprint in its stored form.
     fingerprint: Fingerprint,
-    /// The lease is assumed to start no later.
+    /// When the claim was requested. The owner counts its lease from this time.
     asked_at: Timestamp,
     /// The client disconnected, or another filter answered it.
     pub is_closed: bool,
@@ -48,6 +49,7 @@ pub(super) struct Waiting {
     poll_at: Timestamp,
 }
 
+/// A duplicate's deadline, its current pause between polls, and its slot in `limits.waiters`.
 #[derive(Debug)]
 pub(super) struct Wait {
     until: Timestamp,
@@ -113,6 +115,7 @@ fn ask_as(
 }
 
 impl Waiting {
+    /// Requests the claim again if the next poll is due.
     pub fn on_ticked(self: Box<Self>, cx: &mut StepContext<'_>) -> State {
         if cx.now < self.poll_at {
             return State::Waiting(self);
@@ -143,8 +146,10 @@ impl Claiming {
         }
     }
 
-    /// Handles the result of the redirect lookup.
-    pub fn on_redirect_found(
+    /// Fetches the stored redirect if the lookup has found one, and otherwise refuses the request
+    /// as a mismatch. The lookup was a release, so `Stale` means that another owner's record
+    /// exists. A claim on that record then returns its response.
+    pub fn on_redirect_lookup(
         self,
         answer: Result<WriteReply, StoreError>,
         cx: &mut StepContext<'_>,
@@ -171,13 +176,15 @@ impl Claiming {
         State::Claiming(claiming)
     }
 
+    /// Handles the store's answer to the claim. With `on_store_error: allow`, the request runs
+    /// unprotected if the store is unavailable and has not answered it before.
     pub fn on_answered(
         self,
         answer: Result<ClaimReply, StoreError>,
         cx: &mut StepContext<'_>,
     ) -> State {
         if self.is_closed {
-            return self.give_back(&answer, cx);
+            return self.release_after_close(&answer, cx);
         }
 
         let is_store_reached = self.has_seen_record || answer.is_ok();
@@ -237,7 +244,8 @@ impl Claiming {
             && fingerprint != self.fingerprint
             && self.request.rule.on_abandoned == OnAbandoned::Takeover
         {
-            // It was claimed under other settings. The store lets only the same fingerprint take it over.
+            // The record was claimed under other fingerprint settings. The store allows a takeover
+            // only with the same fingerprint, so ask again with the record's.
             let mut claiming = ask_as(self.request, self.digests, fingerprint, self.wait, cx);
             claiming.has_seen_record = true;
             return State::Claiming(claiming);
@@ -324,7 +332,7 @@ impl Claiming {
         let mut request = self.request;
         let has_waited = self.wait.is_some();
 
-        if let Some(wait) = wait_on(&request.rule, request.key.caller(), self.wait, cx)
+        if let Some(wait) = next_wait(&request.rule, request.key.caller(), self.wait, cx)
             && request.hold_upload(WAITING_UPLOAD_BYTES, cx).is_ok()
         {
             if !has_waited {
@@ -347,7 +355,8 @@ impl Claiming {
         request.refuse_claim("in_flight", rejection, "", cx)
     }
 
-    /// Refuses a request whose claim has failed.
+    /// Refuses a request whose claim has failed, and releases the claim if the store may have made
+    /// it.
     fn on_store_error(
         &self,
         error: StoreError,
@@ -383,8 +392,13 @@ impl Claiming {
         }
     }
 
-    /// Releases the claim, since nothing was forwarded.
-    fn give_back(self, answer: &Result<ClaimReply, StoreError>, cx: &mut StepContext<'_>) -> State {
+    /// Releases a claim that the store has or may have granted after the client left or got another
+    /// answer. Nothing was forwarded.
+    fn release_after_close(
+        self,
+        answer: &Result<ClaimReply, StoreError>,
+        cx: &mut StepContext<'_>,
+    ) -> State {
         let attempt = match answer {
             Ok(ClaimReply::Claimed { attempt }) => *attempt,
             Err(StoreError::Unavailable) => 1,
@@ -410,7 +424,12 @@ impl Claiming {
 }
 
 /// Reserves a waiting slot, or computes a waiter's next pause. Returns `None` if the request must be refused.
-fn wait_on(rule: &Rule, caller: Caller, wait: Option<Wait>, cx: &StepContext<'_>) -> Option<Wait> {
+fn next_wait(
+    rule: &Rule,
+    caller: Caller,
+    wait: Option<Wait>,
+    cx: &StepContext<'_>,
+) -> Option<Wait> {
     match wait {
         None if rule.in_flight == InFlight::Wait => Some(Wait {
             until: cx.now.after(rule.wait_timeout),
@@ -500,7 +519,9 @@ impl Request {
         }
     }
 
-    /// `error` comes from the redirect lookup. If that failed, a 422 could make the client pay again under a new key.
+    /// Refuses a request whose key was used for another request. If the redirect lookup has failed
+    /// with `error`, reports the store as unavailable instead, because a 422 could make the client
+    /// pay again under a new key.
     fn refuse_mismatch(
         &self,
         key: &StoreKey,

@@ -13,6 +13,8 @@ use crate::response::refusal::Problem;
 use crate::response::replay::{FIRST_TIME, FIRST_TRACE, replay};
 
 impl Request {
+    /// Replays the stored response `encoded`. Refuses the request instead if the response is
+    /// unreadable or was not kept.
     pub fn answer_completed(
         &self,
         fingerprint: &Fingerprint,
@@ -64,6 +66,7 @@ impl Request {
         }
     }
 
+    /// Tells the client that its request has run, but that the response can't be replayed.
     fn answer_not_kept(&self, problem: Problem, cx: &mut StepContext<'_>) -> State {
         self.note_not_kept(cx);
         cx.refuse_key(problem, &self.client_key, &self.key)

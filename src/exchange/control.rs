@@ -32,7 +32,9 @@ impl ControlGuard {
         needs
     }
 
-    /// Sees an event before the state does. Returns an effect that must follow those of the state, which may replace the whole head.
+    /// Removes the control header from the request or response that `event` carries. Runs before
+    /// the state handles the event. A removal from the response is returned, because it must follow
+    /// the state's effects, which may replace the whole head.
     pub fn on_event(&mut self, event: &Event<'_>, cx: &mut StepContext<'_>) -> Option<Effect> {
         if let Some(rule) = event.rule()
             && let Some(control) = &rule.control
@@ -54,7 +56,8 @@ impl ControlGuard {
             }
         }
 
-        // Even if the lines don't show it: Envoy returns an empty map in place of one that is too large.
+        // Remove the header even if it seems absent: Envoy returns an empty map in place of one
+        // that is too large.
         if let Event::ResponseHead { end, .. } = event {
             self.has_seen_head = true;
             let header = if self.is_in_trailers && !end {

@@ -109,7 +109,8 @@ impl ExchangeEnv {
             .config
             .redis()
             .is_some_and(|redis| redis.format == RecordFormat::Compact);
-        // A takeover may have found a hash, which earlier versions must be able to replay.
+        // A takeover may write to a record in the Redis hash format, which earlier versions must be
+        // able to replay.
         if !is_compact || claim.attempt != 1 {
             return encoded;
         }
@@ -183,7 +184,8 @@ impl ExchangeEnv {
     }
 }
 
-/// The limit of the held bodies. The copies that a reader makes for detached executions are in the VM, where they have to fit.
+/// Returns the limit for held request bodies. It is capped if a reader copies bodies for detached
+/// executions, because the copies have to fit in the VM.
 fn held_bytes(config: &Config) -> u64 {
     let keeps_copies = config.body_from == BodyFrom::Reader
         && config

@@ -40,7 +40,7 @@ impl Request {
     ) -> State {
         self.to_strip.remove(cx);
         cx.announce(&claim);
-        // Later filters can tell by it that the request is covered.
+        // Later filters can tell from this filter state that the request is covered.
         cx.publish_unfinished(&self.rule, &claim, protected);
         cx.arm_retry_guard();
 
@@ -73,6 +73,8 @@ impl Request {
 }
 
 impl Forwarded {
+    /// Handles a chunk that arrives after the claim. A request that is held back reserves memory
+    /// for it, and resumes at the end of its body.
     pub fn on_body(
         mut self: Box<Self>,
         arrived: usize,
@@ -87,7 +89,7 @@ impl Forwarded {
             return State::Forwarded(self);
         };
         if let Err(Rejection { problem, counter }) = hold(held, &self.lease.rule, arrived) {
-            return self.give_back(problem, counter, cx);
+            return self.refuse_unsent(problem, counter, cx);
         }
         if !end {
             return State::Forwarded(self);
@@ -100,14 +102,16 @@ impl Forwarded {
     /// Resumes the request, unless another Envoy may have taken over by now.
     pub fn resume(self: Box<Self>, cx: &mut StepContext<'_>) -> State {
         if self.protected && !self.lease.holds(cx.now) {
-            return self.give_back(Problem::StoreUnavailable, Counter::StoreErrors, cx);
+            return self.refuse_unsent(Problem::StoreUnavailable, Counter::StoreErrors, cx);
         }
         State::Forwarded(self)
     }
 
+    /// Ends a request whose body or upload has missed its deadline, and otherwise renews the lease
+    /// if that is due.
     pub fn on_ticked(mut self: Box<Self>, cx: &mut StepContext<'_>) -> State {
         if self.held_back.is_some() && cx.now >= self.started.after(self.lease.rule.body_deadline) {
-            return self.give_back(Problem::BodyTimeout, Counter::RejectedBodyTimeout, cx);
+            return self.refuse_unsent(Problem::BodyTimeout, Counter::RejectedBodyTimeout, cx);
         }
         if self.upload_until.is_some_and(|until| cx.now >= until) {
             return self.abort(Reason::Timeout, cx);
@@ -117,8 +121,8 @@ impl Forwarded {
         State::Forwarded(self)
     }
 
-    /// Refuses a request of which no part was forwarded.
-    fn give_back(self, problem: Problem, counter: Counter, cx: &mut StepContext<'_>) -> State {
+    /// Ends the claim of a request of which no part was forwarded, and refuses the request.
+    fn refuse_unsent(self, problem: Problem, counter: Counter, cx: &mut StepContext<'_>) -> State {
         let log_outcome = format!("refused.{}", problem.kind());
         let reply = cx.problem(
             problem,
@@ -140,8 +144,9 @@ impl Forwarded {
         State::Saving(Box::new(saving))
     }
 
-    /// Keeps a wrong body from the upstream.
-    pub fn cut_off(self, cx: &mut StepContext<'_>) -> State {
+    /// Aborts a request whose body is not the one that was hashed, so that the upstream doesn't get
+    /// that body.
+    pub fn on_body_altered(self, cx: &mut StepContext<'_>) -> State {
         cx.count(Counter::StopIterationMissing);
         cx.push(Effect::Warn(Warning::BodyAltered));
         self.abort(Reason::Reset, cx)
@@ -157,6 +162,8 @@ impl Forwarded {
         State::Saving(Box::new(saving))
     }
 
+    /// Ends the claim of a stream that has closed without a response, or hands it over to the next
+    /// pass of an internal redirect.
     pub fn on_closed(self, facts: &ClosingFacts<'_>, cx: &mut StepContext<'_>) -> State {
         let Self {
             lease,

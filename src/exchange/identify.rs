@@ -54,7 +54,7 @@ impl Unread {
             return Err(Unclaimed::Refused(too_large(rule)));
         }
 
-        let client_key = require(rule, key)?;
+        let client_key = require_key(rule, key)?;
         Ok(Identity {
             key: StoreKey::under(rule, &self.scope, &client_key),
             client_key,
@@ -82,7 +82,7 @@ pub(super) fn identify(
 ) -> Result<(Identity, Option<Unread>), Unclaimed> {
     // A rule that requires a caller checks that first.
     let required_scope = if rule.require_caller {
-        Some(caller(rule, head, cx)?)
+        Some(require_scope(rule, head, cx)?)
     } else {
         None
     };
@@ -90,20 +90,21 @@ pub(super) fn identify(
 
     let mut head_values = None;
     let client_key = if rule.key_from.is_empty() {
-        require(rule, parse_key(head.headers.lines(&rule.header), &rule.key))?
+        require_key(rule, parse_key(head.headers.lines(&rule.header), &rule.key))?
     } else {
-        let values = HeadValues::read(rule, head, is_call).map_err(|error| invalid(rule, error))?;
+        let values =
+            HeadValues::read(rule, head, is_call).map_err(|error| invalid_key(rule, error))?;
         if values.needs_body(rule) {
             head_values = Some(Rc::new(values));
             IdempotencyKey::unread()
         } else {
-            require(rule, values.key(rule, &[]))?
+            require_key(rule, values.key(rule, &[]))?
         }
     };
 
     let mut scope = match required_scope {
         Some(scope) => scope,
-        None => caller(rule, head, cx)?,
+        None => require_scope(rule, head, cx)?,
     };
     if cx.env.has_one_caller {
         scope.mark_as_only_one();
@@ -118,8 +119,9 @@ pub(super) fn identify(
     Ok((Identity { client_key, key }, unread))
 }
 
-/// Returns the request's scope.
-fn caller(
+/// Returns the request's scope, which identifies its caller, or the refusal if it has no valid one.
+/// Warns if the configuration may be the cause.
+fn require_scope(
     rule: &Rule,
     head: &RequestHead<'_>,
     cx: &mut StepContext<'_>,
@@ -134,7 +136,8 @@ fn caller(
     } else {
         None
     };
-    // The token may be valid, and a client takes 401 for the end of its session.
+    // Don't answer 401: the token may be valid, and the client would take it for the end of its
+    // session.
     if token_error.as_deref() == Some(NO_KEYS) {
         cx.push(Effect::Warn(Warning::TokenKeysMissing));
         return Err(Unclaimed::refused(
@@ -168,8 +171,8 @@ fn caller(
     Err(Unclaimed::refused(problem, Counter::RejectedInvalidScope))
 }
 
-/// Handles a request with a missing or invalid key.
-fn require(
+/// Returns the parsed key, or the refusal or bypass for one that is missing or invalid.
+fn require_key(
     rule: &Rule,
     key: Result<Option<IdempotencyKey>, KeyError>,
 ) -> Result<IdempotencyKey, Unclaimed> {
@@ -182,11 +185,11 @@ fn require(
             };
             Err(Unclaimed::refused(problem, Counter::RejectedMissingKey))
         }
-        Err(error) => Err(invalid(rule, error)),
+        Err(error) => Err(invalid_key(rule, error)),
     }
 }
 
-fn invalid(rule: &Rule, error: KeyError) -> Unclaimed {
+fn invalid_key(rule: &Rule, error: KeyError) -> Unclaimed {
     let place = if rule.key_from.is_empty() {
         rule.header.clone()
     } else {
@@ -244,7 +247,7 @@ fn unprotectable(rule: &Rule, bypass: Bypass) -> Unclaimed {
     }
 }
 
-/// A request without a host is clear only if no rule depends on the host.
+/// Whether the request's host is ambiguous, or is missing although a rule depends on the host.
 fn has_unclear_host(rules: &[Rc<Rule>], head: &RequestHead<'_>) -> bool {
     let authority = head.authority();
     let names_host = |rule: &Rc<Rule>| {
@@ -257,6 +260,7 @@ fn has_unclear_host(rules: &[Rc<Rule>], head: &RequestHead<'_>) -> bool {
     authority.is_ambiguous || (authority.host.is_empty() && rules.iter().any(names_host))
 }
 
+/// Returns the rejection for a gRPC call that is malformed or not unary.
 pub(super) fn not_unary(error: CallError) -> Rejection {
     if error.is_malformed() {
         let why = error.to_string();

@@ -53,7 +53,7 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// `asked_at`: when the claim was requested; the lease is assumed to start no later.
+    /// Creates the lease of a claim that was requested at `asked_at`, and counts it from that time.
     pub fn new(
         client_key: IdempotencyKey,
         claim: ClaimRef,
@@ -77,7 +77,7 @@ impl Lease {
         }
     }
 
-    /// Whether no other worker can have taken over.
+    /// Whether the lease is certainly still valid, so that no other worker can have taken over.
     pub fn holds(&self, now: Timestamp) -> bool {
         !self.is_lost && now < end(self.asked_at, &self.rule)
     }
@@ -106,7 +106,7 @@ impl Lease {
         }
     }
 
-    /// The refusal for this execution's own client.
+    /// Builds a refusal for this execution's own client.
     pub fn refusal(&self, problem: Problem, cx: &StepContext<'_>) -> LocalReply {
         cx.problem_about(
             &self.provenance.request,
@@ -129,6 +129,7 @@ impl Lease {
         cx.push(Effect::Store(StoreOp::Renew(self.claim, write)));
     }
 
+    /// Handles the answer to a renewal: extends the lease, marks it as lost, or schedules a retry.
     pub fn on_renewed(
         &mut self,
         answer: &Result<WriteReply, StoreError>,
@@ -151,9 +152,9 @@ impl Lease {
                 cx.count(Counter::StoreErrors);
 
                 // Wait a quarter of the remaining lease, so that several retries fit.
-                let left = self.asked_at.after(self.rule.lock_ttl).since(cx.now);
+                let remaining = self.asked_at.after(self.rule.lock_ttl).since(cx.now);
                 let min_pause = (self.rule.lock_ttl / MIN_PAUSE_DIVISOR).min(MAX_PAUSE);
-                self.renew_at = cx.now.after((left / 4).max(min_pause));
+                self.renew_at = cx.now.after((remaining / 4).max(min_pause));
             }
         }
     }

@@ -31,7 +31,7 @@ impl PendingReplay {
         }
     }
 
-    /// The proxy has taken the messages.
+    /// Frees the reserved memory, once the proxy has taken the messages.
     pub fn release_room(&mut self) {
         self.room = None;
         self.execution = None;
@@ -39,6 +39,8 @@ impl PendingReplay {
 }
 
 impl Request {
+    /// Sends a replay. One with gRPC messages has to wait in the worker, so it needs a reservation
+    /// and is refused without one.
     pub fn send_replay(&self, reply: LocalReply, cx: &mut StepContext<'_>) -> State {
         if reply.fallback.is_none() {
             cx.count(Counter::Replayed);
@@ -59,7 +61,8 @@ impl Request {
         cx.send(reply)
     }
 
-    /// Sets aside the effects for both cases: that the client gets the replay, and that it gets the fallback.
+    /// Prepares the effects for both cases: that the client gets the replay, and that it gets the
+    /// fallback. They are emitted as usual, then taken off the step's list to be applied later.
     fn pending_replay(&self, room: Reservation, cx: &mut StepContext<'_>) -> PendingReplay {
         let start = cx.effects.len();
 
@@ -77,6 +80,7 @@ impl Request {
         }
     }
 
+    /// Counts and logs a retry whose response can't be replayed.
     pub fn note_not_kept(&self, cx: &mut StepContext<'_>) {
         cx.count(Counter::NotKeptReplies);
         cx.publish("response_not_kept", &self.rule, 0, &self.key);

@@ -25,9 +25,10 @@ use crate::request::policy::Bypass;
 use crate::response::refusal::Problem;
 use crate::response::refusal_reply::MAX_ORIGIN_BYTES;
 
-/// Envoy Gateway's default, and the least that Envoy recommends.
+/// The smallest likely limit of Envoy's buffer: Envoy Gateway's default, and the least that Envoy
+/// recommends.
 const MIN_BUFFER_BYTES: u64 = 32 * 1024;
-/// What an upload counts while the store answers: Envoy's default buffer.
+/// The most memory reserved for an upload while the store answers: Envoy's default buffer.
 const PENDING_UPLOAD_BYTES: u64 = 1 << 20;
 
 /// A request that is hashed as it arrives.
@@ -133,14 +134,15 @@ fn refuse_or_bypass(
     }
 }
 
-/// Refuses a request whose body no reader provides as it is.
+/// Refuses a request because no body reader can provide its body unchanged, and warns the operator.
 pub(super) fn refuse_unread(why: Warning, rule: Option<&Rule>, cx: &mut StepContext<'_>) -> State {
     cx.count(Counter::StopIterationMissing);
     cx.push(Effect::Warn(why));
     cx.refuse(Problem::Misconfigured, Counter::RejectedMisconfigured, rule)
 }
 
-/// Requests the claim once the needed parts of the request have arrived.
+/// Finishes the fingerprint, the key and the labels, and requests the claim. The needed parts of
+/// the request must have arrived.
 fn claim(
     mut request: Request,
     unread: Option<Unread>,
@@ -221,7 +223,9 @@ impl Request {
         }
     }
 
-    /// Reserves memory for the first `max_bytes` of an upload, which Envoy buffers unseen. That fits an empty budget of any size.
+    /// Reserves memory for the first `max_bytes` of an upload, which Envoy buffers without showing
+    /// it to the filter. Takes at most a quarter of `limits.held_bytes`, so that it fits an empty
+    /// budget of any size. Does nothing for other requests.
     pub fn hold_upload(&mut self, max_bytes: u64, cx: &StepContext<'_>) -> Result<(), QuotaError> {
         let Some(length) = self.upload else {
             return Ok(());
@@ -256,10 +260,14 @@ impl Reading {
         self.request.rule.max_request_body_bytes
     }
 
+    /// Returns how many of the body's first bytes must be seen before its end: a gRPC call's
+    /// prefix.
     pub const fn start_bytes(&self) -> usize {
         if self.call.is_some() { PREFIX_BYTES } else { 0 }
     }
 
+    /// Reserves memory for the `arrived` bytes and hashes `chunk`, or checks it if it is part of a
+    /// gRPC call. Requests the claim at the end of the body.
     pub fn on_body(
         mut self: Box<Self>,
         chunk: &[u8],
@@ -291,12 +299,13 @@ impl Reading {
     }
 
     pub fn on_trailers(mut self: Box<Self>, body: &[u8], cx: &mut StepContext<'_>) -> State {
-        // No callout carries trailers.
+        // A callout can't carry trailers, so the request runs inline.
         self.request.target = None;
         self.on_end(Cow::Borrowed(body), cx)
     }
 
-    /// `last` is what [`Self::body`] asks for: the last chunk or all of the body. It is owned if it is a reader's copy.
+    /// Checks and hashes the rest of the body, then requests the claim. `last` is what `self.body`
+    /// asks for: the last chunk or all of the body. It is owned if it is a reader's copy.
     fn on_end(mut self: Box<Self>, last: Cow<'_, [u8]>, cx: &mut StepContext<'_>) -> State {
         let unhashed = match &self.call {
             Some(call) if self.body == Body::Bytes && !call.start().is_empty() => {
@@ -333,6 +342,7 @@ impl Reading {
         claim(self.request, self.unread, self.hasher, self.labels, cx)
     }
 
+    /// Handles the whole body from a body reader. `arrived` counts the bytes not reported before.
     pub fn on_copied(
         mut self: Box<Self>,
         body: Vec<u8>,
@@ -356,6 +366,8 @@ impl Reading {
         refuse_unread(why, Some(&self.request.rule), cx)
     }
 
+    /// Refuses a request whose body has stalled or missed its deadline, and warns if Envoy's
+    /// configuration may be the cause.
     pub fn on_ticked(self: Box<Self>, cx: &mut StepContext<'_>) -> State {
         if let Some(call) = &self.call {
             if let Err(rejection) = call.on_ticked(&self.request.rule, cx.now) {
@@ -375,7 +387,8 @@ impl Reading {
             cx.count(Counter::StopIterationMissing);
             cx.push(Effect::Warn(Warning::StopIterationMissing));
         }
-        // A full buffer and a silent client look the same, so neither is refused earlier.
+        // Envoy may have stopped reading at its buffer's limit. That looks the same as a silent
+        // client, so it can only be reported at the timeout.
         if is_silent
             && cx.env.config.body_from == BodyFrom::Reader
             && self.request.held.bytes() >= MIN_BUFFER_BYTES

@@ -69,7 +69,8 @@ impl Records {
         Self { labels, ..self }
     }
 
-    /// Shares the counts with the other workers.
+    /// Shares the counts with the other workers, and periodically forgets open claims that have
+    /// expired.
     pub fn flush(&mut self, now: Timestamp) {
         for usage in self.counters() {
             usage.flush(now);
@@ -81,7 +82,9 @@ impl Records {
         }
     }
 
-    /// Stops counting what the `lost` witnesses stand for, and returns the witnesses to look for next.
+    /// Stops counting records that the store has lost, and returns the witnesses to look for next.
+    /// A witness is a sample record that stands for a group of counted ones. `lost` has the owners
+    /// of those that the store no longer has.
     pub fn follow_store(&mut self, lost: &[Owner], now: Timestamp) -> Vec<Witness> {
         let mut due = Vec::new();
         for usage in self.counters() {
@@ -94,7 +97,8 @@ impl Records {
         due
     }
 
-    /// Counts and returns the largest form that fits: the response, a tombstone or the status.
+    /// Returns the largest form of `response` that fits the byte quota, and counts it: all of it,
+    /// or a tombstone. If neither fits, returns only the status, uncounted.
     pub(super) fn fit(
         &mut self,
         claim: &ClaimRef,

@@ -66,6 +66,7 @@ impl StepContext<'_> {
         self.send(reply)
     }
 
+    /// Builds the refusal for `problem` in the request's protocol, without sending it.
     pub(super) fn problem(
         &self,
         problem: Problem,
@@ -74,7 +75,7 @@ impl StepContext<'_> {
         self.refusal_context.reply(&problem, &self.env.config, key)
     }
 
-    /// The refusal that is about the execution with this `request_id`.
+    /// Builds a refusal that refers to the execution with this `request_id`.
     pub(super) fn problem_about(
         &self,
         request_id: &str,
@@ -96,6 +97,7 @@ impl StepContext<'_> {
             .answer(reply, end, &self.env.config, key)
     }
 
+    /// Sends a reply, and returns the state that waits for Envoy to build the response from it.
     pub(super) fn send(&mut self, reply: LocalReply) -> State {
         State::Replying(self.deliver(reply))
     }

@@ -42,7 +42,8 @@ impl HeadersToStrip {
         Self(headers.found(&REMOVED))
     }
 
-    /// Also finds the headers that make Envoy retry or hedge a request.
+    /// Finds the filter's own headers and, unless the rule trusts the route's retries, those that
+    /// make Envoy retry or hedge a request.
     pub fn of_covered(rule: &Rule, headers: &HeaderBlock) -> Self {
         let mut to_strip = Self::own(headers);
         if !rule.trust_route_retries {
@@ -57,7 +58,8 @@ impl HeadersToStrip {
         self
     }
 
-    /// Removes only headers that are present, because any change makes Envoy recompute the route.
+    /// Removes the headers from the request. The list has only those that are present, because any
+    /// change makes Envoy recompute the route.
     pub fn remove(self, cx: &mut StepContext<'_>) {
         for name in self.0 {
             cx.push(Effect::RemoveRequestHeader(name.into()));

@@ -75,11 +75,13 @@ impl ExecutionMemory {
             .shrink_to(self.beyond_detached(response_bytes));
     }
 
+    /// Returns how many more bytes a response of this size needs than are reserved.
     fn missing_for(&self, response_bytes: u64) -> u64 {
         self.beyond_detached(response_bytes)
             .saturating_sub(self.reserved.bytes())
     }
 
+    /// Returns how many bytes of the request and such a response `self.detached` doesn't cover.
     const fn beyond_detached(&self, response_bytes: u64) -> u64 {
         self.request_bytes
             .saturating_add(response_bytes)

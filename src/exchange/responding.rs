@@ -36,10 +36,12 @@ enum LastFrame {
 }
 
 impl Forwarded {
-    pub fn keeps(&self, status: u16, headers: &HeaderBlock, end: bool) -> bool {
+    pub fn is_claim_always_kept(&self, status: u16, headers: &HeaderBlock, end: bool) -> bool {
         Verdict::is_always_kept(&self.lease.rule, status, headers, end)
     }
 
+    /// Starts capturing the upstream's response. If Envoy made the response itself, ends the claim
+    /// at once, except for a redirect of the route.
     pub fn on_response_head(
         self,
         facts: &ResponseFacts<'_>,
@@ -128,6 +130,7 @@ impl Responding {
         Body::for_capture(&self.capture)
     }
 
+    /// Captures a chunk of the body, and ends the claim if the response is complete.
     pub fn on_body(
         mut self: Box<Self>,
         chunk: &[u8],
@@ -137,7 +140,8 @@ impl Responding {
     ) -> State {
         self.capture.on_body(chunk, skipped, &self.lease.rule);
 
-        // A client may leave at the last event, so that frame waits for the record.
+        // A client may disconnect once it has the last event of an event stream, so that event
+        // counts as the end, and its frame waits for the record.
         if end || self.capture.has_last_event() {
             return self.finish(cx);
         }
@@ -164,6 +168,7 @@ impl Responding {
         self.finish(cx)
     }
 
+    /// Releases a last frame that was held for too long, and renews the lease if that is due.
     pub fn on_ticked(mut self: Box<Self>, cx: &mut StepContext<'_>) -> State {
         if let LastFrame::Held(since) = self.last_frame
             && cx.now.since(since) >= MAX_LAST_FRAME_HOLD
@@ -175,6 +180,7 @@ impl Responding {
         State::Responding(self)
     }
 
+    /// Ends the claim of a stream that has closed before the end of its response.
     pub fn on_closed(mut self, facts: &ClosingFacts<'_>, cx: &mut StepContext<'_>) -> State {
         let Some(outcome) = self.capture.on_closed(facts, &self.lease.rule) else {
             return self.finish(cx);

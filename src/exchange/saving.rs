@@ -39,7 +39,8 @@ pub(super) struct Saving {
 pub(super) enum Delivery {
     /// Envoy streams the response, optionally holding its end until the record is written.
     Stream { holds_response: bool },
-    /// The filter sends the reply once the record is written. Its body may be left to the write.
+    /// The filter sends the reply once the record is written. With `is_body_in_write`, the reply
+    /// has dropped its body to save memory, and gets it back from the write.
     After {
         reply: LocalReply,
         is_body_in_write: bool,
@@ -51,6 +52,7 @@ pub(super) enum Delivery {
 }
 
 impl Delivery {
+    /// Returns the direction that stays paused while the record is written.
     pub const fn gate(&self) -> Gate {
         match self {
             Self::Stream {
@@ -64,6 +66,7 @@ impl Delivery {
         }
     }
 
+    /// Returns what the exchange needs to see of the response's head.
     pub const fn head(&self) -> Head {
         match self {
             Self::After { .. } => Head::Arrival,
@@ -79,6 +82,7 @@ impl Delivery {
         }
     }
 
+    /// Notes that the client is gone or has another answer, so nothing more is held or sent for it.
     pub fn lose_client(&mut self) {
         *self = match self {
             Self::Stream { .. } => Self::Stream {
@@ -93,7 +97,8 @@ impl Lease {
     /// Returns the outcome of all passes and attempts, given that of the last.
     pub fn overall(&self, outcome: Outcome, has_response: bool) -> Outcome {
         match (outcome, self.ran_before) {
-            // The outcome covers only the last pass or attempt. A release would let the first run again.
+            // `outcome` covers only the last pass or attempt. A release would let a retry repeat an
+            // earlier one that may have run.
             (Outcome::SentElsewhere, Some(_)) if has_response => Outcome::Completed,
             (Outcome::NotSent | Outcome::NotProcessed | Outcome::SentElsewhere, Some(reason)) => {
                 Outcome::Failed(reason)
@@ -117,7 +122,8 @@ impl Lease {
         State::Saving(Box::new(saving))
     }
 
-    /// Sends the claim's final write, based on outcome and rule.
+    /// Sends the claim's final write, which completes, fails or releases it according to `outcome`
+    /// and the rule. Also updates the quotas, the counters and the access log.
     pub fn end(
         self,
         outcome: Outcome,
@@ -154,8 +160,8 @@ impl Lease {
                     cx.count(Counter::Tombstones);
                 }
 
-                let write = complete(&claim, encoded, ttl, cx);
-                captured = room.map(|room| room.holding(bytes_of(&write)));
+                let write = completion_write(&claim, encoded, ttl, cx);
+                captured = room.map(|room| room.holding(response_bytes(&write)));
                 (write, Cow::Borrowed("executed"))
             }
             ClaimEnd::Fail(reason) => {
@@ -202,7 +208,7 @@ fn keep_redirect(claim: &ClaimRef, redirect: Vec<u8>, rule: &Rc<Rule>, cx: &mut 
         .env
         .records
         .fit(&claim, redirect, rule.record_ttl, cx.now);
-    let write = complete(&claim, redirect, rule.record_ttl, cx);
+    let write = completion_write(&claim, redirect, rule.record_ttl, cx);
 
     cx.env.records.end(&claim, &write, rule, cx.now);
     cx.push(Effect::Outbox {
@@ -212,7 +218,8 @@ fn keep_redirect(claim: &ClaimRef, redirect: Vec<u8>, rule: &Rc<Rule>, cx: &mut 
     });
 }
 
-fn complete(
+/// Builds the write that completes `claim` with the response `encoded`, encrypted if configured.
+fn completion_write(
     claim: &ClaimRef,
     encoded: Vec<u8>,
     record_ttl: Duration,
@@ -225,7 +232,7 @@ fn complete(
     }
 }
 
-fn bytes_of(write: &Write) -> u64 {
+fn response_bytes(write: &Write) -> u64 {
     match write {
         Write::Complete { response, .. } => response.len() as u64,
         Write::Renew { .. } | Write::Fail { .. } | Write::Release => 0,
@@ -233,7 +240,8 @@ fn bytes_of(write: &Write) -> u64 {
 }
 
 impl Saving {
-    /// Takes over the `room` of a detached execution, and the `reply` if a client waits for it.
+    /// Takes over the memory of a detached execution, and sends its `reply` now or after the write,
+    /// as the rule's `commit` says. `reply` is `None` if no client waits.
     pub fn hold_detached(
         &mut self,
         reply: Option<LocalReply>,
@@ -243,7 +251,7 @@ impl Saving {
         match reply {
             None => {
                 self.delivery = Delivery::NoClient;
-                room.shrink_to(bytes_of(&self.write));
+                room.shrink_to(response_bytes(&self.write));
                 self.room = Some(Rc::new(room));
             }
             Some(reply) if self.rule.commit == Commit::BeforeResponseEnd => {
@@ -253,6 +261,8 @@ impl Saving {
         }
     }
 
+    /// Sends `reply` without waiting for the write. `room` shrinks to what stays in the worker: the
+    /// write, and the messages of a gRPC reply.
     fn reply_at_once(
         &mut self,
         reply: LocalReply,
@@ -264,7 +274,7 @@ impl Saving {
         } else {
             0
         };
-        room.shrink_to(bytes_of(&self.write).saturating_add(waiting_bytes));
+        room.shrink_to(response_bytes(&self.write).saturating_add(waiting_bytes));
         self.room = Some(Rc::new(room));
 
         keep_room_for(&reply, self.room.as_ref(), cx);
@@ -273,21 +283,22 @@ impl Saving {
 
     /// Keeps `reply` until the record is written.
     fn reply_after_write(&mut self, mut reply: LocalReply, mut room: ExecutionMemory) {
-        let mut held = bytes_of(&self.write);
+        let mut held_bytes = response_bytes(&self.write);
 
-        // The room covers a body once. A small one fits twice, which saves decrypting it again.
-        let fits_twice = room.fits(held.saturating_add(reply.content.len() as u64));
+        // The reserved memory is sized for one copy of the body. If both the write's and the
+        // reply's fit, keep both, which saves decrypting the write again.
+        let fits_twice = room.fits(held_bytes.saturating_add(reply.content.len() as u64));
         let is_body_in_write = self.has_body
             && reply.code_details == EXECUTED
             && !reply.content.is_empty()
             && !fits_twice;
         if is_body_in_write {
             // A compressed write is smaller than the body that the client will get from it.
-            held = held.max(reply.body().len() as u64);
+            held_bytes = held_bytes.max(reply.body().len() as u64);
             reply.content = Vec::new();
         }
 
-        room.shrink_to(held.saturating_add(reply.content.len() as u64));
+        room.shrink_to(held_bytes.saturating_add(reply.content.len() as u64));
         self.room = Some(Rc::new(room));
         self.delivery = Delivery::After {
             reply,
@@ -295,6 +306,8 @@ impl Saving {
         };
     }
 
+    /// Handles a response head that arrives during the write: that of the filter's own reply, or of
+    /// one that Envoy has sent instead.
     pub fn on_response_head(&mut self, headers: Option<&HeaderBlock>, cx: &mut StepContext<'_>) {
         match &mut self.delivery {
             Delivery::Stream { .. } => cx.count(Counter::UnexpectedEvents),
@@ -304,6 +317,8 @@ impl Saving {
         }
     }
 
+    /// Handles the store's answer to the final write, and sends the reply that has waited for it. A
+    /// failed write goes to the outbox.
     pub fn on_saved(
         self,
         answer: Result<WriteReply, StoreError>,
@@ -343,9 +358,9 @@ impl Saving {
                     let opened = cx
                         .env
                         .open(&claim.key, &claim.fingerprint, response.to_vec());
-                    take_body(&mut reply, opened.unwrap_or_default());
+                    restore_body(&mut reply, opened.unwrap_or_default());
                     if reply.body().is_empty() {
-                        reply = not_kept(reply, cx);
+                        reply = not_kept_refusal(reply, cx);
                     }
                 }
 
@@ -358,7 +373,8 @@ impl Saving {
     }
 }
 
-/// gRPC messages wait in the worker until the proxy takes them, and stay in the `room` of their execution meanwhile.
+/// Keeps an execution's memory reserved while the messages of a gRPC `reply` wait in the worker for
+/// the proxy to take them.
 fn keep_room_for(reply: &LocalReply, room: Option<&Rc<ExecutionMemory>>, cx: &mut StepContext<'_>) {
     if let Some(room) = room
         && reply.fallback.is_some()
@@ -368,8 +384,8 @@ fn keep_room_for(reply: &LocalReply, room: Option<&Rc<ExecutionMemory>>, cx: &mu
     }
 }
 
-/// The refusal in place of a `reply` that has lost its body.
-fn not_kept(reply: LocalReply, cx: &StepContext<'_>) -> LocalReply {
+/// Returns the refusal to send in place of a `reply` that has lost its body.
+fn not_kept_refusal(reply: LocalReply, cx: &StepContext<'_>) -> LocalReply {
     if let Some(fallback) = reply.fallback {
         return *fallback;
     }
@@ -383,7 +399,7 @@ fn not_kept(reply: LocalReply, cx: &StepContext<'_>) -> LocalReply {
 }
 
 /// Gives `reply` the body of the stored response `encoded`, without copying it.
-fn take_body(reply: &mut LocalReply, mut encoded: Vec<u8>) {
+fn restore_body(reply: &mut LocalReply, mut encoded: Vec<u8>) {
     let body = StoredResponse::decode(&encoded).map_or(0..0, |stored| stored.body_range(&encoded));
     encoded.truncate(body.end);
     reply.content = encoded;

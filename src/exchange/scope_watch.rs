@@ -6,7 +6,7 @@ use crate::http::headers::{HeaderBlock, RequestHead, trim_ows};
 use crate::metrics::Counter;
 use crate::request::scope::{cookie_value, unquoted};
 
-/// How the schemes of `Authorization` begin whose credentials are good for one request.
+/// The prefixes of the `Authorization` schemes whose credentials are valid for one request.
 const ONE_TIME_SCHEMES: [&[u8]; 10] = [
     b"aws",
     b"goog4",
@@ -19,7 +19,7 @@ const ONE_TIME_SCHEMES: [&[u8]; 10] = [
     b"negotiate ",
     b"ntlm ",
 ];
-/// The parameters by which other schemes show the same, as in OAuth 1.0.
+/// The parameters that mark such credentials in other schemes, as in OAuth 1.0.
 const ONE_TIME_PARAMETERS: [&[u8]; 2] = [b"signature=", b"nonce="];
 
 /// The claims that are new in each token, and the headers that are new in each request.
@@ -50,6 +50,8 @@ impl std::fmt::Debug for ScopeWatch {
 }
 
 impl ScopeWatch {
+    /// Notes the scope's cookies in a request, and whether a part of the scope is new in each
+    /// request.
     pub fn of(rule: &Rule, head: &RequestHead<'_>) -> Self {
         let mut watch = Self::default();
         let Scope::Parts(parts) = &rule.scope else {
@@ -68,7 +70,8 @@ impl ScopeWatch {
         watch
     }
 
-    /// The scope's cookie to which the response gives another value. A retry without the cookie gets 400, and doesn't run.
+    /// Returns the name of a scope cookie to which the response gives another value. A deleted
+    /// cookie doesn't count: a retry without it gets 400, and doesn't run.
     fn rewritten_cookie(&self, response: &HeaderBlock) -> Option<&str> {
         for (name, sent) in &self.cookies {
             let last_value = response
@@ -85,7 +88,8 @@ impl ScopeWatch {
 }
 
 impl StepContext<'_> {
-    /// Sees the head of the service's response to a covered request.
+    /// Counts and warns if the request or the head of its `response` suggests that a retry will
+    /// have another scope.
     pub(super) fn watch_scope(&mut self, rule: &Rule, response: &HeaderBlock) {
         let effect = if let Some(name) = self.scope_watch.rewritten_cookie(response) {
             let place = format!("rule {}, cookie {name}", rule.name);
@@ -133,6 +137,7 @@ fn value_set<'a>(line: &'a [u8], name: &str) -> Option<&'a [u8]> {
     Some(if is_deleted { b"" } else { value })
 }
 
+/// Whether these `Authorization` credentials look like a signature that is valid for one request.
 fn is_for_one_request(credentials: &[u8]) -> bool {
     let begins_with = |scheme: &[u8]| starts_with_ignore_case(credentials, scheme);
     let contains = |parameter: &[u8]| contains_ignore_case(credentials, parameter);

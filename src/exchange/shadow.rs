@@ -87,7 +87,8 @@ enum Kept {
 }
 
 impl Shadow {
-    /// `None` when `enforce` would not have claimed anything.
+    /// Identifies the request and starts hashing it. Returns `None` if `enforce` would not have
+    /// claimed anything.
     pub(super) fn begin(
         rule: Rc<Rule>,
         head: &RequestHead<'_>,
@@ -128,7 +129,7 @@ impl Shadow {
         };
 
         if is_complete {
-            shadow.ask(cx);
+            shadow.request_claim(cx);
         }
         Some(shadow)
     }
@@ -148,7 +149,7 @@ impl Shadow {
             | Event::Executed(_) => cx.count(Counter::UnexpectedEvents),
             Event::RequestUnreadable => return State::Done,
             Event::RequestBody { chunk, end, .. } => self.on_request_body(chunk, end, cx),
-            Event::RequestTrailers { .. } => self.ask(cx),
+            Event::RequestTrailers { .. } => self.request_claim(cx),
             Event::StoreAnswered(answer) => self.on_store_answered(answer, cx),
             Event::ResponseHead {
                 facts,
@@ -202,6 +203,8 @@ impl Shadow {
         }
     }
 
+    /// Hashes a chunk of the body, and requests the claim after the last one. Stops following a
+    /// request that `enforce` would have refused for its body.
     fn on_request_body(&mut self, chunk: &[u8], end: bool, cx: &mut StepContext<'_>) {
         let Phase::Hashing {
             hasher,
@@ -214,13 +217,13 @@ impl Shadow {
         };
 
         let has_room = held.grow(chunk.len() as u64).is_ok();
-        let is_no_unary_call = match call {
+        let is_invalid_call = match call {
             Some(call) => call
                 .on_part(chunk, chunk.len(), &self.rule, cx.now)
                 .is_err(),
             None => false,
         };
-        if !has_room || is_no_unary_call || held.bytes() > self.rule.max_request_body_bytes {
+        if !has_room || is_invalid_call || held.bytes() > self.rule.max_request_body_bytes {
             cx.count(Counter::ShadowRejected);
             self.phase = Phase::Done;
             return;
@@ -234,11 +237,13 @@ impl Shadow {
         }
 
         if end {
-            self.ask(cx);
+            self.request_claim(cx);
         }
     }
 
-    fn ask(&mut self, cx: &mut StepContext<'_>) {
+    /// Finishes the fingerprint and requests the claim. The phase becomes `Done` instead if
+    /// `enforce` would have refused or bypassed the request.
+    fn request_claim(&mut self, cx: &mut StepContext<'_>) {
         let phase = std::mem::replace(&mut self.phase, Phase::Done);
         let Phase::Hashing {
             mut hasher,
@@ -294,6 +299,8 @@ impl Shadow {
         cx.push(Effect::Store(StoreOp::Claim(claim)));
     }
 
+    /// Handles the store's answer to a claim, a renewal or the final write. The phase becomes
+    /// `Done` unless an arm sets another.
     fn on_store_answered(&mut self, answer: StoreAnswer, cx: &mut StepContext<'_>) {
         match (std::mem::replace(&mut self.phase, Phase::Done), answer) {
             (Phase::Asking { digests, ended }, StoreAnswer::Claim(answer)) => {
@@ -323,6 +330,8 @@ impl Shadow {
         }
     }
 
+    /// Holds a granted claim, or else counts what `enforce` would have answered. `ended` is set if
+    /// the response has ended already.
     fn on_claim_answered(
         &mut self,
         digests: &RequestDigests,
@@ -399,7 +408,7 @@ impl Shadow {
         ));
 
         if let Some((outcome, kept)) = ended {
-            self.end(outcome, kept, cx);
+            self.end_claim(outcome, kept, cx);
         }
     }
 
@@ -425,6 +434,7 @@ impl Shadow {
         }
     }
 
+    /// Starts measuring an upstream's response. Any other response ends the claim at once.
     fn on_response_head(
         &mut self,
         facts: &ResponseFacts<'_>,
@@ -434,9 +444,9 @@ impl Shadow {
     ) {
         match response_source(facts, self.rule.trust_route_retries) {
             ResponseSource::Upstream => {}
-            ResponseSource::NotSent => return self.end(Outcome::NotSent, Kept::Nothing, cx),
+            ResponseSource::NotSent => return self.end_claim(Outcome::NotSent, Kept::Nothing, cx),
             ResponseSource::Failed(reason) => {
-                return self.end(Outcome::Failed(reason), Kept::Nothing, cx);
+                return self.end_claim(Outcome::Failed(reason), Kept::Nothing, cx);
             }
         }
 
@@ -472,6 +482,7 @@ impl Shadow {
         }
     }
 
+    /// Ends the claim with the outcome of the complete response.
     fn on_response_end(&mut self, cx: &mut StepContext<'_>) {
         let Some(mut capture) = self.response.take() else {
             return;
@@ -486,7 +497,7 @@ impl Shadow {
         } else {
             Kept::Tombstone(status)
         };
-        self.end(capture.outcome(), kept, cx);
+        self.end_claim(capture.outcome(), kept, cx);
     }
 
     fn note_verdict(&mut self, verdict: &Verdict, cx: &mut StepContext<'_>) {
@@ -494,6 +505,7 @@ impl Shadow {
         report_objection(verdict, &self.rule, cx);
     }
 
+    /// Ends the claim when the stream closes, unless the response has ended it already.
     fn on_closed(&mut self, facts: &ClosingFacts<'_>, cx: &mut StepContext<'_>) {
         let outcome = match &mut self.response {
             Some(capture) => capture.on_closed(facts, &self.rule),
@@ -510,12 +522,14 @@ impl Shadow {
         match &self.phase {
             Phase::Hashing { .. } => self.phase = Phase::Done,
             Phase::Asking { ended: None, .. } | Phase::Holding(_) => {
-                self.end(outcome, Kept::Nothing, cx)
+                self.end_claim(outcome, Kept::Nothing, cx)
             }
             Phase::Asking { ended: Some(_), .. } | Phase::Ending | Phase::Done => {}
         }
     }
 
+    /// Renews the lease if that is due, or stops following a gRPC call that stays open for too
+    /// long.
     fn on_ticked(&mut self, cx: &mut StepContext<'_>) {
         if let Phase::Holding(lease) = &mut self.phase {
             lease.renew_if_due(cx);
@@ -529,7 +543,9 @@ impl Shadow {
         }
     }
 
-    fn end(&mut self, outcome: Outcome, kept: Kept, cx: &mut StepContext<'_>) {
+    /// Sends the claim's final write. If the store has yet to answer the claim, keeps the outcome
+    /// until it does.
+    fn end_claim(&mut self, outcome: Outcome, kept: Kept, cx: &mut StepContext<'_>) {
         match std::mem::replace(&mut self.phase, Phase::Ending) {
             Phase::Asking { digests, .. } => {
                 self.phase = Phase::Asking {
@@ -540,7 +556,7 @@ impl Shadow {
             Phase::Holding(lease) => {
                 let write = match self.terms.claim_end(&self.rule, outcome) {
                     ClaimEnd::Complete => Write::Complete {
-                        response: encode(kept, &self.body_hash),
+                        response: encode_response(kept, &self.body_hash),
                         record_ttl: self.terms.record_ttl(&self.rule),
                     },
                     ClaimEnd::Fail(reason) => Write::Fail {
@@ -561,7 +577,9 @@ impl Shadow {
     }
 }
 
-fn encode(kept: Kept, body_hash: &[u8]) -> Rc<[u8]> {
+/// Encodes the response of a shadow record: the status, an empty body if a replay would have been
+/// possible, and `body_hash`, if there is one, as its only header.
+fn encode_response(kept: Kept, body_hash: &[u8]) -> Rc<[u8]> {
     let headers = (!body_hash.is_empty()).then_some((&b"spelling"[..], body_hash));
     let bytes = match kept {
         Kept::Whole(status) => {

@@ -93,6 +93,7 @@ pub struct Needs {
 }
 
 impl State {
+    /// Returns the events that this state needs to see, and the direction that it pauses.
     #[rustfmt::skip]
     pub const fn needs(&self) -> Needs {
         use Body::{Frames, Unseen};

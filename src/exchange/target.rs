@@ -20,7 +20,7 @@ pub enum Target {
 }
 
 impl Target {
-    /// Returns `None` for a request that has to run inline.
+    /// Chooses where the request's detached execution goes. Returns `None` if it has to run inline.
     pub(super) fn of(
         rule: &Rule,
         conditions: &[Condition],
@@ -29,7 +29,8 @@ impl Target {
         if rule.execution == Execution::Inline || !fits_a_callout(head.headers) {
             return None;
         }
-        // Its route may need the client's connection or the metadata of earlier filters: only the rule's own routes are checked.
+        // Such a path may get any route, which may need the client's connection or the metadata of
+        // earlier filters. Only the rule's own routes are checked for that.
         if takes_detour(rule, head) {
             return None;
         }
@@ -45,6 +46,8 @@ impl Target {
         String::from_utf8(name).ok().map(Self::Cluster)
     }
 
+    /// Returns the execution listener as the target, if it would accept the headers and all
+    /// `conditions` of `execute_if` hold.
     fn listener(conditions: &[Condition], head: &RequestHead<'_>) -> Option<Self> {
         if !is_portable(head.headers) {
             return None;
@@ -88,6 +91,8 @@ pub(super) struct Report<'a> {
 }
 
 impl<'a> Report<'a> {
+    /// Reads the report from a response's headers, or infers it under a direct rule. Returns `None`
+    /// if they have none.
     pub fn of(rule: &Rule, headers: &'a HeaderBlock) -> Option<Self> {
         if rule.is_direct {
             // No listener has removed what the service sends under the names of the report, so those headers prove nothing.
@@ -117,7 +122,8 @@ impl<'a> Report<'a> {
     }
 }
 
-/// Envoy writes a hyphen for a value that it doesn't have.
+/// Returns the value of a report header, unless it is empty or a hyphen, which Envoy writes for a
+/// value that it doesn't have.
 fn reported<'a>(headers: &'a HeaderBlock, name: &str) -> Option<&'a [u8]> {
     headers
         .first(name)

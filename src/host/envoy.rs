@@ -104,6 +104,7 @@ impl Envoy {
         self.postponed = Some(Vec::new());
     }
 
+    /// Carries out the replies, resumes and resets that were kept back, and stops postponing.
     pub fn run_postponed(&mut self) {
         for (stream, action) in self.postponed.take().unwrap_or_default() {
             if self.act(stream, action).is_err() {
@@ -135,7 +136,8 @@ impl Envoy {
         }
     }
 
-    /// Drains the queue; returns `false` if it belongs to another root.
+    /// Empties the wake-up queue and allows the next wake. Returns `false`, and does nothing, if
+    /// `queue` is another one.
     pub fn on_queue(&mut self, queue: u32) -> bool {
         if queue != self.queue {
             return false;
@@ -317,7 +319,8 @@ impl Host for Envoy {
     fn attribute(&self, stream: StreamId, path: &[&str]) -> Result<Option<Vec<u8>>, HostError> {
         self.switch_to_stream(stream)?;
 
-        // Envoy looks into metadata by protobuf reflection. Asking for all of it is cheaper, but only if it is empty.
+        // Envoy looks up a field of the metadata by protobuf reflection, which is slow. Asking for
+        // all of it is cheaper while it is empty, so do that until a route has some.
         if matches!(path, ["xds", "route_metadata", _, ..]) && !self.has_seen_route_metadata.get() {
             match hostcalls::property("xds\0route_metadata") {
                 Ok(all) if all.as_ref().is_none_or(Vec::is_empty) => return Ok(None),

@@ -5,6 +5,7 @@ use proxy_wasm::types::Status;
 
 use crate::worker::host::PipeTarget;
 
+/// Opens a gRPC stream to `target`, and returns its token.
 pub fn open_stream(target: &PipeTarget) -> Result<u32, Status> {
     let PipeTarget {
         cluster,
@@ -31,7 +32,7 @@ pub fn open_stream(target: &PipeTarget) -> Result<u32, Status> {
     sdk::open_grpc_stream(upstream, "idempotency", "redis", headers)
 }
 
-/// A length-delimited protobuf field with a number below 16.
+/// Encodes a length-delimited protobuf field. `number` must be below 16.
 fn field(number: u8, value: &[u8]) -> Vec<u8> {
     let mut bytes = vec![number << 3 | 2];
 

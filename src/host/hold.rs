@@ -29,10 +29,12 @@ pub struct Hold {
     /// The received part of the next message's prefix. The link is an HTTP/1.1 connection, which may cut a message anywhere.
     prefix: Vec<u8>,
     /// The bytes that the current message still lacks.
-    missing: usize,
+    missing_bytes: usize,
 }
 
 impl Hold {
+    /// Decides whether this filter converts the stream: only the first of the two does, and only
+    /// for gRPC.
     pub fn on_request_headers(&mut self) -> Action {
         let is_grpc = hostcalls::header(Map::Request, "content-type")
             .is_some_and(|kind| kind == b"application/grpc");
@@ -42,23 +44,24 @@ impl Hold {
         Action::Continue
     }
 
-    /// The end of a request would reach `redis_proxy` as a half-close, on which it drops its replies. A trailer moves the end behind
-    /// the body, and the next filter holds the trailer.
+    /// Strips the gRPC framing if this filter converts the stream, and otherwise adds a trailer at
+    /// the end. That end would reach `redis_proxy` as a half-close, on which it drops its replies.
+    /// The trailer moves the end behind the body, and the next filter holds the trailer.
     pub fn on_request_body(&mut self, size: usize, end: bool) -> Action {
         if self.converts {
-            check(self.unframe_request_body(size));
+            log_failure(self.unframe_request_body(size));
         } else if end {
             let added = hostcalls::add_header(Map::RequestTrailers, "x-end", b"held");
-            check(added);
+            log_failure(added);
         }
         Action::Continue
     }
 
-    /// Makes a message of each piece of the replies.
+    /// Frames each chunk of the replies as a gRPC message, if this filter converts the stream.
     pub fn on_response_body(&self, size: usize) -> Action {
         if self.converts && size > 0 {
             let [a, b, c, d] = u32::try_from(size).unwrap_or(u32::MAX).to_be_bytes();
-            check(hostcalls::splice(Buffer::ResponseBody, 0, &[0, a, b, c, d]));
+            log_failure(hostcalls::splice(Buffer::ResponseBody, 0, &[0, a, b, c, d]));
         }
         Action::Continue
     }
@@ -68,26 +71,27 @@ impl Hold {
         hostcalls::splice(Buffer::RequestBody, size, &self.unframe(&messages))
     }
 
-    /// Returns the bytes without the prefixes of their messages.
+    /// Returns `bytes` without the prefixes of their gRPC messages. A prefix or a message may
+    /// continue in the next call.
     fn unframe(&mut self, mut bytes: &[u8]) -> Vec<u8> {
         let mut plain = Vec::with_capacity(bytes.len());
 
         while !bytes.is_empty() {
-            let wanted = if self.missing > 0 {
-                self.missing
+            let wanted = if self.missing_bytes > 0 {
+                self.missing_bytes
             } else {
                 PREFIX_BYTES.saturating_sub(self.prefix.len())
             };
             let (taken, rest) = bytes.split_at_checked(wanted).unwrap_or((bytes, &[]));
             bytes = rest;
 
-            if self.missing > 0 {
+            if self.missing_bytes > 0 {
                 plain.extend_from_slice(taken);
-                self.missing = self.missing.saturating_sub(taken.len());
+                self.missing_bytes = self.missing_bytes.saturating_sub(taken.len());
             } else {
                 self.prefix.extend_from_slice(taken);
                 if let [_, a, b, c, d] = *self.prefix {
-                    self.missing = u32::from_be_bytes([a, b, c, d]) as usize;
+                    self.missing_bytes = u32::from_be_bytes([a, b, c, d]) as usize;
                     self.prefix.clear();
                 }
             }
@@ -97,7 +101,7 @@ impl Hold {
     }
 }
 
-fn check(result: Result<(), HostError>) {
+fn log_failure(result: Result<(), HostError>) {
     if let Err(HostError(status)) = result {
         log::error!(
             "request_end_hold: Envoy refuses a change to the stream to the store (status {status})"

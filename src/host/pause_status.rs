@@ -18,12 +18,14 @@ thread_local! {
     static STATUS: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
-/// Converts the result of a header callback.
+/// Converts the result of a header callback, and leaves the status of `PauseAll` for the wrapper.
 pub fn of_head(action: Action) -> types::Action {
     STATUS.set((action == Action::PauseAll).then_some(STOP_ALL_ITERATION_AND_WATERMARK));
     of_body(action)
 }
 
+/// Converts the result of a response body callback, and leaves the status of `PauseStreaming` for
+/// the wrapper.
 pub fn of_response_body(action: Action) -> types::Action {
     STATUS.set((action == Action::PauseStreaming).then_some(STOP_ITERATION_AND_WATERMARK));
     of_body(action)
@@ -64,6 +66,7 @@ extern "C" fn __wrap_proxy_on_response_body(context: u32, size: usize, end: bool
     status(__real_proxy_on_response_body(context, size, end))
 }
 
+/// Returns the status for Envoy: the one that the callback has left in `STATUS`, or else `action`.
 fn status(action: types::Action) -> u32 {
     STATUS.take().unwrap_or(action as u32)
 }

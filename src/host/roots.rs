@@ -26,6 +26,7 @@ thread_local! {
     static ROOTS: RefCell<Vec<Root>> = const { RefCell::new(Vec::new()) };
 }
 
+/// Registers the worker of a root, and ends an earlier worker with the same id.
 pub fn add(id: u32, name: &str, configuration: &[u8], worker: SharedWorker) {
     let mut key = DefaultHasher::new();
     (name, configuration).hash(&mut key);

@@ -49,7 +49,8 @@ struct Waiting {
 }
 
 impl DeferredWrites {
-    /// `store_name` must be the same for all workers on the same store.
+    /// Creates an empty outbox that may hold `max_bytes`. `store_name` must be the same for all
+    /// workers on the same store.
     pub fn new(max_bytes: u64, store_name: &str) -> Self {
         let spill_name = format!("idem:outbox:{store_name}");
         Self {
@@ -127,7 +128,7 @@ impl DeferredWrites {
         !self.handovers.is_empty()
     }
 
-    /// The claim that an earlier pass left under this owner.
+    /// Takes the claim that an earlier pass left under this owner.
     pub fn adopt(&mut self, owner: &[u8]) -> Option<Handover> {
         let owner: &[u8; 16] = owner.try_into().ok()?;
         let waiting = self.handovers.remove(owner)?;
@@ -150,7 +151,8 @@ impl DeferredWrites {
         }
     }
 
-    /// Sends as many due writes as one callback may. `is_reachable`: the store has just answered.
+    /// Sends as many due writes as one callback may, and wakes the worker for the rest.
+    /// `is_reachable` means that the store has just answered.
     pub fn flush<H: Host>(
         &mut self,
         host: &mut H,
@@ -190,7 +192,8 @@ impl DeferredWrites {
         }
     }
 
-    /// The remote store answered a write that [`Self::flush`] sent.
+    /// Handles the remote store's answer to a write that `flush` sent. A write that failed for
+    /// another reason than its size keeps its response.
     pub fn settle<H: Host>(
         &mut self,
         host: &mut H,
@@ -228,7 +231,8 @@ impl DeferredWrites {
         }
     }
 
-    /// The remote store answered a probe that [`Self::take_spill`] sent.
+    /// Handles the answer to a probe that `take_spill` sent, and adopts the spill if the answer
+    /// shows that it belongs to this store.
     pub fn on_alias_checked<H: Host>(
         &mut self,
         host: &mut H,
@@ -243,6 +247,8 @@ impl DeferredWrites {
         }
     }
 
+    /// Takes the spill `name` out of the shared data, if it has writes and this worker can reach
+    /// the store.
     fn adopt_spill<H: Host>(
         &mut self,
         host: &mut H,
@@ -253,7 +259,7 @@ impl DeferredWrites {
         let shared = host.shared_data();
         let Ok(slot) = shared.load(name) else { return };
 
-        // Of two workers that see it, one empties it.
+        // If two workers see the same spill, only the one whose swap empties it adopts it.
         if !slot.bytes().is_empty()
             && can_reach(host)
             && shared.swap(name, slot.seen(), &[]).is_ok()
@@ -263,6 +269,7 @@ impl DeferredWrites {
         }
     }
 
+    /// Updates the notice of the spill `name`, for workers that know the store by another name.
     fn announce(&self, shared: &impl Cas, name: &str, now: Timestamp) {
         if let Some(spill_index) = &self.spill_index {
             spill_index.announce(shared, name, now);
@@ -296,7 +303,8 @@ impl DeferredWrites {
         self.change(host, |outbox, _| outbox.clear());
     }
 
-    /// Appends pending writes to the store's spill.
+    /// Appends the pending writes to the store's spill in the shared data. Returns `false` on
+    /// failure.
     fn spill<H: Host>(&mut self, host: &mut H, now: Timestamp) -> bool {
         let shared = host.shared_data();
         for _ in 0..MAX_SPILL_TRIES {
@@ -305,7 +313,8 @@ impl DeferredWrites {
             };
             let mut spill = self.outbox.spill(slot.bytes(), MAX_SPILL_BYTES, now);
 
-            // A drain must wait for these outcomes, so the gauge has them before another worker can take them.
+            // Whoever drains Envoy waits for the gauge, so it must keep counting the spilled
+            // outcomes. Add them before the swap, after which another worker can take them.
             let outcomes = self.outbox.outcomes();
             spill.keep_in_gauge(outcomes);
             host.shift(Gauge::Outbox, signed(outcomes));

@@ -55,6 +55,8 @@ impl<'a, H: Host> Effects<'a, H> {
         }
     }
 
+    /// Sends a local reply. If it has trailers and the host can't send those, sends only its first
+    /// part and leaves the rest in `self.staged`.
     fn reply(&mut self, mut reply: LocalReply) {
         self.shared.effort.add_action(reply.body().len());
 
@@ -129,9 +131,10 @@ impl<H: Host> Io for Effects<'_, H> {
             Effect::Outbox { claim, write, rule } => {
                 let Services { deferred, host, .. } = &mut *self.shared;
                 deferred.add(host, claim, write, &rule, self.now);
-                // The client follows a redirect at once, and may repeat it at once.
+                // Store a redirect now: the client follows it at once, and may retry the original
+                // request just as soon.
                 if claim.is_of_redirect() {
-                    self.shared.flush_owed(false, self.now);
+                    self.shared.flush_deferred(false, self.now);
                 }
                 self.shared.speed_up();
             }

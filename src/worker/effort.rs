@@ -20,7 +20,7 @@ pub struct Effort {
 }
 
 impl Effort {
-    /// Begins the next callback.
+    /// Resets the counts for the next callback.
     pub const fn renew(&mut self) {
         self.actions = 0;
         self.bytes = 0;
@@ -43,6 +43,7 @@ impl Effort {
         self.all_bytes = self.all_bytes.wrapping_add(bytes);
     }
 
+    /// Counts one event for an exchange.
     pub const fn add_step(&mut self) {
         self.steps = self.steps.saturating_add(1);
     }

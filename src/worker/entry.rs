@@ -30,10 +30,11 @@ pub struct Entry {
     /// Bytes of the held body that the exchange has seen.
     pub request_seen: usize,
     pub response_seen: usize,
-    /// The head of a gRPC response was taken for the upstream's, which any status but OK has yet to prove.
-    pub owes_source: bool,
+    /// The head of a gRPC response was assumed to be the upstream's. That has to be checked if the
+    /// call ends with any status but OK.
+    pub is_source_unverified: bool,
     /// The size of the body that a reader reported, until it is compared with `request_shown`.
-    reported: Option<usize>,
+    reported_bytes: Option<usize>,
     /// The size of the body that Envoy last showed to the filter itself.
     pub request_shown: usize,
     /// The size of a request for whose end the filter's reply waits.
@@ -53,8 +54,8 @@ impl Entry {
             pending_operations: 0,
             request_seen: 0,
             response_seen: 0,
-            owes_source: false,
-            reported: None,
+            is_source_unverified: false,
+            reported_bytes: None,
             request_shown: 0,
             upload: None,
             withheld: None,
@@ -63,7 +64,8 @@ impl Entry {
         }
     }
 
-    /// Feeds an event in a callback of the stream's own: the returned [`Action`] releases what is no longer held.
+    /// Feeds an event to the exchange and applies its effects. It resumes nothing: in a stream's
+    /// own callback, the `Action` that the callback returns does that.
     pub fn feed<H: Host>(
         &mut self,
         event: Event<'_>,
@@ -74,6 +76,8 @@ impl Entry {
         self.settle(step, now, refs);
     }
 
+    /// Applies the effects of `step`, keeps what they changed about the stream, and counts the work
+    /// as the callback's effort.
     pub fn settle<H: Host>(&mut self, step: Step, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
         let mut effects = Effects::new(refs.shared, self.id, self.stream, now, self.replied);
         effects.withheld = self.withheld.take();
@@ -92,7 +96,8 @@ impl Entry {
             .add_bytes(refs.shared.deferred.take_inflated_bytes());
     }
 
-    /// Feeds an event in any other callback, and resumes what is no longer held.
+    /// Feeds an event outside the stream's own callbacks, and resumes the direction that the
+    /// exchange no longer holds.
     pub fn feed_outside<H: Host>(
         &mut self,
         event: Event<'_>,
@@ -129,7 +134,8 @@ impl Entry {
         self.feed_outside(event, now, refs);
     }
 
-    /// The longest body that the exchange accepts from a reader; `None` unless it waits for one.
+    /// Returns the longest body that the exchange accepts from a body reader, or `None` unless it
+    /// waits for one.
     pub fn awaits_reader<H: Host>(&self, refs: &WorkerRefs<'_, H>) -> Option<u64> {
         let max_bytes = self.exchange.awaited_bytes()?;
         (refs.env.config.body_from == BodyFrom::Reader).then_some(max_bytes)
@@ -161,7 +167,7 @@ impl Entry {
     }
 
     /// Delivers a reader's report, unless the request has ended meanwhile.
-    pub fn take_report<H: Host>(
+    pub fn on_report<H: Host>(
         &mut self,
         mut report: Report,
         now: Timestamp,
@@ -173,17 +179,18 @@ impl Entry {
 
         let size = usize::try_from(report.size).unwrap_or(usize::MAX);
         let seen = std::mem::replace(&mut self.request_seen, size);
-        self.reported = Some(size);
+        self.reported_bytes = Some(size);
 
         refs.shared.effort.add_bytes(report.body.len());
         self.feed_outside(report.take_event(seen), now, refs);
     }
 
-    /// Envoy resumes a request with whatever is in its buffer, and shows that to the filter. It is not the reported body if a filter
-    /// between the reader and this one has taken or changed it.
+    /// Tells the exchange if the body of a resumed request has another size than the reader
+    /// reported. Envoy resumes a request with whatever is in its buffer, which a filter between the
+    /// reader and this one may have taken or changed.
     pub fn check_resumed_body<H: Host>(&mut self, refs: &mut WorkerRefs<'_, H>) {
         if self.request_action() == Action::Continue
-            && let Some(reported) = self.reported.take()
+            && let Some(reported) = self.reported_bytes.take()
             && reported != self.request_shown
         {
             self.feed(Event::RequestAltered, refs.shared.host.now(), refs);
@@ -203,7 +210,8 @@ impl Entry {
         let now = refs.shared.host.now();
         self.settle(Step { effects }, now, refs);
 
-        // Without the lines, the exchange leaves the head as it is, but for the control header.
+        // The exchange only has to learn that the head has arrived, so these facts are
+        // placeholders. Given no headers, it changes nothing except to remove the control header.
         let facts = ResponseFacts {
             code_details: &[],
             attempts: None,
@@ -276,8 +284,8 @@ impl Entry {
             return action;
         }
 
-        self.lingering =
-            received(host, stream).and_then(|bytes| Lingering::begin(size, bytes, host.now()));
+        self.lingering = received_bytes(host, stream)
+            .and_then(|bytes| Lingering::begin(size, bytes, host.now()));
         if self.lingering.is_some() {
             Action::PauseAll
         } else {
@@ -285,14 +293,16 @@ impl Entry {
         }
     }
 
+    /// Resumes a reply that waits for the end of an upload, once that has ended or the wait is
+    /// over.
     pub fn end_lingering_if_due<H: Host>(&mut self, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
         let Some(stream) = self.stream else { return };
         let Some(lingering) = &mut self.lingering else {
             return;
         };
 
-        let is_due =
-            received(&refs.shared.host, stream).is_none_or(|bytes| lingering.is_over(bytes, now));
+        let is_due = received_bytes(&refs.shared.host, stream)
+            .is_none_or(|bytes| lingering.is_over(bytes, now));
         if is_due {
             self.lingering = None;
             self.resume_reply(refs.shared);
@@ -309,7 +319,7 @@ impl Entry {
         self.exchange.running_since()
     }
 
-    /// The stream has closed.
+    /// Forgets the stream, which has closed, and any staged reply.
     pub fn close(&mut self) {
         self.stream = None;
         self.staged = None;
@@ -338,7 +348,8 @@ impl Entry {
         }
     }
 
-    /// Decides whether to hold the `size` buffered response bytes.
+    /// Decides whether to hold the `size` buffered response bytes. More than `MAX_HELD_BYTES` are
+    /// never held.
     pub fn response_body_action(&mut self, size: usize, end: bool) -> Action {
         if size > MAX_HELD_BYTES {
             self.exchange.let_response_go();
@@ -355,7 +366,8 @@ impl Entry {
     }
 }
 
-fn received<H: Host>(host: &H, stream: StreamId) -> Option<u64> {
+/// Returns how many bytes of the request, head included, Envoy has received.
+fn received_bytes<H: Host>(host: &H, stream: StreamId) -> Option<u64> {
     let value = host.attribute(stream, &RECEIVED).ok().flatten()?;
     number(&value)
 }

@@ -60,7 +60,8 @@ struct WritablePeriod {
 }
 
 impl Health {
-    /// `store_name` must match across workers on the same store.
+    /// Creates the tracker, with intervals derived from the shortest lease. `store_name` must match
+    /// across workers on the same store.
     pub fn of(config: &Config, store_name: &str) -> Self {
         let timeout = match &config.store {
             StoreConfig::Redis(redis) => redis.timeout,
@@ -96,7 +97,8 @@ impl Health {
         self.has_failed && !self.may_take_over(now)
     }
 
-    /// Records an operation's result.
+    /// Extends, restarts or ends the writable period according to `sign`, and schedules the next
+    /// probe, which will use `key`.
     pub fn on_answer(&mut self, key: &StoreKey, sign: Sign, now: Timestamp) {
         let is_current = self.answers.from <= now && now.since(self.answers.until) <= self.gap;
 
@@ -122,8 +124,8 @@ impl Health {
         }
     }
 
-    /// Returns the key for a probe if one is due.
-    pub fn next_silent(&mut self, now: Timestamp) -> Option<StoreKey> {
+    /// Returns the key for a probe if one is due, and schedules the next.
+    pub fn take_due_probe(&mut self, now: Timestamp) -> Option<StoreKey> {
         let (key, due) = self.probe.as_mut()?;
         if now < *due {
             return None;
@@ -133,7 +135,8 @@ impl Health {
         Some(*key)
     }
 
-    /// Exchanges the store's health with the other workers.
+    /// Merges this worker's writable period into the one in the shared data, at most once per
+    /// `SHARE_PAUSE`. A worker that has no reply of its own yet adopts the shared one.
     pub fn share(&mut self, shared: &impl Cas, now: Timestamp) {
         if now < self.next_share {
             return;

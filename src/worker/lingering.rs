@@ -18,7 +18,8 @@ const MAX_SILENCE: Duration = Duration::from_secs(1);
 /// Half the time for which GitHub waits for an answer.
 const MAX_DELAY: Duration = Duration::from_secs(5);
 
-/// Returns the value of [`RECEIVED`] at the end of a large request whose length is known, and whose body is on its way.
+/// Returns the value that `RECEIVED` will have at the end of the request. Returns `None` unless the
+/// request is large, its length is known, and its body is on its way.
 pub fn size_of_upload(headers: &HeaderBlock) -> Option<u64> {
     // Envoy leaves this header only if the client still waits for `100 Continue`. An early reply saves it the upload.
     if headers.first("expect").is_some() {
@@ -45,7 +46,7 @@ pub struct Lingering {
 }
 
 impl Lingering {
-    /// `None` if the request is complete.
+    /// Starts waiting for a request of `size` bytes. Returns `None` if it is complete already.
     pub fn begin(size: u64, received: u64, now: Timestamp) -> Option<Self> {
         (received < size).then(|| Self {
             size,

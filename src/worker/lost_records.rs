@@ -34,7 +34,8 @@ pub struct LostRecords {
 }
 
 impl LostRecords {
-    /// The store has answered an operation of a request, which may have completed a record.
+    /// Notes that the store has answered an operation of a request, and schedules a check if a
+    /// record is watched. `completed` is the record that the operation has completed, if any.
     pub fn on_use(&mut self, completed: Option<Sample>, now: Timestamp) {
         if self.watched.is_some() {
             self.latest = completed.or(self.latest);
@@ -60,13 +61,15 @@ impl LostRecords {
         self.watched
     }
 
-    /// Returns whether the answer to a check shows a loss.
+    /// Handles the answer to a check, and returns whether it shows a loss. If the record is still
+    /// there, the latest one is watched next.
     pub fn on_answer(&mut self, answer: Result<WriteReply, StoreError>, now: Timestamp) -> bool {
         self.is_asking = false;
 
         match answer {
             Ok(WriteReply::Stale) => {
-                // The latest one may be of the same loss.
+                // The latest record may have been lost at the same time, which must not count
+                // twice.
                 self.latest = None;
                 self.watched
                     .take()

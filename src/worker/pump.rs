@@ -16,14 +16,15 @@ impl<H: Host> Worker<H> {
         self.continue_pump(now);
     }
 
-    /// Like [`Self::pump`], with the effort that the callback has left.
+    /// Delivers ticks and replies and sends queued work, with the effort that the callback has
+    /// left. Wakes the worker for the rest.
     pub(super) fn continue_pump(&mut self, now: Timestamp) {
         self.continue_sweep(now);
         self.deliver_answers(now);
 
         if std::mem::take(&mut self.shared.is_flush_due) {
             let is_reachable = self.link.as_ref().is_none_or(|link| link.is_reachable(now));
-            self.shared.flush_owed(is_reachable, now);
+            self.shared.flush_deferred(is_reachable, now);
         }
 
         loop {
@@ -48,7 +49,7 @@ impl<H: Host> Worker<H> {
         if self.shared.effort.is_spent() {
             self.shared.host.wake();
         }
-        self.report(now);
+        self.report_findings(now);
         self.shared.show_detached_bytes();
     }
 
@@ -90,8 +91,8 @@ impl<H: Host> Worker<H> {
         }
     }
 
-    /// Logs the link's findings.
-    fn report(&mut self, now: Timestamp) {
+    /// Logs the link's findings and the causes of failed operations, and updates the risk gauges.
+    fn report_findings(&mut self, now: Timestamp) {
         let Some(link) = &mut self.link else { return };
         let risks = link.risks();
         let store = self.shared.store_name;
@@ -114,6 +115,7 @@ impl<H: Host> Worker<H> {
         self.show_risks(risks);
     }
 
+    /// Sets this worker's contributions to the `RISK_GAUGES`.
     pub(super) fn show_risks(&mut self, risks: [bool; 3]) {
         let shown = std::mem::replace(&mut self.risks_shown, risks);
         if shown == risks {
@@ -126,13 +128,14 @@ impl<H: Host> Worker<H> {
         }
     }
 
+    /// Passes a store's answer to whatever requested the operation.
     pub(super) fn receive(&mut self, ticket: Ticket, answer: Answer, now: Timestamp) {
         if let Some((id, answer)) = self.shared.receive(ticket, answer, now) {
             self.answer(id, Event::StoreAnswered(answer), now);
         }
     }
 
-    /// Delivers the reply to a pending operation.
+    /// Delivers the reply to an exchange's pending operation, and drops the exchange if it is over.
     pub(super) fn answer(&mut self, id: ExchangeId, event: Event<'_>, now: Timestamp) {
         let Some(entry) = self.exchanges.get_mut(&id) else {
             return;

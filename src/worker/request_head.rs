@@ -96,7 +96,8 @@ impl<H: Host> Worker<H> {
         headers.is_some_and(|headers| names.iter().any(|name| headers.first(name).is_some()))
     }
 
-    /// Begins the exchange of a request that `rule` covers.
+    /// Begins the exchange of a request that `rule` covers. With `keeps_route`, no header is
+    /// removed until the request has a claim.
     fn begin_covered(
         &mut self,
         stream: StreamId,
@@ -134,7 +135,8 @@ impl<H: Host> Worker<H> {
             return (action, id);
         }
 
-        // The exchange then sees no part of the body before its claim, so it has none to hold back.
+        // An upload is paused as a whole. The exchange then sees no part of the body before its
+        // claim, so it has none to hold back.
         if let Some(id) = id
             && let Some(entry) = self.exchanges.get_mut(&id)
         {
@@ -143,7 +145,8 @@ impl<H: Host> Worker<H> {
         (Action::PauseAll, id)
     }
 
-    /// A covered request that can't be read can't be claimed: it is not forwarded, except in shadow mode.
+    /// Refuses a covered request that can't be claimed, because the host gives no headers or no
+    /// random owner. In shadow mode the request passes.
     fn on_unreadable(&mut self, stream: StreamId, rule: &Rc<Rule>) -> (Action, Option<ExchangeId>) {
         if rule.mode == Mode::Shadow {
             return (Action::Continue, None);
@@ -177,7 +180,8 @@ impl<H: Host> Worker<H> {
         self.refuse(stream, Event::RouteMisconfigured, context, protects_calls)
     }
 
-    /// Refuses a request whose head reaches no exchange.
+    /// Refuses a request before its head has reached an exchange, by starting one with `event`.
+    /// With `protects_calls`, a gRPC call is refused in its own protocol.
     fn refuse(
         &mut self,
         stream: StreamId,
@@ -195,6 +199,7 @@ impl<H: Host> Worker<H> {
         self.begin_with(stream, Exchange::refusing_in(context), event)
     }
 
+    /// Begins `exchange` with `event` as its first event.
     fn begin_with(
         &mut self,
         stream: StreamId,
@@ -235,7 +240,9 @@ impl<H: Host> Worker<H> {
         (action, Some(id))
     }
 
-    /// Passes an uncovered request. With `has_key`, its client may expect protection.
+    /// Passes an uncovered request, and removes the filter's own headers from it unless
+    /// `keeps_route` is set. With `has_key`, its client may expect protection, so the access log
+    /// says why it has none.
     fn bypass(
         &mut self,
         stream: StreamId,

@@ -88,6 +88,7 @@ impl<H: Host> Services<H> {
         }
     }
 
+    /// Returns a new random owner token, or `None` if the host has no random bytes.
     pub fn random_owner(&mut self) -> Option<Owner> {
         take_owner(&mut self.owners, &self.host)
     }
@@ -139,6 +140,7 @@ impl<H: Host> Services<H> {
         }
     }
 
+    /// Updates this worker's contribution to the gauge of the detached executions' memory.
     pub fn show_detached_bytes(&mut self) {
         let taken = self.detached.taken();
         let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
@@ -147,7 +149,7 @@ impl<H: Host> Services<H> {
         self.host.shift(Gauge::DetachedBytes, change);
     }
 
-    /// The claim that an earlier pass of this stream's request left.
+    /// Takes the claim that an earlier pass of this stream's request left.
     pub fn adopt(&mut self, stream: StreamId) -> Option<Handover> {
         if !self.deferred.has_handovers() {
             return None;
@@ -155,13 +157,15 @@ impl<H: Host> Services<H> {
         self.deferred.adopt(&self.host.offered(stream)?)
     }
 
-    pub fn flush_owed(&mut self, is_reachable: bool, now: Timestamp) {
+    /// Sends the outbox's due writes, and counts the work as the callback's effort.
+    pub fn flush_deferred(&mut self, is_reachable: bool, now: Timestamp) {
         self.deferred
             .flush(&mut self.host, &mut self.store, is_reachable, now);
         self.effort.add_bytes(self.deferred.take_inflated_bytes());
     }
 
-    /// Routes a store reply. Returns it with its exchange, if one is waiting.
+    /// Passes a store's answer to whatever requested the operation, and records its latency. An
+    /// answer for an exchange is returned with that exchange's id, for the caller to deliver.
     pub fn receive(
         &mut self,
         ticket: Ticket,
@@ -207,6 +211,7 @@ impl<H: Host> Services<H> {
     }
 }
 
+/// Takes an owner token from `owners`, which is refilled from the host when it is empty.
 fn take_owner<H: Host>(owners: &mut Vec<[u8; 16]>, host: &H) -> Option<Owner> {
     if owners.is_empty() {
         let mut bytes = [0; OWNERS_PER_CALL * 16];

@@ -46,7 +46,8 @@ impl SpillIndex {
         }
     }
 
-    /// Updates the notice of a spill that has changed. An empty spill has none.
+    /// Replaces the notice of the spill `name` after that has changed, and drops expired notices.
+    /// An empty spill has none. Retries if another worker changes the list meanwhile.
     pub fn announce(&self, shared: &impl Cas, name: &str, now: Timestamp) {
         // The list is read first, so that an older state of the spill can't replace a newer one.
         while let (Ok(list), Ok(spill)) = (shared.load(&self.list_name), shared.load(name)) {
@@ -122,6 +123,7 @@ impl SpillIndex {
     }
 
     /// Returns the name of the spill if the answer to a probe proves that it belongs to this store.
+    /// If the store was unavailable, the next check asks again.
     pub fn on_answer(
         &mut self,
         index: usize,

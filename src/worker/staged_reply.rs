@@ -31,7 +31,8 @@ const PLACEHOLDER: &[u8] = b"-";
 /// The part of a reply that is still to be sent.
 #[derive(Debug)]
 pub struct StagedReply {
-    /// Has no body if that went with the local reply, or has been set.
+    /// The whole reply. Its body is empty if that went with the local reply, or Envoy has it
+    /// already.
     reply: LocalReply,
     pending: PendingReplay,
     stage: Stage,
@@ -43,9 +44,14 @@ pub struct StagedReply {
 /// What the body of the local reply is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Body {
-    /// The response's, of which `missing` bytes have yet to pass. Envoy may cut it short if its head `was_resumed`.
-    Own { missing: u64, was_resumed: bool },
-    /// The place of gRPC messages, with its size once the body callback has shown it.
+    /// The response's own body, of which `missing_bytes` have yet to pass. Envoy may cut it short
+    /// if its head `was_resumed`.
+    Own {
+        missing_bytes: u64,
+        was_resumed: bool,
+    },
+    /// A placeholder that the gRPC messages will replace. Holds its size in bytes, once the body
+    /// callback has shown it.
     ForMessages(Option<usize>),
     /// Nothing that the client may see.
     Discarded,
@@ -57,9 +63,11 @@ enum Stage {
     AwaitsEnd,
     /// Envoy has it all.
     Complete,
-    /// A host call has failed. The client must not take the rest for a whole response.
+    /// The reply can't be completed: a host call has failed, or the body was cut short or did not
+    /// arrive as expected. The next resume resets the stream, so that the client doesn't take a
+    /// part for a whole response.
     Broken,
-    /// Envoy is about to destroy the stream, which a second reset would then use.
+    /// The stream was reset. Envoy is about to destroy it, so it must not be reset again.
     Reset,
 }
 
@@ -67,7 +75,7 @@ impl StagedReply {
     /// Splits `reply` into the local reply to send now, and the rest.
     pub fn begin(mut reply: LocalReply, pending: PendingReplay) -> (LocalReply, Self) {
         let (first, body) = if let Some(fallback) = &reply.fallback {
-            let first = marked(fallback, reply.code_details);
+            let first = marked_fallback(fallback, reply.code_details);
             (first, Body::ForMessages(None))
         } else if reply.body().is_empty() {
             let first = LocalReply {
@@ -82,7 +90,7 @@ impl StagedReply {
                 ..reply.clone()
             };
             let body = Body::Own {
-                missing: 0,
+                missing_bytes: 0,
                 was_resumed: false,
             };
             (first, body)
@@ -98,7 +106,7 @@ impl StagedReply {
         (first, rest)
     }
 
-    /// The bytes that Envoy will copy at the next resume.
+    /// Returns how many bytes Envoy will copy at the next resume.
     pub fn bytes(&self) -> usize {
         if matches!(self.body, Body::ForMessages(Some(_))) {
             self.reply.body().len()
@@ -107,7 +115,8 @@ impl StagedReply {
         }
     }
 
-    /// Notes a pause, and returns whether it needs a resume: one ends all that have begun before it.
+    /// Notes a pause. Returns whether the caller must schedule a resume, which is not needed if one
+    /// is due already: a resume ends all earlier pauses.
     pub const fn begin_pause(&mut self) -> bool {
         !std::mem::replace(&mut self.is_paused, true)
     }
@@ -122,7 +131,7 @@ impl StagedReply {
         let envoy_head = host
             .headers(stream, HeaderMap::Response)
             .unwrap_or_default();
-        let replaced = match self.head(&envoy_head, end) {
+        let replaced = match self.merged_head(&envoy_head, end) {
             Some(head) => host.replace_response_head(stream, &head),
             None => Ok(()),
         };
@@ -131,10 +140,11 @@ impl StagedReply {
         } else {
             Stage::AwaitsEnd
         };
-        self.advance(host, replaced, next);
+        self.stage = next;
+        self.check_host_call(host, replaced);
 
-        if let Body::Own { missing, .. } = &mut self.body {
-            *missing = envoy_head.number("content-length").unwrap_or(0);
+        if let Body::Own { missing_bytes, .. } = &mut self.body {
+            *missing_bytes = envoy_head.number("content-length").unwrap_or(0);
         }
 
         let effects = if end && self.reply.fallback.is_some() {
@@ -157,15 +167,17 @@ impl StagedReply {
         (action, effects)
     }
 
-    /// Keeps what routes and other filters have added to the head, unless the filter sends that name. `None` leaves the head as it is.
-    fn head(&self, envoy_head: &HeaderBlock, end: bool) -> Option<Vec<u8>> {
+    /// Returns the serialized head for the client: the filter's own headers, and those that routes
+    /// and other filters have added under other names. Returns `None` if Envoy's head must stay as
+    /// it is.
+    fn merged_head(&self, envoy_head: &HeaderBlock, end: bool) -> Option<Vec<u8>> {
         let fallback = self.reply.fallback.as_deref();
         let answer = match fallback {
             Some(fallback) if end => fallback,
             Some(_) | None => &self.reply,
         };
-        let own_head = lines(&answer.headers);
-        let fallback_head = fallback.map(|fallback| lines(&fallback.headers));
+        let own_head = parse_headers(&answer.headers);
+        let fallback_head = fallback.map(|fallback| parse_headers(&fallback.headers));
         if end && fallback.is_none() && is_made_grpc(&own_head, envoy_head) {
             return None;
         }
@@ -200,7 +212,7 @@ impl StagedReply {
         end: bool,
     ) -> Action {
         if self.stage == Stage::AwaitsEnd {
-            self.take_frame(host, stream, size, end);
+            self.on_body_frame(host, stream, size, end);
         }
         if end {
             self.add_trailers(host, stream);
@@ -214,23 +226,26 @@ impl StagedReply {
         }
     }
 
-    fn take_frame(&mut self, host: &mut impl Host, stream: StreamId, size: usize, end: bool) {
+    /// Handles a frame of `size` bytes: counts it if it is the response's own, notes its size if
+    /// gRPC messages will replace it, and otherwise removes it. Marks the reply as broken if the
+    /// body ends early, or a placeholder has a second frame.
+    fn on_body_frame(&mut self, host: &mut impl Host, stream: StreamId, size: usize, end: bool) {
         match &mut self.body {
             Body::Own {
-                missing,
+                missing_bytes,
                 was_resumed,
             } => {
-                *missing = missing.saturating_sub(size as u64);
-                if end && *was_resumed && *missing > 0 {
+                *missing_bytes = missing_bytes.saturating_sub(size as u64);
+                if end && *was_resumed && *missing_bytes > 0 {
                     self.stage = Stage::Broken;
                 }
             }
-            Body::ForMessages(place @ None) => *place = Some(size),
+            Body::ForMessages(placeholder_bytes @ None) => *placeholder_bytes = Some(size),
             // The buffer of a second frame may be another filter's, and gone after the callback.
             Body::ForMessages(Some(_)) => self.stage = Stage::Broken,
             Body::Discarded => {
                 let emptied = host.replace_response_body(stream, size, &[]);
-                self.advance(host, emptied, Stage::AwaitsEnd);
+                self.check_host_call(host, emptied);
             }
         }
     }
@@ -239,10 +254,10 @@ impl StagedReply {
     pub fn on_trailers(&mut self, host: &mut impl Host, stream: StreamId) -> Action {
         let is_cut_short = match self.body {
             Body::Own {
-                missing,
+                missing_bytes,
                 was_resumed,
-            } => was_resumed && missing > 0,
-            Body::ForMessages(place) => place.is_none(),
+            } => was_resumed && missing_bytes > 0,
+            Body::ForMessages(placeholder_bytes) => placeholder_bytes.is_none(),
             Body::Discarded => false,
         };
         if is_cut_short && !self.has_failed() {
@@ -263,24 +278,25 @@ impl StagedReply {
 
     fn add_trailers(&mut self, host: &mut impl Host, stream: StreamId) {
         if self.stage == Stage::AwaitsEnd {
-            let added = host.add_response_trailers(stream, &lines(&self.reply.trailers));
-            self.advance(host, added, Stage::Complete);
+            let added = host.add_response_trailers(stream, &parse_headers(&self.reply.trailers));
+            self.stage = Stage::Complete;
+            self.check_host_call(host, added);
         }
     }
 
-    fn advance(&mut self, host: &mut impl Host, call: Result<(), HostError>, next: Stage) {
-        if call.is_ok() {
-            self.stage = next;
-        } else {
+    /// Marks the reply as broken and counts the error, if a host call has failed.
+    fn check_host_call(&mut self, host: &mut impl Host, result: Result<(), HostError>) {
+        if result.is_err() {
             self.stage = Stage::Broken;
             host.count(Counter::HostErrors, 1);
         }
     }
 
+    /// Replaces the placeholder of `size` bytes with the gRPC messages, and frees their memory.
     fn set_messages(&mut self, host: &mut impl Host, stream: StreamId, size: usize) {
         if !self.has_failed() {
             let set = host.replace_response_body(stream, size, self.reply.body());
-            self.advance(host, set, self.stage);
+            self.check_host_call(host, set);
         }
 
         self.reply.content = Vec::new();
@@ -288,7 +304,8 @@ impl StagedReply {
         self.pending.release_room();
     }
 
-    /// Ends a pause, outside the stream's callbacks.
+    /// Ends a pause: resumes the response, or resets the stream if the reply is broken. Must run
+    /// outside the stream's callbacks.
     pub fn resume(&mut self, host: &mut impl Host, stream: StreamId) -> Result<(), HostError> {
         self.is_paused = false;
         match &mut self.body {
@@ -310,9 +327,10 @@ impl StagedReply {
     }
 }
 
-/// The fallback with the marker. Envoy turns its body into the `grpc-message` that it has anyway.
-fn marked(fallback: &LocalReply, code_details: &'static str) -> LocalReply {
-    let own_head = lines(&fallback.headers);
+/// Returns `fallback` with the `NEEDS_BODY` header. Its `grpc-message` is also its body, because
+/// Envoy derives that header from the body.
+fn marked_fallback(fallback: &LocalReply, code_details: &'static str) -> LocalReply {
+    let own_head = parse_headers(&fallback.headers);
     let headers: Vec<_> = own_head
         .iter()
         .chain([(NEEDS_BODY.as_bytes(), b"1".as_slice())])
@@ -321,6 +339,6 @@ fn marked(fallback: &LocalReply, code_details: &'static str) -> LocalReply {
     LocalReply::new(fallback.status, &headers, body, code_details)
 }
 
-fn lines(serialized: &[u8]) -> HeaderBlock {
+fn parse_headers(serialized: &[u8]) -> HeaderBlock {
     HeaderBlock::parse(serialized.to_vec()).unwrap_or_default()
 }

@@ -48,7 +48,8 @@ pub struct Request {
 }
 
 impl Request {
-    /// Adapts the request to a store that knows only the contract.
+    /// Adapts the request to a store that knows nothing of `suspects_outage`: such a claim is not
+    /// allowed to take over.
     pub(super) fn for_any_store(mut self) -> Self {
         if self.suspects_outage
             && let Operation::Claim(claim) = &mut self.operation
@@ -93,7 +94,8 @@ pub enum Requester {
 #[derive(Debug, Clone, Copy)]
 pub enum Asked {
     Claim,
-    /// A claim to which an expired lease is still in flight: see [`Health`].
+    /// A claim that treats an expired lease as still in flight, because of a possible outage: see
+    /// `Health`.
     PatientClaim,
     Renewal,
     End,
@@ -120,7 +122,8 @@ pub struct Remote {
 }
 
 impl Remote {
-    /// `store_name` must match across workers on the same store.
+    /// Creates the state with no operation pending. `store_name` must match across workers on the
+    /// same store.
     pub fn new(config: &Config, store_name: &str) -> Self {
         let timeout = match &config.store {
             StoreConfig::Redis(redis) => redis.timeout,
@@ -144,6 +147,7 @@ impl Remote {
         self.timeout
     }
 
+    /// Queues an operation of the exchange `id`.
     pub fn ask(&mut self, op: StoreOp, id: ExchangeId, now: Timestamp) {
         let (operation, asked) = match op {
             StoreOp::Claim(claim) => {
@@ -180,7 +184,7 @@ impl Remote {
 
     /// Probes the store if it has accepted no write for too long.
     pub fn probe(&mut self, now: Timestamp, owner: impl FnOnce() -> Option<Owner>) {
-        if let Some(key) = self.health.next_silent(now)
+        if let Some(key) = self.health.take_due_probe(now)
             && let Some(owner) = owner()
         {
             self.submit(Operation::Probe(key, owner), Requester::Probe, now, now);
@@ -214,6 +218,8 @@ impl Remote {
         }
     }
 
+    /// Gives an operation its ticket and queues it. If its owner has one in flight, it waits behind
+    /// that one.
     fn submit(
         &mut self,
         operation: Operation,
@@ -225,7 +231,8 @@ impl Remote {
         let ticket = Ticket(self.last_ticket);
         let owner = *operation.owner();
 
-        // The outbox may repeat a completion long after it was applied.
+        // Only an exchange's own completion shows when the record's TTL began. The outbox may
+        // repeat one long after it was applied.
         let kept_until = if let Requester::Exchange { .. } = requester
             && let Operation::Write(_, Write::Complete { record_ttl, .. }) = &operation
         {
@@ -270,7 +277,8 @@ impl Remote {
         self.requests.pop_front()
     }
 
-    /// Finishes an operation, returns its requester and unblocks the owner's next one.
+    /// Finishes an operation: notes what `answer` shows about the store's health and lost records,
+    /// and unblocks the owner's next operation. Returns who waits for the answer.
     pub fn take(&mut self, ticket: Ticket, answer: &Answer, now: Timestamp) -> Option<Waiting> {
         let waiting = self.waiting.remove(&ticket)?;
 
@@ -370,7 +378,8 @@ fn queue_of(owner: &Owner) -> u64 {
         .map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
-/// The answer to an exchange's operation. An answer of another kind is a store failure.
+/// Converts the store's answer for the exchange that `asked`. An answer of another kind is a store
+/// failure.
 pub fn exchange_answer(asked: Asked, answer: Answer) -> StoreAnswer {
     match asked {
         Asked::Claim => StoreAnswer::Claim(claim_answer(answer)),
@@ -389,7 +398,8 @@ fn claim_answer(answer: Answer) -> Result<ClaimReply, StoreError> {
     }
 }
 
-/// After an outage, the owner of an expired lease may still write: see [`Health`].
+/// Turns `Abandoned` into `InFlight`, because after an outage the owner of an expired lease may
+/// still write: see `Health`.
 fn abandoned_as_in_flight(reply: ClaimReply) -> ClaimReply {
     let ClaimReply::Abandoned { fingerprint, .. } = reply else {
         return reply;
@@ -402,7 +412,7 @@ fn abandoned_as_in_flight(reply: ClaimReply) -> ClaimReply {
     }
 }
 
-/// The answer to a fenced write. An answer of another kind is a store failure.
+/// Returns the result of a fenced write. An answer of another kind is a store failure.
 pub fn write_answer(answer: Answer) -> Result<WriteReply, StoreError> {
     match answer {
         Answer::Write(result) => result,

@@ -26,7 +26,8 @@ struct Source {
 }
 
 impl<H: Host> Worker<H> {
-    /// Runs a callback of an open stream: returns `otherwise` when its exchange is over.
+    /// Runs `act` on the exchange of an open stream, then sends the store operations that it has
+    /// queued. Returns `otherwise` if the exchange is over or its stream has closed.
     fn on_stream(
         &mut self,
         id: ExchangeId,
@@ -102,6 +103,8 @@ impl<H: Host> Worker<H> {
 }
 
 impl Entry {
+    /// Reads as much of the buffered body as the exchange needs, and feeds it to the exchange.
+    /// `size` counts all buffered bytes.
     fn on_request_body<H: Host>(
         &mut self,
         stream: StreamId,
@@ -147,6 +150,8 @@ impl Entry {
         action
     }
 
+    /// Tells the exchange that the request has ended. Trailers that are only Envoy's annotations
+    /// count as a plain end of the body.
     fn on_request_trailers<H: Host>(
         &mut self,
         stream: StreamId,
@@ -183,6 +188,8 @@ impl Entry {
         self.request_action()
     }
 
+    /// Reads as much of the response's head and its source as the exchange needs, and feeds it to
+    /// the exchange. Also removes `NEEDS_BODY`, which is not meant for the client.
     fn on_response_head<H: Host>(
         &mut self,
         stream: StreamId,
@@ -212,7 +219,7 @@ impl Entry {
             host.headers(stream, HeaderMap::Response).ok()
         };
         let (status, source) = if needs == Head::Source {
-            let status = status(host, stream, headers.as_ref());
+            let status = response_status(host, stream, headers.as_ref());
             let source = self.head_source(host, stream, status, headers.as_ref(), end);
             (status, source)
         } else {
@@ -252,9 +259,9 @@ impl Entry {
     ) -> Source {
         if let Some(headers) = headers
             && is_marked_by_router(headers)
-            && self.exchange.keeps(status, headers, end)
+            && self.exchange.is_claim_always_kept(status, headers, end)
         {
-            self.owes_source = is_grpc(headers);
+            self.is_source_unverified = is_grpc(headers);
             return Source {
                 code_details: VIA_UPSTREAM.to_vec(),
                 attempts: None,
@@ -264,6 +271,8 @@ impl Entry {
         source(host, stream)
     }
 
+    /// Feeds the new part of the response's body to the exchange, with its bytes only if they are
+    /// needed. `size` counts all buffered bytes.
     fn on_response_body<H: Host>(
         &mut self,
         stream: StreamId,
@@ -299,6 +308,8 @@ impl Entry {
         self.response_body_action(size, end)
     }
 
+    /// Feeds the response's trailers to the exchange. If a gRPC call has failed and its head was
+    /// only assumed to be the upstream's, checks the source first.
     fn on_response_trailers<H: Host>(
         &mut self,
         stream: StreamId,
@@ -315,7 +326,7 @@ impl Entry {
         let now = host.now();
         let mut trailers = host.headers(stream, HeaderMap::ResponseTrailers).ok();
         let mut attempts = None;
-        if self.owes_source && !trailers.as_ref().is_some_and(is_ok) {
+        if self.is_source_unverified && !trailers.as_ref().is_some_and(is_ok) {
             let source = source(host, stream);
             attempts = source.attempts;
             // Only the service's status can release a claim.
@@ -333,6 +344,7 @@ impl Entry {
         self.response_action()
     }
 
+    /// Tells the exchange that its stream has closed and, if it needs to know, why.
     fn on_close<H: Host>(&mut self, stream: StreamId, refs: &mut WorkerRefs<'_, H>) {
         if self.exchange.is_inert() {
             return;
@@ -356,7 +368,8 @@ impl Entry {
     }
 }
 
-fn status<H: Host>(host: &H, stream: StreamId, headers: Option<&HeaderBlock>) -> u16 {
+/// Returns the response's status, from `headers` or else from the host, or 0 if it is unreadable.
+fn response_status<H: Host>(host: &H, stream: StreamId, headers: Option<&HeaderBlock>) -> u16 {
     let status = match headers {
         Some(headers) => headers.number(":status"),
         None => host
@@ -375,7 +388,8 @@ fn is_marked_by_router(headers: &HeaderBlock) -> bool {
     headers.first("x-envoy-upstream-service-time").is_some()
 }
 
-/// Reads the response's code details, and the number of attempts.
+/// Reads the response's code details and the number of attempts. If that fails, returns values
+/// under which the request may have run.
 fn source<H: Host>(host: &H, stream: StreamId) -> Source {
     // A missing attribute doesn't prove that nothing ran.
     read_source(host, stream).unwrap_or_else(|_| Source {
@@ -384,6 +398,8 @@ fn source<H: Host>(host: &H, stream: StreamId) -> Source {
     })
 }
 
+/// Reads the source from Envoy's attributes. The retry guard's values take precedence, unless the
+/// upstream answered the first attempt.
 fn read_source<H: Host>(host: &H, stream: StreamId) -> Result<Source, HostError> {
     let mut code_details = host
         .attribute(stream, &["response", "code_details"])?

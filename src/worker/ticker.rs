@@ -23,7 +23,8 @@ pub struct Ticker {
 }
 
 impl Ticker {
-    /// Uses a tenth of the shortest configured timeout.
+    /// Creates a ticker whose busy period is a tenth of the shortest configured timeout, within
+    /// bounds.
     pub fn for_config(config: &Config) -> Self {
         let leases = config
             .rules

@@ -40,7 +40,8 @@ pub fn messages(mut body: &[u8]) -> Option<Vec<Message<'_>>> {
     Some(messages)
 }
 
-/// Puts the prefix of an uncompressed message in front. Returns `None` if the message is too long for it.
+/// Frames `message` as an uncompressed gRPC message. Returns `None` if it is too long for the
+/// length prefix.
 pub fn frame(message: &[u8]) -> Option<Vec<u8>> {
     let length = u32::try_from(message.len()).ok()?.to_be_bytes();
     Some([&[0][..], &length, message].concat())

@@ -17,7 +17,8 @@ pub struct Status {
 }
 
 impl Status {
-    /// `field` returns a trailer, or a header if the response is one head.
+    /// Reads the status of a response, or returns `None` if it has no valid one. `field` returns a
+    /// trailer by name, or a header if the response is only a head.
     pub fn read<'a>(field: impl Fn(&str) -> Option<&'a [u8]>) -> Option<Self> {
         let status = str::from_utf8(field(STATUS)?).ok()?.parse().ok()?;
         let message =

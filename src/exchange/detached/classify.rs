@@ -13,7 +13,8 @@ use crate::response::outcome::{
 };
 use crate::response::verdict::is_sent_elsewhere;
 
-/// Returns a response's outcome and the encoding to store.
+/// Determines the execution's outcome from its response, and encodes the response for the store.
+/// Notes in `lease` what the response says about earlier attempts and about its record.
 pub(super) fn classify(
     lease: &mut Lease,
     response: &ExecutionResponse<'_>,
@@ -38,7 +39,8 @@ pub(super) fn classify(
     }
 
     let source = if report.is_none() && has_service_time(headers) {
-        // The callout's router didn't make it, so Envoy's words in it may be those of the service.
+        // The response came from an upstream, not from the callout's router. What looks like an
+        // error of Envoy in it may be the service's own text.
         ResponseSource::Failed(Reason::Replaced)
     } else if report.is_none()
         && cx.refusal_context.is_grpc()

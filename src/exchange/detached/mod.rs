@@ -53,7 +53,8 @@ pub(super) struct Executing {
 }
 
 impl Request {
-    /// Runs a request whose claim is held.
+    /// Runs a claimed request: sends it in a callout under a detached rule, and otherwise forwards
+    /// it. `protected` is `false` if it runs without a claim because the store is unavailable.
     pub fn execute(
         mut self,
         claim: ClaimRef,
@@ -86,7 +87,7 @@ impl Request {
         cx.publish_unfinished(&self.rule, &claim, protected);
         cx.count(Counter::Detached);
 
-        let before = if protected {
+        let send_before = if protected {
             lease::end(asked_at, &self.rule)
         } else {
             cx.now.after(timeout)
@@ -97,7 +98,7 @@ impl Request {
         cx.push(Effect::Execute {
             target,
             timeout,
-            before,
+            before: send_before,
             attempt: claim.attempt,
             protected,
             body,
@@ -147,7 +148,7 @@ impl Executing {
         let rule = &self.lease.rule;
         let elapsed = cx.now.since(self.started);
         let is_overdue = rule.respond_timeout.is_some_and(|limit| elapsed >= limit);
-        // The retry of a request without a claim would run again.
+        // Only a protected request is told to retry: without a claim, the retry would run again.
         if self.client_waits && self.protected && is_overdue {
             let remaining = self.until.since(cx.now);
             let retry_after = retry_after_seconds(cx.env.usual_time(rule), elapsed, remaining);
@@ -161,7 +162,8 @@ impl Executing {
         }
     }
 
-    /// Notes that the client has left, or gets a response with these `headers`.
+    /// Notes that the client no longer waits: it has left, or is getting a response with these
+    /// `headers`. If that response is the filter's own 504, restores its headers.
     pub fn lose_client(&mut self, headers: Option<&HeaderBlock>, cx: &mut StepContext<'_>) {
         self.client_waits = false;
         replace_head(self.own_head.take(), headers, cx);
@@ -172,6 +174,7 @@ impl Executing {
         self.room.grow_to(bytes)
     }
 
+    /// Ends the claim with the callout's result, and answers the client if it still waits.
     pub fn on_executed(self, answer: ExecutionAnswer<'_>, cx: &mut StepContext<'_>) -> State {
         let Self {
             mut lease,

@@ -15,7 +15,8 @@ use crate::response::replay::{
 };
 use crate::response::reply::{LocalReply, fit_a_reply};
 
-/// Passes the response on, or explains why the client can't have it.
+/// Builds the client's reply: the execution's response, or a refusal that explains why the client
+/// can't have it.
 pub(super) fn reply_for(
     outcome: Outcome,
     end: ClaimEnd,
@@ -53,7 +54,8 @@ pub(super) fn reply_for(
     }
 }
 
-/// Tells the client what a tombstone of the response would.
+/// Returns the problem for a response that can't be passed on. It has the same details as a
+/// tombstone of the response.
 fn not_kept(response: &ExecutionResponse<'_>, end: ClaimEnd) -> Problem {
     let headers = copy_result_pointers(response.headers, response.grpc_status());
     Problem::ResponseNotKept {

@@ -23,7 +23,8 @@ pub fn ask_reader<H: Host>(host: &mut H, stream: StreamId, ask: Ask) -> Result<(
 }
 
 impl Report {
-    /// Returns the event for an exchange that knows of `seen` bytes.
+    /// Converts the report to an event for an exchange that already knows of `seen` bytes. A
+    /// complete body is moved out of the report.
     pub fn take_event(&mut self, seen: usize) -> Event<'_> {
         let arrived = usize::try_from(self.size)
             .unwrap_or(usize::MAX)

@@ -100,7 +100,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// The body comes first, so that it stays in place.
+    /// Serializes the report. The other fields are appended to the body, so that it stays in place.
     pub fn encode(self) -> Vec<u8> {
         let mut bytes = self.body;
         bytes.reserve_exact(2 * size_of::<u64>() + 1);

@@ -31,7 +31,8 @@ enum Phase {
     Offered {
         id: u64,
     },
-    /// Envoy buffers the body here, and not at the filter, where it would stop reading at its buffer's limit. Here it answers 413.
+    /// Envoy buffers the body at the reader, where it answers 413 at its buffer's limit. At the
+    /// filter it would just stop reading.
     Holding {
         ask: Ask,
         size: usize,
@@ -53,7 +54,8 @@ impl BodyReader {
         }
     }
 
-    /// `size` counts all buffered bytes.
+    /// Holds and reports the body if the filter has asked for it, and otherwise passes it. `size`
+    /// counts all buffered bytes.
     pub fn on_body(&mut self, host: &mut impl ReaderHost, size: usize, end: bool) -> Action {
         self.look_for_ask(host);
 
@@ -78,6 +80,7 @@ impl BodyReader {
         }
     }
 
+    /// Reports a held body as complete, and passes it on.
     pub fn on_trailers(&mut self, host: &mut impl ReaderHost) -> Action {
         self.look_for_ask(host);
 
@@ -116,7 +119,7 @@ impl BodyReader {
         }
     }
 
-    /// Lets the body go on to the filter, where it waits with its head.
+    /// Reports the complete body and lets it go on to the filter, where it waits with its head.
     fn finish(
         &mut self,
         host: &mut impl ReaderHost,
@@ -130,6 +133,8 @@ impl BodyReader {
     }
 }
 
+/// Queues a report for the filter, with all of a complete body or the requested start of a partial
+/// one.
 fn report(host: &mut impl ReaderHost, ask: Ask, size: usize, progress: Progress) {
     let wanted = if progress == Progress::Partial {
         size.min(ask.start_bytes)

@@ -52,7 +52,8 @@ impl Gateway {
         self.waiting.is_empty() && self.in_flight.is_empty()
     }
 
-    /// Returns `false` if another callback is needed.
+    /// Sends waiting commands, one callout each, up to `MAX_CALLOUTS` in flight. Without `may_open`
+    /// it sends none. Returns `false` if another callback is needed.
     pub fn send<H: Host>(
         &mut self,
         host: &mut H,
@@ -99,6 +100,8 @@ impl Gateway {
         true
     }
 
+    /// Decodes the gateway's response to a command. A missing or invalid one counts as a lost
+    /// attempt.
     pub fn on_callout<H: Host>(
         &mut self,
         host: &H,

@@ -35,7 +35,8 @@ impl Client {
         self.in_flight.is_empty() && self.shards.iter().all(Scheduler::is_empty)
     }
 
-    /// Returns `true`: the client works in any callback.
+    /// Sends as many waiting commands as each shard's window allows. Always returns `true`, because
+    /// the client works in any callback and never needs another.
     pub fn send<H: Host>(&mut self, host: &mut H, session: &mut Session, now: Timestamp) -> bool {
         for (shard, waiting) in self.shards.iter_mut().enumerate() {
             if waiting.is_empty() {
@@ -76,7 +77,8 @@ impl Client {
         session.on_reply(waiting, attempt, reply.as_deref(), CLIENT_FAILS, now);
     }
 
-    /// The client has logged why it has no connection.
+    /// Handles a command that the client never wrote. It reports no fault, because the client has
+    /// logged why it has no connection.
     pub fn on_unsent(&mut self, session: &mut Session, id: CalloutId, now: Timestamp) {
         let Some((waiting, attempt)) = self.take(id) else {
             return;

@@ -182,6 +182,7 @@ impl Link {
         MAX_BYTES.saturating_sub(self.session.context.inflatable_bytes)
     }
 
+    /// Queues the next query of a running eviction check, if there is one.
     fn check_server<H: Host>(&mut self, host: &H, now: Timestamp) {
         if let Some(range) = self.eviction.asking() {
             let job = PendingCommand::new(Command::Eviction(range), now, &self.session.context);
@@ -189,7 +190,8 @@ impl Link {
         }
     }
 
-    /// Bytes arrived on a stream. Until [`Self::end_data`], nothing is written to it.
+    /// Handles `size` bytes that have arrived on a stream. Nothing is written to that stream until
+    /// `end_data` is called.
     pub fn on_data<H: Host>(&mut self, host: &mut H, pipe: PipeId, size: usize, now: Timestamp) {
         if let Transport::Streams(streams) = &mut self.transport {
             streams.on_data(host, &mut self.session, pipe, size, now);
@@ -204,7 +206,7 @@ impl Link {
         }
     }
 
-    /// A stream ended with this gRPC status.
+    /// Handles the end of a stream, with this gRPC `status`.
     pub fn on_end<H: Host>(&mut self, host: &mut H, pipe: PipeId, status: u32, now: Timestamp) {
         if let Transport::Streams(streams) = &mut self.transport {
             streams.on_end(host, &mut self.session, pipe, status, now);
@@ -248,7 +250,8 @@ impl Link {
         self.settle(host, now);
     }
 
-    /// Acts on the jobs that the transport has ended.
+    /// Acts on the jobs that the transport has ended: queues their answers, records eviction
+    /// reports, and submits again those that need another attempt.
     fn settle<H: Host>(&mut self, host: &H, now: Timestamp) {
         let mut ended = std::mem::take(&mut self.session.settled);
 
@@ -279,7 +282,7 @@ impl Link {
         self.session.settled = ended;
     }
 
-    /// The next answer that may be delivered.
+    /// Takes the next answer that may be delivered. Held-back answers that are due come first.
     pub fn next_answer(&mut self, now: Timestamp) -> Option<(Ticket, Answer)> {
         if let Some(first) = self.held_back.first_entry() {
             let (deliver_at, ticket) = *first.key();
@@ -296,7 +299,9 @@ impl Link {
         self.answers.is_empty() && self.held_back.is_empty() && self.transport.is_idle()
     }
 
-    /// Returns whether Redis is reachable, and probes it if unknown. The worker on Envoy's main thread can't reach internal listeners.
+    /// Returns whether the latest attempt got a reply. If not, and the link is idle, probes Redis
+    /// for a later call. Not every worker can reach it: the one on Envoy's main thread can't reach
+    /// internal listeners.
     pub fn is_answered<H: Host>(&mut self, host: &mut H, now: Timestamp) -> bool {
         if !self.session.is_answered && self.transport.is_idle() && self.eviction.begin_now(now) {
             self.check_server(host, now);
@@ -324,7 +329,7 @@ impl Link {
         std::mem::take(&mut self.session.findings)
     }
 
-    /// Why operations failed since the last call, for the log.
+    /// Returns why operations have failed since the last call, for the log.
     pub fn take_causes(&mut self) -> Vec<&'static str> {
         self.session
             .context
@@ -361,6 +366,7 @@ impl Transport {
 }
 
 impl Session {
+    /// Queues `fault` for the log, unless it is queued already.
     fn report(&mut self, fault: &'static str) {
         if !self.findings.contains(&Finding::Fault(fault)) {
             self.findings.push(Finding::Fault(fault));

@@ -30,7 +30,8 @@ pub(super) enum Peer {
 }
 
 impl Peer {
-    /// Returns a message for the operator if the token is missing.
+    /// Returns what the streams lead to, and the target to open them with. Fails with a message for
+    /// the operator if the token is missing.
     pub fn of(settings: &RedisConfig, attempt_millis: u128) -> Result<(Self, PipeTarget), String> {
         let cluster = settings.cluster.clone();
         let Some(service) = &settings.service else {

@@ -24,7 +24,8 @@ pub(super) enum Reconnect {
 }
 
 impl Reconnect {
-    /// The configurations of a worker share the proxy's connection, so they all fall silent at the same multiple of the period.
+    /// Schedules a reconnect for the next multiple of the period. The configurations of a worker
+    /// share the proxy's connection, so they must all fall silent at the same time.
     pub fn after(now: Timestamp, attempt_timeout: Duration) -> Self {
         let period = attempt_timeout
             .saturating_mul(ATTEMPTS_PER_PERIOD)

@@ -12,8 +12,8 @@ use crate::store::redis::slot::{part_of, range_of_slot};
 use crate::store::redis::{Cause, Context, PendingCommand, Pipeline};
 use crate::worker::host::{CalloutError, Host, PipeId, PipeTarget};
 
-/// So many streams in a row that the store service doesn't greet are followed by another at once. Envoy chooses an instance for
-/// each, and may not know yet that one is gone.
+/// How many streams in a row are reopened at once after the store service has not greeted them.
+/// Envoy chooses an instance for each, and may not know yet that one is gone.
 const PROMPT_REOPENS: u8 = 6;
 
 const NO_STREAM_TO_SERVICE: &str =
@@ -80,6 +80,7 @@ impl Streams {
         })
     }
 
+    /// Queues a job on the stream that serves its slot.
     pub fn submit(&mut self, job: PendingCommand) {
         let index = part_of(range_of_slot(job.slot()), self.streams.len());
         if let Some(stream) = self.streams.get_mut(index) {
@@ -91,6 +92,7 @@ impl Streams {
         self.streams.iter().all(|stream| stream.pipeline.is_idle())
     }
 
+    /// Sends the waiting commands of all streams, unless a pause or a reconnect keeps them silent.
     /// Returns `false` if another callback is needed.
     pub fn send<H: Host>(
         &mut self,
@@ -113,7 +115,9 @@ impl Streams {
         is_done
     }
 
-    /// Returns the result for [`Self::send`] while a reconnect keeps the streams silent. The store service replaces its own connections.
+    /// Starts or advances a reconnect to Redis: see the module `reconnect`. Returns `None` if the
+    /// streams may send, and otherwise the value for `send` to return. The store service needs no
+    /// reconnect, because it replaces its own connections.
     fn continue_reconnect<H: Host>(
         &mut self,
         host: &mut H,
@@ -127,7 +131,9 @@ impl Streams {
             Reconnect::NotNeeded if is_needed => {
                 self.reconnect = Reconnect::after(now, context.attempt_timeout())
             }
-            Reconnect::DueAt(due) if now >= due => return self.fall_silent(host, context, now),
+            Reconnect::DueAt(due) if now >= due => {
+                return self.send_short_command(host, context, now);
+            }
             Reconnect::SilentUntil(end) if now < end => return Some(true),
             Reconnect::SilentUntil(_) => self.end_reconnect(),
             Reconnect::NotNeeded | Reconnect::DueAt(_) => {}
@@ -136,8 +142,9 @@ impl Streams {
         None
     }
 
-    /// Sends the short command once no reply is outstanding. Returns what [`Self::continue_reconnect`] does.
-    fn fall_silent<H: Host>(
+    /// Sends the short command that makes the proxy reconnect, once no reply is outstanding. The
+    /// result means the same as that of `continue_reconnect`.
+    fn send_short_command<H: Host>(
         &mut self,
         host: &mut H,
         context: &Context,
@@ -161,6 +168,7 @@ impl Streams {
         Some(true)
     }
 
+    /// Ends a reconnect, and marks all streams to be closed.
     fn end_reconnect(&mut self) {
         self.reconnect = Reconnect::NotNeeded;
         for stream in &mut self.streams {
@@ -168,6 +176,8 @@ impl Streams {
         }
     }
 
+    /// Passes received bytes to the stream of `pipe`. Unexpected data ends that stream and its
+    /// pending attempts. During the silence of a reconnect, any data ends the reconnect instead.
     pub fn on_data<H: Host>(
         &mut self,
         host: &mut H,
@@ -223,6 +233,8 @@ impl Streams {
         }
     }
 
+    /// Handles a stream that has ended with this gRPC `status`. If it never received data, the next
+    /// one opens only after a pause, except for `PROMPT_REOPENS` tries of the store service.
     pub fn on_end<H: Host>(
         &mut self,
         host: &mut H,
@@ -248,12 +260,13 @@ impl Streams {
         stream.give_up(host, session, advice, now);
     }
 
+    /// Expires waiting commands, and gives up each stream whose reply or greeting is overdue.
     pub fn on_tick<H: Host>(&mut self, host: &mut H, session: &mut Session, now: Timestamp) {
         for stream in &mut self.streams {
             let is_on_time = stream
                 .pipeline
                 .on_tick(&session.context, now, &mut session.settled);
-            if !is_on_time || stream.misses_greeting(now) {
+            if !is_on_time || stream.check_greeting_overdue(now) {
                 let advice = (!stream.has_answered).then(|| self.route.peer.silence());
                 stream.give_up(host, session, advice, now);
             }
@@ -272,7 +285,8 @@ fn find_by_pipe(streams: &mut [Stream], pipe: PipeId) -> Option<&mut Stream> {
 }
 
 impl Stream {
-    /// Returns `false` if another callback is needed.
+    /// Writes the waiting commands. Before that, closes the stream if it is leaving, and opens one
+    /// if there is none. Returns `false` if another callback is needed.
     fn send<H: Host>(
         &mut self,
         host: &mut H,
@@ -314,6 +328,7 @@ impl Stream {
         true
     }
 
+    /// Opens the pipe, or else reports why it can't be opened and delays the next try.
     fn open<H: Host>(
         &mut self,
         host: &mut H,
@@ -344,7 +359,8 @@ impl Stream {
         }
     }
 
-    /// Returns whether the data was expected.
+    /// Handles the store service's greeting or farewell, or replies to commands. Returns whether
+    /// the data was expected.
     fn receive(
         &mut self,
         data: Vec<u8>,
@@ -368,15 +384,18 @@ impl Stream {
         is_expected
     }
 
-    /// Like a reply, the greeting may have arrived already when a tick finds it overdue, so it gets one more.
-    fn misses_greeting(&mut self, now: Timestamp) -> bool {
+    /// Notes whether the greeting is overdue, and returns whether it already was at the previous
+    /// tick. It gets that extra tick because, like a reply, it may have arrived without being
+    /// delivered yet.
+    fn check_greeting_overdue(&mut self, now: Timestamp) -> bool {
         let Phase::Opening { until, was_overdue } = &mut self.phase else {
             return false;
         };
         std::mem::replace(was_overdue, now >= *until)
     }
 
-    /// The stream has ended, or a reply is overdue.
+    /// Closes a stream that has ended or is overdue, and ends its pending attempts as unanswered.
+    /// `advice` goes to the log.
     fn give_up<H: Host>(
         &mut self,
         host: &mut H,
