@@ -42,7 +42,7 @@ pub enum PathMatcher {
 impl PathMatcher {
     /// Recompiles a regular expression to match as it is written: case-sensitively, and with a
     /// final slash only if the pattern has one. Rules that are off use this.
-    pub(crate) fn into_written(self) -> Self {
+    pub(crate) fn into_strict(self) -> Self {
         let Self::Regex(regex) = &self else {
             return self;
         };

@@ -58,7 +58,7 @@ pub(super) fn build_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
     let mode = shared.mode.value()?;
     let mut matcher = build_matcher(own.r#match.get()?)?;
     if mode == Mode::Off {
-        matcher.path = matcher.path.into_written();
+        matcher.path = matcher.path.into_strict();
     }
 
     Some(Rule {

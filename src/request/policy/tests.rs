@@ -169,7 +169,7 @@ fn no_spelling_of_a_path_leads_past_a_rule_in_force() {
 fn an_exception_is_no_wider_than_it_is_written() {
     let off = |path: PathMatcher| {
         named("off", |rule| {
-            rule.matcher.path = path.into_written();
+            rule.matcher.path = path.into_strict();
             rule.mode = Mode::Off;
         })
     };

@@ -224,28 +224,30 @@ impl<'c> RuleSet<'c> {
         let mut strongest = Overlap::No;
         let mut strongest_rule = None;
 
-        let search = self.wanted.find(hosts, &route.paths.outlines, |position| {
-            let Some(candidate) = self.rules.get(position) else {
-                return false;
-            };
-            if !test(candidate.rule) {
-                return false;
-            }
+        let search = self
+            .wanted
+            .any_overlapping(hosts, &route.paths.outlines, |position| {
+                let Some(candidate) = self.rules.get(position) else {
+                    return false;
+                };
+                if !test(candidate.rule) {
+                    return false;
+                }
 
-            let overlap = self.compare(route, hosts, before, candidate);
-            let is_stronger = match overlap {
-                Overlap::No => false,
-                Overlap::Maybe(_) => strongest == Overlap::No,
-                Overlap::Yes => true,
-            };
-            if is_stronger {
-                strongest = overlap;
-                strongest_rule = Some(candidate.rule);
-            }
+                let overlap = self.compare(route, hosts, before, candidate);
+                let is_stronger = match overlap {
+                    Overlap::No => false,
+                    Overlap::Maybe(_) => strongest == Overlap::No,
+                    Overlap::Yes => true,
+                };
+                if is_stronger {
+                    strongest = overlap;
+                    strongest_rule = Some(candidate.rule);
+                }
 
-            // With an unread condition, no later rule can make the overlap certain.
-            strongest == Overlap::Yes || (strongest != Overlap::No && route.unread.is_some())
-        });
+                // With an unread condition, no later rule can make the overlap certain.
+                strongest == Overlap::Yes || (strongest != Overlap::No && route.unread.is_some())
+            });
 
         if search.is_err() && strongest == Overlap::No {
             strongest = Overlap::Maybe(
@@ -369,7 +371,7 @@ impl<'c> RuleSet<'c> {
 
         let outlines = route.paths.sample_outlines();
         self.unwanted
-            .find(hosts, &outlines, |position| {
+            .any_overlapping(hosts, &outlines, |position| {
                 self.rules.get(position).is_some_and(precedes)
             })
             .unwrap_or(false)

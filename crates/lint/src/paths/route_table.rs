@@ -210,7 +210,7 @@ impl<'m> VisitedHost<'_, 'm> {
     /// Whether an earlier route whose paths meet these outlines passes the test.
     fn has_earlier(&self, outlines: &[Outline], test: impl Fn(&Requests) -> bool) -> bool {
         self.index
-            .find(&Hosts::default(), outlines, |position| {
+            .any_overlapping(&Hosts::default(), outlines, |position| {
                 self.earlier.get(position).is_some_and(&test)
             })
             .unwrap_or(false)
@@ -289,25 +289,26 @@ impl<'m> Destinations<'m> {
             return Ok(true);
         }
 
-        self.index.find(hosts, &paths.outlines, |position| {
-            let Some(IndexedRoute { host, requests }) = self.routes.get(position) else {
-                return false;
-            };
+        self.index
+            .any_overlapping(hosts, &paths.outlines, |position| {
+                let Some(IndexedRoute { host, requests }) = self.routes.get(position) else {
+                    return false;
+                };
 
-            let shares_method = rule
-                .matcher
-                .methods
-                .iter()
-                .any(|method| requests.has_method(method));
-            shares_method
-                && self
-                    .hosts
-                    .get(*host)
-                    .is_some_and(|domains| domains.overlap(hosts))
-                && !matches!(
-                    requests.paths.shared_with(paths, &self.index),
-                    Ok(Shared::Nothing)
-                )
-        })
+                let shares_method = rule
+                    .matcher
+                    .methods
+                    .iter()
+                    .any(|method| requests.has_method(method));
+                shares_method
+                    && self
+                        .hosts
+                        .get(*host)
+                        .is_some_and(|domains| domains.overlap(hosts))
+                    && !matches!(
+                        requests.paths.shared_with(paths, &self.index),
+                        Ok(Shared::Nothing)
+                    )
+            })
     }
 }

@@ -205,7 +205,7 @@ impl Trie {
     /// only approximates a set of paths, so `test` must make the exact comparison. It may get the
     /// same entry several times. Fails with `TooComplex` when the searches of this trie have used
     /// up their shared budget of steps.
-    pub fn find(
+    pub fn any_overlapping(
         &self,
         hosts: &Hosts,
         outlines: &[Outline],
@@ -347,10 +347,10 @@ mod tests {
                     .enumerate()
                     .for_each(|(at, (hosts, paths))| trie.insert(&hosts, &paths, at));
                 let (hosts, paths) = entry(7);
-                let others = trie.find(&hosts, &paths, |found| found != 7);
+                let others = trie.any_overlapping(&hosts, &paths, |found| found != 7);
                 assert!(
                     matches!(
-                        (others, trie.find(&hosts, &paths, |_| true)),
+                        (others, trie.any_overlapping(&hosts, &paths, |_| true)),
                         (Ok(false), Ok(true))
                     ),
                     "{host} {regex}"
@@ -367,7 +367,7 @@ mod tests {
         let mut trie = Trie::default();
         (0..5_000).for_each(|at| trie.insert(&hosts, &all, at));
         let given_up = (0..5_000)
-            .filter(|_| trie.find(&hosts, &all, |_| false).is_err())
+            .filter(|_| trie.any_overlapping(&hosts, &all, |_| false).is_err())
             .count();
         assert!((4_900..5_000).contains(&given_up), "{given_up}");
     }

@@ -44,7 +44,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         // Find the first of the earlier rules that takes all requests of this one.
         let hosts = Hosts::from_rule(&rule.matcher.hosts);
         let mut first: Option<usize> = None;
-        let search = reachable.find(
+        let search = reachable.any_overlapping(
             &hosts.sample(),
             &rule_paths.sample_outlines(),
             |candidate| {
