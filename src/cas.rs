@@ -18,7 +18,7 @@ pub enum Slot {
     },
 }
 
-/// The version a [`Cas::swap`] expects.
+/// The version that a read has seen, and that [`Cas::swap`] expects to be unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Seen {
     /// The name was never written.

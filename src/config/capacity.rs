@@ -22,7 +22,7 @@ impl Config {
         if let Some(rate) = self.sustained_keys_per_100_seconds()
             && let Some(note) = self.capacity_note()
         {
-            let rate = per_second(rate);
+            let rate = format_per_second(rate);
             log::info!(
                 "the embedded store sustains {rate} new keys per second (max_records / record_ttl) {note}"
             );
@@ -78,7 +78,7 @@ impl Config {
             };
             note += &format!(
                 ", and {} at {EXAMPLE_RESPONSE_BYTES} bytes",
-                per_second(rate)
+                format_per_second(rate)
             );
         }
 
@@ -87,6 +87,6 @@ impl Config {
 }
 
 /// Formats a rate per 100 seconds as one per second, with two decimals.
-fn per_second(per_100_seconds: u128) -> String {
+fn format_per_second(per_100_seconds: u128) -> String {
     format!("{}.{:02}", per_100_seconds / 100, per_100_seconds % 100)
 }

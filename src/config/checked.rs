@@ -50,7 +50,7 @@ pub struct Config {
     pub route_metadata: bool,
     /// Each rule has counters of its own.
     pub counts_by_rule: bool,
-    /// The `header` of every rule, each once.
+    /// The headers from which any rule reads a key, each once.
     pub key_headers: Vec<String>,
     /// Warnings to log at load. They don't invalidate the configuration.
     pub warnings: Vec<String>,
@@ -96,9 +96,10 @@ pub struct RedisConfig {
     pub max_bytes: Option<u64>,
     /// Streams that each worker keeps open to Redis, each for a part of the slots.
     pub streams: u32,
-    /// The HTTP gateway that the cluster leads to; `None` for the link.
+    /// The HTTP gateway that `cluster` leads to. Without it and `service`, `cluster` leads to the
+    /// link: the listener of Envoy that passes commands on to Redis.
     pub gateway: Option<GatewayConfig>,
-    /// The store service that the cluster leads to; `None` for the link.
+    /// The store service that `cluster` leads to, if any.
     pub service: Option<ServiceConfig>,
 }
 
@@ -170,7 +171,8 @@ pub struct Rule {
     pub scope: Scope,
     pub max_scope_length: usize,
     pub fingerprint: FingerprintSpec,
-    /// `fingerprint.previous`.
+    /// `fingerprint.previous`: earlier values of `fingerprint`, with which stored records may have
+    /// been made.
     pub older_recipes: Vec<FingerprintSpec>,
     pub body_timeout: Duration,
     pub body_deadline: Duration,

@@ -9,7 +9,8 @@ use super::reader::value::{Items, Kind, Members, Setting, Value, description, on
 use crate::encoding::json_pointer::{MAX_POINTERS, Pointer, Selection};
 use crate::http::header_names::{HOP_BY_HOP, REMOVED};
 
-/// The request parts that are hashed besides method, path and query.
+/// The request parts that are hashed besides method, path and query. One such choice is also called
+/// a recipe.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FingerprintSpec {
     pub authority: AuthorityPart,
@@ -46,7 +47,7 @@ words! {
     }
 }
 
-/// How many older recipes a rule may have.
+/// How many entries `fingerprint.previous` may have.
 const MAX_PREVIOUS: usize = 2;
 
 const FINGERPRINT_HEADER: Text = Text::Header(&[
@@ -147,7 +148,7 @@ impl Value for FingerprintSpec {
 
     fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
         let mut settings = RecipeSettings::read(json, &(), path, problems)?;
-        settings.complete();
+        settings.fill_defaults();
         Self::of(&settings.authority, &settings.headers, &settings.body)
     }
 
@@ -240,7 +241,7 @@ impl Value for BodyPart {
     }
 }
 
-/// Sorts pointers so that their order doesn't affect the recipe.
+/// Sorts pointers, so that the order in which they are written changes no fingerprint.
 fn sorted(mut pointers: Vec<Pointer>) -> Vec<Pointer> {
     pointers.sort();
     pointers

@@ -10,7 +10,8 @@ use super::scope::ATTRIBUTE_PATH;
 use crate::encoding::json_pointer::Pointer;
 use crate::http::header_names::{HOP_BY_HOP, REMOVED};
 
-/// One source of the key; never empty.
+/// One item of `key.from`: the values of a request that together are the key. It has one part, or
+/// those of `all`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeySource(pub Vec<KeyPart>);
 

@@ -1,4 +1,4 @@
-//! The `labels` setting: what an open record says about its request.
+//! The `labels` setting: what a record that is not completed says about its request.
 
 use super::key_source::KeyPart;
 use super::reader::field::{Field, Object};
@@ -71,6 +71,7 @@ settings! {
 }
 
 impl Labels {
+    /// Splits the items of the setting into built-in labels and named values.
     pub(super) fn of(items: &[Label]) -> Self {
         let mut labels = Self::default();
         for item in items {

@@ -76,7 +76,8 @@ fn parse(bytes: &[u8]) -> Result<Json, String> {
     json
 }
 
-/// Reads the settings from the parsed document, and checks them.
+/// Reads the settings from the parsed document, and checks them. The result is valid only if
+/// `problems` has no error.
 fn read(json: &Json, problems: &mut Problems) -> Option<Config> {
     let mut object = Object::begin(json, "", "an object with store and rules", problems)?;
     // Editors use this field to find the JSON Schema.
@@ -90,7 +91,7 @@ fn read(json: &Json, problems: &mut Problems) -> Option<Config> {
     }
 
     let mut settings = PluginSettings::read_from(&mut object, problems);
-    object.finish(problems);
+    object.refuse_unknown(problems);
     settings.refuse_missing("", problems);
 
     check(&mut settings, problems)

@@ -41,7 +41,8 @@ pub enum PathMatcher {
 
 impl PathMatcher {
     /// Recompiles a regular expression to match as it is written: case-sensitively, and with a
-    /// final slash only if the pattern has one. Rules that are off use this.
+    /// final slash only if the pattern has one. Rules that are off use this, so that another
+    /// spelling of a path can't switch protection off.
     pub(crate) fn into_strict(self) -> Self {
         let Self::Regex(regex) = &self else {
             return self;
@@ -61,7 +62,7 @@ impl PathMatcher {
         }
     }
 
-    /// The case-insensitive prefix of all covered paths.
+    /// The literal text with which every covered path begins, in some case; empty if none is known.
     #[doc(hidden)]
     #[must_use]
     pub fn beginning(&self) -> &str {
@@ -153,7 +154,8 @@ const MAX_COMPILED_BYTES: usize = 1024 * 1024;
 /// Wraps a pattern to match whole paths, ignoring case and a trailing slash.
 const PATTERN_START: &str = "^(?i:";
 const PATTERN_END: &str = ")/?$";
-/// Makes a pattern's trailing slash optional.
+/// Makes a pattern's trailing slash optional. It is not a plain `?`, so that `into_strict` can tell
+/// it from the user's own.
 const OPTIONAL_SLASH: &str = "{0,1}?";
 
 fn compile(pattern: &str) -> Result<Regex, regex_lite::Error> {
@@ -213,6 +215,7 @@ impl Value for Regex {
             }
         };
 
+        // With `|`, another alternative may begin with a slash.
         if pattern.starts_with(|c: char| c.is_alphanumeric() || c == '-') && !pattern.contains('|')
         {
             problems.warn(path, "matches no path, since every path begins with \"/\"");

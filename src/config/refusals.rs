@@ -170,7 +170,7 @@ impl Value for Formats {
                 formats.push((name, Rc::new(format)));
             }
         }
-        object.finish(problems);
+        object.refuse_unknown(problems);
 
         Some(Self(formats))
     }
@@ -194,8 +194,8 @@ impl Value for Formats {
         Kind::Object(NAMES.map(setting).to_vec(), Members::Any)
     }
 
-    /// Appends the formats of `fallback`, so that the own ones win. A level with its own `default`
-    /// inherits nothing, so that its API has one format.
+    /// Appends the formats of `fallback`. `get` takes the first of a name, so this object's own
+    /// win. An object with its own `default` inherits nothing, so that its API has one format.
     fn inherit(&mut self, fallback: &Self) {
         if self.get(DEFAULT).is_none() {
             self.0.extend(fallback.0.iter().cloned());
@@ -213,7 +213,7 @@ fn read_format(
     field.read(object, name, &(), problems);
 
     let mut settings = field.take()?;
-    settings.complete();
+    settings.fill_defaults();
     Some(RefusalFormat {
         content_type: settings.content_type.take()?,
         body: settings.body.take()?,

@@ -216,7 +216,7 @@ impl Value for ScopePart {
     fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
         let mut object = Object::begin(json, path, &Self::expected(&()), problems)?;
         let source = SourceSettings::read_from(&mut object, problems);
-        let given = object.finish(problems);
+        let given = object.refuse_unknown(problems);
 
         check_one_source(given, path, problems);
         check_metadata_key(&source, path, problems);

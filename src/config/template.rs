@@ -99,6 +99,7 @@ impl Placeholder {
         })
     }
 
+    /// The placeholder's value in this refusal, without quotes or escapes; `None` if it has none.
     fn text<'a>(
         self,
         values: &RefusalValues<'a>,
@@ -263,7 +264,8 @@ impl Parser {
         while let Some((before, after)) = rest.split_once("${") {
             self.push_literal(&escaped(before));
 
-            // `$${` stands for the characters `${`.
+            // `$${` stands for the characters `${`. Its first `$` was just written as the end of
+            // `before`.
             if before.ends_with('$') {
                 self.push_literal("{");
                 rest = after;

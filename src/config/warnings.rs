@@ -32,7 +32,7 @@ const SIGNIFICANT_FIELDS: [&[u8]; 6] = [
 /// Many clients time out if a request waits longer than this for the store.
 const LONG_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The warning about a `max_request_body_bytes` at `path` that needs a setting of Envoy.
+/// The warning about a `max_request_body_bytes` at `path` that exceeds Envoy's default buffer.
 #[must_use]
 pub fn buffer_warning(path: &str) -> ConfigWarning {
     let message = "Envoy holds 1 MiB of a request by default: raise per_connection_buffer_limit_bytes, \
@@ -144,8 +144,9 @@ fn longest_ttl(rules: &[RuleSettings]) -> (Duration, &'static str) {
 /// Warns about a `wait_timeout` in a rule that doesn't wait. One in `defaults` may be meant for
 /// another rule.
 pub(super) fn warn_about_waiting(rules: &[RuleSettings], problems: &mut Problems) {
-    let waits =
-        |rule: &RuleSettings| matches!(rule.shared.in_flight.known(), Some((InFlight::Wait, _)));
+    let waits = |rule: &RuleSettings| {
+        matches!(rule.shared.in_flight.effective(), Some((InFlight::Wait, _)))
+    };
     let any_waits = rules.iter().any(waits);
 
     for rule in rules.iter().filter(|rule| !waits(rule)) {
@@ -233,7 +234,7 @@ fn warn_about_failed_ttl(rule: &SharedSettings, problems: &mut Problems) {
         .any(|field| field.get() == Some(&OnFailure::Retain));
 
     if let Some((record_ttl, at)) = rule.record_ttl.given()
-        && let Some((failed_ttl, None)) = rule.failed_ttl.known()
+        && let Some((failed_ttl, None)) = rule.failed_ttl.effective()
         && record_ttl > failed_ttl
         && keeps_failures
     {
@@ -260,6 +261,7 @@ fn warn_about_scope(rule: &SharedSettings, problems: &mut Problems) {
         Scope::Parts(parts) => parts.as_slice(),
     };
 
+    // `"shared"` has no parts, so this is true for it too.
     let is_shared = parts
         .iter()
         .all(|part| matches!(part, ScopePart::Constant(_)));
@@ -421,8 +423,8 @@ pub(super) fn warn_about_limits(
     problems: &mut Problems,
 ) {
     for RuleSettings { shared, .. } in rules {
-        if let Some((body, body_at)) = shared.max_response_body_bytes.known()
-            && let Some((limit, limit_at)) = limits.captured_bytes.known()
+        if let Some((body, body_at)) = shared.max_response_body_bytes.effective()
+            && let Some((limit, limit_at)) = limits.captured_bytes.effective()
             && body > limit
             && let Some(at) = body_at.or(limit_at)
         {
@@ -432,8 +434,8 @@ pub(super) fn warn_about_limits(
         );
         }
 
-        if let Some((SizeLimit::Bytes(body), body_at)) = shared.max_request_body_bytes.known()
-            && let Some((limit, limit_at)) = limits.held_bytes.known()
+        if let Some((SizeLimit::Bytes(body), body_at)) = shared.max_request_body_bytes.effective()
+            && let Some((limit, limit_at)) = limits.held_bytes.effective()
             && body > limit
             && let Some(at) = body_at.or(limit_at)
         {

@@ -21,6 +21,7 @@ impl<'a> Reader<'a> {
         self.0.split_off(..length)
     }
 
+    /// Takes the next `N` bytes.
     pub fn array<const N: usize>(&mut self) -> Option<&'a [u8; N]> {
         self.take(N)?.first_chunk()
     }

@@ -63,6 +63,7 @@ pub(crate) fn push_hex(bytes: &[u8], out: &mut Vec<u8>) {
     encode_into(bytes, out.get_mut(start..).unwrap_or_default());
 }
 
+/// Writes lower-case digits into `digits`, which must be twice as long as `bytes`.
 fn encode_into(bytes: &[u8], digits: &mut [u8]) {
     let encoded = hex::encode_to_slice(bytes, digits);
     debug_assert!(encoded.is_ok(), "each byte has two digits");

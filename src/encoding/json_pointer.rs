@@ -68,7 +68,8 @@ impl Pointer {
         })
     }
 
-    /// Points to the first value of the form field `name`.
+    /// Points to the first value of the form field `name`. A form counts as an object with a list
+    /// of values for each name.
     #[must_use]
     pub fn of_field(name: &str) -> Self {
         Self {
@@ -118,14 +119,14 @@ impl Pointer {
         name.map_or(&[], |segment| &segment.name)
     }
 
-    /// Whether the segment at `depth` matches `name`.
+    /// Whether the segment at `depth` is `*` or `name`, which must be escaped as by `push_text`.
     pub(crate) fn has_name(&self, depth: usize, name: &[u8]) -> bool {
         self.segments
             .get(depth)
             .is_some_and(|segment| segment.name == name || segment.is_wildcard())
     }
 
-    /// Whether the segment at `depth` matches `index`.
+    /// Whether the segment at `depth` is `*` or the array index `index`.
     pub(crate) fn has_item(&self, depth: usize, index: usize) -> bool {
         self.segments
             .get(depth)

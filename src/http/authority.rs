@@ -15,7 +15,8 @@ pub struct Authority<'a> {
 }
 
 impl<'a> Authority<'a> {
-    /// Parses `:authority`; `scheme` determines the default port.
+    /// Parses `:authority`; `scheme` determines the default port. Of an ambiguous authority, the
+    /// host is what follows the last `@`.
     #[must_use]
     pub fn parse(authority: &'a [u8], scheme: &[u8]) -> Self {
         let default_port: &[u8] = if scheme.eq_ignore_ascii_case(b"https") {

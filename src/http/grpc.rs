@@ -24,7 +24,7 @@ pub fn is_ok(trailers: &HeaderBlock) -> bool {
     trailers.lines(STATUS).eq([b"0"])
 }
 
-/// Returns the status of a response: that in its trailers, or else that in its head.
+/// Returns the status of a response: that in its trailers, or else that in its headers.
 #[must_use]
 pub fn response_status<'a>(
     headers: &'a HeaderBlock,

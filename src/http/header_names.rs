@@ -232,7 +232,7 @@ pub fn is_listed(list: &[&str], name: &[u8]) -> bool {
     list.iter().any(|listed| listed.as_bytes() == name)
 }
 
-const fn has(mut traits: &[Trait], wanted: Trait) -> bool {
+const fn has_trait(mut traits: &[Trait], wanted: Trait) -> bool {
     while let [first, rest @ ..] = traits {
         if *first as u8 == wanted as u8 {
             return true;
@@ -247,7 +247,7 @@ const fn count(wanted: Trait) -> usize {
     let mut rows = TABLE;
     let mut count = 0;
     while let [row, rest @ ..] = rows {
-        if has(row.traits, wanted) {
+        if has_trait(row.traits, wanted) {
             count += row.names.len();
         }
         rows = rest;
@@ -266,7 +266,7 @@ const fn names<const COUNT: usize>(wanted: Trait) -> [&'static str; COUNT] {
     let mut at = 0;
 
     while let [row, rest @ ..] = rows {
-        let mut names = if has(row.traits, wanted) {
+        let mut names = if has_trait(row.traits, wanted) {
             row.names
         } else {
             &[]

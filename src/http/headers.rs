@@ -86,6 +86,7 @@ impl HeaderBlock {
     /// Returns the header's first value.
     #[must_use]
     pub fn first(&self, name: &str) -> Option<&[u8]> {
+        // A clear bit in the Bloom filter proves that the name is absent.
         if self.names & bloom_bit(name.as_bytes()) == 0 {
             None
         } else {
@@ -183,7 +184,7 @@ pub trait Attributes {
     fn attribute(&self, path: &[&str]) -> Option<Vec<u8>>;
 }
 
-/// A request's headers and attributes.
+/// A request's head: all that is known before its body, namely its headers and Envoy's attributes.
 #[derive(Clone, Copy)]
 pub struct RequestHead<'a> {
     /// All headers, pseudo-headers first.

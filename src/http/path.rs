@@ -1,4 +1,7 @@
 //! The ways in which services read a path: many decode escapes, resolve dot segments or drop parameters.
+//!
+//! A *reading* is the path that a service may make of the one that was sent. A *plain* path has
+//! nothing that services read differently.
 
 use std::borrow::Cow;
 
@@ -16,7 +19,7 @@ pub(crate) fn readings(path_and_query: &[u8]) -> impl Iterator<Item = Cow<'_, [u
         if flags == AS_SENT {
             Cow::Borrowed(path)
         } else {
-            Cow::Owned(read_path(path, flags))
+            Cow::Owned(normalize_path(path, flags))
         }
     })
 }
@@ -24,9 +27,13 @@ pub(crate) fn readings(path_and_query: &[u8]) -> impl Iterator<Item = Cow<'_, [u
 /// Returns the interpretations in which each segment stays at its place: no dot segment is resolved, and no slash unescaped.
 pub(crate) fn readings_in_place(path_and_query: &[u8]) -> [Cow<'_, [u8]>; 2] {
     let path = path_of(path_and_query);
-    [Cow::Borrowed(path), Cow::Owned(read_path(path, IN_PLACE))]
+    [
+        Cow::Borrowed(path),
+        Cow::Owned(normalize_path(path, IN_PLACE)),
+    ]
 }
 
+/// Returns the path without the query.
 pub(crate) fn path_of(path_and_query: &[u8]) -> &[u8] {
     path_and_query
         .split(|byte| *byte == b'?')
@@ -54,13 +61,14 @@ const KEEP_DOT_SEGMENTS: u8 = 2;
 /// Lets `..` remove an empty segment (RFC 3986 section 5.2.4).
 const COUNT_EMPTY_SEGMENTS: u8 = 4;
 
-/// Leaves the path as sent. Each lower value is a combination of the flags.
+/// Stands for the path as sent, and is no combination of flags. The values below it are all
+/// combinations that differ: `COUNT_EMPTY_SEGMENTS` has no effect with `KEEP_DOT_SEGMENTS`.
 const AS_SENT: u8 = 6;
 const IN_PLACE: u8 = KEEP_ESCAPED_SLASHES | KEEP_DOT_SEGMENTS;
 
 /// Normalizes a path as a service might: decodes escapes, removes parameters (`;a=b`) and empty
 /// segments, and resolves dot segments. `flags` varies these steps.
-fn read_path(path: &[u8], flags: u8) -> Vec<u8> {
+fn normalize_path(path: &[u8], flags: u8) -> Vec<u8> {
     let keeps_slashes = flags & KEEP_ESCAPED_SLASHES != 0;
     let keeps_dots = flags & KEEP_DOT_SEGMENTS != 0;
     let counts_empty = flags & COUNT_EMPTY_SEGMENTS != 0;

@@ -10,7 +10,7 @@ const MAX_HEAD_BYTES: usize = 56 * 1024;
 /// The limit of 1,000 in the execution listeners of 0.5.0, less room for the headers that a hop adds.
 const MAX_HEADER_LINES: usize = 950;
 
-/// Whether the head is well-formed by RFC 9110 and RFC 9113 section 8.2, and within the limits of every execution listener.
+/// Whether the headers are well-formed by RFC 9110 and RFC 9113 section 8.2, and within the limits of every execution listener.
 #[must_use]
 pub fn is_portable(headers: &HeaderBlock) -> bool {
     let mut head_bytes = 0_usize;

@@ -1,4 +1,7 @@
 //! Per-worker memory budgets, shared fairly among callers.
+//!
+//! A caller is whoever a request's scope names. Its *share* is how much it may hold, which depends
+//! on how much is still free: see `share`.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -125,6 +128,7 @@ impl Reservation {
             return Ok(());
         }
 
+        // A `Cell` can't lend its map, so it is taken out and put back.
         let callers = held.take();
         let caller_bytes = callers
             .get(&self.caller.number())
@@ -136,6 +140,8 @@ impl Reservation {
             .excess(caller_bytes, free_bytes.saturating_mul(share_multiplier))
             > 0
         {
+            // A caller that holds little is over its share only because others have filled the
+            // budget.
             return Err(if is_heavy(caller_bytes, *limit) {
                 QuotaError::OverShare
             } else {
@@ -143,7 +149,7 @@ impl Reservation {
             });
         }
 
-        self.add(bytes);
+        self.add_unchecked(bytes);
         Ok(())
     }
 
@@ -152,12 +158,12 @@ impl Reservation {
     #[must_use]
     pub fn holding(mut self, bytes: u64) -> Self {
         self.shrink_to(bytes);
-        self.add(bytes - self.bytes);
+        self.add_unchecked(bytes - self.bytes);
         self
     }
 
     /// Adds `bytes` to the reservation, the caller's count and the budget, without any check.
-    fn add(&mut self, bytes: u64) {
+    fn add_unchecked(&mut self, bytes: u64) {
         if bytes == 0 {
             return;
         }

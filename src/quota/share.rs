@@ -22,7 +22,8 @@ pub const fn is_heavy(held: u64, whole: u64) -> bool {
 }
 
 impl Caller {
-    /// Returns how much the caller must release before it can reserve more.
+    /// Returns how much the caller must release before it can reserve more. It is 0 within its
+    /// share, and for an unknown caller or one that stands for everyone, which have no share.
     #[must_use]
     pub fn excess(self, held: u64, free: u64) -> u64 {
         let times = match self.reach() {

@@ -53,14 +53,16 @@ pub struct Usage {
     searches: usize,
 }
 
-/// A record that Redis has unless it lost data.
+/// A record that is looked up to learn whether Redis has lost data. If it is gone before it
+/// expires, the other records of its part are taken to be gone too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Witness {
     pub key: StoreKey,
     pub owner: Owner,
 }
 
-/// An amount that counts until its period ends.
+/// An amount of records or bytes that counts against a caller until its period ends. Periods round
+/// expiry times up, so that many charges share one part.
 #[derive(Debug, Clone, Copy)]
 pub struct Charge {
     /// The last millisecond of the period.
@@ -96,7 +98,9 @@ struct CallerUsage {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum LossEvidence {
     None,
+    /// A charge was refused, perhaps because lost records still count.
     Refused,
+    /// A witness was not found.
     Lost,
 }
 
@@ -115,7 +119,8 @@ impl Charge {
         }
     }
 
-    /// Charges `amount` for a record that stays for `ttl`, and so can be a witness.
+    /// Creates a charge for the record of an execution that has ended. That record stays for `ttl`,
+    /// so it is the witness.
     #[must_use]
     pub fn of_ended(claim: &ClaimRef, amount: u64, ttl: Duration, now: Timestamp) -> Self {
         let witness = Some(Witness {
@@ -177,7 +182,7 @@ impl Usage {
         // view, because other workers may have made room.
         if !self.parts.is_empty() && self.fits_batch(&charge) && self.check(&charge, now).is_ok() {
             self.batch_amount += charge.amount;
-            self.push(Change::Add(charge));
+            self.apply_and_batch(Change::Add(charge));
             return Ok(());
         }
 
@@ -190,7 +195,7 @@ impl Usage {
 
     /// Takes back a charge that has no witness.
     pub fn give_back(&mut self, charge: Charge, now: Timestamp) {
-        self.push(Change::Remove(charge));
+        self.apply_and_batch(Change::Remove(charge));
         if self.fits_batch(&charge) {
             self.batch_amount += charge.amount;
         } else {
@@ -201,9 +206,9 @@ impl Usage {
     /// Counts `new` in place of `old`, without checking the limit.
     pub fn replace(&mut self, old: Option<Charge>, new: Charge) {
         if let Some(old) = old {
-            self.push(Change::Remove(old));
+            self.apply_and_batch(Change::Remove(old));
         }
-        self.push(Change::Add(new));
+        self.apply_and_batch(Change::Add(new));
     }
 
     /// Adds this worker's batch to the summary.
@@ -213,9 +218,10 @@ impl Usage {
         }
     }
 
-    /// Returns the witnesses to look up in Redis now: all of them after a known loss, and otherwise
-    /// up to two per `SEARCH_PAUSE`. Searches begin after a refusal, or at half the limit, so that
-    /// a loss is known before it causes one.
+    /// Starts a search if one is due, and returns the witnesses to look up in Redis: all of them
+    /// after a known loss, and otherwise up to two per `SEARCH_PAUSE`. It resets the evidence of a
+    /// loss. Searches begin after a refusal, or at half the limit, so that a loss is known before
+    /// it causes a refusal.
     pub fn due_witnesses(&mut self, now: Timestamp) -> Vec<Witness> {
         if self.loss_evidence != LossEvidence::Lost && now < self.next_search {
             return Vec::new();
@@ -250,17 +256,18 @@ impl Usage {
     pub fn lose(&mut self, owner: Owner) {
         if self.parts.iter().any(|part| part.is_witnessed_by(owner)) {
             self.loss_evidence = LossEvidence::Lost;
-            self.push(Change::Lose(owner));
+            self.apply_and_batch(Change::Lose(owner));
         }
     }
 
+    /// Whether the charge can wait in the batch without making the other workers' view too stale.
     fn fits_batch(&self, charge: &Charge) -> bool {
         self.batch_amount.saturating_add(charge.amount) <= self.limit / BATCHES_PER_LIMIT
     }
 
     /// Applies a change to this worker's view, and queues it for the shared summary.
-    fn push(&mut self, change: Change) {
-        self.apply(change);
+    fn apply_and_batch(&mut self, change: Change) {
+        self.apply_locally(change);
         self.batch.push(change);
     }
 
@@ -311,18 +318,19 @@ impl Usage {
             .fold(0, |held, usage| held.saturating_add(usage.amount))
     }
 
-    /// Adds a charge to this worker's view if it has room.
+    /// Adds the charge, if there is one, to this worker's view. Fails if it exceeds the limit or
+    /// the caller's share.
     fn check_and_add(&mut self, charge: Option<Charge>, now: Timestamp) -> Result<(), QuotaError> {
         let Some(charge) = charge else { return Ok(()) };
 
         self.check(&charge, now)?;
-        self.apply(Change::Add(charge));
+        self.apply_locally(Change::Add(charge));
         Ok(())
     }
 
     /// Reloads the shared summary, adds the batch and `charge`, and writes it back by
-    /// compare-and-swap. Fails if `charge` has no room. If the host fails, the worker continues
-    /// with its own count.
+    /// compare-and-swap. Fails if `charge` exceeds the limit or the share. If the host fails, the
+    /// worker continues with its own count.
     fn synchronize(&mut self, charge: Option<Charge>, now: Timestamp) -> Result<(), QuotaError> {
         let batch = std::mem::take(&mut self.batch);
         self.batch_amount = 0;
@@ -333,24 +341,25 @@ impl Usage {
             };
             self.parts = self.stored_parts(&slot);
             for change in &batch {
-                self.apply(*change);
+                self.apply_locally(*change);
             }
             self.parts.retain(|part| part.end > now.as_millis());
 
-            let counted = self.check_and_add(charge, now);
-            let is_changed = counted.is_ok() || !batch.is_empty();
+            let admission = self.check_and_add(charge, now);
+            let is_changed = admission.is_ok() || !batch.is_empty();
             if !is_changed {
-                return counted;
+                return admission;
             }
 
             let swapped = self
                 .shared
                 .swap(&self.name, slot.seen(), &encode(&self.parts));
             if swapped != Err(CasError::Lost) {
-                return counted;
+                return admission;
             }
         }
 
+        // The summary could not be read, or every swap met a conflict.
         self.check_and_add(charge, now)
     }
 
@@ -366,7 +375,7 @@ impl Usage {
     }
 
     /// Applies a change to this worker's view only.
-    fn apply(&mut self, change: Change) {
+    fn apply_locally(&mut self, change: Change) {
         match change {
             Change::Add(charge) => {
                 let max_total = self.limit / PARTS_PER_LIMIT;

@@ -42,7 +42,7 @@ impl File {
 
     /// The content of a text file, without a byte order mark.
     pub fn text_bytes(&self) -> Result<&[u8], InputError> {
-        if syntax::is_wide(&self.bytes) {
+        if syntax::is_utf16_or_utf32(&self.bytes) {
             let message = format!(
                 "{}: line 1: the file is UTF-16 or UTF-32: save it as UTF-8",
                 self.name
@@ -54,7 +54,7 @@ impl File {
 
     /// Parses this file and the files that it refers to.
     pub fn manifest(&self) -> Result<Manifest, InputError> {
-        Ok(match self.content()? {
+        Ok(match self.parse_content()? {
             Content::Plugin(plugin) => Manifest::from_plugin(plugin),
             Content::Documents(documents) => Manifest::from_documents([&documents]),
         })
@@ -62,11 +62,12 @@ impl File {
 
     /// Parses the file as a bare plugin configuration, or as documents of Envoy or Kubernetes with
     /// the xDS files that they refer to.
-    pub(crate) fn content(&self) -> Result<Content, InputError> {
+    pub(crate) fn parse_content(&self) -> Result<Content, InputError> {
         let bytes = self.text_bytes()?;
         let text = String::from_utf8_lossy(bytes);
         let is_json = self.is_meant_as_json(&text);
 
+        // First the file is parsed as Envoy or kubectl would, to see which kind of file it is.
         let as_deployed = match syntax::invalid_utf8_line(bytes) {
             Some(line) => Err(Error::syntax(
                 line,
@@ -204,6 +205,8 @@ pub fn strip_bom(bytes: &[u8]) -> &[u8] {
 }
 
 /// Whether a file is a standalone plugin configuration rather than an Envoy or Kubernetes manifest.
+/// An empty file, a scalar, and JSON without a manifest's field count as one, so that the filter's
+/// loader says what is wrong.
 fn is_plugin(documents: &[Node], is_json: bool) -> bool {
     const MANIFEST_FIELDS: [&str; 11] = [
         "configs",

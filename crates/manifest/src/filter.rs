@@ -63,13 +63,15 @@ impl Filter {
         }
     }
 
-    /// Whether the instance is a body reader. The native module has no such role, so it counts as a
-    /// filter, and its loader refuses the setting.
+    /// Whether the instance is a body reader, which stands in front of the filter and copies
+    /// request bodies for it. The native module has no such role, so it counts as a filter, and its
+    /// loader refuses the setting.
     pub(super) fn is_reader(&self) -> bool {
         !self.is_native && is_body_reader(&self.plugin.json)
     }
 
-    /// The filter's index in the list of an `EnvoyExtensionPolicy`.
+    /// The filter's index in the list of an `EnvoyExtensionPolicy`, read from the end of its path,
+    /// as in `spec.wasm[1]`.
     pub fn index_in_policy(&self) -> Option<usize> {
         self.path.rsplit(['[', ']']).nth(1)?.parse().ok()
     }

@@ -18,7 +18,8 @@ use crate::span::Span;
 #[derive(Debug, Default)]
 pub struct Manifest {
     pub filters: Vec<Filter>,
-    /// The instances of the module in a link of version 0.1.0.
+    /// The instances of the module with the role `request_end_hold`. Version 0.1.0 had them in the
+    /// link, the listener that passes commands on to Redis.
     pub link_filters: Vec<Filter>,
     /// The instances of the module that copy bodies for a filter.
     pub readers: Vec<Filter>,
@@ -36,9 +37,11 @@ pub struct Manifest {
     pub extensions: Option<Placed>,
     /// The bootstrap's replacement for `x-envoy` in the names of headers.
     pub header_prefix: Option<Placed>,
-    /// The file is self-contained, so a resource that it lacks does not exist.
+    /// The files are bootstraps that refer to no xDS server and no unreadable file, so a resource
+    /// that they lack does not exist.
     pub is_closed: bool,
-    /// The positions at which chains load a filter by ECDS.
+    /// By a filter's name, the first place at which a chain loads it by ECDS, Envoy's discovery of
+    /// extension configurations.
     discoveries: HashMap<String, Discovery>,
     /// The index of the first cluster of each name.
     cluster_names: HashMap<String, usize>,
@@ -190,7 +193,7 @@ impl Manifest {
             return self.add_list(items, item_kind, path);
         }
 
-        self.add_bootstrap(document, path);
+        self.record_header_prefix(document, path);
         if kind.is_some() {
             self.resources.push(placed());
         }
@@ -245,7 +248,7 @@ impl Manifest {
     }
 
     /// Records a bootstrap's `header_prefix`, unless it is the default.
-    fn add_bootstrap(&mut self, bootstrap: &Node, path: &str) {
+    fn record_header_prefix(&mut self, bootstrap: &Node, path: &str) {
         if let Some(prefix) = bootstrap.get("header_prefix")
             && let Some(text) = prefix.text()
             && !matches!(text, "" | "x-envoy")

@@ -3,7 +3,7 @@
 use crate::filter::{Filter, Host, NATIVE, is_named_idempotency};
 use crate::node::Node;
 use crate::placed::Placed;
-use crate::plugin::{Plugin, is_ours};
+use crate::plugin::{Plugin, looks_like_our_config};
 use crate::span::Span;
 
 /// Finds the instances of this filter in a resource.
@@ -20,7 +20,7 @@ pub fn filters(document: &Node, path: &str) -> Vec<Filter> {
     for module in modules(document, spec, path) {
         let start = module.config.map_or(module.settings.span(), Node::span);
         let plugin = Plugin::from_tree(module.config, start);
-        if is_ours(&plugin.json) || is_named_idempotency(&module.settings) {
+        if looks_like_our_config(&plugin.json) || is_named_idempotency(&module.settings) {
             found.push(Filter::new(
                 name,
                 module.host,

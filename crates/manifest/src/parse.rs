@@ -16,7 +16,7 @@ impl Node {
         let mut used = Extent::default();
         let documents = parse_as_deployed(text, 0, &mut used)?;
         for document in &documents {
-            check_embedded(document, 0, &mut used)?;
+            count_embedded(document, 0, &mut used)?;
         }
         Ok(documents)
     }
@@ -119,15 +119,15 @@ fn parse_untyped(
 
 /// Counts the documents that are embedded in strings against the limits of their file, so that
 /// whoever parses them later needs no limit.
-fn check_embedded(node: &Node, depth: usize, used: &mut Extent) -> Result<(), Error> {
+fn count_embedded(node: &Node, depth: usize, used: &mut Extent) -> Result<(), Error> {
     let Some(text) = node.text().filter(|text| may_nest(text)) else {
         for child in node.children() {
-            check_embedded(child, depth + 1, used)?;
+            count_embedded(child, depth + 1, used)?;
         }
         return Ok(());
     };
 
-    match check_embedded_text(text, depth, used) {
+    match count_embedded_text(text, depth, used) {
         Err(Error::Refused(line, why)) => {
             let line_in_file = (node.lines_before_text() + line).min(node.last_line);
             Err(Error::Refused(line_in_file, why))
@@ -137,10 +137,12 @@ fn check_embedded(node: &Node, depth: usize, used: &mut Extent) -> Result<(), Er
     }
 }
 
-fn check_embedded_text(text: &str, depth: usize, used: &mut Extent) -> Result<(), Error> {
+/// Parses a string, and counts its documents and those embedded in them against the limits. A
+/// document that is only a string is not searched again, or the recursion would never end.
+fn count_embedded_text(text: &str, depth: usize, used: &mut Extent) -> Result<(), Error> {
     for document in &parse_as_deployed(text, depth, used)? {
         if document.text().is_none() {
-            check_embedded(document, depth, used)?;
+            count_embedded(document, depth, used)?;
         }
     }
     Ok(())

@@ -76,7 +76,8 @@ impl Plugin {
         self
     }
 
-    /// The settings of `idempotency run`, as they are written.
+    /// The member `run` of a bare configuration: the settings of `idempotency run`, as they are
+    /// written.
     pub fn run(&self) -> Option<&Node> {
         if !self.is_bare {
             return None;
@@ -108,7 +109,9 @@ impl Plugin {
         self.nodes().into_iter().filter(is_grouped).collect()
     }
 
+    /// All nodes of the tree, at any depth.
     fn nodes(&self) -> Vec<&Node> {
+        // It starts with the root, or empty if the configuration could not be parsed.
         let mut pending = Vec::from_iter(&self.tree);
         let mut found = Vec::new();
         while let Some(node) = pending.pop() {
@@ -177,7 +180,7 @@ impl Plugin {
         let plugin = Self::from_string_node(entry);
         let is_meant_as_json = syntax::begins_as_json(text, false);
         let Some(tree) = &plugin.tree else {
-            return (is_meant_as_json && is_ours(&plugin.json)).then_some(plugin);
+            return (is_meant_as_json && looks_like_our_config(&plugin.json)).then_some(plugin);
         };
 
         let is_filter = tree.get("store").is_some() && tree.get("rules").is_some();
@@ -224,6 +227,8 @@ impl Plugin {
         }
     }
 
+    /// The line of the setting at `path`, or of its closest ancestor. Without a tree, it is the
+    /// line of a byte that is not UTF-8, or else the configuration's first line.
     fn line_at(&self, path: &str) -> usize {
         let Some(tree) = &self.tree else {
             return syntax::invalid_utf8_line(&self.json)
@@ -261,7 +266,8 @@ impl Plugin {
         wide_maps
     }
 
-    /// Whether the configuration gives the module its role in a link of version 0.1.0, and nothing else.
+    /// Whether the configuration is exactly `{"role": "request_end_hold"}`. Version 0.1.0 loaded
+    /// the module with it in the link, the listener that passes commands on to Redis.
     pub(super) fn has_link_role(&self) -> bool {
         let json = serde_json::from_slice::<serde_json::Value>(&self.json);
         json.is_ok_and(|json| json == serde_json::json!({ "role": "request_end_hold" }))
@@ -296,7 +302,7 @@ impl Plugin {
 
 /// Guesses from its words whether a configuration belongs to this filter, to its body reader, or to
 /// the Redis link of version 0.1. The text need not be valid JSON.
-pub fn is_ours(configuration: &[u8]) -> bool {
+pub fn looks_like_our_config(configuration: &[u8]) -> bool {
     let text = String::from_utf8_lossy(configuration);
     text.contains("request_end_hold")
         || (text.contains("role") && text.contains("body_reader"))

@@ -211,7 +211,7 @@ fn normalize_items(list: &mut Node, reader: Reader) -> Result<(), Error> {
     Ok(())
 }
 
-/// How the messages of one document are read.
+/// The rules for normalizing the protobuf messages of one document.
 struct Messages {
     /// The enums of the resource's kind.
     resource_enums: Enums,

@@ -1,4 +1,7 @@
 //! Makes nodes of a document as its reader does, with that reader's rules for repeated, merged and ignored names.
+//!
+//! A *reader* is the program that will parse the file in production: Envoy, kubectl or this
+//! command. They give the same YAML different types.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -143,7 +146,7 @@ impl Reading {
                 (Reader::Envoy, _) if is_ignored => {}
                 (Reader::Kubectl, Some(MERGE)) => {
                     for (name, node) in self.merged(value)? {
-                        members.put(name, node);
+                        members.insert_or_replace(name, node);
                     }
                 }
                 (Reader::Command, Some(MERGE)) => defaults.extend(self.merged(value)?),
@@ -153,7 +156,7 @@ impl Reading {
                         line,
                         ..self.node(value)?
                     };
-                    let earlier = members.put(name, node);
+                    let earlier = members.insert_or_replace(name, node);
                     if earlier.is_some() && self.reader == Reader::Command {
                         return Err(Error::syntax(line, "duplicated key in mapping"));
                     }
@@ -164,7 +167,7 @@ impl Reading {
         // By YAML's own rule, a map's members win wherever its merge key stands.
         for (name, node) in defaults.into_iter().rev() {
             if !members.indices.contains_key(&name) {
-                members.put(name, node);
+                members.insert_or_replace(name, node);
             }
         }
 
@@ -220,7 +223,7 @@ struct Members {
 
 impl Members {
     /// Adds a member, or replaces the value of one with the same name and returns that value.
-    fn put(&mut self, name: String, node: Node) -> Option<Node> {
+    fn insert_or_replace(&mut self, name: String, node: Node) -> Option<Node> {
         match self.indices.entry(name) {
             Entry::Occupied(place) => {
                 let (_, earlier) = self.list.get_mut(*place.get())?;

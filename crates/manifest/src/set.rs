@@ -1,4 +1,9 @@
 //! Reads files and folders as one set, and tells which file a part of it comes from.
+//!
+//! A set is all files of one command. A group is those that are checked together, and a file can be
+//! in several. Its *home* is the first of them. A *path* of a manifest is a place in a document,
+//! such as `routes.yaml: spec.http[0]`; it begins with the file's name if the file is checked with
+//! others.
 
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -21,7 +26,7 @@ pub struct Set {
     /// The index of each file of a folder that can't be read, and the cause.
     pub unreadable: Vec<(usize, String)>,
     /// For each file, the first group that has it.
-    homes: HashMap<usize, usize>,
+    first_groups: HashMap<usize, usize>,
     /// The bootstraps that the user has named.
     named_bootstraps: HashSet<usize>,
 }
@@ -67,7 +72,7 @@ impl Set {
     /// `separately`, each file is a group of its own.
     pub fn read(paths: &[PathBuf], separately: bool) -> Result<Self, InputError> {
         let mut set = Self::default();
-        let contents = set.parse(paths)?;
+        let contents = set.add_files(paths)?;
         let file_indices = if separately {
             HashMap::new()
         } else {
@@ -80,14 +85,14 @@ impl Set {
             .count();
         let joins_resources = !separately && resource_files > 1;
         // Another tool's JSON is reported as a wrong configuration only if there is nothing else.
-        let ignores_foreign = !separately
+        let ignores_other_tools_json = !separately
             && !contents
                 .iter()
                 .all(|(_, content)| unrelated::is_foreign(content));
 
-        let mut neighbours = HashMap::new();
+        let mut resource_documents = HashMap::new();
         for (index, content) in contents {
-            if ignores_foreign && unrelated::is_foreign(&content) {
+            if ignores_other_tools_json && unrelated::is_foreign(&content) {
                 set.groups.push(Group::alone(index, Manifest::default()));
                 continue;
             }
@@ -100,7 +105,7 @@ impl Set {
                 }
                 Content::Documents(mut documents) if is_joined => {
                     documents.label_with_file(index, set.file_name(index));
-                    neighbours.insert(index, documents);
+                    resource_documents.insert(index, documents);
                 }
                 Content::Documents(documents) => {
                     set.groups
@@ -109,11 +114,11 @@ impl Set {
             }
         }
         set.drop_referred();
-        set.group_neighbours(&neighbours, &file_indices);
+        set.group_resource_files(&resource_documents, &file_indices);
 
         for (index, group) in set.groups.iter().enumerate() {
             for file in &group.files {
-                set.homes.entry(*file).or_insert(index);
+                set.first_groups.entry(*file).or_insert(index);
             }
         }
 
@@ -127,7 +132,7 @@ impl Set {
         Ok(Self {
             files: vec![file],
             groups,
-            homes: HashMap::from([(0, 0)]),
+            first_groups: HashMap::from([(0, 0)]),
             ..Self::default()
         })
     }
@@ -137,11 +142,11 @@ impl Set {
         self.groups
             .iter()
             .enumerate()
-            .flat_map(|(index, group)| self.filters_at_home(index, group))
+            .flat_map(|(index, group)| self.filters_first_seen_in(index, group))
     }
 
     /// Returns the group's filters, except those whose file is also in an earlier group.
-    fn filters_at_home<'s>(
+    fn filters_first_seen_in<'s>(
         &'s self,
         index: usize,
         group: &'s Group,
@@ -165,7 +170,8 @@ impl Set {
         self.files.get(file).map_or("", |file| &file.name)
     }
 
-    /// Whether the user has named the group's file, and no other file can give it a filter.
+    /// Whether each of the group's files is a bootstrap that the user has named. No other file can
+    /// give it a filter, so it must have one itself.
     pub fn needs_own_filter(&self, group: &Group) -> bool {
         group
             .files
@@ -175,12 +181,12 @@ impl Set {
 
     /// Whether this is the first group that has the file.
     pub fn is_home(&self, group: usize, file: usize) -> bool {
-        self.homes.get(&file) == Some(&group)
+        self.first_groups.get(&file) == Some(&group)
     }
 
     /// Reads and parses the files, and records those that are skipped or unreadable. Returns the
     /// content of each other file with its index.
-    fn parse(&mut self, paths: &[PathBuf]) -> Result<Vec<(usize, Content)>, InputError> {
+    fn add_files(&mut self, paths: &[PathBuf]) -> Result<Vec<(usize, Content)>, InputError> {
         let mut listing = Listing::from_paths(paths)?;
         let mut contents = Vec::new();
 
@@ -198,7 +204,7 @@ impl Set {
                 }
             };
 
-            let content = file.content();
+            let content = file.parse_content();
             if !is_named && let Some(reason) = unrelated::reason(&file, content.as_ref().ok()) {
                 listing.skip(&path, reason);
                 continue;
@@ -250,14 +256,14 @@ impl Set {
     }
 
     /// Adds a group for each combination of these files of Kubernetes resources that can be applied together.
-    fn group_neighbours(
+    fn group_resource_files(
         &mut self,
-        neighbours: &HashMap<usize, Documents>,
+        resource_documents: &HashMap<usize, Documents>,
         file_indices: &HashMap<PathBuf, usize>,
     ) {
         let mut footprints = Vec::new();
         for index in 0..self.files.len() {
-            if let Some(documents) = neighbours.get(&index) {
+            if let Some(documents) = resource_documents.get(&index) {
                 let manifest = Manifest::from_documents([documents]);
                 footprints.push((index, Footprint::from_manifest(index, &manifest)));
             }
@@ -266,7 +272,7 @@ impl Set {
         for files in alternatives::groups(&footprints) {
             let files: Vec<_> = files
                 .iter()
-                .filter_map(|file| Some((*file, neighbours.get(file)?)))
+                .filter_map(|file| Some((*file, resource_documents.get(file)?)))
                 .collect();
             self.groups.push(Group::new(&files, file_indices));
         }
@@ -316,6 +322,7 @@ impl Group {
         }
     }
 
+    /// Creates the group of one file, whose paths have no prefix.
     fn alone(file: usize, manifest: Manifest) -> Self {
         Self {
             manifest,

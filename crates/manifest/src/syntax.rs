@@ -75,7 +75,7 @@ pub fn is_invisible(c: char) -> bool {
 }
 
 /// Whether the bytes are UTF-16 or UTF-32, by their byte order mark or by a zero in their first character.
-pub fn is_wide(bytes: &[u8]) -> bool {
+pub fn is_utf16_or_utf32(bytes: &[u8]) -> bool {
     matches!(
         bytes,
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..]

@@ -6,7 +6,7 @@ use crate::documents::{Documents, is_bootstrap};
 use crate::file::{Content, File, PLUGIN_FIELDS, strip_bom};
 use crate::find::Manifest;
 use crate::node::Node;
-use crate::plugin::{Plugin, is_ours};
+use crate::plugin::{Plugin, looks_like_our_config};
 
 const UNRELATED: &str = "neither a configuration of the filter or Envoy, nor a Kubernetes resource";
 
@@ -103,6 +103,8 @@ fn is_template(text: &str) -> bool {
         .any(|(before, _)| !before.contains(['"', '\'', '#']))
 }
 
+/// Whether a text that can't be parsed has a word that is typical of Kubernetes, Envoy or the
+/// filter.
 fn resembles_configuration(text: &str) -> bool {
     ["kind:", "_resources", "typed_config", "rules:"]
         .iter()
@@ -114,7 +116,7 @@ fn resembles_configuration(text: &str) -> bool {
 fn is_meant_for_filter(plugin: &Plugin) -> bool {
     let text = strip_bom(&plugin.json);
     let Ok(json) = serde_json::from_slice::<serde_json::Value>(text) else {
-        return is_ours(text);
+        return looks_like_our_config(text);
     };
 
     let has = |pointer: &&str| json.pointer(pointer).is_some();
@@ -130,5 +132,5 @@ fn is_meant_for_filter(plugin: &Plugin) -> bool {
     !is_chart_values
         && (distinctive.iter().any(has)
             || ["/store", "/rules/0"].iter().all(has)
-            || (has(&"/role") && is_ours(text)))
+            || (has(&"/role") && looks_like_our_config(text)))
 }

@@ -11,7 +11,8 @@ use saphyr_parser::{Event, Parser, ScalarStyle, Tag};
 use crate::limits::{self, Extent, Limit};
 use crate::syntax::{self, Error};
 
-/// A value. An alias shares the content of its anchor.
+/// A value as it is written: scalars have no type yet, and maps keep repeated names and merge keys.
+/// An alias shares the content of its anchor.
 #[derive(Debug, Clone)]
 pub struct Written {
     pub line: usize,
@@ -219,9 +220,9 @@ impl<'a> Tree<'a> {
                 self.add_scalar(scalar, anchor, line, last_line)?;
             }
             Event::Alias(anchor) => self.add_alias(anchor, line, last_line)?,
-            Event::SequenceStart(anchor, _) => self.begin(false, anchor, line)?,
-            Event::MappingStart(anchor, _) => self.begin(true, anchor, line)?,
-            Event::SequenceEnd | Event::MappingEnd => self.close(line),
+            Event::SequenceStart(anchor, _) => self.open_collection(false, anchor, line)?,
+            Event::MappingStart(anchor, _) => self.open_collection(true, anchor, line)?,
+            Event::SequenceEnd | Event::MappingEnd => self.close_collection(line),
             Event::DocumentEnd => self.anchors.clear(),
             Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentStart(_) => {}
         }
@@ -241,7 +242,7 @@ impl<'a> Tree<'a> {
             .is_some_and(|open| open.is_map && open.parts.len() % 2 == 0);
         let bytes = scalar.text.len();
         let values = usize::from(!is_name);
-        self.admit(Extent { values, bytes }, 0, line)?;
+        self.count_against_limits(Extent { values, bytes }, 0, line)?;
 
         let content = Rc::new(Content::Scalar(scalar));
         let measured = Measured {
@@ -261,7 +262,7 @@ impl<'a> Tree<'a> {
         let Some(mut alias) = self.anchors.get(&anchor).cloned() else {
             return Err(Error::syntax(line, "an alias of an unknown anchor"));
         };
-        self.admit(alias.extent, alias.height, line)?;
+        self.count_against_limits(alias.extent, alias.height, line)?;
 
         alias.written.line = line;
         alias.written.last_line = last_line;
@@ -270,13 +271,13 @@ impl<'a> Tree<'a> {
     }
 
     /// Opens a list or a map.
-    fn begin(&mut self, is_map: bool, anchor: usize, line: usize) -> Result<(), Error> {
+    fn open_collection(&mut self, is_map: bool, anchor: usize, line: usize) -> Result<(), Error> {
         let used_before = *self.used;
         let extent = Extent {
             values: 1,
             bytes: 0,
         };
-        self.admit(extent, 1, line)?;
+        self.count_against_limits(extent, 1, line)?;
 
         self.open.push(Open {
             line,
@@ -289,15 +290,21 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
-    /// Counts a value against the limits.
-    fn admit(&mut self, extent: Extent, height: usize, line: usize) -> Result<(), Error> {
+    /// Adds a value to `used`, and fails if it exceeds a limit of size or depth. `height` is the
+    /// levels of lists and maps in it.
+    fn count_against_limits(
+        &mut self,
+        extent: Extent,
+        height: usize,
+        line: usize,
+    ) -> Result<(), Error> {
         let exceeded = |limit: Limit| Error::over_limit(limit, line);
         limits::check_depth(self.depth + self.open.len() + height).map_err(exceeded)?;
         self.used.grow(extent).map_err(exceeded)
     }
 
     /// Ends the innermost list or map, and adds it to its parent.
-    fn close(&mut self, last_line: usize) {
+    fn close_collection(&mut self, last_line: usize) {
         let Some(Open {
             line,
             anchor,

@@ -157,28 +157,28 @@ fn is_null(spelling: &str) -> bool {
 
 /// Types the values of a plugin configuration by their settings, so that `name: no` is a text and `log_fields: no` is not.
 pub fn retype_as_settings(configuration: &mut Node) {
-    conform(configuration, &Kind::Object(settings(), Members::Any));
+    retype_as_kind(configuration, &Kind::Object(settings(), Members::Any));
 }
 
 /// Changes the types in `node` to those that `kind` expects, where their spelling allows it.
-fn conform(node: &mut Node, kind: &Kind) {
+fn retype_as_kind(node: &mut Node, kind: &Kind) {
     let spelling = node.unquoted.as_deref();
     match (kind, &mut node.value) {
         (Kind::Either(first, second), _) => {
-            conform(node, first);
-            conform(node, second);
+            retype_as_kind(node, first);
+            retype_as_kind(node, second);
         }
         (Kind::Object(settings, _), Value::Map(members)) => {
             for (name, member) in members {
                 let has_name = |setting: &&Setting| spells_field(name, setting.name);
                 if let Some(setting) = settings.iter().find(has_name) {
-                    conform(member, &setting.kind);
+                    retype_as_kind(member, &setting.kind);
                 }
             }
         }
         (Kind::List { items: kind, .. }, Value::List(items)) => {
             for item in items {
-                conform(item, kind);
+                retype_as_kind(item, kind);
             }
         }
         // A name with nothing below it, or only comments.

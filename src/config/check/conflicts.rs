@@ -13,17 +13,17 @@ use crate::config::statuses::ListedStatus;
 use crate::http::name_set::NameSet;
 
 /// Refuses settings of a rule, or of `defaults`, that contradict each other.
-pub(super) fn compare(rule: &SharedSettings, problems: &mut Problems) {
-    compare_ttls(&rule.record_ttl, "record_ttl", &rule.lock_ttl, problems);
-    compare_ttls(&rule.failed_ttl, "failed_ttl", &rule.lock_ttl, problems);
-    compare_statuses(rule, problems);
-    compare_response_headers(rule, problems);
-    compare_scope(rule, problems);
-    compare_key(rule, problems);
-    compare_service_headers(rule, problems);
-    compare_cors(rule, problems);
+pub(super) fn check_conflicts(rule: &SharedSettings, problems: &mut Problems) {
+    refuse_short_ttl(&rule.record_ttl, "record_ttl", &rule.lock_ttl, problems);
+    refuse_short_ttl(&rule.failed_ttl, "failed_ttl", &rule.lock_ttl, problems);
+    refuse_replayed_and_released(rule, problems);
+    refuse_kept_and_dropped(rule, problems);
+    refuse_key_header_in_scope(rule, problems);
+    refuse_key_from_beside_header(rule, problems);
+    refuse_reused_service_headers(rule, problems);
+    refuse_any_origin_with_credentials(rule, problems);
     if let Some(control) = rule.control.get() {
-        compare_ttls(
+        refuse_short_ttl(
             &control.max_ttl,
             "control.max_ttl",
             &rule.lock_ttl,
@@ -33,17 +33,17 @@ pub(super) fn compare(rule: &SharedSettings, problems: &mut Problems) {
 }
 
 /// Refuses a header of `control` or `not_processed` that another setting also names.
-fn compare_service_headers(rule: &SharedSettings, problems: &mut Problems) {
+fn refuse_reused_service_headers(rule: &SharedSettings, problems: &mut Problems) {
     let control = rule
         .control
         .get()
-        .and_then(|control| control.header.known());
+        .and_then(|control| control.header.effective());
     let not_processed = rule
         .not_processed
         .get()
-        .and_then(|setting| setting.header.known());
-    let replay = rule.replay_header.known();
-    let key = rule.header.known();
+        .and_then(|setting| setting.header.effective());
+    let replay = rule.replay_header.effective();
+    let key = rule.header.effective();
 
     let pairs = [
         (
@@ -64,7 +64,7 @@ fn compare_service_headers(rule: &SharedSettings, problems: &mut Problems) {
         refuse_same_header(first, second, settings, problems);
     }
 
-    if let Some((kept, at)) = rule.keep_response_headers.known() {
+    if let Some((kept, at)) = rule.keep_response_headers.effective() {
         let settings = "control.header and keep_response_headers";
         for name in kept {
             refuse_same_header(control, Some((name, at)), settings, problems);
@@ -72,7 +72,7 @@ fn compare_service_headers(rule: &SharedSettings, problems: &mut Problems) {
     }
 }
 
-/// Refuses two settings that name the same header. Each is a result of [`Field::known`].
+/// Refuses two settings that name the same header. Each is a result of [`Field::effective`].
 fn refuse_same_header(
     first: Option<(&String, Option<&str>)>,
     second: Option<(&String, Option<&str>)>,
@@ -93,10 +93,10 @@ fn refuse_same_header(
 }
 
 /// Refuses the origin `"*"` together with `credentials`.
-fn compare_cors(rule: &SharedSettings, problems: &mut Problems) {
+fn refuse_any_origin_with_credentials(rule: &SharedSettings, problems: &mut Problems) {
     if let Some(cors) = rule.cors.get()
-        && let Some((origins, origins_at)) = cors.origins.known()
-        && let Some((true, credentials_at)) = cors.credentials.known()
+        && let Some((origins, origins_at)) = cors.origins.effective()
+        && let Some((true, credentials_at)) = cors.credentials.effective()
         && origins.contains(&OriginPattern::Any)
         && let Some(at) = most_specific(origins_at, credentials_at)
     {
@@ -108,16 +108,16 @@ fn compare_cors(rule: &SharedSettings, problems: &mut Problems) {
 }
 
 /// Refuses a TTL below twice the `lock_ttl`. `name` is the TTL's setting.
-fn compare_ttls(
+fn refuse_short_ttl(
     ttl: &Field<Duration>,
     name: &str,
     lock_ttl: &Field<Duration>,
     problems: &mut Problems,
 ) {
-    let Some((ttl, ttl_at)) = ttl.known() else {
+    let Some((ttl, ttl_at)) = ttl.effective() else {
         return;
     };
-    let Some((lock_ttl, lock_at)) = lock_ttl.known() else {
+    let Some((lock_ttl, lock_at)) = lock_ttl.effective() else {
         return;
     };
 
@@ -148,11 +148,11 @@ fn compare_ttls(
 }
 
 /// Refuses a status that is both replayed and released.
-fn compare_statuses(rule: &SharedSettings, problems: &mut Problems) {
-    let Some((replay, replay_at)) = rule.replay_statuses.known() else {
+fn refuse_replayed_and_released(rule: &SharedSettings, problems: &mut Problems) {
+    let Some((replay, replay_at)) = rule.replay_statuses.effective() else {
         return;
     };
-    let Some((release, release_at)) = rule.release_statuses.known() else {
+    let Some((release, release_at)) = rule.release_statuses.effective() else {
         return;
     };
     let Some(at) = most_specific(replay_at, release_at) else {
@@ -177,11 +177,11 @@ fn compare_statuses(rule: &SharedSettings, problems: &mut Problems) {
 }
 
 /// Refuses a response header that is both kept and dropped.
-fn compare_response_headers(rule: &SharedSettings, problems: &mut Problems) {
-    let Some((kept, kept_at)) = rule.keep_response_headers.known() else {
+fn refuse_kept_and_dropped(rule: &SharedSettings, problems: &mut Problems) {
+    let Some((kept, kept_at)) = rule.keep_response_headers.effective() else {
         return;
     };
-    let Some((dropped, dropped_at)) = rule.drop_response_headers.known() else {
+    let Some((dropped, dropped_at)) = rule.drop_response_headers.effective() else {
         return;
     };
     let Some(at) = most_specific(kept_at, dropped_at) else {
@@ -201,7 +201,7 @@ fn compare_response_headers(rule: &SharedSettings, problems: &mut Problems) {
 }
 
 /// Refuses `key.from` together with `header`, if both are in the rule or both in `defaults`.
-fn compare_key(rule: &SharedSettings, problems: &mut Problems) {
+fn refuse_key_from_beside_header(rule: &SharedSettings, problems: &mut Problems) {
     let Some(header_at) = rule.header.given_at() else {
         return;
     };
@@ -215,11 +215,11 @@ fn compare_key(rule: &SharedSettings, problems: &mut Problems) {
 }
 
 /// Refuses a scope that includes the key's own header.
-fn compare_scope(rule: &SharedSettings, problems: &mut Problems) {
-    let Some((Scope::Parts(parts), scope_at)) = rule.scope.known() else {
+fn refuse_key_header_in_scope(rule: &SharedSettings, problems: &mut Problems) {
+    let Some((Scope::Parts(parts), scope_at)) = rule.scope.effective() else {
         return;
     };
-    let Some((header, header_at)) = rule.header.known() else {
+    let Some((header, header_at)) = rule.header.effective() else {
         return;
     };
     let Some(at) = most_specific(scope_at, header_at) else {
@@ -240,7 +240,8 @@ fn compare_scope(rule: &SharedSettings, problems: &mut Problems) {
     }
 }
 
-/// Picks the path to report: a rule's setting before one in `defaults`, then `first` before `second`.
+/// Picks the path to report: a rule's setting before one in `defaults`, then `first` before
+/// `second`. `None` if both are built-in defaults, which have no path and never conflict.
 pub(super) fn most_specific<'a>(
     first: Option<&'a str>,
     second: Option<&'a str>,

@@ -1,4 +1,8 @@
-//! Checks what detached rules and rules of any size require of other settings.
+//! Checks what detached rules and rules with an unlimited body require of other settings.
+//!
+//! The filter itself sends the request of a detached rule, so that it outlives its client. With
+//! `"detached"`, it goes through the execution listener, a second listener of Envoy with the same
+//! routes. A rule *holds* a body if it buffers all of it before the claim.
 
 use super::conflicts::most_specific;
 use super::rule::key_sources;
@@ -16,13 +20,16 @@ pub const MIN_EXECUTION_BYTES: u64 = 1024;
 /// Whether the rule's `execution` is `"detached"` or `"detached_direct"`.
 fn is_detached(rule: &SharedSettings) -> bool {
     matches!(
-        rule.execution.known(),
+        rule.execution.effective(),
         Some((ExecutionKind::Detached | ExecutionKind::DetachedDirect, _))
     )
 }
 
 fn needs_listener(rule: &SharedSettings) -> bool {
-    matches!(rule.execution.known(), Some((ExecutionKind::Detached, _)))
+    matches!(
+        rule.execution.effective(),
+        Some((ExecutionKind::Detached, _))
+    )
 }
 
 /// Whether the key can be in the body. The rule then holds each body, whatever its fingerprint is.
@@ -46,7 +53,7 @@ pub(super) fn check_detached(
 
     for rule in rules.iter().filter(|rule| is_detached(&rule.shared)) {
         check_detached_rule(&rule.path, &rule.shared, problems);
-        check_room(&rule.shared, detached_bytes, problems);
+        check_detached_bytes(&rule.shared, detached_bytes, problems);
     }
 }
 
@@ -57,9 +64,9 @@ fn check_listener(
     rules: &[RuleSettings],
     problems: &mut Problems,
 ) {
-    let has_listener = rules.iter().any(|rule| needs_listener(&rule.shared));
+    let is_listener_needed = rules.iter().any(|rule| needs_listener(&rule.shared));
 
-    if !has_listener {
+    if !is_listener_needed {
         let given = [cluster.given_at(), conditions.given_at()];
         for at in given.into_iter().flatten() {
             problems.warn(at, "has no effect without execution \"detached\"");
@@ -126,14 +133,19 @@ fn check_detached_rule(path: &str, rule: &SharedSettings, problems: &mut Problem
 }
 
 /// Checks that the rule's largest request and response fit into `limits.detached_bytes` together.
-fn check_room(rule: &SharedSettings, detached_bytes: &Field<u64>, problems: &mut Problems) {
-    let Some((limit_bytes, limit_at)) = detached_bytes.known() else {
+fn check_detached_bytes(
+    rule: &SharedSettings,
+    detached_bytes: &Field<u64>,
+    problems: &mut Problems,
+) {
+    let Some((limit_bytes, limit_at)) = detached_bytes.effective() else {
         return;
     };
-    let Some((SizeLimit::Bytes(request), request_at)) = rule.max_request_body_bytes.known() else {
+    let Some((SizeLimit::Bytes(request), request_at)) = rule.max_request_body_bytes.effective()
+    else {
         return;
     };
-    let Some((response, response_at)) = rule.max_response_body_bytes.known() else {
+    let Some((response, response_at)) = rule.max_response_body_bytes.effective() else {
         return;
     };
 
@@ -155,7 +167,7 @@ fn check_room(rule: &SharedSettings, detached_bytes: &Field<u64>, problems: &mut
 }
 
 /// Refuses `"unlimited"` for a rule that has to hold the body.
-pub(super) fn check_any_size(path: &str, rule: &SharedSettings, problems: &mut Problems) {
+pub(super) fn check_unlimited_body(path: &str, rule: &SharedSettings, problems: &mut Problems) {
     let Some((SizeLimit::Unlimited, at)) = rule.max_request_body_bytes.given() else {
         return;
     };

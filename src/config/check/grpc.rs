@@ -28,7 +28,7 @@ pub(super) fn check_grpc(rules: &[RuleSettings], problems: &mut Problems) {
     let any_protects = rules.iter().any(|rule| rule.shared.protects_calls());
 
     for RuleSettings { path, shared, .. } in rules {
-        compare_status_lists(shared, problems);
+        check_status_lists(shared, problems);
         if matches!(shared.mode.get(), Some(Mode::Off)) {
             continue;
         }
@@ -48,7 +48,7 @@ pub(super) fn check_grpc(rules: &[RuleSettings], problems: &mut Problems) {
 }
 
 /// Checks that `OK` is replayed and not released, and that no status is in both lists.
-fn compare_status_lists(rule: &SharedSettings, problems: &mut Problems) {
+fn check_status_lists(rule: &SharedSettings, problems: &mut Problems) {
     let replay = rule.grpc_replay_statuses.given();
     if let Some((codes, at)) = replay
         && !codes.contains(&Code::Ok)

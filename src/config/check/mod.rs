@@ -14,12 +14,12 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::rc::Rc;
 
-use self::conflicts::compare;
-use self::execution::{check_any_size, check_detached};
+use self::conflicts::check_conflicts;
+use self::execution::{check_detached, check_unlimited_body};
 use self::grpc::check_grpc;
 use self::labels::check_labels;
 use self::rule::build_rule;
-use self::store::{build_store, compare_store};
+use self::store::{build_store, check_store};
 use crate::config::checked::{Config, ProtectConfig, Rule};
 use crate::config::key_source::KeyPart;
 use crate::config::reader::field::Field;
@@ -38,26 +38,27 @@ use crate::config::warnings::{
 const MAX_COUNTED_RULES: usize = 64;
 
 /// Applies the defaults, checks the settings against each other, and builds the configuration.
-/// Returns `None` if a setting is invalid.
+/// Returns `None` if a value that it needs is missing or invalid. `Some` does not mean valid: the
+/// caller must look at `problems`.
 pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> Option<Config> {
     if let Some(defaults) = settings.defaults.get() {
         // This runs before the built-in defaults apply, because a rule may still override the other
         // setting of a conflicting pair.
-        compare(defaults, problems);
+        check_conflicts(defaults, problems);
     }
 
-    let rules = apply_defaults(settings);
+    let rules = take_rules_with_defaults(settings);
     let per_rule = settings.metrics.take().unwrap_or_default().per_rule;
     let limits = settings.limits.take().unwrap_or_default();
 
     check_names(&rules, problems);
     check_rule_count(&per_rule, rules.len(), problems);
     if let Some(store) = settings.store.get() {
-        compare_store(store, &rules, problems);
+        check_store(store, &rules, problems);
         warn_about_redis(store, &settings.on_store_error, problems);
     }
     warn_about_keys(&settings.protect, &rules, problems);
-    let protect = check_protect(&settings.protect, problems);
+    let protect = check_and_build_protect(&settings.protect, problems);
     check_detached(
         &settings.execute_cluster,
         &settings.execute_if,
@@ -69,7 +70,7 @@ pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> O
     warn_about_waiting(&rules, problems);
     warn_about_limits(&limits, &rules, problems);
     for rule in &rules {
-        compare_rule(rule, problems);
+        check_rule(rule, problems);
         check_labels(&rule.shared, settings.store.get(), problems);
     }
 
@@ -105,20 +106,20 @@ pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> O
 }
 
 /// Fills absent settings with their built-in defaults. Takes out the rules, and returns them merged with `defaults`.
-fn apply_defaults(settings: &mut PluginSettings) -> Vec<RuleSettings> {
+fn take_rules_with_defaults(settings: &mut PluginSettings) -> Vec<RuleSettings> {
     let mut defaults = settings.defaults.take().unwrap_or_default();
     defaults.statuses.inherit(&settings.statuses);
     defaults.refusals.inherit(&settings.refusals);
-    settings.complete();
-    defaults.complete();
+    settings.fill_defaults();
+    defaults.fill_defaults();
 
     let mut rules = settings.rules.take().unwrap_or_default();
     for rule in &mut rules {
-        rule.own.complete();
+        rule.own.fill_defaults();
         rule.shared.merge(&defaults);
         // An optional object that is in the rule but not in `defaults` still lacks its built-in
         // defaults.
-        rule.shared.complete();
+        rule.shared.fill_defaults();
     }
     rules
 }
@@ -156,7 +157,7 @@ fn key_headers(rules: &[Rc<Rule>]) -> Vec<String> {
 }
 
 /// Builds the `protect` configuration, and refuses a `seal_with` that names none of its keys.
-fn check_protect(
+fn check_and_build_protect(
     protect: &Field<ProtectSettings>,
     problems: &mut Problems,
 ) -> Option<ProtectConfig> {
@@ -204,7 +205,7 @@ fn check_names(rules: &[RuleSettings], problems: &mut Problems) {
 }
 
 /// Checks one rule's settings against each other, after `defaults` are merged in.
-fn compare_rule(RuleSettings { path, shared, .. }: &RuleSettings, problems: &mut Problems) {
+fn check_rule(RuleSettings { path, shared, .. }: &RuleSettings, problems: &mut Problems) {
     if shared.scope.is_absent() {
         let expected = Scope::expected(&());
         problems.refuse_missing(
@@ -213,8 +214,8 @@ fn compare_rule(RuleSettings { path, shared, .. }: &RuleSettings, problems: &mut
         );
     }
 
-    compare(shared, problems);
-    check_any_size(path, shared, problems);
+    check_conflicts(shared, problems);
+    check_unlimited_body(path, shared, problems);
     warn_about_rule(shared, problems);
 }
 

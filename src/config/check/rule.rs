@@ -20,16 +20,16 @@ use crate::http::grpc::Code;
 /// Builds a rule from its merged settings. Returns `None` if one is missing or invalid, which has
 /// been reported already.
 pub(super) fn build_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Option<Rule> {
-    let (kind, _) = shared.execution.known()?;
+    let (kind, _) = shared.execution.effective()?;
     let execution = match kind {
         ExecutionKind::Inline => Execution::Inline,
         ExecutionKind::Detached | ExecutionKind::DetachedDirect => Execution::Detached {
             timeout: shared.execute_timeout.value()?,
         },
     };
-    let on_abandoned = match (shared.on_abandoned.known()?, execution) {
-        // A detached rule retains by default: if the client has left, the record is the only trace
-        // of the execution.
+    let on_abandoned = match (shared.on_abandoned.effective()?, execution) {
+        // Without a path, `on_abandoned` is not given. A detached rule then retains: if the client
+        // has left, the record is the only trace of the execution.
         ((_, None), Execution::Detached { .. }) => OnAbandoned::Retain,
         ((on_abandoned, _), _) => *on_abandoned,
     };
@@ -177,7 +177,8 @@ fn grpc_calls(rule: &SharedSettings) -> Option<GrpcCalls> {
 }
 
 /// Returns the sorted codes of `list`, except those that the user has put into `other`. So an
-/// explicit status wins over the other list's default.
+/// explicit status wins over the other list's default. One that the user has put into both is
+/// refused by `check_grpc`.
 fn except_given_in(list: &Field<Vec<Code>>, other: &Field<Vec<Code>>) -> Option<Vec<Code>> {
     let mut codes = list.value()?;
     if let Some((written, _)) = other.given() {
@@ -202,6 +203,8 @@ fn build_matcher(settings: &MatchSettings) -> Option<Matcher> {
     })
 }
 
+/// Takes whichever of `exact`, `prefix` and `regex` is set. The reader has refused a path with
+/// several.
 fn build_path_matcher(path: &PathSettings) -> Option<PathMatcher> {
     let exact = path.exact.value().map(PathMatcher::Exact);
     let prefix = path.prefix.value().map(PathMatcher::Prefix);

@@ -97,19 +97,15 @@ fn build_gateway(gateway: &GatewaySettings) -> Option<GatewayConfig> {
 }
 
 /// Compares the settings of a store with each other, and with the rules that use it.
-pub(super) fn compare_store(
-    store: &StoreSettings,
-    rules: &[RuleSettings],
-    problems: &mut Problems,
-) {
+pub(super) fn check_store(store: &StoreSettings, rules: &[RuleSettings], problems: &mut Problems) {
     if let Some(shared_data) = store.shared_data.get() {
-        compare_sizes(&shared_data.max_records, &shared_data.max_bytes, problems);
+        check_records_fit(&shared_data.max_records, &shared_data.max_bytes, problems);
     }
 
-    if let Some((redis, at)) = store.redis.known() {
+    if let Some((redis, at)) = store.redis.effective() {
         check_connection(redis, at.unwrap_or_default(), problems);
         for rule in rules {
-            compare_with_redis(&rule.shared, redis, problems);
+            check_against_store_timeout(&rule.shared, redis, problems);
         }
     }
 }
@@ -154,11 +150,11 @@ fn check_connection(redis: &RedisSettings, path: &str, problems: &mut Problems) 
 }
 
 /// Checks that the index fits in `max_bytes`.
-fn compare_sizes(max_records: &Field<u32>, max_bytes: &Field<u64>, problems: &mut Problems) {
-    let Some((records, records_at)) = max_records.known() else {
+fn check_records_fit(max_records: &Field<u32>, max_bytes: &Field<u64>, problems: &mut Problems) {
+    let Some((records, records_at)) = max_records.effective() else {
         return;
     };
-    let Some((bytes, bytes_at)) = max_bytes.known() else {
+    let Some((bytes, bytes_at)) = max_bytes.effective() else {
         return;
     };
 
@@ -199,7 +195,11 @@ pub fn longest_store_timeout(config: &crate::config::checked::Config) -> Duratio
 }
 
 /// Refuses a `lock_ttl` or a `wait_timeout` that is too short for the store's timeout.
-fn compare_with_redis(rule: &SharedSettings, redis: &RedisSettings, problems: &mut Problems) {
+fn check_against_store_timeout(
+    rule: &SharedSettings,
+    redis: &RedisSettings,
+    problems: &mut Problems,
+) {
     refuse_short(
         &rule.lock_ttl,
         &redis.timeout,
@@ -222,7 +222,9 @@ fn compare_with_redis(rule: &SharedSettings, redis: &RedisSettings, problems: &m
     }
 }
 
-/// Rejects a duration below `times` the store timeout. In the error, `multiple` describes the shortest duration, and `fraction` the longest timeout.
+/// Refuses a duration below `times` the store timeout. `multiple` and `fraction` are phrases of the
+/// error: the first stands before "store.redis.timeout" if the duration is given, and the second
+/// names the longest timeout otherwise.
 fn refuse_short(
     duration: &Field<Duration>,
     timeout: &Field<Duration>,
@@ -231,10 +233,10 @@ fn refuse_short(
     fraction: &str,
     problems: &mut Problems,
 ) {
-    let Some((duration, duration_at)) = duration.known() else {
+    let Some((duration, duration_at)) = duration.effective() else {
         return;
     };
-    let Some((timeout, timeout_at)) = timeout.known() else {
+    let Some((timeout, timeout_at)) = timeout.effective() else {
         return;
     };
 

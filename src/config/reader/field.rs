@@ -1,4 +1,8 @@
 //! Reads the members of an object, and detects repeated and unknown names. It doesn't interpret values.
+//!
+//! A `Field` is one setting. It is *given* if the user wrote a valid value, in a rule or in
+//! `defaults`. Its *effective* value is the given one, or else the built-in default. A path, often
+//! called `at`, says where a setting is written, as in `rules[0].lock_ttl`.
 
 use super::json::{Json, got, quoted};
 use super::problem::Problems;
@@ -34,12 +38,12 @@ impl<T: Value> Field<T> {
         allowed: &T::Allowed,
         problems: &mut Problems,
     ) {
-        if let Some(json) = object.member(name, &mut self.path, problems) {
-            self.set(json, allowed, problems);
+        if let Some(json) = object.read_member(name, &mut self.path, problems) {
+            self.parse_value(json, allowed, problems);
         }
     }
 
-    fn set(&mut self, json: &Json, allowed: &T::Allowed, problems: &mut Problems) {
+    fn parse_value(&mut self, json: &Json, allowed: &T::Allowed, problems: &mut Problems) {
         self.value = T::read(
             json,
             allowed,
@@ -66,7 +70,7 @@ impl<T: Value> Field<T> {
             && let Some(default) = default
             && let Ok(json) = Json::parse(default.as_bytes())
         {
-            self.set(&json, allowed, &mut Problems::default());
+            self.parse_value(&json, allowed, &mut Problems::default());
         }
 
         if let Some(value) = &mut self.value {
@@ -78,6 +82,8 @@ impl<T: Value> Field<T> {
         self.value.clone()
     }
 
+    /// Moves the value out. The field then counts as invalid if it was written, and otherwise as
+    /// absent.
     pub(crate) fn take(&mut self) -> Option<T> {
         self.value.take()
     }
@@ -86,13 +92,14 @@ impl<T: Value> Field<T> {
         self.value.as_ref()
     }
 
-    /// Whether the setting is not given, and has no default.
+    /// Whether the setting is not written, and no default has filled it. An invalid one has no
+    /// value either, but is not absent.
     pub(crate) fn is_absent(&self) -> bool {
         self.value.is_none() && self.path.is_none()
     }
 
     /// Returns the value, and its path unless it is a built-in default.
-    pub(crate) fn known(&self) -> Option<(&T, Option<&str>)> {
+    pub(crate) fn effective(&self) -> Option<(&T, Option<&str>)> {
         Some((self.get()?, self.path.as_deref()))
     }
 
@@ -107,7 +114,7 @@ impl<T: Value> Field<T> {
     }
 }
 
-/// An object being parsed. [`Object::finish`] rejects members that were never read.
+/// An object being parsed. [`Object::refuse_unknown`] rejects members that were never read.
 pub(crate) struct Object<'a> {
     path: String,
     members: &'a [(String, Json)],
@@ -142,7 +149,7 @@ impl<'a> Object<'a> {
 
     /// Looks up a member in snake or camel case, and sets `path` if it is present. Records `name`
     /// as allowed, and refuses a member that is given twice.
-    fn member(
+    fn read_member(
         &mut self,
         name: &'static str,
         path: &mut Option<String>,
@@ -172,7 +179,7 @@ impl<'a> Object<'a> {
         Some(json)
     }
 
-    /// Refuses a known name for `reason`.
+    /// Refuses the member `name` for `reason`, if the object has it.
     pub(crate) fn refuse(&mut self, name: &'static str, reason: &str, problems: &mut Problems) {
         self.handled.push(name);
         for (spelling, _) in self.members_named(name) {
@@ -185,8 +192,9 @@ impl<'a> Object<'a> {
         self.handled.push(name);
     }
 
-    /// Rejects unknown members and returns the known names that are present.
-    pub(crate) fn finish(self, problems: &mut Problems) -> Vec<&'static str> {
+    /// Refuses the members that no setting has read, and only warns about obsolete ones. Returns
+    /// the names of the settings that are present.
+    pub(crate) fn refuse_unknown(self, problems: &mut Problems) -> Vec<&'static str> {
         let (obsolete, unknown): (Vec<_>, Vec<_>) = self
             .unknown_names()
             .partition(|name| self.is_obsolete(name));
@@ -296,7 +304,7 @@ pub(crate) fn nearest(given: &str, allowed: &[&'static str]) -> Option<&'static 
         .map(|(_, name)| name)
 }
 
-/// Normalizes a name, so that its spellings compare equal.
+/// Drops separators and case, so that `lock_ttl` and `lockTTL` compare equal.
 fn normalized(name: &str) -> String {
     name.chars()
         .filter(|c| !matches!(c, '_' | '-' | '.' | ' '))

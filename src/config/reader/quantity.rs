@@ -197,6 +197,7 @@ fn split_while(text: &str, wanted: fn(u8) -> bool) -> (&str, &str) {
     text.split_at_checked(length).unwrap_or(("", text))
 }
 
+/// Returns how many milliseconds or bytes a unit is, whatever its case.
 fn value_of(unit: &str, units: &Units) -> Result<u64, Unreadable> {
     let found = units
         .iter()

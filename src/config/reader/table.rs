@@ -20,7 +20,7 @@ pub(crate) trait Group: Default {
     fn merge(&mut self, fallback: &Self);
 
     /// Fills missing settings with built-in defaults.
-    fn complete(&mut self);
+    fn fill_defaults(&mut self);
 
     fn settings() -> Vec<Setting>;
 }
@@ -35,7 +35,7 @@ pub(crate) fn read_group<G: Group>(
 ) -> Option<G> {
     let mut object = Object::begin(json, path, expected, problems)?;
     let group = G::read_from(&mut object, problems);
-    let given = object.finish(problems);
+    let given = object.refuse_unknown(problems);
 
     group.refuse_missing(path, problems);
     if members == Members::One && given.len() != 1 {
@@ -148,7 +148,7 @@ macro_rules! settings {
                 $(self.$setting.inherit(&fallback.$setting);)+
             }
 
-            fn complete(&mut self) {
+            fn fill_defaults(&mut self) {
                 $(self.$setting.use_built_in(default!($($default)?), &allowed!($($allowed)?));)+
             }
 
@@ -184,7 +184,7 @@ macro_rules! settings {
             }
 
             fn use_built_in(&mut self) {
-                self.complete();
+                self.fill_defaults();
             }
         })?
     };

@@ -42,6 +42,7 @@ pub(crate) enum Text {
 /// any suffix.
 pub(crate) type Refused = &'static [(&'static [&'static [&'static str]], &'static str)];
 
+/// Constraints for a list of distinct header names, which may be empty.
 pub(crate) const fn headers(of: Text) -> Items<String> {
     list(of, 0, "a list of header names")
 }
@@ -53,9 +54,10 @@ impl Value for String {
         let expected = match json.text().map(|value| text.parse(value)) {
             Some(Ok(value)) => return Some(value),
             Some(Err(expected)) => expected,
-            None if matches!(json, Json::Bool(_) | Json::Integer(_) | Json::Float(_)) => {
-                text.because("put it in quotes, in YAML also a number or a word such as no or off")
-            }
+            None if matches!(json, Json::Bool(_) | Json::Integer(_) | Json::Float(_)) => text
+                .expected_because(
+                    "put it in quotes, in YAML also a number or a word such as no or off",
+                ),
             None => text.expected(),
         };
 
@@ -156,9 +158,9 @@ impl Text {
             Self::Cluster | Self::Authority => (1..=255).contains(&length) && is_visible,
             Self::KeyPrefix => {
                 if text.contains(['{', '}']) {
-                    return Err(
-                        self.because("a hash tag puts every key into one slot of a Redis Cluster")
-                    );
+                    return Err(self.expected_because(
+                        "a hash tag puts every key into one slot of a Redis Cluster",
+                    ));
                 }
                 length <= 64 && is_visible
             }
@@ -193,22 +195,22 @@ impl Text {
     }
 
     /// Describes the expected format, followed by the reason why a text doesn't have it.
-    fn because(self, reason: &str) -> String {
+    fn expected_because(self, reason: &str) -> String {
         format!("{}: {reason}", self.expected())
     }
 
     /// Validates a path, and normalizes its escapes as those of a request's path are.
     fn parse_path(self, text: &str) -> Result<String, String> {
         if !text.starts_with('/') {
-            return Err(self.because("it must begin with \"/\""));
+            return Err(self.expected_because("it must begin with \"/\""));
         }
         if text.contains(['?', '#']) {
-            return Err(self.because("the query is no part of it"));
+            return Err(self.expected_because("the query is no part of it"));
         }
         if !is_visible(text) {
-            return Err(
-                self.because("it is compared as sent, write other characters percent-encoded")
-            );
+            return Err(self.expected_because(
+                "it is compared as sent, write other characters percent-encoded",
+            ));
         }
 
         Ok(String::from_utf8(unescape(text.as_bytes(), true)).unwrap_or_default())
@@ -220,10 +222,12 @@ impl Text {
             return Err(self.expected());
         }
         if SAFE_METHODS.contains(&upper.as_str()) {
-            return Err(self.because("a safe method passes untouched and can't be covered"));
+            return Err(
+                self.expected_because("a safe method passes untouched and can't be covered")
+            );
         }
         if upper == "CONNECT" {
-            return Err(self.because("a tunnel passes untouched and can't be covered"));
+            return Err(self.expected_because("a tunnel passes untouched and can't be covered"));
         }
 
         Ok(upper)
@@ -232,11 +236,13 @@ impl Text {
     /// Validates a header name, and checks that it is on none of the `refused` lists.
     fn parse_header(self, text: &str, refused: Refused) -> Result<String, String> {
         if text.starts_with(':') {
-            return Err(self.because("a pseudo header is not one"));
+            return Err(self.expected_because("a pseudo header is not one"));
         }
         // A `*` would be a legal character and match nothing.
         if text.contains('*') {
-            return Err(self.because("every header is named in full, there are no wildcards"));
+            return Err(
+                self.expected_because("every header is named in full, there are no wildcards")
+            );
         }
         if !is_token(text) || text.len() > 256 {
             return Err(self.expected());
@@ -270,6 +276,7 @@ pub fn in_any_case(name: &str) -> String {
     name.chars().map(pattern).collect()
 }
 
+/// Whether the text is all printable ASCII, without spaces.
 fn is_visible(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_graphic())
 }

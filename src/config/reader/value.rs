@@ -122,7 +122,7 @@ pub enum Members {
     OneOrPair(&'static str, &'static str),
 }
 
-/// Reports an error if `value` is `None`.
+/// Returns `value`, and reports "got …, expected …" if it is `None`.
 fn refuse_none<T: Value>(
     value: Option<T>,
     json: &Json,
@@ -182,7 +182,7 @@ macro_rules! integers {
             type Allowed = RangeInclusive<u64>;
 
             fn read(json: &Json, range: &Self::Allowed, path: &str, problems: &mut Problems) -> Option<Self> {
-                let value = number(json, range, $parse);
+                let value = number_in_range(json, range, $parse);
                 let value = value.and_then(|value| value.try_into().map_err(|_| Unreadable::Malformed));
                 refuse_unreadable(value, json, range, path, problems)
             }
@@ -256,7 +256,7 @@ impl Value for SizeLimit {
             return Some(Self::Unlimited);
         }
 
-        let bytes = number(json, range, quantity::size).map(Self::Bytes);
+        let bytes = number_in_range(json, range, quantity::size).map(Self::Bytes);
         refuse_unreadable(bytes, json, range, path, problems)
     }
 
@@ -274,7 +274,7 @@ impl Value for SizeLimit {
 
 /// Reads a whole number within `range`. It may be written as text, which `parse` reads: Envoy's
 /// YAML reader turns each integer of more than 32 bits into a string.
-fn number(
+fn number_in_range(
     json: &Json,
     range: &RangeInclusive<u64>,
     parse: fn(&str) -> Result<u64, Unreadable>,
@@ -287,7 +287,7 @@ fn number(
 }
 
 fn read_status(json: &Json, ranges: StatusRanges) -> Result<u16, Unreadable> {
-    let status = number(json, &(0..=u64::MAX), quantity::count)?;
+    let status = number_in_range(json, &(0..=u64::MAX), quantity::count)?;
     if !ranges.iter().any(|range| range.contains(&status)) {
         return Err(Unreadable::Malformed);
     }
@@ -295,6 +295,8 @@ fn read_status(json: &Json, ranges: StatusRanges) -> Result<u16, Unreadable> {
     u16::try_from(status).map_err(|_| Unreadable::Malformed)
 }
 
+/// Returns `value` if it is in `range`. `Malformed` has no hint, so the error only names the
+/// allowed range.
 fn within<T: PartialOrd>(value: T, range: &RangeInclusive<T>) -> Result<T, Unreadable> {
     if range.contains(&value) {
         Ok(value)
@@ -434,7 +436,7 @@ pub(crate) struct Items<T: Value> {
     pub(crate) expected: &'static str,
 }
 
-/// A list without duplicates.
+/// Constraints for a list of at least `min` distinct items, each of which `of` constrains.
 pub(crate) const fn list<T: Value>(of: T::Allowed, min: usize, expected: &'static str) -> Items<T> {
     Items {
         of,

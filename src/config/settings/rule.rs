@@ -244,12 +244,14 @@ pub(in crate::config) struct RuleSettings {
 }
 
 impl SharedSettings {
+    /// Whether `grpc` is `"protect"`.
     pub(in crate::config) fn protects_calls(&self) -> bool {
         self.grpc.get() == Some(&GrpcPolicy::Protect)
     }
 }
 
-/// Whether a setting was given in a rule, and not in `defaults`.
+/// Whether the setting at this path was given in a rule, and not in `defaults`. A setting that a
+/// rule inherits keeps its path in `defaults`.
 pub(in crate::config) fn in_rule(path: &str) -> bool {
     !path.starts_with("defaults")
 }
@@ -297,7 +299,7 @@ fn read_rule(json: &Json, path: String, problems: &mut Problems) -> Option<RuleS
 
     let own = OwnSettings::read_from(&mut object, problems);
     let shared = SharedSettings::read_from(&mut object, problems);
-    object.finish(problems);
+    object.refuse_unknown(problems);
 
     Some(RuleSettings { path, own, shared })
 }
@@ -312,7 +314,7 @@ impl Value for SharedSettings {
         object.refuse("match", "belongs in each rule", problems);
 
         let settings = Self::read_from(&mut object, problems);
-        object.finish(problems);
+        object.refuse_unknown(problems);
         Some(settings)
     }
 
@@ -325,6 +327,6 @@ impl Value for SharedSettings {
     }
 
     fn use_built_in(&mut self) {
-        self.complete();
+        self.fill_defaults();
     }
 }

@@ -82,7 +82,7 @@ impl Document {
         let result = read::parse_root(&text, self.is_json).map_err(|_| EditError::Unfit(1))?;
         let mut source_lines = BTreeMap::new();
         self.root
-            .compare(&result, &mut source_lines)
+            .compare_and_map_lines(&result, &mut source_lines)
             .map_err(|line| EditError::Unfit(line.unwrap_or(1)))?;
 
         let text = if self.has_carriage_returns {

@@ -1,4 +1,7 @@
 //! A value of a document, and the changes that it allows.
+//!
+//! A *part* is a node of the editable tree: a scalar, a list or a map. The *source* is the text
+//! that the document was parsed from, and a *place* is where a part stands in it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -21,6 +24,7 @@ pub(super) enum Content {
     Map(Vec<(Name, Part)>),
 }
 
+/// A scalar, in the forms in which it can be written.
 #[derive(Debug, Clone)]
 pub(super) struct Spelling {
     /// With the type that Envoy gives it.
@@ -400,7 +404,7 @@ impl Part {
 
     /// Checks that Envoy reads the same in both trees, and records in `lines` which line of `self`
     /// each line of `other` matches. Fails with the line of the first difference.
-    pub(super) fn compare(
+    pub(super) fn compare_and_map_lines(
         &self,
         other: &Self,
         lines: &mut BTreeMap<usize, usize>,
@@ -425,7 +429,7 @@ impl Part {
             if our_name.map(|name| &name.text) != their_name.map(|name| &name.text) {
                 return Err(self.line);
             }
-            ours.compare(theirs, lines)
+            ours.compare_and_map_lines(theirs, lines)
                 .map_err(|line| line.or(self.line))?;
         }
 
@@ -436,6 +440,7 @@ impl Part {
 /// Parts are equal if Envoy reads the same in them.
 impl PartialEq for Part {
     fn eq(&self, other: &Self) -> bool {
-        self.compare(other, &mut BTreeMap::new()).is_ok()
+        self.compare_and_map_lines(other, &mut BTreeMap::new())
+            .is_ok()
     }
 }

@@ -165,7 +165,7 @@ impl Reader<'_> {
         };
 
         if open.place.form != Form::Block {
-            self.cursor = find(self.text, self.cursor, |c| matches!(c, ']' | '}')) + 1;
+            self.cursor = find_token(self.text, self.cursor, |c| matches!(c, ']' | '}')) + 1;
         }
         self.add(open.content, open.place, open.line);
     }
@@ -183,13 +183,13 @@ impl Reader<'_> {
                     follows_indicator = true;
                 }
                 (None, Content::List(_)) if open.place.form == Form::Block => {
-                    entry = find(self.text, self.cursor, |c| c == '-');
+                    entry = find_token(self.text, self.cursor, |c| c == '-');
                     self.cursor = entry + 1;
                     follows_indicator = true;
                 }
                 (None, Content::Map(_)) => {
                     // An explicit key (`? name`) begins at its question mark.
-                    let token = find(self.text, self.cursor, |c| c != ',');
+                    let token = find_token(self.text, self.cursor, |c| c != ',');
                     if self.rest(token).starts_with('?') {
                         entry = token.min(start);
                     }
@@ -324,7 +324,7 @@ impl Reader<'_> {
 
 /// Returns the offset of the next character that passes `test`, skipping whitespace, comments,
 /// anchors and tags.
-fn find(text: &str, mut offset: usize, test: impl Fn(char) -> bool) -> usize {
+fn find_token(text: &str, mut offset: usize, test: impl Fn(char) -> bool) -> usize {
     while let Some(rest) = text.get(offset..)
         && let Some(first) = rest.chars().next()
     {
@@ -340,7 +340,7 @@ fn find(text: &str, mut offset: usize, test: impl Fn(char) -> bool) -> usize {
 
 /// Returns the offset of the next character that is not whitespace, a comment, an anchor or a tag.
 fn next_token(text: &str, offset: usize) -> usize {
-    find(text, offset, |_| true)
+    find_token(text, offset, |_| true)
 }
 
 /// Measures the quoted scalar that `text` starts with, in bytes and with its quotes. The parser's

@@ -1,4 +1,8 @@
 //! Turns the differences between a tree and its source into changes of that text.
+//!
+//! A *splice* replaces a byte range of the source, the text that the tree was parsed from; an empty
+//! range makes it an insertion. An *entry* is an item of a list, or a name with its value. *Flow*
+//! is YAML's word for the style with brackets.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -53,6 +57,7 @@ impl<'d> Splicer<'d> {
             _ if place.is_replaced => self.replace(part, place, is_in_brackets),
             // The alias no longer has the value of its anchor, so it is written out.
             Form::Alias(anchor) if self.anchors.get(&anchor) != Some(&part) => {
+                // Records the line of the alias, if it has one.
                 self.written_out.extend(part.line);
                 self.replace(part, place, is_in_brackets);
             }
@@ -187,6 +192,8 @@ impl<'d> Splicer<'d> {
             .push((start..place.value.end, indent(&replacement, column)));
     }
 
+    /// Queues an insertion. Calls must come in the order of the text, because `apply` does not sort
+    /// them.
     fn insert(&mut self, at: usize, text: String) {
         self.splices.push((at..at, text));
     }

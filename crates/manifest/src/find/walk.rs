@@ -6,7 +6,7 @@ use super::{Chain, Discovery, Manifest};
 use crate::filter::{Filter, Host, is_named_idempotency};
 use crate::node::{Node, Value};
 use crate::placed::Placed;
-use crate::plugin::{Plugin, is_ours};
+use crate::plugin::{Plugin, looks_like_our_config};
 use crate::span::Span;
 
 impl Manifest {
@@ -39,7 +39,8 @@ impl Manifest {
         }
     }
 
-    /// Records the node if it is a listener, a cluster, a route table or a source of such resources.
+    /// Records the node if it is a listener, a cluster or a route table, and notes a listener in
+    /// `ancestors`. Clears `is_closed` if the node names an xDS server.
     fn collect_resources(&mut self, node: &Node, path: &str, ancestors: &mut Ancestors<'_>) {
         let placed = || Placed {
             path: path.to_owned(),
@@ -64,7 +65,7 @@ impl Manifest {
         }
 
         // An xDS server can supply resources that the file lacks.
-        if node.get("config_source").is_some_and(is_remote) || is_remote(node) {
+        if node.get("config_source").is_some_and(is_xds_server) || is_xds_server(node) {
             self.is_closed = false;
         }
     }
@@ -73,12 +74,12 @@ impl Manifest {
     fn collect_bootstrap(&mut self, node: &Node, path: &str) {
         // A /config_dump has the bootstrap as a field, and an EnvoyFilter as a patch.
         if let Some(bootstrap) = node.get("bootstrap") {
-            self.add_bootstrap(bootstrap, &join(path, "bootstrap"));
+            self.record_header_prefix(bootstrap, &join(path, "bootstrap"));
         }
         if node.text_field("applyTo") == Some("BOOTSTRAP")
             && let Some(patch) = node.at(&["patch", "value"])
         {
-            self.add_bootstrap(patch, &join(&join(path, "patch"), "value"));
+            self.record_header_prefix(patch, &join(&join(path, "patch"), "value"));
         }
 
         if let Some(extensions) = node.get("bootstrap_extensions") {
@@ -89,7 +90,8 @@ impl Manifest {
         }
     }
 
-    /// Records the node if it is a chain of HTTP filters, a patch for one, or an entry that loads a filter by ECDS.
+    /// Records the node if it is a chain of HTTP filters, or an entry that loads a filter by ECDS.
+    /// Notes a chain, and the operation of a patch, in `ancestors` for the filters below.
     fn collect_chain<'n>(&mut self, node: &'n Node, path: &str, ancestors: &mut Ancestors<'n>) {
         if let Some(operation) = node.at(&["patch", "operation"]) {
             ancestors.insertion = Some((operation.text().unwrap_or_default(), operation.span()));
@@ -115,7 +117,8 @@ impl Manifest {
         }
     }
 
-    /// Records the node's `typed_config` if it loads the module, or affects it.
+    /// Records a filter if the node's `typed_config` loads the module. Also notes the extension for
+    /// internal listeners, and in `ancestors` a matcher around the filters below.
     fn collect_extension<'n>(&mut self, node: &'n Node, path: &str, ancestors: &mut Ancestors<'n>) {
         let Some((kind, typed)) = node.get("typed_config").and_then(Node::typed) else {
             return;
@@ -157,8 +160,8 @@ fn is_container(node: &Node) -> bool {
     matches!(node.value, Value::Map(_) | Value::List(_))
 }
 
-/// Whether the source is an xDS server.
-fn is_remote(source: &Node) -> bool {
+/// Whether a `ConfigSource` of Envoy names a server, and not a file.
+fn is_xds_server(source: &Node) -> bool {
     source.get("ads").is_some() || source.get("api_config_source").is_some()
 }
 
@@ -199,7 +202,7 @@ fn parse_filter(
     let plugin = configuration
         .and_then(plugin_in)
         .unwrap_or_else(|| Plugin::from_tree(None, settings.span()));
-    if !is_ours(&plugin.json) && !is_named_idempotency(settings) {
+    if !looks_like_our_config(&plugin.json) && !is_named_idempotency(settings) {
         return None;
     }
 
