@@ -58,18 +58,19 @@ pub(super) struct Wait {
 }
 
 /// Requests the claim.
-pub(super) fn ask(
+pub(super) fn request_claim(
     request: Request,
     digests: RequestDigests,
     wait: Option<Wait>,
     cx: &mut StepContext<'_>,
 ) -> State {
     let fingerprint = cx.env.protection.fingerprint(digests.current);
-    State::Claiming(ask_as(request, digests, fingerprint, wait, cx))
+    State::Claiming(request_claim_as(request, digests, fingerprint, wait, cx))
 }
 
-/// After a mismatch, looks for a stored redirect to replay: see [`Lease::end`](lease::Lease::end). The lookup uses a release, which
-/// never changes another owner's record.
+/// After a fingerprint mismatch, asks whether this request was answered with a redirect before. The
+/// request that followed the redirect then took the key, and the redirect has a record of its own.
+/// The lookup uses a release, which never changes another owner's record.
 fn look_for_redirect(
     request: Request,
     digests: RequestDigests,
@@ -89,7 +90,7 @@ fn look_for_redirect(
 }
 
 /// Requests the claim under this stored form of the fingerprint.
-fn ask_as(
+fn request_claim_as(
     request: Request,
     digests: RequestDigests,
     fingerprint: Fingerprint,
@@ -121,7 +122,7 @@ impl Waiting {
             return State::Waiting(self);
         }
 
-        ask(self.request, self.digests, Some(self.wait), cx)
+        request_claim(self.request, self.digests, Some(self.wait), cx)
     }
 }
 
@@ -171,7 +172,7 @@ impl Claiming {
         }
 
         request.key = key.of_redirect(fingerprint.bytes());
-        let mut claiming = ask_as(request, digests, fingerprint, None, cx);
+        let mut claiming = request_claim_as(request, digests, fingerprint, None, cx);
         claiming.redirect_of = Some(key);
         State::Claiming(claiming)
     }
@@ -191,7 +192,7 @@ impl Claiming {
         let answer = match answer {
             // A claim that was granted too late may have been taken over.
             Ok(ClaimReply::Claimed { .. })
-                if cx.now >= lease::end(self.asked_at, &self.request.rule) =>
+                if cx.now >= lease::valid_until(self.asked_at, &self.request.rule) =>
             {
                 Err(StoreError::Unavailable)
             }
@@ -246,7 +247,8 @@ impl Claiming {
         {
             // The record was claimed under other fingerprint settings. The store allows a takeover
             // only with the same fingerprint, so ask again with the record's.
-            let mut claiming = ask_as(self.request, self.digests, fingerprint, self.wait, cx);
+            let mut claiming =
+                request_claim_as(self.request, self.digests, fingerprint, self.wait, cx);
             claiming.has_seen_record = true;
             return State::Claiming(claiming);
         }
@@ -308,6 +310,7 @@ impl Claiming {
         let request = self.request;
         let label_bytes = request.provenance.labels.len();
 
+        // A takeover reuses a record that the first attempt has counted.
         if claim.attempt == 1
             && let Err(why) = cx
                 .env
@@ -333,7 +336,7 @@ impl Claiming {
         let has_waited = self.wait.is_some();
 
         if let Some(wait) = next_wait(&request.rule, request.key.caller(), self.wait, cx)
-            && request.hold_upload(WAITING_UPLOAD_BYTES, cx).is_ok()
+            && request.reserve_upload(WAITING_UPLOAD_BYTES, cx).is_ok()
         {
             if !has_waited {
                 cx.count(Counter::Waited);
@@ -496,9 +499,9 @@ impl Request {
         cx: &mut StepContext<'_>,
     ) -> State {
         cx.count(rejection.counter);
-        cx.publish(outcome, &self.rule, 0, &self.key);
+        cx.log_with_key(outcome, &self.rule, 0, &self.key);
 
-        let reply = cx.problem_about(
+        let reply = cx.build_refusal_about(
             executed_as,
             rejection.problem,
             (&self.client_key, &self.key),
@@ -530,12 +533,12 @@ impl Request {
     ) -> State {
         if let Some(StoreError::Unavailable | StoreError::Interrupted) = error {
             cx.count(Counter::StoreErrors);
-            cx.publish("store_unavailable", &self.rule, 0, key);
+            cx.log_with_key("store_unavailable", &self.rule, 0, key);
             return cx.refuse_key(Problem::StoreUnavailable, &self.client_key, key);
         }
 
         cx.count(Counter::Mismatches);
-        cx.publish("mismatch", &self.rule, 0, key);
+        cx.log_with_key("mismatch", &self.rule, 0, key);
         cx.refuse_key(Problem::Mismatch, &self.client_key, key)
     }
 }

@@ -21,7 +21,7 @@ impl Request {
         encoded: Vec<u8>,
         cx: &mut StepContext<'_>,
     ) -> State {
-        let encoded = match cx.env.open(&self.key, fingerprint, encoded) {
+        let encoded = match cx.env.decrypt_and_inflate(&self.key, fingerprint, encoded) {
             Ok(encoded) => encoded,
             Err(OpenError::Sealed { status }) => {
                 cx.push(Effect::Warn(Warning::SealedRecord));
@@ -35,7 +35,7 @@ impl Request {
         let Ok(stored) = StoredResponse::decode(&encoded) else {
             cx.push(Effect::Warn(Warning::UnreadableRecord));
             cx.count(Counter::StoreErrors);
-            cx.publish("store_unreadable", &self.rule, 0, &self.key);
+            cx.log_with_key("store_unreadable", &self.rule, 0, &self.key);
             return cx.refuse_key(Problem::StoreUnavailable, &self.client_key, &self.key);
         };
         if stored.body.is_none() {
@@ -60,7 +60,7 @@ impl Request {
             reply = mcp_reply;
         }
 
-        match cx.answer(reply, ClaimEnd::Complete, (&self.client_key, &self.key)) {
+        match cx.adapt_reply(reply, ClaimEnd::Complete, (&self.client_key, &self.key)) {
             Ok(reply) => self.send_replay(reply, cx),
             Err(problem) => self.answer_not_kept(problem, cx),
         }

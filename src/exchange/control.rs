@@ -1,4 +1,7 @@
 //! Keeps the control header between the filter and the service, and reports one that is not obeyed.
+//!
+//! The control header is a response header in which the service tells the filter how to end the
+//! claim. No client may send or see it.
 
 use super::{Body, Effect, Event, Head, Needs, StepContext, Warning};
 use crate::config::Rule;
@@ -21,7 +24,8 @@ impl ControlGuard {
         self.header.is_some()
     }
 
-    /// Adds the response's head, and then its end, to what a state needs.
+    /// Extends `needs` so that the exchange sees the response's head, and then its trailers, while
+    /// they may have the control header.
     pub const fn widen(&self, mut needs: Needs) -> Needs {
         if self.is_waiting() && !self.has_seen_head && matches!(needs.response_head, Head::Unseen) {
             needs.response_head = Head::Arrival;

@@ -34,9 +34,9 @@ pub struct ExchangeEnv {
     pub captured: Rc<Budget>,
     /// Bytes of detached executions: their bodies, and the room for their responses.
     pub detached: Rc<Budget>,
-    /// Bytes of gRPC replays that wait for the proxy to take their messages.
+    /// Bytes of gRPC replays that wait in the worker for the proxy to take their messages.
     pub staged: Rc<Budget>,
-    /// Further room for the responses of detached executions.
+    /// A second budget for the responses of detached executions, which request bodies can't use up.
     pub(super) reserve: Rc<Budget>,
     /// Bytes of request bodies that are held back until their claim is answered.
     pub(super) held: Rc<Budget>,
@@ -131,7 +131,7 @@ impl ExchangeEnv {
     }
 
     /// Decrypts and inflates a record's response.
-    pub(super) fn open(
+    pub(super) fn decrypt_and_inflate(
         &mut self,
         key: &StoreKey,
         fingerprint: &Fingerprint,

@@ -1,7 +1,7 @@
 //! Forwards a claimed request, and follows it until its response begins.
 
 use super::lease::{Handover, Lease};
-use super::reading::hold;
+use super::reading::reserve_chunk;
 use super::replying::Rejection;
 use super::request::Request;
 use super::saving::Delivery;
@@ -39,9 +39,9 @@ impl Request {
         cx: &mut StepContext<'_>,
     ) -> State {
         self.to_strip.remove(cx);
-        cx.announce(&claim);
+        cx.note_execution_start(&claim);
         // Later filters can tell from this filter state that the request is covered.
-        cx.publish_unfinished(&self.rule, &claim, protected);
+        cx.log_unfinished(&self.rule, &claim, protected);
         cx.arm_retry_guard();
 
         if claim.attempt > 1 {
@@ -88,7 +88,8 @@ impl Forwarded {
         let Some(held) = &mut self.held_back else {
             return State::Forwarded(self);
         };
-        if let Err(Rejection { problem, counter }) = hold(held, &self.lease.rule, arrived) {
+        if let Err(Rejection { problem, counter }) = reserve_chunk(held, &self.lease.rule, arrived)
+        {
             return self.refuse_unsent(problem, counter, cx);
         }
         if !end {
@@ -101,7 +102,7 @@ impl Forwarded {
 
     /// Resumes the request, unless another Envoy may have taken over by now.
     pub fn resume(self: Box<Self>, cx: &mut StepContext<'_>) -> State {
-        if self.protected && !self.lease.holds(cx.now) {
+        if self.protected && !self.lease.is_valid_at(cx.now) {
             return self.refuse_unsent(Problem::StoreUnavailable, Counter::StoreErrors, cx);
         }
         State::Forwarded(self)
@@ -124,7 +125,7 @@ impl Forwarded {
     /// Ends the claim of a request of which no part was forwarded, and refuses the request.
     fn refuse_unsent(self, problem: Problem, counter: Counter, cx: &mut StepContext<'_>) -> State {
         let log_outcome = format!("refused.{}", problem.kind());
-        let reply = cx.problem(
+        let reply = cx.build_refusal(
             problem,
             Some((&self.lease.client_key, &self.lease.claim.key)),
         );
@@ -133,14 +134,14 @@ impl Forwarded {
         let mut saving = self
             .lease
             .end(Outcome::NotSent, None, Delivery::NoClient, cx);
-        cx.publish(
+        cx.log_with_key(
             &log_outcome,
             &saving.rule,
             saving.claim.attempt,
             &saving.claim.key,
         );
 
-        saving.delivery = Delivery::Before(cx.deliver(reply));
+        saving.delivery = Delivery::Before(cx.send_keeping_head(reply));
         State::Saving(Box::new(saving))
     }
 
@@ -158,7 +159,7 @@ impl Forwarded {
         let mut saving = self
             .lease
             .end(Outcome::Failed(reason), None, Delivery::NoClient, cx);
-        saving.delivery = Delivery::Before(cx.deliver(reply));
+        saving.delivery = Delivery::Before(cx.send_keeping_head(reply));
         State::Saving(Box::new(saving))
     }
 

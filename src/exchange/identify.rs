@@ -41,12 +41,12 @@ pub(super) struct Identity {
 
 /// The partial identity of a request whose key may be in its body.
 #[derive(Debug)]
-pub(super) struct Unread {
+pub(super) struct PartialIdentity {
     scope: ScopeValues,
     head: Rc<HeadValues>,
 }
 
-impl Unread {
+impl PartialIdentity {
     /// Resolves the key, given the values `found` in the body.
     pub fn identify(&self, rule: &Rule, found: &Found) -> Result<Identity, Unclaimed> {
         let key = self.head.key_with(rule, found);
@@ -67,7 +67,7 @@ pub(super) fn start_hasher(
     rule: &Rc<Rule>,
     head: &RequestHead<'_>,
     is_call: bool,
-    unread: Option<&Unread>,
+    unread: Option<&PartialIdentity>,
 ) -> FingerprintHasher {
     let head_values = unread.map(|unread| Rc::clone(&unread.head));
     FingerprintHasher::start_with(rule, head, is_call, head_values)
@@ -79,7 +79,7 @@ pub(super) fn identify(
     head: &RequestHead<'_>,
     is_call: bool,
     cx: &mut StepContext<'_>,
-) -> Result<(Identity, Option<Unread>), Unclaimed> {
+) -> Result<(Identity, Option<PartialIdentity>), Unclaimed> {
     // A rule that requires a caller checks that first.
     let required_scope = if rule.require_caller {
         Some(require_scope(rule, head, cx)?)
@@ -115,7 +115,7 @@ pub(super) fn identify(
     }
 
     let key = StoreKey::under(rule, &scope, &client_key);
-    let unread = head_values.map(|head| Unread { scope, head });
+    let unread = head_values.map(|head| PartialIdentity { scope, head });
     Ok((Identity { client_key, key }, unread))
 }
 

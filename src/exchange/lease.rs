@@ -1,5 +1,5 @@
 //! The lease of a claim that an exchange owns: how long it holds, when it is renewed, and how it moves to the next pass of an internal
-//! redirect.
+//! redirect. A pass is one stream of the request: Envoy starts a new one for each such redirect.
 //!
 //! The owner measures its lease on its own clock, from when it sent the request, so the store's lease can't expire earlier. After
 //! expiry another request may take over. The owner keeps trying to renew, and the store decides by its token.
@@ -27,7 +27,7 @@ const MIN_PAUSE_DIVISOR: u32 = 64;
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// Returns when a lease requested at `asked_at` expires, less an eighth as a margin for clock drift and processing time.
-pub(super) fn end(asked_at: Timestamp, rule: &Rule) -> Timestamp {
+pub(super) fn valid_until(asked_at: Timestamp, rule: &Rule) -> Timestamp {
     asked_at.after(rule.lock_ttl - rule.lock_ttl / 8)
 }
 
@@ -78,8 +78,8 @@ impl Lease {
     }
 
     /// Whether the lease is certainly still valid, so that no other worker can have taken over.
-    pub fn holds(&self, now: Timestamp) -> bool {
-        !self.is_lost && now < end(self.asked_at, &self.rule)
+    pub fn is_valid_at(&self, now: Timestamp) -> bool {
+        !self.is_lost && now < valid_until(self.asked_at, &self.rule)
     }
 
     /// Notes that an earlier attempt of the route's retries may have executed.
@@ -108,7 +108,7 @@ impl Lease {
 
     /// Builds a refusal for this execution's own client.
     pub fn refusal(&self, problem: Problem, cx: &StepContext<'_>) -> LocalReply {
-        cx.problem_about(
+        cx.build_refusal_about(
             &self.provenance.request,
             problem,
             (&self.client_key, &self.claim.key),

@@ -10,7 +10,8 @@ use crate::quota::budget::Reservation;
 use crate::response::refusal::Problem;
 use crate::response::reply::LocalReply;
 
-/// What goes with a reply that has a [`LocalReply::fallback`].
+/// The reserved memory and the deferred effects of a gRPC reply whose messages the proxy has yet to
+/// take. If it can't take them, the client gets the reply's fallback, which is a refusal.
 #[derive(Debug, Default)]
 pub struct PendingReplay {
     /// Covers a replay for as long as it waits in the worker.
@@ -48,7 +49,7 @@ impl Request {
             let bytes = reply.content.len() as u64;
             let Ok(room) = cx.env.staged.reserve(self.key.caller(), bytes) else {
                 cx.count(Counter::ReplayNoRoom);
-                cx.publish("replay_no_room", &self.rule, 0, &self.key);
+                cx.log_with_key("replay_no_room", &self.rule, 0, &self.key);
                 // The call has run. The usual refusals for a lack of room say that nothing did.
                 return cx.refuse_key(Problem::StoreUnavailable, &self.client_key, &self.key);
             };
@@ -57,7 +58,7 @@ impl Request {
             cx.push(Effect::PendingReplay(Box::new(pending)));
         }
 
-        cx.publish("replayed", &self.rule, 0, &self.key);
+        cx.log_with_key("replayed", &self.rule, 0, &self.key);
         cx.send(reply)
     }
 
@@ -83,6 +84,6 @@ impl Request {
     /// Counts and logs a retry whose response can't be replayed.
     pub fn note_not_kept(&self, cx: &mut StepContext<'_>) {
         cx.count(Counter::NotKeptReplies);
-        cx.publish("response_not_kept", &self.rule, 0, &self.key);
+        cx.log_with_key("response_not_kept", &self.rule, 0, &self.key);
     }
 }

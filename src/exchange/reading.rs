@@ -5,8 +5,8 @@ use std::rc::Rc;
 
 use super::access_log::{LogEntry, LogOutcome};
 use super::call::{OpenCall, check_ended};
-use super::claiming::ask;
-use super::identify::{Identity, Unclaimed, Unread, identify, start_hasher, too_large};
+use super::claiming::request_claim;
+use super::identify::{Identity, PartialIdentity, Unclaimed, identify, start_hasher, too_large};
 use super::replying::Rejection;
 use super::request::{HeadersToStrip, Request};
 use super::shadow::Shadow;
@@ -37,7 +37,7 @@ pub(super) struct Reading {
     pub body: Body,
     request: Request,
     /// Set if the key may be in the body.
-    unread: Option<Unread>,
+    unread: Option<PartialIdentity>,
     hasher: FingerprintHasher,
     /// Set for a gRPC call, which is hashed at its end.
     call: Option<OpenCall>,
@@ -88,7 +88,7 @@ pub(super) fn on_head(
         .then(|| Box::new(LabelReader::start(&rule, head, is_call)));
     let request = Request::new(rule, identity, owner, head, end, cx);
     if end || !hasher.takes_body() {
-        return claim(request, unread, hasher, labels, cx);
+        return finish_and_claim(request, unread, hasher, labels, cx);
     }
 
     let takes_whole_body =
@@ -135,7 +135,11 @@ fn refuse_or_bypass(
 }
 
 /// Refuses a request because no body reader can provide its body unchanged, and warns the operator.
-pub(super) fn refuse_unread(why: Warning, rule: Option<&Rule>, cx: &mut StepContext<'_>) -> State {
+pub(super) fn refuse_without_reader(
+    why: Warning,
+    rule: Option<&Rule>,
+    cx: &mut StepContext<'_>,
+) -> State {
     cx.count(Counter::StopIterationMissing);
     cx.push(Effect::Warn(why));
     cx.refuse(Problem::Misconfigured, Counter::RejectedMisconfigured, rule)
@@ -143,9 +147,9 @@ pub(super) fn refuse_unread(why: Warning, rule: Option<&Rule>, cx: &mut StepCont
 
 /// Finishes the fingerprint, the key and the labels, and requests the claim. The needed parts of
 /// the request must have arrived.
-fn claim(
+fn finish_and_claim(
     mut request: Request,
-    unread: Option<Unread>,
+    unread: Option<PartialIdentity>,
     hasher: FingerprintHasher,
     labels: Option<Box<LabelReader>>,
     cx: &mut StepContext<'_>,
@@ -167,7 +171,7 @@ fn claim(
         }
     }
 
-    if let Err(why) = request.hold_upload(PENDING_UPLOAD_BYTES, cx) {
+    if let Err(why) = request.reserve_upload(PENDING_UPLOAD_BYTES, cx) {
         return cx.reject(Rejection::no_room(why), &request.rule);
     }
 
@@ -181,11 +185,15 @@ fn claim(
         Rc::make_mut(&mut request.provenance).labels = sealed;
     }
 
-    ask(request, digests, None, cx)
+    request_claim(request, digests, None, cx)
 }
 
 /// Reserves memory for a buffered body chunk, or returns the refusal.
-pub(super) fn hold(held: &mut Reservation, rule: &Rule, arrived: usize) -> Result<(), Rejection> {
+pub(super) fn reserve_chunk(
+    held: &mut Reservation,
+    rule: &Rule,
+    arrived: usize,
+) -> Result<(), Rejection> {
     if held.bytes().saturating_add(arrived as u64) > rule.max_request_body_bytes {
         return Err(too_large(rule));
     }
@@ -226,7 +234,11 @@ impl Request {
     /// Reserves memory for the first `max_bytes` of an upload, which Envoy buffers without showing
     /// it to the filter. Takes at most a quarter of `limits.held_bytes`, so that it fits an empty
     /// budget of any size. Does nothing for other requests.
-    pub fn hold_upload(&mut self, max_bytes: u64, cx: &StepContext<'_>) -> Result<(), QuotaError> {
+    pub fn reserve_upload(
+        &mut self,
+        max_bytes: u64,
+        cx: &StepContext<'_>,
+    ) -> Result<(), QuotaError> {
         let Some(length) = self.upload else {
             return Ok(());
         };
@@ -276,7 +288,7 @@ impl Reading {
         cx: &mut StepContext<'_>,
     ) -> State {
         cx.env.has_seen_body = true;
-        if let Err(rejection) = hold(&mut self.request.held, &self.request.rule, arrived) {
+        if let Err(rejection) = reserve_chunk(&mut self.request.held, &self.request.rule, arrived) {
             return cx.reject(rejection, &self.request.rule);
         }
         if end {
@@ -339,7 +351,7 @@ impl Reading {
         if let Cow::Owned(copy) = last {
             self.request.copy = self.request.target.is_some().then_some(copy);
         }
-        claim(self.request, self.unread, self.hasher, self.labels, cx)
+        finish_and_claim(self.request, self.unread, self.hasher, self.labels, cx)
     }
 
     /// Handles the whole body from a body reader. `arrived` counts the bytes not reported before.
@@ -350,7 +362,7 @@ impl Reading {
         has_trailers: bool,
         cx: &mut StepContext<'_>,
     ) -> State {
-        if let Err(rejection) = hold(&mut self.request.held, &self.request.rule, arrived) {
+        if let Err(rejection) = reserve_chunk(&mut self.request.held, &self.request.rule, arrived) {
             return cx.reject(rejection, &self.request.rule);
         }
 
@@ -363,7 +375,7 @@ impl Reading {
     }
 
     pub fn on_reader_unavailable(&self, why: Warning, cx: &mut StepContext<'_>) -> State {
-        refuse_unread(why, Some(&self.request.rule), cx)
+        refuse_without_reader(why, Some(&self.request.rule), cx)
     }
 
     /// Refuses a request whose body has stalled or missed its deadline, and warns if Envoy's

@@ -31,7 +31,7 @@ pub struct Records {
     next_sweep: Timestamp,
 }
 
-/// What a claim counts until it ends.
+/// What a claim that has not ended is charged to the quotas.
 struct Open {
     mode: Mode,
     record: Charge,
@@ -99,7 +99,7 @@ impl Records {
 
     /// Returns the largest form of `response` that fits the byte quota, and counts it: all of it,
     /// or a tombstone. If neither fits, returns only the status, uncounted.
-    pub(super) fn fit(
+    pub(super) fn admit_response(
         &mut self,
         claim: &ClaimRef,
         response: Vec<u8>,

@@ -51,23 +51,23 @@ impl StepContext<'_> {
             rule.map(|rule| rule.name.as_str()),
         ));
 
-        let reply = self.problem(problem, None);
+        let reply = self.build_refusal(problem, None);
         self.send(reply)
     }
 
-    /// Refuses a request with this key.
+    /// Sends the refusal of a request with this key. The caller counts and logs it.
     pub(super) fn refuse_key(
         &mut self,
         problem: Problem,
         key: &IdempotencyKey,
         record: &StoreKey,
     ) -> State {
-        let reply = self.problem(problem, Some((key, record)));
+        let reply = self.build_refusal(problem, Some((key, record)));
         self.send(reply)
     }
 
     /// Builds the refusal for `problem` in the request's protocol, without sending it.
-    pub(super) fn problem(
+    pub(super) fn build_refusal(
         &self,
         problem: Problem,
         key: Option<(&IdempotencyKey, &StoreKey)>,
@@ -76,7 +76,7 @@ impl StepContext<'_> {
     }
 
     /// Builds a refusal that refers to the execution with this `request_id`.
-    pub(super) fn problem_about(
+    pub(super) fn build_refusal_about(
         &self,
         request_id: &str,
         problem: Problem,
@@ -87,7 +87,7 @@ impl StepContext<'_> {
     }
 
     /// Adapts a replay, or the response of a detached execution, to the request's protocol. `end` is how the response's claim ends.
-    pub(super) fn answer(
+    pub(super) fn adapt_reply(
         &self,
         reply: LocalReply,
         end: ClaimEnd,
@@ -99,11 +99,12 @@ impl StepContext<'_> {
 
     /// Sends a reply, and returns the state that waits for Envoy to build the response from it.
     pub(super) fn send(&mut self, reply: LocalReply) -> State {
-        State::Replying(self.deliver(reply))
+        State::Replying(self.send_keeping_head(reply))
     }
 
-    /// Sends a reply and returns its headers.
-    pub(super) fn deliver(&mut self, reply: LocalReply) -> Option<HeaderBlock> {
+    /// Sends a reply, and returns its headers. Envoy changes them when it builds the response, so
+    /// the caller keeps them to restore them then.
+    pub(super) fn send_keeping_head(&mut self, reply: LocalReply) -> Option<HeaderBlock> {
         let headers = HeaderBlock::parse(reply.headers.clone()).ok();
         self.push(Effect::Reply(reply));
         headers

@@ -26,7 +26,9 @@ pub(super) struct Request {
     pub copy: Option<Vec<u8>>,
     /// Part of the body is buffered, and more is expected.
     pub is_body_open: bool,
-    /// The most bytes that the body may have, if there is one and the rule takes any size. The exchange sees none before its claim.
+    /// Set for an upload: a request with a body under a rule that takes any size. Holds the
+    /// `content-length`, or `u64::MAX` without one. The exchange sees none of that body before its
+    /// claim.
     pub upload: Option<u64>,
     /// Where a detached execution goes. `None` if the request runs inline.
     pub target: Option<Target>,

@@ -3,6 +3,8 @@
 //! Envoy hands over a response in one callback, so the filter can't refuse it or let it wait. Each execution therefore reserves the
 //! largest response of its rule before it runs. Few need that much, and only until the store has taken the response. So all but
 //! [`USUAL_RESPONSE_BYTES`] of it comes from a reserve, which requests can't fill with their bodies.
+//!
+//! Where the exchange speaks of room, it means memory that is reserved in a budget.
 
 use std::rc::Rc;
 
@@ -39,7 +41,7 @@ pub(super) fn reserve_for(detached_bytes: u64) -> Rc<Budget> {
 
 impl ExecutionMemory {
     /// Reserves memory for a request body and a response. What the `reserve` lacks comes from `detached`.
-    pub fn take(
+    pub fn reserve(
         detached: &Rc<Budget>,
         reserve: &Rc<Budget>,
         caller: Caller,

@@ -27,7 +27,8 @@ pub(super) struct Responding {
     last_frame: LastFrame,
 }
 
-/// The frame that completes the announced length.
+/// The body frame that completes the `content-length`. It is held back so that the client can't
+/// have the whole response before its record is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LastFrame {
     Expected,
@@ -77,7 +78,7 @@ impl Forwarded {
         }
 
         if let Some(headers) = headers {
-            cx.watch_scope(&lease.rule, headers);
+            cx.warn_of_unstable_scope(&lease.rule, headers);
         }
 
         let purpose = Purpose::Keep {
@@ -119,7 +120,7 @@ impl Responding {
         matches!(self.last_frame, LastFrame::Held(_))
     }
 
-    /// Releases the held last frame.
+    /// Lets the last frame go on to the client, if it is held back.
     pub const fn let_go(&mut self) {
         if self.is_holding() {
             self.last_frame = LastFrame::LetGo;

@@ -1,4 +1,6 @@
 //! Ends a claim with its final write, and holds the response until the store has answered.
+//!
+//! `room` is the memory that is reserved for a detached execution.
 
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -75,7 +77,7 @@ impl Delivery {
         }
     }
 
-    /// Releases the response before it is stored.
+    /// Stops holding back the response, although its record is not written yet.
     pub const fn let_go(&mut self) {
         if let Self::Stream { holds_response } = self {
             *holds_response = false;
@@ -94,8 +96,9 @@ impl Delivery {
 }
 
 impl Lease {
-    /// Returns the outcome of all passes and attempts, given that of the last.
-    pub fn overall(&self, outcome: Outcome, has_response: bool) -> Outcome {
+    /// Returns the outcome of the whole request, given that of its last attempt. They differ if a
+    /// retry of the route or an internal redirect may have run it before.
+    pub fn overall_outcome(&self, outcome: Outcome, has_response: bool) -> Outcome {
         match (outcome, self.ran_before) {
             // `outcome` covers only the last pass or attempt. A release would let a retry repeat an
             // earlier one that may have run.
@@ -131,7 +134,7 @@ impl Lease {
         delivery: Delivery,
         cx: &mut StepContext<'_>,
     ) -> Saving {
-        let outcome = self.overall(outcome, response.is_some());
+        let outcome = self.overall_outcome(outcome, response.is_some());
         let Self {
             claim,
             rule,
@@ -143,7 +146,7 @@ impl Lease {
         if outcome == Outcome::SentElsewhere
             && let Some(redirect) = response.take()
         {
-            keep_redirect(&claim, redirect.encoded, &rule, cx);
+            store_redirect(&claim, redirect.encoded, &rule, cx);
         }
 
         let mut has_body = false;
@@ -153,7 +156,7 @@ impl Lease {
                 let Captured { encoded, room } = response.unwrap_or_default();
                 let ttl = terms.record_ttl(&rule);
                 let encoded = cx.env.compress(&claim, encoded);
-                let encoded = cx.env.records.fit(&claim, encoded, ttl, cx.now);
+                let encoded = cx.env.records.admit_response(&claim, encoded, ttl, cx.now);
 
                 has_body = !is_tombstone(&encoded);
                 if !has_body {
@@ -181,7 +184,7 @@ impl Lease {
         };
 
         cx.env.records.end(&claim, &write, &rule, cx.now);
-        cx.publish(&log_outcome, &rule, claim.attempt, &claim.key);
+        cx.log_with_key(&log_outcome, &rule, claim.attempt, &claim.key);
         cx.push(Effect::Store(StoreOp::End(claim, write.clone())));
 
         Saving {
@@ -197,7 +200,7 @@ impl Lease {
 }
 
 /// Stores a redirect in a record of its own for retries, because the redirected request will take the key.
-fn keep_redirect(claim: &ClaimRef, redirect: Vec<u8>, rule: &Rc<Rule>, cx: &mut StepContext<'_>) {
+fn store_redirect(claim: &ClaimRef, redirect: Vec<u8>, rule: &Rc<Rule>, cx: &mut StepContext<'_>) {
     let claim = claim.of_redirect();
     if cx.env.records.add(&claim, rule, 0, cx.now).is_err() {
         return;
@@ -207,7 +210,7 @@ fn keep_redirect(claim: &ClaimRef, redirect: Vec<u8>, rule: &Rc<Rule>, cx: &mut 
     let redirect = cx
         .env
         .records
-        .fit(&claim, redirect, rule.record_ttl, cx.now);
+        .admit_response(&claim, redirect, rule.record_ttl, cx.now);
     let write = completion_write(&claim, redirect, rule.record_ttl, cx);
 
     cx.env.records.end(&claim, &write, rule, cx.now);
@@ -242,7 +245,7 @@ fn response_bytes(write: &Write) -> u64 {
 impl Saving {
     /// Takes over the memory of a detached execution, and sends its `reply` now or after the write,
     /// as the rule's `commit` says. `reply` is `None` if no client waits.
-    pub fn hold_detached(
+    pub fn deliver_detached(
         &mut self,
         reply: Option<LocalReply>,
         mut room: ExecutionMemory,
@@ -269,6 +272,7 @@ impl Saving {
         mut room: ExecutionMemory,
         cx: &mut StepContext<'_>,
     ) {
+        // Only a reply with gRPC messages has a fallback.
         let waiting_bytes = if reply.fallback.is_some() {
             reply.content.len() as u64
         } else {
@@ -278,7 +282,7 @@ impl Saving {
         self.room = Some(Rc::new(room));
 
         keep_room_for(&reply, self.room.as_ref(), cx);
-        self.delivery = Delivery::Before(cx.deliver(reply));
+        self.delivery = Delivery::Before(cx.send_keeping_head(reply));
     }
 
     /// Keeps `reply` until the record is written.
@@ -311,7 +315,7 @@ impl Saving {
     pub fn on_response_head(&mut self, headers: Option<&HeaderBlock>, cx: &mut StepContext<'_>) {
         match &mut self.delivery {
             Delivery::Stream { .. } => cx.count(Counter::UnexpectedEvents),
-            Delivery::Before(own_head) => replace_head(own_head.take(), headers, cx),
+            Delivery::Before(own_head) => restore_own_head(own_head.take(), headers, cx),
             // Envoy has already replied to the client.
             Delivery::After { .. } | Delivery::NoClient => self.delivery.lose_client(),
         }
@@ -355,9 +359,11 @@ impl Saving {
                 is_body_in_write,
             } => {
                 if is_body_in_write && let Write::Complete { response, .. } = &write {
-                    let opened = cx
-                        .env
-                        .open(&claim.key, &claim.fingerprint, response.to_vec());
+                    let opened = cx.env.decrypt_and_inflate(
+                        &claim.key,
+                        &claim.fingerprint,
+                        response.to_vec(),
+                    );
                     restore_body(&mut reply, opened.unwrap_or_default());
                     if reply.body().is_empty() {
                         reply = not_kept_refusal(reply, cx);
@@ -395,7 +401,7 @@ fn not_kept_refusal(reply: LocalReply, cx: &StepContext<'_>) -> LocalReply {
         headers: Vec::new(),
         end: ClaimEnd::Complete,
     };
-    cx.problem(problem, None)
+    cx.build_refusal(problem, None)
 }
 
 /// Gives `reply` the body of the stored response `encoded`, without copying it.
@@ -407,7 +413,7 @@ fn restore_body(reply: &mut LocalReply, mut encoded: Vec<u8>) {
 }
 
 /// Restores the filter's own headers in the response that Envoy built from them.
-pub(super) fn replace_head(
+pub(super) fn restore_own_head(
     own_head: Option<HeaderBlock>,
     envoy_head: Option<&HeaderBlock>,
     cx: &mut StepContext<'_>,

@@ -90,7 +90,7 @@ impl ScopeWatch {
 impl StepContext<'_> {
     /// Counts and warns if the request or the head of its `response` suggests that a retry will
     /// have another scope.
-    pub(super) fn watch_scope(&mut self, rule: &Rule, response: &HeaderBlock) {
+    pub(super) fn warn_of_unstable_scope(&mut self, rule: &Rule, response: &HeaderBlock) {
         let effect = if let Some(name) = self.scope_watch.rewritten_cookie(response) {
             let place = format!("rule {}, cookie {name}", rule.name);
             Effect::WarnOfRule(Warning::CookieRewritten, place)

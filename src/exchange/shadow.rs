@@ -17,7 +17,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::call::{OpenCall, check_ended};
 use super::control::report_objection;
-use super::identify::{Identity, Unclaimed, Unread, identify, start_hasher};
+use super::identify::{Identity, PartialIdentity, Unclaimed, identify, start_hasher};
 use super::lease::Lease;
 use super::{Body, Effect, Event, Gate, Head, Needs, State, StepContext, StoreAnswer, StoreOp};
 use crate::config::Rule;
@@ -53,7 +53,7 @@ pub(super) struct Shadow {
     key: StoreKey,
     provenance: Rc<Provenance>,
     /// Set if the key may be in the body.
-    unread: Option<Unread>,
+    unread: Option<PartialIdentity>,
     phase: Phase,
     /// A hash of the raw body if the rule compares values; otherwise empty.
     body_hash: Vec<u8>,
@@ -419,6 +419,7 @@ impl Shadow {
             return cx.count(Counter::StoreErrors);
         };
 
+        // The only header of a shadow record is the hash of its request's raw body.
         let has_other_bytes = stored
             .headers
             .iter()

@@ -40,7 +40,7 @@ pub(super) enum State {
     Done,
 }
 
-/// Which direction is paused.
+/// Which direction of the stream the exchange keeps paused, if any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Gate {
     Pass,
@@ -77,7 +77,7 @@ pub enum Head {
     /// Only that the head has arrived.
     Arrival,
     Lines,
-    /// The headers and their source.
+    /// The headers, and whether the upstream or Envoy made the response.
     Source,
 }
 

@@ -117,7 +117,7 @@ impl<'a> Report<'a> {
     }
 
     /// Whether this filter also runs in the execution listener and replied there, probably to this request's own claim.
-    pub fn is_refusal_of_a_hop(self) -> bool {
+    pub fn is_from_own_filter(self) -> bool {
         self.code_details.starts_with(b"idempotency_")
     }
 }

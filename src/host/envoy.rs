@@ -85,7 +85,7 @@ impl Envoy {
     }
 
     /// Records the context of the current callback.
-    pub fn enter(&self, context: u32) {
+    pub fn note_context(&self, context: u32) {
         self.current.set(context);
     }
 
@@ -107,14 +107,14 @@ impl Envoy {
     /// Carries out the replies, resumes and resets that were kept back, and stops postponing.
     pub fn run_postponed(&mut self) {
         for (stream, action) in self.postponed.take().unwrap_or_default() {
-            if self.act(stream, action).is_err() {
+            if self.act_on_stream(stream, action).is_err() {
                 self.count(Counter::HostErrors, 1);
             }
         }
     }
 
     /// Replies to, resumes or resets a stream: at once, or in [`Self::run_postponed`].
-    fn act(&mut self, stream: StreamId, action: StreamAction) -> Result<(), HostError> {
+    fn act_on_stream(&mut self, stream: StreamId, action: StreamAction) -> Result<(), HostError> {
         if let Some(postponed) = &mut self.postponed {
             postponed.push((stream, action));
             return Ok(());
@@ -138,7 +138,7 @@ impl Envoy {
 
     /// Empties the wake-up queue and allows the next wake. Returns `false`, and does nothing, if
     /// `queue` is another one.
-    pub fn on_queue(&mut self, queue: u32) -> bool {
+    pub fn take_wakes(&mut self, queue: u32) -> bool {
         if queue != self.queue {
             return false;
         }
@@ -372,7 +372,7 @@ impl Host for Envoy {
     }
 
     fn reply(&mut self, stream: StreamId, reply: LocalReply) -> Result<(), HostError> {
-        self.act(stream, StreamAction::Reply(reply))
+        self.act_on_stream(stream, StreamAction::Reply(reply))
     }
 
     fn replace_response_body(
@@ -397,24 +397,24 @@ impl Host for Envoy {
     }
 
     fn reset(&mut self, stream: StreamId) -> Result<(), HostError> {
-        self.act(stream, StreamAction::Reset)
+        self.act_on_stream(stream, StreamAction::Reset)
     }
 
     fn resume(&mut self, stream: StreamId, held: Direction) -> Result<(), HostError> {
-        self.act(stream, StreamAction::Resume(held))
+        self.act_on_stream(stream, StreamAction::Resume(held))
     }
 
     fn count(&mut self, counter: Counter, amount: u64) {
         let amount = i64::try_from(amount).unwrap_or(i64::MAX);
-        add(self.metrics.counter(counter), amount);
+        add_to_metric(self.metrics.counter(counter), amount);
     }
 
     fn count_by_rule(&mut self, index: usize) {
-        add(self.metrics.by_rule(index), 1);
+        add_to_metric(self.metrics.by_rule(index), 1);
     }
 
     fn shift(&mut self, gauge: Gauge, by: i64) {
-        add(self.metrics.gauge(gauge), by);
+        add_to_metric(self.metrics.gauge(gauge), by);
     }
 
     fn record(&mut self, histogram: Histogram, value: u64) {
@@ -437,7 +437,7 @@ fn define_metric(kind: Kind, name: &str) -> Option<u32> {
     sdk::define_metric(kind, name).ok()
 }
 
-fn add(metric: Option<u32>, by: i64) {
+fn add_to_metric(metric: Option<u32>, by: i64) {
     if let Some(id) = metric
         && by != 0
     {

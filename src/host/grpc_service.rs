@@ -1,4 +1,4 @@
-//! Opens the gRPC stream that carries a pipe.
+//! Opens the gRPC stream that carries a pipe: a byte stream to Redis or the store service.
 
 use proxy_wasm::hostcalls as sdk;
 use proxy_wasm::types::Status;

@@ -22,9 +22,11 @@ pub fn is_asked_for(json: &[u8]) -> bool {
         .eq(br#"{"role":"request_end_hold"}"#)
 }
 
-/// One stream in one of the two filters.
+/// One stream in one of the two filters. The role is named after holding back the end of the
+/// request, which would make `redis_proxy` drop its replies.
 #[derive(Clone, Default)]
 pub struct Hold {
+    /// This filter converts between gRPC messages and plain bytes.
     converts: bool,
     /// The received part of the next message's prefix. The link is an HTTP/1.1 connection, which may cut a message anywhere.
     prefix: Vec<u8>,

@@ -18,21 +18,22 @@ thread_local! {
     static STATUS: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
-/// Converts the result of a header callback, and leaves the status of `PauseAll` for the wrapper.
-pub fn of_head(action: Action) -> types::Action {
+/// Returns the action for a header callback to return. For `PauseAll`, which the crate can't
+/// express, also sets `STATUS`, which the wrapper gives to Envoy in its place.
+pub fn set_head_action(action: Action) -> types::Action {
     STATUS.set((action == Action::PauseAll).then_some(STOP_ALL_ITERATION_AND_WATERMARK));
-    of_body(action)
+    to_sdk_action(action)
 }
 
-/// Converts the result of a response body callback, and leaves the status of `PauseStreaming` for
-/// the wrapper.
-pub fn of_response_body(action: Action) -> types::Action {
+/// Returns the action for a response body callback to return. For `PauseStreaming`, which the crate
+/// can't express, also sets `STATUS`, which the wrapper gives to Envoy in its place.
+pub fn set_response_body_action(action: Action) -> types::Action {
     STATUS.set((action == Action::PauseStreaming).then_some(STOP_ITERATION_AND_WATERMARK));
-    of_body(action)
+    to_sdk_action(action)
 }
 
-/// Converts the result of any other callback.
-pub const fn of_body(action: Action) -> types::Action {
+/// Converts an action to the crate's type, in which all kinds of pause are the same.
+pub const fn to_sdk_action(action: Action) -> types::Action {
     match action {
         Action::Continue => types::Action::Continue,
         Action::Pause | Action::PauseAll | Action::PauseStreaming => types::Action::Pause,
@@ -53,20 +54,20 @@ unsafe extern "C" {
 
 #[unsafe(no_mangle)]
 extern "C" fn __wrap_proxy_on_request_headers(context: u32, lines: usize, end: bool) -> u32 {
-    status(__real_proxy_on_request_headers(context, lines, end))
+    take_status(__real_proxy_on_request_headers(context, lines, end))
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn __wrap_proxy_on_response_headers(context: u32, lines: usize, end: bool) -> u32 {
-    status(__real_proxy_on_response_headers(context, lines, end))
+    take_status(__real_proxy_on_response_headers(context, lines, end))
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn __wrap_proxy_on_response_body(context: u32, size: usize, end: bool) -> u32 {
-    status(__real_proxy_on_response_body(context, size, end))
+    take_status(__real_proxy_on_response_body(context, size, end))
 }
 
 /// Returns the status for Envoy: the one that the callback has left in `STATUS`, or else `action`.
-fn status(action: types::Action) -> u32 {
+fn take_status(action: types::Action) -> u32 {
     STATUS.take().unwrap_or(action as u32)
 }

@@ -3,6 +3,9 @@
 //! A root that returns `false` from `proxy_on_done` keeps its callouts until it calls `proxy_done`. In two cases Envoy destroys such a
 //! root without any callback, and its claims would look abandoned: when the VM loses its last active root, and when a second root with
 //! the same plugin key waits too (proxy-wasm-cpp-host `src/wasm.cc`, `startShutdown`). No worker drains into either case.
+//!
+//! A root is proxy-wasm's context for one plugin configuration, and has one worker. It drains while
+//! it finishes its exchanges after being replaced.
 
 use std::cell::RefCell;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -42,7 +45,7 @@ pub fn add(id: u32, name: &str, configuration: &[u8], worker: SharedWorker) {
 }
 
 /// Lets the worker of a replaced root finish its exchanges. Returns `false` if it has none, or must end at once.
-pub fn drain(id: u32) -> bool {
+pub fn try_start_draining(id: u32) -> bool {
     ROOTS.with_borrow_mut(|roots| {
         let Some(key) = roots.iter().find(|root| root.id == id).map(|root| root.key) else {
             return false;

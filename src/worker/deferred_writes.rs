@@ -1,4 +1,8 @@
 //! Store work that outlives its exchange: failed final writes, and claims between passes of an internal redirect.
+//!
+//! The outbox retries writes until the store takes them. A spill holds the unsent writes that a
+//! worker left in shared data at shutdown, for another worker to adopt. A handover is a claim that
+//! waits for the next pass: the new stream in which Envoy runs a redirected request.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -78,8 +82,9 @@ impl DeferredWrites {
         self.outbox.take_inflated_bytes()
     }
 
-    /// Changes the outbox and updates its metrics.
-    fn change<H: Host, T>(
+    /// Runs `act` on the outbox, then moves the outbox's gauges by the writes that it has added or
+    /// removed. `act` also gets a function that increments a counter and warns of dropped data.
+    fn with_outbox<H: Host, T>(
         &mut self,
         host: &mut H,
         act: impl FnOnce(&mut Outbox, &mut dyn FnMut(Counter)) -> T,
@@ -88,11 +93,12 @@ impl DeferredWrites {
         let releases_before = self.outbox.releases();
 
         let result = act(&mut self.outbox, &mut |counter| {
-            report(host, &mut self.warnings, counter, 1)
+            count_and_warn(host, &mut self.warnings, counter, 1)
         });
 
-        let writes_shown = writes_before.saturating_add(self.outbox.take_adopted_in_gauge());
-        let writes_added = signed(self.outbox.len()).saturating_sub(signed(writes_shown));
+        // The worker that spilled a write may have left it in the gauge, so don't add it again.
+        let writes_in_gauge = writes_before.saturating_add(self.outbox.take_adopted_in_gauge());
+        let writes_added = signed(self.outbox.len()).saturating_sub(signed(writes_in_gauge));
         let releases_added = signed(self.outbox.releases()).saturating_sub(signed(releases_before));
         host.shift(Gauge::Outbox, writes_added);
         host.shift(Gauge::OutboxReleases, releases_added);
@@ -109,7 +115,7 @@ impl DeferredWrites {
         rule: &Rc<Rule>,
         now: Timestamp,
     ) {
-        self.change(host, |outbox, count| {
+        self.with_outbox(host, |outbox, count| {
             outbox.push(claim, write, rule, now, count)
         });
     }
@@ -168,7 +174,7 @@ impl DeferredWrites {
         if is_reachable {
             self.outbox.on_store_reachable();
         }
-        let is_more_due = self.change(host, |outbox, count| match store {
+        let is_more_due = self.with_outbox(host, |outbox, count| match store {
             Backend::Embedded(store) => outbox.flush(store, now, count),
             Backend::Remote(remote) => retry_due_writes(outbox, remote, now),
         });
@@ -183,7 +189,7 @@ impl DeferredWrites {
             return;
         };
 
-        let next = self.change(host, |outbox, count| {
+        let next = self.with_outbox(host, |outbox, count| {
             outbox.adopt_part(&spill, offset, limit, now, count)
         });
         if let Some(next) = next {
@@ -201,17 +207,19 @@ impl DeferredWrites {
         answer: Answer,
         now: Timestamp,
     ) {
-        let is_excused = matches!(answer, Answer::UploadInterrupted | Answer::NotSent);
-        self.change(host, |outbox, count| {
+        let is_unrelated_to_size = matches!(answer, Answer::UploadInterrupted | Answer::NotSent);
+        self.with_outbox(host, |outbox, count| {
             outbox.settle(entry, write_answer(answer), now, count)
         });
-        if is_excused {
+        if is_unrelated_to_size {
             self.outbox.excuse(entry);
         }
     }
 
-    /// Adopts other workers' spilled writes if `can_reach` finds the store reachable.
-    pub fn take_spill<H: Host>(
+    /// Adopts the writes that other workers have spilled for this store, and probes for those under
+    /// its other names. Runs at most once per `LOOK_PAUSE`, and only if `can_reach` finds the store
+    /// reachable.
+    pub fn poll_spills<H: Host>(
         &mut self,
         host: &mut H,
         store: &mut Backend<H::Table>,
@@ -225,15 +233,15 @@ impl DeferredWrites {
 
         self.adopt_spill(host, &self.spill_name.clone(), now, &mut can_reach);
         if let (Some(spill_index), Backend::Remote(remote)) = (&mut self.spill_index, store) {
-            spill_index.check(&host.shared_data(), &self.spill_name, remote, now, || {
+            spill_index.send_probes(&host.shared_data(), &self.spill_name, remote, now, || {
                 can_reach(host)
             });
         }
     }
 
-    /// Handles the answer to a probe that `take_spill` sent, and adopts the spill if the answer
+    /// Handles the answer to a probe that `poll_spills` sent, and adopts the spill if the answer
     /// shows that it belongs to this store.
-    pub fn on_alias_checked<H: Host>(
+    pub fn on_spill_probe_answer<H: Host>(
         &mut self,
         host: &mut H,
         index: usize,
@@ -241,7 +249,7 @@ impl DeferredWrites {
         now: Timestamp,
     ) {
         if let Some(spill_index) = &mut self.spill_index
-            && let Some(name) = spill_index.on_answer(index, answer)
+            && let Some(name) = spill_index.on_probe_answer(index, answer)
         {
             self.adopt_spill(host, &name, now, &mut |_| true);
         }
@@ -265,14 +273,14 @@ impl DeferredWrites {
             && shared.swap(name, slot.seen(), &[]).is_ok()
         {
             self.adopted.push((slot.into_bytes(), 0));
-            self.announce(&shared, name, now);
+            self.update_notice(&shared, name, now);
         }
     }
 
     /// Updates the notice of the spill `name`, for workers that know the store by another name.
-    fn announce(&self, shared: &impl Cas, name: &str, now: Timestamp) {
+    fn update_notice(&self, shared: &impl Cas, name: &str, now: Timestamp) {
         if let Some(spill_index) = &self.spill_index {
-            spill_index.announce(shared, name, now);
+            spill_index.update_notice(shared, name, now);
         }
     }
 
@@ -284,11 +292,11 @@ impl DeferredWrites {
         }
 
         // Delay releases: an in-flight claim that arrived after its release would block the key.
-        let quiet_at = match store {
+        let releases_at = match store {
             Backend::Embedded(_) => now,
             Backend::Remote(remote) => now.after(remote.timeout()),
         };
-        self.outbox.hurry(now, quiet_at);
+        self.outbox.hurry(now, releases_at);
         if let Backend::Embedded(_) = store {
             self.flush(host, store, true, now);
         }
@@ -298,9 +306,9 @@ impl DeferredWrites {
 
         if !self.spill(host, now) {
             let dropped = self.outbox.len() as u64;
-            report(host, &mut self.warnings, Counter::OutboxDropped, dropped);
+            count_and_warn(host, &mut self.warnings, Counter::OutboxDropped, dropped);
         }
-        self.change(host, |outbox, _| outbox.clear());
+        self.with_outbox(host, |outbox, _| outbox.clear());
     }
 
     /// Appends the pending writes to the store's spill in the shared data. Returns `false` on
@@ -323,9 +331,9 @@ impl DeferredWrites {
                 .swap(&self.spill_name, slot.seen(), &spill.bytes)
                 .is_ok()
             {
-                self.announce(&shared, &self.spill_name, now);
+                self.update_notice(&shared, &self.spill_name, now);
                 host.count(Counter::OutboxSpilled, spill.writes);
-                report(
+                count_and_warn(
                     host,
                     &mut self.warnings,
                     Counter::Tombstones,
@@ -359,7 +367,7 @@ fn signed(count: usize) -> i64 {
 }
 
 /// Counts an event, and logs dropped data.
-fn report<H: Host>(host: &mut H, warnings: &mut Warnings, counter: Counter, count: u64) {
+fn count_and_warn<H: Host>(host: &mut H, warnings: &mut Warnings, counter: Counter, count: u64) {
     host.count(counter, count);
 
     let text = if counter == Counter::Tombstones {
@@ -369,7 +377,7 @@ fn report<H: Host>(host: &mut H, warnings: &mut Warnings, counter: Counter, coun
     } else {
         return;
     };
-    if count > 0 && warnings.begin(text, host.now()) {
+    if count > 0 && warnings.admit(text, host.now()) {
         host.warn(text);
     }
 }

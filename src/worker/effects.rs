@@ -28,7 +28,7 @@ pub struct Effects<'a, H: Host> {
     pub replied: bool,
     /// Operations that were sent and whose answers come later.
     pub sent: u32,
-    /// What the reply's own callbacks have to add to it.
+    /// The rest of a reply that can't be sent at once, which its own response callbacks add.
     pub staged: Option<Box<StagedReply>>,
     pub withheld: Withheld,
     pending: Option<Box<PendingReplay>>,
@@ -75,7 +75,7 @@ impl<'a, H: Host> Effects<'a, H> {
             self.staged = Some(Box::new(rest));
         }
 
-        self.on_stream(|host, stream| host.reply(stream, reply));
+        self.call_host(|host, stream| host.reply(stream, reply));
     }
 
     /// Whether `write` releases a claim that never reached the store.
@@ -87,18 +87,18 @@ impl<'a, H: Host> Effects<'a, H> {
     }
 
     fn remove_header(&mut self, map: HeaderMap, name: &str) {
-        self.on_stream(|host, stream| host.remove_header(stream, map, name));
+        self.call_host(|host, stream| host.remove_header(stream, map, name));
     }
 
     fn set_header(&mut self, map: HeaderMap, name: &str, value: &[u8]) {
-        self.on_stream(|host, stream| host.set_header(stream, map, name, value));
+        self.call_host(|host, stream| host.set_header(stream, map, name, value));
     }
 
     /// Makes a host call if the stream is still open, and counts its failure.
-    fn on_stream(&mut self, act: impl FnOnce(&mut H, StreamId) -> Result<(), HostError>) {
+    fn call_host(&mut self, act: impl FnOnce(&mut H, StreamId) -> Result<(), HostError>) {
         if let Some(stream) = self.stream {
             let result = act(&mut self.shared.host, stream);
-            self.shared.note(result);
+            self.shared.count_if_failed(result);
         }
     }
 }
@@ -136,13 +136,13 @@ impl<H: Host> Io for Effects<'_, H> {
                 if claim.is_of_redirect() {
                     self.shared.flush_deferred(false, self.now);
                 }
-                self.shared.speed_up();
+                self.shared.speed_up_ticks();
             }
             Effect::HandOver(handover) => {
                 let owner = handover.claim().owner;
-                self.on_stream(|host, stream| host.offer(stream, &owner));
+                self.call_host(|host, stream| host.offer(stream, &owner));
                 self.shared.deferred.hand_over(handover, self.now);
-                self.shared.speed_up();
+                self.shared.speed_up_ticks();
             }
             Effect::Reply(reply) => {
                 if !self.replied && self.stream.is_some() {
@@ -166,10 +166,10 @@ impl<H: Host> Io for Effects<'_, H> {
                 self.set_header(HeaderMap::Response, name, &value)
             }
             Effect::ReplaceResponseHead(lines) => {
-                self.on_stream(|host, stream| host.replace_response_head(stream, &lines));
+                self.call_host(|host, stream| host.replace_response_head(stream, &lines));
             }
             Effect::Publish(name, value) => {
-                self.on_stream(|host, stream| host.publish(stream, name, &value));
+                self.call_host(|host, stream| host.publish(stream, name, &value));
             }
             Effect::Count(counter) => self.shared.host.count(counter, 1),
             Effect::CountByRule(index) => self.shared.host.count_by_rule(index),

@@ -1,4 +1,7 @@
 //! An exchange with the state of its stream: feeds it events, and applies its effects.
+//!
+//! A staged reply is a local reply that is sent in steps, because proxy-wasm can't send trailers or
+//! gRPC messages with it. Its response callbacks add them.
 
 use super::ExchangeId;
 use super::body_reader::{Ask, Report, ask_reader};
@@ -32,7 +35,7 @@ pub struct Entry {
     pub response_seen: usize,
     /// The head of a gRPC response was assumed to be the upstream's. That has to be checked if the
     /// call ends with any status but OK.
-    pub is_source_unverified: bool,
+    pub is_upstream_assumed: bool,
     /// The size of the body that a reader reported, until it is compared with `request_shown`.
     reported_bytes: Option<usize>,
     /// The size of the body that Envoy last showed to the filter itself.
@@ -41,6 +44,7 @@ pub struct Entry {
     pub upload: Option<u64>,
     pub withheld: Withheld,
     lingering: Option<Lingering>,
+    /// The trailers and gRPC messages that are still to be added to the filter's own reply.
     staged: Option<Box<StagedReply>>,
 }
 
@@ -54,7 +58,7 @@ impl Entry {
             pending_operations: 0,
             request_seen: 0,
             response_seen: 0,
-            is_source_unverified: false,
+            is_upstream_assumed: false,
             reported_bytes: None,
             request_shown: 0,
             upload: None,
@@ -119,12 +123,12 @@ impl Entry {
         {
             refs.shared.effort.add_action(0);
             let resumed = refs.shared.host.resume(stream, held);
-            refs.shared.note(resumed);
+            refs.shared.count_if_failed(resumed);
         }
     }
 
     /// Delivers the reply to a pending operation.
-    pub fn answer<H: Host>(
+    pub fn deliver_answer<H: Host>(
         &mut self,
         event: Event<'_>,
         now: Timestamp,
@@ -136,7 +140,7 @@ impl Entry {
 
     /// Returns the longest body that the exchange accepts from a body reader, or `None` unless it
     /// waits for one.
-    pub fn awaits_reader<H: Host>(&self, refs: &WorkerRefs<'_, H>) -> Option<u64> {
+    pub fn awaited_reader_bytes<H: Host>(&self, refs: &WorkerRefs<'_, H>) -> Option<u64> {
         let max_bytes = self.exchange.awaited_bytes()?;
         (refs.env.config.body_from == BodyFrom::Reader).then_some(max_bytes)
     }
@@ -148,7 +152,7 @@ impl Entry {
         now: Timestamp,
         refs: &mut WorkerRefs<'_, H>,
     ) {
-        let Some(max_bytes) = self.awaits_reader(refs) else {
+        let Some(max_bytes) = self.awaited_reader_bytes(refs) else {
             return;
         };
         let Some(queue) = refs.shared.host.report_queue() else {
@@ -173,7 +177,7 @@ impl Entry {
         now: Timestamp,
         refs: &mut WorkerRefs<'_, H>,
     ) {
-        if self.stream.is_none() || self.awaits_reader(refs).is_none() {
+        if self.stream.is_none() || self.awaited_reader_bytes(refs).is_none() {
             return;
         }
 
@@ -197,7 +201,8 @@ impl Entry {
         }
     }
 
-    /// Handles the head of a staged reply; `None` if the response is no such reply.
+    /// Handles the head of the filter's own reply, if trailers or gRPC messages are still to be
+    /// added to it. Returns `None` for any other response.
     pub fn on_staged_head<H: Host>(
         &mut self,
         end: bool,
@@ -224,13 +229,14 @@ impl Entry {
         };
         self.feed(event, now, refs);
 
-        if self.linger(Action::Continue, &refs.shared.host, stream) == Action::PauseAll {
+        if self.pause_for_upload(Action::Continue, &refs.shared.host, stream) == Action::PauseAll {
             return Some(Action::PauseAll);
         }
         Some(self.resume_later(action, refs))
     }
 
-    /// Handles the body of a staged reply; `None` if the response is no such reply.
+    /// Handles the body of the filter's own reply, if trailers or gRPC messages are added to it.
+    /// Returns `None` for any other response.
     pub fn on_staged_body<H: Host>(
         &mut self,
         size: usize,
@@ -242,7 +248,8 @@ impl Entry {
         Some(self.resume_later(action, refs))
     }
 
-    /// Handles the trailers of a staged reply; `None` if the response is no such reply.
+    /// Handles trailers that another filter has put on a reply to which this one adds its own.
+    /// Returns `None` for any other response.
     pub fn on_staged_trailers<H: Host>(&mut self, refs: &mut WorkerRefs<'_, H>) -> Option<Action> {
         let staged = self.staged.as_mut()?;
         let action = staged.on_trailers(&mut refs.shared.host, self.stream?);
@@ -272,11 +279,18 @@ impl Entry {
             Some(staged) => staged.resume(&mut shared.host, stream),
             None => shared.host.resume(stream, Direction::Response),
         };
-        shared.note(resumed);
+        shared.count_if_failed(resumed);
     }
 
-    /// Turns `action` for a response's head into a pause, if it is the filter's reply to an unfinished upload.
-    pub fn linger<H: Host>(&mut self, action: Action, host: &H, stream: StreamId) -> Action {
+    /// Returns `PauseAll` in place of `action` if the response is the filter's reply to an
+    /// unfinished upload, and starts the wait for its end. Envoy would otherwise reset the stream,
+    /// and the client could lose the reply.
+    pub fn pause_for_upload<H: Host>(
+        &mut self,
+        action: Action,
+        host: &H,
+        stream: StreamId,
+    ) -> Action {
         let Some(size) = self.upload.take() else {
             return action;
         };
@@ -302,7 +316,7 @@ impl Entry {
         };
 
         let is_due = received_bytes(&refs.shared.host, stream)
-            .is_none_or(|bytes| lingering.is_over(bytes, now));
+            .is_none_or(|bytes| lingering.check_over(bytes, now));
         if is_due {
             self.lingering = None;
             self.resume_reply(refs.shared);

@@ -26,6 +26,7 @@ const SHARE_PAUSE: Duration = Duration::from_millis(500);
 /// The health of a store that is one server.
 #[derive(Debug)]
 pub struct Health {
+    /// The latest unbroken period in which the store accepted writes.
     answers: WritablePeriod,
     /// The key of the next probe, and when it is due; absent until the first reply.
     probe: Option<(StoreKey, Timestamp)>,
@@ -87,7 +88,8 @@ impl Health {
         }
     }
 
-    /// Whether an expired lease shows that its owner has crashed.
+    /// Whether an expired lease shows that its owner has crashed: the store has accepted writes
+    /// without a break for the whole grace period, in which a live owner would have renewed it.
     pub fn may_take_over(&self, now: Timestamp) -> bool {
         now.since(self.answers.until) <= self.gap && now >= self.answers.from.after(self.grace)
     }

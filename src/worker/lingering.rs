@@ -57,7 +57,7 @@ impl Lingering {
     }
 
     /// Notes the progress, and returns whether the reply is due.
-    pub fn is_over(&mut self, received: u64, now: Timestamp) -> bool {
+    pub fn check_over(&mut self, received: u64, now: Timestamp) -> bool {
         if received > self.received {
             self.received = received;
             self.progress_at = now;

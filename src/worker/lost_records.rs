@@ -67,6 +67,7 @@ impl LostRecords {
         self.is_asking = false;
 
         match answer {
+            // The check is a probe, to which `Stale` means that the record is gone.
             Ok(WriteReply::Stale) => {
                 // The latest record may have been lost at the same time, which must not count
                 // twice.

@@ -36,7 +36,7 @@ impl<H: Host> Worker<H> {
             } = &mut self.shared;
             if let Some((id, why)) = executions.dispatch(host, effort, now) {
                 let answer = ExecutionAnswer::NotDispatched(why);
-                self.answer(id, Event::Executed(answer), now);
+                self.answer_exchange(id, Event::Executed(answer), now);
                 continue;
             }
 
@@ -50,7 +50,7 @@ impl<H: Host> Worker<H> {
             self.shared.host.wake();
         }
         self.report_findings(now);
-        self.shared.show_detached_bytes();
+        self.shared.update_detached_gauge();
     }
 
     /// Delivers as many answers of the link as the callback has effort for, and returns whether there was one.
@@ -67,7 +67,8 @@ impl<H: Host> Worker<H> {
         has_delivered
     }
 
-    /// Hands the operations on the remote store to the link. `may_open`: see [`Link::send`](super::redis_link::Link::send).
+    /// Hands the queued store operations to the link and sends them. `may_open` allows new streams
+    /// and callouts, and must be `false` in a stream's callback, with which they would end.
     fn send(&mut self, now: Timestamp, may_open: bool) {
         let (Some(link), Backend::Remote(remote)) = (&mut self.link, &mut self.shared.store) else {
             return;
@@ -112,11 +113,11 @@ impl<H: Host> Worker<H> {
                 .warn(cause, &format!("{store}: operations failed: {cause}"), now);
         }
 
-        self.show_risks(risks);
+        self.set_risk_gauges(risks);
     }
 
     /// Sets this worker's contributions to the `RISK_GAUGES`.
-    pub(super) fn show_risks(&mut self, risks: [bool; 3]) {
+    pub(super) fn set_risk_gauges(&mut self, risks: [bool; 3]) {
         let shown = std::mem::replace(&mut self.risks_shown, risks);
         if shown == risks {
             return;
@@ -131,18 +132,18 @@ impl<H: Host> Worker<H> {
     /// Passes a store's answer to whatever requested the operation.
     pub(super) fn receive(&mut self, ticket: Ticket, answer: Answer, now: Timestamp) {
         if let Some((id, answer)) = self.shared.receive(ticket, answer, now) {
-            self.answer(id, Event::StoreAnswered(answer), now);
+            self.answer_exchange(id, Event::StoreAnswered(answer), now);
         }
     }
 
     /// Delivers the reply to an exchange's pending operation, and drops the exchange if it is over.
-    pub(super) fn answer(&mut self, id: ExchangeId, event: Event<'_>, now: Timestamp) {
+    pub(super) fn answer_exchange(&mut self, id: ExchangeId, event: Event<'_>, now: Timestamp) {
         let Some(entry) = self.exchanges.get_mut(&id) else {
             return;
         };
 
         let mut refs = WorkerRefs::new(&mut self.env, &mut self.shared);
-        entry.answer(event, now, &mut refs);
+        entry.deliver_answer(event, now, &mut refs);
 
         if entry.is_over() {
             self.exchanges.remove(&id);

@@ -16,7 +16,7 @@ const BYTES_PER_SHADOW_RECORD: u64 = MIN_BYTES_PER_RECORD + 192;
 const BYTES_PER_LABEL_BYTE: u64 = 8;
 
 /// Opens the configured record and byte counters.
-pub fn count_records<H: Host>(host: &H, redis: &RedisConfig, store_name: &str) -> Records {
+pub fn open_usage_counters<H: Host>(host: &H, redis: &RedisConfig, store_name: &str) -> Records {
     let shared = || Box::new(host.shared_data());
     let records = |unit| {
         redis

@@ -211,7 +211,8 @@ impl<H: Host> Worker<H> {
         self.begin(stream, exchange, step, false, now)
     }
 
-    /// Applies the first step, and registers the exchange if it is active.
+    /// Applies the first step, and registers the exchange if it is active. With `keeps_route`, no
+    /// header is removed until the request has a claim, because that could change its route.
     fn begin(
         &mut self,
         stream: StreamId,
@@ -235,7 +236,7 @@ impl<H: Host> Worker<H> {
         }
 
         self.exchanges.insert(id, entry);
-        self.shared.speed_up();
+        self.shared.speed_up_ticks();
         self.send_from_stream();
         (action, Some(id))
     }
@@ -272,7 +273,7 @@ impl<H: Host> Worker<H> {
             }
         }
 
-        self.shared.note(result);
+        self.shared.count_if_failed(result);
         (Action::Continue, None)
     }
 }

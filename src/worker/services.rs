@@ -45,7 +45,8 @@ pub struct Services<H: Host> {
     pub effort: Effort,
     /// The outbox may have due writes, or room for more of them.
     pub is_flush_due: bool,
-    /// Exchanges whose staged reply waits for a resume, oldest first.
+    /// Exchanges whose reply has paused between two of its steps and waits for a resume, oldest
+    /// first.
     pub paused_replies: VecDeque<ExchangeId>,
     warnings: Warnings,
     /// What the log calls a store outside Envoy. The store service may have a database behind it.
@@ -74,7 +75,7 @@ impl<H: Host> Services<H> {
             host,
             store,
             deferred,
-            executions: Executions::through(env.config.execute_cluster.as_deref()),
+            executions: Executions::new(env.config.execute_cluster.as_deref()),
             ticker,
             effort: Effort::default(),
             is_flush_due: false,
@@ -94,7 +95,7 @@ impl<H: Host> Services<H> {
     }
 
     /// Shares store health with other workers, and probes an idle remote store.
-    pub fn watch_store(&mut self, now: Timestamp) {
+    pub fn share_health_and_probe(&mut self, now: Timestamp) {
         let Backend::Remote(remote) = &mut self.store else {
             return;
         };
@@ -105,7 +106,7 @@ impl<H: Host> Services<H> {
 
     /// Logs `text`, unless a warning of the same `kind` was logged recently.
     pub fn warn(&mut self, kind: &'static str, text: &str, now: Timestamp) {
-        if self.warnings.begin(kind, now) {
+        if self.warnings.admit(kind, now) {
             self.host.warn(text);
         }
     }
@@ -121,7 +122,7 @@ impl<H: Host> Services<H> {
         result
     }
 
-    pub fn speed_up(&mut self) {
+    pub fn speed_up_ticks(&mut self) {
         self.ticker.speed_up(&mut self.host);
     }
 
@@ -134,14 +135,14 @@ impl<H: Host> Services<H> {
     }
 
     /// Counts a host error without failing the exchange.
-    pub fn note(&mut self, result: Result<(), HostError>) {
+    pub fn count_if_failed(&mut self, result: Result<(), HostError>) {
         if result.is_err() {
             self.host.count(Counter::HostErrors, 1);
         }
     }
 
     /// Updates this worker's contribution to the gauge of the detached executions' memory.
-    pub fn show_detached_bytes(&mut self) {
+    pub fn update_detached_gauge(&mut self) {
         let taken = self.detached.taken();
         let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
         let shown = std::mem::replace(&mut self.detached_shown, taken);
@@ -149,7 +150,8 @@ impl<H: Host> Services<H> {
         self.host.shift(Gauge::DetachedBytes, change);
     }
 
-    /// Takes the claim that an earlier pass of this stream's request left.
+    /// Takes over the claim of this stream's request, if Envoy has redirected it internally and its
+    /// earlier stream has left one.
     pub fn adopt(&mut self, stream: StreamId) -> Option<Handover> {
         if !self.deferred.has_handovers() {
             return None;
@@ -183,7 +185,7 @@ impl<H: Host> Services<H> {
         };
         let Waiting {
             since, requester, ..
-        } = remote.take(ticket, &answer, now)?;
+        } = remote.finish(ticket, &answer, now)?;
         let millis = u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX);
         host.record(Histogram::StoreMillis, millis);
 
@@ -195,7 +197,7 @@ impl<H: Host> Services<H> {
                 None
             }
             Requester::Alias(index) => {
-                deferred.on_alias_checked(host, index, write_answer(answer), now);
+                deferred.on_spill_probe_answer(host, index, write_answer(answer), now);
                 None
             }
             Requester::Sample => {

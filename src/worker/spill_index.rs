@@ -1,4 +1,5 @@
-//! Spills that were left under another name of a worker's Redis.
+//! Finds spills that were left under another name of a worker's Redis. A spill holds the unsent
+//! writes that a worker left in shared data at shutdown.
 //!
 //! A configuration push can change the cluster or the URL that leads to the same Redis. The old workers then leave their writes under a
 //! name that no new worker has. A name can't show which Redis it leads to, but a claim can: its owner is a random number, which only one
@@ -21,16 +22,19 @@ use crate::store::{StoreError, WriteReply};
 /// The most claims in a notice.
 const MAX_CLAIMS: usize = 64;
 
-/// One worker's view of the notices.
+/// One worker's view of the list of spills, which are the unsent writes that other workers left in
+/// shared data at shutdown.
 #[derive(Debug)]
 pub struct SpillIndex {
     list_name: String,
-    /// The version of the list whose claims the store was asked for.
-    checked: Seen,
+    /// The version of the list whose claims were probed. `Seen::Absent` matches no stored list, so
+    /// it makes the next poll probe again.
+    probed_version: Seen,
     /// The spills that probes were sent for. An answer carries an index into this list.
     names: Vec<String>,
 }
 
+/// A spill's entry in the list: when it expires, its name in shared data, and some of its claims.
 struct Notice<'a> {
     end: u64,
     name: &'a [u8],
@@ -41,14 +45,14 @@ impl SpillIndex {
     pub fn new(key_prefix: &str) -> Self {
         Self {
             list_name: ["idem:spills:", key_prefix].concat(),
-            checked: Seen::Absent,
+            probed_version: Seen::Absent,
             names: Vec::new(),
         }
     }
 
     /// Replaces the notice of the spill `name` after that has changed, and drops expired notices.
     /// An empty spill has none. Retries if another worker changes the list meanwhile.
-    pub fn announce(&self, shared: &impl Cas, name: &str, now: Timestamp) {
+    pub fn update_notice(&self, shared: &impl Cas, name: &str, now: Timestamp) {
         // The list is read first, so that an older state of the spill can't replace a newer one.
         while let (Ok(list), Ok(spill)) = (shared.load(&self.list_name), shared.load(name)) {
             let (spilled, remaining) = spilled_claims(spill.bytes());
@@ -79,8 +83,9 @@ impl SpillIndex {
         }
     }
 
-    /// Asks the store for the claims of other names' spills, once for each version of the list.
-    pub fn check(
+    /// Sends the store a probe for each listed claim of the spills under other names, once for each
+    /// version of the list. Stops if `can_reach` finds the store unreachable.
+    pub fn send_probes(
         &mut self,
         shared: &impl Cas,
         own_name: &str,
@@ -91,7 +96,7 @@ impl SpillIndex {
         let Ok(list) = shared.load(&self.list_name) else {
             return;
         };
-        if list.seen() == self.checked {
+        if list.seen() == self.probed_version {
             return;
         }
 
@@ -100,20 +105,20 @@ impl SpillIndex {
                 return;
             }
 
-            let index = self.index_of(name);
+            let index = self.intern_name(name);
             let mut claims = Reader(claims);
             while let (Some(&key), Some(&owner)) = (claims.array(), claims.array()) {
                 let key = StoreKey::from_bytes(key);
                 let owner = Owner::from_bytes(owner);
-                store.look_for(key, owner, index, now);
+                store.probe_for_spill(key, owner, index, now);
             }
         }
 
-        self.checked = list.seen();
+        self.probed_version = list.seen();
     }
 
     /// Returns the index of a spill's name, which is added if it is new.
-    fn index_of(&mut self, name: &[u8]) -> usize {
+    fn intern_name(&mut self, name: &[u8]) -> usize {
         if let Some(index) = self.names.iter().position(|known| known.as_bytes() == name) {
             return index;
         }
@@ -122,17 +127,19 @@ impl SpillIndex {
         self.names.len() - 1
     }
 
-    /// Returns the name of the spill if the answer to a probe proves that it belongs to this store.
-    /// If the store was unavailable, the next check asks again.
-    pub fn on_answer(
+    /// Handles the answer to a probe for a claim of the spill `index`. Returns the spill's name if
+    /// this store has the claim, which proves that the spill's writes are meant for it.
+    pub fn on_probe_answer(
         &mut self,
         index: usize,
         answer: Result<WriteReply, StoreError>,
     ) -> Option<String> {
         match answer {
+            // A probe writes nothing: `Applied` means that the store has the claim.
             Ok(WriteReply::Applied) => self.names.get(index).cloned(),
             Err(StoreError::Unavailable) => {
-                self.checked = Seen::Absent;
+                // Forget which version was probed, so that the next poll probes again.
+                self.probed_version = Seen::Absent;
                 None
             }
             Ok(_) | Err(_) => None,

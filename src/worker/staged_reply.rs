@@ -28,7 +28,8 @@ const BODY_HEADERS: [&[u8]; 3] = [b"content-length", b"content-type", b"grpc-mes
 /// Stands in for an empty body, because only a body callback can add trailers.
 const PLACEHOLDER: &[u8] = b"-";
 
-/// The part of a reply that is still to be sent.
+/// The rest of a local reply that is sent in stages: the trailers and gRPC messages that its
+/// response callbacks still have to add.
 #[derive(Debug)]
 pub struct StagedReply {
     /// The whole reply. Its body is empty if that went with the local reply, or Envoy has it
@@ -327,8 +328,9 @@ impl StagedReply {
     }
 }
 
-/// Returns `fallback` with the `NEEDS_BODY` header. Its `grpc-message` is also its body, because
-/// Envoy derives that header from the body.
+/// Returns `fallback`, the refusal that a gRPC client gets if its messages can't be added, with the
+/// `NEEDS_BODY` header. Its `grpc-message` is also its body, because Envoy derives that header from
+/// the body.
 fn marked_fallback(fallback: &LocalReply, code_details: &'static str) -> LocalReply {
     let own_head = parse_headers(&fallback.headers);
     let headers: Vec<_> = own_head

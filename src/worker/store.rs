@@ -82,9 +82,11 @@ pub enum Requester {
     Outbox(EntryId),
     /// A probe: it shows whether the store accepts writes.
     Probe,
-    /// A probe for a claim of the spill with this index in [`SpillIndex`](super::spill_index::SpillIndex).
+    /// A probe that shows whether writes which a worker left under another name belong to this
+    /// store. Holds the index of that name in `SpillIndex`.
     Alias(usize),
-    /// A probe for a record that a limit counts.
+    /// A probe for a witness: a sample record that stands for a group of records in a quota's
+    /// count.
     Witness,
     /// A probe for the record that [`LostRecords`] watches.
     Sample,
@@ -108,7 +110,8 @@ const HOST_OPERATION_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub struct Remote {
     pub health: Health,
-    /// The owners of the witnesses that the store no longer has.
+    /// The owners of sample records that the store no longer has. The quotas stop counting the
+    /// records that they stand for.
     pub lost_witnesses: Vec<Owner>,
     pub lost_records: LostRecords,
     timeout: Duration,
@@ -197,7 +200,7 @@ impl Remote {
     }
 
     /// Asks whether the store has a claim that a worker left under another name.
-    pub fn look_for(&mut self, key: StoreKey, owner: Owner, alias: usize, now: Timestamp) {
+    pub fn probe_for_spill(&mut self, key: StoreKey, owner: Owner, alias: usize, now: Timestamp) {
         self.submit(
             Operation::Probe(key, owner),
             Requester::Alias(alias),
@@ -206,7 +209,7 @@ impl Remote {
         );
     }
 
-    /// Asks whether the store still has a record that a limit counts.
+    /// Asks whether the store still has a sample record that stands for a group in a quota's count.
     pub fn look_for_witness(&mut self, key: StoreKey, owner: Owner, now: Timestamp) {
         self.submit(Operation::Probe(key, owner), Requester::Witness, now, now);
     }
@@ -279,12 +282,13 @@ impl Remote {
 
     /// Finishes an operation: notes what `answer` shows about the store's health and lost records,
     /// and unblocks the owner's next operation. Returns who waits for the answer.
-    pub fn take(&mut self, ticket: Ticket, answer: &Answer, now: Timestamp) -> Option<Waiting> {
+    pub fn finish(&mut self, ticket: Ticket, answer: &Answer, now: Timestamp) -> Option<Waiting> {
         let waiting = self.waiting.remove(&ticket)?;
 
         let is_unclaimed = waiting.is_claim() && *answer == Answer::NotSent;
         self.unclaimed = is_unclaimed.then_some(waiting.owner);
 
+        // To a probe, `Stale` means that the store no longer has this owner's record.
         if let (Requester::Witness, Answer::Write(Ok(WriteReply::Stale))) =
             (&waiting.requester, answer)
         {
@@ -363,7 +367,8 @@ impl Waiting {
             Answer::Claim(Ok(ClaimReply::Claimed { .. })) => Sign::Wrote,
             Answer::Write(Ok(_)) if matches!(self.requester, Requester::Probe) => Sign::Wrote,
             Answer::Write(Ok(WriteReply::Applied)) if !self.is_release => Sign::Wrote,
-            // A probe of such a record would not get as far as its write.
+            // The error is about this record. A probe of its key would fail before its write, so
+            // the key must not become that of the next probe.
             Answer::Claim(Err(_)) | Answer::Write(Err(_)) => Sign::Nothing,
             Answer::Claim(Ok(_)) | Answer::Write(Ok(_)) => Sign::Read,
         }

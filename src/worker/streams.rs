@@ -6,7 +6,7 @@ use super::services::WorkerRefs;
 use super::{ExchangeId, Worker};
 use crate::encoding::digits::parse_decimal;
 use crate::exchange::{Body, Event, Head, Warning};
-use crate::http::grpc::is_ok;
+use crate::http::grpc::is_ok as is_grpc_status_ok;
 use crate::http::header_names::NEEDS_BODY;
 use crate::http::headers::HeaderBlock;
 use crate::http::protocol::is_grpc;
@@ -18,7 +18,8 @@ use crate::response::replay::are_annotations;
 /// The `response.code_details` of Envoy's own 413.
 const BUFFER_EXCEEDED: &[u8] = b"request_payload_too_large";
 
-/// Where a response comes from, according to Envoy's attributes.
+/// Who made a response, the upstream or Envoy, and after how many attempts, according to Envoy's
+/// attributes.
 #[derive(Default)]
 struct Source {
     code_details: Vec<u8>,
@@ -28,7 +29,7 @@ struct Source {
 impl<H: Host> Worker<H> {
     /// Runs `act` on the exchange of an open stream, then sends the store operations that it has
     /// queued. Returns `otherwise` if the exchange is over or its stream has closed.
-    fn on_stream(
+    fn with_open_stream(
         &mut self,
         id: ExchangeId,
         otherwise: Action,
@@ -49,42 +50,42 @@ impl<H: Host> Worker<H> {
 
     /// Handles a request body chunk. `size` counts all buffered bytes.
     pub fn on_request_body(&mut self, id: ExchangeId, size: usize, end: bool) -> Action {
-        self.on_stream(id, Action::Pause, |entry, refs, stream| {
+        self.with_open_stream(id, Action::Pause, |entry, refs, stream| {
             entry.on_request_body(stream, size, end, refs)
         })
     }
 
     /// Handles request trailers, which end the request in place of a final body callback.
     pub fn on_request_trailers(&mut self, id: ExchangeId) -> Action {
-        self.on_stream(id, Action::Pause, |entry, refs, stream| {
+        self.with_open_stream(id, Action::Pause, |entry, refs, stream| {
             entry.on_request_trailers(stream, refs)
         })
     }
 
     /// Handles response headers from the service or Envoy.
     pub fn on_response_head(&mut self, id: ExchangeId, end: bool) -> Action {
-        self.on_stream(id, Action::Continue, |entry, refs, stream| {
+        self.with_open_stream(id, Action::Continue, |entry, refs, stream| {
             entry.on_response_head(stream, end, refs)
         })
     }
 
     /// Handles a response body chunk. `size` counts all buffered bytes.
     pub fn on_response_body(&mut self, id: ExchangeId, size: usize, end: bool) -> Action {
-        self.on_stream(id, Action::Continue, |entry, refs, stream| {
+        self.with_open_stream(id, Action::Continue, |entry, refs, stream| {
             entry.on_response_body(stream, size, end, refs)
         })
     }
 
     /// Handles response trailers, which end the response.
     pub fn on_response_trailers(&mut self, id: ExchangeId) -> Action {
-        self.on_stream(id, Action::Continue, |entry, refs, stream| {
+        self.with_open_stream(id, Action::Continue, |entry, refs, stream| {
             entry.on_response_trailers(stream, refs)
         })
     }
 
     /// Handles the stream's close, the last point at which its attributes are readable.
     pub fn on_close(&mut self, id: ExchangeId) {
-        self.on_stream(id, Action::Continue, |entry, refs, stream| {
+        self.with_open_stream(id, Action::Continue, |entry, refs, stream| {
             entry.on_close(stream, refs);
             Action::Continue
         });
@@ -117,7 +118,7 @@ impl Entry {
 
         let needs = self.exchange.needs().request;
         // With `allow_on_headers_stop_iteration`, a body arrives here as well as in the reader's report.
-        if needs == Body::Unseen || self.awaits_reader(refs).is_some() {
+        if needs == Body::Unseen || self.awaited_reader_bytes(refs).is_some() {
             return self.request_action();
         }
 
@@ -160,7 +161,7 @@ impl Entry {
         self.check_resumed_body(refs);
 
         let needs = self.exchange.needs().request;
-        if needs == Body::Unseen || self.awaits_reader(refs).is_some() {
+        if needs == Body::Unseen || self.awaited_reader_bytes(refs).is_some() {
             return self.request_action();
         }
 
@@ -188,8 +189,8 @@ impl Entry {
         self.request_action()
     }
 
-    /// Reads as much of the response's head and its source as the exchange needs, and feeds it to
-    /// the exchange. Also removes `NEEDS_BODY`, which is not meant for the client.
+    /// Feeds the response's headers to the exchange and, if it needs to know, whether the upstream
+    /// or Envoy made them. Also removes `NEEDS_BODY`, which is not meant for the client.
     fn on_response_head<H: Host>(
         &mut self,
         stream: StreamId,
@@ -201,11 +202,11 @@ impl Entry {
         }
         let needs = self.exchange.needs().response_head;
         if needs == Head::Unseen {
-            return self.linger(Action::Continue, &refs.shared.host, stream);
+            return self.pause_for_upload(Action::Continue, &refs.shared.host, stream);
         }
 
-        if self.awaits_reader(refs).is_some()
-            && source(&refs.shared.host, stream).code_details == BUFFER_EXCEEDED
+        if self.awaited_reader_bytes(refs).is_some()
+            && read_source_or_unknown(&refs.shared.host, stream).code_details == BUFFER_EXCEEDED
         {
             let text = Warning::BufferTooSmall.as_str();
             let now = refs.shared.host.now();
@@ -220,7 +221,7 @@ impl Entry {
         };
         let (status, source) = if needs == Head::Source {
             let status = response_status(host, stream, headers.as_ref());
-            let source = self.head_source(host, stream, status, headers.as_ref(), end);
+            let source = self.assume_or_read_source(host, stream, status, headers.as_ref(), end);
             (status, source)
         } else {
             (0, Source::default())
@@ -242,14 +243,16 @@ impl Entry {
         if headers.is_some_and(|headers| headers.first(NEEDS_BODY).is_some()) {
             let host = &mut refs.shared.host;
             let removed = host.remove_header(stream, HeaderMap::Response, NEEDS_BODY);
-            refs.shared.note(removed);
+            refs.shared.count_if_failed(removed);
         }
 
-        self.linger(self.response_action(), &refs.shared.host, stream)
+        self.pause_for_upload(self.response_action(), &refs.shared.host, stream)
     }
 
-    /// Returns the source of a response's head. Attributes are read only if they can change what the head means.
-    fn head_source<H: Host>(
+    /// Returns who made the response. If the router has marked it and the claim is kept in any
+    /// case, skips reading the attributes and assumes the upstream. For gRPC, notes that
+    /// assumption, so that the trailers callback can check it.
+    fn assume_or_read_source<H: Host>(
         &mut self,
         host: &H,
         stream: StreamId,
@@ -261,14 +264,14 @@ impl Entry {
             && is_marked_by_router(headers)
             && self.exchange.is_claim_always_kept(status, headers, end)
         {
-            self.is_source_unverified = is_grpc(headers);
+            self.is_upstream_assumed = is_grpc(headers);
             return Source {
                 code_details: VIA_UPSTREAM.to_vec(),
                 attempts: None,
             };
         }
 
-        source(host, stream)
+        read_source_or_unknown(host, stream)
     }
 
     /// Feeds the new part of the response's body to the exchange, with its bytes only if they are
@@ -308,8 +311,9 @@ impl Entry {
         self.response_body_action(size, end)
     }
 
-    /// Feeds the response's trailers to the exchange. If a gRPC call has failed and its head was
-    /// only assumed to be the upstream's, checks the source first.
+    /// Feeds the response's trailers to the exchange. A failed gRPC status may release the claim,
+    /// but only if it is the service's. So if Envoy made the trailers, the exchange doesn't get
+    /// them.
     fn on_response_trailers<H: Host>(
         &mut self,
         stream: StreamId,
@@ -326,10 +330,10 @@ impl Entry {
         let now = host.now();
         let mut trailers = host.headers(stream, HeaderMap::ResponseTrailers).ok();
         let mut attempts = None;
-        if self.is_source_unverified && !trailers.as_ref().is_some_and(is_ok) {
-            let source = source(host, stream);
+        let has_call_succeeded = trailers.as_ref().is_some_and(is_grpc_status_ok);
+        if self.is_upstream_assumed && !has_call_succeeded {
+            let source = read_source_or_unknown(host, stream);
             attempts = source.attempts;
-            // Only the service's status can release a claim.
             if source.code_details != VIA_UPSTREAM {
                 trailers = None;
             }
@@ -390,7 +394,7 @@ fn is_marked_by_router(headers: &HeaderBlock) -> bool {
 
 /// Reads the response's code details and the number of attempts. If that fails, returns values
 /// under which the request may have run.
-fn source<H: Host>(host: &H, stream: StreamId) -> Source {
+fn read_source_or_unknown<H: Host>(host: &H, stream: StreamId) -> Source {
     // A missing attribute doesn't prove that nothing ran.
     read_source(host, stream).unwrap_or_else(|_| Source {
         code_details: b"not_reported".to_vec(),
@@ -438,7 +442,7 @@ fn request_body<H: Host>(host: &H, stream: StreamId, start: usize, size: usize) 
         .filter(|body| body.len() == size)
 }
 
-/// Whether the trailers are only Envoy's annotations.
+/// Whether all trailers are Envoy's own `x-envoy-*` annotations, which can be ignored.
 fn has_only_annotations<H: Host>(host: &H, stream: StreamId, trailers: HeaderMap) -> bool {
     host.headers(stream, trailers)
         .is_ok_and(|trailers| are_annotations(&trailers))

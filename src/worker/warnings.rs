@@ -13,7 +13,7 @@ pub struct Warnings(Vec<(&'static str, Timestamp)>);
 
 impl Warnings {
     /// Returns whether the warning may be logged now, and if so records the time.
-    pub fn begin(&mut self, kind: &'static str, now: Timestamp) -> bool {
+    pub fn admit(&mut self, kind: &'static str, now: Timestamp) -> bool {
         let is_recent = self
             .0
             .iter()

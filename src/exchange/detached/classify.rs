@@ -24,6 +24,8 @@ pub(super) fn classify(
     let headers = response.headers;
     let status = response.status();
     let body = response.body.as_deref();
+    // The execution listener reports in headers how the execution ended. Without a report, the
+    // response was made before that listener.
     let report = Report::of(&lease.rule, headers);
     let facts = ExecutionFacts {
         code_details: report.map(|report| report.code_details),
@@ -66,7 +68,7 @@ pub(super) fn classify(
     if cx.refusal_context.is_grpc() && response.lacks_grpc_status() {
         cx.push(Effect::Warn(Warning::GrpcStatusMissing));
     }
-    cx.watch_scope(&lease.rule, headers);
+    cx.warn_of_unstable_scope(&lease.rule, headers);
 
     let head = ResponseHead {
         status,
@@ -100,7 +102,7 @@ fn setup_warning(
     rule: &Rule,
 ) -> Option<Warning> {
     match (report, source) {
-        (Some(report), ResponseSource::NotSent) if report.is_refusal_of_a_hop() => {
+        (Some(report), ResponseSource::NotSent) if report.is_from_own_filter() => {
             Some(Warning::ExecutionLoops)
         }
         (None, ResponseSource::NotSent) => Some(Warning::of(NotDispatched::Unreachable, rule)),

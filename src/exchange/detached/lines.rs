@@ -30,11 +30,11 @@ pub fn execution_lines<'a>(
         // The execution listener has the route, which may remove or set this header. A direct callout has none.
         let selects_host =
             matches!(target, Target::Cluster(_)) && name == ORIGINAL_DST_HEADER.as_bytes();
-        let ends_here =
+        let is_hop_by_hop =
             hop_by_hop.has(name) && !(name == b"te" && value.eq_ignore_ascii_case(b"trailers"));
         // The service would give up when the client does. `execute_timeout` is the deadline.
         let is_deadline = name == b"grpc-timeout" && is_grpc;
-        if ends_here
+        if is_hop_by_hop
             || is_deadline
             || selects_host
             || (is_listed(&NOT_EXECUTED, name) && !is_empty_length)

@@ -20,7 +20,7 @@ use super::lease::{self, Lease};
 use super::replying::Rejection;
 use super::request::Request;
 use super::reservation::ExecutionMemory;
-use super::saving::{Delivery, replace_head};
+use super::saving::{Delivery, restore_own_head};
 use super::{Effect, HeldBody, State, StepContext, Warning};
 use crate::clock::Timestamp;
 use crate::config::Execution;
@@ -72,7 +72,7 @@ impl Request {
 
         let body_bytes = self.held.bytes();
         let response_bytes = self.rule.max_response_body_bytes;
-        let room = match ExecutionMemory::take(
+        let room = match ExecutionMemory::reserve(
             &cx.env.detached,
             &cx.env.reserve,
             self.key.caller(),
@@ -83,12 +83,12 @@ impl Request {
             Err(why) => return self.refuse_without_room(claim, why, cx),
         };
 
-        cx.announce(&claim);
-        cx.publish_unfinished(&self.rule, &claim, protected);
+        cx.note_execution_start(&claim);
+        cx.log_unfinished(&self.rule, &claim, protected);
         cx.count(Counter::Detached);
 
         let send_before = if protected {
-            lease::end(asked_at, &self.rule)
+            lease::valid_until(asked_at, &self.rule)
         } else {
             cx.now.after(timeout)
         };
@@ -132,7 +132,7 @@ impl Request {
         if why == QuotaError::Full {
             cx.push(Effect::Warn(Warning::NoRoomToExecute));
         }
-        cx.publish(counter.name(), &self.rule, 0, &self.key);
+        cx.log_with_key(counter.name(), &self.rule, 0, &self.key);
         cx.refuse_key(problem, &self.client_key, &self.key)
     }
 }
@@ -158,7 +158,7 @@ impl Executing {
                 .lease
                 .refusal(Problem::StillRunning { retry_after }, cx);
             self.client_waits = false;
-            self.own_head = cx.deliver(reply);
+            self.own_head = cx.send_keeping_head(reply);
         }
     }
 
@@ -166,7 +166,7 @@ impl Executing {
     /// `headers`. If that response is the filter's own 504, restores its headers.
     pub fn lose_client(&mut self, headers: Option<&HeaderBlock>, cx: &mut StepContext<'_>) {
         self.client_waits = false;
-        replace_head(self.own_head.take(), headers, cx);
+        restore_own_head(self.own_head.take(), headers, cx);
     }
 
     /// Reserves memory for a detached response body; returns `false` on failure.
@@ -195,7 +195,7 @@ impl Executing {
                 cx.push(Effect::Warn(Warning::of(why, &lease.rule)));
                 cx.count(Counter::ExecutionUnavailable);
                 let key = (&lease.client_key, &lease.claim.key);
-                let reply = cx.problem(Problem::ExecutionUnavailable, Some(key));
+                let reply = cx.build_refusal(Problem::ExecutionUnavailable, Some(key));
                 (Outcome::NotSent, None, reply)
             }
             ExecutionAnswer::Unanswered => {
@@ -212,7 +212,7 @@ impl Executing {
                 cx.env.learn_time(&lease.rule, cx.now.since(started));
                 let (outcome, response) =
                     classify(&mut lease, &answered, request_origin.as_deref(), cx);
-                let overall = lease.overall(outcome, response.is_some());
+                let overall = lease.overall_outcome(outcome, response.is_some());
                 let end = lease.terms.claim_end(&lease.rule, overall);
                 let reply = reply_for(outcome, end, answered, protected, &lease, cx);
                 (outcome, response, reply)
@@ -220,7 +220,7 @@ impl Executing {
         };
 
         let mut saving = lease.end(outcome, response, Delivery::NoClient, cx);
-        saving.hold_detached(client_waits.then_some(reply), room, cx);
+        saving.deliver_detached(client_waits.then_some(reply), room, cx);
         State::Saving(Box::new(saving))
     }
 }

@@ -30,10 +30,10 @@ pub(super) fn reply_for(
 
     match outcome {
         Outcome::NotSent
-            if report.is_none_or(Report::is_refusal_of_a_hop) || response.body.is_none() =>
+            if report.is_none_or(Report::is_from_own_filter) || response.body.is_none() =>
         {
             cx.count(Counter::ExecutionUnavailable);
-            cx.problem(Problem::ExecutionUnavailable, Some(key))
+            cx.build_refusal(Problem::ExecutionUnavailable, Some(key))
         }
         // Envoy aborted the callout and generated this response.
         Outcome::Failed(reason @ (Reason::Timeout | Reason::Reset)) if report.is_none() => {
@@ -46,10 +46,10 @@ pub(super) fn reply_for(
         | Outcome::Failed(_) => {
             let not_kept = not_kept(&response, end);
             let answer = match as_reply(response, protected, &lease.rule) {
-                Some(reply) => cx.answer(reply, end, key),
+                Some(reply) => cx.adapt_reply(reply, end, key),
                 None => Err(not_kept),
             };
-            answer.unwrap_or_else(|problem| cx.problem(problem, Some(key)))
+            answer.unwrap_or_else(|problem| cx.build_refusal(problem, Some(key)))
         }
     }
 }

@@ -1,4 +1,7 @@
 //! Connects one worker to Redis, by open streams, by callouts to an HTTP gateway, or by the host's own client.
+//!
+//! This connection is called the link. A job is a command with its retries, and it is settled once
+//! an attempt has decided what becomes of it.
 
 mod gateway;
 mod host_client;
@@ -159,7 +162,7 @@ impl Link {
     pub fn send<H: Host>(&mut self, host: &mut H, now: Timestamp, may_open: bool) -> bool {
         // Queue the check last, so that it delays nothing.
         if may_open && !self.transport.is_idle() && self.eviction.begin(now) {
-            self.check_server(host, now);
+            self.queue_eviction_query(host, now);
         }
 
         let session = &mut self.session;
@@ -183,7 +186,7 @@ impl Link {
     }
 
     /// Queues the next query of a running eviction check, if there is one.
-    fn check_server<H: Host>(&mut self, host: &H, now: Timestamp) {
+    fn queue_eviction_query<H: Host>(&mut self, host: &H, now: Timestamp) {
         if let Some(range) = self.eviction.asking() {
             let job = PendingCommand::new(Command::Eviction(range), now, &self.session.context);
             self.transport.submit(host, job);
@@ -272,7 +275,7 @@ impl Link {
                     if let Some(eviction) = self.eviction.on_answer(report, now) {
                         self.session.findings.push(Finding::Eviction(eviction));
                     }
-                    self.check_server(host, now);
+                    self.queue_eviction_query(host, now);
                 }
                 Settled::Again(job) | Settled::Strayed(job) => self.transport.submit(host, job),
             }
@@ -302,9 +305,9 @@ impl Link {
     /// Returns whether the latest attempt got a reply. If not, and the link is idle, probes Redis
     /// for a later call. Not every worker can reach it: the one on Envoy's main thread can't reach
     /// internal listeners.
-    pub fn is_answered<H: Host>(&mut self, host: &mut H, now: Timestamp) -> bool {
+    pub fn check_or_probe<H: Host>(&mut self, host: &mut H, now: Timestamp) -> bool {
         if !self.session.is_answered && self.transport.is_idle() && self.eviction.begin_now(now) {
-            self.check_server(host, now);
+            self.queue_eviction_query(host, now);
             self.send(host, now, true);
         }
         self.session.is_answered

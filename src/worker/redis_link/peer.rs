@@ -1,4 +1,4 @@
-//! What a stream leads to, the link or the store service, and what the log advises when it fails.
+//! What a stream leads to, Envoy's listener for Redis (`Link`) or the store service, and what the log advises when it fails.
 
 use super::token::bearer;
 use crate::config::RedisConfig;
@@ -62,7 +62,7 @@ impl Peer {
     }
 
     /// The advice for a stream on which nothing has arrived.
-    pub const fn silence(self) -> &'static str {
+    pub const fn silence_advice(self) -> &'static str {
         if self.is_service() {
             SERVICE_IS_SILENT
         } else {
@@ -71,7 +71,7 @@ impl Peer {
     }
 
     /// The advice for a stream on which something unexpected has arrived.
-    pub const fn stray_reply(self) -> &'static str {
+    pub const fn stray_reply_advice(self) -> &'static str {
         if self.is_service() {
             NO_SERVICE
         } else {
@@ -80,7 +80,7 @@ impl Peer {
     }
 
     /// The advice for a stream that has ended with this gRPC status, if the status names a cause.
-    pub const fn refusal(self, status: u32) -> Option<&'static str> {
+    pub const fn refusal_advice(self, status: u32) -> Option<&'static str> {
         let Self::Service { has_token } = self else {
             return None;
         };

@@ -207,7 +207,7 @@ impl Streams {
             return;
         }
 
-        session.report(peer.stray_reply());
+        session.report(peer.stray_reply_advice());
         if peer.is_service() {
             stream.phase = Phase::Leaving;
             stream.reopen_at = now.after(self.route.reopen_pause);
@@ -248,12 +248,12 @@ impl Streams {
         };
 
         let peer = self.route.peer;
-        let mut advice = peer.refusal(status);
+        let mut advice = peer.refusal_advice(status);
         if !stream.has_answered {
             stream.silent_ends = stream.silent_ends.saturating_add(1);
             if !peer.is_service() || stream.silent_ends > PROMPT_REOPENS {
                 stream.reopen_at = now.after(self.route.reopen_pause);
-                advice = advice.or(Some(peer.silence()));
+                advice = advice.or(Some(peer.silence_advice()));
             }
         }
 
@@ -267,7 +267,7 @@ impl Streams {
                 .pipeline
                 .on_tick(&session.context, now, &mut session.settled);
             if !is_on_time || stream.check_greeting_overdue(now) {
-                let advice = (!stream.has_answered).then(|| self.route.peer.silence());
+                let advice = (!stream.has_answered).then(|| self.route.peer.silence_advice());
                 stream.give_up(host, session, advice, now);
             }
         }
