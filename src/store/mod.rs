@@ -42,7 +42,7 @@ pub struct Claim {
     pub provenance: Rc<Provenance>,
 }
 
-/// A fenced operation on a [`ClaimRef`].
+/// A change to a claimed record. It is fenced: it has no effect once the record has another owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[cfg_attr(feature = "serialize", derive(serde::Serialize, serde::Deserialize))]
 pub enum Write {
@@ -149,7 +149,7 @@ impl ClaimReply {
 pub enum WriteReply {
     /// The record is in the requested state.
     Applied,
-    /// The response didn't fit, so a tombstone was stored.
+    /// The response didn't fit, so a tombstone was stored: the response without its body.
     AppliedAsTombstone,
     /// The record has another owner or another outcome, so nothing was written.
     Stale,

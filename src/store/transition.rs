@@ -8,7 +8,7 @@ use crate::config::OnAbandoned;
 use crate::record::{ClaimTerms, Record, RecordState, in_flight};
 
 /// Returns the record as it is after a renewal, a failure or a release. `None` means that it is to
-/// be deleted.
+/// be deleted. `write` must not be a completion, which is for `completed`.
 #[must_use]
 pub fn changed<R>(
     found: Option<Record<R>>,

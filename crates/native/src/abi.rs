@@ -46,7 +46,8 @@ impl Buffer {
     }
 }
 
-/// `envoy_dynamic_module_type_envoy_http_header` and `…_module_http_header`.
+/// One header, as a name and a value: `envoy_dynamic_module_type_envoy_http_header` and
+/// `…_module_http_header`.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct Line {
@@ -285,7 +286,7 @@ impl Scheduler {
     }
 
     /// Posts `event` to `on_http_filter_scheduled` or `on_http_filter_config_scheduled`.
-    pub fn call(&self, event: u64) {
+    pub fn post(&self, event: u64) {
         // SAFETY: the scheduler lives until it is dropped.
         unsafe { (self.commit)(self.pointer, event) };
     }

@@ -15,7 +15,7 @@ use crate::abi::{
 };
 use crate::host::Envoy;
 use crate::logging;
-use crate::panics::{self, guard};
+use crate::panics::{self, catch_panic};
 use crate::plugin::Plugin;
 use crate::stream_handle::StreamHandle;
 use crate::tasks::run_tasks;
@@ -26,7 +26,7 @@ const ABI_VERSION: &CStr = c"v0.2.0";
 #[unsafe(no_mangle)]
 pub extern "C" fn envoy_dynamic_module_on_program_init() -> *const c_char {
     logging::start();
-    panics::log_first();
+    panics::install_hook();
     #[cfg(asan)]
     crate::asan::use_after_free_if_asked();
     ABI_VERSION.as_ptr()
@@ -43,7 +43,7 @@ pub unsafe extern "C" fn envoy_dynamic_module_on_http_filter_config_new(
     // SAFETY: Envoy lends the configuration's text for this call.
     let json = unsafe { json.bytes() };
 
-    let opened = guard("config_new", || {
+    let opened = catch_panic("config_new", || {
         Plugin::open(config, &String::from_utf8_lossy(name), json)
             .inspect_err(|error| log::error!("{error}"))
     });
@@ -65,7 +65,7 @@ pub unsafe extern "C" fn envoy_dynamic_module_on_http_filter_new(
     filter: Filter,
 ) -> *const StreamHandle {
     // Never null: Envoy would pass that to the other hooks. A cell without a worker refuses the request.
-    let cell = guard("filter_new", || plugin.cell_of(filter)).flatten();
+    let cell = catch_panic("filter_new", || plugin.cell_of(filter)).flatten();
     Arc::into_raw(StreamHandle::new(filter, cell.unwrap_or_default()))
 }
 
@@ -104,41 +104,41 @@ stream_hooks! {
             panics::PLANTED.set(Some(place));
         }
         let decided = stream.enter("request_headers", |worker| stream.begin(worker, end));
-        decided.map_or_else(|| stream.refuse(), status)
+        decided.map_or_else(|| stream.refuse(), abi_status)
     }
 
     fn envoy_dynamic_module_on_http_filter_request_body(stream, end: bool) -> u32 {
-        let decided = decide(stream, "request_body", |worker, exchange| {
+        let decided = run_on_exchange(stream, "request_body", |worker, exchange| {
             stream.on_body(Direction::Request, |size| worker.on_request_body(exchange, size, end))
         });
         decided.unwrap_or_else(|| stream.refuse())
     }
 
     fn envoy_dynamic_module_on_http_filter_request_trailers(stream) -> u32 {
-        decide(stream, "request_trailers", Worker::on_request_trailers).unwrap_or_else(|| stream.refuse())
+        run_on_exchange(stream, "request_trailers", Worker::on_request_trailers).unwrap_or_else(|| stream.refuse())
     }
 
     fn envoy_dynamic_module_on_http_filter_response_headers(stream, end: bool) -> u32 {
-        let decided = decide(stream, "response_headers", |worker, id| worker.on_response_head(id, end));
+        let decided = run_on_exchange(stream, "response_headers", |worker, id| worker.on_response_head(id, end));
         decided.unwrap_or(CONTINUE)
     }
 
     fn envoy_dynamic_module_on_http_filter_response_body(stream, end: bool) -> u32 {
-        let decided = decide(stream, "response_body", |worker, exchange| {
+        let decided = run_on_exchange(stream, "response_body", |worker, exchange| {
             stream.on_body(Direction::Response, |size| worker.on_response_body(exchange, size, end))
         });
         decided.unwrap_or(CONTINUE)
     }
 
     fn envoy_dynamic_module_on_http_filter_response_trailers(stream) -> u32 {
-        decide(stream, "response_trailers", Worker::on_response_trailers).unwrap_or(CONTINUE)
+        run_on_exchange(stream, "response_trailers", Worker::on_response_trailers).unwrap_or(CONTINUE)
     }
 
     fn envoy_dynamic_module_on_http_filter_stream_complete(stream) {
         let Some(exchange) = stream.exchange.get() else { return };
         stream.enter("stream_complete", |worker| {
             worker.on_close(exchange);
-            worker.host().close(stream);
+            worker.host().unregister_stream(stream);
         });
     }
 
@@ -146,7 +146,7 @@ stream_hooks! {
     fn envoy_dynamic_module_on_http_filter_scheduled(stream, _event: u64) {
         stream.cell.enter(|worker| {
             worker.host().is_scheduled = false;
-            guard("scheduled", || run_tasks(worker))
+            catch_panic("scheduled", || run_tasks(worker))
         });
     }
 }
@@ -164,7 +164,7 @@ pub extern "C" fn envoy_dynamic_module_on_http_filter_config_scheduled(
 /// Runs `act` on the stream's exchange, and returns its action as a status for Envoy. A stream
 /// without an exchange continues. Returns `None` if the configuration was destroyed or `act`
 /// panicked.
-fn decide(
+fn run_on_exchange(
     stream: &StreamHandle,
     hook: &str,
     act: impl FnOnce(&mut Worker<Envoy>, ExchangeId) -> Action,
@@ -174,10 +174,10 @@ fn decide(
     };
     stream
         .enter(hook, |worker| act(worker, exchange))
-        .map(status)
+        .map(abi_status)
 }
 
-const fn status(action: Action) -> u32 {
+const fn abi_status(action: Action) -> u32 {
     match action {
         Action::Continue => CONTINUE,
         Action::Pause => STOP,

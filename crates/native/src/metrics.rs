@@ -9,7 +9,8 @@ use idempotency::metrics::{Gauge, Ids, Kind};
 
 use crate::abi::{self, Buffer, Change, Config, Define};
 
-/// The gauge `outbox` of this process. Envoy's ends with the last configuration, but the writes that it has spilled wait for the next.
+/// The gauge `outbox` of this process. Envoy's ends with the last configuration, but the unsent
+/// writes that this one has spilled (left in shared data) wait for the next.
 static OUTBOX: LazyLock<Arc<AtomicI64>> = LazyLock::new(Arc::default);
 
 /// The metric ids of one configuration.
@@ -69,7 +70,7 @@ impl Metrics {
             && let Some(set) = look_up("set_gauge")
             && let Some(Metric { id, .. }) = metrics.ids.gauge(Gauge::Outbox)
         {
-            metrics.change(Some(Metric { id, change: set }), spilled);
+            metrics.add_or_record(Some(Metric { id, change: set }), spilled);
         }
 
         Some(metrics)
@@ -77,7 +78,7 @@ impl Metrics {
 
     /// Calls a metric's function with `by`: that adds to a counter or a gauge, or records a
     /// histogram's value. Does nothing for a metric that Envoy refused to define.
-    pub fn change(&self, metric: Option<Metric>, by: u64) {
+    pub fn add_or_record(&self, metric: Option<Metric>, by: u64) {
         if let Some(Metric { id, change }) = metric {
             // SAFETY: the configuration outlives its workers, and there are no labels.
             unsafe { change(self.config, id, ptr::null(), 0, by) };
@@ -100,6 +101,6 @@ impl Metrics {
         if by < 0 {
             metric.change = self.decrement;
         }
-        self.change(Some(metric), by.unsigned_abs());
+        self.add_or_record(Some(metric), by.unsigned_abs());
     }
 }

@@ -13,7 +13,7 @@ thread_local! {
 }
 
 /// Installs a panic hook that logs only the first panic.
-pub fn log_first() {
+pub fn install_hook() {
     panic::set_hook(Box::new(|panic| {
         static IS_LOGGED: AtomicBool = AtomicBool::new(false);
         if !IS_LOGGED.swap(true, Ordering::Relaxed) {
@@ -24,7 +24,7 @@ pub fn log_first() {
 
 /// Calls `run`, and catches and counts its panic, in which case it returns `None`. Tests inject
 /// panics by `_place`.
-pub fn guard<T>(_place: &str, run: impl FnOnce() -> T) -> Option<T> {
+pub fn catch_panic<T>(_place: &str, run: impl FnOnce() -> T) -> Option<T> {
     let result = panic::catch_unwind(AssertUnwindSafe(|| {
         #[cfg(any(test, feature = "test-hooks"))]
         PLANTED.with_borrow_mut(|planted| {

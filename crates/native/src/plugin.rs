@@ -49,7 +49,7 @@ impl Plugin {
             );
             cells.push(WorkerCell::open(host, pace, load()?, name)?);
         }
-        ticker::start(&cells)?;
+        ticker::register_and_start(&cells)?;
 
         Ok(Self {
             cells,
@@ -74,8 +74,8 @@ impl Plugin {
         };
 
         let callouts = cell.with(|worker| worker.host().take_callouts(MAX_PER_CALLBACK));
-        // Continue the pending tasks, without adding one.
-        cell.send(|_| {});
+        // Adding no task still continues the pending ones.
+        cell.add_tasks(|_| {});
 
         for callout in callouts.unwrap_or_default() {
             self.callouts.start(envoy, cell, &callout);
@@ -86,7 +86,7 @@ impl Plugin {
 impl Drop for Plugin {
     fn drop(&mut self) {
         for cell in &self.cells {
-            cell.end();
+            cell.shut_down();
         }
     }
 }

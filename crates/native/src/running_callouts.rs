@@ -9,7 +9,7 @@ use idempotency_native_store::lock;
 use crate::abi::{self, Config};
 use crate::answer::{Answer, Inbox as _, Response};
 use crate::host::Callout;
-use crate::panics::guard;
+use crate::panics::catch_panic;
 use crate::worker_cell::WorkerCell;
 
 /// A body up to this size arrives without a check of its reservation, which takes the worker's lock.
@@ -29,7 +29,7 @@ impl Running {
     /// Lets `add` add a part to the response, and drops the body if the worker has no room for it.
     /// Returns whether `add` has succeeded.
     fn receive(&mut self, add: impl FnOnce(&mut Response) -> bool) -> bool {
-        let is_added = guard("callout_response", || add(&mut self.response)) == Some(true);
+        let is_added = catch_panic("callout_response", || add(&mut self.response)) == Some(true);
 
         let bytes = self.response.body.len();
         if bytes > UNCHECKED_BYTES {
@@ -47,7 +47,7 @@ impl RunningCallouts {
     /// Sends a callout of the worker in `cell`, and tracks it. If that fails, the worker is told at
     /// once.
     pub fn start(&self, envoy: Config, cell: &Arc<WorkerCell>, callout: &Callout) {
-        match guard("config_scheduled", || callout.send(envoy)) {
+        match catch_panic("config_scheduled", || callout.send(envoy)) {
             Some(Ok(id)) => {
                 let running = Running {
                     cell: Arc::clone(cell),
@@ -64,10 +64,10 @@ impl RunningCallouts {
 
     /// Lets `add` add a part to the response. The callout fails if that returns `false` or panics.
     pub fn receive(&self, envoy: Config, id: u64, add: impl FnOnce(&mut Response) -> bool) {
-        let is_lost = lock(&self.0)
+        let has_failed = lock(&self.0)
             .get_mut(&id)
             .is_some_and(|running| !running.receive(add));
-        if is_lost {
+        if has_failed {
             self.fail(id);
             // SAFETY: this is a hook of the configuration. Envoy calls `…_stream_reset` at once, so no lock is held.
             unsafe { abi::http_filter_config_reset_http_stream(envoy, id) };

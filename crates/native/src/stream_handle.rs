@@ -7,7 +7,7 @@ use idempotency::worker::Worker;
 
 use crate::abi::Filter;
 use crate::host::{Envoy, Stream};
-use crate::panics::guard;
+use crate::panics::catch_panic;
 use crate::worker_cell::WorkerCell;
 
 /// A stream, with the cell of the worker that serves it.
@@ -32,7 +32,7 @@ impl StreamHandle {
     /// `None` if the configuration was destroyed or the hook panicked.
     pub fn enter<T>(&self, hook: &str, act: impl FnOnce(&mut Worker<Envoy>) -> T) -> Option<T> {
         self.cell.enter(|worker| {
-            let result = guard(hook, || act(worker));
+            let result = catch_panic(hook, || act(worker));
             if result.is_none() {
                 self.forget(worker);
             }

@@ -9,6 +9,7 @@ use crate::answer::Answer;
 /// A worker's pending tasks outside stream hooks.
 #[derive(Default)]
 pub struct PendingTasks {
+    /// The worker has asked for a call of `on_wake`.
     pub is_woken: bool,
     pub is_tick_due: bool,
     pub answers: VecDeque<(CalloutId, Answer)>,

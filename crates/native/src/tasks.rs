@@ -8,7 +8,7 @@ use idempotency::worker::{MAX_BYTES, Worker};
 
 use crate::answer::{Answer, Response};
 use crate::host::Envoy;
-use crate::panics::{UNCOUNTED, guard};
+use crate::panics::{UNCOUNTED, catch_panic};
 
 /// The most answers that one callback delivers, and the most callouts that it sends. Another callback continues.
 pub const MAX_PER_CALLBACK: usize = 64;
@@ -38,19 +38,19 @@ pub fn run_tasks(worker: &mut Worker<Envoy>) {
         let Some((id, answer)) = worker.host().tasks.answers.pop_front() else {
             break;
         };
-        if guard("answer", || deliver_answer(worker, id, answer)).is_none() {
+        if catch_panic("answer", || deliver_answer(worker, id, answer)).is_none() {
             // If the worker still waits for this answer, no other will come.
-            guard("answer", || deliver_answer(worker, id, Answer::Missing));
+            catch_panic("answer", || deliver_answer(worker, id, Answer::Missing));
         }
     }
 
     if is_woken {
-        guard("wake", || worker.on_wake());
+        catch_panic("wake", || worker.on_wake());
     }
     if is_tick_due {
-        guard("tick", || worker.on_tick());
+        catch_panic("tick", || worker.on_tick());
         let metrics = &worker.host().metrics;
-        metrics.change(metrics.panics, UNCOUNTED.swap(0, Ordering::Relaxed));
+        metrics.add_or_record(metrics.panics, UNCOUNTED.swap(0, Ordering::Relaxed));
     }
 }
 

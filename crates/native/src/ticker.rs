@@ -12,7 +12,7 @@ use crate::worker_cell::WorkerCell;
 static CELLS: Mutex<Vec<Weak<WorkerCell>>> = Mutex::new(Vec::new());
 
 /// Registers the workers with the ticker thread, and starts or wakes that thread.
-pub fn start(cells: &[Arc<WorkerCell>]) -> Result<(), String> {
+pub fn register_and_start(cells: &[Arc<WorkerCell>]) -> Result<(), String> {
     lock(&CELLS).extend(cells.iter().map(Arc::downgrade));
 
     let mut ticker = lock(&TICKER);
@@ -39,7 +39,7 @@ fn run() {
         let mut next_tick = u64::MAX;
         for cell in &cells {
             if cell.pace.take_tick(now) {
-                cell.send(|tasks| tasks.is_tick_due = true);
+                cell.add_tasks(|tasks| tasks.is_tick_due = true);
             }
             next_tick = next_tick.min(cell.pace.next_tick());
         }

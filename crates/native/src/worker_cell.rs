@@ -14,15 +14,15 @@ use idempotency_native_store::lock;
 use crate::answer::{Answer, Inbox};
 use crate::clock::Pace;
 use crate::host::Envoy;
-use crate::panics::guard;
+use crate::panics::catch_panic;
 use crate::task_queue::PendingTasks;
 use crate::tasks::run_without_stream;
 
-/// Holds one worker, and the lock of the thread that runs it.
+/// One worker behind a lock, which the thread that runs it holds. The default cell has no worker.
 #[derive(Default)]
 pub struct WorkerCell {
     /// Absent once the configuration has ended.
-    worker: Mutex<Option<Confined>>,
+    worker: Mutex<Option<SendableWorker>>,
     pub pace: Arc<Pace>,
 }
 
@@ -36,7 +36,7 @@ impl WorkerCell {
     ) -> Result<Arc<Self>, String> {
         let worker = Worker::open(envoy, config, own_name)?;
         let cell = Arc::new(Self {
-            worker: Mutex::new(Some(Confined(worker))),
+            worker: Mutex::new(Some(SendableWorker(worker))),
             pace,
         });
 
@@ -49,8 +49,8 @@ impl WorkerCell {
     /// `act` panics.
     pub fn with<T>(&self, act: impl FnOnce(&mut Worker<Envoy>) -> T) -> Option<T> {
         let mut locked = lock(&self.worker);
-        let Confined(worker) = locked.as_mut()?;
-        guard("worker_cell", || act(worker))
+        let SendableWorker(worker) = locked.as_mut()?;
+        catch_panic("worker_cell", || act(worker))
     }
 
     /// Runs a hook on the worker's Envoy thread, and schedules or runs the tasks that it leaves.
@@ -61,7 +61,7 @@ impl WorkerCell {
             worker.host().is_outside_envoy = false;
             let result = hook(worker);
 
-            worker.host().keep_scheduler();
+            worker.host().ensure_scheduler();
             if worker.host().tasks.are_pending() && !worker.host().schedule() {
                 run_without_stream(worker);
             }
@@ -70,7 +70,7 @@ impl WorkerCell {
         })?;
 
         for (stream, action) in actions {
-            guard("stream_action", || stream.carry_out(action));
+            catch_panic("stream_action", || stream.carry_out(action));
         }
 
         result
@@ -78,7 +78,7 @@ impl WorkerCell {
 
     /// Adds tasks from another thread, and wakes the worker's thread for them. If no stream is
     /// open, runs them on this thread instead.
-    pub fn send(&self, add_task: impl FnOnce(&mut PendingTasks)) {
+    pub fn add_tasks(&self, add_task: impl FnOnce(&mut PendingTasks)) {
         self.with(|worker| {
             add_task(&mut worker.host().tasks);
             if worker.host().tasks.are_pending() && !worker.host().schedule() {
@@ -89,24 +89,24 @@ impl WorkerCell {
     }
 
     /// Shuts the worker down after the configuration's last stream.
-    pub fn end(&self) {
-        let Some(Confined(mut worker)) = lock(&self.worker).take() else {
+    pub fn shut_down(&self) {
+        let Some(SendableWorker(mut worker)) = lock(&self.worker).take() else {
             return;
         };
 
         worker.host().is_outside_envoy = true;
-        guard("config_destroy", move || worker.on_end());
+        catch_panic("config_destroy", move || worker.on_end());
     }
 }
 
 impl Inbox for WorkerCell {
     fn deliver(&self, id: CalloutId, answer: Answer) {
-        self.send(|tasks| tasks.answers.push_back((id, answer)));
+        self.add_tasks(|tasks| tasks.answers.push_back((id, answer)));
     }
 }
 
 /// A worker that threads take turns to run.
-struct Confined(Worker<Envoy>);
+struct SendableWorker(Worker<Envoy>);
 // SAFETY: the worker's `Rc`s and `Cell`s never escape it, and the thread that runs it holds the cell's lock. While it has streams, only
 // their thread runs it.
-unsafe impl Send for Confined {}
+unsafe impl Send for SendableWorker {}

@@ -46,7 +46,11 @@ impl Role {
 impl Access {
     /// Reads the native module's settings. An error is a message for the operator.
     pub(crate) fn of(server: &ServerConfig) -> Result<Self, String> {
-        let password = server.password_env.as_deref().map(password).transpose()?;
+        let password = server
+            .password_env
+            .as_deref()
+            .map(read_password_env)
+            .transpose()?;
         let servers = server
             .urls
             .iter()
@@ -62,7 +66,7 @@ impl Access {
     }
 }
 
-fn password(variable: &str) -> Result<String, String> {
+fn read_password_env(variable: &str) -> Result<String, String> {
     std::env::var(variable)
         .ok()
         .filter(|password| !password.is_empty())

@@ -1,4 +1,5 @@
-//! Waits until replicas have everything that a primary has written so far.
+//! Waits until replicas have everything that a primary has written so far. A barrier is one such
+//! wait: a write that changes nothing, followed by `WAIT`.
 //!
 //! `WAIT` alone can't: since Redis 7.2, and in Valkey, it covers only the writes of its own connection. A retried claim or result finds
 //! its record and writes nothing, so `WAIT` would return at once. Replication is one ordered stream, so a replica that has a new write
@@ -29,7 +30,11 @@ pub enum Verdict {
 
 /// Makes a write that changes nothing, and waits until enough replicas have it. `key` is any key of
 /// this server, with a record or without. An error is one of the connection.
-pub async fn pass(context: &Context, node: &mut Node, key: &[u8]) -> RedisResult<Verdict> {
+pub async fn wait_for_replicas(
+    context: &Context,
+    node: &mut Node,
+    key: &[u8],
+) -> RedisResult<Verdict> {
     match write_and_wait(context, node, key, false).await? {
         // A node that imports the key's slot serves it only after `ASKING`.
         Verdict::NoWrite(error) if error.kind() == ErrorKind::Server(ServerErrorKind::Moved) => {
@@ -62,7 +67,7 @@ async fn write_and_wait(
 
     let replies: Vec<Value> = commands
         .ignore_errors()
-        .query_async(node.unchecked())
+        .query_async(node.raw_connection())
         .await?;
     // The last two replies are the write's, which is 1, and the number of replicas that have it.
     match replies.as_slice() {

@@ -50,7 +50,7 @@ impl Client {
     ) -> RedisResult<ConnectionInfo> {
         let mut sentinels = Sentinels::new(name.to_owned(), sentinels.to_vec(), self.timeout);
         self.runtime
-            .block_on(sentinels.primary(&self.context, WaitFor::All))
+            .block_on(sentinels.ask_for_primary(&self.context, WaitFor::All))
     }
 
     pub fn connect(&self, server: &ConnectionInfo) -> RedisResult<Connection> {
@@ -76,11 +76,11 @@ impl Client {
 impl Connection {
     pub fn query<T: FromRedisValue>(&mut self, command: &Cmd) -> RedisResult<T> {
         self.client
-            .wait_for(command.query_async(self.node.unchecked()))
+            .wait_for(command.query_async(self.node.raw_connection()))
     }
 
     pub fn query_pipeline<T: FromRedisValue>(&mut self, commands: &Pipeline) -> RedisResult<T> {
         self.client
-            .wait_for(commands.query_async(self.node.unchecked()))
+            .wait_for(commands.query_async(self.node.raw_connection()))
     }
 }

@@ -12,6 +12,7 @@ use crate::endpoint::{SLOTS, parse_shards};
 
 /// What the connections have learnt about a cluster.
 pub struct Cluster {
+    /// The nodes that a new connection contacts first.
     pub seeds: Vec<ConnectionInfo>,
     /// In the order of their first slots, which a failover doesn't change.
     pub primaries: Vec<ConnectionInfo>,
@@ -48,13 +49,13 @@ impl Shards {
 }
 
 /// Asks for the slots and publishes them. After a failure, the next connection asks again.
-pub async fn learn(
+pub async fn fetch_and_publish_slots(
     seeds: Vec<ConnectionInfo>,
     mut connection: Connection,
     publisher: watch::Sender<Cluster>,
 ) -> Option<()> {
     let reply = connection
-        .ask(redis::cmd("CLUSTER").arg("SLOTS"))
+        .query(redis::cmd("CLUSTER").arg("SLOTS"))
         .await
         .ok()?;
 

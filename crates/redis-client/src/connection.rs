@@ -20,7 +20,7 @@ pub enum Connection {
 }
 
 impl Connection {
-    pub async fn ask(&mut self, command: &Cmd) -> RedisResult<Value> {
+    pub async fn query(&mut self, command: &Cmd) -> RedisResult<Value> {
         let reply = match self {
             Self::Server(server) => server.req_packed_command(command).await,
             Self::Cluster(cluster) => cluster.req_packed_command(command).await,
@@ -44,7 +44,7 @@ impl Connection {
     pub async fn is_alive(&self) -> bool {
         let probe = async || {
             self.clone()
-                .ask(redis::cmd("EVAL").arg("return 1").arg(0))
+                .query(redis::cmd("EVAL").arg("return 1").arg(0))
                 .await
         };
         let probes = (0..LIVENESS_PROBES).map(|_| Box::pin(probe()));

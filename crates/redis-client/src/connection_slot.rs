@@ -1,4 +1,8 @@
 //! Keeps a connection to a Redis or a cluster open, and replaces it when it fails.
+//!
+//! A connection slot is the place of the current connection, and has nothing to do with a cluster's
+//! hash slots. Connections are numbered, so that a late complaint about one can't replace its
+//! successor.
 
 use std::io;
 use std::sync::Arc;
@@ -8,7 +12,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
-use crate::cluster::{Cluster, learn};
+use crate::cluster::{Cluster, fetch_and_publish_slots};
 use crate::connection::Connection;
 use crate::context::Context;
 use crate::lookup::Addresses;
@@ -20,7 +24,7 @@ use crate::{CONNECT_TIMEOUT, POLL_INTERVAL, RETRY_INTERVAL};
 /// keeps them in memory while it waits for the slots.
 const MAX_TIMED_OUT_BYTES: usize = 4 << 20;
 
-/// The attempt number and the current connection.
+/// The current connection and its number, or `None` while there is none.
 type State = Option<(u64, Connection)>;
 
 /// A handle to the task that maintains the connection. The task ends with the last handle.
@@ -64,13 +68,14 @@ impl ConnectionSlot {
         Self { state, disconnects }
     }
 
-    /// Whether the slot has ever had a connection. Only for a handle that never calls [`Self::connection`].
+    /// Whether the slot has ever had a connection. Only for a handle that never calls
+    /// `wait_for_connection`, which marks the change as seen.
     pub fn has_opened(&self) -> bool {
         self.state.has_changed().unwrap_or(false)
     }
 
     /// Waits for an open connection whose number is not `used`.
-    pub async fn connection(&mut self, used: Option<u64>) -> State {
+    pub async fn wait_for_connection(&mut self, used: Option<u64>) -> State {
         let is_another = |state: &State| {
             state.as_ref().is_some_and(|(number, connection)| {
                 Some(*number) != used && !connection.is_closed()
@@ -80,7 +85,7 @@ impl ConnectionSlot {
     }
 
     /// Asks for the connection with this `number` to be replaced.
-    pub fn report(&self, number: u64, reason: DisconnectReason) {
+    pub fn ask_to_replace(&self, number: u64, reason: DisconnectReason) {
         let _ = self.disconnects.send((number, reason));
     }
 }
@@ -112,7 +117,7 @@ async fn maintain(
         let primaries = cluster.borrow().primaries.clone();
         let connected = tokio::select! {
             connected = timeout(time_limit, topology.connect(&context, primaries)) => connected,
-            () = limit_timed_out(&state, &mut disconnects, &mut timed_out_bytes) => return,
+            () = cap_timed_out_bytes(&state, &mut disconnects, &mut timed_out_bytes) => return,
         };
         let connected = connected.unwrap_or_else(|elapsed| Err(io::Error::from(elapsed).into()));
         let (connection, addresses) = match connected {
@@ -129,7 +134,11 @@ async fn maintain(
         };
 
         if let Topology::Cluster(seeds) = &topology {
-            tokio::spawn(learn(seeds.clone(), connection.clone(), cluster.clone()));
+            tokio::spawn(fetch_and_publish_slots(
+                seeds.clone(),
+                connection.clone(),
+                cluster.clone(),
+            ));
         }
         state.send_replace(Some((number, connection.clone())));
         timed_out_bytes = 0;
@@ -151,9 +160,9 @@ async fn maintain(
                 topology = Topology::Cluster(vec![info.clone()])
             }
             (
-                Topology::Server(_) | Topology::Primary(_),
+                Topology::Server(_) | Topology::Sentinels(_),
                 DisconnectReason::Dead | DisconnectReason::TimedOut(_),
-            ) => close(&state, number),
+            ) => withdraw(&state, number),
             // The connections to the other nodes of a cluster remain usable.
             _ => {}
         }
@@ -175,7 +184,7 @@ async fn wait_for_disconnect(
         let (reported_number, reason) = tokio::select! {
             report = disconnects.recv() => report?,
             () = connection.closed() => return Some(DisconnectReason::Dead),
-            () = topology.moved_from(context, addresses) => return Some(DisconnectReason::Dead),
+            () = topology.wait_until_moved(context, addresses) => return Some(DisconnectReason::Dead),
         };
 
         // A refusal can last, so it replaces a connection at most once per `POLL_INTERVAL`. It
@@ -190,7 +199,7 @@ async fn wait_for_disconnect(
 
 /// Sums the sizes of the commands that time out while a new connection is being opened, and closes
 /// the old one beyond `MAX_TIMED_OUT_BYTES`. Returns when the slot has no handle left.
-async fn limit_timed_out(
+async fn cap_timed_out_bytes(
     state: &watch::Sender<State>,
     disconnects: &mut UnboundedReceiver<(u64, DisconnectReason)>,
     timed_out_bytes: &mut usize,
@@ -199,7 +208,7 @@ async fn limit_timed_out(
         if let DisconnectReason::TimedOut(command_bytes) = reason {
             *timed_out_bytes = timed_out_bytes.saturating_add(command_bytes);
             if *timed_out_bytes > MAX_TIMED_OUT_BYTES {
-                close(state, number);
+                withdraw(state, number);
             }
         }
     }
@@ -212,11 +221,11 @@ async fn close_if_dead(state: watch::Sender<State>) {
     if let Some((number, old)) = old
         && !old.is_alive().await
     {
-        close(&state, number);
+        withdraw(&state, number);
     }
 }
 
 /// Withdraws the current connection, if it is the one with this `number`.
-fn close(state: &watch::Sender<State>, number: u64) {
+fn withdraw(state: &watch::Sender<State>, number: u64) {
     state.send_if_modified(|state| state.take_if(|(current, _)| *current == number).is_some());
 }

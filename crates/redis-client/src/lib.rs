@@ -45,7 +45,7 @@ use self::cluster::{Cluster, Shards};
 use self::connection_slot::ConnectionSlot;
 use self::context::Context;
 pub use self::request::{OnOutcome, Outcome};
-use self::request::{Request, carry};
+use self::request::{Request, execute};
 pub use self::tls::Certificates;
 use self::topology::Topology;
 pub use self::url::{RedisUrl, UrlError};
@@ -58,7 +58,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The most connections to a cluster. Each serves one shard if possible, since a hung shard blocks the whole connection.
 const MAX_CLUSTER_CONNECTIONS: usize = 16;
-/// The positions of the script, the key and the nonce in a call.
+/// The positions of the script, the key and the nonce among the words of `EVAL script 1 key nonce
+/// …`. The nonce is a number that the script's reply repeats.
 const SCRIPT_WORD: usize = 1;
 const KEY_WORD: usize = 3;
 const NONCE_WORD: usize = 4;
@@ -102,7 +103,8 @@ impl Redis {
         self.submit(words, Instant::now() + timeout, Some(timeout), on_outcome);
     }
 
-    /// Sends a command that is not a filter's. It can be awaited on any runtime.
+    /// Sends a command of the program itself, such as a health check, and waits for its outcome on
+    /// any runtime. Its timeout doesn't change how long writes wait for replicas.
     pub async fn probe(&self, words: &[impl AsRef<[u8]>], timeout: Duration) -> Outcome {
         let (sender, outcome) = oneshot::channel();
         let deadline = Instant::now() + timeout;
@@ -200,7 +202,7 @@ async fn serve(
             .get(index)
             .filter(|connection_slot| connection_slot.has_opened());
         if let Some(connection_slot) = of_shard.or(connection_slots.first()) {
-            tokio::spawn(carry(request, connection_slot.clone()));
+            tokio::spawn(execute(request, connection_slot.clone()));
         }
     }
 }

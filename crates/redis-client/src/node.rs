@@ -140,8 +140,9 @@ impl Node {
         })
     }
 
-    /// The connection for commands other than the filter's, whose replies need no checks.
-    pub const fn unchecked(&mut self) -> &mut MultiplexedConnection {
+    /// Returns the connection without the check for stray replies. Only for commands that have no
+    /// nonce.
+    pub const fn raw_connection(&mut self) -> &mut MultiplexedConnection {
         &mut self.connection
     }
 

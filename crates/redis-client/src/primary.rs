@@ -58,7 +58,8 @@ pub struct Primary {
     replication: Option<Arc<Replication>>,
 }
 
-/// The barriers of one connection. They run one at a time, and each covers all replies that arrived before it began.
+/// The barriers of one connection: its waits until the replicas have all writes so far. They run
+/// one at a time, and each covers all replies that arrived before it began.
 struct Replication {
     context: Arc<Context>,
     server: ConnectionInfo,
@@ -115,7 +116,7 @@ impl Replication {
             return Ok(reply);
         }
         if shortage::exists(&self.context, &self.server) {
-            return self.too_few_replicas();
+            return self.warn_and_refuse();
         }
 
         // Yield, so that this barrier also covers the other replies of the same read from the
@@ -128,7 +129,7 @@ impl Replication {
             key,
             is_answered: false,
         };
-        let verdict = barrier::pass(&self.context, node, key).await?;
+        let verdict = barrier::wait_for_replicas(&self.context, node, key).await?;
         pending.is_answered = true;
 
         match verdict {
@@ -137,7 +138,7 @@ impl Replication {
                 return Ok(reply);
             }
             // The filter reads the cause in this text, and tries again after a redirect.
-            Verdict::NoWrite(error) => return refusal(error.code().unwrap_or_default()),
+            Verdict::NoWrite(error) => return no_replicas_reply(error.code().unwrap_or_default()),
             Verdict::NoWait(error) => {
                 let server = self.server.addr();
                 self.context.warnings.warn(
@@ -149,12 +150,12 @@ impl Replication {
         }
 
         shortage::begin(&self.context, &self.server, key, Duration::ZERO);
-        self.too_few_replicas()
+        self.warn_and_refuse()
     }
 
-    fn too_few_replicas(&self) -> RedisResult<Value> {
+    fn warn_and_refuse(&self) -> RedisResult<Value> {
         self.warn_of_shortage();
-        refusal("too few")
+        no_replicas_reply("too few")
     }
 
     fn warn_of_shortage(&self) {
@@ -213,7 +214,7 @@ fn must_wait(reply: &Value) -> bool {
 
 /// Builds a `NOREPLICAS` reply, the error of `min-replicas-to-write`. To the filter, the command
 /// may have run, and the cluster client doesn't repeat it.
-fn refusal(cause: &str) -> RedisResult<Value> {
+fn no_replicas_reply(cause: &str) -> RedisResult<Value> {
     redis::parse_redis_value(
         format!("-NOREPLICAS {cause} (no confirmation by the replicas)\r\n").as_bytes(),
     )

@@ -47,7 +47,7 @@ impl Drop for Request {
 
 /// Sends a request, and reports a connection that must be replaced. The request's callback runs at
 /// the end, when the request is dropped.
-pub async fn carry(mut request: Request, mut connection_slot: ConnectionSlot) {
+pub async fn execute(mut request: Request, mut connection_slot: ConnectionSlot) {
     let deadline = request.deadline;
     let mut used = None;
     let sending = send(&mut request, &mut connection_slot, &mut used);
@@ -62,7 +62,7 @@ pub async fn carry(mut request: Request, mut connection_slot: ConnectionSlot) {
         Ok(_) => None,
     };
     if let (Some(number), Some(reason)) = (used, reason) {
-        connection_slot.report(number, reason);
+        connection_slot.ask_to_replace(number, reason);
     }
 
     if let Ok(Some(reply)) = reply
@@ -83,14 +83,14 @@ async fn send(
     used: &mut Option<u64>,
 ) -> Option<RedisResult<Value>> {
     loop {
-        let (number, mut connection) = connection_slot.connection(*used).await?;
+        let (number, mut connection) = connection_slot.wait_for_connection(*used).await?;
         if Instant::now() >= request.deadline {
             return None;
         }
 
         *used = Some(number);
         request.outcome = Outcome::Missing;
-        let reply = connection.ask(&request.command).await;
+        let reply = connection.query(&request.command).await;
 
         let is_redirect = reply
             .as_ref()
@@ -101,7 +101,7 @@ async fn send(
 
         // The server is a cluster node and did not run the command. Reconnect in cluster mode.
         request.outcome = Outcome::Unsent;
-        connection_slot.report(number, DisconnectReason::Cluster);
+        connection_slot.ask_to_replace(number, DisconnectReason::Cluster);
     }
 }
 

@@ -65,7 +65,7 @@ impl Sentinels {
 
     /// Asks all Sentinels at once, and returns the primary of the newest failover that they report.
     /// Fails if none answers, or if some are silent and the others have missed a known failover.
-    pub async fn primary(
+    pub async fn ask_for_primary(
         &mut self,
         context: &Arc<Context>,
         wait_for: WaitFor,
@@ -85,7 +85,7 @@ impl Sentinels {
 
         let mut requests = FuturesUnordered::new();
         for sentinel in sentinels {
-            requests.push(sentinel.primary(context, name, *time_limit));
+            requests.push(sentinel.ask_for_primary(context, name, *time_limit));
         }
 
         let mut reports = Vec::<Report>::new();
@@ -125,7 +125,7 @@ impl Sentinels {
 impl Sentinel {
     /// Asks this Sentinel for its failover epoch and primary, within `time_limit`. Also returns the
     /// Sentinel itself, so that the caller of many at once knows whose reply it is.
-    async fn primary(
+    async fn ask_for_primary(
         &mut self,
         context: &Arc<Context>,
         name: &str,

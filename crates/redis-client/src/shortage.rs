@@ -1,4 +1,5 @@
-//! Remembers which primaries have too few replicas, and watches for their return.
+//! Remembers which primaries have too few replicas, and watches for their return. A shortage is the
+//! time in which fewer than `min_replicas` replicas confirm a primary's writes.
 //!
 //! A shortage outlives the connection that found it, because a timeout replaces that connection. It only saves waits and writes: no
 //! reply counts as replicated because there is none.
@@ -49,14 +50,18 @@ pub fn begin(context: &Arc<Context>, server: &ConnectionInfo, key: &[u8], delay:
     let key = key.to_vec();
     runtime.spawn(async move {
         // After an error nothing is known, and the next write finds out.
-        let _ = watch(&context, &server, &key).await;
+        let _ = wait_for_recovery(&context, &server, &key).await;
         lock(&context.shortages).remove(&address);
     });
 }
 
 /// Repeats barriers until the replicas pass one in time, or the server refuses the write. It has a
 /// connection of its own, because `WAIT` would hold up the replays.
-async fn watch(context: &Arc<Context>, server: &ConnectionInfo, key: &[u8]) -> RedisResult<()> {
+async fn wait_for_recovery(
+    context: &Arc<Context>,
+    server: &ConnectionInfo,
+    key: &[u8],
+) -> RedisResult<()> {
     loop {
         // After a failover the address leads to the new primary, while an open connection stays with the old one.
         let mut node = timeout(CONNECT_TIMEOUT, Node::open(context, server))
@@ -66,7 +71,11 @@ async fn watch(context: &Arc<Context>, server: &ConnectionInfo, key: &[u8]) -> R
 
         while opened_at.elapsed() < POLL_INTERVAL {
             let asked_at = Instant::now();
-            let verdict = timeout(CONNECT_TIMEOUT, barrier::pass(context, &mut node, key)).await;
+            let verdict = timeout(
+                CONNECT_TIMEOUT,
+                barrier::wait_for_replicas(context, &mut node, key),
+            )
+            .await;
             match verdict.map_err(std::io::Error::from)?? {
                 // An idle Redis ends `WAIT` up to 100 ms late, and counts the replicas that have answered by then.
                 Verdict::Replicated if asked_at.elapsed() > context.wait_limit.get() => {}

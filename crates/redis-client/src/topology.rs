@@ -20,7 +20,8 @@ pub enum Topology {
     Server(ConnectionInfo),
     /// The seed nodes of a cluster.
     Cluster(Vec<ConnectionInfo>),
-    Primary(Sentinels),
+    /// One primary, which these Sentinels name.
+    Sentinels(Sentinels),
 }
 
 impl Topology {
@@ -30,7 +31,7 @@ impl Topology {
         Some(match &access.role {
             Role::Server => Self::Server(first.clone()),
             Role::ClusterNodes => Self::Cluster(access.servers.clone()),
-            Role::Sentinels(name) => Self::Primary(Sentinels::new(
+            Role::Sentinels(name) => Self::Sentinels(Sentinels::new(
                 name.clone(),
                 access.servers.clone(),
                 CONNECT_TIMEOUT / 2,
@@ -47,7 +48,7 @@ impl Topology {
     ) -> RedisResult<(ConnectionInfo, Addresses)> {
         let server = match self {
             Self::Server(info) => info.clone(),
-            Self::Primary(sentinels) => sentinels.primary(context, wait_for).await?,
+            Self::Sentinels(sentinels) => sentinels.ask_for_primary(context, wait_for).await?,
             Self::Cluster(_) => std::future::pending().await,
         };
         let addresses = context.resolver.resolve(&server).await?;
@@ -78,7 +79,7 @@ impl Topology {
     }
 
     /// Waits until the server loses one of these addresses. Failed lookups are ignored.
-    pub async fn moved_from(&mut self, context: &Arc<Context>, addresses: &Addresses) {
+    pub async fn wait_until_moved(&mut self, context: &Arc<Context>, addresses: &Addresses) {
         loop {
             sleep(POLL_INTERVAL).await;
             if let Ok((_, current)) = self.find(context, WaitFor::All).await

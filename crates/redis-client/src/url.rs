@@ -63,7 +63,7 @@ impl RedisUrl {
     }
 
     pub fn user(&self) -> Option<String> {
-        decode(self.0.username())
+        percent_decoded(self.0.username())
     }
 
     pub fn password(&self) -> Option<String> {
@@ -74,7 +74,7 @@ impl RedisUrl {
                 .find(|(name, _)| name == "pass")
                 .map(|(_, value)| value.into_owned());
         }
-        self.0.password().and_then(decode)
+        self.0.password().and_then(percent_decoded)
     }
 
     fn is_unix_socket(&self) -> bool {
@@ -119,7 +119,7 @@ fn with_scheme(text: &str) -> Option<String> {
     is_name.then(|| format!("redis://{host}:{port}"))
 }
 
-fn decode(text: &str) -> Option<String> {
+fn percent_decoded(text: &str) -> Option<String> {
     let decoded = percent_decode_str(text).decode_utf8_lossy();
     (!decoded.is_empty()).then(|| decoded.into_owned())
 }

@@ -17,6 +17,7 @@ const MAGIC: [u8; 4] = *b"IDB1";
 pub(super) struct BodyMark {
     pub(super) tag: [u8; 16],
     pub(super) owner: Owner,
+    /// The version of the bucket whose entry first refers to the body.
     pub(super) generation: u64,
     pub(super) length: u32,
     pub(super) checksum: u64,
@@ -46,7 +47,8 @@ impl BodyMark {
     }
 }
 
-/// An unpublished slot value, built once and restamped for each attempt.
+/// A slot's value that no entry refers to yet. It is built once, and each attempt to write it gives
+/// it a new mark.
 #[derive(Debug)]
 pub(super) struct BodyDraft {
     value: Vec<u8>,

@@ -25,7 +25,7 @@ const MAGIC: [u8; 3] = *b"IDM";
 /// A mutable copy of a bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Bucket {
-    /// The whole value; the header is written by [`seal`](Self::seal).
+    /// The whole value; the header is written by `encode_next_version`.
     bytes: Vec<u8>,
     version: u64,
     /// The byte budget of its slots.
@@ -132,7 +132,8 @@ impl Bucket {
         Some((at, self.get(at)?))
     }
 
-    /// Cancels in-flight reservations and appends their slots to `slots`.
+    /// Frees the bytes that records in flight have reserved for their responses, and appends the
+    /// slots of those records to `slots`.
     pub(super) fn cancel_reservations(&mut self, slots: &mut Vec<u8>) {
         for at in 0..self.len() {
             if let Some(mut entry) = self.get(at).filter(|entry| entry.reserved_bytes > 0) {
@@ -178,7 +179,7 @@ impl Bucket {
     }
 
     /// Counts entries per caller.
-    pub(super) fn holders(&self) -> BTreeMap<u64, u64> {
+    pub(super) fn count_by_caller(&self) -> BTreeMap<u64, u64> {
         sum_by_caller(
             self.raw_entries()
                 .iter()
@@ -225,7 +226,7 @@ impl Bucket {
     }
 
     /// Writes the next version's header and returns the value.
-    pub(super) fn seal(&mut self) -> &[u8] {
+    pub(super) fn encode_next_version(&mut self) -> &[u8] {
         let count = u16::try_from(self.len()).unwrap_or(u16::MAX);
         let version = self.next_version();
 
@@ -283,7 +284,7 @@ mod tests {
     proptest! {
         #[test]
         fn what_was_sealed_is_what_is_read((mut bucket, entries) in any_bucket()) {
-            let read = Bucket::read(bucket.seal().to_vec(), WAYS).unwrap();
+            let read = Bucket::read(bucket.encode_next_version().to_vec(), WAYS).unwrap();
             prop_assert_eq!((read.next_version(), read.granted), (2, 7));
             prop_assert_eq!(read.entries().map(|(_, entry)| entry).collect::<Vec<_>>(), entries);
         }
@@ -295,7 +296,7 @@ mod tests {
 
         #[test]
         fn a_damaged_header_or_length_is_unreadable((mut bucket, _) in any_bucket(), at in 0usize..8, flip in 1u8..) {
-            let bytes = bucket.seal().to_vec();
+            let bytes = bucket.encode_next_version().to_vec();
             let mut damaged = bytes.clone();
             damaged[at] ^= flip;
             prop_assert_eq!(Bucket::read(damaged, WAYS), Err(StoreError::Unreadable));
@@ -305,7 +306,7 @@ mod tests {
         #[test]
         fn a_damaged_entry_is_read_or_unreadable((mut bucket, entries) in any_bucket(), at in any::<usize>(), to: u8) {
             prop_assume!(!entries.is_empty());
-            let mut bytes = bucket.seal().to_vec();
+            let mut bytes = bucket.encode_next_version().to_vec();
             let at = HEADER_BYTES + at % (bytes.len() - HEADER_BYTES);
             bytes[at] = to;
             if let Ok(read) = Bucket::read(bytes, WAYS) {
@@ -344,9 +345,9 @@ mod tests {
         let mut bucket = Bucket::unwritten(7);
         entry.slot = 3;
         bucket.put(0, &entry);
-        assert!(Bucket::read(bucket.seal().to_vec(), 4).is_ok());
-        assert!(Bucket::read(bucket.seal().to_vec(), 3).is_err());
+        assert!(Bucket::read(bucket.encode_next_version().to_vec(), 4).is_ok());
+        assert!(Bucket::read(bucket.encode_next_version().to_vec(), 3).is_err());
         bucket.put(1, &entry);
-        assert!(Bucket::read(bucket.seal().to_vec(), 4).is_err());
+        assert!(Bucket::read(bucket.encode_next_version().to_vec(), 4).is_err());
     }
 }

@@ -1,10 +1,14 @@
 //! Completes a record: writes the response to its slot, then updates the entry.
+//!
+//! A draft is the value that is to be written to the slot. It is published once the bucket's entry
+//! refers to it. A seat is a record's entry and slot, and a grant is the bytes that a bucket's
+//! slots may hold. A tombstone is a response without its body.
 
 use std::time::Duration;
 
 use super::body::{BodyDraft, BodyMark};
 use super::entry::{Entry, Kept};
-use super::table::{Loaded, Place, Seat, find, load, swap};
+use super::table::{LoadedBucket, Place, Seat, find, load, swap};
 use super::{MAX_TRIES, SharedDataStore};
 use crate::cas::{Cas, Seen};
 use crate::clock::Timestamp;
@@ -150,7 +154,7 @@ impl<C: Cas> SharedDataStore<C> {
             }
 
             self.drop_expired(place.bucket, &mut loaded, *now);
-            let seat = self.seat(place, &mut loaded.bucket, &claim.owner)?;
+            let seat = self.find_or_make_seat(place, &mut loaded.bucket, &claim.owner)?;
 
             let status = completion.decoded.status;
             let kept = if let Some(draft) = &mut saving.draft {
@@ -211,7 +215,7 @@ impl<C: Cas> SharedDataStore<C> {
     fn reserve_for_draft(
         &mut self,
         completion: &Completion<'_>,
-        mut loaded: Loaded,
+        mut loaded: LoadedBucket,
         seat: &Seat,
         saving: &mut Saving,
     ) -> Result<(), StoreError> {
@@ -247,17 +251,17 @@ impl<C: Cas> SharedDataStore<C> {
         let granted = if loaded.bucket.held_bytes() <= u64::from(loaded.bucket.granted) {
             Ok(())
         } else {
-            self.grant(place, &mut loaded.bucket)
+            self.request_grant(place, &mut loaded.bucket)
         };
         let Err(missing) = granted else {
             // A conflict needs no handling, since the caller reads the bucket again anyway.
-            self.swap_for_seat(place.bucket, &mut loaded, seat)?;
+            self.swap_and_count_evictions(place.bucket, &mut loaded, seat)?;
             return Ok(());
         };
 
         // The group is out of space. Each call takes the next measure: sweep, evict, shorten.
         let may_fit = u64::from(reserved_bytes) <= self.group_budget;
-        if may_fit && saving.tried < Tried::Sweep && self.sweep_is_due(place.bucket, *now) {
+        if may_fit && saving.tried < Tried::Sweep && self.take_sweep_turn(place.bucket, *now) {
             saving.tried = Tried::Sweep;
             self.sweep(place.bucket, *now, None);
         } else if may_fit

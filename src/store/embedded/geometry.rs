@@ -12,7 +12,7 @@ use std::fmt;
 
 use super::{bucket, grant_table};
 
-/// Ways of a bucket, unless the whole table needs fewer.
+/// The records that a bucket can hold (its ways), unless the whole table needs fewer.
 const WAYS: u8 = 64;
 /// The chance, at most, that a record is refused while there are no more than `max_records`.
 const REFUSAL_CHANCE: f64 = 0.001;

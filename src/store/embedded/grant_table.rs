@@ -47,7 +47,8 @@ pub(super) fn first_grant(budget: u64, buckets: u32) -> u32 {
     u32::try_from(budget / SPARE / u64::from(buckets.max(1))).unwrap_or(u32::MAX)
 }
 
-/// A mutable copy of a ledger.
+/// A mutable copy of a ledger: one account for each bucket of a group, with the bytes granted to
+/// it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct GrantTable(Vec<u8>);
 
@@ -88,7 +89,7 @@ impl GrantTable {
     }
 
     /// Returns how much must be freed before `bytes` more fit in the group's budget and the caller's share.
-    pub(super) fn missing(&self, bytes: u64, budget: u64, caller: Caller) -> Shortfall {
+    pub(super) fn shortfall(&self, bytes: u64, budget: u64, caller: Caller) -> Shortfall {
         let total = self.total();
         let free_bytes = budget.saturating_sub(total);
 
@@ -135,7 +136,7 @@ impl GrantTable {
 
         let mut granted = known.granted;
         if extra_bytes > 0 {
-            let missing = self.missing(extra_bytes, budget, caller);
+            let missing = self.shortfall(extra_bytes, budget, caller);
             if missing.bytes > 0 {
                 return Err(missing);
             }
@@ -149,12 +150,12 @@ impl GrantTable {
         }
 
         // Written even if nothing changes: a sweep that takes grants back must see that the bucket relies on this one.
-        self.settle(position, Account { granted, ..wanted });
+        self.set_account(position, Account { granted, ..wanted });
         Ok(granted)
     }
 
     /// Replaces a bucket's account and adjusts the total, unless the stored account is newer.
-    pub(super) fn settle(&mut self, position: usize, account: Account) {
+    pub(super) fn set_account(&mut self, position: usize, account: Account) {
         let known = self.account(position);
         // Versions wrap around, so a difference in the upper half of the range is negative.
         let is_older = account.version.wrapping_sub(known.version) > u32::MAX / 2;
@@ -249,7 +250,7 @@ mod tests {
             ledger.grant(1, says(1_000, 1), 1_600, Caller::UNKNOWN),
             Err(missing)
         );
-        ledger.settle(0, says(500, 2));
+        ledger.set_account(0, says(500, 2));
         assert_eq!(
             ledger.grant(1, says(1_100, 1), 1_600, Caller::UNKNOWN),
             Ok(1_100)
@@ -267,7 +268,7 @@ mod tests {
             (0xffff_fffe, 4, 3),
             (1, 5, 5),
         ] {
-            ledger.settle(1, says(granted, version));
+            ledger.set_account(1, says(granted, version));
             assert_eq!(ledger.total(), total, "{version:x}");
         }
     }
@@ -337,7 +338,7 @@ mod tests {
                     Step::GivesBack(_) => Step::Idle,
                     Step::Settles(account) => {
                         let before = ledger.total();
-                        ledger.settle(0, account);
+                        ledger.set_account(0, account);
                         taken_back += u32::from(ledger.total() < before);
                         Step::Idle
                     }

@@ -1,11 +1,15 @@
 //! Grants body space to buckets, and reclaims it by sweeping.
+//!
+//! A grant is the bytes that a bucket's slots may hold. The ledger of a group of buckets has an
+//! account with the grant of each. A sweep visits buckets and shrinks their grants to what they
+//! use.
 
 use std::time::Duration;
 
 use super::bucket::Bucket;
 use super::entry::Kept;
 use super::grant_table::{Account, GrantTable, Shortfall};
-use super::table::{Loaded, Place, load, swap};
+use super::table::{LoadedBucket, Place, load, swap};
 use super::{MAX_TRIES, SharedDataStore};
 use crate::cas::{Cas, Seen, Slot};
 use crate::clock::Timestamp;
@@ -28,8 +32,12 @@ pub(super) struct GroupSweep {
 
 impl<C: Cas> SharedDataStore<C> {
     /// Asks the group's ledger for a grant that covers the bucket's contents, and sets it in
-    /// `bucket`. A ledger error denies it, which safely yields a tombstone.
-    pub(super) fn grant(&mut self, place: &Place, bucket: &mut Bucket) -> Result<(), Shortfall> {
+    /// `bucket`. A ledger error counts as a lack of space, so the response is kept as a tombstone.
+    pub(super) fn request_grant(
+        &mut self,
+        place: &Place,
+        bucket: &mut Bucket,
+    ) -> Result<(), Shortfall> {
         const DENIED: Shortfall = Shortfall {
             bytes: u64::MAX,
             over_share: None,
@@ -81,7 +89,7 @@ impl<C: Cas> SharedDataStore<C> {
     }
 
     /// Whether the bucket's group may be swept now. If so, the next interval begins.
-    pub(super) fn sweep_is_due(&mut self, bucket: u32, now: Timestamp) -> bool {
+    pub(super) fn take_sweep_turn(&mut self, bucket: u32, now: Timestamp) -> bool {
         let group = self.geometry.group_of(bucket);
         let Some(sweep) = self.sweeps.get_mut(group as usize) else {
             return false;
@@ -132,17 +140,17 @@ impl<C: Cas> SharedDataStore<C> {
             }
         }
 
-        self.settle_accounts(group, &settled);
+        self.write_accounts(group, &settled);
     }
 
     /// Writes accounts to their positions in the group's ledger. After an error, a later sweep reclaims their grants.
-    fn settle_accounts(&mut self, group: u32, accounts: &[(usize, Account)]) {
+    fn write_accounts(&mut self, group: u32, accounts: &[(usize, Account)]) {
         for _ in 0..MAX_TRIES {
             let Ok((mut ledger, seen)) = self.load_ledger(group) else {
                 return;
             };
             for (position, account) in accounts {
-                ledger.settle(*position, *account);
+                ledger.set_account(*position, *account);
             }
 
             match self.swap_ledger(group, seen, &ledger) {
@@ -207,7 +215,7 @@ impl<C: Cas> SharedDataStore<C> {
     fn evict_bodies(
         &mut self,
         index: u32,
-        loaded: &mut Loaded,
+        loaded: &mut LoadedBucket,
         ledger_grant: u32,
         missing: Shortfall,
     ) -> u64 {

@@ -50,7 +50,7 @@ use self::grant_table::first_grant;
 use self::grants::GroupSweep;
 use self::names::Names;
 use self::namespace::{Descriptor, open_namespace};
-use self::table::{find, status_only};
+use self::table::{find, status_tombstone};
 use super::transition::changed;
 use super::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
 use crate::cas::Cas;
@@ -167,8 +167,8 @@ impl<C: Cas> SharedDataStore<C> {
 }
 
 fn slot_cache_index(owner: &Owner) -> usize {
-    let [_, high, low, ..] = *owner.bytes();
-    usize::from(u16::from_le_bytes([high, low])) % REMEMBERED_SLOTS
+    let [_, low, high, ..] = *owner.bytes();
+    usize::from(u16::from_le_bytes([low, high])) % REMEMBERED_SLOTS
 }
 
 impl<C: Cas> Store for SharedDataStore<C> {
@@ -219,7 +219,7 @@ impl<C: Cas> Store for SharedDataStore<C> {
                             without_body = Some(entry);
                             continue;
                         }
-                        None => status_only(&entry)?,
+                        None => status_tombstone(&entry)?,
                     };
                     return Ok(ClaimReply::Completed {
                         fingerprint: entry.record.fingerprint,
@@ -252,7 +252,7 @@ impl<C: Cas> Store for SharedDataStore<C> {
                 record_ttl,
             } => self.complete(claim, response, *record_ttl, now),
             Write::Renew { .. } | Write::Fail { .. } | Write::Release => {
-                self.change(claim, write, now)
+                self.apply_write(claim, write, now)
             }
         }
     }
@@ -264,7 +264,7 @@ impl<C: Cas> Store for SharedDataStore<C> {
 
 impl<C: Cas> SharedDataStore<C> {
     /// Applies a renewal, failure or release.
-    fn change(
+    fn apply_write(
         &mut self,
         claim: &ClaimRef,
         write: &Write,

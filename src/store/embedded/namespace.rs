@@ -132,7 +132,8 @@ pub fn other_rules_warning(namespace: &str) -> String {
     )
 }
 
-/// Records the identifiers of the namespace's rules, and returns whether they changed.
+/// Stores a hash of these rule identifiers in the namespace, and returns whether it has replaced
+/// another one. A second call with the same rules therefore returns `false`.
 pub fn has_other_rules<'a>(
     cas: &impl Cas,
     namespace: &str,

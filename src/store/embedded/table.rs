@@ -1,4 +1,8 @@
 //! Bucket primitives: load, modify, swap, and clear the slots of removed records.
+//!
+//! To swap is to write by compare-and-swap. A record's seat is its entry in the bucket together
+//! with its body slot. A body is published once the bucket's entry refers to it. The imported
+//! `Slot` is any value of shared data, not only a body slot.
 
 use std::cmp::Reverse;
 
@@ -19,7 +23,7 @@ use crate::request::fingerprint::FINGERPRINT_VERSION;
 use crate::request::key::StoreKey;
 use crate::store::StoreError;
 
-/// Where a key's record is.
+/// Where a key's record is: its bucket, and the tag (a part of the key) that finds it there.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Place {
     pub(super) bucket: u32,
@@ -52,14 +56,14 @@ impl Place {
 
 /// A bucket and the version it was read at.
 #[derive(Debug)]
-pub(super) struct Loaded {
+pub(super) struct LoadedBucket {
     pub(super) bucket: Bucket,
     pub(super) seen: Seen,
     /// Slots that may hold bytes which were never published, to be emptied once the bucket is swapped.
     pub(super) leftovers: Vec<u8>,
 }
 
-/// A record's position in a bucket.
+/// Where in its bucket a record is, or will be written: the index of its entry, and its body slot.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Seat {
     /// The index of the record's entry.
@@ -80,12 +84,12 @@ impl<C: Cas> SharedDataStore<C> {
     pub(super) fn put(
         &mut self,
         place: &Place,
-        mut loaded: Loaded,
+        mut loaded: LoadedBucket,
         record: Record<Kept>,
         now: Timestamp,
     ) -> Result<bool, StoreError> {
         self.drop_expired(place.bucket, &mut loaded, now);
-        let seat = self.seat(place, &mut loaded.bucket, &record.owner)?;
+        let seat = self.find_or_make_seat(place, &mut loaded.bucket, &record.owner)?;
         self.publish(place, loaded, &seat, record, now)
     }
 
@@ -93,7 +97,7 @@ impl<C: Cas> SharedDataStore<C> {
     pub(super) fn remove(
         &mut self,
         place: &Place,
-        mut loaded: Loaded,
+        mut loaded: LoadedBucket,
         now: Timestamp,
     ) -> Result<bool, StoreError> {
         self.drop_expired(place.bucket, &mut loaded, now);
@@ -106,7 +110,7 @@ impl<C: Cas> SharedDataStore<C> {
     }
 
     /// Returns the position of the key's entry, or else picks a free one, which may evict a record.
-    pub(super) fn seat(
+    pub(super) fn find_or_make_seat(
         &mut self,
         place: &Place,
         bucket: &mut Bucket,
@@ -181,7 +185,7 @@ impl<C: Cas> SharedDataStore<C> {
     pub(super) fn publish(
         &mut self,
         place: &Place,
-        mut loaded: Loaded,
+        mut loaded: LoadedBucket,
         seat: &Seat,
         record: Record<Kept>,
         now: Timestamp,
@@ -215,15 +219,15 @@ impl<C: Cas> SharedDataStore<C> {
             record,
         };
         loaded.bucket.put(seat.at, &entry);
-        self.swap_for_seat(place.bucket, &mut loaded, seat)
+        self.swap_and_count_evictions(place.bucket, &mut loaded, seat)
     }
 
     /// Swaps a bucket and counts the records that were evicted for the seat. Returns `false` on a
     /// swap conflict.
-    pub(super) fn swap_for_seat(
+    pub(super) fn swap_and_count_evictions(
         &mut self,
         index: u32,
-        loaded: &mut Loaded,
+        loaded: &mut LoadedBucket,
         seat: &Seat,
     ) -> Result<bool, StoreError> {
         let swapped = self.swap_bucket(index, loaded)?;
@@ -237,7 +241,7 @@ impl<C: Cas> SharedDataStore<C> {
     ///
     /// Published bodies are cleared at once. The slots of records in flight are cleared after the
     /// swap.
-    pub(super) fn drop_expired(&mut self, index: u32, loaded: &mut Loaded, now: Timestamp) {
+    pub(super) fn drop_expired(&mut self, index: u32, loaded: &mut LoadedBucket, now: Timestamp) {
         let mut from = 0;
         while let Some((at, entry)) = loaded.bucket.next_expired(from, now) {
             match entry.record.state {
@@ -300,7 +304,7 @@ impl<C: Cas> SharedDataStore<C> {
         entry: &Entry,
     ) -> Result<Option<Vec<u8>>, StoreError> {
         let Some(mark) = entry.body_mark() else {
-            return status_only(entry).map(Some);
+            return status_tombstone(entry).map(Some);
         };
 
         match load(&self.cas, self.names.slot(place.bucket, entry.slot))? {
@@ -309,7 +313,7 @@ impl<C: Cas> SharedDataStore<C> {
         }
     }
 
-    pub(super) fn load_bucket(&mut self, index: u32) -> Result<Loaded, StoreError> {
+    pub(super) fn load_bucket(&mut self, index: u32) -> Result<LoadedBucket, StoreError> {
         let slot = load(&self.cas, self.names.bucket(index))?;
         let seen = slot.seen();
         let bucket = match slot {
@@ -319,7 +323,7 @@ impl<C: Cas> SharedDataStore<C> {
             Slot::Present { bytes, .. } => Bucket::read(bytes, self.geometry.ways())?,
         };
 
-        Ok(Loaded {
+        Ok(LoadedBucket {
             bucket,
             seen,
             leftovers: Vec::new(),
@@ -330,11 +334,11 @@ impl<C: Cas> SharedDataStore<C> {
     pub(super) fn swap_bucket(
         &mut self,
         index: u32,
-        loaded: &mut Loaded,
+        loaded: &mut LoadedBucket,
     ) -> Result<bool, StoreError> {
         let version = loaded.bucket.next_version();
         let name = self.names.bucket(index);
-        let value = loaded.bucket.seal();
+        let value = loaded.bucket.encode_next_version();
         if !swap(&self.cas, name, loaded.seen, value, &mut self.events)? {
             return Ok(false);
         }
@@ -373,15 +377,15 @@ fn oldest_completed(bucket: &Bucket, only_of: Option<Caller>) -> Option<(usize, 
             RecordState::InFlight { .. } | RecordState::Failed { .. } => false,
         });
 
-    let holders = bucket.holders();
+    let holders = bucket.count_by_caller();
     completed.min_by_key(|(_, entry)| {
         let records_of_caller = holders.get(&entry.caller.number());
         (Reverse(records_of_caller), entry.record.created)
     })
 }
 
-/// Encodes a tombstone with the status of a completed entry.
-pub(super) fn status_only(entry: &Entry) -> Result<Vec<u8>, StoreError> {
+/// Encodes a tombstone, a response without its body, that has only the status of a completed entry.
+pub(super) fn status_tombstone(entry: &Entry) -> Result<Vec<u8>, StoreError> {
     let status = match &entry.record.state {
         RecordState::Completed { response } => response.status(),
         RecordState::InFlight { .. } | RecordState::Failed { .. } => {

@@ -1,5 +1,9 @@
 //! Retries failed store writes until they are applied or stale.
 //!
+//! An outcome is a write that stores a response or a failure. A release frees the key of a request
+//! that has not run. A tombstone is a response without its body, and to degrade a write is to
+//! replace it with a smaller one.
+//!
 //! A failed store write never frees its claim, so its lease is renewed meanwhile. Memory is bounded, and what does not fit degrades: over
 //! the byte limit or its caller's share, a response becomes a tombstone or its status, then a failure. Outcomes are dropped only beyond [`MAX_WRITES`]. Releases over their limit
 //! are dropped too: nothing ran, and the lease expires. At shutdown, pending writes are [`spilled`](Outbox::spill) for another worker on the same store.
@@ -110,7 +114,11 @@ impl Schedule {
     }
 
     /// Takes the next entry that is due: a first attempt, or else a retry if the pace allows one.
-    fn next_due(&mut self, entries: &BTreeMap<EntryId, Entry>, now: Timestamp) -> Option<EntryId> {
+    fn pop_next_due(
+        &mut self,
+        entries: &BTreeMap<EntryId, Entry>,
+        now: Timestamp,
+    ) -> Option<EntryId> {
         if let Some(id) = pop_due(&mut self.first_attempts, entries, now) {
             return Some(id);
         }
@@ -119,7 +127,7 @@ impl Schedule {
         }
 
         let id = pop_due(&mut self.retries, entries, now)?;
-        self.pace.take(now);
+        self.pace.take_token(now);
         Some(id)
     }
 }
@@ -146,7 +154,7 @@ fn pop_due(due: &mut Due, entries: &BTreeMap<EntryId, Entry>, now: Timestamp) ->
 #[derive(Debug)]
 pub struct Outbox {
     entries: BTreeMap<EntryId, Entry>,
-    writes_due: Schedule,
+    outcomes_due: Schedule,
     /// Releases have lower priority than other writes.
     releases_due: Schedule,
     next_id: u64,
@@ -166,7 +174,7 @@ impl Outbox {
     pub fn new(max_bytes: u64) -> Self {
         Self {
             entries: BTreeMap::new(),
-            writes_due: Schedule::new(Pace::OF_OUTCOMES),
+            outcomes_due: Schedule::new(Pace::OF_OUTCOMES),
             releases_due: Schedule::new(Pace::OF_RELEASES),
             next_id: 0,
             releases: Budget::new(MAX_RELEASES),
@@ -196,7 +204,7 @@ impl Outbox {
         std::mem::take(&mut self.adopted_in_gauge)
     }
 
-    /// How many of the writes are not releases.
+    /// Counts the writes that are not releases.
     #[must_use]
     pub fn outcomes(&self) -> usize {
         self.entries
@@ -212,7 +220,7 @@ impl Outbox {
 
     pub fn clear(&mut self) {
         self.entries.clear();
-        self.writes_due.clear();
+        self.outcomes_due.clear();
         self.releases_due.clear();
     }
 
@@ -259,21 +267,25 @@ impl Outbox {
         }
 
         let caller = claim.key.caller();
-        let bytes_to_inflate = inflated_bytes(&write);
-        let is_costly = bytes_to_inflate > 0 && self.inflated_bytes >= MAX_INFLATED_BYTES;
+        let bytes_to_inflate = inflated_size_of(&write);
+        let skips_inflating = bytes_to_inflate > 0 && self.inflated_bytes >= MAX_INFLATED_BYTES;
         let (smaller, reservation) = if write == Write::Release {
             let Ok(reservation) = self.releases.reserve(caller, 1) else {
                 return count(Counter::OutboxDropped);
             };
             (None, reservation)
         } else {
-            let reduce = if is_costly { status_of } else { tombstone_of };
-            fit(&write, caller, &self.bytes, reduce)
+            let reduce = if skips_inflating {
+                status_of
+            } else {
+                tombstone_of
+            };
+            reserve_or_degrade(&write, caller, &self.bytes, reduce)
         };
 
         if smaller.is_some() {
             count(Counter::Tombstones);
-            if !is_costly {
+            if !skips_inflating {
                 self.inflated_bytes = self.inflated_bytes.saturating_add(bytes_to_inflate);
             }
         }
@@ -307,9 +319,9 @@ impl Outbox {
     /// Outcomes go before releases. The operation is in flight until `settle` gets its result.
     pub fn take_due(&mut self, now: Timestamp) -> Option<(EntryId, ClaimRef, Write)> {
         let id = self
-            .writes_due
-            .next_due(&self.entries, now)
-            .or_else(|| self.releases_due.next_due(&self.entries, now))?;
+            .outcomes_due
+            .pop_next_due(&self.entries, now)
+            .or_else(|| self.releases_due.pop_next_due(&self.entries, now))?;
         let entry = self.entries.get_mut(&id)?;
 
         // A write that fails every time must not starve its lease.
@@ -339,7 +351,7 @@ impl Outbox {
     /// Refills the tokens for retries of outcomes, so that none is held back. Once the store
     /// answers again, owners have only a short grace period to write.
     pub fn on_store_reachable(&mut self) {
-        self.writes_due.pace = Pace::OF_OUTCOMES;
+        self.outcomes_due.pace = Pace::OF_OUTCOMES;
     }
 
     /// Schedules an entry's next operation.
@@ -351,7 +363,7 @@ impl Outbox {
         let schedule = if entry.is_release() {
             &mut self.releases_due
         } else {
-            &mut self.writes_due
+            &mut self.outcomes_due
         };
         let due = if entry.is_retry {
             &mut schedule.retries
@@ -384,7 +396,7 @@ impl Outbox {
             let schedule = if entry.is_release() {
                 &mut self.releases_due
             } else {
-                &mut self.writes_due
+                &mut self.outcomes_due
             };
             schedule.pace.give_back();
         }
@@ -397,7 +409,7 @@ impl Outbox {
             }
             Ok(WriteReply::Stale) => {
                 count_stale(&entry.write, count);
-                return self.forget(id);
+                return self.remove(id);
             }
             Ok(WriteReply::Applied | WriteReply::AppliedAsTombstone) if was_renewal => {
                 entry.on_renewed(now);
@@ -411,25 +423,25 @@ impl Outbox {
                     count(Counter::Tombstones);
                     self.inflated_bytes = self
                         .inflated_bytes
-                        .saturating_add(inflated_bytes(&entry.write));
+                        .saturating_add(inflated_size_of(&entry.write));
                     entry.reservation.shrink_to(held_bytes(&smaller));
                     entry.write = smaller;
                     entry.failed_rounds = 0;
                 }
             }
-            Ok(WriteReply::Applied) => return self.forget(id),
+            Ok(WriteReply::Applied) => return self.remove(id),
             Ok(WriteReply::AppliedAsTombstone) => {
                 count(Counter::Tombstones);
-                return self.forget(id);
+                return self.remove(id);
             }
             // Give up the record of a redirect if the store has no room. No request ran under its
             // claim, and a caller could add such writes without limit.
             Err(StoreError::Full | StoreError::OverShare) if entry.claim.is_of_redirect() => {
-                return self.forget(id);
+                return self.remove(id);
             }
             Err(_) if now >= entry.give_up => {
                 count(Counter::OutboxDropped);
-                return self.forget(id);
+                return self.remove(id);
             }
             Err(_) if was_renewal => {
                 count(Counter::StoreErrors);
@@ -470,7 +482,7 @@ impl Outbox {
             .filter(|(_, entry)| entry.in_flight == InFlight::Nothing)
             .map(|(id, _)| *id)
             .collect();
-        self.writes_due.clear();
+        self.outcomes_due.clear();
         self.releases_due.clear();
         for id in waiting {
             self.schedule(id);
@@ -495,7 +507,7 @@ impl Outbox {
         true
     }
 
-    fn forget(&mut self, id: EntryId) {
+    fn remove(&mut self, id: EntryId) {
         self.entries.remove(&id);
     }
 }
@@ -504,7 +516,7 @@ impl Outbox {
 type Reduce = fn(&[u8]) -> Option<Vec<u8>>;
 
 /// Reserves room for a write. Also returns a smaller write if the response exceeds the budget or the caller's share.
-fn fit(
+fn reserve_or_degrade(
     write: &Write,
     caller: Caller,
     budget: &Rc<Budget>,
@@ -592,7 +604,7 @@ impl Entry {
 }
 
 /// Returns how many bytes must be inflated to make a tombstone of a write.
-fn inflated_bytes(write: &Write) -> usize {
+fn inflated_size_of(write: &Write) -> usize {
     if let Write::Complete { response, .. } = write {
         inflated_length(response)
     } else {

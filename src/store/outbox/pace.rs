@@ -31,7 +31,7 @@ impl Pace {
         self.full_at < now.as_millis().saturating_add(BURST_MILLIS)
     }
 
-    pub fn take(&mut self, now: Timestamp) {
+    pub fn take_token(&mut self, now: Timestamp) {
         self.full_at = self
             .full_at
             .max(now.as_millis())

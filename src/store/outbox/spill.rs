@@ -1,12 +1,15 @@
 //! Serializes an outbox at shutdown, so that another worker on the same store can adopt it.
 //!
+//! A spill is the unsent writes that a worker leaves in shared data. To adopt one is to queue its
+//! writes in another outbox.
+//!
 //! ```text
 //! version u8 = 1 | per entry: length u32, then key 32, owner 16, fingerprint 32, attempt u32,
 //! lock_ttl ms u64, record_ttl ms u64, remaining ms u64, kind u8, reason u8, ttl ms u64, response or status u16
 //! ```
 //! An entry of 8 bytes names the caller of the next one. Version 0.1.0 skips it as unreadable.
 //! An entry of 4 bytes says how many of the writes before it are still in the gauge `outbox`. Versions up to 0.3.0 skip it.
-//! Times are durations, since the clocks of two roots may not be the same. The `ttl` of a release is how long it waits.
+//! Times are durations, since the clocks of two workers may not be the same. The `ttl` of a release is how long it waits.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -39,7 +42,7 @@ const MAX_INFLATED_RESPONSES: u64 = 64;
 /// An adopted write counts once more for each part of this size that is inflated for its tombstone.
 const INFLATED_BYTES_PER_WRITE: usize = 16 << 10;
 
-/// An outbox as bytes.
+/// The unsent writes of a worker that shuts down, encoded for shared data.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Spill {
     /// For [`Outbox::adopt`].
@@ -51,7 +54,8 @@ pub struct Spill {
 }
 
 impl Spill {
-    /// Tells the adopting worker that this many of the writes have stayed in the gauge.
+    /// Appends a note that this many of the writes are still counted in the gauge `outbox`, so that
+    /// the worker that adopts them doesn't add them again.
     pub fn keep_in_gauge(&mut self, writes: usize) {
         if writes > 0 {
             let count = u32::try_from(writes).unwrap_or(u32::MAX);
@@ -108,10 +112,15 @@ impl Outbox {
 
         for entry in self.entries.values() {
             let caller = entry.claim.key.caller();
-            let is_costly = spill.tombstones >= MAX_INFLATED_RESPONSES
+            let skips_inflating = spill.tombstones >= MAX_INFLATED_RESPONSES
                 && matches!(&entry.write, Write::Complete { response, .. } if is_compressed(response));
-            let reduce = if is_costly { status_of } else { tombstone_of };
-            let (degraded, reservation) = super::fit(&entry.write, caller, &budget, reduce);
+            let reduce = if skips_inflating {
+                status_of
+            } else {
+                tombstone_of
+            };
+            let (degraded, reservation) =
+                super::reserve_or_degrade(&entry.write, caller, &budget, reduce);
             reservations.push(reservation);
             if degraded.is_some() {
                 spill.tombstones = spill.tombstones.saturating_add(1);
@@ -152,7 +161,7 @@ impl Outbox {
         now: Timestamp,
         count: &mut dyn FnMut(Counter),
     ) -> Option<usize> {
-        let body = body_of(bytes);
+        let body = without_version(bytes);
         let mut reader = Reader(body.get(offset..)?);
         let inflated_before = self.inflated_bytes;
         let mut writes = 0;
@@ -222,12 +231,12 @@ fn entries(bytes: &[u8]) -> impl Iterator<Item = Spilled> {
 }
 
 fn encoded_entries(bytes: &[u8]) -> impl Iterator<Item = (Caller, &[u8])> {
-    let mut reader = Reader(body_of(bytes));
+    let mut reader = Reader(without_version(bytes));
     std::iter::from_fn(move || next_entry(&mut reader))
 }
 
 /// Strips the version byte. A spill of another version yields nothing.
-fn body_of(spill: &[u8]) -> &[u8] {
+fn without_version(spill: &[u8]) -> &[u8] {
     spill.strip_prefix(&[VERSION]).unwrap_or_default()
 }
 

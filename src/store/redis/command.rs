@@ -1,5 +1,9 @@
 //! Tracks one Redis operation and interprets its replies.
 //!
+//! A job is an operation in progress. It has one step, or several for a large response. Each
+//! sending of a step is an attempt, and has a nonce: a number that its reply repeats. A script's
+//! text is its Lua source.
+//!
 //! | a reply | its operation |
 //! |---|---|
 //! | what its script says | is answered, or takes its next step |
@@ -58,7 +62,7 @@ pub enum Answer {
 /// A request to Redis.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// A store operation, whose reply carries the ticket.
+    /// A store operation. The ticket is the sender's number for it, and comes back with its answer.
     Operation { ticket: u64, operation: Operation },
     /// A check of the server that has this range of slots.
     Eviction(usize),
@@ -75,6 +79,7 @@ pub struct PendingCommand {
     room_bytes: usize,
     /// Redis may have been unreachable lately, so an expired lease doesn't show that its owner has crashed.
     suspects_outage: bool,
+    /// Whether the next attempt names the script by its digest, or sends its source.
     call: Call,
     /// The job has relied on another one to send the script's text. That one may have gone to another shard, so this happens only once.
     has_relied_on_other_job: bool,
@@ -108,7 +113,8 @@ pub enum Settled {
     Eviction(Option<Report>),
     /// The job must be sent again, or its next step.
     Again(PendingCommand),
-    /// The reply is not this job's.
+    /// The reply has another nonce or shape, so it is not this job's, and later replies on its
+    /// stream can't be trusted.
     Strayed(PendingCommand),
 }
 
@@ -185,7 +191,7 @@ impl PendingCommand {
     }
 
     /// Returns the response to be stored, if the job is a completion.
-    fn upload(&self) -> Option<Upload<'_>> {
+    fn as_upload(&self) -> Option<Upload<'_>> {
         let Operation::Write(
             claim,
             Write::Complete {
@@ -227,10 +233,10 @@ impl PendingCommand {
         self.room_bytes = room_bytes;
         self.split_if_longer_than(room_bytes);
 
-        let carried_bytes = match (&self.step, self.upload()) {
+        let carried_bytes = match (&self.step, self.as_upload()) {
             (Step::Whole, Some(upload)) => upload.response.len(),
             (Step::Upload(offset), Some(upload)) => upload.part(*offset, room_bytes).len(),
-            (Step::Download(download), _) => download.missing().min(room_bytes),
+            (Step::Download(download), _) => download.missing_bytes().min(room_bytes),
             (Step::Whole | Step::Outcome | Step::Upload(_), _) => 0,
         };
         let script_bytes = self
@@ -254,7 +260,7 @@ impl PendingCommand {
     fn split_if_longer_than(&mut self, bytes: usize) -> bool {
         let is_split = matches!(self.step, Step::Whole)
             && self
-                .upload()
+                .as_upload()
                 .is_some_and(|upload| upload.response.len() > bytes);
         if is_split {
             self.step = Step::Outcome;
@@ -284,7 +290,7 @@ impl PendingCommand {
 
     /// Extends the deadline of a job that leaves its queue, so that waiting while Redis answered
     /// others doesn't count against its timeout.
-    pub(super) fn end_wait(&mut self, replied_at: Timestamp, context: &Context) {
+    pub(super) fn extend_deadline(&mut self, replied_at: Timestamp, context: &Context) {
         self.deadline = self.deadline_after(replied_at, context);
     }
 
@@ -294,7 +300,8 @@ impl PendingCommand {
     }
 
     /// Returns the job's deadline, given that Redis last answered at `replied_at`. Until an attempt
-    /// fails, the timeout counts from that answer.
+    /// fails, the timeout counts from that answer, because a job that only waits for its turn has
+    /// not timed out.
     fn deadline_after(&self, replied_at: Timestamp, context: &Context) -> Timestamp {
         if self.failures == 0 {
             self.deadline.max(replied_at.after(context.timeout))
@@ -333,7 +340,7 @@ impl PendingCommand {
             .after(range_of_slot(self.slot), now, time_left);
 
         // Making the outcome's tombstone inflates the response, which counts against a limit.
-        if let (Step::Outcome, Some(upload)) = (&self.step, self.upload()) {
+        if let (Step::Outcome, Some(upload)) = (&self.step, self.as_upload()) {
             context.inflatable_bytes = context
                 .inflatable_bytes
                 .saturating_sub(inflated_length(upload.response));
@@ -352,7 +359,7 @@ impl PendingCommand {
         let script = self.script(scripts).unwrap_or(operation.script(scripts));
 
         let mut argv = operation.begin_argv(key_prefix, script, self.call, self.nonce, not_after);
-        match (&self.step, self.upload()) {
+        match (&self.step, self.as_upload()) {
             (Step::Outcome, Some(upload)) => {
                 let wait = self.queue_deadline.since(now).saturating_add(*grace);
                 upload.push_outcome(&mut argv, wait);
@@ -368,7 +375,8 @@ impl PendingCommand {
         argv
     }
 
-    /// Appends the arguments of an operation that is sent in one piece.
+    /// Appends the arguments of an operation that is sent in one piece. Its identity is its owner
+    /// and fingerprint as raw bytes.
     fn push_whole<'a>(
         &self,
         argv: &mut Vec<Cow<'a, [u8]>>,
@@ -461,7 +469,7 @@ impl PendingCommand {
             return Ok(reply.map(|reply| Answer::Claim(Ok(reply))));
         }
 
-        if let Some(step) = self.upload().and_then(|upload| upload.next_step(words)) {
+        if let Some(step) = self.as_upload().and_then(|upload| upload.next_step(words)) {
             self.step = step;
             return Ok(None);
         }
@@ -520,7 +528,7 @@ impl PendingCommand {
             Fault::NoScript if self.call == Call::Name => {
                 let sha1 = self.script(&context.scripts).map(|script| script.sha1);
                 let must_send_text = self.has_relied_on_other_job
-                    || sha1.is_none_or(|sha1| context.is_first_to_miss(sha1, self.nonce));
+                    || sha1.is_none_or(|sha1| context.take_on_sending_script(sha1, self.nonce));
                 if must_send_text {
                     self.call = Call::Text;
                 } else {
@@ -575,7 +583,7 @@ impl PendingCommand {
                 Settled::Answered(ticket, Answer::NotSent, self.quiet_at)
             }
             Command::Operation { ticket, .. }
-                if self.upload().is_some() && !self.cause.is_some_and(Cause::may_be_size) =>
+                if self.as_upload().is_some() && !self.cause.is_some_and(Cause::may_be_size) =>
             {
                 Settled::Answered(ticket, Answer::UploadInterrupted, self.quiet_at)
             }

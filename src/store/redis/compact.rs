@@ -52,7 +52,7 @@ pub fn fields(value: &[u8]) -> Option<Fields> {
         if state != b'u' {
             return None;
         }
-        fields.push(("part:bytes", to_bytes(parts.len())));
+        fields.push(("part:bytes", to_text(parts.len())));
     }
     if matches!(state, b'c' | b'u') {
         fields.push(("response", response.to_vec()));
@@ -93,16 +93,16 @@ impl<'a> Head<'a> {
         };
 
         let mut fields = vec![
-            ("v", to_bytes(2)),
-            ("state", to_bytes(word)),
+            ("v", to_text(2)),
+            ("state", to_text(word)),
             ("owner", hex(&take::<16>(rest)?).into_bytes()),
             ("fingerprint", hex(&take::<32>(rest)?).into_bytes()),
             (
                 "fingerprint_version",
-                to_bytes(u8::from_be_bytes(take(rest)?)),
+                to_text(u8::from_be_bytes(take(rest)?)),
             ),
-            ("attempt", to_bytes(u32::from_be_bytes(take(rest)?))),
-            ("created", to_bytes(f64::from_be_bytes(take(rest)?))),
+            ("attempt", to_text(u32::from_be_bytes(take(rest)?))),
+            ("created", to_text(f64::from_be_bytes(take(rest)?))),
         ];
 
         let response_bytes = usize::try_from(u32::from_be_bytes(take(rest)?)).ok()?;
@@ -147,12 +147,12 @@ fn push_texts(fields: &mut Fields, texts: &[u8]) -> Option<()> {
 
 /// Appends the fields of a record whose request or upload is still in progress.
 fn push_progress(fields: &mut Fields, deadline_name: &'static str, rest: &mut &[u8]) -> Option<()> {
-    fields.push((deadline_name, to_bytes(f64::from_be_bytes(take(rest)?))));
+    fields.push((deadline_name, to_text(f64::from_be_bytes(take(rest)?))));
 
     let optional = [
-        ("grace_lease", to_bytes(f64::from_be_bytes(take(rest)?))),
-        ("grace_until", to_bytes(f64::from_be_bytes(take(rest)?))),
-        ("part:total", to_bytes(u32::from_be_bytes(take(rest)?))),
+        ("grace_lease", to_text(f64::from_be_bytes(take(rest)?))),
+        ("grace_until", to_text(f64::from_be_bytes(take(rest)?))),
+        ("part:total", to_text(u32::from_be_bytes(take(rest)?))),
     ];
     fields.extend(optional.into_iter().filter(|(_, number)| number != b"0"));
 
@@ -163,6 +163,7 @@ fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
     rest.split_off(..N)?.try_into().ok()
 }
 
-fn to_bytes(value: impl std::fmt::Display) -> Vec<u8> {
+/// Formats a value as a hash's field holds it: a number as its decimal digits.
+fn to_text(value: impl std::fmt::Display) -> Vec<u8> {
     value.to_string().into_bytes()
 }

@@ -11,7 +11,8 @@ use super::transfer::MAX_RESPONSE_BYTES;
 use crate::clock::Timestamp;
 use crate::quota::budget::Budget;
 
-/// The minimum time for flushing writes after an outage. An outbox retries at least every second.
+/// The least time that owners get after an outage to write, before their expired leases count as
+/// abandoned. An outbox retries at least every second.
 pub const GRACE: Duration = Duration::from_secs(3);
 /// Time for retry delays, added to the half timeout that a failing attempt can take.
 const PAUSES: Duration = Duration::from_millis(1500);
@@ -22,7 +23,7 @@ pub fn grace_for(timeout: Duration) -> Duration {
     GRACE.max((timeout / 2).saturating_add(PAUSES))
 }
 
-/// State shared by a worker's jobs.
+/// State shared by a worker's jobs, which are its Redis operations in progress.
 #[derive(Debug)]
 pub struct Context {
     pub(super) key_prefix: String,
@@ -90,7 +91,7 @@ impl Context {
     ///
     /// Returns `false` if another job took that on while this attempt was under way: a text is
     /// forty times as long as a command, and one is enough.
-    pub(super) fn is_first_to_miss(&mut self, sha1: &'static str, nonce: u64) -> bool {
+    pub(super) fn take_on_sending_script(&mut self, sha1: &'static str, nonce: u64) -> bool {
         let age = |nonce: u64| self.last_nonce.wrapping_sub(nonce);
         let is_first = self
             .missed
@@ -120,7 +121,8 @@ impl Context {
         std::mem::take(&mut self.causes)
     }
 
-    /// Notes why an operation failed.
+    /// Notes why an operation failed, for `take_causes`, and asks for a new connection if that may
+    /// mend it.
     pub fn note(&mut self, cause: Cause) {
         self.needs_new_connection |= cause.needs_new_connection();
         if !self.causes.contains(&cause) {

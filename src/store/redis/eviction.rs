@@ -106,7 +106,8 @@ pub struct Report {
     pub is_without_aof: bool,
 }
 
-/// The check's schedule and latest results.
+/// The schedule and the latest results of the check whether Redis evicts keys. It sends nothing
+/// itself: its owner asks the server of the range that `asking` returns.
 #[derive(Debug)]
 pub struct EvictionWatch {
     pause: Duration,

@@ -24,7 +24,7 @@ pub struct Encoded {
     pub body: Vec<u8>,
 }
 
-/// Whether this status can carry a command's reply.
+/// Whether a gateway's response with this HTTP status can carry a command's reply.
 #[must_use]
 pub const fn reads(dialect: Dialect, status: u16) -> bool {
     match dialect {
@@ -48,7 +48,7 @@ pub fn encode(dialect: Dialect, argv: &[Cow<'_, [u8]>]) -> Encoded {
 #[must_use]
 pub fn answer(dialect: Dialect, answer: &[u8]) -> Option<Cow<'_, [u8]>> {
     let value = match dialect {
-        Dialect::UpstashBase64 => Cow::Owned(from_json(answer)?),
+        Dialect::UpstashBase64 => Cow::Owned(json_to_resp(answer)?),
         Dialect::Webdis => Cow::Borrowed(answer),
         Dialect::UpstashResp2 => Cow::Borrowed(unwrap_pipeline(answer).unwrap_or(answer)),
     };
@@ -128,7 +128,7 @@ fn unwrap_pipeline(answer: &[u8]) -> Option<&[u8]> {
 }
 
 /// Converts a JSON result or error to RESP.
-fn from_json(answer: &[u8]) -> Option<Vec<u8>> {
+fn json_to_resp(answer: &[u8]) -> Option<Vec<u8>> {
     let json = Json::parse(answer).ok()?;
     let result = if let Json::List(items) = &json {
         let [item] = items.as_slice() else {

@@ -247,23 +247,23 @@ pub fn read_claim(words: &[Value<'_>]) -> Result<ClaimReply, Fault> {
             b"in_flight",
             [Value::Bulk(hex), elapsed, remaining] | [Value::Bulk(hex), elapsed, remaining, _],
         ) => ClaimReply::InFlight {
-            fingerprint: fingerprint(hex)?,
+            fingerprint: parse_fingerprint(hex)?,
             elapsed: duration(elapsed).ok_or_else(unexpected)?,
             remaining: duration(remaining).ok_or_else(unexpected)?,
         },
         (b"abandoned", [Value::Bulk(hex), optional @ ..]) if optional.len() <= 1 => {
             ClaimReply::Abandoned {
-                fingerprint: fingerprint(hex)?,
+                fingerprint: parse_fingerprint(hex)?,
                 request: request_id(optional.first()),
             }
         }
         (b"completed", [Value::Bulk(hex), Value::Bulk(response)]) => ClaimReply::Completed {
-            fingerprint: fingerprint(hex)?,
+            fingerprint: parse_fingerprint(hex)?,
             response: response.to_vec(),
         },
         (b"failed", [Value::Bulk(hex), Value::Bulk(word), optional @ ..]) => {
             ClaimReply::Failed {
-                fingerprint: fingerprint(hex)?,
+                fingerprint: parse_fingerprint(hex)?,
                 // A newer version may have written this reason.
                 reason: reason_of(word, optional.first()).ok_or(Fault::Unreadable)?,
                 request: request_id(optional.get(1)),
@@ -309,7 +309,7 @@ pub fn read_write(words: &[Value<'_>]) -> Result<WriteReply, Fault> {
 
 /// Parses a fingerprint in hexadecimal. A record without a valid one was not written by this
 /// filter, and is unreadable.
-pub(super) fn fingerprint(hex: &[u8]) -> Result<Fingerprint, Fault> {
+pub(super) fn parse_fingerprint(hex: &[u8]) -> Result<Fingerprint, Fault> {
     parse_hex(hex)
         .map(Fingerprint::from_bytes)
         .ok_or(Fault::Unreadable)

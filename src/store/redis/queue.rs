@@ -5,7 +5,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use super::command::PendingCommand;
 
-/// The most jobs that one call of [`FairQueue::sweep`] looks at.
+/// The most jobs that one call of `FairQueue::take_expired` looks at.
 const MAX_SWEPT_JOBS: usize = 1024;
 
 /// Orders the jobs by their groups, and then by their numbers.
@@ -30,7 +30,7 @@ pub struct FairQueue {
     jobs: BTreeMap<Position, PendingCommand>,
     /// The group that had the last turn.
     served: u64,
-    /// Where the last sweep ended.
+    /// Where the last call of `take_expired` ended.
     swept: Position,
 }
 
@@ -56,7 +56,10 @@ impl FairQueue {
     }
 
     /// Removes the jobs for which `has_expired` holds. In a long queue, the next call goes on where this one ends.
-    pub fn sweep(&mut self, has_expired: impl Fn(&PendingCommand) -> bool) -> Vec<PendingCommand> {
+    pub fn take_expired(
+        &mut self,
+        has_expired: impl Fn(&PendingCommand) -> bool,
+    ) -> Vec<PendingCommand> {
         let start = self.swept;
         let end = self
             .jobs

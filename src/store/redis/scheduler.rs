@@ -1,4 +1,8 @@
 //! Decides which job is sent next on one path to Redis, and how much of a response it carries.
+//!
+//! A job is an operation in progress, and a path is the stream or the gateway that carries it. The
+//! window limits the bytes under way. A range of hash slots stands for a shard: it is failing if
+//! its latest command has failed, and its jobs are then suspect and wait in queues of their own.
 
 use super::command::{PendingCommand, Settled};
 use super::context::Context;
@@ -79,7 +83,7 @@ struct Silence {
 impl Silence {
     /// Returns the time from which this job's timeout counts. If it waits in a queue for failing
     /// ranges and its range still fails, the replies for other ranges don't count.
-    fn since_for(self, job: &PendingCommand, is_suspect: bool) -> Timestamp {
+    fn timeout_start(self, job: &PendingCommand, is_suspect: bool) -> Timestamp {
         let is_failing = is_suspect && self.failing_ranges.has(job.slot());
         if is_failing {
             self.busy_at
@@ -137,24 +141,24 @@ impl Scheduler {
         }
 
         self.admit_downloads(context);
-        self.window.age(now);
+        self.window.expire_measurement(now);
 
         let mut demoted = 0;
         for class in Class::ALL {
             while self.expired.len() < MAX_EXPIRED
                 && demoted < MAX_DEMOTED
-                && self.window.is_open(class)
+                && self.window.admits(class)
                 && let Some(mut job) = self.queues.get_mut(class).pop()
             {
                 let is_failing = self.failing_ranges.has(job.slot());
                 let replied_at = self
                     .silence(self.replied_at)
-                    .since_for(&job, class.is_suspect());
+                    .timeout_start(&job, class.is_suspect());
                 if job.has_expired(replied_at, context, now) {
                     self.expired.push(job);
                     continue;
                 }
-                job.end_wait(replied_at, context);
+                job.extend_deadline(replied_at, context);
 
                 if is_failing && !class.is_suspect() {
                     self.push(job);
@@ -169,6 +173,7 @@ impl Scheduler {
                 }
 
                 let room = self.room_for(&job, class);
+                // Fitting changes the job: a longer response is sent in parts from now on.
                 let (bytes, offered) = job.fit(room, context);
                 let charge = self.window.charge(class, bytes, offered, now);
                 return Some(Attempt { job, charge });
@@ -184,10 +189,10 @@ impl Scheduler {
             Class::Write | Class::SuspectWrite | Class::Suspect => {
                 // Under a backlog, every outcome goes before any large response.
                 let jobs = 1 + self.queues.get(class).len();
-                (self.window.free() / jobs).max(SMALL_RESPONSE_BYTES)
+                (self.window.free_bytes() / jobs).max(SMALL_RESPONSE_BYTES)
             }
-            Class::Claim => self.window.offer(),
-            Class::Download | Class::Upload => self.window.part(),
+            Class::Claim => self.window.offer_bytes(),
+            Class::Download | Class::Upload => self.window.part_bytes(),
         }
     }
 
@@ -310,16 +315,16 @@ impl Scheduler {
         let awaits_reply = !self.is_failing && self.window.bytes_in_flight() > 0;
         let silence = self.silence(if awaits_reply { now } else { self.replied_at });
         let has_expired = |job: &PendingCommand, is_suspect| {
-            job.has_expired(silence.since_for(job, is_suspect), context, now)
+            job.has_expired(silence.timeout_start(job, is_suspect), context, now)
         };
 
         for class in Class::ALL {
             let queue = self.queues.get_mut(class);
-            let expired = queue.sweep(|job| has_expired(job, class.is_suspect()));
+            let expired = queue.take_expired(|job| has_expired(job, class.is_suspect()));
             settled.extend(expired.into_iter().map(PendingCommand::give_up));
         }
 
-        let expired = self.downloads.sweep(|job| has_expired(job, false));
+        let expired = self.downloads.take_expired(|job| has_expired(job, false));
         settled.extend(expired.into_iter().map(PendingCommand::give_up));
     }
 }

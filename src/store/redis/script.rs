@@ -25,6 +25,7 @@ pub struct Script {
     pub sha1: &'static str,
 }
 
+/// How a command tells Redis which script to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Call {
     /// EVALSHA, with the digest.

@@ -2,10 +2,12 @@
 
 const SLOTS: u16 = 16_384;
 
-/// A shard's slots are mostly contiguous, so a range usually spans one or two shards.
+/// The number of equal ranges into which the hash slots are divided. A shard's slots are mostly
+/// contiguous, so a range usually spans one or two shards.
 pub const RANGES: usize = 64;
 
-/// The range of slots that a key is in. The key has no hash tag: no prefix may have one.
+/// Returns the range of slots that a key is in. The key must have no `{…}` hash tag, which
+/// `slot_of` ignores; no key prefix may have one.
 #[must_use]
 pub fn range_of(key: &[u8]) -> usize {
     range_of_slot(slot_of(key))

@@ -12,7 +12,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use super::fault::{Cause, Fault};
-use super::operation::{decimal, fingerprint, millis, push_claim_ref, text};
+use super::operation::{decimal, millis, parse_fingerprint, push_claim_ref, text};
 use super::resp::Value;
 use crate::quota::budget::Reservation;
 use crate::request::fingerprint::Fingerprint;
@@ -29,7 +29,7 @@ pub const MAX_RESPONSE_BYTES: usize = 32 << 20;
 pub enum Step {
     /// The operation itself.
     Whole,
-    /// The fact that the execution has ended.
+    /// A tombstone, the response without its body, which records that the execution has ended.
     Outcome,
     /// The part of the response that begins at this offset.
     Upload(usize),
@@ -51,13 +51,13 @@ impl<'a> Upload<'a> {
             .or_else(|| status_of(self.response))
             .unwrap_or_default();
 
-        self.push_common(argv);
+        self.push_claim_ttl_and_length(argv);
         argv.extend([text("outcome"), millis(wait), Cow::Owned(tombstone)]);
     }
 
     /// Appends the arguments that store up to `max_bytes` bytes from `offset` on.
     pub fn push_part(&self, argv: &mut Vec<Cow<'a, [u8]>>, offset: usize, max_bytes: usize) {
-        self.push_common(argv);
+        self.push_claim_ttl_and_length(argv);
         argv.extend([
             text("part"),
             decimal(offset as u64),
@@ -71,7 +71,7 @@ impl<'a> Upload<'a> {
         rest.get(..max_bytes).unwrap_or(rest)
     }
 
-    fn push_common(&self, argv: &mut Vec<Cow<'a, [u8]>>) {
+    fn push_claim_ttl_and_length(&self, argv: &mut Vec<Cow<'a, [u8]>>) {
         push_claim_ref(argv, self.claim);
         argv.extend([millis(self.record_ttl), decimal(self.response.len() as u64)]);
     }
@@ -89,10 +89,10 @@ impl<'a> Upload<'a> {
     }
 }
 
-/// A response that a claim finds on its way to the record.
+/// The progress of another request's upload, as a claim for the same key has seen it.
 ///
-/// A client may retry as soon as it has the response. On a free path the last part is then a few round trips away, so the claim is
-/// repeated for as long as parts arrive at that pace.
+/// A client may retry as soon as it has the response. On a free path the last part is then a few
+/// round trips away, so the claim is repeated for as long as parts arrive at that pace.
 #[derive(Debug)]
 pub struct Arrival {
     /// The result if the claim goes no further. A store error could let the request run unprotected.
@@ -170,7 +170,7 @@ impl Download {
             .filter(|length| *length <= MAX_RESPONSE_BYTES);
 
         Ok(Some(Self {
-            fingerprint: fingerprint(hex)?,
+            fingerprint: parse_fingerprint(hex)?,
             owner: owner.to_vec(),
             length: length.ok_or(Fault::Unreadable)?,
             response: Vec::new(),
@@ -179,7 +179,7 @@ impl Download {
     }
 
     /// Returns how many bytes are still to be read.
-    pub const fn missing(&self) -> usize {
+    pub const fn missing_bytes(&self) -> usize {
         self.length.saturating_sub(self.response.len())
     }
 
@@ -189,7 +189,7 @@ impl Download {
         let numbers = [
             self.length,
             self.response.len(),
-            max_bytes.min(self.missing()),
+            max_bytes.min(self.missing_bytes()),
         ];
         argv.extend(numbers.map(|number| decimal(number as u64)));
     }
@@ -202,7 +202,7 @@ impl Download {
     pub fn on_reply(&mut self, words: &[Value<'_>]) -> Result<Option<ClaimReply>, Fault> {
         let part = match words {
             [Value::Bulk(b"part"), Value::Bulk(part)]
-                if (1..=self.missing()).contains(&part.len()) =>
+                if (1..=self.missing_bytes()).contains(&part.len()) =>
             {
                 part
             }
@@ -210,9 +210,9 @@ impl Download {
             _ => return Err(Fault::Unavailable(Cause::UnexpectedReply)),
         };
 
-        self.response.reserve_exact(self.missing());
+        self.response.reserve_exact(self.missing_bytes());
         self.response.extend_from_slice(part);
-        if self.missing() > 0 {
+        if self.missing_bytes() > 0 {
             return Ok(None);
         }
 

@@ -59,6 +59,7 @@ impl Class {
         Self::Suspect,
     ];
 
+    /// Whether the class is for a range of slots whose latest command has failed.
     pub const fn is_suspect(self) -> bool {
         matches!(self, Self::SuspectWrite | Self::Suspect)
     }
@@ -88,7 +89,7 @@ impl<T> ByClass<T> {
     }
 }
 
-/// An attempt's part of the window.
+/// The receipt for an attempt's bytes in the window. It gives them back when the attempt ends.
 #[derive(Debug)]
 pub struct Charge {
     class: Class,
@@ -141,7 +142,7 @@ impl Default for Window {
 impl Window {
     /// Discards the measurement of the path once it is too old, and shrinks the window to at most
     /// its initial size. Other workers may use the path by now.
-    pub fn age(&mut self, now: Timestamp) {
+    pub fn expire_measurement(&mut self, now: Timestamp) {
         if now.since(self.confirmed_at) > MEASUREMENT_TTL {
             self.size = self.size.min(INITIAL_BYTES);
             self.shortest_round_trip = Duration::MAX;
@@ -152,20 +153,22 @@ impl Window {
 
     /// Whether a command of this class may be sent. Each class may always fill a quarter of the
     /// window.
-    pub fn is_open(&self, class: Class) -> bool {
+    pub fn admits(&self, class: Class) -> bool {
         let in_flight = *self.in_flight.get(class);
         let has_room = match class {
             // Each claim leads to a write, so writes must outrun claims.
             Class::Write => in_flight + self.lost < self.size,
-            Class::Claim | Class::Download | Class::Upload => self.free() > 0,
-            Class::SuspectWrite | Class::Suspect => self.free() > 0 && in_flight < self.size / 3,
+            Class::Claim | Class::Download | Class::Upload => self.free_bytes() > 0,
+            Class::SuspectWrite | Class::Suspect => {
+                self.free_bytes() > 0 && in_flight < self.size / 3
+            }
         };
 
         has_room || in_flight < self.size / 4
     }
 
     /// Returns the bytes of the window that are neither in flight nor lost.
-    pub fn free(&self) -> usize {
+    pub fn free_bytes(&self) -> usize {
         self.size.saturating_sub(self.bytes_in_flight() + self.lost)
     }
 
@@ -177,13 +180,13 @@ impl Window {
     }
 
     /// Returns the size in bytes of the next part of a large response.
-    pub fn part(&self) -> usize {
-        self.free().max(self.size / 4)
+    pub fn part_bytes(&self) -> usize {
+        self.free_bytes().max(self.size / 4)
     }
 
     /// Returns the size in bytes of the largest response that the next claim may bring: a quarter
     /// of what earlier claims have left of half the window.
-    pub fn offer(&self) -> usize {
+    pub fn offer_bytes(&self) -> usize {
         ((self.size / 2).saturating_sub(self.offered) / 4).max(MIN_OFFER_BYTES)
     }
 
@@ -225,7 +228,7 @@ impl Window {
 
         let round_trip = now.since(charge.sent_at);
         self.shortest_round_trip = self.shortest_round_trip.min(round_trip);
-        let target = self.target(timeout);
+        let target = self.target_round_trip(timeout);
         let carried_bytes = self
             .delivered
             .wrapping_sub(charge.delivered)
@@ -259,7 +262,7 @@ impl Window {
     /// Ends an attempt that was answered with an error. A slow error is the timeout of a proxy, so
     /// it counts as a loss.
     pub fn on_error(&mut self, charge: &Charge, timeout: Duration, now: Timestamp) {
-        if now.since(charge.sent_at) > self.target(timeout) {
+        if now.since(charge.sent_at) > self.target_round_trip(timeout) {
             self.on_lost(charge);
         } else {
             self.refund(charge);
@@ -283,7 +286,7 @@ impl Window {
 
     /// Returns the round trip that a full window should take: the shortest one measured, plus some
     /// time for queueing.
-    fn target(&self, timeout: Duration) -> Duration {
+    fn target_round_trip(&self, timeout: Duration) -> Duration {
         let shortest = if self.shortest_round_trip < timeout {
             // The queues of other workers look like a longer path, and each would raise the target of the next.
             self.shortest_round_trip.min(timeout / 2)
@@ -315,8 +318,8 @@ mod tests {
         delay: u64,
     ) -> Vec<u64> {
         let mut send = || {
-            window.age(*now);
-            let charge = window.charge(Class::Upload, window.part(), 0, *now);
+            window.expire_measurement(*now);
+            let charge = window.charge(Class::Upload, window.part_bytes(), 0, *now);
             let time = delay + (charge.bytes / bytes_per_milli) as u64;
             *now = now.after(Duration::from_millis(time));
             window.on_delivered(&charge, TIMEOUT, *now);
@@ -329,7 +332,7 @@ mod tests {
     fn a_fast_path_gets_a_large_window_and_a_slow_one_a_short_queue() {
         let (mut window, mut now) = (Window::default(), Timestamp::from_millis(5_000));
         transfer(&mut window, &mut now, 125_000, 1);
-        assert_eq!(window.free(), MAX_BYTES);
+        assert_eq!(window.free_bytes(), MAX_BYTES);
         for delay in [0, 40] {
             now = now.after(2 * MEASUREMENT_TTL);
             let times = transfer(&mut window, &mut now, 1_250, delay);
@@ -345,11 +348,11 @@ mod tests {
         let (mut window, mut now) = (Window::default(), Timestamp::from_millis(5_000));
         transfer(&mut window, &mut now, 125_000, 1);
         for _ in 0..3 {
-            let charge = window.charge(Class::Upload, window.part(), 0, now);
+            let charge = window.charge(Class::Upload, window.part_bytes(), 0, now);
             window.on_lost(&charge);
         }
         transfer(&mut window, &mut now, 125_000, 55);
-        assert!(window.free() > 1 << 20, "{window:?}");
+        assert!(window.free_bytes() > 1 << 20, "{window:?}");
     }
 
     #[test]
@@ -357,7 +360,7 @@ mod tests {
         let (mut window, mut now) = (Window::default(), Timestamp::from_millis(5_000));
         transfer(&mut window, &mut now, 125_000, 95);
         assert!(
-            window.target(TIMEOUT) < Duration::from_millis(90),
+            window.target_round_trip(TIMEOUT) < Duration::from_millis(90),
             "{window:?}"
         );
     }
@@ -365,15 +368,15 @@ mod tests {
     #[test]
     fn bytes_without_a_reply_count_until_redis_answers_again() {
         let (mut window, now) = (Window::default(), Timestamp::default());
-        let charge = window.charge(Class::Upload, window.part(), 0, now);
+        let charge = window.charge(Class::Upload, window.part_bytes(), 0, now);
         window.on_lost(&charge);
         assert_eq!(
-            (window.free(), window.part()),
+            (window.free_bytes(), window.part_bytes()),
             (0, MIN_BYTES_AFTER_DELAY / 4)
         );
-        assert!(Class::ALL.into_iter().all(|class| window.is_open(class)));
+        assert!(Class::ALL.into_iter().all(|class| window.admits(class)));
         let charge = window.charge(Class::Claim, 400, 0, now);
         window.on_delivered(&charge, TIMEOUT, now);
-        assert_eq!(window.free(), MIN_BYTES_AFTER_DELAY);
+        assert_eq!(window.free_bytes(), MIN_BYTES_AFTER_DELAY);
     }
 }

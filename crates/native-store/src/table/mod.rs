@@ -20,7 +20,7 @@ use idempotency::store::embedded::StoreEvents;
 use idempotency::store::transition::{changed, completed};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
 
-use self::shards::{StoredRecord, Table, response_of, size};
+use self::shards::{StoredRecord, Table, charged_bytes, response_of};
 use self::usage::{Limits, Resource, Shortfall};
 use crate::lock;
 
@@ -75,7 +75,7 @@ impl TableStore {
     /// response, if `when_full` allows it. The caller then tries again. Returns the shortfall's
     /// error if nothing was freed.
     fn make_room(&mut self, shortfall: &Shortfall, now: Timestamp) -> Result<(), StoreError> {
-        if self.table.sweep_all(now) {
+        if self.table.sweep_until_freed(now) {
             return Ok(());
         }
         if self.when_full == WhenFull::Reject {
@@ -85,7 +85,7 @@ impl TableStore {
         for _ in 0..MAX_SAMPLES {
             self.next = self.next.wrapping_add(1);
             let mut shard = lock(self.table.shard_at(self.next));
-            let Some(bucket) = shard.oldest(shortfall) else {
+            let Some(bucket) = shard.pick_for_eviction(shortfall) else {
                 continue;
             };
 
@@ -108,7 +108,7 @@ impl TableStore {
 
     /// Applies a write if the claim still owns the record, and makes room for it as needed.
     /// `change` builds the new record from the stored one, or returns `None` to delete it.
-    fn change(
+    fn apply_write(
         &mut self,
         claim_ref: &ClaimRef,
         write: &Write,
@@ -120,7 +120,7 @@ impl TableStore {
         let hash = table.hash(&key);
 
         for _ in 0..MAX_TRIES {
-            let mut shard = table.shard(hash);
+            let mut shard = table.lock_shard(hash);
             let found = shard.find(hash, &key);
             match decide_write(found, &claim_ref.owner, write.kind(), now) {
                 WriteDecision::Apply => {}
@@ -146,7 +146,7 @@ impl TableStore {
     }
 
     /// Stores a response. Returns `None` if it does not fit.
-    fn complete(
+    fn complete_if_it_fits(
         &mut self,
         claim_ref: &ClaimRef,
         write: &Write,
@@ -156,7 +156,7 @@ impl TableStore {
         let Write::Complete { record_ttl, .. } = write else {
             return None;
         };
-        if size(&response) > self.limits.bytes {
+        if charged_bytes(&response) > self.limits.bytes {
             return None;
         }
 
@@ -169,7 +169,7 @@ impl TableStore {
                 now,
             ))
         };
-        self.change(claim_ref, write, now, change).ok()
+        self.apply_write(claim_ref, write, now, change).ok()
     }
 }
 
@@ -179,7 +179,7 @@ impl Store for TableStore {
         let hash = table.hash(&claim.key);
 
         for _ in 0..MAX_TRIES {
-            let mut shard = table.shard(hash);
+            let mut shard = table.lock_shard(hash);
             let found = shard.find(hash, &claim.key);
             let fingerprint = found.map_or(claim.terms.fingerprint, |record| record.fingerprint);
 
@@ -244,20 +244,21 @@ impl Store for TableStore {
             record_ttl,
         } = write
         else {
-            return self.change(claim_ref, write, now, |found| {
+            return self.apply_write(claim_ref, write, now, |found| {
                 changed(found, claim_ref, write, now)
             });
         };
 
-        if let Some(reply) = self.complete(claim_ref, write, Arc::from(&**response), now) {
+        if let Some(reply) = self.complete_if_it_fits(claim_ref, write, Arc::from(&**response), now)
+        {
             return Ok(reply);
         }
 
         // The response doesn't fit: store its tombstone, or else only its status.
         let tombstone = tombstone_of(response).ok_or(StoreError::Unreadable)?;
-        let written = match self.complete(claim_ref, write, Arc::from(tombstone), now) {
+        let written = match self.complete_if_it_fits(claim_ref, write, Arc::from(tombstone), now) {
             Some(reply) => reply,
-            None => self.change(claim_ref, write, now, |found| {
+            None => self.apply_write(claim_ref, write, now, |found| {
                 let status = status_of(response).unwrap_or_default().into();
                 Some(completed(found, claim_ref, status, *record_ttl, now))
             })?,

@@ -1,4 +1,8 @@
-//! The records of one table, in shards: finds, writes, sweeps and samples them, and keeps the usage in step.
+//! The records of one table, in shards: finds, writes, sweeps and samples them, and keeps the usage
+//! in step.
+//!
+//! A shard is a hash table with a lock of its own. A bucket is an index into it, and has at most
+//! one record. A sweep removes expired records.
 
 use std::cmp::Reverse;
 use std::hash::{BuildHasher as _, RandomState};
@@ -103,7 +107,7 @@ impl Table {
     }
 
     /// Locks the shard chosen by the hash's middle bits. Its table uses the outer bits.
-    pub fn shard(&self, hash: u64) -> MutexGuard<'_, Shard> {
+    pub fn lock_shard(&self, hash: u64) -> MutexGuard<'_, Shard> {
         lock(self.shard_at((hash >> 24) as usize))
     }
 
@@ -123,7 +127,7 @@ impl Table {
 
     /// Sweeps whole shards, and stops after the first that had expired records. Returns whether any
     /// were removed.
-    pub fn sweep_all(&self, now: Timestamp) -> bool {
+    pub fn sweep_until_freed(&self, now: Timestamp) -> bool {
         let second = now.as_millis() / 1_000;
         if self.first_expiry.load(Ordering::Relaxed) > second {
             return false;
@@ -138,7 +142,10 @@ impl Table {
             let mut has_swept = false;
             if shard.first_expiry <= second {
                 has_swept = self.sweep(&mut shard, usize::MAX, now);
-                let expiries = shard.entries.iter().map(|entry| expiry_of(&entry.record));
+                let expiries = shard
+                    .entries
+                    .iter()
+                    .map(|entry| expiry_second(&entry.record));
                 shard.first_expiry = expiries.min().unwrap_or(u64::MAX);
             }
 
@@ -179,13 +186,13 @@ impl Table {
 
         if found.is_none() {
             self.records
-                .take(Resource::Record, caller, 1, limits.records)?;
+                .reserve(Resource::Record, caller, 1, limits.records)?;
         }
         if bytes_after > bytes_before {
             let extra_bytes = bytes_after - bytes_before;
             if let Err(shortfall) =
                 self.bytes
-                    .take(Resource::Bytes, caller, extra_bytes, limits.bytes)
+                    .reserve(Resource::Bytes, caller, extra_bytes, limits.bytes)
             {
                 if found.is_none() {
                     self.records.give_back(caller, 1);
@@ -196,7 +203,7 @@ impl Table {
         self.bytes
             .give_back(caller, bytes_before.saturating_sub(bytes_after));
 
-        let expiry = expiry_of(&record);
+        let expiry = expiry_second(&record);
         match found {
             Some(entry) => entry.record = record,
             None => {
@@ -268,7 +275,7 @@ impl Shard {
     /// Picks a record to evict from a sample of buckets, and returns its bucket. It is the oldest
     /// completed one of the caller in `shortfall`, or else of the caller that holds the most of the
     /// sample.
-    pub fn oldest(&mut self, shortfall: &Shortfall) -> Option<usize> {
+    pub fn pick_for_eviction(&mut self, shortfall: &Shortfall) -> Option<usize> {
         let mut candidates: Vec<_> = self
             .next_buckets(BUCKETS_PER_SAMPLE)
             .filter_map(|bucket| self.candidate(bucket, shortfall))
@@ -293,7 +300,7 @@ impl Shard {
         let response = response_of(&entry.record)?;
         let amount = match shortfall.resource {
             Resource::Record => 1,
-            Resource::Bytes => size(response),
+            Resource::Bytes => charged_bytes(response),
         };
 
         let caller = entry.caller();
@@ -317,16 +324,17 @@ pub const fn response_of(record: &StoredRecord) -> Option<&Arc<[u8]>> {
     }
 }
 
-/// The bytes that a response adds to its record.
-pub const fn size(response: &[u8]) -> u64 {
+/// Returns the bytes of a response that count against the budget. The size of an empty response is
+/// part of each record's fixed cost, so a bare status always fits.
+pub const fn charged_bytes(response: &[u8]) -> u64 {
     response.len().saturating_sub(EMPTY) as u64
 }
 
 fn response_bytes(record: &StoredRecord) -> u64 {
-    response_of(record).map_or(0, |response| size(response))
+    response_of(record).map_or(0, |response| charged_bytes(response))
 }
 
 /// The expiry time in seconds, rounded up.
-const fn expiry_of(record: &StoredRecord) -> u64 {
+const fn expiry_second(record: &StoredRecord) -> u64 {
     record.expires.as_millis().div_ceil(1_000)
 }

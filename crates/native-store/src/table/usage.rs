@@ -24,7 +24,7 @@ pub enum Resource {
     Bytes,
 }
 
-/// Why a record is not written.
+/// What a record lacks to be written, and whose records to evict for it.
 pub struct Shortfall {
     pub resource: Resource,
     /// The caller whose own records must be evicted.
@@ -56,7 +56,7 @@ impl Usage {
 
     /// Reserves an `amount` of records or bytes for a caller. Fails if the total would exceed
     /// `limit`, or the caller is over its share. The shortfall then says whose records to evict.
-    pub fn take(
+    pub fn reserve(
         &self,
         resource: Resource,
         caller: Caller,
@@ -73,6 +73,8 @@ impl Usage {
             evict_from: None,
             error: StoreError::Full,
         };
+        // Only a caller that holds a large part of the limit is blamed. For any other, the table
+        // counts as full.
         if caller.excess(held, free) > 0 {
             if is_heavy(held, limit) {
                 return Err(Shortfall {

@@ -4,7 +4,7 @@ use idempotency::http::retry_guard;
 use idempotency::request::native_attributes::{CLAIMS_STATE, metadata_attribute};
 use idempotency::worker::host::{HeaderMap, Host as _, HostError, StreamId};
 
-use super::{Envoy, value_of};
+use super::{Envoy, copy_from_getter};
 use crate::abi::{self, Buffer, Filter};
 
 const ROUTE_NAMESPACE: &str = "idempotency";
@@ -62,25 +62,27 @@ fn integer_attribute(filter: Filter, attribute: u32) -> Option<Vec<u8>> {
 
 fn string_attribute(filter: Filter, attribute: u32) -> Option<Vec<u8>> {
     // SAFETY: the stream is open, and `value` is writable.
-    value_of(|value| unsafe { abi::http_filter_get_attribute_string(filter, attribute, value) })
+    copy_from_getter(|value| unsafe {
+        abi::http_filter_get_attribute_string(filter, attribute, value)
+    })
 }
 
 fn filter_state(filter: Filter, key: &str) -> Option<Vec<u8>> {
     let key = Buffer::of(key);
     // SAFETY: the stream is open, and `value` is writable.
-    value_of(|value| unsafe { abi::http_get_filter_state_bytes(filter, key, value) })
+    copy_from_getter(|value| unsafe { abi::http_get_filter_state_bytes(filter, key, value) })
 }
 
 fn cluster_name(filter: Filter) -> Option<Vec<u8>> {
     // SAFETY: the stream is open, and `name` is writable.
-    value_of(|name| unsafe { abi::http_get_cluster_name(filter, name) })
+    copy_from_getter(|name| unsafe { abi::http_get_cluster_name(filter, name) })
 }
 
 fn metadata_string(filter: Filter, source: u32, namespace: &str, key: &str) -> Option<Vec<u8>> {
     let namespace = Buffer::of(namespace);
     let key = Buffer::of(key);
     // SAFETY: the stream is open, and `value` is writable.
-    value_of(|value| unsafe {
+    copy_from_getter(|value| unsafe {
         abi::http_get_metadata_string(filter, source, namespace, key, value)
     })
 }
@@ -96,6 +98,7 @@ fn route_metadata_bool(filter: Filter, key: &str) -> Option<Vec<u8>> {
     is_there.then(|| vec![u8::from(value)])
 }
 
+/// Whether the route has metadata for this filter. Asking may make Envoy choose the route again.
 fn has_route_metadata(filter: Filter) -> bool {
     // Metadata is that of the route that Envoy chose last. If a filter has discarded that one, asking for the cluster
     // makes Envoy choose again.

@@ -46,6 +46,7 @@ pub struct Envoy {
     scheduler: Option<(StreamId, Scheduler)>,
     /// A wake-up of the thread is pending.
     pub is_scheduled: bool,
+    /// Replies and resumptions that wait until the lock is released: see `WorkerCell::enter`.
     pub actions: Vec<(Arc<Stream>, StreamAction)>,
     pub tasks: PendingTasks,
     /// Whether the worker is running on a non-Envoy thread.
@@ -100,14 +101,14 @@ impl Envoy {
     }
 
     /// Gives a stream its id, and adds it to the open streams.
-    fn open(&mut self, opened: &Arc<Stream>) {
+    fn register_stream(&mut self, opened: &Arc<Stream>) {
         self.last_stream = self.last_stream.wrapping_add(1);
         opened.id.set(StreamId(self.last_stream));
         self.streams.insert(self.last_stream, Arc::clone(opened));
     }
 
     /// Removes a stream that has closed or lost its exchange.
-    pub fn close(&mut self, closed: &Stream) {
+    pub fn unregister_stream(&mut self, closed: &Stream) {
         closed.exchange.set(None);
         self.streams.remove(&closed.id.get().0);
         self.scheduler
@@ -122,7 +123,7 @@ impl Envoy {
     /// Creates a scheduler from an open stream, if the worker has none. Each hook ends with this,
     /// so there is one as long as any stream is open. It prefers the newest stream, which is likely
     /// to stay longest.
-    pub fn keep_scheduler(&mut self) {
+    pub fn ensure_scheduler(&mut self) {
         if self.scheduler.is_some() {
             return;
         }
@@ -143,7 +144,7 @@ impl Envoy {
 
         if !std::mem::replace(&mut self.is_scheduled, true) {
             // The hook ignores the event's number.
-            scheduler.call(0);
+            scheduler.post(0);
         }
         true
     }
@@ -151,7 +152,7 @@ impl Envoy {
     /// Schedules [`crate::plugin::Plugin::on_main_thread`].
     pub fn schedule_on_main(&mut self) {
         if !std::mem::replace(&mut self.is_main_scheduled, true) {
-            self.main_thread.call(self.number);
+            self.main_thread.post(self.number);
         }
     }
 
@@ -168,7 +169,7 @@ impl Envoy {
         due
     }
 
-    const fn next_callout(&mut self) -> CalloutId {
+    const fn next_callout_id(&mut self) -> CalloutId {
         self.last_callout = self.last_callout.wrapping_add(1);
         CalloutId(self.last_callout)
     }
@@ -222,7 +223,7 @@ impl Host for Envoy {
         body: &[u8],
         timeout: Duration,
     ) -> Result<CalloutId, CalloutError> {
-        let id = self.next_callout();
+        let id = self.next_callout_id();
         self.callouts.push_back(Callout {
             id,
             cluster: cluster.to_owned(),
@@ -235,6 +236,8 @@ impl Host for Envoy {
         Ok(id)
     }
 
+    /// Takes the headers of the answer that `deliver_answer` has put in place. Like the body and
+    /// the trailers, they can be taken once.
     fn answer_head(&self) -> Option<HeaderBlock> {
         self.answer.borrow_mut().head.take()
     }
@@ -255,7 +258,7 @@ impl Host for Envoy {
         words: &[impl AsRef<[u8]>],
         timeout: Duration,
     ) -> Result<CalloutId, CalloutError> {
-        let id = self.next_callout();
+        let id = self.next_callout_id();
         let redis = self.redis.as_ref().ok_or(CalloutError::Unreachable)?;
 
         let inbox = self.inbox.clone();
@@ -274,12 +277,12 @@ impl Host for Envoy {
     }
 
     fn header(&self, id: StreamId, map: HeaderMap, name: &str) -> Option<Vec<u8>> {
-        self.stream(id).ok()?.header(kind_of(map), name)
+        self.stream(id).ok()?.header(header_type_of(map), name)
     }
 
     fn headers(&self, id: StreamId, map: HeaderMap) -> Result<HeaderBlock, HostError> {
         let filter = self.stream(id)?.filter;
-        let kind = kind_of(map);
+        let kind = header_type_of(map);
 
         // SAFETY: the stream is open.
         let count = unsafe { abi::http_get_headers_size(filter, kind) };
@@ -363,7 +366,7 @@ impl Host for Envoy {
         let value = Buffer::of(value);
 
         // SAFETY: the stream is open, and Envoy copies the header.
-        check_call(unsafe { abi::http_set_header(filter, kind_of(map), name, value) })
+        check_call(unsafe { abi::http_set_header(filter, header_type_of(map), name, value) })
     }
 
     fn remove_header(&mut self, id: StreamId, map: HeaderMap, name: &str) -> Result<(), HostError> {
@@ -371,7 +374,9 @@ impl Host for Envoy {
 
         // Envoy fails if it has no header of that name, which is no error here.
         // SAFETY: the stream is open, and a null value means removal.
-        unsafe { abi::http_set_header(filter, kind_of(map), Buffer::of(name), Buffer::NONE) };
+        unsafe {
+            abi::http_set_header(filter, header_type_of(map), Buffer::of(name), Buffer::NONE)
+        };
         Ok(())
     }
 
@@ -395,6 +400,7 @@ impl Host for Envoy {
         Ok(())
     }
 
+    /// Sets a filter state, which access logs and other filters can read.
     fn publish(&mut self, id: StreamId, name: &str, value: &str) -> Result<(), HostError> {
         let filter = self.stream(id)?.filter;
         // Envoy adds the same prefix to the Wasm module's filter state.
@@ -438,11 +444,12 @@ impl Host for Envoy {
 
     fn count(&mut self, counter: Counter, amount: u64) {
         self.metrics
-            .change(self.metrics.ids.counter(counter), amount);
+            .add_or_record(self.metrics.ids.counter(counter), amount);
     }
 
     fn count_by_rule(&mut self, index: usize) {
-        self.metrics.change(self.metrics.ids.by_rule(index), 1);
+        self.metrics
+            .add_or_record(self.metrics.ids.by_rule(index), 1);
     }
 
     fn shift(&mut self, gauge: Gauge, by: i64) {
@@ -453,7 +460,7 @@ impl Host for Envoy {
         // Envoy stores samples per Envoy thread.
         if !self.is_outside_envoy {
             self.metrics
-                .change(self.metrics.ids.histogram(histogram), value);
+                .add_or_record(self.metrics.ids.histogram(histogram), value);
         }
     }
 
@@ -470,7 +477,7 @@ fn answer_of(outcome: Outcome) -> Answer {
     }
 }
 
-const fn kind_of(map: HeaderMap) -> u32 {
+const fn header_type_of(map: HeaderMap) -> u32 {
     match map {
         HeaderMap::Request => abi::REQUEST_HEADERS,
         HeaderMap::RequestTrailers => abi::REQUEST_TRAILERS,
@@ -480,7 +487,7 @@ const fn kind_of(map: HeaderMap) -> u32 {
 }
 
 /// Copies an optional value from an Envoy getter.
-fn value_of(get: impl FnOnce(&mut Buffer) -> bool) -> Option<Vec<u8>> {
+fn copy_from_getter(get: impl FnOnce(&mut Buffer) -> bool) -> Option<Vec<u8>> {
     let mut value = Buffer::NONE;
     if !get(&mut value) || !value.is_some() {
         return None;

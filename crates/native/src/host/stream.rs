@@ -12,21 +12,22 @@ use idempotency::worker::host::{Action, Direction, StreamId};
 use idempotency::worker::{ExchangeId, Worker};
 
 use super::grpc::{grpc_status, is_grpc};
-use super::{Envoy, value_of};
+use super::{Envoy, copy_from_getter};
 use crate::abi::{self, Buffer, Filter, Line};
-use crate::panics::guard;
+use crate::panics::catch_panic;
 
 /// Per-stream state, used only on the stream's thread.
 pub struct Stream {
     pub(super) filter: Filter,
     pub(super) id: Cell<StreamId>,
-    /// Absent unless a rule covers the request, and once the stream has closed.
+    /// The worker's state for this request and its response. Absent unless a rule covers the
+    /// request, and once the stream has closed.
     pub exchange: Cell<Option<ExchangeId>>,
     pub is_destroyed: Cell<bool>,
     /// Whether bytes of the request are held in Envoy's buffer.
-    holds_request: Cell<bool>,
+    is_buffering_request: Cell<bool>,
     /// Whether bytes of the response are held in Envoy's buffer.
-    holds_response: Cell<bool>,
+    is_buffering_response: Cell<bool>,
 }
 
 impl Stream {
@@ -40,19 +41,19 @@ impl Stream {
             id: Cell::default(),
             exchange: Cell::new(None),
             is_destroyed: Cell::new(false),
-            holds_request: Cell::new(false),
-            holds_response: Cell::new(false),
+            is_buffering_request: Cell::new(false),
+            is_buffering_response: Cell::new(false),
         })
     }
 
     /// Registers the stream and passes its request headers to the worker. A stream that gets no
     /// exchange is removed again.
     pub fn begin(self: &Arc<Self>, worker: &mut Worker<Envoy>, end: bool) -> Action {
-        worker.host().open(self);
+        worker.host().register_stream(self);
         let (action, exchange) = worker.on_request_head(self.id.get(), end);
         match exchange {
             Some(_) => self.exchange.set(exchange),
-            None => worker.host().close(self),
+            None => worker.host().unregister_stream(self),
         }
         action
     }
@@ -60,9 +61,9 @@ impl Stream {
     /// Drops the stream's exchange. Any claim remains until its lease expires.
     pub fn forget(&self, worker: &mut Worker<Envoy>) {
         if let Some(exchange) = self.exchange.get() {
-            guard("forget", || worker.forget_stream(exchange));
+            catch_panic("forget", || worker.forget_stream(exchange));
         }
-        worker.host().close(self);
+        worker.host().unregister_stream(self);
     }
 
     /// Answers 503 to a request whose hook has panicked or has no worker. Returns the status that
@@ -108,7 +109,7 @@ impl Stream {
     pub fn header(&self, kind: u32, name: &str) -> Option<Vec<u8>> {
         let name = Buffer::of(name);
         // SAFETY: the stream is open, and the count pointer may be null.
-        value_of(|value| unsafe {
+        copy_from_getter(|value| unsafe {
             abi::http_get_header(self.filter, kind, name, value, 0, ptr::null_mut())
         })
     }
@@ -121,14 +122,14 @@ impl Stream {
             .map(|kind| unsafe { abi::http_get_body_size(self.filter, kind) });
 
         let action = decide(sizes.sum());
-        self.holds(direction).set(action == Action::Pause);
+        self.buffering_flag(direction).set(action == Action::Pause);
         action
     }
 
-    fn holds(&self, direction: Direction) -> &Cell<bool> {
+    fn buffering_flag(&self, direction: Direction) -> &Cell<bool> {
         match direction {
-            Direction::Request => &self.holds_request,
-            Direction::Response => &self.holds_response,
+            Direction::Request => &self.is_buffering_request,
+            Direction::Response => &self.is_buffering_response,
         }
     }
 
@@ -142,8 +143,9 @@ impl Stream {
 
         // Unless this filter holds something, the buffered data belongs to other filters.
         // SAFETY: both callers have an open stream.
-        let holds_more = self.holds(direction).get() && !unsafe { (body.are_same)(self.filter) };
-        let buffered = holds_more.then_some(body.buffered);
+        let has_buffered_part =
+            self.buffering_flag(direction).get() && !unsafe { (body.are_same)(self.filter) };
+        let buffered = has_buffered_part.then_some(body.buffered);
         buffered.into_iter().chain([body.received])
     }
 
