@@ -98,6 +98,6 @@ fn main() -> ExitCode {
     };
 
     result
-        .unwrap_or_else(|failure| output.failure(&failure))
+        .unwrap_or_else(|failure| output.report_failure(&failure))
         .into()
 }

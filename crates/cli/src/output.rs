@@ -98,7 +98,7 @@ impl Output {
     }
 
     /// Reports a failure and returns its exit code.
-    pub fn failure(&self, failure: &Failure) -> Exit {
+    pub fn report_failure(&self, failure: &Failure) -> Exit {
         if self.json {
             self.print_json(&serde_json::json!({ "error": failure.message }));
         } else {

@@ -57,10 +57,13 @@ pub enum OnAbandoned {
 }
 
 impl RuleArgs {
-    /// Generates the YAML of a configuration with these options. A file with the field `run` has
-    /// the safer defaults.
-    pub fn starter(&self, scope: &Caller, head: Head, record_ttl: Duration) -> String {
-        let has_run = !head.run.is_empty();
+    /// Renders the YAML of a configuration with these options. `preamble` is what stands above the
+    /// rules: the field `run`, or the embedded store.
+    pub fn render_yaml(&self, scope: &Caller, preamble: Head, record_ttl: Duration) -> String {
+        // A file with `run` names a store that outlives Envoy, where an operator can resolve
+        // records. So by default an abandoned request doesn't run again, a detached one may outlast
+        // its client's time limit, and records get labels.
+        let has_run = !preamble.run.is_empty();
         let default_on_abandoned = if has_run {
             OnAbandoned::Retain
         } else {
@@ -73,8 +76,11 @@ impl RuleArgs {
         };
 
         let starter = Starter {
-            labels: self.labels_or(&head, &[LabelWord::Method, LabelWord::Path, LabelWord::Key]),
-            head,
+            labels: self.labels_or(
+                &preamble,
+                &[LabelWord::Method, LabelWord::Path, LabelWord::Key],
+            ),
+            head: preamble,
             scope,
             record_ttl,
             timeouts,
@@ -92,9 +98,10 @@ impl RuleArgs {
         self.handling.timeouts()
     }
 
-    /// The labels that are given, each once. Without any, a file with the field `run` has the `defaults`.
-    pub fn labels_or(&self, head: &Head, defaults: &[LabelWord]) -> LabelList {
-        let mut words = if self.labels.is_empty() && !head.run.is_empty() {
+    /// The labels of `--labels`, each once. Without that option, a file with the field `run` gets
+    /// the `defaults`. Any other gets none, because the embedded store keeps no labels.
+    pub fn labels_or(&self, preamble: &Head, defaults: &[LabelWord]) -> LabelList {
+        let mut words = if self.labels.is_empty() && !preamble.run.is_empty() {
             defaults.to_vec()
         } else {
             self.labels.clone()
@@ -105,7 +112,7 @@ impl RuleArgs {
     }
 
     /// Whether an option other than `--scope` is given that only applies to a generated rule.
-    pub const fn makes_rules(&self) -> bool {
+    pub const fn has_rule_options(&self) -> bool {
         !self.path.is_empty()
             || self.max_body.is_some()
             || self.on_abandoned.is_some()

@@ -36,7 +36,7 @@ pub struct Token(String);
 
 impl Token {
     pub fn random() -> io::Result<Self> {
-        secret().map(Self)
+        random_secret().map(Self)
     }
 
     /// Takes the content of a file. An error is a message for the operator.
@@ -75,11 +75,15 @@ pub struct Access {
 impl Access {
     /// `names` are the host names of the console, besides `localhost`.
     pub fn new(token: Token, address: SocketAddr, names: Vec<String>) -> io::Result<Self> {
-        let cookie = format!("idempotency-console-{}={}", address.port(), secret()?);
+        let cookie = format!(
+            "idempotency-console-{}={}",
+            address.port(),
+            random_secret()?
+        );
         Ok(Self {
             token,
             cookie,
-            csrf_token: secret()?,
+            csrf_token: random_secret()?,
             address: address.ip(),
             names,
         })
@@ -221,7 +225,7 @@ pub fn is_same_secret(given: impl AsRef<[u8]>, secret: &str) -> bool {
         .into()
 }
 
-fn secret() -> io::Result<String> {
+fn random_secret() -> io::Result<String> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
     Ok(hex::encode(bytes))

@@ -42,6 +42,8 @@ pub struct Console {
 }
 
 impl Console {
+    /// Builds the state that the pages share. With `options.stats`, it also starts the thread that
+    /// samples Envoy's counters for the chart.
     pub fn start(options: Options, csrf_token: String) -> Self {
         let Options {
             store,
@@ -57,7 +59,7 @@ impl Console {
             store,
             key_prefix,
             surveys,
-            traffic: stats.map(Traffic::watch),
+            traffic: stats.map(Traffic::start_sampling),
             audit,
             decisions: Decisions::default(),
             csrf_token,
@@ -66,8 +68,8 @@ impl Console {
         }
     }
 
-    /// The configuration, or why there is none.
-    pub fn config(&self) -> Result<Config, String> {
+    /// Loads the configuration anew, which may read its file. An error says why there is none.
+    pub fn load_config(&self) -> Result<Config, String> {
         let load = self
             .config
             .as_ref()

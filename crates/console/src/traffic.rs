@@ -75,8 +75,8 @@ struct Step {
 }
 
 impl Traffic {
-    /// Takes samples until the result is dropped.
-    pub fn watch(read: ReadStats) -> Arc<Self> {
+    /// Starts a thread that calls `read` every `INTERVAL`, until the returned value is dropped.
+    pub fn start_sampling(read: ReadStats) -> Arc<Self> {
         let traffic = Arc::new(Self::default());
         let watched = Arc::downgrade(&traffic);
         thread::spawn(move || {
@@ -164,7 +164,8 @@ impl Samples {
     }
 }
 
-/// Reads the counters of both builds. `None` if there are none.
+/// Sums the filter's counters in the text of `/stats`, for each of `LINES`. Returns `None` if it
+/// has none, of either the Wasm or the native module.
 fn counts(stats: &str) -> Option<Counts> {
     let counters: Vec<(&str, u64)> = stats.lines().filter_map(parse_counter).collect();
     if counters.is_empty() {

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 /// The longest request id that a record stores.
 const MAX_REQUEST_ID_BYTES: usize = 128;
 
-/// An entry of either listener. That of the execution listener only tells how the service was reached.
+/// An entry of the listener for clients, or of the execution listener, through which the filter
+/// sends detached requests. The latter only tells how the service was reached.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Entry {
@@ -100,7 +101,7 @@ impl Entry {
         })
     }
 
-    /// The path of a POST that reached the service without the filter's notice.
+    /// The path of a POST that the service has answered although no rule covered it.
     pub fn uncovered_post(&self) -> Option<&str> {
         let is_uncovered = !self.is_execution && self.idempotency.is_none();
         let has_passed =

@@ -35,7 +35,8 @@ pub fn check(redis: Option<&Redis>, config: &Config) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks only a change to compact records, so that other changes apply while Redis is down.
+/// Checks the user's rights only if `new` switches to compact records, so that other changes apply
+/// while Redis is down.
 pub fn check_change(redis: Option<&Redis>, old: &Config, new: &Config) -> Result<(), Error> {
     if compact_prefix(old).is_some() {
         Ok(())

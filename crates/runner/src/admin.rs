@@ -104,7 +104,7 @@ impl Admin {
     }
 
     /// Switches the debug lines of the HTTP client to the service on or off.
-    pub fn log_client(&self, is_on: bool) -> Option<()> {
+    pub fn set_client_debug_log(&self, is_on: bool) -> Option<()> {
         let level = if is_on { "debug" } else { "error" };
         self.call(Method::POST, &format!("/logging?client={level}"))
             .ok()

@@ -40,7 +40,7 @@ impl ReservedConsole {
     }
 
     /// Starts the console on its own thread, and waits until it serves or has failed.
-    pub fn open(self, plugin: &Plugin, admin: Admin, audit: WriteAudit) -> io::Result<Console> {
+    pub fn start(self, plugin: &Plugin, admin: Admin, audit: WriteAudit) -> io::Result<Console> {
         let Self {
             listener,
             records: Records { store, key_prefix },
@@ -98,7 +98,7 @@ impl ReservedConsole {
 
 impl Console {
     /// Gives the console a configuration that Envoy has taken.
-    pub fn follow(&self, plugin: &Plugin) {
+    pub fn set_config(&self, plugin: &Plugin) {
         self.config
             .lock()
             .unwrap_or_else(PoisonError::into_inner)

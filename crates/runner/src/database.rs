@@ -56,7 +56,9 @@ impl Database {
         })
     }
 
-    pub(crate) fn follow(&self, plugin: &Plugin) {
+    /// Notes in the database that this configuration writes its records from now on. A failure is
+    /// ignored: a store that can't be written is reported as an outage.
+    pub(crate) fn set_config(&self, plugin: &Plugin) {
         let _ = self.location.follow_configuration(&plugin.json);
     }
 

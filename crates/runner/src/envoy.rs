@@ -94,8 +94,8 @@ impl Envoy {
         if let Some(stdout) = child.stdout.take()
             && let Some(stderr) = child.stderr.take()
         {
-            forward(stdout, Line::Access, sender.clone());
-            forward(stderr, Line::Log, sender);
+            spawn_line_reader(stdout, Line::Access, sender.clone());
+            spawn_line_reader(stderr, Line::Log, sender);
         }
         Ok(Self { child, lines })
     }
@@ -153,7 +153,11 @@ fn end_with_parent(command: &mut Command) {
 fn end_with_parent(_: &mut Command) {}
 
 /// Starts a thread that sends each line of `output` to `sender`, wrapped by `kind`.
-fn forward(output: impl Read + Send + 'static, kind: fn(String) -> Line, sender: SyncSender<Line>) {
+fn spawn_line_reader(
+    output: impl Read + Send + 'static,
+    kind: fn(String) -> Line,
+    sender: SyncSender<Line>,
+) {
     std::thread::spawn(move || {
         for bytes in BufReader::new(output).split(b'\n').map_while(Result::ok) {
             let line = kind(String::from_utf8_lossy(&bytes).into_owned());

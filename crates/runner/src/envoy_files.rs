@@ -54,7 +54,7 @@ impl EnvoyFiles {
             .ok()
             .filter(|opened| opened.try_lock().is_ok());
         let mut files = Self {
-            run: describe(setup, plugin, envoy, directory.path()),
+            run: fixed_configuration(setup, plugin, envoy, directory.path()),
             directory,
             _lock: lock,
         };
@@ -88,7 +88,8 @@ impl EnvoyFiles {
         self.run.max_connections
     }
 
-    /// Gives Envoy a copy of a key set whose file has a byte order mark.
+    /// Gives Envoy a copy of the JWKS file without its byte order mark, if it has one.
+    /// `read_key_set` drops the mark, so its text is then shorter than the file.
     fn strip_key_set_bom(&mut self) -> Result<(), Error> {
         let copy = self.path(KEY_SET);
         let Some(Jwt {
@@ -167,7 +168,7 @@ fn temp_parent() -> PathBuf {
 
 /// Collects the part of Envoy's configuration that stays the same while Envoy runs. It also raises
 /// the limit of open files, from which the limit of connections follows.
-fn describe(setup: &Setup<'_>, plugin: &Plugin, envoy: &Path, folder: &Path) -> Run {
+fn fixed_configuration(setup: &Setup<'_>, plugin: &Plugin, envoy: &Path, folder: &Path) -> Run {
     let proxy = &setup.options.proxy;
     Run {
         config: plugin.config.clone(),
@@ -196,7 +197,7 @@ fn describe(setup: &Setup<'_>, plugin: &Plugin, envoy: &Path, folder: &Path) -> 
             client_certificate: redis.certificates().client.clone(),
         }),
         idle_timeout: plugin.hang_timeout(),
-        max_connections: network::allow_connections(),
+        max_connections: network::raise_connection_limit(),
         is_envoy_old: proxy.is_transparent && envoy_binary::is_old(envoy),
         paths: Paths {
             module: folder.join(MODULE),

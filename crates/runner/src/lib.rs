@@ -103,7 +103,7 @@ pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
 
     network::check_free(proxy.listen, proxy.admin)?;
     network::check_no_loop(proxy.listen, &proxy.upstream)?;
-    let binary = envoy_binary::find(&|event| reporter.event(event))?;
+    let binary = envoy_binary::find_or_install(&|event| reporter.event(event))?;
 
     // After all checks, so that a start that fails leaves no new file.
     if let Some(database) = options.database() {

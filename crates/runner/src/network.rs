@@ -31,7 +31,7 @@ pub fn check_free(listen: SocketAddr, admin: Option<SocketAddr>) -> Result<(), E
 }
 
 /// Raises the limit of open files, which Envoy inherits, and returns how many connections of clients it allows.
-pub fn allow_connections() -> u64 {
+pub fn raise_connection_limit() -> u64 {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
     let _ = setrlimit(Resource::Nofile, limit);
@@ -42,7 +42,7 @@ pub fn allow_connections() -> u64 {
 }
 
 /// Opens a connection to the service, and sends nothing.
-pub fn reach(upstream: &Address) -> io::Result<()> {
+pub fn try_connect(upstream: &Address) -> io::Result<()> {
     let mut last_error = ErrorKind::NotFound.into();
     for address in (upstream.host.as_str(), upstream.port).to_socket_addrs()? {
         match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {

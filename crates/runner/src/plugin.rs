@@ -12,7 +12,7 @@ use idempotency_options::Completed;
 use crate::Setup;
 use crate::error::Error;
 
-/// A configuration that the filter accepts, and the time limits that Envoy needs for it.
+/// The filter's configuration, checked and completed, and the time limits that Envoy needs for it.
 pub struct Plugin {
     pub json: String,
     pub config: Config,

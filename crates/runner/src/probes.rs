@@ -24,11 +24,13 @@ struct State {
     /// The admin client, which is set when Envoy serves clients.
     admin: OnceLock<Admin>,
     settle: OnceLock<Arc<Metrics>>,
-    lacks_keys: AtomicBool,
+    lacks_jwks: AtomicBool,
     is_stopping: AtomicBool,
 }
 
 impl Probes {
+    /// Opens the port, and answers probes on a new thread. `/readyz` fails until `set_ready` is
+    /// called.
     pub fn start(address: SocketAddr) -> Result<Self, Error> {
         Self::serve(address)
             .map_err(|error| network::unavailable("--admin-listen", address, &error))
@@ -54,12 +56,12 @@ impl Probes {
         Ok(probes)
     }
 
-    pub fn set_has_keys(&self) {
-        self.state.lacks_keys.store(false, Ordering::Relaxed);
+    pub fn set_has_jwks(&self) {
+        self.state.lacks_jwks.store(false, Ordering::Relaxed);
     }
 
-    pub fn set_ready(&self, admin: Admin, lacks_keys: bool) {
-        self.state.lacks_keys.store(lacks_keys, Ordering::Relaxed);
+    pub fn set_ready(&self, admin: Admin, lacks_jwks: bool) {
+        self.state.lacks_jwks.store(lacks_jwks, Ordering::Relaxed);
         let _ = self.state.admin.set(admin);
     }
 
@@ -82,7 +84,7 @@ impl Probed for State {
         if self.admin.get().is_none() {
             return Some("Envoy has not started yet");
         }
-        self.lacks_keys
+        self.lacks_jwks
             .load(Ordering::Relaxed)
             .then_some("the issuer has given no keys yet")
     }

@@ -126,7 +126,8 @@ fn check_scripts(node: &mut Node) -> Result<(), Error> {
     Ok(())
 }
 
-/// The names of the seed and of all nodes. Replicas count, because a failover promotes them.
+/// Returns the address under each host name of the Redis: that of the `seed`, which the user gave,
+/// and those of all nodes. Replicas count, because a failover promotes them.
 fn names<'a>(seed: &Address, shards: impl Iterator<Item = &'a Shard>) -> Vec<Address> {
     let nodes = shards.flat_map(|shard| {
         endpoint_of(&shard.primary)

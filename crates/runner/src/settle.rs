@@ -1,4 +1,5 @@
-//! The work of `run --settle`, whose warnings wait for the supervisor's thread.
+//! The *settler* of `run --settle` asks the service what became of failed requests, and stores its
+//! answers. It has its own thread, and queues its warnings for the supervisor's.
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
@@ -35,6 +36,7 @@ impl PreparedSettle {
         })
     }
 
+    /// Starts the settler's thread with this configuration.
     pub fn start(self, plugin: &Plugin, audit: WriteAudit) -> Result<Settle, String> {
         let metrics = Arc::new(Metrics::default());
         let (sender, warnings) = mpsc::channel();

@@ -18,7 +18,7 @@ use url::Url;
 use crate::config_file;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, STRONG, error_line};
-use crate::records::source::{self, Rules, Wanted};
+use crate::records::source::{self, ConfigChoice, Rules};
 
 /// Serve pages on which to find, resolve, release and forget records.
 ///
@@ -74,12 +74,12 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         ));
     }
 
-    let wanted = Wanted {
+    let wanted = ConfigChoice {
         path: args.config.as_deref(),
         filter: args.filter.as_deref(),
         is_needed: false,
     };
-    let source = args.source.source(wanted, output)?;
+    let source = args.source.load_source(wanted, output)?;
     let key_prefix = args
         .key_prefix
         .as_deref()
@@ -94,7 +94,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         config,
         stats,
         trace_url: args.trace_url.clone(),
-        audit: audit_writer(args.audit_log.as_deref())?,
+        audit: open_audit_writer(args.audit_log.as_deref())?,
     };
 
     let token = args.token_file.as_deref().map(read_token).transpose()?;
@@ -157,7 +157,7 @@ fn read_token(file: &Path) -> Result<Token, Failure> {
 
 /// Builds the writer of audit lines, which prints each line and appends it to the file `log`. With
 /// a file, only a failure to write to the file is an error.
-fn audit_writer(log: Option<&Path>) -> Result<WriteAudit, Failure> {
+fn open_audit_writer(log: Option<&Path>) -> Result<WriteAudit, Failure> {
     let open = |path: &Path| {
         let file = OpenOptions::new().append(true).create(true).open(path);
         file.map_err(|error| Failure::usage(format!("--audit-log {}: {error}", path.display())))

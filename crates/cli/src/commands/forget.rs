@@ -28,8 +28,12 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let source = args.source.source(args.target.wanted(false), output)?;
-    let keys = args.target.keys(&source, args.change.is_unseen(), output)?;
+    let source = args
+        .source
+        .load_source(args.target.config_choice(false), output)?;
+    let keys = args
+        .target
+        .keys(&source, args.change.skips_review(), output)?;
 
     let job = Job {
         change: Change::Forget { force: args.force },

@@ -38,7 +38,7 @@ pub struct Args {
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let source = args
         .source
-        .source(args.target.wanted(args.reveal), output)?;
+        .load_source(args.target.config_choice(args.reveal), output)?;
     let keys = if args.reveal {
         let settings = args.target.settings(&source)?;
         let protect = settings.and_then(|settings| settings.protect);
@@ -58,7 +58,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         (args.target.key(&source)?, None)
     };
     let print_json = |json| match &searched {
-        Some(searched) => show::print_json(output, &searched.annotate(json)),
+        Some(searched) => show::print_json(output, &searched.with_blind_spots(json)),
         None => show::print_json(output, &json),
     };
 
@@ -135,7 +135,7 @@ fn report_ambiguous(
         .collect();
     show::print_json(
         output,
-        &searched.annotate(json!({ "error": message, "records": records })),
+        &searched.with_blind_spots(json!({ "error": message, "records": records })),
     );
     Ok(Exit::Usage)
 }

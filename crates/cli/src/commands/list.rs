@@ -107,9 +107,9 @@ fn parse_reason(word: &str) -> Result<&'static str, String> {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let source = args.source(output)?;
+    let source = args.load_source(output)?;
     let prefix = args.key_prefix.as_deref().unwrap_or(source.key_prefix());
-    let digits = args.beginning(prefix)?;
+    let digits = args.parse_short_id(prefix)?;
     let selection = Selection {
         prefix,
         beginnings: &[&digits],
@@ -243,7 +243,7 @@ impl Listing {
         } = &*self;
         let left_out = listed.saturating_sub(found.len());
         let annotated = |json: Value| match searched {
-            Some(searched) => searched.annotate(json),
+            Some(searched) => searched.with_blind_spots(json),
             None => json,
         };
 
@@ -302,14 +302,14 @@ struct Group {
 impl Args {
     /// Finds the store and the rules. If the flags name both the store and the key prefix, and
     /// there is no `--find`, a configuration that can't be loaded is ignored.
-    fn source(&self, output: &Output) -> Result<Source, Failure> {
-        let mut wanted = source::Wanted {
+    fn load_source(&self, output: &Output) -> Result<Source, Failure> {
+        let mut wanted = source::ConfigChoice {
             path: self.config.as_deref(),
             filter: None,
             is_needed: false,
         };
         if self.key_prefix.is_none() || !self.source.store.is_named() || self.find.is_given() {
-            return self.source.source(wanted, output);
+            return self.source.load_source(wanted, output);
         }
 
         // This command line is complete, so a configuration can only add the keys of sealed labels.
@@ -317,13 +317,13 @@ impl Args {
         let rules = config.and_then(|path| self.source.resolve(Some(path), None).ok()?.rules);
         Ok(Source {
             rules,
-            ..self.source.source(wanted, output)?
+            ..self.source.load_source(wanted, output)?
         })
     }
 
     /// Parses `SHORT_ID` into the digits with which the wanted store keys begin. Empty if none is
     /// given.
-    fn beginning(&self, prefix: &str) -> Result<String, Failure> {
+    fn parse_short_id(&self, prefix: &str) -> Result<String, Failure> {
         let Some(digits) = &self.digits else {
             return Ok(String::new());
         };

@@ -50,7 +50,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     check_stdin(args)?;
     let source = args
         .source
-        .source(args.target.wanted(!args.release), output)?;
+        .load_source(args.target.config_choice(!args.release), output)?;
     let settings = args.target.settings(&source)?;
     let chosen_rule = settings
         .as_ref()
@@ -67,7 +67,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     };
     let protection = seal::keys(protect)?;
 
-    let keys = args.target.keys(&source, args.change.is_unseen(), output)?;
+    let keys = args
+        .target
+        .keys(&source, args.change.skips_review(), output)?;
     let mut records = source.open()?;
     // No rule was chosen, so the records must say which one the response is for.
     if answer.is_none()

@@ -170,7 +170,7 @@ fn setting_schema(setting: &Setting) -> Value {
         let _ = write!(
             description,
             " Allowed: {}",
-            strip_markdown(&allowed(&setting.kind))
+            strip_markdown(&describe_allowed(&setting.kind))
         );
     }
     extend(&mut value, json!({ "description": description }));
@@ -282,7 +282,7 @@ fn reference() -> String {
 
     let tables = tables.map(|(name, settings)| {
         let headers = if name == "rule" {
-            headers()
+            header_table()
         } else {
             String::new()
         };
@@ -303,7 +303,7 @@ fn nested_settings<'a>(settings: &'a [Setting], name: &str) -> &'a [Setting] {
 }
 
 /// Renders the table of specially handled headers.
-fn headers() -> String {
+fn header_table() -> String {
     let mut text =
         "\n### Headers\n\n| header | treatment | defined in |\n|---|---|---|\n".to_owned();
 
@@ -382,7 +382,7 @@ fn add_rows(settings: &[Setting], parent: &str, text: &mut String) {
         let mut allowed = if has_table {
             String::new()
         } else {
-            allowed(&setting.kind)
+            describe_allowed(&setting.kind)
         };
         for (definition, term) in TERMS {
             allowed = allowed.replace(definition, term);
@@ -438,7 +438,7 @@ fn type_name(kind: &Kind) -> String {
 }
 
 /// Renders the allowed values as Markdown. Nested settings get separate rows.
-fn allowed(kind: &Kind) -> String {
+fn describe_allowed(kind: &Kind) -> String {
     match kind {
         Kind::Boolean => "`true`, `false`".to_owned(),
         Kind::True => "`true`".to_owned(),
@@ -478,12 +478,14 @@ fn allowed(kind: &Kind) -> String {
             } else {
                 format!("at most {most}, ")
             };
-            format!("{least}{most}each item: {}", allowed(items))
+            format!("{least}{most}each item: {}", describe_allowed(items))
         }
         Kind::Object(_, Members::Any) => "any of the fields below".to_owned(),
         Kind::Object(_, Members::One | Members::OneOrPair(..)) => {
             "exactly one of the fields below".to_owned()
         }
-        Kind::Either(left, right) => [allowed(left), allowed(right)].join(", or "),
+        Kind::Either(left, right) => {
+            [describe_allowed(left), describe_allowed(right)].join(", or ")
+        }
     }
 }

@@ -75,9 +75,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let service = runtime.block_on(async {
         let mut terminate = signal(SignalKind::terminate()).map_err(cannot_start)?;
         let mut interrupt = signal(SignalKind::interrupt()).map_err(cannot_start)?;
-        let listener = listen("listen", args.listen, output).await?;
+        let listener = bind_and_announce("listen", args.listen, output).await?;
         let admin = match args.admin_listen {
-            Some(address) => Some(listen("admin-listen", address, output).await?),
+            Some(address) => Some(bind_and_announce("admin-listen", address, output).await?),
             None => None,
         };
         let stop = async move {
@@ -187,7 +187,11 @@ fn parse_drain_time(text: &str) -> Result<Duration, String> {
 }
 
 /// Opens the address of a flag, and prints it.
-async fn listen(flag: &str, address: SocketAddr, output: &Output) -> Result<TcpListener, Failure> {
+async fn bind_and_announce(
+    flag: &str,
+    address: SocketAddr,
+    output: &Output,
+) -> Result<TcpListener, Failure> {
     let failure = |error| Failure::usage(format!("--{flag} {address}: {error}"));
     let listener = TcpListener::bind(address).await.map_err(failure)?;
     let address = listener.local_addr().map_err(failure)?;

@@ -1,4 +1,6 @@
 //! `idempotency settle`: its arguments, its signals, and the changes of its configuration.
+//!
+//! The *settler* asks the service what became of failed requests, and stores its answers.
 
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
@@ -19,7 +21,7 @@ use tokio::time::{interval, sleep};
 use crate::config_file;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::records::source::{self, Wanted};
+use crate::records::source::{self, ConfigChoice};
 
 /// How often the configuration is read again.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
@@ -78,12 +80,12 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         ));
     }
 
-    let wanted = Wanted {
+    let wanted = ConfigChoice {
         path: args.config.as_deref(),
         filter: args.filter.as_deref(),
         is_needed: true,
     };
-    let source = args.source.source(wanted, output)?;
+    let source = args.source.load_source(wanted, output)?;
     let rules = source
         .rules
         .ok_or_else(|| Failure::usage("--config FILE is missing"))?;
@@ -107,7 +109,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let metrics = Arc::new(Metrics::default());
     let admin = args
         .admin_listen
-        .map(|address| runtime.block_on(listen(address, &metrics)))
+        .map(|address| runtime.block_on(spawn_probe_server(address, &metrics)))
         .transpose()?;
     let signals = Signals::register()?;
 
@@ -205,7 +207,10 @@ impl WatchedConfig<'_> {
 }
 
 /// Serves the probes and the metrics on `address`, and returns the address that was bound.
-async fn listen(address: SocketAddr, metrics: &Arc<Metrics>) -> Result<SocketAddr, Failure> {
+async fn spawn_probe_server(
+    address: SocketAddr,
+    metrics: &Arc<Metrics>,
+) -> Result<SocketAddr, Failure> {
     let failure = |error| Failure::usage(format!("--admin-listen {address}: {error}"));
     let listener = TcpListener::bind(address).await.map_err(failure)?;
     let address = listener.local_addr().map_err(failure)?;

@@ -119,7 +119,7 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
         let settings = match RunSection::read(plugin, &file.name) {
             Ok(None) if !store.is_named() => return None,
             Ok(None) => Ok(flag_settings.clone()),
-            Ok(Some(run)) => under_run(&run, plugin, &store),
+            Ok(Some(run)) => settings_under_run(&run, plugin, &store),
             Err(errors) => Err(errors),
         };
         Some(settings.and_then(|settings| {
@@ -151,7 +151,7 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
 
 /// Resolves the settings that `run` would have with this section, and makes the checks that need no
 /// server.
-fn under_run(
+fn settings_under_run(
     run: &RunSection,
     plugin: &Plugin,
     flags: &StoreArgs,

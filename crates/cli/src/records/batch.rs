@@ -1,4 +1,6 @@
 //! Selects records by the lines of standard input.
+//!
+//! A *short ID* is the first digits of the hash in a store key, as the access log shows them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,6 +69,7 @@ impl Name {
     /// a count in the first column of a table looks the same.
     fn new(text: &str, key_prefix: &str, in_list: bool) -> Self {
         let word = pasted(text);
+        // `pasted` changes only a refusal's `instance`, whose digits always name a record.
         let may_be_short_id = word != text || (in_list && word.len() >= LOGGED_DIGITS);
         let beginning = shortened(&[key_prefix, word].concat(), key_prefix);
         Self {
@@ -133,6 +136,8 @@ fn is_whole_key(word: &str, key_prefix: &str) -> bool {
         .is_some_and(|digits| digits.len() == DIGITS && is_hexadecimal(digits))
 }
 
+/// Whether a word looks like a record's name: a whole key, a refusal's `instance`, or a short ID,
+/// even one that lacks a digit.
 fn may_name_record(word: &str, key_prefix: &str) -> bool {
     let word = word.trim_matches([',', ';', '.']);
     is_whole_key(word, key_prefix)

@@ -51,7 +51,7 @@ pub struct Args {
 
 impl Args {
     /// Whether records are changed without a person seeing them first.
-    pub const fn is_unseen(&self) -> bool {
+    pub const fn skips_review(&self) -> bool {
         self.yes && !self.dry_run
     }
 }
@@ -84,7 +84,7 @@ pub fn run(
     let mut wanted = Vec::new();
     let mut refused = keys.ambiguous;
     for key in &keys.keys {
-        match read(args, job, key, records) {
+        match read_and_check(args, job, key, records) {
             Ok(Some(found)) => wanted.push(found),
             Ok(None) if is_batch => {
                 output.warn(&format!("{key}: no record"));
@@ -137,7 +137,7 @@ pub fn run(
             .apply(found, &job.change, signature)
             .map_err(Failure::from)
         {
-            Ok(()) => report(args, job, found, is_batch, output),
+            Ok(()) => print_changed(args, job, found, is_batch, output),
             Err(failure) if is_batch && failure.exit != Exit::StoreUnreachable => {
                 progress.end();
                 output.warn(&format!("{}: {failure}", found.redis_key));
@@ -155,6 +155,7 @@ pub fn run(
     Ok(if refused > 0 { Exit::Refused } else { Exit::Ok })
 }
 
+/// Warns of each record that no rule of the configuration can have made.
 fn warn_of_foreign_records(records: &[Found], rules: &Rules, output: &Output) {
     for found in records {
         if is_foreign(found, &rules.config.rules) {
@@ -167,7 +168,7 @@ fn warn_of_foreign_records(records: &[Found], rules: &Rules, output: &Output) {
 }
 
 /// Reads a record and checks that it can be changed.
-fn read(
+fn read_and_check(
     args: &Args,
     job: &Job<'_>,
     key: &str,
@@ -196,7 +197,7 @@ fn read(
 }
 
 /// Prints that a record was changed. In text, a batch only gets its total at the end.
-fn report(args: &Args, job: &Job<'_>, found: &Found, is_batch: bool, output: &Output) {
+fn print_changed(args: &Args, job: &Job<'_>, found: &Found, is_batch: bool, output: &Output) {
     if output.json {
         let mut line = json!({ "done": job.change.done(), "by": args.by, "note": args.note, "was": show::to_json(found, false) });
         if let Some(line) = line.as_object_mut()

@@ -1,4 +1,7 @@
 //! `--find`: searches for records by what people know, and says where it could not look.
+//!
+//! Each searched value is a *clue*. A *blind spot* is a group of records of which the search can't
+//! tell whether they fit, such as those without labels.
 
 use idempotency_records::blind_spot::BlindSpot;
 use idempotency_records::record::{Found, State};
@@ -59,7 +62,7 @@ impl Args {
         let label_keys = source.label_keys();
 
         let mut unreadable = 0;
-        let mut offer = |mut found: Found| {
+        let mut take_if_fits = |mut found: Found| {
             reveal_labels(&mut found, &label_keys);
             let is_unreadable = matches!(found.state, State::Unreadable { .. });
             unreadable += usize::from(is_unreadable);
@@ -75,7 +78,7 @@ impl Args {
         for key in &computed_keys {
             if let Some(found) = records.read(key)? {
                 read += 1;
-                offer(Found {
+                take_if_fits(Found {
                     response: None,
                     ..found
                 });
@@ -84,7 +87,7 @@ impl Args {
 
         let mut scanned = if needs_scan {
             let is_unread = |key: &str| !computed_keys.iter().any(|computed| computed == key);
-            scan::scan_where(records, selection, is_unread, offer)?
+            scan::scan_where(records, selection, is_unread, take_if_fits)?
         } else {
             Scanned::default()
         };
@@ -107,7 +110,7 @@ impl Args {
 
 impl Searched {
     /// Adds the member `not_searched` to an object.
-    pub fn annotate(&self, mut json: Value) -> Value {
+    pub fn with_blind_spots(&self, mut json: Value) -> Value {
         if let Some(object) = json.as_object_mut() {
             object.insert(
                 "not_searched".to_owned(),
@@ -133,7 +136,7 @@ impl Searched {
             return Err(Failure::findings(message));
         }
 
-        show::print_json(output, &self.annotate(json!({ "error": message })));
+        show::print_json(output, &self.with_blind_spots(json!({ "error": message })));
         Ok(Exit::Findings)
     }
 }

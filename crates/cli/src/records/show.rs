@@ -18,6 +18,7 @@ pub fn print_json(output: &Output, json: &Value) {
     output.print(&plain::json(&format!("{json:#}\n")));
 }
 
+/// Prints JSON that has records in it, on one line.
 pub fn print_json_line(output: &Output, json: &Value) {
     output.print(&plain::json(&format!("{json}\n")));
 }

@@ -1,4 +1,5 @@
-//! Where the record commands find the records, and the configuration that made them.
+//! A *source* is the store that a record command reads, with the configuration that made its
+//! records, if one is given.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -31,13 +32,14 @@ pub struct Args {
 
 /// What the command line says about the configuration.
 #[derive(Clone, Copy)]
-pub struct Wanted<'a> {
+pub struct ConfigChoice<'a> {
     pub path: Option<&'a Path>,
     pub filter: Option<&'a str>,
     /// Whether an option has no meaning without a configuration.
     pub is_needed: bool,
 }
 
+/// The store that a record command reads. `rules` is `None` without a configuration.
 pub struct Source {
     pub settings: Settings,
     pub store: Store,
@@ -54,7 +56,11 @@ pub struct Rules {
 
 impl Args {
     /// Finds the store and the rules. Looks for a file in the current folder only if the command line is not complete without one.
-    pub fn source(&self, wanted: Wanted<'_>, output: &Output) -> Result<Source, Failure> {
+    pub fn load_source(
+        &self,
+        wanted: ConfigChoice<'_>,
+        output: &Output,
+    ) -> Result<Source, Failure> {
         let path = match (wanted.path, self.store.is_named()) {
             (Some(path), _) => Some(path.to_owned()),
             (None, false) => Some(config_file::find(STORE_OPTION, output)?),
@@ -72,7 +78,7 @@ impl Args {
         Ok(source)
     }
 
-    /// Like [`Self::source`], but with the file at `path` or none, and without printing anything.
+    /// Like [`Self::load_source`], but with the file at `path` or none, and without printing anything.
     pub fn resolve(&self, path: Option<&Path>, filter: Option<&str>) -> Result<Source, Failure> {
         let file = path
             .map(|path| ConfigFile::read(path, filter))
@@ -111,7 +117,8 @@ impl Source {
         Ok(self.store.open()?)
     }
 
-    /// The keys at hand that open sealed labels.
+    /// The keys that decrypt labels, as far as the configuration names them and the environment has
+    /// them.
     pub fn label_keys(&self) -> Protection {
         seal::label_keys(
             self.rules

@@ -15,7 +15,7 @@ use idempotency_records::scan::{Selection, pasted, shortened};
 use super::batch::{self, Keys, LOGGED_DIGITS};
 use super::find::HINT;
 use super::scan;
-use super::source::{Rules, Source, Wanted};
+use super::source::{ConfigChoice, Rules, Source};
 use crate::exit::Failure;
 use crate::output::Output;
 
@@ -68,6 +68,8 @@ impl Settings {
 }
 
 impl Args {
+    /// The record's name from `RECORD` or `--redis-key`. A refusal's `instance` is reduced to its
+    /// digits.
     fn redis_key(&self) -> Option<&str> {
         self.record
             .as_deref()
@@ -77,10 +79,10 @@ impl Args {
 
     /// Says which configuration to load, and whether these options need one. `is_needed` says that
     /// another option does.
-    pub fn wanted(&self, is_needed: bool) -> Wanted<'_> {
+    pub fn config_choice(&self, is_needed: bool) -> ConfigChoice<'_> {
         let names_caller = !self.scope.is_empty() || !self.scope_file.is_empty();
         let is_needed = is_needed || names_caller || self.rule.is_some() || self.key.is_some();
-        Wanted {
+        ConfigChoice {
             path: self.config.as_deref(),
             filter: self.filter.as_deref(),
             is_needed,
@@ -95,10 +97,15 @@ impl Args {
         self.redis_key() == Some("-")
     }
 
-    /// Returns the keys of the selected records: one, or those on standard input. With `is_unseen`,
+    /// Returns the keys of the selected records: one, or those on standard input. With `skips_review`,
     /// nobody reviews them before the change, so a short number is refused as a name.
-    pub fn keys(&self, source: &Source, is_unseen: bool, output: &Output) -> Result<Keys, Failure> {
-        if is_unseen && let Some(number) = self.short_number() {
+    pub fn keys(
+        &self,
+        source: &Source,
+        skips_review: bool,
+        output: &Output,
+    ) -> Result<Keys, Failure> {
+        if skips_review && let Some(number) = self.short_number() {
             return Err(Failure::usage(format!(
                 "{number} may be an order's number, and would select whichever record's hash begins so: with --yes, give at least \
                  {LOGGED_DIGITS} digits of the record. {HINT}"
@@ -131,7 +138,7 @@ impl Args {
     pub fn key(&self, source: &Source) -> Result<String, Failure> {
         let settings = self.settings(source)?;
         if let Some(key) = self.redis_key()
-            && let Some(whole) = complete(key, source)?
+            && let Some(whole) = scan_for_whole_key(key, source)?
         {
             return Ok(whole);
         }
@@ -165,7 +172,7 @@ impl Args {
         let scope = self.caller_values(rule)?.scope(rule).map_err(|error| {
             Failure::usage(format!(
                 "--scope: {error}; needed: {}. {HINT}",
-                needed(rule).join(", ")
+                describe_needed_scope(rule).join(", ")
             ))
         })?;
 
@@ -234,7 +241,7 @@ impl Args {
             let Some((index, kind, value)) = found else {
                 return Err(Failure::usage(format!(
                     "{option}: expected NAME=VALUE, each once, of {}",
-                    needed(rule).join(", ")
+                    describe_needed_scope(rule).join(", ")
                 )));
             };
 
@@ -267,7 +274,7 @@ fn read_scope_file(path: &str) -> Result<Vec<u8>, Failure> {
 }
 
 /// Finds the record whose key begins with these digits; `None` if `key` is not shortened.
-fn complete(key: &str, source: &Source) -> Result<Option<String>, Failure> {
+fn scan_for_whole_key(key: &str, source: &Source) -> Result<Option<String>, Failure> {
     let Some(beginning) = shortened(key, source.key_prefix()) else {
         return Ok(None);
     };
@@ -303,7 +310,7 @@ fn complete(key: &str, source: &Source) -> Result<Option<String>, Failure> {
 }
 
 /// The parts of a rule's scope that the user must give.
-fn needed(rule: &Rule) -> Vec<String> {
+fn describe_needed_scope(rule: &Rule) -> Vec<String> {
     if rule.scope == Scope::Shared {
         return vec!["nothing: the scope is shared".to_owned()];
     }

@@ -28,7 +28,7 @@ pub enum Outcome {
 
 /// Applies a change to the store. Unless it is certain that nothing was changed, it also lists the
 /// decision and writes the audit line.
-pub fn change(
+pub fn change_and_audit(
     console: &Console,
     records: &mut dyn Records,
     found: &Found,
@@ -95,5 +95,5 @@ pub fn change(
 /// Reads the record again, and returns whether its state, attempt and owner are still the same.
 fn is_intact(records: &mut dyn Records, found: &Found) -> bool {
     let now = records.read(&found.redis_key).ok().flatten();
-    now.is_some_and(|now| fence::seen(&now) == fence::seen(found))
+    now.is_some_and(|now| fence::state_tag(&now) == fence::state_tag(found))
 }

@@ -20,7 +20,7 @@ use crate::survey::{MAX_MATCHES, Row};
 
 /// The form of a list, or of the preview.
 pub struct Batch {
-    /// The digits of each record, and [what the operator has seen](fence::seen) of it.
+    /// The digits of each record, and [what the operator has seen](fence::state_tag) of it.
     chosen: Vec<(String, String)>,
     fields: Fields,
 }
@@ -166,7 +166,7 @@ fn render_preview(console: &Console, batch: &Batch, notice: Option<Notice>) -> P
 impl Batch {
     /// Parses the form, and checks its CSRF token and the number of records. Each chosen record is
     /// a field named after its digits.
-    pub fn of(console: &Console, form: Vec<(String, String)>) -> Result<Self, Notice> {
+    pub fn parse(console: &Console, form: Vec<(String, String)>) -> Result<Self, Notice> {
         let mut fields = Fields::default();
         let mut chosen = Vec::new();
         let mut known = BTreeSet::new();
@@ -185,7 +185,7 @@ impl Batch {
             }
         }
 
-        fields.check_token(console)?;
+        fields.check_csrf_token(console)?;
         if !(1..=MAX_MATCHES).contains(&chosen.len()) {
             let advice = format!(
                 "Go back, and select from 1 to {}.",
@@ -202,10 +202,14 @@ impl Batch {
 }
 
 impl EntryState {
+    /// Says whether a record can still be released. `seen` is its state tag from when the operator
+    /// chose it.
     fn of(found: Option<&Found>, seen: &str) -> Self {
         match found {
             None => Self::Gone,
-            Some(found) if fence::seen(found) == seen && Change::Release.check(found).is_ok() => {
+            Some(found)
+                if fence::state_tag(found) == seen && Change::Release.check(found).is_ok() =>
+            {
                 Self::Ready
             }
             Some(_) => Self::Changed,
@@ -230,7 +234,7 @@ impl<'a> Reader<'a> {
             .store
             .open()
             .map_err(|error| Notice::of(error, console))?;
-        let protect = console.config().ok().and_then(|config| config.protect);
+        let protect = console.load_config().ok().and_then(|config| config.protect);
         Ok(Self {
             console,
             records,
@@ -272,7 +276,7 @@ impl<'a> Reader<'a> {
             }
         };
 
-        let outcome = apply::change(
+        let outcome = apply::change_and_audit(
             console,
             &mut *self.records,
             found,

@@ -58,7 +58,7 @@ pub fn preview(console: &Console, digits: &str, fields: &Fields) -> Page {
     let subject = Subject::read(console, digits)?;
     let plan = match Plan::of(&subject, fields) {
         Ok(plan) => plan,
-        Err(error) => return Ok(subject.page(Some(Notice::of(error, console)), fields)),
+        Err(error) => return Ok(subject.render_page(Some(Notice::of(error, console)), fields)),
     };
 
     let (verb, answer) = match plan.change() {
@@ -88,10 +88,10 @@ pub fn preview(console: &Console, digits: &str, fields: &Fields) -> Page {
 /// Returns from the preview to the form.
 pub fn edit(console: &Console, digits: &str, fields: &Fields) -> Page {
     let subject = Subject::read(console, digits)?;
-    let notice = unchanged(&subject, fields)
+    let notice = check_unchanged(&subject, fields)
         .err()
         .map(|error| Notice::of(error, console));
-    Ok(subject.page(notice, fields))
+    Ok(subject.render_page(notice, fields))
 }
 
 /// Makes the change, updates the surveys, and renders the record as it is now.
@@ -114,15 +114,15 @@ pub fn apply(console: &Console, digits: &str, fields: &Fields) -> Page {
     // If the record can't be read again, show the result of the change and not that error.
     let Ok(after) = after else { return Err(notice) };
     let blank = Fields::signed_by(&fields.by);
-    Ok(after.page(Some(notice), if is_applied { &blank } else { fields }))
+    Ok(after.render_page(Some(notice), if is_applied { &blank } else { fields }))
 }
 
 /// The record, if it is the one that the operator has seen.
-fn unchanged<'a>(subject: &'a Subject<'_>, fields: &Fields) -> Result<&'a Found, Error> {
+fn check_unchanged<'a>(subject: &'a Subject<'_>, fields: &Fields) -> Result<&'a Found, Error> {
     let found = subject
         .found
         .as_ref()
-        .filter(|found| fence::seen(found) == fields.seen);
+        .filter(|found| fence::state_tag(found) == fields.seen);
     found.ok_or_else(|| Error::changed("the record is no longer the one that was shown"))
 }
 
@@ -157,7 +157,7 @@ impl Resolution {
 impl<'a> Plan<'a> {
     /// Reads the change from the form, and checks that the record is unchanged and allows it.
     fn of(subject: &Subject<'_>, fields: &'a Fields) -> Result<Self, Error> {
-        let found = unchanged(subject, fields)?.clone();
+        let found = check_unchanged(subject, fields)?.clone();
         let action = match fields.action.as_str() {
             "resolve" | "replace" => Action::Resolve(Box::new(Resolution::of(subject, fields)?)),
             "release" => Action::Release,
@@ -190,9 +190,11 @@ impl<'a> Plan<'a> {
         }
     }
 
+    /// Makes the change, and writes its audit line. Both variants hold the notice for the operator:
+    /// `Ok` means that the change is known to be made.
     fn apply(&self, subject: &mut Subject<'_>) -> Result<Notice, Notice> {
         let records = &mut *subject.records;
-        let outcome = apply::change(
+        let outcome = apply::change_and_audit(
             subject.console,
             records,
             &self.found,

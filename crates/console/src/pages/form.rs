@@ -34,7 +34,7 @@ const LABELS: Labels = Labels {
 #[serde(default)]
 pub struct Fields {
     pub csrf: String,
-    /// The record that the operator has seen: see [`crate::fence::seen`].
+    /// The record that the operator has seen: see [`crate::fence::state_tag`].
     pub seen: String,
     pub action: String,
     pub by: String,
@@ -52,6 +52,7 @@ pub struct Fields {
 }
 
 impl Fields {
+    /// An empty form in which only the operator's name is filled in.
     pub fn signed_by(by: &str) -> Self {
         Self {
             by: by.to_owned(),
@@ -59,7 +60,7 @@ impl Fields {
         }
     }
 
-    pub fn check_token(&self, console: &Console) -> Result<(), Notice> {
+    pub fn check_csrf_token(&self, console: &Console) -> Result<(), Notice> {
         if is_same_secret(&self.csrf, &console.csrf_token) {
             return Ok(());
         }

@@ -129,7 +129,7 @@ impl Status {
 pub fn overview(console: &Console, params: &Params) -> Page {
     let findings = console
         .surveys
-        .findings(None, params.visit(), || console.config().ok());
+        .start_or_poll(None, params.visit(), || console.load_config().ok());
 
     // Drop `again` from the address, or each reload would start another survey.
     if params.visit() == Visit::Again {

@@ -92,7 +92,7 @@ fn form_route(page: fn(&Console, &str, &form::Fields) -> Page) -> MethodRouter<A
               Path(digits): Path<String>,
               Form(fields): Form<form::Fields>| {
             blocking(move || {
-                fields.check_token(&console)?;
+                fields.check_csrf_token(&console)?;
                 page(&console, &digits, &fields)
             })
         },
@@ -104,7 +104,7 @@ fn batch_route(page: fn(&Console, &batch::Batch) -> Page) -> MethodRouter<Arc<Co
     post(
         move |State(console): Shared, Form(fields): Form<Vec<(String, String)>>| {
             blocking(move || {
-                let batch = batch::Batch::of(&console, fields)?;
+                let batch = batch::Batch::parse(&console, fields)?;
                 page(&console, &batch)
             })
         },

@@ -45,7 +45,8 @@ fn retry_abandoned(found: &Found, rule: Option<&Rule>) -> String {
         return refusal(Problem::Abandoned, 424, Some(rule));
     }
 
-    // In a cluster, or after an outage, the owner first gets a grace.
+    // In a cluster, or after an outage, the previous owner first gets a few seconds to renew its
+    // lease.
     let attempt = found.attempt.saturating_add(1);
     format!(
         "It runs again, as attempt {attempt}. For a few seconds, it may first be treated as a duplicate."

@@ -20,7 +20,7 @@ use super::{Notice, Page, next_retry, render, words};
 use crate::console::Console;
 use crate::fence;
 
-/// A record as the store has it now.
+/// The record that a page is about, as just read, with the open connection and the configuration.
 pub struct Subject<'a> {
     pub console: &'a Console,
     pub digits: &'a str,
@@ -63,7 +63,7 @@ struct Record<'a> {
 }
 
 pub fn show(console: &Console, digits: &str) -> Page {
-    Ok(Subject::read(console, digits)?.page(None, &Fields::default()))
+    Ok(Subject::read(console, digits)?.render_page(None, &Fields::default()))
 }
 
 impl<'a> Subject<'a> {
@@ -80,8 +80,8 @@ impl<'a> Subject<'a> {
             .read(&[&console.key_prefix, digits].concat())
             .map_err(failed)?;
 
-        let config = console.config();
-        let keys = seal::label_keys(protect(&config));
+        let config = console.load_config();
+        let keys = seal::label_keys(encryption_settings(&config));
         if let Some(found) = &mut found {
             seal::reveal_labels(found, &keys);
         }
@@ -105,7 +105,7 @@ impl<'a> Subject<'a> {
     }
 
     /// Renders the record's page, with the form filled in from `fields`.
-    pub fn page(&self, notice: Option<Notice>, fields: &Fields) -> Response {
+    pub fn render_page(&self, notice: Option<Notice>, fields: &Fields) -> Response {
         let status = match &notice {
             Some(notice) => notice.status,
             None if self.found.is_some() => StatusCode::OK,
@@ -142,7 +142,7 @@ impl<'a> Subject<'a> {
 
         Record {
             found,
-            seen: fence::seen(found),
+            seen: fence::state_tag(found),
             status: status(&found.state),
             time_line: time_line::events(found),
             next_retry: next_retry::describe(found, response.as_ref(), rule.map(Rc::as_ref)),
@@ -162,7 +162,7 @@ impl<'a> Subject<'a> {
     /// has its key.
     fn response(&self, found: &Found) -> Option<Stored> {
         let mut opened = found.clone();
-        if let Ok(keys) = seal::keys(protect(&self.config)) {
+        if let Ok(keys) = seal::keys(encryption_settings(&self.config)) {
             let _ = seal::reveal(&mut opened, &keys);
         }
         opened.response.as_deref().map(Stored::of)
@@ -179,6 +179,6 @@ fn status(state: &State) -> Option<String> {
     })
 }
 
-fn protect(config: &Result<Config, String>) -> Option<&ProtectConfig> {
+fn encryption_settings(config: &Result<Config, String>) -> Option<&ProtectConfig> {
     config.as_ref().ok()?.protect.as_ref()
 }

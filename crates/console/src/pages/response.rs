@@ -8,6 +8,7 @@ use idempotency_records::show_response::{self, text};
 /// The most characters of a body that a page shows.
 const MAX_BODY_CHARACTERS: usize = 65_536;
 
+/// A stored response: `Open` if it can be read, and `Sealed` if it is still encrypted.
 pub enum Stored {
     Open(Open),
     Sealed { status: u16, key: String },

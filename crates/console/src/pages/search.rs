@@ -46,7 +46,7 @@ pub fn show(console: &Console, params: &Params) -> Page {
         return Ok(Redirect::to(&format!("/records/{digits}")).into_response());
     }
 
-    let config = console.config().ok();
+    let config = console.load_config().ok();
     let rules = config
         .iter()
         .flat_map(|config| &config.rules)
@@ -54,7 +54,7 @@ pub fn show(console: &Console, params: &Params) -> Page {
         .collect();
     let findings = console
         .surveys
-        .findings(Some(query.clone()), params.visit(), || config);
+        .start_or_poll(Some(query.clone()), params.visit(), || config);
 
     let survey = Status::of(&findings, console);
     let page = Search {

@@ -62,11 +62,14 @@ impl Filter {
         admits_state && admits_reason && admits_rule
     }
 
+    /// Whether only open records can pass: those in flight, failed or abandoned. Only a failed
+    /// record has a reason.
     pub fn admits_only_open(&self) -> bool {
         let names_open_state = !self.state.is_empty() && !self.admits_no_open();
         !self.reason.is_empty() || names_open_state
     }
 
+    /// Whether the chosen state excludes every record that is in flight, failed or abandoned.
     pub fn admits_no_open(&self) -> bool {
         matches!(self.state, "completed" | "unreadable")
     }

@@ -1,4 +1,6 @@
-//! Passes over all records in the background, slowly enough for a Redis that serves payments.
+//! A *survey* is one pass over the store's records on a background thread, for the overview or for
+//! a search. It is slow enough for a Redis that serves payments. Pages poll its *findings*: its
+//! progress, and its *tally* of counts and listed rows.
 
 pub mod filter;
 mod query;
@@ -37,6 +39,8 @@ pub enum Visit {
     Again,
 }
 
+/// The surveys that are running or can be reused: at most one for the overview, and one for each
+/// search.
 pub struct Surveys {
     shared: Arc<Shared>,
     kept: Mutex<Vec<Arc<Survey>>>,
@@ -56,18 +60,19 @@ impl Surveys {
 
     /// Starts or continues the survey for `query`, or for the overview without one, and returns its
     /// findings after a short wait. Only a new survey calls `config`.
-    pub fn findings(
+    pub fn start_or_poll(
         &self,
         query: Option<Query>,
         visit: Visit,
         config: impl FnOnce() -> Option<Config>,
     ) -> Findings {
-        self.survey(query, visit, config).ask(PAGE_WAIT)
+        self.reuse_or_start(query, visit, config)
+            .resume_and_wait(PAGE_WAIT)
     }
 
     /// Tells the surveys that list a record what it is after a change: `None` if it is gone.
     pub fn refresh(&self, digits: &str, present: Option<&Found>) {
-        for survey in self.outdate(digits) {
+        for survey in self.drop_previous_and_find(digits) {
             survey
                 .findings()
                 .tally
@@ -77,13 +82,14 @@ impl Surveys {
 
     /// Gives up the surveys that list a record which has changed, and can't be read since.
     pub fn invalidate(&self, digits: &str) {
-        for survey in self.outdate(digits) {
+        for survey in self.drop_previous_and_find(digits) {
             survey.findings().progress = Progress::Dropped;
         }
     }
 
-    /// Discards the tallies of earlier surveys, and returns the surveys that list this record.
-    fn outdate(&self, digits: &str) -> Vec<Arc<Survey>> {
+    /// Discards the `previous` tally of every survey, which can't be updated after a change.
+    /// Returns the surveys that list the record with these digits.
+    fn drop_previous_and_find(&self, digits: &str) -> Vec<Arc<Survey>> {
         for survey in self.kept().iter() {
             survey.findings().previous = None;
         }
@@ -103,7 +109,7 @@ impl Surveys {
 
     /// Returns the kept survey for `query` if it can be reused, and otherwise starts a new one. The
     /// list is in order of last use, so a full one drops its first search.
-    fn survey(
+    fn reuse_or_start(
         &self,
         query: Option<Query>,
         visit: Visit,
@@ -130,7 +136,7 @@ impl Surveys {
         // Only Redis needs hints: a database has an index of the records that the overview lists.
         let is_slow = self.shared.store.kind() == Kind::Redis;
         let hints = match &query {
-            Some(query) if is_slow => hints(&kept, query, &self.shared.key_prefix),
+            Some(query) if is_slow => likely_keys(&kept, query, &self.shared.key_prefix),
             _ => Vec::new(),
         };
         let survey = Survey::start(Arc::clone(&self.shared), query, config().as_ref(), hints);
@@ -152,8 +158,9 @@ impl Surveys {
     }
 }
 
-/// The keys of the likely matches that the overview lists.
-fn hints(surveys: &[Arc<Survey>], query: &Query, key_prefix: &str) -> Vec<String> {
+/// Returns the store keys of the overview's rows that resemble `query`. A search reads these first,
+/// as its hints.
+fn likely_keys(surveys: &[Arc<Survey>], query: &Query, key_prefix: &str) -> Vec<String> {
     let Some(overview) = surveys.iter().find(|survey| survey.query.is_none()) else {
         return Vec::new();
     };

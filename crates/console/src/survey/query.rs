@@ -1,4 +1,7 @@
 //! Reads what an operator has pasted into the search field.
+//!
+//! *Digits* are the hexadecimal hash in a store key, or its beginning. A *clue* is one searched
+//! value, such as a label or a request id.
 
 use idempotency_records::record::Found;
 use idempotency_records::scan::{DIGITS, INSTANCE, is_hexadecimal};
@@ -83,13 +86,14 @@ impl Query {
         self.digits.is_some() && self.id.is_none()
     }
 
-    /// The digits, unless they are more likely a trace id.
+    /// The searched digits, unless the text may also be an id and has the length of a trace id.
     pub fn likely_digits(&self) -> Option<&str> {
         self.digits
             .as_deref()
             .filter(|digits| self.id.is_none() || digits.len() != TRACE_ID_DIGITS)
     }
 
+    /// Whether a record's `digits` begin with the searched ones.
     pub fn has_digits_of(&self, digits: &str) -> bool {
         self.digits
             .as_ref()
@@ -98,7 +102,7 @@ impl Query {
 
     /// Whether the whole search text is the record's request id, its trace id or one of its labels.
     /// An empty text matches every record.
-    pub fn is_text_of(&self, found: &Found) -> bool {
+    pub fn matches_whole_text(&self, found: &Found) -> bool {
         let is_label = |value: &String| fit(found, &[Clue::Any(value.clone())]) == Fit::Yes;
         self.text().is_empty()
             || self.is_id([&found.request, &found.trace])
@@ -196,6 +200,7 @@ fn clues(text: &str) -> Vec<Clue> {
     clues
 }
 
+/// Returns `text` in lower case, if it can be the beginning of a record's digits.
 fn as_digits(text: &str) -> Option<String> {
     let digits = text.to_ascii_lowercase();
     let is_valid = (MIN_DIGITS..=DIGITS).contains(&digits.len()) && is_hexadecimal(&digits);

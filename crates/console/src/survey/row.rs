@@ -18,7 +18,7 @@ const MAX_LABEL_CHARACTERS: usize = 120;
 /// A record in a list.
 #[derive(Debug, Clone)]
 pub struct Row {
-    /// The store key.
+    /// The store key without its prefix.
     pub digits: String,
     pub state: State,
     pub rule: String,
@@ -33,7 +33,7 @@ pub struct Row {
     /// Whether it has labels whose key the console lacks.
     pub is_sealed: bool,
     pub can_release: bool,
-    /// See [`fence::seen`].
+    /// See [`fence::state_tag`].
     pub seen: String,
 }
 
@@ -54,11 +54,12 @@ impl Row {
                 .collect(),
             is_sealed: found.labels.sealed_with().is_some(),
             can_release: Change::Release.check(found).is_ok(),
-            seen: shortened(&fence::seen(found)),
+            seen: shortened(&fence::state_tag(found)),
         }
     }
 }
 
+/// The hexadecimal hash at the end of the record's store key, without the key prefix.
 pub fn digits_of(found: &Found) -> &str {
     found
         .redis_key

@@ -1,4 +1,5 @@
-//! What a survey keeps of the records that it passes. Its size doesn't depend on their number.
+//! A *tally* is what a pass over the store keeps of the records: counts, and a few short lists. Its
+//! size doesn't depend on the number of records.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 
@@ -88,15 +89,15 @@ impl Tally {
     /// Lists a record if it matches the `query`, or without one counts it for the overview.
     pub fn add(&mut self, found: &Found, query: Option<&Query>) {
         match query {
-            None => self.count(found),
-            Some(query) => self.list(found, query, |search| search.take(found)),
+            None => self.count_and_list(found),
+            Some(query) => self.list_if_match(found, query, |search| search.take(found)),
         }
     }
 
-    /// Lists a match ahead of the pass over all records. It uses a copy of the search, so that the
-    /// pass doesn't count the record as a blind spot twice.
-    pub fn offer(&mut self, found: &Found, query: &Query) {
-        self.list(found, query, |search| search.clone().take(found));
+    /// Lists a match ahead of the pass over all records, which will see it again. The search counts
+    /// each record that it can't judge, so this uses a copy, to count none twice.
+    pub fn list_early(&mut self, found: &Found, query: &Query) {
+        self.list_if_match(found, query, |search| search.clone().take(found));
     }
 
     /// The rows of all lists.
@@ -143,13 +144,18 @@ impl Tally {
         }
 
         if let Some(found) = present {
-            self.count(found);
+            self.count_and_list(found);
         }
     }
 
-    /// Adds the record to `listed` if it matches the query, or to `alike` if only its digits do.
-    /// `fits` tests it against the query's clues.
-    fn list(&mut self, found: &Found, query: &Query, fits: impl FnOnce(&mut Search) -> bool) {
+    /// Adds the record to `listed` if it matches the query, or to `alike` if only its store key
+    /// begins like the search text. `fits` tests it against the searched values, such as labels.
+    fn list_if_match(
+        &mut self,
+        found: &Found,
+        query: &Query,
+        fits: impl FnOnce(&mut Search) -> bool,
+    ) {
         if !query.filter.admits(&found.state, &found.rule) {
             return;
         }
@@ -158,7 +164,7 @@ impl Tally {
         let is_match = if query.is_only_digits() {
             has_digits
         } else {
-            query.is_text_of(found) || fits(&mut self.search)
+            query.matches_whole_text(found) || fits(&mut self.search)
         };
 
         if is_match {
@@ -169,7 +175,7 @@ impl Tally {
     }
 
     /// Counts the record for the overview, and lists it if it is running or its outcome is unknown.
-    fn count(&mut self, found: &Found) {
+    fn count_and_list(&mut self, found: &Found) {
         self.records += 1;
         let group = self.group_of(&found.state, &found.rule);
         *self.groups.entry(group).or_default() += 1;
@@ -220,7 +226,7 @@ mod tests {
                 },
                 number.to_string().repeat(500),
             );
-            tally.count(&Found {
+            tally.count_and_list(&Found {
                 state,
                 rule,
                 created_ms: number,

@@ -1,4 +1,6 @@
-//! The thread of one survey. It goes on only while a page asks for its findings.
+//! The thread of a *survey*: one pass over the records, for the overview or a search. It goes on
+//! only while a page polls it. All surveys share a *pace*, which lets each server rest in
+//! proportion to the time for which they kept it busy.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -35,6 +37,7 @@ pub struct Shared {
 pub struct Survey {
     /// `None` for the overview.
     pub query: Option<Query>,
+    /// The keys that decrypt labels.
     keys: Protection,
     findings: Mutex<Findings>,
     /// Signals that a page has asked, or that the survey has ended.
@@ -93,7 +96,8 @@ impl Shared {
         Ok(found)
     }
 
-    fn charge(&self, scan: &mut dyn Scan) {
+    /// Lengthens the rest of the scan's server, by how long its last step kept it busy.
+    fn delay_next_step(&self, scan: &mut dyn Scan) {
         let busy = scan.take_busy_time();
         self.pace().charge(scan.server(), busy, clock::now());
     }
@@ -155,7 +159,7 @@ impl Survey {
     }
 
     /// Lets the survey go on, and returns its findings when it ends or `timeout` is over.
-    pub fn ask(&self, timeout: Duration) -> Findings {
+    pub fn resume_and_wait(&self, timeout: Duration) -> Findings {
         let mut findings = self.findings();
         findings.asked = clock::now();
         self.changed.notify_all();
@@ -191,13 +195,13 @@ impl Survey {
         };
 
         let search = self.findings().tally.search.clone();
-        self.offer_each(shared, &search.store_keys())?;
+        self.read_and_list(shared, &search.store_keys())?;
         if !query.is_thorough && !search.needs_scan() {
             self.findings().reach = Reach::Computed;
             return Ok(());
         }
 
-        self.offer_each(shared, hints)?;
+        self.read_and_list(shared, hints)?;
 
         // Digits get a pass of their own, which is several times as quick: the store compares the keys, and few records are read.
         let is_redis = shared.store.kind() == Kind::Redis;
@@ -216,9 +220,13 @@ impl Survey {
             ..Selection::all(&shared.key_prefix)
         };
         let scans = shared.store.open()?.scans(selection)?;
-        self.pass(shared, scans, Priority::Urgent, Self::offer, |percent| {
-            percent / passes
-        })?;
+        self.run_scans(
+            shared,
+            scans,
+            Priority::Urgent,
+            Self::list_early,
+            |percent| percent / passes,
+        )?;
         if query.is_only_digits() || !self.findings().is_running() {
             return Ok(());
         }
@@ -230,7 +238,7 @@ impl Survey {
     }
 
     /// Reads the records with these keys, and lists those that match the search.
-    fn offer_each(&self, shared: &Shared, keys: &[String]) -> Result<(), Error> {
+    fn read_and_list(&self, shared: &Shared, keys: &[String]) -> Result<(), Error> {
         if keys.is_empty() {
             return Ok(());
         }
@@ -239,7 +247,7 @@ impl Survey {
         for key in keys {
             if let Some(mut found) = shared.read(&mut *records, key)? {
                 seal::reveal_labels(&mut found, &self.keys);
-                self.offer(&mut self.findings().tally, &found);
+                self.list_early(&mut self.findings().tally, &found);
             }
         }
         Ok(())
@@ -254,12 +262,12 @@ impl Survey {
             ..all
         })?;
         if !scans.iter().any(|scan| scan.is_only_open()) {
-            return self.pass(shared, scans, Priority::Usual, Self::add, percent);
+            return self.run_scans(shared, scans, Priority::Usual, Self::add, percent);
         }
 
         // The index gives the open records at once. A search reads the others only if it asks for
         // them.
-        self.pass(shared, scans, Priority::Usual, Self::add, |_| percent(0))?;
+        self.run_scans(shared, scans, Priority::Usual, Self::add, |_| percent(0))?;
         match &self.query {
             Some(query) if query.filter.admits_only_open() => Ok(()),
             Some(query) if !query.is_thorough && !query.filter.admits_no_open() => {
@@ -268,7 +276,7 @@ impl Survey {
             }
             Some(_) | None => {
                 let scans = shared.store.open()?.scans(all)?;
-                self.pass(
+                self.run_scans(
                     shared,
                     scans,
                     Priority::Usual,
@@ -282,7 +290,7 @@ impl Survey {
     /// Runs the scans to their end at the shared pace, and gives each record to `take`. Each step
     /// goes to the server that is free first. `percent` turns the progress of this pass into that
     /// of the survey.
-    fn pass(
+    fn run_scans(
         &self,
         shared: &Shared,
         mut scans: Vec<Box<dyn Scan>>,
@@ -290,7 +298,7 @@ impl Survey {
         take: fn(&Self, &mut Tally, &Found),
         percent: impl Fn(u64) -> u64,
     ) -> Result<(), Error> {
-        let wait_for = |scan: &dyn Scan| {
+        let delay_of = |scan: &dyn Scan| {
             shared
                 .pace()
                 .wait_for(scan.server(), priority, clock::now())
@@ -298,9 +306,9 @@ impl Survey {
         while let Some(scan) = scans
             .iter_mut()
             .filter(|scan| !scan.is_done())
-            .min_by_key(|scan| wait_for(&***scan))
+            .min_by_key(|scan| delay_of(&***scan))
         {
-            thread::sleep(wait_for(&**scan));
+            thread::sleep(delay_of(&**scan));
             let Some(pause) = self.wait_until_wanted() else {
                 break;
             };
@@ -316,7 +324,8 @@ impl Survey {
                 seal::reveal_labels(found, &self.keys);
             }
 
-            shared.charge(&mut **scan);
+            shared.delay_next_step(&mut **scan);
+            // An urgent scan keeps its server's next step for itself, ahead of other surveys.
             match priority {
                 Priority::Urgent if scan.is_done() => shared.pace().release(scan.server()),
                 Priority::Urgent => shared.pace().reserve(scan.server()),
@@ -361,15 +370,16 @@ impl Survey {
         tally.add(found, self.query.as_ref());
     }
 
+    /// Tallies a record, unless the earlier pass over the index of open records has done so.
     fn add_unless_open(&self, tally: &mut Tally, found: &Found) {
         if !found.state.is_open() {
             self.add(tally, found);
         }
     }
 
-    fn offer(&self, tally: &mut Tally, found: &Found) {
+    fn list_early(&self, tally: &mut Tally, found: &Found) {
         if let Some(query) = &self.query {
-            tally.offer(found, query);
+            tally.list_early(found, query);
         }
     }
 }

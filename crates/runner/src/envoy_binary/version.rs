@@ -24,6 +24,7 @@ impl Version {
         minor: 38,
     };
 
+    /// Runs the binary with `--version`, and parses what it prints.
     pub fn from_binary(envoy: &Path) -> Result<Self, String> {
         let output = Command::new(envoy)
             .arg("--version")

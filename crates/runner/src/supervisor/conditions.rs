@@ -14,10 +14,10 @@ impl Supervisor<'_> {
             return;
         };
 
-        if self.lacks_keys && stats.sum("jwks_fetch_success") > 0 {
-            self.lacks_keys = false;
+        if self.lacks_jwks && stats.sum("jwks_fetch_success") > 0 {
+            self.lacks_jwks = false;
             if let Some(probes) = &self.setup.probes {
-                probes.set_has_keys();
+                probes.set_has_jwks();
             }
         }
 

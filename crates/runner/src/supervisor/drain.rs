@@ -31,6 +31,7 @@ struct Drain {
 impl Supervisor<'_> {
     /// Lets the running requests finish and be stored, and ends Envoy.
     pub(super) fn stop(mut self) -> Result<(), Error> {
+        // A start or a reload may have been interrupted. Report Envoy's log at once from here on.
         self.held_log = None;
         if let Some(probes) = &self.setup.probes {
             probes.set_stopping();
@@ -45,7 +46,7 @@ impl Supervisor<'_> {
         let is_closed = self.admin.close_for_clients().is_some();
 
         // A program that passes a signal on, such as `make` or `timeout`, makes the first one arrive twice.
-        let _ = self.relay(TICK);
+        let _ = self.relay_output(TICK);
         self.signals.take();
         self.reporter.event(Event::Stopping);
 
@@ -64,7 +65,7 @@ impl Supervisor<'_> {
         let left = self.admin.stats(WORK_STATS);
         let is_stored = match drained {
             Ok(()) => true,
-            Err(Interruption::EnvoyEnded) => return Err(self.ended()),
+            Err(Interruption::EnvoyEnded) => return Err(self.reap_envoy()),
             // What is left may be requests without a claim, such as downloads.
             Err(_) => left
                 .as_ref()
@@ -110,7 +111,7 @@ impl Supervisor<'_> {
     }
 
     /// Reads from Envoy's statistics what it still has to do. Returns `None` if it doesn't answer.
-    fn work(&self) -> Option<Work> {
+    fn read_work(&self) -> Option<Work> {
         let stats = self.admin.stats(WORK_STATS)?;
         let open = stats.sum("ingress.downstream_rq_active");
         let streams = open.min(self.streams.len() as u64);
@@ -135,7 +136,7 @@ impl Drain {
         }
 
         let mut is_idle = false;
-        if let Some(work) = supervisor.work()
+        if let Some(work) = supervisor.read_work()
             && self.is_closed
         {
             is_idle = self.is_idle(work);
@@ -188,6 +189,8 @@ impl Drain {
     }
 }
 
+/// The number of results that the store has not accepted: the filter's queued writes (its outbox),
+/// without those that only release a key.
 fn unstored(stats: &Stats) -> u64 {
     stats
         .sum(".outbox")

@@ -15,8 +15,9 @@ use crate::event::Event;
 use crate::network;
 
 impl Supervisor<'_> {
-    /// Reports Envoy's lines for this long.
-    pub(super) fn relay(&mut self, duration: Duration) -> Result<(), Interruption> {
+    /// Blocks for `duration`, and reports the lines that Envoy prints meanwhile. Fails if Envoy
+    /// ends.
+    pub(super) fn relay_output(&mut self, duration: Duration) -> Result<(), Interruption> {
         let start = Instant::now();
         while let Some(left) = duration.checked_sub(start.elapsed()) {
             match self.envoy.next_line(left) {
@@ -78,8 +79,9 @@ impl Supervisor<'_> {
 
         // Of several addresses of a name, Envoy only reports how the last one failed.
         let upstream = &self.setup.options.proxy.upstream;
-        let is_tls_failure =
-            contact == Contact::NoConnection && upstream.is_tls && network::reach(upstream).is_ok();
+        let is_tls_failure = contact == Contact::NoConnection
+            && upstream.is_tls
+            && network::try_connect(upstream).is_ok();
         let contact = if is_tls_failure {
             Contact::NoHandshake
         } else {
@@ -134,7 +136,7 @@ impl Supervisor<'_> {
 
     /// Reports the warnings about the configuration in use, except for those that are `known`, and
     /// then the log lines that were held back.
-    pub(super) fn report_warnings(&mut self, known: &[String]) {
+    pub(super) fn report_warnings_and_held_log(&mut self, known: &[String]) {
         for warning in &self.plugin.warnings {
             if !known.contains(warning) {
                 self.warn(warning);

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use idempotency::config::Config;
 
-use self::pace::Pace;
+use self::pace::LogThrottle;
 use self::refused_responses::RefusedResponses;
 pub use self::reload::Watches;
 use crate::Setup;
@@ -49,6 +49,7 @@ pub struct Supervisor<'a> {
     envoy: Envoy,
     admin: Admin,
     console: Option<Console>,
+    /// The settler of `--settle`, which asks the service what became of failed requests.
     settle: Option<Settle>,
     signals: Signals,
     /// The configuration with which Envoy started.
@@ -67,22 +68,25 @@ pub struct Supervisor<'a> {
     held_log: Option<Vec<String>>,
     /// The filter has logged something, so this Envoy can run it.
     has_filter_run: bool,
-    uncovered: Pace,
-    buffered: Pace,
+    /// Throttles the note on a POST that no rule covers.
+    uncovered: LogThrottle,
+    /// Throttles the note on an event stream that a detached rule has buffered.
+    buffered: LogThrottle,
     given_advice: BTreeSet<Advice>,
     refused: RefusedResponses,
-    /// Whether the issuer has yet to give the keys of tokens.
-    lacks_keys: bool,
+    /// Whether Envoy has yet to fetch the issuer's key set (JWKS), with which it verifies tokens.
+    lacks_jwks: bool,
     /// How many connections Envoy has refused at its limit.
     refused_connections: u64,
-    at_limit: Pace,
+    /// Throttles the warning that connections are refused.
+    at_limit: LogThrottle,
     /// The event streams and WebSockets that are open during a stop.
     streams: BTreeSet<String>,
 }
 
 /// How many filters Envoy has taken, and how many it has not.
 #[derive(PartialEq, Eq)]
-struct FilterAnswers {
+struct FilterLoads {
     loaded: u64,
     rejected: u64,
 }
@@ -109,7 +113,7 @@ impl<'a> Supervisor<'a> {
         let first = plugin.config.clone();
         let max_request_time = plugin.hang_timeout();
         let tokens = setup.options.proxy.tokens.as_ref();
-        let lacks_keys = tokens.is_some_and(|tokens| tokens.keys.server().is_some());
+        let lacks_jwks = tokens.is_some_and(|tokens| tokens.keys.server().is_some());
 
         Self {
             setup,
@@ -129,13 +133,13 @@ impl<'a> Supervisor<'a> {
             outage: None,
             held_log: Some(Vec::new()),
             has_filter_run: false,
-            uncovered: Pace::default(),
-            buffered: Pace::default(),
+            uncovered: LogThrottle::default(),
+            buffered: LogThrottle::default(),
             given_advice: BTreeSet::new(),
             refused: RefusedResponses::default(),
-            lacks_keys,
+            lacks_jwks,
             refused_connections: 0,
-            at_limit: Pace::default(),
+            at_limit: LogThrottle::default(),
             streams: BTreeSet::new(),
         }
     }
@@ -149,7 +153,7 @@ impl<'a> Supervisor<'a> {
     ) -> Result<(), Error> {
         let served = self
             .start(console, settle)
-            .and_then(|()| self.serve(watches));
+            .and_then(|()| self.reload_until_signal(watches));
         match served {
             Ok(()) | Err(Interruption::Signal) => self.stop(),
             Err(Interruption::Deadline) => Err(Error::usage(format!(
@@ -159,10 +163,10 @@ impl<'a> Supervisor<'a> {
             ))),
             Err(Interruption::NoFilter) => Err(Error::usage(format!(
                 "Envoy did not load the filter{}{}",
-                self.requirement(),
+                self.version_advice(),
                 self.take_held_log()
             ))),
-            Err(Interruption::EnvoyEnded) => Err(self.ended()),
+            Err(Interruption::EnvoyEnded) => Err(self.reap_envoy()),
         }
     }
 
@@ -194,8 +198,8 @@ impl<'a> Supervisor<'a> {
             }
 
             self.report_database();
-            self.report_settle();
-            self.relay(TICK)?;
+            self.report_settler_warnings();
+            self.relay_output(TICK)?;
         }
     }
 
@@ -219,7 +223,7 @@ impl<'a> Supervisor<'a> {
         self.outage = outage;
     }
 
-    fn report_settle(&self) {
+    fn report_settler_warnings(&self) {
         let Some(settle) = &self.settle else {
             return;
         };
@@ -232,23 +236,25 @@ impl<'a> Supervisor<'a> {
         self.reporter.event(Event::Warning(message));
     }
 
-    /// Advice for a start that failed, unless Envoy's version can't be the reason.
-    const fn requirement(&self) -> &'static str {
+    /// The end of a failed start's message, which names the Envoy that is needed. It is empty once
+    /// the filter has run, because the version can't be the reason then.
+    const fn version_advice(&self) -> &'static str {
         if self.has_filter_run { "" } else { REQUIREMENT }
     }
 
     /// Collects the exit status of an Envoy that has ended unexpectedly, and builds the error for
     /// it.
-    fn ended(&mut self) -> Error {
+    fn reap_envoy(&mut self) -> Error {
         let status = self
             .envoy
             .kill()
             .map_or_else(|error| error.to_string(), |status| status.to_string());
 
+        // The log is held back only while a configuration loads, and version 0 is the first.
         if self.held_log.is_some() && self.version == 0 {
             return Error::usage(format!(
                 "Envoy did not start ({status}){}{}",
-                self.requirement(),
+                self.version_advice(),
                 self.take_held_log()
             ));
         }
@@ -259,10 +265,10 @@ impl<'a> Supervisor<'a> {
     }
 }
 
-fn filter_answers(admin: &Admin) -> Option<FilterAnswers> {
+fn read_filter_loads(admin: &Admin) -> Option<FilterLoads> {
     let stats = admin.stats(FILTER_STATS)?;
     let rejected = stats.sum(".update_rejected") + stats.sum(".update_failure");
-    Some(FilterAnswers {
+    Some(FilterLoads {
         loaded: stats.sum(".config_reload"),
         rejected,
     })

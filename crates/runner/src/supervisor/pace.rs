@@ -8,14 +8,15 @@ const MAX_PAUSE: Duration = Duration::from_hours(1);
 /// Limits how often a kind of line is printed. The pauses double, because a condition that lasts
 /// for hours is probably intended.
 #[derive(Default)]
-pub struct Pace {
+pub struct LogThrottle {
     /// The last line, and the pause after it.
     last: Option<(Instant, Duration)>,
     skipped: u64,
 }
 
-impl Pace {
-    /// If a line is due, returns how many were skipped before it.
+impl LogThrottle {
+    /// If a line may be printed now, starts the next pause and returns how many were skipped before
+    /// it. Otherwise it counts this one as skipped.
     pub fn admit(&mut self, now: Instant) -> Option<u64> {
         let pause = match self.last {
             Some((last, pause)) if now.duration_since(last) < pause => {
@@ -37,7 +38,7 @@ mod tests {
 
     #[test]
     fn a_request_each_second_gives_ever_fewer_lines_that_count_all_others() {
-        let (mut pace, start) = (Pace::default(), Instant::now());
+        let (mut pace, start) = (LogThrottle::default(), Instant::now());
         let admit = |second| Some((second, pace.admit(start + Duration::from_secs(second))?));
         let lines: Vec<(u64, u64)> = (0..=10_980).filter_map(admit).collect();
         assert_eq!(lines[..3], [(0, 0), (60, 59), (180, 119)]);

@@ -6,7 +6,7 @@
 use std::time::Instant;
 
 use super::Supervisor;
-use super::pace::Pace;
+use super::pace::LogThrottle;
 
 const CAUSE: &str = "Error dispatching received data: ";
 /// How the lines about a connection begin.
@@ -15,7 +15,7 @@ const MAX_LINES: u32 = 10_000;
 
 #[derive(Default)]
 pub struct RefusedResponses {
-    pace: Pace,
+    pace: LogThrottle,
     /// How many more lines the client may log. `None` while its log is off.
     lines_left: Option<u32>,
     /// Whether the client has ever logged. Some of its lines are still on their way after it was switched off.
@@ -31,7 +31,7 @@ impl Supervisor<'_> {
         }
 
         self.refused.has_logged = true;
-        self.refused.lines_left = self.admin.log_client(true).map(|()| MAX_LINES);
+        self.refused.lines_left = self.admin.set_client_debug_log(true).map(|()| MAX_LINES);
 
         self.warn(&format!(
             "Envoy has refused the service's response for {} as invalid HTTP, so the client got 502 although the request has run. \
@@ -57,7 +57,7 @@ impl Supervisor<'_> {
             left.checked_sub(1)
         };
         if self.refused.lines_left.is_none() {
-            self.admin.log_client(false);
+            self.admin.set_client_debug_log(false);
         }
 
         if let Some(cause) = cause {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use idempotency_manifest::File;
 
-use super::{ENVOY_TIMEOUT, Interruption, Supervisor, TICK, filter_answers};
+use super::{ENVOY_TIMEOUT, Interruption, Supervisor, TICK, read_filter_loads};
 use crate::admin::Admin;
 use crate::error::Error;
 use crate::event::Event;
@@ -32,7 +32,7 @@ enum Changed {
 
 /// How many certificates Envoy has taken, and how many it has not.
 #[derive(PartialEq, Eq)]
-struct CertificateAnswers {
+struct CertificateLoads {
     loaded: u64,
     rejected: u64,
 }
@@ -63,7 +63,7 @@ impl Watches {
 impl Supervisor<'_> {
     /// Applies each change of the configuration or the certificate, until a signal arrives or Envoy
     /// ends.
-    pub(super) fn serve(&mut self, mut watches: Watches) -> Result<(), Interruption> {
+    pub(super) fn reload_until_signal(&mut self, mut watches: Watches) -> Result<(), Interruption> {
         let mut served_certificate = watches
             .certificate
             .as_ref()
@@ -98,7 +98,7 @@ impl Supervisor<'_> {
                 name: name.clone(),
                 bytes,
             };
-            self.prepare(&file)
+            self.load_and_check(&file)
         });
 
         match prepared {
@@ -116,13 +116,13 @@ impl Supervisor<'_> {
             return Ok(Err(error.why));
         }
 
-        let before = self.wait(None, certificate_answers)?;
+        let before = self.wait(None, read_certificate_loads)?;
         if let Err(error) = self.files.renew_certificate() {
             return Ok(Err(error.message));
         }
 
         let after = self.wait(Some(ENVOY_TIMEOUT), |admin| {
-            certificate_answers(admin).filter(|now| *now != before)
+            read_certificate_loads(admin).filter(|now| *now != before)
         });
         match after {
             Ok(after) if after.rejected == before.rejected => Ok(Ok(())),
@@ -136,9 +136,9 @@ impl Supervisor<'_> {
     }
 
     /// Loads a changed file, unless the running Envoy can't take it.
-    fn prepare(&self, file: &File) -> Result<Plugin, Error> {
+    fn load_and_check(&self, file: &File) -> Result<Plugin, Error> {
         let plugin = Plugin::load(file, self.setup)?;
-        if let Some(why) = self.refusal(&plugin) {
+        if let Some(why) = self.reason_to_refuse(&plugin) {
             return Err(Error::refused(format!("{}: {why}", file.name)));
         }
 
@@ -151,7 +151,7 @@ impl Supervisor<'_> {
     }
 
     /// Why the running Envoy can't take `new`, if it can't.
-    fn refusal(&self, new: &Plugin) -> Option<String> {
+    fn reason_to_refuse(&self, new: &Plugin) -> Option<String> {
         let rule_refusal =
             change::refusal(&self.first, &self.history, &self.plugin.config, &new.config);
 
@@ -181,7 +181,7 @@ impl Supervisor<'_> {
         self.max_request_time = self.max_request_time.max(plugin.hang_timeout());
         self.held_log = Some(Vec::new());
 
-        let pushed = match self.push(&plugin) {
+        let pushed = match self.send_to_envoy(&plugin) {
             Err(Interruption::Deadline) => Err(Error::usage("Envoy did not answer")),
             pushed => pushed?,
         };
@@ -194,10 +194,10 @@ impl Supervisor<'_> {
 
         let old = std::mem::replace(&mut self.plugin, plugin);
         if let Some(database) = &self.setup.database {
-            database.follow(&self.plugin);
+            database.set_config(&self.plugin);
         }
         if let Some(console) = &self.console {
-            console.follow(&self.plugin);
+            console.set_config(&self.plugin);
         }
         if let Some(settle) = &self.settle {
             settle.settler.follow(&self.plugin.json);
@@ -207,17 +207,17 @@ impl Supervisor<'_> {
         for consequence in change::consequences(&self.history, &old.config, &self.plugin.config) {
             self.warn(&consequence);
         }
-        self.report_warnings(&old.warnings);
+        self.report_warnings_and_held_log(&old.warnings);
         self.history.add(old.config, self.max_request_time);
         Ok(())
     }
 
     /// Gives Envoy the filter and then its routes, and waits until it uses them. The inner error
     /// says why Envoy keeps the previous filter.
-    fn push(&mut self, plugin: &Plugin) -> Result<Result<(), Error>, Interruption> {
+    fn send_to_envoy(&mut self, plugin: &Plugin) -> Result<Result<(), Error>, Interruption> {
         let route_updates = |admin: &Admin| Some(admin.stats(ROUTE_STATS)?.sum(""));
         let (before, routes_before) = self.wait(Some(ENVOY_TIMEOUT), |admin| {
-            filter_answers(admin).zip(route_updates(admin))
+            read_filter_loads(admin).zip(route_updates(admin))
         })?;
 
         self.version += 1;
@@ -225,11 +225,11 @@ impl Supervisor<'_> {
             return Ok(Err(error));
         }
         let after = self.wait(Some(ENVOY_TIMEOUT), |admin| {
-            filter_answers(admin).filter(|now| *now != before)
+            read_filter_loads(admin).filter(|now| *now != before)
         })?;
         if after.rejected > before.rejected {
             // The reason is in the log, which arrives by another way.
-            self.relay(TICK)?;
+            self.relay_output(TICK)?;
             return Ok(Err(Error::usage("Envoy rejected it")));
         }
 
@@ -250,9 +250,9 @@ fn store_under_run(plugin: &Plugin) -> [Option<&serde_json::Value>; 2] {
     ["store", "redis"].map(|name| plugin.run.as_ref()?.get(name))
 }
 
-fn certificate_answers(admin: &Admin) -> Option<CertificateAnswers> {
+fn read_certificate_loads(admin: &Admin) -> Option<CertificateLoads> {
     let stats = admin.stats(CERTIFICATE_STATS)?;
-    Some(CertificateAnswers {
+    Some(CertificateLoads {
         loaded: stats.sum("by_sds"),
         rejected: stats.sum("failed"),
     })

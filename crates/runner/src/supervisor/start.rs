@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use envoy_config::run::{Trust, forwarded_names, has_peer_as_caller};
 use idempotency_console::reachable;
 
-use super::{ENVOY_TIMEOUT, Interruption, Supervisor, TICK, filter_answers};
+use super::{ENVOY_TIMEOUT, Interruption, Supervisor, TICK, read_filter_loads};
 use crate::access_log::Contact;
 use crate::admin::Admin;
 use crate::console::ReservedConsole;
@@ -25,7 +25,7 @@ impl Supervisor<'_> {
         let proxy = &self.setup.options.proxy;
 
         let opened = console
-            .map(|console| console.open(&self.plugin, self.admin.clone(), self.reporter.audit()));
+            .map(|console| console.start(&self.plugin, self.admin.clone(), self.reporter.audit()));
         let console_url = match &opened {
             Some(Ok(console)) => Some(console.url.as_str()),
             Some(Err(_)) | None => None,
@@ -35,7 +35,7 @@ impl Supervisor<'_> {
         self.check_conditions();
         let probes = self.setup.probes.as_ref();
         if let Some(probes) = probes {
-            probes.set_ready(self.admin.clone(), self.lacks_keys);
+            probes.set_ready(self.admin.clone(), self.lacks_jwks);
         }
 
         self.reporter.event(Event::Started(Started {
@@ -61,12 +61,12 @@ impl Supervisor<'_> {
             self.start_settle(settle);
         }
 
-        self.report_warnings(&[]);
+        self.report_warnings_and_held_log(&[]);
         self.warn_of_hidden_records();
         self.warn_of_open_ports();
-        self.warn_of_missing_keys();
+        self.warn_of_missing_jwks();
         self.warn_of_forwarding_headers();
-        if network::reach(&proxy.upstream).is_err() {
+        if network::try_connect(&proxy.upstream).is_err() {
             self.report_contact(Contact::NoConnection);
         }
         Ok(())
@@ -85,8 +85,8 @@ impl Supervisor<'_> {
         let listen = self.wait(Some(ENVOY_TIMEOUT), |admin| {
             admin.listener_address("ingress")
         })?;
-        if self.wait(Some(ENVOY_TIMEOUT), filter_answers)?.rejected > 0 {
-            self.relay(TICK)?;
+        if self.wait(Some(ENVOY_TIMEOUT), read_filter_loads)?.rejected > 0 {
+            self.relay_output(TICK)?;
             return Err(Interruption::NoFilter);
         }
 
@@ -127,8 +127,8 @@ impl Supervisor<'_> {
         }
     }
 
-    fn warn_of_missing_keys(&self) {
-        if self.lacks_keys
+    fn warn_of_missing_jwks(&self) {
+        if self.lacks_jwks
             && let Some(tokens) = &self.setup.options.proxy.tokens
             && let Some(server) = tokens.keys.server()
         {

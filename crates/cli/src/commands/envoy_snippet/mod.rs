@@ -47,13 +47,13 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let module = args
         .module
         .clone()
-        .unwrap_or_else(|| module_path(module_name));
+        .unwrap_or_else(|| find_module_or_warn(module_name));
     let upstream = match Address::verbatim(&args.upstream, Protocol::Http) {
         Some(address) => address,
         None => Address::parse_upstream(&args.upstream)
             .map_err(|why| Failure::usage(format!("--upstream: {why}")))?,
     };
-    warnings::of_unused_options(args, store.as_ref(), is_native, &upstream, output);
+    warnings::warn_of_unused_options(args, store.as_ref(), is_native, &upstream, output);
 
     let filter = Entries {
         config: &config,
@@ -71,7 +71,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         return into::print(path, &insertion, output);
     }
 
-    warnings::of_missing_parts(args, &config, output);
+    warnings::warn_of_missing_parts(args, &config, output);
     let snippet = Snippet {
         filter,
         store,
@@ -185,7 +185,7 @@ fn check_store_of_run(store: &resolved::Store) -> Result<(), Failure> {
 
 /// Looks for the module beside this program, then in `dist/`, and returns its absolute path,
 /// because Envoy may have another working directory. Falls back to the relative path in `dist/`.
-fn module_path(name: &str) -> String {
+fn find_module_or_warn(name: &str) -> String {
     let beside = std::env::current_exe()
         .ok()
         .and_then(|program| Some(program.parent()?.join(name)));

@@ -10,7 +10,7 @@ use crate::output::Output;
 
 /// Warns of each given option that has no effect with this store. `store` is `None` if Envoy needs
 /// no connection to one.
-pub fn of_unused_options(
+pub fn warn_of_unused_options(
     args: &Args,
     store: Option<&Store>,
     is_native: bool,
@@ -21,6 +21,8 @@ pub fn of_unused_options(
         output.warn("--socket has no effect: the Redis listener has no socket");
     }
 
+    // What this kind of store can use, whether or not it was given. A link is Envoy's own
+    // connection to Redis.
     let (has_address, has_login, has_tls) = match store {
         Some(Store::Link(link)) => (true, true, link.tls.is_some()),
         Some(Store::Gateway { tls, .. }) => (true, false, tls.is_some()),
@@ -55,7 +57,7 @@ pub fn of_unused_options(
 }
 
 /// Warns of what the user must add to a snippet, which knows neither the user's routes nor their clusters.
-pub fn of_missing_parts(args: &Args, config: &Config, output: &Output) {
+pub fn warn_of_missing_parts(args: &Args, config: &Config, output: &Output) {
     if snippet::has_direct_rule(config) && !args.whole {
         output
             .warn("detached_direct also needs a change of the service's cluster: --whole shows it");

@@ -8,7 +8,9 @@ use serde_json::Value;
 
 use crate::exit::Failure;
 
-/// Parses one HAR entry. From a whole file, it takes the last request with an unsafe method.
+/// Parses one HAR entry. From a whole file, it takes the last request with an unsafe method. It
+/// fails if the entry lacks the body or has it encoded, unless `--body` or `--data` gives one
+/// (`has_other_body`).
 pub fn read(path: &Path, has_other_body: bool) -> Result<ClientRequest, Failure> {
     let file = File::read(path)?;
     let invalid = |what: &str| Failure::usage(format!("{}: {what}", file.name));

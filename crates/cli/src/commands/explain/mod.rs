@@ -98,7 +98,7 @@ fn explain(config: &Config, request: &Request) -> Result<Report, Failure> {
     };
     let (actions, claim) = simulate(config, request, None)?;
 
-    let (rule, bypass) = match request.covered_by(&config.rules, &request.route) {
+    let (rule, bypass) = match request.coverage(&config.rules, &request.route) {
         Coverage::Covered(rule) if is_call(rule, &request.headers) => (Some(rule), None),
         Coverage::Covered(rule) => (Some(rule), protocol_bypass(&request.headers)),
         Coverage::Bypass(bypass) => (None, Some(bypass)),
@@ -143,7 +143,7 @@ fn explain(config: &Config, request: &Request) -> Result<Report, Failure> {
         && let Some(claim) = &claim
     {
         if rule.mode == Mode::Enforce {
-            report.answers = answers(config, rule, request, claim)?;
+            report.answers = simulate_store_replies(config, rule, request, claim)?;
         }
         report.upstream_answers = outcomes(rule, &request.headers);
     }
@@ -219,7 +219,7 @@ fn shown_claim(config: &Config, claim: &Claim) -> Claimed {
 }
 
 /// Simulates the request for each possible reply of the store, and describes what the client gets.
-fn answers(
+fn simulate_store_replies(
     config: &Config,
     rule: &Rule,
     request: &Request,

@@ -139,7 +139,7 @@ impl Request {
 
     /// Fails if a variable of the shell stands in a header that the filter reads. Returns a warning for each other one.
     pub fn check_variables(&self, rules: &[Rc<Rule>]) -> Result<Vec<String>, Failure> {
-        let rule = match self.covered_by(rules, &self.route) {
+        let rule = match self.coverage(rules, &self.route) {
             Coverage::Covered(rule) => Some(rule),
             Coverage::Bypass(_) | Coverage::Misconfigured => None,
         };
@@ -156,6 +156,7 @@ impl Request {
         Ok(warnings)
     }
 
+    /// The request's headers and attributes, without its body.
     pub fn head(&self) -> RequestHead<'_> {
         RequestHead {
             headers: &self.headers,
@@ -163,7 +164,8 @@ impl Request {
         }
     }
 
-    pub fn covered_by<'c>(&self, rules: &'c [Rc<Rule>], route: &RouteOverride) -> Coverage<'c> {
+    /// Lets the filter's code decide which of `rules` covers the request, or why none does.
+    pub fn coverage<'c>(&self, rules: &'c [Rc<Rule>], route: &RouteOverride) -> Coverage<'c> {
         let head = self.head();
         decide_coverage(
             rules,

@@ -18,7 +18,7 @@ pub struct RuleVerdict {
 
 /// Says for each rule whether it covers the request, and if not, why.
 pub fn check_rules(config: &Config, request: &Request) -> Vec<RuleVerdict> {
-    let coverage = request.covered_by(&config.rules, &request.route);
+    let coverage = request.coverage(&config.rules, &request.route);
     let first_match = config
         .rules
         .iter()
@@ -123,7 +123,7 @@ fn covers_with(rule: &Rule, matcher: Matcher, request: &Request) -> bool {
         ..rule.clone()
     })];
     matches!(
-        request.covered_by(&rules, &RouteOverride::None),
+        request.coverage(&rules, &RouteOverride::None),
         Coverage::Covered(_)
     )
 }

@@ -144,8 +144,8 @@ fn starter_yaml(args: &Args) -> Result<String, Failure> {
         ];
     }
 
-    let head = args.head(memory, rules.inline)?;
-    Ok(rules.starter(&scope, head, record_ttl))
+    let preamble = args.preamble(memory, rules.inline)?;
+    Ok(rules.render_yaml(&scope, preamble, record_ttl))
 }
 
 /// Applies the options to the recipes' rules, and generates the YAML of the configuration.
@@ -155,8 +155,8 @@ fn from_recipes(args: &Args, rules: &mut Rules) -> Result<String, Failure> {
     }
     rules.apply(&args.rules, args.proxy.upstream.is_some())?;
 
-    let head = args.head(rules.memory(args.rate), !rules.has_detached())?;
-    Ok(rules.yaml(&args.rules, head))
+    let preamble = args.preamble(rules.embedded_store(args.rate), !rules.has_detached())?;
+    Ok(rules.render_yaml(&args.rules, preamble))
 }
 
 /// Checks the generated YAML by loading it as `run` would. The files that it names need not exist
@@ -195,6 +195,7 @@ impl Args {
         self.proxy != ProxyOptions::default() || self.store != StoreArgs::default()
     }
 
+    /// Whether the store is a server, which other applications may use too, and not a file.
     fn may_share_store(&self) -> bool {
         let options = &self.store.options;
         !options.redis.is_empty()
@@ -206,7 +207,7 @@ impl Args {
 
     /// Builds the top of the file: the field `run`, or else the embedded store, whose size is
     /// checked. `is_inline` says that no rule has a time limit of its own.
-    fn head(&self, memory: Memory, is_inline: bool) -> Result<Head, Failure> {
+    fn preamble(&self, memory: Memory, is_inline: bool) -> Result<Head, Failure> {
         if memory.size.max_records > MAX_RECORDS && !self.has_run() {
             let remedy = if self.recipe.is_empty() {
                 "shorten --record-ttl"
@@ -244,7 +245,8 @@ impl Args {
             std::path::absolute(path).unwrap_or(path.to_owned())
         };
 
-        // A detached rule has its limits itself.
+        // A detached rule has its time limits in the rule, so `run` needs `timeout` only without
+        // one.
         let timeout = if is_inline {
             self.rules.handling.timeout
         } else {

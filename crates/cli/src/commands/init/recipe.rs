@@ -1,4 +1,6 @@
 //! `idempotency init --recipe`: the configuration of the chosen recipes, with the other options applied to their rules.
+//!
+//! A *recipe* is a ready-made rule for one sender of webhooks or one API.
 
 use std::time::Duration;
 
@@ -115,7 +117,7 @@ impl Rules {
                     "keeps records for at least {}, or a late retry runs again",
                     shown(rule.record_ttl())
                 );
-                return Err(rule.contradicts("--record-ttl", &why));
+                return Err(rule.contradiction("--record-ttl", &why));
             }
 
             rule.0.set("record_ttl", &shown(record_ttl));
@@ -157,7 +159,7 @@ impl Rules {
 
         for rule in &mut self.0 {
             if args.inline && rule.is_detached() {
-                return Err(rule.contradicts(
+                return Err(rule.contradiction(
                     "--inline",
                     "is detached, so that a retry after a time-out gets the response",
                 ));
@@ -167,7 +169,7 @@ impl Rules {
             }
             match args.on_abandoned {
                 Some(OnAbandoned::Retain) if rule.is_webhook() => {
-                    return Err(rule.contradicts(
+                    return Err(rule.contradiction(
                         "--on-abandoned",
                         "must run an unfinished event again, or it is lost",
                     ));
@@ -181,7 +183,7 @@ impl Rules {
 
     /// Sizes the embedded store for `rate` new keys per second. Without a rate, the size is at most
     /// that for one day's records, so a longer `record_ttl` lowers the sustained rate.
-    pub fn memory(&self, rate: Option<u32>) -> Memory {
+    pub fn embedded_store(&self, rate: Option<u32>) -> Memory {
         let size = match rate {
             Some(rate) => Size::sustaining(rate, self.record_ttl()),
             None => Size::sustaining(RATE, self.record_ttl().min(RECORD_TTL)),
@@ -203,12 +205,12 @@ impl Rules {
         }
     }
 
-    pub fn yaml(&self, args: &RuleArgs, head: Head) -> String {
+    pub fn render_yaml(&self, args: &RuleArgs, preamble: Head) -> String {
         let rules = self.0.iter().map(|rule| rule.0.to_string()).collect();
         let has_apis = !self.0.iter().all(Rule::is_webhook);
-        let labels = args.labels_or(&head, &[LabelWord::Method, LabelWord::Path]);
+        let labels = args.labels_or(&preamble, &[LabelWord::Method, LabelWord::Path]);
         Recipes {
-            head,
+            head: preamble,
             rules,
             has_apis,
             labels,
@@ -285,7 +287,7 @@ impl Rule {
         self.0.get("execution") == Some("detached")
     }
 
-    fn contradicts(&self, option: &str, why: &str) -> Failure {
+    fn contradiction(&self, option: &str, why: &str) -> Failure {
         Failure::usage(format!(
             "{option}: the recipe {} {why}: leave the option out",
             self.0.recipe.name

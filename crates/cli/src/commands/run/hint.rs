@@ -138,10 +138,11 @@ impl Sample {
                 KeyPart::Query(name) => sample.query.push(format!("{name}={key}")),
                 KeyPart::Body(pointer) => match pointer.form_field() {
                     Some(name) => sample.form.push(format!("{name}={key}")),
-                    None => *member(&mut sample.body, pointer.as_str())? = json!(key),
+                    None => *member_or_insert(&mut sample.body, pointer.as_str())? = json!(key),
                 },
                 KeyPart::Protobuf(number) => {
-                    *member(&mut sample.message, &format!("/NAME_OF_FIELD_{number}"))? = json!(key);
+                    *member_or_insert(&mut sample.message, &format!("/NAME_OF_FIELD_{number}"))? =
+                        json!(key);
                 }
                 KeyPart::Property(_) => return None,
             }
@@ -158,7 +159,7 @@ impl Sample {
 
 /// Returns the value at a JSON pointer, creating it and the objects above it as needed. Returns
 /// `None` if a value on the way is no object.
-fn member<'v>(top: &'v mut Value, pointer: &str) -> Option<&'v mut Value> {
+fn member_or_insert<'v>(top: &'v mut Value, pointer: &str) -> Option<&'v mut Value> {
     let mut value = top;
     for token in pointer.split('/').skip(1) {
         if value.is_null() {
@@ -182,6 +183,7 @@ fn caller_header(part: &ScopePart) -> Option<String> {
     }
 }
 
+/// The fixed beginning of the paths that the rule matches, without its first slash.
 fn path(rule: &Rule) -> &str {
     rule.matcher.path.beginning().trim_start_matches('/')
 }

@@ -69,7 +69,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         .and_then(|options| Ok(idempotency_runner::run(&options, &report)?));
     let exit = match result {
         Ok(()) => Exit::Ok,
-        Err(failure) => report.failure(&failure),
+        Err(failure) => report.print_failure(&failure),
     };
 
     report.finish();
@@ -109,17 +109,17 @@ fn configuration(args: &Args, output: &Output) -> Result<(Option<PathBuf>, Confi
         (Some(path), _) => path.clone(),
         (None, Some(scope)) => {
             rules.check_scope(args.proxy.jwks.is_some())?;
-            let head = Head {
+            let preamble = Head {
                 run: Vec::new(),
                 memory: Some(Memory::plain(Size::sustaining(RATE, RECORD_TTL))),
             };
             let file = File {
                 name: "--scope".to_owned(),
-                bytes: rules.starter(scope, head, RECORD_TTL).into_bytes(),
+                bytes: rules.render_yaml(scope, preamble, RECORD_TTL).into_bytes(),
             };
             return Ok((None, ConfigFile::parse(file, None)?));
         }
-        (None, None) if rules.makes_rules() => {
+        (None, None) if rules.has_rule_options() => {
             return Err(Failure::usage(
                 "--scope is missing: these options make a rule, and no file is read then. If you have a file, edit its rules",
             ));

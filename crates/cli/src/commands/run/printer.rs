@@ -18,7 +18,8 @@ pub struct Printer<T> {
     running: Receiver<()>,
 }
 
-/// Sends rare lines that are never dropped, and that overtake the events.
+/// Sends *priority lines*: rare ones, such as audit lines, that are never dropped and overtake the
+/// events.
 pub struct PrioritySender<T> {
     /// `None` only wakes the thread.
     events: SyncSender<Option<T>>,

@@ -72,9 +72,9 @@ impl Reporter for Report {
                     .show(|| format!("{} of {} MB", received / MEGABYTE, total / MEGABYTE));
             }
             Event::DownloadEnded => self.download.borrow_mut().end(),
-            Event::Started(started) => self.started(&started),
-            Event::Request(request) => self.request(&request),
-            Event::Contact { upstream, contact } => self.contact(upstream, contact),
+            Event::Started(started) => self.print_started(&started),
+            Event::Request(request) => self.print_request(&request),
+            Event::Contact { upstream, contact } => self.print_contact_warning(upstream, contact),
             Event::StoreRecovered => {
                 self.print(
                     "store_recovered",
@@ -82,16 +82,16 @@ impl Reporter for Report {
                     &format!("{GOOD}the store works again{GOOD:#}"),
                 );
             }
-            Event::Reloaded { file } => self.reloaded(file),
-            Event::NotReloaded(error) => self.not_reloaded(error),
-            Event::Warning(message) => self.warning(message),
+            Event::Reloaded { file } => self.print_reloaded(file),
+            Event::NotReloaded(error) => self.print_not_reloaded(error),
+            Event::Warning(message) => self.print_warning(message),
             Event::Renewed => self.print(
                 "renewed",
                 json!({}),
                 &format!("{GOOD}applied{GOOD:#} the new certificate"),
             ),
             Event::Uncovered { path, more } => {
-                self.note(
+                self.print_note(
                     "uncovered",
                     path,
                     more,
@@ -99,16 +99,16 @@ impl Reporter for Report {
                     "so a retry of it runs again",
                 );
             }
-            Event::BufferedStream { path, more } => self.note(
+            Event::BufferedStream { path, more } => self.print_note(
                 "buffered_stream",
                 path,
                 more,
                 "the client got no event before the last from",
                 "because its rule is detached: use --inline, or `execution: inline` for that path",
             ),
-            Event::Stopping => self.stopping(),
-            Event::Waiting { work, limit } => self.waiting(work, limit),
-            Event::Stopped => self.stopped(),
+            Event::Stopping => self.print_stopping(),
+            Event::Waiting { work, limit } => self.print_waiting(work, limit),
+            Event::Stopped => self.print_stopped(),
         }
     }
 
@@ -127,6 +127,7 @@ impl Reporter for Report {
 }
 
 impl Report {
+    /// Starts the thread that prints the events. Call `finish` to wait for its last lines.
     pub fn new(output: Output) -> Self {
         let loss = |count| {
             Line::warning(&format!(
@@ -148,7 +149,7 @@ impl Report {
 
     /// Prints the start-up message: the addresses, notes on the store and the rules, and a command
     /// to try.
-    fn started(&self, started: &Started<'_>) {
+    fn print_started(&self, started: &Started<'_>) {
         let Started {
             listen,
             is_tls,
@@ -226,7 +227,7 @@ impl Report {
     }
 
     /// Prints the log line of one request.
-    fn request(&self, request: &Request<'_>) {
+    fn print_request(&self, request: &Request<'_>) {
         // This runs for each request, so only the form that is printed is made.
         if self.is_json {
             return self.print("request", json!(request), "");
@@ -286,8 +287,8 @@ impl Report {
     }
 
     /// Warns unless the service has answered.
-    fn contact(&self, upstream: &Address, contact: Contact) {
-        self.warning(&match contact {
+    fn print_contact_warning(&self, upstream: &Address, contact: Contact) {
+        self.print_warning(&match contact {
             Contact::Answered => return,
             Contact::NoConnection => {
                 format!("can't reach {upstream}, so requests get 503: start the service, or correct --upstream")
@@ -299,7 +300,7 @@ impl Report {
         });
     }
 
-    fn reloaded(&self, file: &str) {
+    fn print_reloaded(&self, file: &str) {
         self.print(
             "reloaded",
             json!({ "file": file }),
@@ -307,14 +308,14 @@ impl Report {
         );
     }
 
-    fn not_reloaded(&self, error: &Error) {
+    fn print_not_reloaded(&self, error: &Error) {
         let text = error_line(format_args!(
             "{error}\nthe previous configuration stays in use"
         ));
-        self.problem("reload_failed", json!({ "error": error.message }), &text);
+        self.print_problem("reload_failed", json!({ "error": error.message }), &text);
     }
 
-    fn stopping(&self) {
+    fn print_stopping(&self) {
         self.print(
             "stopping",
             json!({}),
@@ -323,7 +324,7 @@ impl Report {
     }
 
     /// Prints what a stop still waits for, and for how long at most.
-    fn waiting(&self, work: Work, limit: Duration) {
+    fn print_waiting(&self, work: Work, limit: Duration) {
         let parts = [
             (work.executions, "execution", "executions"),
             (
@@ -363,7 +364,7 @@ impl Report {
 
     /// Prints the event `name` about a request to `path`, whose text has the path between `before`
     /// and `after`. `more` counts the similar requests since the last such note.
-    fn note(&self, name: &'static str, path: &str, more: u64, before: &str, after: &str) {
+    fn print_note(&self, name: &'static str, path: &str, more: u64, before: &str, after: &str) {
         let others = if more == 0 {
             String::new()
         } else {
@@ -376,17 +377,17 @@ impl Report {
         self.print(name, json!({ "path": path, "more": more }), &text);
     }
 
-    fn stopped(&self) {
+    fn print_stopped(&self) {
         self.print("stopped", json!({}), "stopped");
     }
 
-    fn warning(&self, message: &str) {
+    fn print_warning(&self, message: &str) {
         self.printer.print(Line::warning(message));
     }
 
     /// Reports the failure that ends the command, and returns its exit code.
-    pub fn failure(&self, failure: &Failure) -> Exit {
-        self.problem(
+    pub fn print_failure(&self, failure: &Failure) -> Exit {
+        self.print_problem(
             "error",
             json!({ "error": failure.message }),
             &error_line(failure),
@@ -403,7 +404,7 @@ impl Report {
         });
     }
 
-    fn problem(&self, name: &'static str, fields: Value, text: &str) {
+    fn print_problem(&self, name: &'static str, fields: Value, text: &str) {
         self.printer.print(Line {
             name,
             fields,

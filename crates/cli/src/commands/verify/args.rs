@@ -54,7 +54,7 @@ pub struct Args {
     #[arg(long, value_name = "POINTER", requires = "count")]
     pub count_pointer: Option<String>,
     /// How long an execution may take to show in --count.
-    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_bounded_duration)]
     pub count_wait: Duration,
     /// The response header that marks a replay, if it is none of the usual ones.
     #[arg(long, value_name = "NAME")]
@@ -86,7 +86,7 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(2..=200))]
     pub concurrency: u16,
     /// The limit for each request, and for the wait for one that is in flight.
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_bounded_duration)]
     pub timeout: Duration,
     /// Exit with 1 if a check is not testable, or the retry after a hang-up gets no result.
     #[arg(long)]
@@ -135,7 +135,7 @@ fn check_parser() -> impl TypedValueParser<Value = Check> {
     PossibleValuesParser::new(Check::ALL.map(Check::name)).try_map(find)
 }
 
-fn duration(text: &str) -> Result<Duration, String> {
+fn parse_bounded_duration(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_millis(1)..=Duration::from_secs(3600);
     let duration = humantime::parse_duration(text)
         .ok()
