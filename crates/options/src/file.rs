@@ -66,6 +66,7 @@ impl RunSection {
     /// The names that `run` may have, each with the comment that `init` writes above it.
     pub fn names() -> Vec<(&'static str, &'static str)> {
         let mut reader = Reader::new(&Node::NULL, "".as_ref());
+        // Reading an option registers its name, also if there is no value.
         Self::from_reader(&mut reader);
         reader.known
     }

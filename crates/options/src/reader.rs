@@ -38,7 +38,7 @@ impl<'a> Reader<'a> {
         name: &'static str,
         parse: impl Fn(&str) -> Result<T, E>,
     ) -> Option<T> {
-        let node = self.get(name)?;
+        let node = self.register_and_get(name)?;
         self.parse(name, node, &parse)
     }
 
@@ -48,7 +48,7 @@ impl<'a> Reader<'a> {
         name: &'static str,
         parse: impl Fn(&str) -> Result<T, E>,
     ) -> Vec<T> {
-        let Some(node) = self.get(name) else {
+        let Some(node) = self.register_and_get(name) else {
             return Vec::new();
         };
 
@@ -72,7 +72,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Sets the comment of a name that was asked for.
-    pub fn describe(&mut self, name: &str, comment: &'static str) {
+    pub fn set_comment(&mut self, name: &str, comment: &'static str) {
         if let Some((_, known_comment)) = self.known.iter_mut().find(|(known, _)| *known == name) {
             *known_comment = comment;
         }
@@ -95,6 +95,7 @@ impl<'a> Reader<'a> {
     /// or given twice. No message repeats a value, which may be a secret.
     pub fn finish(mut self) -> Result<(), Vec<ConfigError>> {
         let fields = self.node.members();
+        // `run` must be a mapping, or empty.
         if fields.is_empty() && !self.node.is_null() && !self.node.to_json().is_object() {
             self.errors.push(invalid(
                 "run",
@@ -103,10 +104,10 @@ impl<'a> Reader<'a> {
         }
 
         for (name, _) in fields {
-            let why = match self.names().find(|known| spells(name, known)) {
+            let why = match self.names().find(|known| is_spelling_of(name, known)) {
                 Some(known) if self.count_spellings(known) == 1 => continue,
                 Some(known) => format!("{known} is given twice"),
-                None => self.unknown(name),
+                None => self.unknown_field_message(name),
             };
             self.errors.push(invalid(&format!("run.{name}"), why));
         }
@@ -121,7 +122,9 @@ impl<'a> Reader<'a> {
     /// How many fields are spellings of this name.
     fn count_spellings(&self, name: &str) -> usize {
         let fields = self.node.members().iter();
-        fields.filter(|(written, _)| spells(written, name)).count()
+        fields
+            .filter(|(written, _)| is_spelling_of(written, name))
+            .count()
     }
 
     fn names(&self) -> impl Iterator<Item = &'static str> {
@@ -129,7 +132,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Words the error for an unknown field, with the closest known name or else all of them.
-    fn unknown(&self, name: &str) -> String {
+    fn unknown_field_message(&self, name: &str) -> String {
         let closest = self
             .names()
             .map(|known| (strsim::jaro_winkler(name, known), known))
@@ -146,7 +149,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the node of an option, and notes its name as known.
-    fn get(&mut self, name: &'static str) -> Option<&'a Node> {
+    fn register_and_get(&mut self, name: &'static str) -> Option<&'a Node> {
         self.known.push((name, ""));
         self.node.get(name)
     }
@@ -190,6 +193,6 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn spells(written: &str, name: &str) -> bool {
+fn is_spelling_of(written: &str, name: &str) -> bool {
     written == name || written == camel_case(name)
 }

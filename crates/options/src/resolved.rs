@@ -133,7 +133,9 @@ impl Settings {
         Ok(proxy)
     }
 
-    /// Words an error for the place where its option was given. An option that is missing belongs where the others are.
+    /// Words an error for the place where its option was given: the file, or the command line. A
+    /// missing option is blamed on the file if that has `run` and no option of the proxy came as a
+    /// flag.
     pub fn locate(&self, error: &InvalidOption, file: &ConfigFile) -> InputError {
         let has_flags = self
             .options
@@ -148,7 +150,9 @@ impl Settings {
         }
     }
 
-    /// Whether [`Self::load`] gives the file this store. A file of Envoy, and one with `store.redis`, say where their records are.
+    /// Whether `load` adds the store and the command's other settings to the file's configuration.
+    /// It does for a file with `run`. Otherwise it takes a named store and a bare plugin
+    /// configuration without `store.redis`: any other file says itself where its records are.
     pub fn completes(&self, file: &ConfigFile) -> bool {
         let has_redis = || {
             Loaded::new(&file.file, &file.plugin)
@@ -196,6 +200,8 @@ impl Settings {
         .check_for_run(plugin)
     }
 
+    /// What the options add to a file under any subcommand. `check_for_run` sets the two fields
+    /// that hold only under `run`.
     fn provided(&self) -> Provided<'_> {
         Provided {
             store: &self.store,

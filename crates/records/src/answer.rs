@@ -32,9 +32,11 @@ pub struct Answer {
     pub rule: Rc<Rule>,
     pub status: u16,
     pub grpc_status: Option<Code>,
+    /// The number of stored headers.
     pub lines: usize,
     pub body_bytes: usize,
     pub encoded: Vec<u8>,
+    /// The names of the headers and trailers that the rule doesn't store.
     pub left_out: Vec<String>,
     /// Why the body may have a typo.
     pub warning: Option<String>,
@@ -63,7 +65,7 @@ impl Answer {
             headers,
             body,
             trailers,
-        } = draft.response(rule)?;
+        } = draft.into_response(rule)?;
         let body = body.unwrap_or_default();
 
         if body.len() as u64 > rule.max_response_body_bytes {
@@ -77,13 +79,13 @@ impl Answer {
 
         let warning = match grpc_status {
             Some(_) => None,
-            None => broken_json(&headers, &body)
+            None => json_syntax_error(&headers, &body)
                 .map(|why| format!("{}: it is no valid JSON: {why}", labels.body)),
         };
 
         let mut left_out = Vec::new();
-        let headers = kept(&headers, rule, &mut left_out);
-        let trailers = kept(&trailers, rule, &mut left_out);
+        let headers = filter_lines(&headers, rule, &mut left_out);
+        let trailers = filter_lines(&trailers, rule, &mut left_out);
         let encoded = encode(status, &headers, &body, &trailers, &labels)?;
 
         Ok(Self {
@@ -117,7 +119,7 @@ fn encode(
         return Ok(encoder.finish());
     }
 
-    // Without a body, a replay has both in its head.
+    // A replay without a body sends the trailers among its headers, so both must fit together.
     let fits = fit_a_reply(headers.iter().chain(trailers.iter()));
     match encoder.finish_with_trailers(trailers.iter()) {
         Some(encoded) if fits => Ok(encoded),
@@ -130,7 +132,7 @@ fn too_large(label: &str, what: &str) -> Error {
 }
 
 /// Returns the lines that the rule stores, and adds the names of the others to `left_out`.
-fn kept(given: &[Line], rule: &Rule, left_out: &mut Vec<String>) -> HeaderBlock {
+fn filter_lines(given: &[Line], rule: &Rule, left_out: &mut Vec<String>) -> HeaderBlock {
     let block = HeaderBlock::from_pairs(given.iter().map(|(name, value)| (name, value)));
     // CORS headers are stored with the request's Origin, which is unknown here.
     let kept = HeaderBlock::from_pairs(
@@ -147,7 +149,7 @@ fn kept(given: &[Line], rule: &Rule, left_out: &mut Vec<String>) -> HeaderBlock 
 
 impl Draft<'_> {
     /// Parses the draft's headers and trailers, and completes it as a gRPC or an HTTP response.
-    fn response(self, rule: &Rule) -> Result<Response, Error> {
+    fn into_response(self, rule: &Rule) -> Result<Response, Error> {
         let labels = &self.labels;
         let mut response = Response {
             status: if self.grpc_status.is_some() {
@@ -199,7 +201,7 @@ fn complete_http(response: &mut Response, rule: &Rule, labels: &Labels) -> Resul
     }
 
     if is_json(body) {
-        response.content_type_or("application/json");
+        response.ensure_content_type("application/json");
     }
     Ok(())
 }
@@ -212,7 +214,7 @@ fn is_json(body: &[u8]) -> bool {
 }
 
 /// The syntax error in a body that looks like JSON, or is declared so. It has a position, and nothing of the body.
-fn broken_json(headers: &[Line], body: &[u8]) -> Option<serde_json::Error> {
+fn json_syntax_error(headers: &[Line], body: &[u8]) -> Option<serde_json::Error> {
     let is_meant_as_json = match header(headers, "content-type") {
         Some(content_type) => is_json_type(content_type),
         None => matches!(body.trim_ascii_start(), [b'{' | b'[', ..]),

@@ -42,7 +42,7 @@ pub(crate) struct Completion {
 
 /// Why a store has refused a change of the record that was shown.
 #[derive(Clone, Copy)]
-pub(crate) enum Fence {
+pub(crate) enum Rejection {
     Changed,
     Gone,
     Alive,
@@ -144,8 +144,8 @@ impl Completion {
     }
 }
 
-impl Fence {
-    pub(crate) fn refusal(self) -> Error {
+impl Rejection {
+    pub(crate) fn into_error(self) -> Error {
         let why = match self {
             Self::Changed => "the record is no longer the one that was shown",
             Self::Gone => "the record is gone",

@@ -36,7 +36,7 @@ pub(crate) fn complete(
     check_rule(code, rule, labels).map_err(|why| format!("{grpc_status}: {why}"))?;
     check_metadata(response, labels)?;
 
-    let content_type = response.content_type_or(grpc::CONTENT_TYPE);
+    let content_type = response.ensure_content_type(grpc::CONTENT_TYPE);
     if !grpc::is_grpc(content_type.as_bytes()) {
         return Err(format!(
             "{header}: the content-type of a call is application/grpc, or application/grpc+FORMAT"

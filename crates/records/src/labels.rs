@@ -1,4 +1,7 @@
 //! What an open record says about its request.
+//!
+//! Labels are named values such as `key`, `caller` and `path`. They are stored in two parts, for
+//! the request and for the error, and a sealed part is an encrypted one.
 
 use idempotency::record::encryption::{LabelPart, Protection, label_sealed_with};
 use idempotency::request::key::StoreKey;

@@ -51,6 +51,7 @@ fn possible_callers(parts: &[&ScopePart], texts: &[&str]) -> Vec<CallerValues> {
     let mut callers = vec![CallerValues::default()];
 
     for (part, text) in parts.iter().zip(texts) {
+        // Envoy's metadata has only floating-point numbers, and its other attributes have integers.
         let number = if attribute_path(part).contains(&"filter_metadata") {
             ValueKind::Number
         } else {

@@ -1,4 +1,7 @@
 //! Keeps all passes over the records together below their share of each server's time.
+//!
+//! A pass is one scan of the records, and a step is one page of it. After a step, the server is
+//! owed a rest, in which it gets no further step.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -66,6 +69,7 @@ impl Pace {
         }
     }
 
+    /// Undoes `reserve`.
     pub fn release(&mut self, server: &str) {
         if let Some(rest) = self.0.get_mut(server) {
             rest.reserved_until = None;

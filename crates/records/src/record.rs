@@ -57,6 +57,7 @@ impl State {
         }
     }
 
+    /// The state of a record whose fingerprint was computed by another version of the algorithm.
     pub(crate) fn of_other_fingerprint() -> Self {
         Self::Unreadable {
             why: format!("its fingerprint's version is not {FINGERPRINT_VERSION}"),
@@ -112,6 +113,7 @@ impl State {
     }
 }
 
+/// A record as it was read from a store.
 #[derive(Debug, Clone)]
 pub struct Found {
     pub store: Kind,
@@ -191,7 +193,8 @@ impl Found {
     }
 }
 
-/// Interprets what Redis holds under `key`. `now` is the time of Redis in milliseconds.
+/// Turns the fields that Redis holds under `key` into a record. `now` is the time of Redis in
+/// milliseconds.
 pub fn interpret(key: &str, mut stored: Stored, expires_in: Option<Duration>, now: u64) -> Found {
     let response = stored.fields.remove("response");
     let state = stored.state(now);

@@ -3,7 +3,8 @@
 /// A name in lower case, and its value.
 pub type Line = (String, String);
 
-/// What the operator knows the parts of a response as: options of the command, or fields of a form.
+/// The names by which errors refer to the parts of a response: options of the command, or fields of
+/// a form. They are unrelated to a record's labels.
 #[derive(Clone, Copy)]
 pub struct Labels {
     pub status: &'static str,
@@ -23,8 +24,9 @@ pub struct Response {
 }
 
 impl Response {
-    /// Returns the content-type, which becomes `default` if there is none.
-    pub fn content_type_or(&mut self, default: &str) -> String {
+    /// Adds the content-type `default` if there is none, and returns the one that the response now
+    /// has.
+    pub fn ensure_content_type(&mut self, default: &str) -> String {
         if let Some((_, given)) = self.headers.iter().find(|(name, _)| name == "content-type") {
             return given.clone();
         }

@@ -64,13 +64,16 @@ pub fn is_hexadecimal(text: &str) -> bool {
         .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// The digits of a refusal's `instance`, pasted with or without its quotes. Any other text is returned as it is.
+/// Extracts the record's digits from the `instance` of an error response, pasted with or without
+/// its quotes. Any other text is returned as it is.
 pub fn pasted(text: &str) -> &str {
     let urn = text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | ',' | '<' | '>'));
     urn.strip_prefix(INSTANCE).unwrap_or(text)
 }
 
-/// The key prefix for the first digits of a store key, such as those in the access log; `None` for any other text.
+/// If `key` is a shortened store key, as in the access log, returns how the record's name begins:
+/// `key_prefix` and the digits in lower case. That takes 4 to 63 hexadecimal digits, with or
+/// without the prefix.
 pub fn shortened(key: &str, key_prefix: &str) -> Option<String> {
     let digits = key
         .strip_prefix(key_prefix)

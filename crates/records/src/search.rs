@@ -1,4 +1,8 @@
 //! Finds records by what people know about a request.
+//!
+//! A clue is one search term, such as a key, a caller or `order=7`. Labels are the values that an
+//! open record keeps about its request, and sealed ones are encrypted. A blind spot is a group of
+//! records that the search could not judge.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -23,7 +27,7 @@ pub struct Search {
     /// Store keys that follow from some clues, each with the other clues.
     computed: BTreeMap<String, Vec<Readings>>,
     /// Whether the clues name the key and the whole caller, so that no scan is needed.
-    is_direct: bool,
+    has_exact_keys: bool,
     /// The labels that a clue may be about.
     names: BTreeSet<String>,
     /// The open records that no clue has excluded, and how many of them have each label.
@@ -47,7 +51,7 @@ pub enum Clue {
     RequestId(String),
 }
 
-/// A text with spaces may be one value, or a clue in each word.
+/// The two ways to read a clue with spaces: as one value, or as a clue in each word.
 #[derive(Debug, Clone)]
 struct Readings {
     whole: Clue,
@@ -55,7 +59,7 @@ struct Readings {
     words: Vec<Clue>,
 }
 
-/// What a record says to some clues, from the most to the least certain that it is the one.
+/// How well a record matches some clues. The best comes first, so `max` gives the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fit {
     Yes,
@@ -79,7 +83,7 @@ impl Search {
     /// Prepares a search, and computes the store keys that follow from the clues. `rules` is empty
     /// without a configuration.
     pub fn new(clues: Vec<Clue>, rules: &[Rc<Rule>], key_prefix: &str) -> Self {
-        let is_direct = count_named(&clues, KEY) > 0
+        let has_exact_keys = count_named(&clues, KEY) > 0
             && !rules.is_empty()
             && rules
                 .iter()
@@ -107,13 +111,14 @@ impl Search {
             clues,
             readings,
             computed,
-            is_direct,
+            has_exact_keys,
             names,
             ..Self::default()
         }
     }
 
-    /// Where the record is if one clue is its key and others are its caller. It needs no labels, and may be completed.
+    /// The store keys at which the record is if one clue is its key and others are its caller.
+    /// Reading them also finds a record that has no labels, such as a completed one.
     pub fn store_keys(&self) -> Vec<String> {
         self.computed.keys().cloned().collect()
     }
@@ -125,12 +130,14 @@ impl Search {
 
     /// Whether the rules can have a fitting record elsewhere than under [`Self::store_keys`].
     pub const fn needs_scan(&self) -> bool {
-        !self.is_direct
+        !self.has_exact_keys
     }
 
     /// Examines one record, and returns whether it fits all clues. A record that can't be judged is
     /// counted for `blind_spots`. Call `seal::reveal_labels` on it first.
     pub fn take(&mut self, found: &Found) -> bool {
+        // Under a computed store key, the key and the caller are proven, so only the other clues
+        // are left to match.
         let clues = self
             .computed
             .get(&found.redis_key)
@@ -189,7 +196,7 @@ impl Search {
             spots.push(BlindSpot::Moved { records: moved });
         }
 
-        spots.push(if self.is_direct {
+        spots.push(if self.has_exact_keys {
             BlindSpot::OtherRules
         } else {
             BlindSpot::Completed {

@@ -1,4 +1,7 @@
 //! Connections to the servers that hold records, and advice when one fails.
+//!
+//! A node is a connection to one server. The seed is the first one, through which the primaries of
+//! a cluster are found.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -316,7 +319,7 @@ impl Node {
 }
 
 /// Whether a message has the words in which a version of Redis says that an ACL refused a command.
-pub(crate) fn lacks_right(message: &str) -> bool {
+pub(crate) fn is_acl_refusal(message: &str) -> bool {
     ["can't run this command", "no permissions"]
         .iter()
         .any(|words| message.contains(words))
@@ -335,7 +338,7 @@ impl Peer {
     fn failure(&self, error: &RedisError) -> Error {
         let what = self.explain(error);
 
-        let is_denied = matches!(error.code(), Some("READONLY" | "OOM")) || lacks_right(&what);
+        let is_denied = matches!(error.code(), Some("READONLY" | "OOM")) || is_acl_refusal(&what);
         let kind = if is_denied {
             crate::ErrorKind::Denied
         } else {

@@ -13,7 +13,8 @@ use serde_json::{Map, Value, json};
 /// How many sizes of messages the text lists.
 const MAX_SIZES: usize = 8;
 
-/// Returns a trailer, or else a header: a call without messages may have its status in its head.
+/// Returns the trailer of this name, or else the header: a gRPC call without messages may have its
+/// status among its headers.
 fn field<'a>(response: &StoredResponse<'a>, wanted: &str) -> Option<&'a [u8]> {
     let mut fields = response.trailers.iter().chain(&response.headers);
     fields
@@ -37,7 +38,7 @@ fn messages<'a>(response: &StoredResponse<'a>) -> Option<Vec<Message<'a>>> {
     }
 }
 
-/// Decodes the result of [`inflated`].
+/// Decodes a stored response that `inflated` has decompressed, or passes its error on.
 pub fn decode<'a>(
     inflated: &'a Result<Cow<'_, [u8]>, DecodeError>,
 ) -> Result<StoredResponse<'a>, DecodeError> {

@@ -1,4 +1,8 @@
 //! Says which record is asked about next. Callers take turns, and each has a share of the open questions and of the memory.
+//!
+//! A question is a webhook request about one record, and its subject is the ID of that record's
+//! attempt and state. A caller is the client whose request made the record. A pass is one scan of
+//! the whole store.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -10,10 +14,10 @@ const INTERVAL: Duration = Duration::from_millis(50);
 /// Questions that wait for their reply.
 const MAX_ASKED: usize = 32;
 const MAX_ASKED_OF_CALLER: usize = 4;
-/// Records in memory. The others are drawn by lot, in each pass anew.
+/// Records in memory. Beyond these limits, each pass lets a few in at random: see `make_room`.
 const MAX_RECORDS: usize = 100_000;
 const MAX_RECORDS_OF_CALLER: usize = 10_000;
-const LOTS_PER_PASS: usize = 64;
+const EVICTIONS_PER_PASS: usize = 64;
 /// The wait after a record's first question. Each further one is half as long again.
 const FIRST_WAIT: Duration = Duration::from_secs(2);
 const MAX_WAIT: Duration = Duration::from_secs(300);
@@ -45,6 +49,7 @@ struct Entry {
     /// `None` while its question waits for the reply.
     due: Option<Instant>,
     wait: Duration,
+    /// Whether the current pass has found the record.
     is_seen: bool,
 }
 
@@ -52,7 +57,7 @@ struct Entry {
 struct Queue {
     waiting: BTreeSet<(Instant, Subject)>,
     asked: usize,
-    served: Option<Instant>,
+    last_asked_at: Option<Instant>,
 }
 
 impl Agenda {
@@ -70,7 +75,7 @@ impl Agenda {
 
     /// Notes that the pass has found this open record. A new one is due at once, if there is room
     /// for it.
-    pub fn see(&mut self, item: Item, now: Instant) {
+    pub fn note_found(&mut self, item: Item, now: Instant) {
         if let Some(entry) = self.entries.get_mut(&item.subject) {
             entry.is_seen = true;
             return;
@@ -91,7 +96,8 @@ impl Agenda {
         });
     }
 
-    /// Forgets the records that a whole pass has not found.
+    /// Forgets the records that a whole pass has not found, except those whose question still waits
+    /// for its reply.
     pub fn end_pass(&mut self) {
         let mut closed = Vec::new();
         for (subject, entry) in &mut self.entries {
@@ -128,7 +134,7 @@ impl Agenda {
         let (_, caller) = *self.turns.first()?;
         let (_, subject) = self.update_queue(caller, |queue| {
             queue.asked += 1;
-            queue.served = Some(now);
+            queue.last_asked_at = Some(now);
             queue.waiting.pop_first()
         })?;
         self.asked += 1;
@@ -174,7 +180,7 @@ impl Agenda {
         }
     }
 
-    /// Returns whether a new record of `caller` may be added. At a limit, about `LOTS_PER_PASS`
+    /// Returns whether a new record of `caller` may be added. At a limit, about `EVICTIONS_PER_PASS`
     /// records of a pass are chosen at random, and each evicts the one that is due last: of the
     /// same caller if that has its full share, and otherwise of the largest. Without this, records
     /// that are never settled would keep the same others out for ever.
@@ -188,7 +194,7 @@ impl Agenda {
         }
 
         self.surplus = self.surplus.saturating_add(1);
-        if fastrand::usize(..self.surplus.max(self.last_surplus)) >= LOTS_PER_PASS {
+        if fastrand::usize(..self.surplus.max(self.last_surplus)) >= EVICTIONS_PER_PASS {
             return false;
         }
 
@@ -208,13 +214,13 @@ impl Agenda {
     /// it is empty.
     fn update_queue<T>(&mut self, caller: Caller, change: impl FnOnce(&mut Queue) -> T) -> T {
         let queue = self.queues.entry(caller).or_default();
-        if let Some(turn) = queue.turn() {
+        if let Some(turn) = queue.next_turn() {
             self.turns.remove(&(turn, caller));
         }
 
         let result = change(queue);
 
-        if let Some(turn) = queue.turn() {
+        if let Some(turn) = queue.next_turn() {
             self.turns.insert((turn, caller));
         }
         if queue.len() == 0 {
@@ -232,13 +238,13 @@ impl Queue {
     /// Returns when this caller may get its next question, or `None` if it has too many open or no
     /// record waiting. A caller that was just served comes after all others that are due, however
     /// long its own records have waited.
-    fn turn(&self) -> Option<Instant> {
+    fn next_turn(&self) -> Option<Instant> {
         if self.asked >= MAX_ASKED_OF_CALLER {
             return None;
         }
 
         let (due, _) = self.waiting.first()?;
-        Some(self.served.map_or(*due, |served| served.max(*due)))
+        Some(self.last_asked_at.map_or(*due, |at| at.max(*due)))
     }
 }
 
@@ -259,7 +265,7 @@ mod tests {
     }
 
     fn see(agenda: &mut Agenda, caller: Caller, records: usize, now: Instant) {
-        (0..records).for_each(|number| agenda.see(item(caller, number), now));
+        (0..records).for_each(|number| agenda.note_found(item(caller, number), now));
     }
 
     /// Moves the clock to the next question.

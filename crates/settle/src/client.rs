@@ -102,6 +102,7 @@ impl Client {
         let status = response.status().as_u16();
         let directives = Directives::parse(headers.lines(CONTROL));
 
+        // `outcome=complete` is parsed as `Replay`.
         let is_complete =
             directives.is_ok_and(|directives| directives.outcome == Some(StatusMeaning::Replay));
         let body = if is_complete {

@@ -18,6 +18,7 @@ const SIGNATURE: Signature<'static> = Signature {
     note: "the service has answered outcome=complete",
 };
 
+/// The worker's access to single records in the store.
 pub struct Ledger {
     pub store: Store,
     pub pace: Pace,
@@ -85,7 +86,7 @@ impl Ledger {
         if may_be_made {
             let line = audit::line(&self.store, &change, asked, SIGNATURE, applied.is_ok());
             if let Err(error) = (self.audit)(&line) {
-                warnings.always(&format!(
+                warnings.warn(&format!(
                     "the audit line could not be written ({error}): {line}"
                 ));
             }

@@ -1,4 +1,7 @@
 //! One pass over the store, a step at a time, and as slow on Redis as the console's.
+//!
+//! A pass scans all records once, and a step reads the next page of one server. `Pace` makes a
+//! Redis rest between steps.
 
 use std::time::{Duration, Instant};
 
@@ -46,18 +49,18 @@ impl Pass {
     }
 
     /// The time until a server may get its next step; `None` at the end.
-    pub fn wait(&self, pace: &Pace) -> Option<Duration> {
+    pub fn time_to_next_step(&self, pace: &Pace) -> Option<Duration> {
         self.scans
             .iter()
             .filter(|scan| !scan.is_done())
-            .map(|scan| wait_for(&**scan, pace))
+            .map(|scan| remaining_rest(&**scan, pace))
             .min()
     }
 
     /// Takes a step on the server that is free first.
     pub fn step(&mut self, pace: &mut Pace) -> Result<Vec<Found>, Error> {
         let unfinished = self.scans.iter_mut().filter(|scan| !scan.is_done());
-        let Some(scan) = unfinished.min_by_key(|scan| wait_for(&***scan, pace)) else {
+        let Some(scan) = unfinished.min_by_key(|scan| remaining_rest(&***scan, pace)) else {
             return Ok(Vec::new());
         };
 
@@ -95,6 +98,6 @@ impl Pass {
     }
 }
 
-fn wait_for(scan: &dyn Scan, pace: &Pace) -> Duration {
+fn remaining_rest(scan: &dyn Scan, pace: &Pace) -> Duration {
     pace.wait_for(scan.server(), Priority::Usual, clock::now())
 }

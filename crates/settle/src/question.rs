@@ -1,4 +1,6 @@
 //! What the service is told about a record.
+//!
+//! A question is the webhook request that asks the service how one request has ended.
 
 use idempotency_records::record::{Found, State};
 use idempotency_records::scan::DIGITS;
@@ -15,7 +17,8 @@ pub struct Question {
     pub body: String,
 }
 
-/// One attempt of one record, in one state. It is the same in every instance, and after a restart.
+/// What a question is about: a hash that identifies one attempt of one record, in one state. It is
+/// the same in every instance, and after a restart.
 pub type Subject = [u8; 16];
 
 impl Question {

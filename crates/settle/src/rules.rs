@@ -1,4 +1,7 @@
 //! What the configuration means for settling: which records are open, and which can never get an answer.
+//!
+//! An open record is a failed or abandoned one whose retries are refused until someone decides its
+//! outcome.
 
 use std::rc::Rc;
 
@@ -11,7 +14,8 @@ use idempotency_records::seal;
 pub struct Rules {
     pub key_prefix: String,
     pub keys: Protection,
-    pub gaps: Vec<String>,
+    /// One for each rule whose records can't be completed.
+    pub warnings: Vec<String>,
     all: Vec<Rc<Rule>>,
 }
 
@@ -25,7 +29,7 @@ impl Rules {
         Ok(Self {
             key_prefix: store.key_prefix.clone(),
             keys: seal::keys(config.protect.as_ref()).map_err(|error| error.message)?,
-            gaps: gaps(&config),
+            warnings: gaps(&config),
             all: config.rules.clone(),
         })
     }
@@ -40,7 +44,7 @@ impl Rules {
     }
 
     /// The record's rule, if it replays responses.
-    pub fn of(&self, found: &Found) -> Option<&Rc<Rule>> {
+    pub fn enforced_rule(&self, found: &Found) -> Option<&Rc<Rule>> {
         self.named(&found.rule)
             .filter(|rule| rule.mode == Mode::Enforce)
     }
@@ -49,9 +53,12 @@ impl Rules {
     /// that is allowed to run: a takeover, or one under a rule that is not enforced.
     pub fn is_open(&self, found: &Found) -> bool {
         match found.state {
-            State::Failed { .. } => self.of(found).is_some() || self.named(&found.rule).is_none(),
+            // A failed record is open unless its rule exists and is not enforced.
+            State::Failed { .. } => {
+                self.enforced_rule(found).is_some() || self.named(&found.rule).is_none()
+            }
             State::Abandoned { .. } => self
-                .of(found)
+                .enforced_rule(found)
                 .is_some_and(|rule| rule.on_abandoned == OnAbandoned::Retain),
             State::InFlight { .. } | State::Completed | State::Unreadable { .. } => false,
         }
@@ -63,7 +70,7 @@ impl Rules {
     }
 }
 
-/// A sentence for each rule whose records can't be completed.
+/// Returns a warning for each gap: an enforced rule whose records can't be completed.
 pub fn gaps(config: &Config) -> Vec<String> {
     config.rules.iter().filter_map(|rule| gap(rule)).collect()
 }

@@ -34,7 +34,7 @@ pub struct Settler {
     is_stopping: Arc<AtomicBool>,
     worker: Option<JoinHandle<()>>,
     /// Its drop ends the thread of the questions.
-    _open: oneshot::Sender<()>,
+    _keep_running: oneshot::Sender<()>,
 }
 
 impl Settler {
@@ -51,7 +51,7 @@ impl Settler {
         } = options;
 
         let cannot_start = |error: io::Error| format!("can't start: {error}");
-        let (runtime, open) = start_runtime().map_err(cannot_start)?;
+        let (runtime, keep_running) = start_runtime().map_err(cannot_start)?;
 
         let (outbox, inbox) = mpsc::channel();
         let is_stopping = Arc::new(AtomicBool::new(false));
@@ -84,7 +84,7 @@ impl Settler {
                 outbox,
                 is_stopping,
                 worker: Some(worker),
-                _open: open,
+                _keep_running: keep_running,
             }),
         }
     }
@@ -94,7 +94,7 @@ impl Settler {
         let _ = self.outbox.send(Message::Configured(config.to_owned()));
     }
 
-    /// Asks no further question, and doesn't wait.
+    /// Tells the worker to stop, without waiting for it.
     pub fn close(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
         let _ = self.outbox.send(Message::Stop);
@@ -122,7 +122,7 @@ fn start_runtime() -> io::Result<(Handle, oneshot::Sender<()>)> {
         .build()?;
     let handle = runtime.handle().clone();
 
-    let (open, closed) = oneshot::channel();
-    thread::Builder::new().spawn(move || runtime.block_on(closed))?;
-    Ok((handle, open))
+    let (keep_running, stopped) = oneshot::channel();
+    thread::Builder::new().spawn(move || runtime.block_on(stopped))?;
+    Ok((handle, keep_running))
 }

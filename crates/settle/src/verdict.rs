@@ -13,7 +13,7 @@ use idempotency_records::response::Labels;
 use crate::client::{Body, CONTROL, Reply};
 
 const GRPC_MESSAGE: &str = "grpc-message";
-const PARTS: Labels = Labels {
+const PART_NAMES: Labels = Labels {
     status: "the status",
     grpc_status: GRPC_STATUS,
     grpc_message: GRPC_MESSAGE,
@@ -22,10 +22,11 @@ const PARTS: Labels = Labels {
     body: "the body",
 };
 
-/// What a reply means. No text in it has a label, or a part of the reply's body.
+/// What a reply means. No text in it has a value of the record's labels, or a part of the reply's
+/// body.
 pub enum Verdict {
     Complete(Box<Answer>),
-    /// The service has taken notice.
+    /// The service has answered without a response to store, so the record stays as it is.
     Open,
     /// The status says that the question has failed.
     Error(u16),
@@ -58,7 +59,7 @@ pub fn decide(reply: Reply, found: &Found, rule: Option<&Rc<Rule>>) -> Verdict {
         Some(StatusMeaning::Replay) if directives.omits_response => {
             Verdict::Declined("response=omit leaves nothing to store".to_owned())
         }
-        Some(StatusMeaning::Replay) => match answer(reply, found, rule) {
+        Some(StatusMeaning::Replay) => match build_answer(reply, found, rule) {
             Ok(answer) => Verdict::Complete(Box::new(answer)),
             Err(why) => Verdict::Declined(why),
         },
@@ -67,7 +68,7 @@ pub fn decide(reply: Reply, found: &Found, rule: Option<&Rc<Rule>>) -> Verdict {
 
 /// Builds the response to store from a reply that says `outcome=complete`, or says why it can't be
 /// stored.
-fn answer(reply: Reply, found: &Found, rule: Option<&Rc<Rule>>) -> Result<Answer, String> {
+fn build_answer(reply: Reply, found: &Found, rule: Option<&Rc<Rule>>) -> Result<Answer, String> {
     let rule = rule.ok_or("the record names no rule of this configuration")?;
     let name = &rule.name;
 
@@ -116,7 +117,7 @@ fn answer(reply: Reply, found: &Found, rule: Option<&Rc<Rule>>) -> Result<Answer
         headers: &lines(&reply.headers)?,
         trailers: &[],
         body,
-        labels: PARTS,
+        labels: PART_NAMES,
     };
     Answer::of(draft, rule).map_err(|error| error.message)
 }

@@ -13,25 +13,25 @@ const MAX_WARNINGS: usize = 64;
 pub type Warn = Box<dyn Fn(&str) + Send>;
 
 pub struct Warnings {
-    warn: Warn,
+    show: Warn,
     given: HashMap<String, Instant>,
 }
 
 impl Warnings {
-    pub fn new(warn: Warn) -> Self {
+    pub fn new(show: Warn) -> Self {
         Self {
-            warn,
+            show,
             given: HashMap::new(),
         }
     }
 
-    pub fn always(&self, text: &str) {
-        (self.warn)(text);
+    pub fn warn(&self, text: &str) {
+        (self.show)(text);
     }
 
     /// Shows a warning, unless it or too many others were shown within `QUIET`. `record` has the
     /// digits of a record that it is about, and doesn't make it a different warning.
-    pub fn rarely(&mut self, text: &str, record: Option<&str>) {
+    pub fn warn_throttled(&mut self, text: &str, record: Option<&str>) {
         let now = clock::now();
         self.given.retain(|_, at| now.duration_since(*at) < QUIET);
         if self.given.len() >= MAX_WARNINGS || self.given.contains_key(text) {
@@ -40,8 +40,8 @@ impl Warnings {
         self.given.insert(text.to_owned(), now);
 
         match record.and_then(|digits| digits.get(..16)) {
-            Some(digits) => self.always(&format!("record {digits}: {text}")),
-            None => self.always(text),
+            Some(digits) => self.warn(&format!("record {digits}: {text}")),
+            None => self.warn(text),
         }
     }
 }

@@ -1,4 +1,8 @@
 //! The thread that works with the store. It never waits for the service: replies come to it as messages.
+//!
+//! An open record is a failed or abandoned one whose retries are refused until someone decides its
+//! outcome. A pass scans the store for such records, in steps, and puts them on the agenda. A
+//! question is the webhook request about one of them.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -51,13 +55,13 @@ pub struct Worker {
     pass: Option<Pass>,
     next_pass: Instant,
     caller_hasher: RandomState,
-    has_met_foreign: bool,
+    has_warned_of_foreign: bool,
 }
 
 impl Worker {
     pub fn new(links: Links, rules: Rules, ledger: Ledger, warnings: Warnings) -> Self {
-        for gap in &rules.gaps {
-            warnings.always(gap);
+        for warning in &rules.warnings {
+            warnings.warn(warning);
         }
 
         let now = clock::now();
@@ -70,7 +74,7 @@ impl Worker {
             pass: None,
             next_pass: now,
             caller_hasher: RandomState::new(),
-            has_met_foreign: false,
+            has_warned_of_foreign: false,
         }
     }
 
@@ -78,69 +82,72 @@ impl Worker {
     /// takes the steps that are due.
     pub fn run(mut self, inbox: &Receiver<Message>) {
         while !self.links.is_stopping.load(Ordering::Relaxed) {
-            let step_due = self.step_due();
+            let step_at = self.next_step_at();
             let due = self
                 .agenda
                 .next_due()
-                .map_or(step_due, |question| question.min(step_due));
+                .map_or(step_at, |question| question.min(step_at));
 
             match inbox.recv_timeout(due.saturating_duration_since(clock::now())) {
                 Ok(Message::Replied(replied)) => {
                     let (asked, reply) = *replied;
-                    self.conclude(&asked, reply);
+                    self.handle_reply(&asked, reply);
                 }
                 Ok(Message::Configured(json)) => self.configure(&json),
                 Ok(Message::Stop) => break,
-                Err(_) => self.do_due_work(step_due),
+                Err(_) => self.do_due_work(step_at),
             }
         }
     }
 
     /// Asks the next question and takes the next step of the pass, each if it is due.
-    fn do_due_work(&mut self, step_due: Instant) {
+    fn do_due_work(&mut self, step_at: Instant) {
         if let Some(item) = self.agenda.take(clock::now()) {
             self.ask(item);
         }
 
-        if step_due <= clock::now()
+        if step_at <= clock::now()
             && let Err(error) = self.step()
         {
             self.pass = None;
             self.next_pass = clock::now() + PAUSE;
             self.links.metrics.end_pass(None);
-            self.warnings.rarely(&error.message, None);
+            self.warnings.warn_throttled(&error.message, None);
         }
     }
 
-    /// Switches to the rules in `json`, and warns of their new gaps. It keeps the old rules if the
+    /// Switches to the rules in `json`, and shows those of their warnings that are new. It keeps the old rules if the
     /// new ones are invalid or have another key prefix.
     fn configure(&mut self, json: &str) {
         match Rules::load(json) {
             // `run` refuses such a file, and goes on with the former prefix.
             Ok(rules) if rules.key_prefix != self.rules.key_prefix => {
                 self.warnings
-                    .always("it keeps the rules that it has: another key_prefix needs a restart");
+                    .warn("it keeps the rules that it has: another key_prefix needs a restart");
             }
             Ok(rules) => {
-                for gap in &rules.gaps {
-                    if !self.rules.gaps.contains(gap) {
-                        self.warnings.always(gap);
+                for warning in &rules.warnings {
+                    if !self.rules.warnings.contains(warning) {
+                        self.warnings.warn(warning);
                     }
                 }
                 self.rules = rules;
             }
             Err(why) => self
                 .warnings
-                .always(&format!("it keeps the rules that it has: {why}")),
+                .warn(&format!("it keeps the rules that it has: {why}")),
         }
     }
 
     /// Returns when the current pass may take its next step, or the next pass may begin.
-    fn step_due(&self) -> Instant {
+    fn next_step_at(&self) -> Instant {
         let Some(pass) = &self.pass else {
             return self.next_pass;
         };
-        clock::now() + pass.wait(&self.ledger.pace).unwrap_or_default()
+        clock::now()
+            + pass
+                .time_to_next_step(&self.ledger.pace)
+                .unwrap_or_default()
     }
 
     /// Begins a pass, continues it, or ends it.
@@ -153,7 +160,7 @@ impl Worker {
         for found in pass.step(&mut self.ledger.pace)? {
             self.visit(found, &mut pass)?;
         }
-        if pass.wait(&self.ledger.pace).is_some() {
+        if pass.time_to_next_step(&self.ledger.pace).is_some() {
             self.pass = Some(pass);
             return Ok(());
         }
@@ -170,15 +177,17 @@ impl Worker {
         if found.is_denied() {
             return Err(Error::store(format!("a record is unreadable: {DENIED}")));
         }
+        // An orphan is abandoned under a rule that no longer exists. It is counted like an open
+        // record, but never asked about.
         if !self.rules.is_orphan(&found) && !self.rules.is_open(&found) {
             return Ok(());
         }
 
         seal::reveal_labels(&mut found, &self.rules.keys);
         if self.rules.is_foreign(&found) {
-            if !self.has_met_foreign {
-                self.has_met_foreign = true;
-                self.warnings.always(FOREIGN);
+            if !self.has_warned_of_foreign {
+                self.has_warned_of_foreign = true;
+                self.warnings.warn(FOREIGN);
             }
             return Ok(());
         }
@@ -188,7 +197,7 @@ impl Worker {
             let text = "it is abandoned, and the configuration lacks its rule, so an operator has to resolve it";
             self.warn_about(&found, text);
         } else if let Some(item) = self.item(&found) {
-            self.agenda.see(item, clock::now());
+            self.agenda.note_found(item, clock::now());
         }
         Ok(())
     }
@@ -217,7 +226,7 @@ impl Worker {
             }
             Ok(_) => return self.agenda.forget(&item.subject),
             Err(error) => {
-                self.warnings.rarely(&error.message, None);
+                self.warnings.warn_throttled(&error.message, None);
                 return self.agenda.postpone(&item.subject, clock::now());
             }
         };
@@ -237,7 +246,7 @@ impl Worker {
         let question = Question::about(&found, clock::unix_ms());
         let max_bytes = self
             .rules
-            .of(&found)
+            .enforced_rule(&found)
             .map_or(0, |rule| rule.max_response_body_bytes);
         let client = self.links.client.clone();
         let outbox = self.links.outbox.clone();
@@ -249,8 +258,8 @@ impl Worker {
 
     /// Acts on the reply to a question: stores the answer or warns, and counts the outcome. Unless
     /// the record is completed, it is asked about again later.
-    fn conclude(&mut self, asked: &Found, reply: Result<Reply, String>) {
-        let verdict = reply.map(|reply| decide(reply, asked, self.rules.of(asked)));
+    fn handle_reply(&mut self, asked: &Found, reply: Result<Reply, String>) {
+        let verdict = reply.map(|reply| decide(reply, asked, self.rules.enforced_rule(asked)));
         let outcome = match verdict {
             Ok(Verdict::Complete(answer)) => self.complete(asked, &answer),
             Ok(Verdict::Open) => Outcome::Open,
@@ -294,6 +303,6 @@ impl Worker {
     }
 
     fn warn_about(&mut self, record: &Found, text: &str) {
-        self.warnings.rarely(text, Some(digits(record)));
+        self.warnings.warn_throttled(text, Some(digits(record)));
     }
 }

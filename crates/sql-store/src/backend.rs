@@ -1,4 +1,7 @@
 //! What a database has to do. It knows rows, and no rule.
+//!
+//! A row has a record's head, which is all of it but the response, and the response. A swap is a
+//! compare-and-swap of one row.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -36,6 +39,7 @@ pub trait Backend: Send {
     fn risks(&mut self, limit: Option<u64>) -> Result<Vec<String>, Error>;
 }
 
+/// A row to read.
 pub struct Wanted<'a> {
     pub key: &'a Key,
     /// Which bytes of its response.
@@ -52,12 +56,14 @@ pub struct Row {
     pub piece: Vec<u8>,
 }
 
+/// A write of one row that takes effect only if the row still has the `expected` version.
 pub struct Swap<'a> {
     pub key: &'a Key,
     /// `None` if there was no row.
     pub expected: Option<i64>,
     pub version: i64,
     pub expires: Timestamp,
+    /// When the record was created, as long as it has no response.
     pub open_since: Option<Timestamp>,
     pub head: Vec<u8>,
     /// `None` keeps the row's.
@@ -74,6 +80,7 @@ pub struct Page<'a> {
     pub max_rows: usize,
 }
 
+/// A row of a page, without its response.
 #[derive(Debug, Clone)]
 pub struct Listed {
     pub key: Key,

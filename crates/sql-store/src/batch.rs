@@ -1,4 +1,8 @@
 //! Carries out many requests with one read and one commit.
+//!
+//! A job is one request for one record. A round reads the rows of the unanswered jobs, decides, and
+//! writes each changed row unless another writer was faster. A row's head is the record without its
+//! response.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -53,7 +57,8 @@ struct Read {
     was_forgotten: bool,
 }
 
-/// One key in a round.
+/// The state of one key during a round: its row as it was read, and what the round's jobs have made
+/// of it.
 struct Slot {
     /// The version that was read.
     expected: Option<i64>,
@@ -63,14 +68,14 @@ struct Slot {
     /// The response that replaces the row's.
     response: Option<Vec<u8>>,
     /// The replies that wait for the commit, each with the index of its job.
-    held: Vec<(usize, Reply)>,
+    pending_replies: Vec<(usize, Reply)>,
 }
 
 /// Carries out one request without a deadline, as a batch of its own. It serves operators' changes
 /// and the engine's probe.
 pub fn execute(backend: &mut dyn Backend, key: Key, request: Request) -> Result<Reply, Error> {
     // A placeholder: `run` answers every job, also when it fails.
-    let mut outcome = Err(contention());
+    let mut outcome = Err(contention_error());
     let job = Job {
         key,
         request,
@@ -116,14 +121,14 @@ impl Batches {
                 }
             };
 
-            let slots = self.decide(&open, rows, now, answer);
+            let slots = self.decide_jobs(&open, rows, now, answer);
             let won = match write(backend, jobs, &slots, now) {
                 Err(error) if error.kind == ErrorKind::Conflict && may_retry => {
                     vec![false; slots.len()]
                 }
                 Err(error) => {
                     for slot in slots.into_values() {
-                        slot.give_up(jobs, &error, now, answer);
+                        slot.answer_without_write(jobs, &error, now, answer);
                     }
                     return Err(error);
                 }
@@ -134,18 +139,18 @@ impl Batches {
             for ((key, slot), has_won) in slots.into_iter().zip(won) {
                 has_written |= has_won;
                 if has_won {
-                    self.uploads.follow(key, slot.found().head());
-                    for (index, reply) in slot.held {
+                    self.uploads.sync_with_record(key, slot.current().head());
+                    for (index, reply) in slot.pending_replies {
                         answer(index, Ok((reply, now)));
                     }
                 } else if may_retry {
-                    for (index, _) in slot.held {
+                    for (index, _) in slot.pending_replies {
                         if let Some(job) = jobs.get(index) {
                             open.push(OpenJob { index, job });
                         }
                     }
                 } else {
-                    slot.give_up(jobs, &contention(), now, answer);
+                    slot.answer_without_write(jobs, &contention_error(), now, answer);
                 }
             }
 
@@ -163,7 +168,7 @@ impl Batches {
 
     /// Applies the record rules to each open job. Answers at once the jobs that depend on no write,
     /// and returns the slots to write, which hold the replies of the others.
-    fn decide<'j>(
+    fn decide_jobs<'j>(
         &mut self,
         open: &[OpenJob<'j>],
         rows: Vec<Read>,
@@ -177,7 +182,7 @@ impl Batches {
                 .entry(&job.key)
                 .or_insert_with(|| Slot::new(row.as_ref(), now));
 
-            let found = slot.found();
+            let found = slot.current();
             let situation = Situation {
                 found,
                 piece: slot.piece(row.as_ref(), job.request.wanted()),
@@ -205,9 +210,9 @@ impl Batches {
             slot.apply(change);
 
             // The reply to a late job doesn't depend on the row, so it needn't wait for the commit.
-            // If it were held, its missed deadline would fail the write for all jobs.
+            // If it waited, its missed deadline would fail the write for all jobs.
             if slot.changed.is_some() && reply != Reply::Late {
-                slot.held.push((index, reply));
+                slot.pending_replies.push((index, reply));
             } else {
                 answer(index, Ok((reply, now)));
             }
@@ -249,11 +254,12 @@ impl Slot {
             stored,
             changed: None,
             response: None,
-            held: Vec::new(),
+            pending_replies: Vec::new(),
         }
     }
 
-    fn found(&self) -> &Found {
+    /// The record as the next job sees it: with the changes of this round so far.
+    fn current(&self) -> &Found {
         self.changed.as_ref().unwrap_or(&self.stored)
     }
 
@@ -272,7 +278,8 @@ impl Slot {
     fn apply(&mut self, change: Change) {
         match change {
             Change::None | Change::KeepPart => {}
-            Change::Confirm => self.changed = Some(self.found().clone()),
+            // The row is written again as it is, so that the reply depends on a commit.
+            Change::Confirm => self.changed = Some(self.current().clone()),
             Change::Remove => self.changed = Some(Found::Nothing),
             Change::Put { head, response } => {
                 self.changed = Some(Found::Head(head));
@@ -284,8 +291,8 @@ impl Slot {
     /// Builds the conditional write of this slot. A removed record is written as an empty row that
     /// has expired. Only the sweeper deletes rows, so concurrent writers of a key always conflict
     /// on its row.
-    fn swap<'a>(&'a self, key: &'a Key) -> Swap<'a> {
-        let head = self.found().head();
+    fn to_swap<'a>(&'a self, key: &'a Key) -> Swap<'a> {
+        let head = self.current().head();
         Swap {
             key,
             expected: self.expected,
@@ -303,8 +310,8 @@ impl Slot {
     }
 
     /// Answers the jobs whose write has failed: with what the stored row says if that is enough, and otherwise with `error`.
-    fn give_up(self, jobs: &[Job], error: &Error, now: Now, answer: &mut Answer<'_>) {
-        for (index, _) in self.held {
+    fn answer_without_write(self, jobs: &[Job], error: &Error, now: Now, answer: &mut Answer<'_>) {
+        for (index, _) in self.pending_replies {
             let reply = jobs
                 .get(index)
                 .and_then(|job| job.request.reply_without_write(&self.stored, now.store));
@@ -356,16 +363,17 @@ fn write(
     slots: &BTreeMap<&Key, Slot>,
     now: Now,
 ) -> Result<Vec<bool>, Error> {
-    let held = slots.values().flat_map(|slot| &slot.held);
-    let deadlines = held.filter_map(|(index, _)| Some(jobs.get(*index)?.not_after));
+    let pending = slots.values().flat_map(|slot| &slot.pending_replies);
+    let deadlines = pending.filter_map(|(index, _)| Some(jobs.get(*index)?.not_after));
+    // Every slot has a pending reply, so there is no deadline only if there is no slot.
     let Some(deadline) = deadlines.min() else {
         return Ok(Vec::new());
     };
 
-    let swaps: Vec<_> = slots.iter().map(|(key, slot)| slot.swap(key)).collect();
+    let swaps: Vec<_> = slots.iter().map(|(key, slot)| slot.to_swap(key)).collect();
     backend.swap(&swaps, deadline.since(now.store).min(MAX_WAIT))
 }
 
-fn contention() -> Error {
+fn contention_error() -> Error {
     Error::new(ErrorKind::Conflict, "others keep changing the record")
 }

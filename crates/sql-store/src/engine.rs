@@ -1,4 +1,8 @@
 //! The thread that owns the connection: it takes batches of calls, sweeps between them, and connects again after a failure.
+//!
+//! A call with a job reads or changes one record. A call without one is a filter's eviction check,
+//! which asks whether the store may drop records. Room is space for new records, and a risk is a
+//! warning about a way in which the database can lose records or outgrow its limit.
 
 use std::collections::BTreeSet;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SendError, Sender};
@@ -50,7 +54,7 @@ pub enum Outcome {
 #[derive(Clone)]
 pub struct Engine {
     calls: Sender<Queued>,
-    condition: Arc<Mutex<Condition>>,
+    health: Arc<Mutex<Health>>,
     /// A channel that is disconnected when the thread has closed the database.
     ended: Arc<Mutex<Receiver<()>>>,
 }
@@ -63,7 +67,7 @@ struct Queued {
 
 /// The health of the database, which the thread writes and the handles read.
 #[derive(Default)]
-struct Condition {
+struct Health {
     has_written: bool,
     /// The latest failure, until a write succeeds.
     failure: Option<Error>,
@@ -84,7 +88,7 @@ struct Worker {
     batches: Batches,
     /// The bytes that were written since the room was checked.
     unchecked_bytes: usize,
-    condition: Arc<Mutex<Condition>>,
+    health: Arc<Mutex<Health>>,
 }
 
 impl Engine {
@@ -96,7 +100,7 @@ impl Engine {
         size_limit: Option<u64>,
     ) -> Result<Self, Error> {
         let (calls, queue) = mpsc::channel();
-        let condition = Arc::default();
+        let health = Arc::default();
 
         // A caller that passes a connection has just read its risks, so the first check can wait.
         let risks_pause = if backend.is_some() {
@@ -112,7 +116,7 @@ impl Engine {
             size_limit,
             batches: Batches::default(),
             unchecked_bytes: 0,
-            condition: Arc::clone(&condition),
+            health: Arc::clone(&health),
         };
 
         let (alive, ended) = mpsc::channel();
@@ -126,7 +130,7 @@ impl Engine {
 
         Ok(Self {
             calls,
-            condition,
+            health,
             ended: Arc::new(Mutex::new(ended)),
         })
     }
@@ -154,27 +158,27 @@ impl Engine {
 
     /// Whether the database has ever accepted a write.
     pub fn has_written(&self) -> bool {
-        lock(&self.condition).has_written
+        lock(&self.health).has_written
     }
 
     /// The risks that have come up since the last call, each once in the life of the process.
     pub fn take_new_risks(&self) -> Vec<String> {
-        std::mem::take(&mut lock(&self.condition).new_risks)
+        std::mem::take(&mut lock(&self.health).new_risks)
     }
 
     /// Keeps `take_new_risks` from returning these risks, which the caller reports itself.
     pub(crate) fn mark_risks_reported(&self, risks: &[String]) {
-        lock(&self.condition).risks.extend(risks.iter().cloned());
+        lock(&self.health).risks.extend(risks.iter().cloned());
     }
 
     /// Why requests get 503 at the moment, if they do.
     pub fn trouble(&self) -> Option<Error> {
-        let condition = lock(&self.condition);
-        if let Some(failure) = &condition.failure {
+        let health = lock(&self.health);
+        if let Some(failure) = &health.failure {
             return Some(failure.clone());
         }
 
-        let is_stalled = condition
+        let is_stalled = health
             .busy_since
             .is_some_and(|since| since.elapsed() > 2 * TICK);
         if is_stalled {
@@ -183,7 +187,7 @@ impl Engine {
             ));
         }
 
-        let why = condition.lack_of_room.clone()?;
+        let why = health.lack_of_room.clone()?;
         Some(Error::new(ErrorKind::Full, why))
     }
 }
@@ -217,10 +221,10 @@ impl Worker {
     fn carry_out(&mut self, mut batch: Vec<Queued>) {
         self.with_backend(|worker, backend| {
             worker.run_jobs(backend, &mut batch)?;
-            answer_checks(backend, &mut batch);
+            answer_eviction_checks(backend, &mut batch);
 
             if worker.unchecked_bytes >= BYTES_BETWEEN_CHECKS {
-                worker.check_room(backend)?;
+                worker.refresh_lack_of_room(backend)?;
             }
             Ok(())
         });
@@ -231,32 +235,37 @@ impl Worker {
         }
     }
 
-    /// Takes the calls that have a job and are in time out of `batch`, and answers them.
+    /// Takes the calls that have a job and whose deadline has not passed out of `batch`, runs the
+    /// jobs, and answers them. Eviction checks, which have no job, and expired calls stay in
+    /// `batch` for `carry_out` to answer.
     fn run_jobs(
         &mut self,
         backend: &mut dyn Backend,
         batch: &mut Vec<Queued>,
     ) -> Result<(), Error> {
         let now = Instant::now();
-        let is_due = |queued: &mut Queued| now < queued.deadline && queued.call.job.is_some();
+        let is_unexpired_job =
+            |queued: &mut Queued| now < queued.deadline && queued.call.job.is_some();
 
         let mut jobs = Vec::new();
-        let mut waiting = Vec::new();
-        for queued in batch.extract_if(.., is_due) {
+        let mut reply_targets = Vec::new();
+        for queued in batch.extract_if(.., is_unexpired_job) {
+            // Each of these calls has a job, so this adds exactly one, and both lists keep the same
+            // indices.
             jobs.extend(queued.call.job);
-            waiting.push(Some((queued.call.nonce, queued.on_outcome)));
+            reply_targets.push(Some((queued.call.nonce, queued.on_outcome)));
         }
         for job in &jobs {
             self.unchecked_bytes += ROW_BYTES + job.request.carried().len();
         }
 
         let has_written = self.batches.run(backend, &jobs, &mut |index, answer| {
-            if let Some((nonce, on_outcome)) = waiting.get_mut(index).and_then(Option::take) {
+            if let Some((nonce, on_outcome)) = reply_targets.get_mut(index).and_then(Option::take) {
                 on_outcome(outcome_of(nonce, answer));
             }
         })?;
         if has_written {
-            self.note_write();
+            self.mark_healthy();
         }
 
         Ok(())
@@ -266,23 +275,23 @@ impl Worker {
     /// checks the risks, drops stale uploads, and deletes up to `SWEEP_ROWS` expired rows. Returns
     /// whether all expired rows are gone.
     fn tick(&mut self, backend: &mut dyn Backend) -> Result<bool, Error> {
-        self.check_room(backend)?;
+        self.refresh_lack_of_room(backend)?;
 
         // Only a successful write makes the store ready or clears a failure, and no request may
         // come to make one. A probe is such a write: it commits a row even if there is no record.
         let needs_probe = {
-            let condition = lock(&self.condition);
-            !condition.has_written || condition.failure.is_some()
+            let health = lock(&self.health);
+            !health.has_written || health.failure.is_some()
         };
         if needs_probe {
             // No record has so short a key, so the probe touches none.
             let key = Key(b"probe".to_vec());
             let owner = Owner::from_bytes([0; 16]);
             execute(backend, key, Request::Probe { owner })?;
-            self.note_write();
+            self.mark_healthy();
         }
 
-        self.check_risks(backend)?;
+        self.collect_new_risks(backend)?;
 
         // Every read returns the store's time, so a read of no rows asks only for that.
         let (_, now) = backend.read(&[])?;
@@ -291,33 +300,34 @@ impl Worker {
     }
 
     /// Asks the database whether it is full, and tells the batches and `Engine::trouble`.
-    fn check_room(&mut self, backend: &mut dyn Backend) -> Result<(), Error> {
+    fn refresh_lack_of_room(&mut self, backend: &mut dyn Backend) -> Result<(), Error> {
         self.unchecked_bytes = 0;
         self.batches.lack_of_room = backend.lack_of_room(self.size_limit)?;
-        lock(&self.condition)
+        lock(&self.health)
             .lack_of_room
             .clone_from(&self.batches.lack_of_room);
         Ok(())
     }
 
     /// Queues the risks that are new for `Engine::take_new_risks`, if a check is due.
-    fn check_risks(&mut self, backend: &mut dyn Backend) -> Result<(), Error> {
+    fn collect_new_risks(&mut self, backend: &mut dyn Backend) -> Result<(), Error> {
         if Instant::now() < self.next_risks {
             return Ok(());
         }
         self.next_risks = Instant::now() + RISKS_PAUSE;
 
         let mut found = backend.risks(self.size_limit)?;
-        let mut condition = lock(&self.condition);
-        found.retain(|risk| condition.risks.insert(risk.clone()));
-        condition.new_risks.extend(found);
+        let mut health = lock(&self.health);
+        found.retain(|risk| health.risks.insert(risk.clone()));
+        health.new_risks.extend(found);
         Ok(())
     }
 
-    fn note_write(&self) {
-        let mut condition = lock(&self.condition);
-        condition.has_written = true;
-        condition.failure = None;
+    /// Records that a write has succeeded, which clears the latest failure.
+    fn mark_healthy(&self) {
+        let mut health = lock(&self.health);
+        health.has_written = true;
+        health.failure = None;
     }
 
     /// Runs `work` with the connection, and connects first if there is none. Returns `None` if it
@@ -331,8 +341,8 @@ impl Worker {
             return None;
         }
 
-        lock(&self.condition).busy_since = Some(Instant::now());
-        let result = self.take_backend().and_then(|mut backend| {
+        lock(&self.health).busy_since = Some(Instant::now());
+        let result = self.take_or_connect().and_then(|mut backend| {
             let result = work(self, &mut *backend);
             let keeps_connection = match &result {
                 Ok(_) => true,
@@ -342,19 +352,19 @@ impl Worker {
             result
         });
 
-        let mut condition = lock(&self.condition);
-        condition.busy_since = None;
+        let mut health = lock(&self.health);
+        health.busy_since = None;
         match result {
             Ok(value) => Some(value),
             Err(error) => {
-                condition.failure = Some(error);
+                health.failure = Some(error);
                 None
             }
         }
     }
 
     /// The connection that the worker has, or else a new one.
-    fn take_backend(&mut self) -> Result<Box<dyn Backend>, Error> {
+    fn take_or_connect(&mut self) -> Result<Box<dyn Backend>, Error> {
         if let Some(backend) = self.backend.take() {
             return Ok(backend);
         }
@@ -367,8 +377,9 @@ impl Worker {
     }
 }
 
-/// Takes the filters' checks of the store out of `batch`, and answers them. They need only the store's time.
-fn answer_checks(backend: &mut dyn Backend, batch: &mut Vec<Queued>) {
+/// Takes the eviction checks, the calls without a job, out of `batch`, and answers them. The answer
+/// is fixed, apart from the store's time.
+fn answer_eviction_checks(backend: &mut dyn Backend, batch: &mut Vec<Queued>) {
     for queued in batch.extract_if(.., |queued| queued.call.job.is_none()) {
         // A read of no rows returns only the time.
         let outcome = match backend.read(&[]) {
@@ -412,6 +423,6 @@ fn response_bytes(queued: &Queued) -> usize {
     }
 }
 
-fn lock(condition: &Mutex<Condition>) -> std::sync::MutexGuard<'_, Condition> {
-    condition.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(health: &Mutex<Health>) -> std::sync::MutexGuard<'_, Health> {
+    health.lock().unwrap_or_else(PoisonError::into_inner)
 }

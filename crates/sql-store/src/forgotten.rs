@@ -13,6 +13,7 @@ use crate::key::Key;
 
 const DEADLINE: Duration = Duration::from_secs(5);
 
+/// The key of the row that says that this owner's record was deleted by an operator.
 pub fn key(owner: &Owner) -> Key {
     Key([b"forgotten", owner.bytes().as_slice()].concat())
 }

@@ -20,7 +20,8 @@ impl Key {
         (prefix.len() <= MAX_PREFIX_BYTES).then(|| Self([prefix, &hash].concat()))
     }
 
-    /// The first and the last key of this prefix whose digits begin like these.
+    /// The first and the last key under `prefix` whose store key begins with the hexadecimal
+    /// `digits`. `None` if no key can.
     pub fn range(prefix: &str, digits: &str) -> Option<[Self; 2]> {
         let missing = DIGITS.checked_sub(digits.len())?;
         let end =
@@ -28,6 +29,7 @@ impl Key {
         Some([end("0")?, end("f")?])
     }
 
+    /// The record's name, as `parse` reads it: the prefix, and the store key in hexadecimal.
     pub fn name(&self) -> String {
         let (prefix, hash) = self.0.split_at(self.0.len().saturating_sub(DIGITS / 2));
         [&String::from_utf8_lossy(prefix), &*hex(hash)].concat()

@@ -30,19 +30,20 @@ const MISSING_VALUES: [&str; 10] = [
 /// The marks of variables and templates, and the quotes that a file of variables leaves in a value.
 const MARKS: [char; 9] = ['$', '{', '}', '<', '>', '%', '`', '"', '\''];
 
-/// Whether the text is an address, or a part of one.
+/// Whether the text is blank, or looks like a network address or a kind of store, and so is no
+/// file's name.
 pub fn is_address(text: &str) -> bool {
-    let first = text.split('/').next().unwrap_or_default();
+    let first_segment = text.split('/').next().unwrap_or_default();
     let has_domain = text
         .rsplit_once('.')
         .is_some_and(|(_, last)| DOMAINS.contains(&last));
-    let is_host = text == first
+    let is_host = text == first_segment
         && (text == "localhost" || has_domain || text.parse::<std::net::IpAddr>().is_ok());
 
     text.trim().is_empty()
-        || first.contains([':', '@', '=', '$'])
+        || first_segment.contains([':', '@', '=', '$'])
         || is_host
-        || KINDS_OF_STORE.contains(&first)
+        || KINDS_OF_STORE.contains(&first_segment)
 }
 
 /// Whether the text stands for a value that was not filled in, or is a host in a country's domain. A folder with such a name would have to exist, so only the file's counts.

@@ -2,6 +2,9 @@
 //!
 //! They are in memory, because a row would be written anew for each. The record's outcome is on disk before them, and the filter sends
 //! again what a restart or another instance lacks.
+//!
+//! An upload is such a response on its way. The record's head, which is all of it but the response,
+//! says which upload it waits for.
 
 use std::collections::BTreeMap;
 
@@ -77,7 +80,7 @@ impl Uploads {
 
     /// Brings an upload in line with the record that was just written: takes over its deadline if
     /// the record still waits for the parts, and drops them otherwise.
-    pub fn follow(&mut self, key: &Key, head: Option<&Head>) {
+    pub fn sync_with_record(&mut self, key: &Key, head: Option<&Head>) {
         let is_awaited = !self.parts(key, head).is_empty();
 
         if is_awaited

@@ -15,19 +15,21 @@ use idempotency::store::redis::resp::{push_bulk, push_length};
 use crate::batch::Job;
 use crate::key::Key;
 
-/// The reply to the filter's check of the store. It describes a Redis that evicts nothing, is no
+/// The reply to the filter's eviction check. It describes a Redis that evicts nothing, is no
 /// cluster, doesn't name its version, and flushes its writes.
 const DESCRIPTION: [&str; 6] = ["memory", "0", "noeviction", "0", "", "1"];
 
 pub struct Call {
     /// The number with which the reply begins.
     pub nonce: u64,
-    /// `None` for the filter's check of how the store keeps records.
+    /// The work on one record. `None` for the filter's eviction check, which asks whether the store
+    /// may drop records.
     pub job: Option<Job>,
 }
 
 impl Call {
-    /// Reads the words from the key on. `None` if they are not those of this operation.
+    /// Parses the arguments of a Redis script call, from the key on. Returns `None` if they don't
+    /// fit `operation`.
     pub fn decode(operation: &str, words: &[&[u8]]) -> Option<Self> {
         let [key, nonce, not_after, arguments @ ..] = words else {
             return None;
@@ -182,7 +184,7 @@ fn parse_write(operation: &str, writer: Writer, arguments: &[&[u8]]) -> Option<R
 }
 
 /// Encodes a reply as RESP, as the Redis scripts would give it. Without a `reply`, it encodes the
-/// answer to the filter's check of the store.
+/// answer to the filter's eviction check.
 pub fn encode_reply(nonce: u64, now: Timestamp, reply: Option<&Reply>) -> Vec<u8> {
     let framed = |words: &[&[u8]]| frame(nonce, now, words);
     let texts = |words: &[&str]| frame(nonce, now, words);

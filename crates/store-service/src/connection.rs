@@ -1,4 +1,7 @@
 //! One HTTP/2 connection: admits its streams, and lets them move before it closes.
+//!
+//! A retired connection is about to close: it admits no new stream, and its streams are asked to
+//! move to another.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -48,7 +51,7 @@ struct Connection {
 /// A stream that may begin.
 struct Admission {
     filter_timeout: Option<Duration>,
-    /// The stream's place among all streams.
+    /// Keeps the stream in the gauge of open streams until it is dropped.
     counted: Counted,
 }
 
@@ -71,7 +74,7 @@ impl Socket for TcpStream {
 
         let is_http2 = bytes.get(..length) == PREFACE.get(..length);
         if !is_http2 {
-            state.metrics.refuse(&NOT_HTTP2);
+            state.metrics.report_refusal(&NOT_HTTP2);
         }
         is_http2
     }
@@ -150,7 +153,7 @@ impl Connection {
             Ok(_) if *self.is_retired.borrow() => Err(RETIRED),
             Ok(admission) => Ok(admission),
             Err(refusal) => {
-                self.state.metrics.refuse(&refusal);
+                self.state.metrics.report_refusal(&refusal);
                 Err((refusal.code, refusal.text))
             }
         };
@@ -213,8 +216,8 @@ impl Connection {
             Some(value) => Some(parse_timeout(value).ok_or(MALFORMED)?),
             None => None,
         };
-        let counted =
-            Counted::below(&metrics.streams, settings.limits.streams).ok_or(TOO_MANY_STREAMS)?;
+        let counted = Counted::increment_below(&metrics.streams, settings.limits.streams)
+            .ok_or(TOO_MANY_STREAMS)?;
         Ok(Admission {
             filter_timeout,
             counted,

@@ -24,6 +24,7 @@ pub async fn watch(state: &State, engine: &Engine, has_lost_store: watch::Sender
         state.metrics.redis_up.set((has_written && !is_lost).into());
         state.has_written.store(has_written, Ordering::Relaxed);
 
+        // Only changes are logged, and nothing before the first write or failure.
         if (has_written || trouble.is_some()) && logged.as_ref() != Some(&trouble) {
             match &trouble {
                 Some(why) => log::warn!("{why}"),

@@ -28,22 +28,23 @@ impl Local {
             .build()?;
         let listener = runtime.block_on(async { UnixListener::bind(socket) })?;
 
-        let (open, closed) = oneshot::channel();
+        let (keep_running, stopped) = oneshot::channel();
         let thread = thread::Builder::new()
             .name("idempotency-rpc".to_owned())
             .spawn(move || {
                 runtime.spawn(accept_filters(listener, engine));
-                let _ = runtime.block_on(closed);
+                // This returns when `keep_running` is dropped.
+                let _ = runtime.block_on(stopped);
             })?;
 
-        Ok(Self(Some((open, thread))))
+        Ok(Self(Some((keep_running, thread))))
     }
 }
 
 impl Drop for Local {
     fn drop(&mut self) {
-        if let Some((open, thread)) = self.0.take() {
-            drop(open);
+        if let Some((keep_running, thread)) = self.0.take() {
+            drop(keep_running);
             let _ = thread.join();
         }
     }
@@ -60,14 +61,14 @@ async fn accept_filters(listener: UnixListener, engine: Engine) {
         limits: Limits::default(),
     };
     let state = Arc::new(State::new(settings, Store::Database(engine)));
-    let never = watch::Sender::new(());
+    let never_stop = watch::Sender::new(());
 
     loop {
         let (socket, _) = accept(|| listener.accept()).await;
         tokio::spawn(connection::serve(
             socket,
             Arc::clone(&state),
-            never.subscribe(),
+            never_stop.subscribe(),
         ));
     }
 }

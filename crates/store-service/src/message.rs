@@ -1,4 +1,7 @@
 //! Reads the gRPC messages of a stream, and the commands in them.
+//!
+//! A budget is a semaphore that bounds bytes or commands, and a permit is a share of it that
+//! returns when it is dropped.
 
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
@@ -8,15 +11,15 @@ use tokio::time::{Instant, timeout};
 
 use crate::refusal::{MALFORMED, MESSAGE_TOO_LARGE, OfStream, UNFINISHED_MESSAGE};
 use crate::settings::Limits;
-use crate::state::{Budget, Part};
+use crate::state::{Budget, Permit};
 
 /// A message begins with a flag for compression, and its length.
 pub const HEADER_BYTES: usize = 5;
 
 pub struct Message {
     pub bytes: Bytes,
-    /// Its part of the budget.
-    pub part: Part,
+    /// Counts its bytes in the budget.
+    pub permit: Permit,
     /// When its header was read, which is before the wait for the budget.
     pub arrived_at: Instant,
 }
@@ -35,16 +38,17 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
         }
     }
 
-    /// Returns the next message with its part of `budget`, or `None` at the end. The part is taken whole and first, so that
+    /// Returns the next message with its permit from `budget`, or `None` at the end. The permit is taken whole and first, so that
     /// halves of messages can't use the budget up and wait for each other.
     pub async fn next(
         &mut self,
         limits: &Limits,
         budget: &Budget,
     ) -> Result<Option<Message>, OfStream> {
-        let Some(header) = self.take(HEADER_BYTES).await else {
+        let Some(header) = self.read_exact(HEADER_BYTES).await else {
             return Ok(None);
         };
+        // The 0 says that the message is not compressed.
         let [0, a, b, c, d] = *header else {
             return Err(MALFORMED);
         };
@@ -54,21 +58,21 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
         }
 
         let arrived_at = Instant::now();
-        let part = budget.take(length).await.ok_or(MESSAGE_TOO_LARGE)?;
-        let message = timeout(limits.patience, self.take(length))
+        let permit = budget.take(length).await.ok_or(MESSAGE_TOO_LARGE)?;
+        let message = timeout(limits.patience, self.read_exact(length))
             .await
             .map_err(|_| UNFINISHED_MESSAGE)?;
 
         Ok(message.map(|bytes| Message {
             bytes,
-            part,
+            permit,
             arrived_at,
         }))
     }
 
     /// Reads exactly `length` bytes, or returns `None` if the stream ends before them. It copies
     /// only if they span chunks.
-    async fn take(&mut self, length: usize) -> Option<Bytes> {
+    async fn read_exact(&mut self, length: usize) -> Option<Bytes> {
         let mut whole = BytesMut::new();
         while whole.len() < length {
             while self.rest.is_empty() {

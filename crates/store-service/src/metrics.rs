@@ -105,7 +105,7 @@ impl Metrics {
     }
 
     /// Counts a refusal, and logs it from time to time.
-    pub fn refuse<Code>(&self, Refusal { reason, text, .. }: &Refusal<Code>) {
+    pub fn report_refusal<Code>(&self, Refusal { reason, text, .. }: &Refusal<Code>) {
         self.refusals.get_or_create(&[("reason", reason)]).inc();
 
         let mut logged_at = self
@@ -133,7 +133,7 @@ impl Metrics {
 impl Counted {
     /// Increments the gauge until the result is dropped, or returns `None` if it has reached
     /// `limit`. The check and the increment don't race, because only the server's thread counts.
-    pub fn below(gauge: &Gauge, limit: usize) -> Option<Self> {
+    pub fn increment_below(gauge: &Gauge, limit: usize) -> Option<Self> {
         let count = usize::try_from(gauge.get()).ok()?;
         if count >= limit {
             return None;

@@ -1,4 +1,7 @@
 //! Turns the outcomes of commands into replies, and sends them in the order of the commands.
+//!
+//! A budget is a semaphore that bounds bytes or commands, and a permit is a share of it that
+//! returns when it is dropped.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -13,15 +16,15 @@ use tokio::sync::{mpsc, oneshot};
 use crate::message::HEADER_BYTES;
 use crate::metrics::Metrics;
 use crate::refusal::{OfCommand, REPLIES_TOO_LARGE};
-use crate::state::{Budget, Part, State};
+use crate::state::{Budget, Permit, State};
 
 /// A message of this size takes no further reply.
 const FULL_MESSAGE_BYTES: usize = 64 << 10;
 
-/// RESP bytes, or a message of them, with their parts of the budgets for replies.
+/// RESP bytes, or a message of them, with their permits from the budgets for replies.
 pub struct Reply {
     bytes: Vec<u8>,
-    parts: Vec<Part>,
+    permits: Vec<Permit>,
 }
 
 pub type PendingReply = oneshot::Receiver<Reply>;
@@ -29,6 +32,8 @@ pub type PendingReply = oneshot::Receiver<Reply>;
 /// The replies that a stream owes, in order.
 pub struct Replies {
     queue: mpsc::Receiver<PendingReply>,
+    /// The oldest pending reply, once it has left `queue`. It is kept here so that a cancelled wait
+    /// doesn't lose it.
     first: Option<PendingReply>,
 }
 
@@ -39,7 +44,7 @@ impl Reply {
     /// Turns a command's outcome into its reply, and counts it. A reply that doesn't fit
     /// `stream_budget` or the shared budget is replaced by an error. The filter takes `NOT_SENT` as
     /// proof that nothing has run.
-    pub fn of(outcome: Outcome, state: &State, stream_budget: &Budget) -> Self {
+    pub fn count_and_build(outcome: Outcome, state: &State, stream_budget: &Budget) -> Self {
         let metrics = &state.metrics;
         match outcome {
             Outcome::Reply(bytes) => {
@@ -54,9 +59,9 @@ impl Reply {
                 match (of_stream, shared) {
                     (Some(of_stream), Some(shared)) => Self {
                         bytes,
-                        parts: vec![of_stream, shared],
+                        permits: vec![of_stream, shared],
                     },
-                    _ => Self::refusal(REPLIES_TOO_LARGE, metrics),
+                    _ => Self::refuse(REPLIES_TOO_LARGE, metrics),
                 }
             }
             Outcome::Missing => {
@@ -70,8 +75,9 @@ impl Reply {
         }
     }
 
-    pub fn refusal(refusal: OfCommand, metrics: &Metrics) -> Self {
-        metrics.refuse(&refusal);
+    /// Counts and logs a refusal, and returns it as an error reply.
+    pub fn refuse(refusal: OfCommand, metrics: &Metrics) -> Self {
+        metrics.report_refusal(&refusal);
         Self::error(refusal.code, refusal.text)
     }
 
@@ -82,7 +88,7 @@ impl Reply {
     fn error(code: &str, text: &str) -> Self {
         Self {
             bytes: format!("-{code} - {text}\r\n").into_bytes(),
-            parts: Vec::new(),
+            permits: Vec::new(),
         }
     }
 }
@@ -118,14 +124,14 @@ impl Replies {
 
         let mut message = Reply {
             bytes: begin_message(length),
-            parts: Vec::with_capacity(2 * ready.len()),
+            permits: Vec::with_capacity(2 * ready.len()),
         };
         for reply in ready {
             message.bytes.extend_from_slice(&reply.bytes);
-            message.parts.extend(reply.parts);
+            message.permits.extend(reply.permits);
         }
 
-        // The message owns its parts of the budgets, so they are given back only when its bytes
+        // The message owns its permits from the budgets, so they are given back only when its bytes
         // have been sent.
         Some(Bytes::from_owner(message))
     }
@@ -144,7 +150,7 @@ impl Replies {
     }
 }
 
-/// A message that is no reply.
+/// Frames the greeting or the farewell, which answer no command, as a gRPC message.
 pub fn notice(text: &[u8]) -> Bytes {
     let mut message = begin_message(text.len());
     message.extend_from_slice(text);

@@ -23,22 +23,24 @@ pub async fn watch(state: &State, redis: &Redis) {
     let mut servers = EvictionWatch::new(PAUSE);
     let start = Instant::now();
     let now = || Timestamp::default().after(start.elapsed());
-    let mut is_known_as_old = false;
+    let mut has_warned_too_old = false;
 
     loop {
         if state.has_reached_redis.load(Ordering::Relaxed) {
             servers.begin(now());
         }
 
+        // `asking` gives the range of cluster slots that is to be checked next, until `on_answer`
+        // has had them all.
         while let Some(range) = servers.asking() {
             let was_without_aof = servers.is_without_aof();
-            let report = ask(state, redis, range).await;
+            let report = check_eviction(state, redis, range).await;
 
             if let Some(report) = &report
                 && report.ignores_min_replicas
-                && !is_known_as_old
+                && !has_warned_too_old
             {
-                is_known_as_old = true;
+                has_warned_too_old = true;
                 log::warn!("Redis: {TOO_OLD}");
             }
             match servers.on_answer(report, now()) {
@@ -68,7 +70,7 @@ fn set_gauges(metrics: &Metrics, servers: &EvictionWatch) {
 }
 
 /// Runs the filter's eviction check for one range of slots. Returns `None` without a valid reply.
-async fn ask(state: &State, redis: &Redis, range: usize) -> Option<Report> {
+async fn check_eviction(state: &State, redis: &Redis, range: usize) -> Option<Report> {
     let command = eviction::argv(&state.settings.key_prefix, range, 1);
     let Outcome::Reply(reply) = redis.probe(&command, TIMEOUT).await else {
         return None;

@@ -1,4 +1,7 @@
 //! Accepts connections, and stops gracefully.
+//!
+//! A retired connection is about to close: it admits no new stream, and its streams are asked to
+//! move to another.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -57,7 +60,7 @@ async fn serve_until(
     let connections = watch::Sender::new(());
     let has_lost_store = watch::Sender::new(false);
 
-    background.spawn(dismiss_filters(
+    background.spawn(retire_while_store_is_lost(
         has_lost_store.subscribe(),
         connections.clone(),
     ));
@@ -107,11 +110,11 @@ async fn accept_filters(
 ) {
     loop {
         let (socket, _) = accept(|| listener.accept()).await;
-        let Some(counted) = Counted::below(
+        let Some(counted) = Counted::increment_below(
             &state.metrics.connections,
             state.settings.limits.connections,
         ) else {
-            state.metrics.refuse(&TOO_MANY_CONNECTIONS);
+            state.metrics.report_refusal(&TOO_MANY_CONNECTIONS);
             continue;
         };
 
@@ -125,7 +128,7 @@ async fn accept_filters(
 
 /// Asks the filters to move for as long as the store is lost. If another instance still reaches it, the requests there see no outage,
 /// and would take over the leases that can't be renewed here.
-async fn dismiss_filters(
+async fn retire_while_store_is_lost(
     mut has_lost_store: watch::Receiver<bool>,
     connections: watch::Sender<()>,
 ) {

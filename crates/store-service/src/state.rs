@@ -27,11 +27,12 @@ pub struct State {
     pub is_stopping: AtomicBool,
 }
 
-/// An amount whose parts return when they are dropped.
+/// A semaphore that bounds bytes or commands. What is taken from it returns when its permit is
+/// dropped.
 #[derive(Clone)]
 pub struct Budget(Arc<Semaphore>);
 
-pub type Part = OwnedSemaphorePermit;
+pub type Permit = OwnedSemaphorePermit;
 
 impl State {
     pub fn new(settings: Settings, store: Store) -> Self {
@@ -78,14 +79,14 @@ impl Budget {
     }
 
     /// Waits in line until `amount` is available, and takes it. Returns `None` if it exceeds `u32`.
-    pub async fn take(&self, amount: usize) -> Option<Part> {
+    pub async fn take(&self, amount: usize) -> Option<Permit> {
         Arc::clone(&self.0)
             .acquire_many_owned(amount.try_into().ok()?)
             .await
             .ok()
     }
 
-    pub fn try_take(&self, amount: usize) -> Option<Part> {
+    pub fn try_take(&self, amount: usize) -> Option<Permit> {
         Arc::clone(&self.0)
             .try_acquire_many_owned(amount.try_into().ok()?)
             .ok()

@@ -1,4 +1,9 @@
 //! One stream of the filter: hands its commands to the store, and sends the replies back.
+//!
+//! A retired connection is about to close: it admits no new stream, and its streams are asked to
+//! move to another. The greeting is the stream's first message, and the farewell is the one that
+//! asks the filter to move. A budget is a semaphore that bounds bytes or commands, and a permit is
+//! a share of it that returns when it is dropped.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +21,7 @@ use crate::message::{Message, Messages, take_command};
 use crate::refusal::{OVERLOADED, OfCommand, OfStream, UNREAD_REPLIES};
 use crate::reply::{PendingReply, Replies, Reply, notice};
 use crate::script::{self, Script};
-use crate::state::{Budget, Part, State};
+use crate::state::{Budget, Permit, State};
 
 /// The least timeout of a command, however short the filter's is, because a command that times out
 /// costs all streams their connection to Redis. Redis ignores a command that comes too late for its
@@ -44,10 +49,10 @@ pub struct Stream {
 
 /// A command that the store has, with what it holds until its outcome.
 struct SentCommand {
-    /// Its part of the budget for commands.
-    turn: Option<Part>,
-    /// Its message's part of the budget for bytes.
-    message_part: Arc<Part>,
+    /// Its share of the budget for commands.
+    command_permit: Option<Permit>,
+    /// Its message's share of the budget for bytes.
+    message_permit: Arc<Permit>,
     state: Arc<State>,
     /// The stream's budget for replies.
     reply_bytes: Budget,
@@ -66,18 +71,18 @@ impl Stream {
             let queue = queue;
             Ok(tokio::select! {
                 biased;
-                () = self.overstayed() => RETIRED,
+                () = self.wait_for_end_of_grace() => RETIRED,
                 end = self.read(body, &queue) => match end {
                     Ok(()) => (status::OK, ""),
                     Err(refusal) => {
-                        self.state.metrics.refuse(&refusal);
+                        self.state.metrics.report_refusal(&refusal);
                         (refusal.code, refusal.text)
                     }
                 },
             })
         };
 
-        let carry = async {
+        let run_to_end = async {
             let write = async { self.write(Replies::new(pending)).await.ok_or(()) };
             let (end, ()) = tokio::try_join!(read, write).ok()?;
             self.send(Frame::trailers(status_lines(end))).await
@@ -86,7 +91,7 @@ impl Stream {
         tokio::select! {
             biased;
             () = self.frames.closed() => {}
-            _ = carry => {}
+            _ = run_to_end => {}
         }
     }
 
@@ -105,11 +110,11 @@ impl Stream {
 
         while let Some(Message {
             bytes,
-            part,
+            permit,
             arrived_at,
         }) = messages.next(limits, &state.command_bytes).await?
         {
-            let part = Arc::new(part);
+            let permit = Arc::new(permit);
             let mut rest = &*bytes;
 
             while !rest.is_empty() {
@@ -119,7 +124,7 @@ impl Stream {
                 let Ok(queue_slot) = queue.reserve().await else {
                     return Ok(());
                 };
-                let turn = state.commands.take(1).await;
+                let command_permit = state.commands.take(1).await;
                 let (reply, pending) = oneshot::channel();
                 queue_slot.send(pending);
 
@@ -127,14 +132,14 @@ impl Stream {
                 let script = match self.check(&words, is_late) {
                     Ok(script) => script,
                     Err(refusal) => {
-                        let _ = reply.send(Reply::refusal(refusal, &state.metrics));
+                        let _ = reply.send(Reply::refuse(refusal, &state.metrics));
                         continue;
                     }
                 };
 
                 let command = SentCommand {
-                    turn,
-                    message_part: Arc::clone(&part),
+                    command_permit,
+                    message_permit: Arc::clone(&permit),
                     state: Arc::clone(&self.state),
                     reply_bytes: reply_bytes.clone(),
                     arrived_at,
@@ -160,7 +165,8 @@ impl Stream {
         }
     }
 
-    /// Returns the script of a command that may run.
+    /// Returns the script that a command calls. Fails if the script or the key is not allowed, or
+    /// if the command `is_late`: it has used up its timeout waiting for its turn.
     fn check(&self, words: &[&[u8]], is_late: bool) -> Result<Script, OfCommand> {
         let script = script::check(words, &self.state.settings.key_prefix)?;
         if is_late { Err(OVERLOADED) } else { Ok(script) }
@@ -175,7 +181,7 @@ impl Stream {
             self.send(Frame::data(notice(GREETING))).await?;
         }
 
-        let mut retired = std::pin::pin!(self.retired());
+        let mut retired = std::pin::pin!(self.wait_until_retired());
         loop {
             let message = tokio::select! {
                 biased;
@@ -197,14 +203,14 @@ impl Stream {
     async fn send(&self, frame: Frame<Bytes>) -> Option<()> {
         let sent = timeout(self.state.settings.limits.patience, self.frames.send(frame)).await;
         if sent.is_err() {
-            self.state.metrics.refuse(&UNREAD_REPLIES);
+            self.state.metrics.report_refusal(&UNREAD_REPLIES);
             // Only the end of the connection frees what HTTP/2 has buffered.
             self.is_retired.send_replace(true);
         }
         sent.ok()?.ok()
     }
 
-    async fn retired(&self) {
+    async fn wait_until_retired(&self) {
         let _ = self
             .is_retired
             .subscribe()
@@ -214,8 +220,8 @@ impl Stream {
 
     /// Waits until the connection is retired, and then for as long as a filter that gets the
     /// farewell may take to leave.
-    async fn overstayed(&self) {
-        self.retired().await;
+    async fn wait_for_end_of_grace(&self) {
+        self.wait_until_retired().await;
         if self.filter_timeout.is_some() {
             sleep(self.state.settings.limits.patience).await;
         }
@@ -223,10 +229,10 @@ impl Stream {
 }
 
 impl SentCommand {
-    /// Gives the command's parts of the budgets back, and hands its reply to the stream.
+    /// Releases the command's permits, and hands its reply to the stream.
     fn finish(self, outcome: Result<Outcome, OfCommand>) {
-        drop(self.turn);
-        drop(self.message_part);
+        drop(self.command_permit);
+        drop(self.message_permit);
 
         let metrics = &self.state.metrics;
         metrics
@@ -234,14 +240,14 @@ impl SentCommand {
             .observe(self.arrived_at.elapsed().as_secs_f64());
 
         let reply = match outcome {
-            Ok(outcome) => Reply::of(outcome, &self.state, &self.reply_bytes),
-            Err(refusal) => Reply::refusal(refusal, metrics),
+            Ok(outcome) => Reply::count_and_build(outcome, &self.state, &self.reply_bytes),
+            Err(refusal) => Reply::refuse(refusal, metrics),
         };
         let _ = self.reply.send(reply);
     }
 }
 
-/// The lines that end a gRPC stream.
+/// The trailers that end a gRPC stream with this status and message.
 pub fn status_lines((status, message): (u32, &'static str)) -> HeaderMap {
     let mut lines = HeaderMap::new();
     lines.insert(STATUS, status.into());

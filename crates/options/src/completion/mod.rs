@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 pub use self::scopes::metadata_key;
 pub use self::store::unused_memory;
-use self::store::{complete_store, raise_timeout};
+use self::store::{complete_store, raise_store_timeout};
 use crate::invalid_option::invalid;
 use crate::store::Store;
 
@@ -44,7 +44,7 @@ pub struct Completed {
 impl Provided<'_> {
     /// Completes the configuration of a file, and loads it as the filter would.
     pub fn complete(self, source: &Plugin) -> Result<Completed, Vec<ConfigError>> {
-        let mut top = as_written(source)?;
+        let mut top = parse_and_check(source)?;
         complete_store(&mut top, self.store).map_err(|error| vec![error])?;
         complete_execution(&mut top, self.timeouts, self.is_upstream_tls)
             .map_err(|error| vec![error])?;
@@ -52,15 +52,16 @@ impl Provided<'_> {
             require_callers(&mut top);
         }
         if self.passes_server {
-            keep_server(&mut top);
+            keep_server_header(&mut top);
         }
 
         let json = Value::Object(top.clone()).to_string();
         let (mut config, mut warnings) =
             config::load_with_warnings(json.as_bytes()).map_err(|errors| errors.0)?;
-        raise_timeout(&mut top, &mut config);
+        raise_store_timeout(&mut top, &mut config);
 
-        // The command raises that buffer itself.
+        // The warning that Envoy's buffer limit may be too small doesn't apply: the command raises
+        // that limit itself.
         warnings.retain(|warning| *warning != buffer_warning(&warning.path));
 
         Ok(Completed {
@@ -81,7 +82,7 @@ impl Provided<'_> {
             metadata_key(&config).map_err(|why| vec![invalid("run.jwks", why)])?;
         }
 
-        let unworkable = scopes::unworkable(&config, self.verifies_tokens);
+        let unworkable = scopes::unworkable_rule_warnings(&config, self.verifies_tokens);
         // A file without `run` only gets warnings, because its other rules may be in use.
         if source.run().is_some() && !unworkable.is_empty() {
             return Err(unworkable
@@ -92,7 +93,7 @@ impl Provided<'_> {
 
         warnings.extend(unworkable);
         warnings.extend(unused_memory(source));
-        warnings.extend(timeouts::unheeded(self.timeouts, &config));
+        warnings.extend(timeouts::ignored_option_warnings(self.timeouts, &config));
 
         Ok(Completed {
             json,
@@ -105,7 +106,7 @@ impl Provided<'_> {
 /// Returns the file's configuration as a JSON object, or its errors, apart from the lack of what
 /// the command adds. It is checked before it is completed, because only the original text shows a
 /// syntax error, a repeated field, or an error in what the command replaces.
-fn as_written(source: &Plugin) -> Result<Object, Vec<ConfigError>> {
+fn parse_and_check(source: &Plugin) -> Result<Object, Vec<ConfigError>> {
     let written = manifest::plain_json(source);
     let mut errors = match config::load(&written) {
         Ok(_) => Vec::new(),
@@ -115,7 +116,7 @@ fn as_written(source: &Plugin) -> Result<Object, Vec<ConfigError>> {
         return Err(errors);
     };
 
-    errors.retain(|error| !is_provided(error));
+    errors.retain(|error| !is_fixed_by_completion(error));
     if errors.is_empty() {
         Ok(top)
     } else {
@@ -124,7 +125,7 @@ fn as_written(source: &Plugin) -> Result<Object, Vec<ConfigError>> {
 }
 
 /// Whether the error is the lack of something that the command adds.
-fn is_provided(error: &ConfigError) -> bool {
+fn is_fixed_by_completion(error: &ConfigError) -> bool {
     let is_missing = error.kind == ConfigErrorKind::Missing;
     let is_ours =
         ["store", "store.redis.cluster", "execute_cluster"].contains(&error.path.as_str());
@@ -186,7 +187,7 @@ fn has_jwt_claim(scope: &Value) -> bool {
 
 /// Adds `server` to the kept response headers of each rule that neither keeps nor drops it.
 /// Otherwise a replay would name Envoy, unlike the response that it repeats.
-fn keep_server(top: &mut Object) {
+fn keep_server_header(top: &mut Object) {
     const KEPT: &str = "keep_response_headers";
     let defaults = defaults(top);
 

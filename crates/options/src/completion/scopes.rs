@@ -28,8 +28,8 @@ pub fn metadata_key(config: &Config) -> Result<&str, &'static str> {
     }
 }
 
-/// The rules that would refuse every request.
-pub fn unworkable(config: &Config, verifies_tokens: bool) -> Vec<ConfigWarning> {
+/// A warning for each rule that would refuse every request, because no request can have its scope.
+pub fn unworkable_rule_warnings(config: &Config, verifies_tokens: bool) -> Vec<ConfigWarning> {
     config
         .active_rules()
         .filter_map(|rule| scope_warning(config, rule, verifies_tokens))

@@ -80,7 +80,8 @@ pub fn complete_store(top: &mut Object, store: &Store) -> Result<(), ConfigError
 /// half a page takes a whole one.
 fn add_quotas(settings: &mut Object, size_limit: u64) {
     let bytes = size_limit / 3;
-    // The least `max_bytes` is too much for so small a limit.
+    // `max_bytes` can't be set so low, so the number of records alone must bound the size, with a
+    // page for each.
     let records = if bytes < *BYTES.start() {
         size_limit / (PAGE_BYTES + ROW_BYTES)
     } else {
@@ -99,8 +100,10 @@ fn add_quota(settings: &mut Object, name: &str, amount: u64, range: RangeInclusi
     }
 }
 
-/// Gives the store [`TIMEOUT`], unless it has its own, or a short `lock_ttl` or `wait_timeout` only allows the filter's default.
-pub fn raise_timeout(top: &mut Object, config: &mut Config) {
+/// Raises the store's timeout to `TIMEOUT`, both in the JSON `top` and in `config`, which was
+/// loaded from it. Does nothing if the file sets a timeout, or if a short `lock_ttl` or
+/// `wait_timeout` forbids one so long.
+pub fn raise_store_timeout(top: &mut Object, config: &mut Config) {
     let is_allowed = longest_store_timeout(config) >= TIMEOUT;
     let written = top
         .get_mut("store")

@@ -32,19 +32,20 @@ pub fn missing<'a>(
 }
 
 /// A warning for each option that some rule, or every rule, doesn't follow.
-pub fn unheeded(given: Timeouts, config: &Config) -> Vec<ConfigWarning> {
+pub fn ignored_option_warnings(given: Timeouts, config: &Config) -> Vec<ConfigWarning> {
     let of_client = given
         .client
-        .and_then(|timeout| unheeded_timeout(timeout, config));
+        .and_then(|timeout| ignored_timeout_warning(timeout, config));
     let of_execution = given
         .execution
-        .and_then(|timeout| unheeded_execute_timeout(timeout, config));
+        .and_then(|timeout| ignored_execute_timeout_warning(timeout, config));
 
     of_client.into_iter().chain(of_execution).collect()
 }
 
-/// A warning for the first detached rule whose client doesn't wait for `--timeout`.
-fn unheeded_timeout(timeout: Duration, config: &Config) -> Option<ConfigWarning> {
+/// A warning for the first detached rule that overrides `--timeout`: neither its `execute_timeout`
+/// nor its `respond_timeout` equals that.
+fn ignored_timeout_warning(timeout: Duration, config: &Config) -> Option<ConfigWarning> {
     let rule = config.active_rules().find(|rule| {
         rule.execute_timeout()
             .is_some_and(|execute| execute != timeout)
@@ -64,7 +65,7 @@ fn unheeded_timeout(timeout: Duration, config: &Config) -> Option<ConfigWarning>
 }
 
 /// A warning if no rule is detached, or if one has another limit than `--execute-timeout`.
-fn unheeded_execute_timeout(timeout: Duration, config: &Config) -> Option<ConfigWarning> {
+fn ignored_execute_timeout_warning(timeout: Duration, config: &Config) -> Option<ConfigWarning> {
     let limits: Vec<Duration> = config
         .active_rules()
         .filter_map(|rule| rule.execute_timeout())

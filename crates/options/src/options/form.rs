@@ -14,6 +14,7 @@ use crate::reader::Reader;
 pub type Place<'a> = &'a dyn Fn(&Path) -> PathBuf;
 type Read<T> = Box<dyn Fn(&mut Reader<'_>, &'static str) -> T>;
 
+/// How one option is read from the field `run` of a file, and how `init` writes it there.
 pub struct Form<T> {
     read: Read<T>,
     write: fn(&T, Place<'_>) -> Value,
@@ -113,7 +114,7 @@ impl<T> Form<T> {
 
     pub fn read(&self, reader: &mut Reader<'_>, name: &'static str) -> T {
         let value = (self.read)(reader, name);
-        reader.describe(name, self.comment);
+        reader.set_comment(name, self.comment);
         value
     }
 

@@ -101,6 +101,7 @@ pub fn for_envoy(arg: clap::Arg) -> clap::Arg {
 }
 
 impl StoreOptions {
+    /// Whether `store` or `redis` gives the address of a store.
     pub const fn is_named(&self) -> bool {
         self.store.is_some() || !self.redis.is_empty()
     }
@@ -176,7 +177,7 @@ impl StoreArgs {
     }
 
     /// Returns the flag, variable or setting that has given `store` or `redis`, for messages.
-    pub(crate) fn spelling(&self, name: &str) -> &'static str {
+    pub(crate) fn named_by(&self, name: &str) -> &'static str {
         match (self.origin(name), name) {
             (Some(Origin::Variable), _) => variable_name(name),
             (Some(Origin::Flag), "store") => "--store",

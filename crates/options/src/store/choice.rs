@@ -25,7 +25,7 @@ pub enum Client {
     Reader,
 }
 
-/// A choice in the making.
+/// The options and warnings that are collected while the store is chosen.
 struct Choice<'a> {
     given: &'a StoreArgs,
     /// The given options, and those of the file that apply.
@@ -56,9 +56,9 @@ impl Store {
         };
 
         let store = match (address, choice.options.store.clone()) {
-            (Some("redis"), _) => choice.redis("redis", &choice.options.redis.clone())?,
-            (_, Some(url)) if is_redis(&url) => choice.redis("store", &[url])?,
-            (_, Some(text)) => choice.database(&text, folder)?,
+            (Some("redis"), _) => choice.build_redis("redis", &choice.options.redis.clone())?,
+            (_, Some(url)) if is_redis(&url) => choice.build_redis("store", &[url])?,
+            (_, Some(text)) => choice.build_database(&text, folder)?,
             (_, None) => choice.unnamed()?,
         };
         Ok((store, choice.warnings))
@@ -79,7 +79,7 @@ impl Choice<'_> {
             let is_other_address = options.store != file.store || options.redis != file.redis;
             match given {
                 // Another address gets none of the file's credentials.
-                Some(name) if is_other_address => self.leave_out(file, name),
+                Some(name) if is_other_address => self.warn_of_ignored_file_options(file, name),
                 _ => self.options = options.or(file),
             }
         }
@@ -113,11 +113,13 @@ impl Choice<'_> {
         }
     }
 
-    /// Warns of each option of the file that the option `address` makes void.
-    fn leave_out(&mut self, file: &StoreOptions, address: &str) {
+    /// Warns of each option of the file that is ignored because the flag or variable `address`
+    /// names another store. No warning is needed for the file's own address, for an overridden
+    /// option, or for a size limit that a reader would not use anyway.
+    fn warn_of_ignored_file_options(&mut self, file: &StoreOptions, address: &str) {
         let why = format!(
             "has no effect, because {} names the store",
-            self.given.spelling(address)
+            self.given.named_by(address)
         );
 
         for name in file.given() {
@@ -133,12 +135,12 @@ impl Choice<'_> {
 
     /// Builds the Redis store at `urls`, and refuses or warns of options that don't fit it.
     /// `address` is the option that has the URLs: `store` or `redis`.
-    fn redis(&mut self, address: &'static str, urls: &[String]) -> Result<Store, InputError> {
+    fn build_redis(&mut self, address: &'static str, urls: &[String]) -> Result<Store, InputError> {
         let is_in_arguments = self.given.origin(address) == Some(Origin::Flag);
         let redis = RedisStore::new(
             urls,
             &self.options,
-            self.given.spelling(address),
+            self.given.named_by(address),
             is_in_arguments,
             self.client,
         )?;
@@ -170,10 +172,10 @@ impl Choice<'_> {
 
     /// Builds the SQLite or PostgreSQL store that `text` names, and refuses or warns of options
     /// that don't fit it. Paths are relative to `folder`.
-    fn database(&mut self, text: &str, folder: &Path) -> Result<Store, InputError> {
+    fn build_database(&mut self, text: &str, folder: &Path) -> Result<Store, InputError> {
         self.refuse_redis_options()?;
 
-        let named_by = self.given.spelling("store");
+        let named_by = self.given.named_by("store");
         let mut location =
             Location::parse(text, folder).map_err(|error| usage(format!("{named_by}: {error}")))?;
 

@@ -48,7 +48,8 @@ impl Store {
         !matches!(self, Self::Unnamed)
     }
 
-    /// Whether the two addresses are spellings of one. Other addresses may lead to the same records too.
+    /// Whether both name the same address, however it is spelled. `false` doesn't prove that the
+    /// records differ: two addresses may lead to one server.
     pub fn has_address_of(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Unnamed, Self::Unnamed) => true,

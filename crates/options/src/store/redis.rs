@@ -25,6 +25,7 @@ pub struct RedisStore {
     ca_file: Option<PathBuf>,
     client_certificate: Option<PathBuf>,
     client_key: Option<PathBuf>,
+    /// The flag, variable or setting that has given the address, for messages.
     pub(super) named_by: &'static str,
     /// Whether the addresses are in the list of processes.
     is_in_arguments: bool,
@@ -142,6 +143,8 @@ impl RedisStore {
         self.servers.iter().any(RedisUrl::is_tls)
     }
 
+    /// Reads the password from its file, or else from the environment. One in a URL is not
+    /// considered.
     pub(super) fn password(&self) -> Result<Option<String>, InputError> {
         match &self.password_file {
             Some(file) => read_password(file).map(Some).map_err(usage),

@@ -6,9 +6,9 @@ use idempotency::store::redis::script::{NOW_LUA, RECORD_LUA};
 use redis::Value;
 
 use super::fetch;
-use crate::change::{Change, Completion, Fence, Signature};
+use crate::change::{Change, Completion, Rejection, Signature};
 use crate::record::{Found, State};
-use crate::session::{Node, describe, lacks_right};
+use crate::session::{Node, describe, is_acl_refusal};
 use crate::time::millis;
 use crate::{Error, ErrorKind};
 
@@ -32,7 +32,7 @@ pub fn apply(
     let command = command(found, change, signature)?;
     let is_compact = found.form == RecordFormat::Compact;
     let answer: Value = node.query(&command).map_err(|failure| {
-        let is_denied = lacks_right(&failure.message);
+        let is_denied = is_acl_refusal(&failure.message);
         let rights = if is_compact && is_denied {
             format!("; {COMPACT_RIGHTS}")
         } else {
@@ -45,11 +45,11 @@ pub fn apply(
         }
     })?;
 
-    let fence = match word(&answer) {
+    let rejection = match word(&answer) {
         Some(b"applied") => return Ok(()),
-        Some(b"changed") => Fence::Changed,
-        Some(b"gone") => Fence::Gone,
-        Some(b"alive") => Fence::Alive,
+        Some(b"changed") => Rejection::Changed,
+        Some(b"gone") => Rejection::Gone,
+        Some(b"alive") => Rejection::Alive,
         Some(b"too_long") => {
             return Err(Error::invalid(format!(
                 "--by and --note: a compact record holds {MAX_NOTE_BYTES} bytes of them together. Nothing was changed"
@@ -64,7 +64,7 @@ pub fn apply(
             );
             return Err(Error::new(ErrorKind::Denied, message));
         }
-        Some(b"unreadable") => Fence::Unreadable,
+        Some(b"unreadable") => Rejection::Unreadable,
         Some(_) | None => {
             return Err(Error::store(format!(
                 "{}: {}",
@@ -73,7 +73,7 @@ pub fn apply(
             )));
         }
     };
-    Err(fence.refusal())
+    Err(rejection.into_error())
 }
 
 /// The call of the script that makes `change`, if the record is still as it was `found`.
@@ -120,6 +120,7 @@ fn is_readable(node: &mut Node, key: &str) -> Result<bool, Error> {
         .is_some_and(|found| !matches!(found.state, State::Unreadable { .. })))
 }
 
+/// The script's result, which is an array of one string.
 fn word(answer: &Value) -> Option<&[u8]> {
     let Value::Array(values) = answer else {
         return None;

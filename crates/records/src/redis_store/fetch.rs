@@ -89,7 +89,7 @@ impl Read {
             .into_iter()
             .chain(with_response.then_some("response"))
             .collect();
-        let (answers, now) = ask(node, keys, |commands, key| {
+        let (answers, now) = query_per_key(node, keys, |commands, key| {
             commands.cmd("HMGET").arg(key).arg(&names);
             commands.cmd("HEXISTS").arg(key).arg("response");
             commands.cmd("PTTL").arg(key);
@@ -135,7 +135,7 @@ impl Read {
         } else {
             compact::HEAD_BYTES as i64 - 1
         };
-        let (answers, now) = ask(node, keys, |commands, key| {
+        let (answers, now) = query_per_key(node, keys, |commands, key| {
             commands.cmd("GETRANGE").arg(key).arg(0).arg(last_byte);
             commands.cmd("PTTL").arg(key);
         })?;
@@ -200,7 +200,8 @@ impl Read {
     }
 }
 
-/// Reads a whole compact record, or only its head.
+/// Decodes a compact record, which is one Redis string. Unless it `is_whole`, `value` has only the
+/// first bytes, which hold the fields but not the response.
 fn unpack(value: &[u8], is_whole: bool) -> Option<Stored> {
     let fields = if is_whole {
         compact::fields(value)
@@ -228,7 +229,7 @@ fn bytes(value: Value) -> Option<Vec<u8>> {
 type Answers<const N: usize> = [RedisResult<Value>; N];
 
 /// Sends the `N` commands that `add` adds for each key. Returns their answers, and the time of Redis in milliseconds.
-fn ask<const N: usize>(
+fn query_per_key<const N: usize>(
     node: &mut Node,
     keys: &[&str],
     add: impl Fn(&mut Pipeline, &str),

@@ -25,6 +25,8 @@ pub struct KeyScan {
 }
 
 impl KeyScan {
+    /// Prepares a scan of the keys that start with `beginning`. It asks the server for its number
+    /// of keys, for `progress`.
     pub fn new(mut node: Node, beginning: &str) -> Self {
         let keys = node.query(&redis::cmd("DBSIZE")).unwrap_or_default();
         let pattern = [&*escaped(beginning), "*"].concat();

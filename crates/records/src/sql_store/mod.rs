@@ -11,7 +11,7 @@ use idempotency::store::redis::MAX_RESPONSE_BYTES;
 use idempotency_sql_store::{self as sql, Backend, Key, Location, Wanted, execute, note_forgotten};
 
 use self::scan::RowScan;
-use crate::change::{Change, Completion, Fence, Signature};
+use crate::change::{Change, Completion, Rejection, Signature};
 use crate::connection::{Load, Records};
 use crate::kind::Kind;
 use crate::record::{Found, State};
@@ -70,8 +70,8 @@ impl Records for Database {
         signature: Signature<'_>,
     ) -> Result<(), Error> {
         change.check(found)?;
-        let key = key_of(&found.redis_key).ok_or_else(|| Fence::Unreadable.refusal())?;
-        let shown = shown(found, change).ok_or_else(|| Fence::Unreadable.refusal())?;
+        let key = key_of(&found.redis_key).ok_or_else(|| Rejection::Unreadable.into_error())?;
+        let shown = shown(found, change).ok_or_else(|| Rejection::Unreadable.into_error())?;
 
         if matches!(change, Change::Forget { .. }) && found.state == State::Completed {
             // The note only prevents a false alert about a lost record, so its failure is ignored.
@@ -97,20 +97,20 @@ impl Records for Database {
         };
 
         let reply = execute(&mut *self.backend, key, request).map_err(write_error)?;
-        let fence = if reply == Reply::Applied {
+        let rejection = if reply == Reply::Applied {
             return Ok(());
         } else if reply == Reply::Changed {
-            Fence::Changed
+            Rejection::Changed
         } else if reply == Reply::Gone {
-            Fence::Gone
+            Rejection::Gone
         } else if reply == Reply::Alive {
-            Fence::Alive
+            Rejection::Alive
         } else if reply == Reply::Unreadable {
-            Fence::Unreadable
+            Rejection::Unreadable
         } else {
             return Err(Error::store(format!("{}: unexpected answer", self.name)));
         };
-        Err(fence.refusal())
+        Err(rejection.into_error())
     }
 
     fn scans(self: Box<Self>, selection: Selection<'_>) -> Result<Vec<Box<dyn Scan>>, Error> {

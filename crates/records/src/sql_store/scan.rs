@@ -9,7 +9,7 @@ use crate::Error;
 use crate::scan::{DIGITS, Read, Scan, Selection};
 
 /// The rows of a page.
-const STEP: usize = 2_000;
+const PAGE_ROWS: usize = 2_000;
 
 pub struct RowScan {
     database: Database,
@@ -36,24 +36,25 @@ impl RowScan {
             .filter_map(|digits| Key::range(prefix, digits))
             .collect();
 
-        // What fits a page is read whole, which gives exact totals.
+        // If all rows fit one page, the completed ones are read too, which gives exact totals.
         let only_open = match ranges.as_slice() {
             [range] if only_open => {
                 let page = Page {
                     range,
                     after: None,
                     only_open: false,
-                    max_rows: STEP,
+                    max_rows: PAGE_ROWS,
                 };
                 let (rows, _) = database.backend.page(&page).map_err(unavailable)?;
-                rows.len() == STEP
+                rows.len() == PAGE_ROWS
             }
             _ => only_open,
         };
 
-        // The estimate may have to count, which only a long pass is worth.
-        let is_long = !only_open && beginnings.contains(&"");
-        let keys = if is_long {
+        // Only a scan of all records needs an estimate, for which the database may have to count.
+        // Every key begins with the empty text.
+        let is_full_scan = !only_open && beginnings.contains(&"");
+        let keys = if is_full_scan {
             database.backend.estimate_rows().map_err(unavailable)?
         } else {
             0
@@ -97,13 +98,13 @@ impl Scan for RowScan {
             range,
             after: self.after.as_ref(),
             only_open: self.only_open,
-            max_rows: STEP,
+            max_rows: PAGE_ROWS,
         };
         let (rows, now) = self.database.backend.page(&page).map_err(unavailable)?;
 
         self.passed = self.passed.saturating_add(rows.len() as u64);
         self.after = match rows.last() {
-            Some(last) if rows.len() == STEP => Some(last.key.clone()),
+            Some(last) if rows.len() == PAGE_ROWS => Some(last.key.clone()),
             _ => None,
         };
         if self.after.is_none() {

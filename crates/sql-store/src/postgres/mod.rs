@@ -46,7 +46,7 @@ const CORRECT: &str = concat!(
     "UPDATE idempotency_v1.clock SET correction = $2 FROM settings WHERE correction = $1"
 );
 /// A table without a primary key needs this once a publication has it.
-const IDENTIFY_CLOCK: &str =
+const SET_REPLICA_IDENTITY: &str =
     "SET LOCAL lock_timeout = '200ms'; ALTER TABLE idempotency_v1.clock REPLICA IDENTITY FULL";
 const SIZE: &str = "SELECT pg_total_relation_size('idempotency_v1.records'), pg_relation_size('idempotency_v1.records')";
 /// The bytes of the rows in `$1` percent of the pages, with about what their headers and the indexes add.
@@ -148,7 +148,7 @@ impl Connection {
         }
         *latest = Some(reading);
 
-        // Without a record, the one row has only the time.
+        // Without a record, the one row has only the time. Column 3 is never null in a record.
         rows.retain(|row| column::<Option<i64>>(row, 3) != Ok(None));
         let now = Now {
             store: timestamp(reading.store()),
@@ -169,16 +169,17 @@ impl Connection {
 
         match correct() {
             Err(failure) if failure.state == Some(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE) => {
-                self.identify_clock()?;
+                self.set_replica_identity()?;
                 Ok(correct()?)
             }
             done => Ok(done?),
         }
     }
 
-    /// Lets the table `clock` be updated although a publication has it.
-    fn identify_clock(&self) -> Result<(), Error> {
-        let Err(Failure { error, .. }) = self.session.run_script(IDENTIFY_CLOCK) else {
+    /// Gives the table `clock` a replica identity, without which PostgreSQL refuses to update a
+    /// table that is published for logical replication.
+    fn set_replica_identity(&self) -> Result<(), Error> {
+        let Err(Failure { error, .. }) = self.session.run_script(SET_REPLICA_IDENTITY) else {
             return Ok(());
         };
 
@@ -236,6 +237,7 @@ impl Backend for Connection {
             swaps.iter().map(field).collect()
         }
 
+        // `within` counts from the latest read, which a caller always makes before a swap.
         let read_at = self
             .latest
             .lock()
@@ -358,6 +360,7 @@ fn column<'r, T: FromSql<'r>>(row: &'r tokio_postgres::Row, index: usize) -> Res
     row.try_get(index).map_err(|_| unexpected())
 }
 
+/// The error for a result that lacks an expected row or column.
 fn unexpected() -> Error {
     Error::unavailable(
         "PostgreSQL: the tables in the schema idempotency_v1 are not those that this version creates",

@@ -14,7 +14,7 @@ pub const EXPECTED: &str = "expected postgres://USER@HOST:PORT/DATABASE, with op
 
 /// Options that the driver lacks, each with the values that ask for no more than it does anyway. An
 /// empty list accepts any value.
-const SATISFIED: [(&str, &[&str]); 11] = [
+const IGNORABLE: [(&str, &[&str]); 11] = [
     ("gssencmode", &["disable", "prefer"]),
     ("gssdelegation", &["0"]),
     ("gsslib", &[]),
@@ -46,7 +46,7 @@ impl Options {
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let value = percent_decode_str(value).decode_utf8_lossy();
-            options.read(name, &value, pair, folder)?;
+            options.add_option(name, &value, pair, folder)?;
         }
 
         if options.tls.certificate.is_some() != options.tls.key.is_some() {
@@ -57,8 +57,14 @@ impl Options {
 
     /// Takes in one option: checks it, keeps it as a TLS setting, or passes it on to the driver.
     /// `value` is decoded, and `pair` is `name=value` as the URL has it.
-    fn read(&mut self, name: &str, value: &str, pair: &str, folder: &Path) -> Result<(), Error> {
-        if let Some((_, values)) = SATISFIED.iter().find(|(known, _)| *known == name) {
+    fn add_option(
+        &mut self,
+        name: &str,
+        value: &str,
+        pair: &str,
+        folder: &Path,
+    ) -> Result<(), Error> {
+        if let Some((_, values)) = IGNORABLE.iter().find(|(known, _)| *known == name) {
             if values.is_empty() || values.contains(&value) {
                 return Ok(());
             }
@@ -105,8 +111,9 @@ impl Options {
     /// driver. Fails if an option names another host or port than `base`.
     pub fn config(&self, base: &str) -> Result<Config, Error> {
         let parse = |query: &str| format!("{base}?{query}").parse::<Config>();
-        let address = parse("").map_err(|_| Error::invalid(EXPECTED))?;
-        let all = parse(&self.for_driver.join("&")).map_err(|_| Error::invalid(self.refusal()))?;
+        let without_options = parse("").map_err(|_| Error::invalid(EXPECTED))?;
+        let with_options = parse(&self.for_driver.join("&"))
+            .map_err(|_| Error::invalid(self.describe_refused_option()))?;
 
         // libpq takes the option in place of the address, and the driver would try the address first.
         let given_twice = |name| {
@@ -114,29 +121,30 @@ impl Options {
                 "{name} is in the address and among the options: leave out one"
             ))
         };
-        if !address.get_hosts().is_empty() {
-            if address.get_hosts() != all.get_hosts() {
+        if !without_options.get_hosts().is_empty() {
+            if without_options.get_hosts() != with_options.get_hosts() {
                 return Err(given_twice("host"));
             }
-            if all
+            if with_options
                 .get_ports()
                 .iter()
-                .any(|port| !address.get_ports().contains(port))
+                .any(|port| !without_options.get_ports().contains(port))
             {
                 return Err(given_twice("port"));
             }
         }
 
-        Ok(all)
+        Ok(with_options)
     }
 
     /// Decides whether to use TLS, and what to verify. Without `sslmode` or `ssl`, that is
     /// `verify-full`, except for a server on this machine with no TLS option, which gets `prefer`.
     pub fn tls(self, is_local: bool) -> Result<(SslMode, Tls), Error> {
-        let is_plain = is_local && self.tls == Tls::default() && !self.has_system_roots;
+        let is_local_without_tls_options =
+            is_local && self.tls == Tls::default() && !self.has_system_roots;
         let default_mode = if self.demands_tls {
             "require"
-        } else if is_plain {
+        } else if is_local_without_tls_options {
             "prefer"
         } else {
             "verify-full"
@@ -181,7 +189,7 @@ impl Options {
     /// Words the error for the first option that the driver refuses, without its value, which the
     /// driver's own message could show. It names nothing after a password, because that may be the
     /// rest of a password with `&` in it.
-    fn refusal(&self) -> String {
+    fn describe_refused_option(&self) -> String {
         for pair in &self.for_driver {
             let Some((name, _)) = pair.split_once('=') else {
                 continue;

@@ -71,7 +71,8 @@ impl Postgres {
         self.config.get_password().is_some()
     }
 
-    /// Whether both lead to one table. The user and the options can choose the schema.
+    /// Whether both URLs lead to the same table of records. The user and the options count too,
+    /// because they can choose the schema.
     pub fn has_table_of(&self, other: &Self) -> bool {
         self.to_string().eq_ignore_ascii_case(&other.to_string())
             && self.config.get_dbname() == other.config.get_dbname()

@@ -82,7 +82,7 @@ impl Session {
         statement: &str,
         parameters: &[Parameter<'_>],
     ) -> Result<Vec<Row>, Failure> {
-        wait(
+        block_with_timeout(
             &self.runtime,
             &self.name,
             self.timeout,
@@ -113,7 +113,7 @@ impl Session {
 
     /// Runs several statements as one transaction.
     pub fn run_script(&self, script: &str) -> Result<(), Failure> {
-        wait(
+        block_with_timeout(
             &self.runtime,
             &self.name,
             self.timeout,
@@ -151,7 +151,7 @@ fn connect(
 
     for host in hosts {
         let host_timeout = share(timeout, hosts.len());
-        let addresses = runtime.block_on(addresses(host, host_timeout));
+        let addresses = runtime.block_on(resolve_addresses(host, host_timeout));
         let address_timeout = host
             .get_connect_timeout()
             .copied()
@@ -182,16 +182,17 @@ fn connect_to(
     mut address: Config,
     tls: &MakeRustlsConnect,
 ) -> Result<(Client, Connection<Socket, TlsStream>), Error> {
-    let attempt = |config: &Config| wait(runtime, name, timeout, config.connect(tls.clone()));
+    let attempt =
+        |config: &Config| block_with_timeout(runtime, name, timeout, config.connect(tls.clone()));
     let Failure { state, error } = match attempt(&address) {
         Ok(connected) => return Ok(connected),
         Err(failed) => failed,
     };
 
     // As libpq does under `prefer`. pg_hba.conf may let the user in only without TLS.
-    let is_of_tls = state == Some(SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
+    let may_be_due_to_tls = state == Some(SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
         || error.message.contains("certificate");
-    if is_of_tls
+    if may_be_due_to_tls
         && address.get_ssl_mode() == SslMode::Prefer
         && let Ok(connected) = attempt(address.ssl_mode(SslMode::Disable))
     {
@@ -203,7 +204,7 @@ fn connect_to(
 
 /// Resolves the host's name, and returns its settings once for each IP address. If there is nothing
 /// to resolve or the lookup fails, it returns them unchanged, and the driver reports any failure.
-async fn addresses(host: &Config, timeout: Duration) -> Vec<Config> {
+async fn resolve_addresses(host: &Config, timeout: Duration) -> Vec<Config> {
     let ([Host::Tcp(name)], [], [port]) =
         (host.get_hosts(), host.get_hostaddrs(), host.get_ports())
     else {
@@ -219,7 +220,7 @@ async fn addresses(host: &Config, timeout: Duration) -> Vec<Config> {
 }
 
 /// Blocks until `work` is done or `timeout` has passed. `name` is the server's, for messages.
-fn wait<T>(
+fn block_with_timeout<T>(
     runtime: &Runtime,
     name: &str,
     timeout: Duration,
@@ -228,7 +229,7 @@ fn wait<T>(
     match runtime.block_on(async { tokio::time::timeout(timeout, work).await }) {
         Ok(done) => done.map_err(|error| Failure {
             state: error.code().cloned(),
-            error: explain(name, &error),
+            error: convert_error(name, &error),
         }),
         Err(_) => Err(Failure {
             state: None,
@@ -239,16 +240,18 @@ fn wait<T>(
 
 /// Turns an error of the driver into ours, with its kind and any advice. The detail of a server's
 /// error may quote a row, so only its message is used.
-fn explain(name: &str, error: &tokio_postgres::Error) -> Error {
+fn convert_error(name: &str, error: &tokio_postgres::Error) -> Error {
     let said = match error.as_db_error() {
         Some(from_server) => from_server.message().to_owned(),
         None => idempotency_transport::innermost_cause(error),
     };
     let is = |state: &SqlState| error.code() == Some(state);
 
+    // The swap's `ON CONFLICT` fails like this if the key has no unique index.
     if is(&SqlState::INVALID_COLUMN_REFERENCE) {
         return Error::unavailable(format!("{name}: {NO_PRIMARY_KEY}"));
     }
+    // The swap divides by zero on purpose, to undo itself after its deadline.
     if is(&SqlState::DIVISION_BY_ZERO) {
         return Error::new(
             ErrorKind::Conflict,

@@ -24,7 +24,8 @@ const STALLED: &str = "SELECT lower(wait_event) FROM pg_stat_activity
     AND lower(wait_event) IN ('syncrep', 'walsync', 'walwrite', 'relation') AND query_start < now() - $1 * interval '1 second'";
 
 /// Checks that the database has this version's tables, and creates them if they are missing and
-/// `may_create` is set. Returns whether it has created them.
+/// `may_create` is set. That flag marks the start of a process that will serve them, so it also
+/// refuses a standby and a table without a primary key. Returns whether it has created them.
 pub fn prepare(session: &Session, server: &Postgres, may_create: bool) -> Result<bool, Error> {
     let name = session.name();
     let rows = session.query(INSPECT, &[])?;

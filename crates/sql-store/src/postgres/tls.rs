@@ -45,7 +45,7 @@ struct Verifier {
     verification: Verification,
     roots: RootCertStore,
     /// The certificates of `sslrootcert`.
-    named: Vec<CertificateDer<'static>>,
+    ca_file_certificates: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -74,11 +74,11 @@ impl Tls {
     /// those of the machine.
     fn verifier(&self, algorithms: WebPkiSupportedAlgorithms) -> Result<Verifier, Error> {
         let mut roots = RootCertStore::empty();
-        let mut named = Vec::new();
+        let mut ca_file_certificates = Vec::new();
 
         if let Some(file) = &self.ca_file {
-            named = read_certificates(file).map_err(Error::invalid)?;
-            roots.add_parsable_certificates(named.clone());
+            ca_file_certificates = read_certificates(file).map_err(Error::invalid)?;
+            roots.add_parsable_certificates(ca_file_certificates.clone());
         } else if self.verification != Verification::None {
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         }
@@ -86,7 +86,7 @@ impl Tls {
         Ok(Verifier {
             verification: self.verification,
             roots,
-            named,
+            ca_file_certificates,
             algorithms,
         })
     }
@@ -137,7 +137,9 @@ impl ServerCertVerifier for Verifier {
         match &parsed {
             // A self-signed certificate that `sslrootcert` lists is trusted as it is, with no chain
             // to verify.
-            Ok(parsed) if parsed.is_self_issued() && self.named.contains(end_entity) => {
+            Ok(parsed)
+                if parsed.is_self_issued() && self.ca_file_certificates.contains(end_entity) =>
+            {
                 parsed.check_time(now)?
             }
             _ => {
@@ -152,6 +154,7 @@ impl ServerCertVerifier for Verifier {
             }
         }
 
+        // A matching common name is enough, as in libpq. Otherwise an alternative name must match.
         if self.verification == Verification::Name
             && !parsed.is_ok_and(|parsed| parsed.has_common_name(name))
         {

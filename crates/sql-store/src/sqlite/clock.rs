@@ -3,13 +3,16 @@
 //! A record that expires early lets its request run again, and nothing tells a wrong time of day from a long pause. So the file has a
 //! time of its own. While it is open, that follows the machine's uptime. Of the time during which it was closed, only as much counts as
 //! both the uptime and the time of day confirm: after a reboot, none. Records then live longer than their TTL, and never shorter.
+//!
+//! A mark pairs the store's time with what the machine's clocks said at that moment.
 
 use std::sync::LazyLock;
 use std::time::SystemTime;
 
 use crate::backend::signed;
 
-/// The row of the table `clock`. All times are in milliseconds.
+/// The store's time, and the machine's clocks at that moment, in milliseconds. The table `clock`
+/// keeps one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mark {
     pub store: i64,
@@ -53,7 +56,7 @@ impl Machine {
 impl Mark {
     /// Moves a mark that was read from the file forward to `now`, by only as much as both the
     /// uptime and the time of day have advanced. After a reboot, that is nothing.
-    pub fn confirmed(&self, now: Machine) -> Self {
+    pub fn advanced_by_both_clocks(&self, now: Machine) -> Self {
         let is_same_boot = !now.boot.is_empty() && now.boot == self.machine.boot;
         let by_uptime = now.uptime.saturating_sub(self.machine.uptime);
         let by_wall = now.wall.saturating_sub(self.machine.wall);
@@ -70,7 +73,7 @@ impl Mark {
     }
 
     /// Moves a mark that this process has made forward to `now`, by the uptime alone.
-    pub fn advanced(&self, now: Machine) -> Self {
+    pub fn advanced_by_uptime(&self, now: Machine) -> Self {
         let passed = (now.uptime - self.machine.uptime).max(0);
         Self {
             store: self.store.saturating_add(passed),
@@ -102,8 +105,15 @@ mod tests {
             (machine(3000, "a", 9 * DAY), 3000),
             (machine(9 * DAY, "b", 9 * DAY), 0),
         ] {
-            assert_eq!(mark.confirmed(now.clone()).store - 7, passed, "{now:?}");
+            assert_eq!(
+                mark.advanced_by_both_clocks(now.clone()).store - 7,
+                passed,
+                "{now:?}"
+            );
         }
-        assert_eq!(mark.advanced(machine(-DAY, "a", 8000)).store, 3007);
+        assert_eq!(
+            mark.advanced_by_uptime(machine(-DAY, "a", 8000)).store,
+            3007
+        );
     }
 }

@@ -1,6 +1,10 @@
 //! The records in an SQLite file, with a write-ahead log that is flushed at each commit.
 //!
 //! This file has the transaction and its time. `open` makes the connection, and `rows` has the statements.
+//!
+//! A mark pairs the store's time with what the machine's clocks said at that moment. The process
+//! that serves the file is the one that runs the engine on it. The record commands open it beside
+//! that process.
 
 mod clock;
 mod configurations;
@@ -40,7 +44,7 @@ pub struct File {
     path: PathBuf,
     /// What the path was, and its `-wal` and `-shm` files.
     inode: Inode,
-    neighbours: [Option<Inode>; 2],
+    wal_and_shm: [Option<Inode>; 2],
     /// Only the process that serves the file has it, and with it a clock. Others go by the mark in the file.
     served: Option<Arc<Served>>,
     /// The mark that the file has.
@@ -49,7 +53,8 @@ pub struct File {
 }
 
 impl File {
-    /// Moves the log into the file, and returns whether no reader has kept it from that.
+    /// Moves the write-ahead log into the file. Returns `false` if another connection has blocked
+    /// that.
     fn checkpoint(&self) -> rusqlite::Result<bool> {
         self.connection
             .query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| {
@@ -57,7 +62,7 @@ impl File {
             })
     }
 
-    fn checkpoint_on_close(&self, is_wanted: bool) {
+    fn set_checkpoint_on_close(&self, is_wanted: bool) {
         let _ = self
             .connection
             .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, !is_wanted);
@@ -69,7 +74,8 @@ impl File {
         let error = |kind, why: &str| Error::new(kind, format!("{}: {why}", self.path.display()));
 
         let Some(served) = &self.served else {
-            if inode(&self.path) == Some(self.inode) && neighbours(&self.path) == self.neighbours {
+            if inode(&self.path) == Some(self.inode) && wal_and_shm(&self.path) == self.wal_and_shm
+            {
                 return Ok(());
             }
             return Err(error(
@@ -78,14 +84,14 @@ impl File {
             ));
         };
 
-        if let Err(error) = served.check() {
+        if let Err(error) = served.check_in_place() {
             // The log stays behind, so its records must go with the file.
             if served.has_moved() {
                 let _ = self.checkpoint();
             }
             return Err(error);
         }
-        if neighbours(&self.path) == self.neighbours {
+        if wal_and_shm(&self.path) == self.wal_and_shm {
             return Ok(());
         }
 
@@ -110,7 +116,7 @@ impl File {
         work: impl FnOnce(&mut Self) -> rusqlite::Result<T>,
     ) -> Result<T, Error> {
         if let Err(error) = self.check_files_in_place() {
-            self.checkpoint_on_close(false);
+            self.set_checkpoint_on_close(false);
             return Err(error);
         }
 
@@ -120,7 +126,7 @@ impl File {
         }
 
         if done.as_ref().is_err_and(is_damage) {
-            self.checkpoint_on_close(false);
+            self.set_checkpoint_on_close(false);
             if let Some(served) = &self.served {
                 served.note_damage();
             }
@@ -152,8 +158,8 @@ impl File {
             .as_ref()
             .and_then(|served| served.memory().clock.clone());
         match in_memory {
-            Some(mark) => Ok(mark.advanced(Machine::read())),
-            None => Ok(read_mark(&self.connection)?.confirmed(Machine::read())),
+            Some(mark) => Ok(mark.advanced_by_uptime(Machine::read())),
+            None => Ok(read_mark(&self.connection)?.advanced_by_both_clocks(Machine::read())),
         }
     }
 
@@ -213,11 +219,11 @@ fn inode(path: &Path) -> Option<Inode> {
     path.metadata().ok().map(|found| (found.dev(), found.ino()))
 }
 
-fn neighbours(path: &Path) -> [Option<Inode>; 2] {
+fn wal_and_shm(path: &Path) -> [Option<Inode>; 2] {
     ["-wal", "-shm"].map(|suffix| inode(&beside(path, suffix)))
 }
 
-/// The name of a file that belongs to the one at `path`.
+/// `path` with `suffix` appended, as in `records.db-wal`.
 fn beside(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);

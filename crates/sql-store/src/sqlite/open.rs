@@ -12,7 +12,7 @@ use super::clock::Machine;
 use super::refusal::{check_identity, empty, failure, is_damage, missing};
 use super::served::Served;
 use super::volume::refuse_single_mount;
-use super::{APPLICATION_ID, File, neighbours, read_mark};
+use super::{APPLICATION_ID, File, read_mark, wal_and_shm};
 use crate::error::Error;
 
 /// Earlier versions can lose commits when two processes write.
@@ -27,7 +27,7 @@ impl File {
     /// Opens a file that exists, and changes nothing in one that is not ours.
     pub fn open(path: &Path, timeout: Duration) -> Result<Self, Error> {
         let file = Self::connect(path, timeout)?;
-        file.checkpoint_on_close(true);
+        file.set_checkpoint_on_close(true);
         Ok(file)
     }
 
@@ -78,7 +78,7 @@ impl File {
             connection,
             path: path.to_owned(),
             inode: (found.dev(), found.ino()),
-            neighbours: neighbours(path),
+            wal_and_shm: wal_and_shm(path),
             served: None,
             mark,
             read_at: Instant::now(),
@@ -91,7 +91,7 @@ impl File {
         let path = &served.path;
         let failed = |error| failure(path, &error);
 
-        served.check()?;
+        served.check_in_place()?;
         served.check_access()?;
         served.check_repair(|| Self::is_intact(path))?;
 
@@ -108,16 +108,16 @@ impl File {
             Err(error) if error.sqlite_error_code() != Some(ErrorCode::DiskFull) => {
                 return Err(failed(error));
             }
-            _ => file.checkpoint_on_close(true),
+            _ => file.set_checkpoint_on_close(true),
         }
 
         served
             .memory()
             .clock
-            .get_or_insert_with(|| mark.confirmed(Machine::read()));
+            .get_or_insert_with(|| mark.advanced_by_both_clocks(Machine::read()));
         Ok(Self {
             served: Some(Arc::clone(served)),
-            neighbours: neighbours(path),
+            wal_and_shm: wal_and_shm(path),
             mark,
             ..file
         })

@@ -60,9 +60,10 @@ impl Backend for File {
     fn sweep(&mut self, now: Timestamp, max_rows: usize) -> Result<usize, Error> {
         const DELETE: &str = "DELETE FROM records WHERE rowid IN (SELECT rowid FROM records WHERE expires <= ? LIMIT ?)";
         self.transact("BEGIN IMMEDIATE", |file| {
-            // The record commands must be able to tell the time from the mark, also while nothing is written.
+            // Other processes compute the time from the mark, the clock reading in the file. It is
+            // rewritten if their result would lag too far, also while no record is written.
             file.renew_mark(|mark, now| {
-                let from_mark = mark.confirmed(now.machine.clone());
+                let from_mark = mark.advanced_by_both_clocks(now.machine.clone());
                 now.store - from_mark.store >= MAX_MARK_LAG_MS
             })?;
 

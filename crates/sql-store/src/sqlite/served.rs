@@ -20,7 +20,7 @@ const JOURNAL_AT: usize = 18;
 const VERSION_AT: usize = 60;
 const APPLICATION_AT: usize = 68;
 const HEADER_BYTES: usize = 100;
-const WITH_LOG: u8 = 2;
+const WAL_MODE: u8 = 2;
 
 pub struct Served {
     pub path: PathBuf,
@@ -64,7 +64,7 @@ impl Served {
             memory: Mutex::default(),
         };
 
-        let has_log = served.check_header()?;
+        let is_wal_mode = served.check_header()?;
         if found.nlink() > 1 {
             return Err(invalid(
                 "it has a hard link, and each name would have a log of its own: remove the link",
@@ -73,7 +73,7 @@ impl Served {
 
         // `VACUUM INTO` writes a file without a log. SQLite would mix the pages of another file's log into it.
         let wal = beside(&path, "-wal");
-        if !has_log && wal.metadata().is_ok_and(|log| log.len() > 0) {
+        if !is_wal_mode && wal.metadata().is_ok_and(|log| log.len() > 0) {
             return Err(invalid(
                 "it is a backup, and the -wal file beside it belongs to the file that it has replaced: move that away. Nothing was changed",
             ));
@@ -89,14 +89,16 @@ impl Served {
 
     /// Fails unless the path still leads to the served file, with a valid header. From the first
     /// connection on, the header must also say WAL mode.
-    pub fn check(&self) -> Result<(), Error> {
+    pub fn check_in_place(&self) -> Result<(), Error> {
         let why = match inode(&self.path) {
             None => "it was deleted or moved: put it back",
             Some(found) if found != self.inode => {
                 "another file has taken its place: put it back, or restart to use that one, after which the keys that it lacks run again"
             }
             Some(_) => match self.check_header() {
-                Ok(has_log) if has_log || self.memory().clock.is_none() => return Ok(()),
+                // There is no clock before the first connection, which switches a restored backup
+                // to WAL mode.
+                Ok(is_wal_mode) if is_wal_mode || self.memory().clock.is_none() => return Ok(()),
                 _ => {
                     "it was overwritten or damaged while it was open: see docs/operate/troubleshooting.md"
                 }
@@ -131,22 +133,24 @@ impl Served {
         Ok(())
     }
 
+    /// Remembers that the file is damaged as it is now, which makes `check_repair` fail until it
+    /// changes.
     pub fn note_damage(&self) {
         self.memory().damaged_as_of = Some(self.changed_at());
     }
 
-    /// Fails if the file was found damaged, unless it has changed since and `is_whole` confirms the
+    /// Fails if the file was found damaged, unless it has changed since and `is_intact` confirms the
     /// repair. A write can spread damage, so the file stays closed until then.
     pub fn check_repair(
         &self,
-        is_whole: impl FnOnce() -> Result<bool, Error>,
+        is_intact: impl FnOnce() -> Result<bool, Error>,
     ) -> Result<(), Error> {
         let Some(before) = self.memory().damaged_as_of else {
             return Ok(());
         };
 
         let now = self.changed_at();
-        let is_repaired = now != before && is_whole()?;
+        let is_repaired = now != before && is_intact()?;
         self.memory().damaged_as_of = (!is_repaired).then_some(now);
         if is_repaired {
             Ok(())
@@ -155,6 +159,7 @@ impl Served {
         }
     }
 
+    /// The file's `ctime`, as seconds and nanoseconds.
     fn changed_at(&self) -> (i64, i64) {
         self.handle
             .metadata()
@@ -184,6 +189,6 @@ impl Served {
             header.starts_with(b"SQLite format 3\0") && number(APPLICATION_AT) == APPLICATION_ID;
         check_identity(&self.path, is_ours, number(VERSION_AT))?;
 
-        Ok(header.get(JOURNAL_AT) == Some(&WITH_LOG))
+        Ok(header.get(JOURNAL_AT) == Some(&WAL_MODE))
     }
 }

@@ -33,7 +33,8 @@ impl Volume {
         })
     }
 
-    fn reserve(&self) -> u64 {
+    /// The bytes that must stay free for the log and for the results of running requests.
+    fn reserved_bytes(&self) -> u64 {
         RESERVE.min(self.size / 4)
     }
 }
@@ -44,7 +45,7 @@ impl Volume {
 pub fn default_size_limit(path: &Path) -> u64 {
     let volume = Volume::of(path).or_else(|| Volume::of(path.parent()?));
     let usable_bytes = volume.map_or(u64::MAX, |volume| {
-        volume.size.saturating_sub(volume.reserve() * 3 / 2) / MIB * MIB
+        volume.size.saturating_sub(volume.reserved_bytes() * 3 / 2) / MIB * MIB
     });
     usable_bytes.clamp(MIB, DEFAULT_SIZE_LIMIT)
 }
@@ -54,7 +55,7 @@ pub fn default_size_limit(path: &Path) -> u64 {
 /// of the reserve must be left without them.
 pub fn lack_of_room(path: &Path, unused_bytes: u64) -> Option<String> {
     let volume = Volume::of(path)?;
-    let reserve = volume.reserve();
+    let reserve = volume.reserved_bytes();
     let free_bytes = volume.free.saturating_add(log_bytes(path));
     if free_bytes.saturating_add(unused_bytes) >= reserve && free_bytes >= reserve / 8 {
         return None;
