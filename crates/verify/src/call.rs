@@ -58,7 +58,8 @@ pub fn prepare(
     Ok(())
 }
 
-/// The body with one more field in its message, if that is uncompressed protobuf.
+/// The body with the field `PROBE_FIELD` added to its message, which changes the fingerprint and
+/// nothing for the service. `None` unless the message is uncompressed protobuf.
 pub fn with_probe(headers: &HeaderMap, body: &[u8]) -> Option<Vec<u8>> {
     let message = unary_message(body).ok()?;
     if message.is_compressed

@@ -96,8 +96,8 @@ pub fn describe(error: reqwest::Error) -> String {
     innermost_cause(&error.without_url())
 }
 
-/// Parses the value of `--also` or `--count`.
-pub fn plain_url(text: &str) -> Result<Url, String> {
+/// Parses an HTTP or HTTPS URL, and refuses one with a user or a password.
+pub fn parse_http_url(text: &str) -> Result<Url, String> {
     let url = Url::parse(text)
         .ok()
         .filter(|url| matches!(url.scheme(), "http" | "https"));

@@ -6,7 +6,7 @@ use reqwest::{Client, Url};
 use serde_json::Value;
 use tokio::time::sleep;
 
-use crate::client::{client, describe, plain_url};
+use crate::client::{client, describe, parse_http_url};
 use crate::curl::{Protocol, Transfer};
 use crate::exchange::receive;
 use crate::options::Options;
@@ -27,7 +27,7 @@ impl Counter {
     /// Creates a counter that reads `url`. It takes the trusted certificates and the network path
     /// from `transfer`, but not the client certificate.
     pub fn new(url: &str, options: &Options, transfer: &Transfer) -> Result<Self, String> {
-        let url = plain_url(url)?;
+        let url = parse_http_url(url)?;
         let pointer = options.count_pointer.clone().unwrap_or_default();
         let transfer = Transfer {
             certificate_file: None,
@@ -61,14 +61,14 @@ impl Counter {
     }
 
     /// Takes the first reading, which later ones are compared with.
-    pub async fn begin(&mut self) -> Result<(), String> {
+    pub async fn take_first_reading(&mut self) -> Result<(), String> {
         self.last = self.read().await?;
         Ok(())
     }
 
     /// Waits once, and fails if the number changes although no request was sent.
-    pub async fn expect_rest(&mut self) -> Result<(), String> {
-        if self.advance().await? == 0 {
+    pub async fn check_is_steady(&mut self) -> Result<(), String> {
+        if self.wait_and_read_rise().await? == 0 {
             Ok(())
         } else {
             Err(NOISY.to_owned())
@@ -76,7 +76,7 @@ impl Counter {
     }
 
     /// Waits once, and returns by how much the number has risen since the last reading.
-    async fn advance(&mut self) -> Result<u64, String> {
+    async fn wait_and_read_rise(&mut self) -> Result<u64, String> {
         sleep(self.wait).await;
         let now = self.read().await?;
         let before = std::mem::replace(&mut self.last, now);
@@ -86,14 +86,14 @@ impl Counter {
 
     /// Returns the executions since the last reading, and waits longer for the `expected` ones. If
     /// they show late, all later waits are longer too.
-    pub async fn rise(&mut self, expected: u64) -> Result<u64, String> {
-        let mut rise = self.advance().await?;
+    pub async fn wait_for_rise(&mut self, expected: u64) -> Result<u64, String> {
+        let mut rise = self.wait_and_read_rise().await?;
         let mut rounds = 1;
         while rise < expected {
             if rounds == MAX_ROUNDS {
                 return Err("it did not count an execution in time (see --count-wait)".to_owned());
             }
-            rise = rise.saturating_add(self.advance().await?);
+            rise = rise.saturating_add(self.wait_and_read_rise().await?);
             rounds += 1;
         }
 
@@ -105,7 +105,7 @@ impl Counter {
 
         // The number was late or is too high, so wait until it comes to rest.
         for _ in 0..MAX_ROUNDS {
-            match self.advance().await? {
+            match self.wait_and_read_rise().await? {
                 0 => return Ok(rise),
                 more => rise = rise.saturating_add(more),
             }

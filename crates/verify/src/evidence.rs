@@ -58,11 +58,12 @@ impl Distinct {
     }
 }
 
-/// A header that the replay had, and the first response did not have with that value.
+/// A replay marker: a header that the replay had, and the first response did not have with that
+/// value.
 #[derive(Debug, Clone)]
 pub struct Marker {
     pub name: String,
-    on_execution: Option<String>,
+    value_in_first_response: Option<String>,
 }
 
 impl Marker {
@@ -78,7 +79,7 @@ impl Marker {
     pub fn find(names: &[String], first: &Response, retry: &Response) -> Option<Self> {
         let marker = |name: &String| Self {
             name: name.clone(),
-            on_execution: first.header(name).map(str::to_owned),
+            value_in_first_response: first.header(name).map(str::to_owned),
         };
         names.iter().map(marker).find(|marker| marker.is_on(retry))
     }
@@ -86,7 +87,8 @@ impl Marker {
     /// Whether a response has this marker, and so claims to be a replay.
     pub fn is_on(&self, response: &Response) -> bool {
         let says_replay = |value: &str| {
-            !value.eq_ignore_ascii_case("false") && self.on_execution.as_deref() != Some(value)
+            !value.eq_ignore_ascii_case("false")
+                && self.value_in_first_response.as_deref() != Some(value)
         };
         response.header(&self.name).is_some_and(says_replay)
     }
@@ -94,7 +96,7 @@ impl Marker {
 
 /// Where a later result comes from, compared with an earlier one.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum Origin {
     SameExecution,
     /// Holds the sign of the other execution, in words.
     OtherExecution(String),
@@ -116,21 +118,21 @@ impl Evidence {
 
     /// Decides whether `later` is a replay of `earlier` or comes from another execution. `counted`
     /// is the number of executions that `--count` saw beyond the earlier one.
-    pub fn source(&self, earlier: &Response, later: &Response, counted: Option<u64>) -> Source {
+    pub fn origin(&self, earlier: &Response, later: &Response, counted: Option<u64>) -> Origin {
         let differs = self
             .distinct
             .as_ref()
             .and_then(|distinct| distinct.differs(earlier, later));
-        let rerun = |sign: &str| Source::OtherExecution(sign.to_owned());
+        let rerun = |sign: &str| Origin::OtherExecution(sign.to_owned());
 
         match (counted, differs, self.is_marked(later)) {
             (Some(more @ 1..), _, _) => rerun(&format!("--count rose by {more}")),
             (_, Some(true), _) => rerun("--distinct differs"),
-            (Some(0), _, _) | (_, Some(false), _) => Source::SameExecution,
-            (None, None, Some(true)) if earlier.body == later.body => Source::SameExecution,
+            (Some(0), _, _) | (_, Some(false), _) => Origin::SameExecution,
+            (None, None, Some(true)) if earlier.body == later.body => Origin::SameExecution,
             (None, None, Some(false)) => rerun("the response has no replay marker"),
             // There is no marker, or a different body contradicts it.
-            (None, None, Some(true) | None) => Source::Unknown,
+            (None, None, Some(true) | None) => Origin::Unknown,
         }
     }
 }

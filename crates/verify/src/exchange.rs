@@ -21,13 +21,14 @@ use crate::timed_body::TimedBody;
 
 const MAX_BODY_MIB: usize = 8;
 /// How long the requests of a race wait for one that can't connect.
-const MAX_GATE_WAIT: Duration = Duration::from_secs(2);
+const MAX_BARRIER_WAIT: Duration = Duration::from_secs(2);
 
 /// A request with its part in a check.
 #[derive(Clone)]
 pub struct Step {
     pub label: &'static str,
-    /// How many executions the request can cause.
+    /// How often the request is sent at most, not counting the filter's `in-flight` refusals. This
+    /// bounds the executions that it can cause.
     pub times: usize,
     pub request: Request,
 }
@@ -66,7 +67,7 @@ impl Response {
     }
 
     /// The fields that end the response. A response without body and trailers has them in its head.
-    pub fn ending(&self) -> &HeaderMap {
+    pub fn final_fields(&self) -> &HeaderMap {
         if self.body.is_empty() && self.trailers.is_empty() {
             &self.headers
         } else {
@@ -79,7 +80,7 @@ impl Response {
             return None;
         }
 
-        Status::read(|name| Some(self.ending().get(name)?.as_bytes()))
+        Status::read(|name| Some(self.final_fields().get(name)?.as_bytes()))
     }
 
     /// A call that began like a success, and never said how it ended.
@@ -88,7 +89,7 @@ impl Response {
     }
 
     /// The status by which the checks classify the response: for a call, the HTTP status that means the same as its `grpc-status`.
-    pub fn meaning(&self) -> StatusCode {
+    pub fn effective_status(&self) -> StatusCode {
         if self.is_call && self.status.is_success() {
             call::as_http(self.grpc_status().as_ref())
         } else {
@@ -105,24 +106,25 @@ impl Response {
         }
     }
 
-    /// The kind of error, if it comes from this project's filter.
-    pub fn refusal(&self) -> Option<&str> {
+    /// The kind of error, if it comes from this project's filter. `failed` means that the key's
+    /// first execution failed or has an unknown outcome.
+    pub fn filter_refusal(&self) -> Option<&str> {
         self.header("x-idempotency-refusal")
     }
 
     /// Whether the response says that the request was carried out, by a 2xx or a 303. No other
     /// redirect says so, and a refusal of the filter is no result even with a 2xx.
     pub fn is_result(&self) -> bool {
-        let status = self.meaning();
+        let status = self.effective_status();
         (status.is_success() || (status == StatusCode::SEE_OTHER && !self.is_call))
-            && self.refusal().is_none()
+            && self.filter_refusal().is_none()
     }
 
     /// Whether the response rejects the request itself, and not its credentials or timing, and is
     /// no fault of the server. The filter's statuses are configurable, so its refusal header counts
     /// first.
-    pub fn is_refusal(&self) -> bool {
-        match self.refusal() {
+    pub fn rejects_request(&self) -> bool {
+        match self.filter_refusal() {
             Some(
                 "body-timeout"
                 | "store-unavailable"
@@ -134,7 +136,7 @@ impl Response {
             // `failed` is also the filter's answer to an execution that gave none. A call gets the same status for both.
             Some("failed") if self.is_call => false,
             Some("failed") | None => {
-                let status = self.meaning();
+                let status = self.effective_status();
                 status.is_client_error() && ![401, 403, 407, 408, 429].contains(&status.as_u16())
             }
             Some(_) => true,
@@ -143,15 +145,16 @@ impl Response {
 
     /// Whether the response says that another request with this key is still running.
     pub fn is_in_flight(&self) -> bool {
-        match self.refusal() {
+        match self.filter_refusal() {
             Some(kind) => kind == "in-flight",
-            None => [409, 423, 425].contains(&self.meaning().as_u16()),
+            None => [409, 423, 425].contains(&self.effective_status().as_u16()),
         }
     }
 }
 
 impl Exchange {
-    /// The response, if it is the result of an execution.
+    /// The response, if it is a result: one which says that the request was carried out. It may be
+    /// a replay.
     pub fn result(&self) -> Option<&Response> {
         self.response
             .as_ref()
@@ -160,7 +163,7 @@ impl Exchange {
     }
 
     /// Whether there is a response, and it passes `test`.
-    pub fn is(&self, test: impl FnOnce(&Response) -> bool) -> bool {
+    pub fn response_is(&self, test: impl FnOnce(&Response) -> bool) -> bool {
         self.response.as_ref().is_ok_and(test)
     }
 
@@ -172,7 +175,7 @@ impl Exchange {
     }
 
     /// What came back, in words that fit after "got".
-    pub fn answer(&self) -> String {
+    pub fn answer_in_words(&self) -> String {
         self.response
             .as_ref()
             .map_or_else(|_| "no response".to_owned(), Response::status_in_words)
@@ -210,9 +213,9 @@ pub async fn send(step: Step, timing: Timing) -> Exchange {
         Timing::HangUp(hang_up_after) => (None, Some(hang_up_after)),
     };
 
-    let gate = Box::pin(async move {
+    let may_start = Box::pin(async move {
         if let Some(barrier) = barrier {
-            let _ = timeout(MAX_GATE_WAIT, barrier.wait()).await;
+            let _ = timeout(MAX_BARRIER_WAIT, barrier.wait()).await;
         }
     });
     let request = client
@@ -221,7 +224,7 @@ pub async fn send(step: Step, timing: Timing) -> Exchange {
         .header(CONTENT_LENGTH, body.len());
     let request = request.body(reqwest::Body::wrap(TimedBody {
         bytes: body,
-        gate,
+        may_start,
         tell_sent,
     }));
 

@@ -4,7 +4,8 @@ use std::ops::Range;
 
 use percent_encoding::percent_decode;
 
-/// The field that makes a request differ. No service knows it, so a request that runs with it does what the original does.
+/// The name of the probe: a field that is added to make a request differ. No service knows it, so a
+/// request that runs with it does what the original does.
 pub const PROBE: &str = "verify_probe";
 
 /// A name with a string or a number.

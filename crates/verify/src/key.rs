@@ -48,13 +48,14 @@ impl Format {
 
     /// Derives a format like `new`, and adapts it to the format, length and syntax that `policy`
     /// accepts.
-    pub fn within(user_key: &str, policy: &KeyPolicy, is_in_header: bool) -> Self {
+    pub fn for_policy(user_key: &str, policy: &KeyPolicy, is_in_header: bool) -> Self {
         let mut format = Self::new(if policy.format == KeyFormat::Uuid {
             ""
         } else {
             user_key
         });
         if format.before.len() + format.pattern.len() + format.after.len() > policy.max_length {
+            // The shortest hexadecimal format: 20 digits and no prefix.
             format = Self::new("x");
         }
 
@@ -70,7 +71,7 @@ impl Format {
         self.fill(&self.pattern)
     }
 
-    /// A fresh key that is too long.
+    /// A fresh key that is too long: its random part is padded with `1` to `MALFORMED_LENGTH`.
     pub fn malformed(&self) -> Result<String, String> {
         self.fill(&format!("{:1<MALFORMED_LENGTH$}", self.pattern))
     }

@@ -7,6 +7,9 @@
 //! an execution: a replay header, a value that differs for each execution, or the service's own count.
 //!
 //! Requests and responses leave the crate only through `redact`.
+//!
+//! A *result* is a response which says that the request was carried out, such as a 2xx. A *call* is
+//! a request that is a unary gRPC call.
 
 mod call;
 mod check;

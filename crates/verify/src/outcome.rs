@@ -75,7 +75,11 @@ impl Outcome {
     }
 
     /// A failure by a double execution, after which nothing more is sent.
-    pub fn double(detail: impl Into<String>, cause: &'static str, proof: &[&Exchange]) -> Self {
+    pub fn double_execution(
+        detail: impl Into<String>,
+        cause: &'static str,
+        proof: &[&Exchange],
+    ) -> Self {
         Self {
             is_double_execution: true,
             ..Self::fail(detail, cause, proof)
@@ -91,7 +95,7 @@ impl Outcome {
         Self::not_testable(format!(
             "the {} got {}",
             exchange.step.label,
-            exchange.answer()
+            exchange.answer_in_words()
         ))
         .showing(&[exchange])
     }

@@ -1,4 +1,5 @@
-//! Where the user's request has its key.
+//! Where the user's request has its key. A *place* is a header, a query parameter or a field of the
+//! body whose value is replaced by each fresh key.
 
 use idempotency::config::{KeyPart, KeySource, Rule};
 use idempotency::request::key_sources::places;
@@ -33,7 +34,7 @@ fn mentions_idempotency(name: &str) -> bool {
 }
 
 /// Whether a name says that it is an idempotency key.
-fn is_key(name: &str) -> bool {
+fn is_key_name(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     mentions_idempotency(&name)
         && ENDINGS
@@ -185,7 +186,7 @@ impl Places {
         let mut in_body = request.syntax().fields(&request.body);
         let is_named = |field: &Field| options.key_field.as_ref() == Some(&field.name);
         for fields in [&mut in_query, &mut in_body] {
-            fields.retain(|field| is_named(field) || is_key(&field.name));
+            fields.retain(|field| is_named(field) || is_key_name(&field.name));
         }
 
         let (named, usual): (Vec<&Field>, Vec<&Field>) = in_query
@@ -211,16 +212,16 @@ impl Places {
             && options.key_field.is_none()
             && let Some(name) = headers
                 .keys()
-                .find(|name| mentions_idempotency(name.as_str()) && !is_key(name.as_str()))
+                .find(|name| mentions_idempotency(name.as_str()) && !is_key_name(name.as_str()))
         {
             return Err(format!(
                 "the header {name} may be a key; name the key's place with --key-header or --key-field"
             ));
         }
 
-        let usual_headers = headers
-            .keys()
-            .filter(|name| is_key(name.as_str()) && options.key_header.as_ref() != Some(*name));
+        let usual_headers = headers.keys().filter(|name| {
+            is_key_name(name.as_str()) && options.key_header.as_ref() != Some(*name)
+        });
         let mut names: Vec<_> = options
             .key_header
             .iter()

@@ -45,6 +45,7 @@ pub enum Task {
     },
     Race(Step),
     ServerError(Step),
+    /// The check sends nothing, and has this outcome.
     Nothing(Outcome),
 }
 
@@ -158,7 +159,7 @@ impl Plan {
             if options.skip.contains(check) {
                 *task = skipped("left out by --skip");
             } else if let Some(rule) = rule
-                && let Some(why) = rule::lets_run(rule, *check)
+                && let Some(why) = rule::reason_to_skip(rule, *check)
             {
                 *task = skipped(why);
             }
@@ -254,7 +255,7 @@ fn other_caller(first: &Request, options: &Options) -> Result<Task, String> {
 
     let mut given = ClientRequest::default();
     for value in &options.other_caller {
-        let content = curl::content(value)?;
+        let content = curl::literal_or_file(value)?;
         let lines = String::from_utf8_lossy(&content);
         for line in lines.lines().filter(|line| !line.trim().is_empty()) {
             given.header(line).ok_or("expected 'name: value'")?;
@@ -293,7 +294,7 @@ fn second_proxy(template: &Template, first: &Request, options: &Options) -> Resu
 
     let mut steps = Vec::new();
     for address in &options.also {
-        let request = template.through(first, address, options.timeout)?;
+        let request = template.readdress(first, address, options.timeout)?;
         steps.push(once("retry at another proxy", request));
     }
 

@@ -33,6 +33,7 @@ const HARMLESS: [&str; 14] = [
     "te",
     idempotency::http::grpc::STATUS,
 ];
+/// If the name of `--distinct` has one of these words, only a digest of its value is shown.
 const SENSITIVE: [&str; 9] = [
     "secret",
     "token",
@@ -123,7 +124,7 @@ impl Redactor {
 
     /// Makes text from a server safe to show: hides secrets, replaces control characters, and
     /// shortens it.
-    fn clean(&self, text: &str) -> String {
+    fn sanitize(&self, text: &str) -> String {
         let mut text = text.to_owned();
         for secret in &self.secrets {
             text = text.replace(secret, HIDDEN);
@@ -145,7 +146,7 @@ impl Redactor {
                 .response
                 .as_ref()
                 .err()
-                .map(|error| self.clean(error)),
+                .map(|error| self.sanitize(error)),
         }
     }
 
@@ -157,7 +158,7 @@ impl Redactor {
         // A result may hold new credentials, such as a client secret.
         let is_error = response.status.as_u16() >= 400 && !response.body.is_empty();
         let body = if is_error && !self.has_opaque_body {
-            self.clean(&String::from_utf8_lossy(&response.body))
+            self.sanitize(&String::from_utf8_lossy(&response.body))
         } else {
             digest(&response.body)
         };
@@ -186,7 +187,7 @@ impl Redactor {
             return None;
         };
 
-        Some((name.to_owned(), self.clean(shown)))
+        Some((name.to_owned(), self.sanitize(shown)))
     }
 
     /// The name of `--distinct`, with its value or the digest of that.
@@ -198,7 +199,7 @@ impl Redactor {
         let shown = if is_hidden {
             digest(value.as_bytes())
         } else {
-            self.clean(&value)
+            self.sanitize(&value)
         };
         Some(format!("{} = {shown}", distinct.name()))
     }

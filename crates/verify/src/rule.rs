@@ -96,7 +96,7 @@ pub fn ignores_probe(rule: &Rule) -> bool {
 }
 
 /// Returns why a check must be skipped, if the rule lets its request run by design.
-pub fn lets_run(rule: &Rule, check: Check) -> Option<&'static str> {
+pub fn reason_to_skip(rule: &Rule, check: Check) -> Option<&'static str> {
     let parts = match &rule.scope {
         Scope::Shared => &[][..],
         Scope::Parts(parts) => parts,

@@ -8,7 +8,7 @@ use idempotency::request::key_sources::places;
 use reqwest::header::{self, HeaderValue};
 use reqwest::{Method, Url};
 
-use crate::client::{client, plain_url};
+use crate::client::{client, parse_http_url};
 use crate::curl::{self, Curl, Protocol, Transfer};
 use crate::fields::{self, Field};
 use crate::key::Format;
@@ -17,7 +17,8 @@ use crate::places::Places;
 use crate::request::{Request, header_map};
 use crate::{call, rule};
 
-/// The user's request. It is private because it still has the user's key, which may belong to a real operation.
+/// The user's request. The field `request` is private because it still has the user's key, which
+/// may belong to a real operation.
 pub struct Template {
     request: Request,
     pub transfer: Transfer,
@@ -50,7 +51,7 @@ impl Template {
 
         let user_key = user_key(&request, &places).unwrap_or_default();
         let key_format = match &rule {
-            Some(rule) => Format::within(&user_key, &rule.key, places.is_only_headers()),
+            Some(rule) => Format::for_policy(&user_key, &rule.key, places.is_only_headers()),
             None => Format::new(&user_key),
         };
 
@@ -61,13 +62,13 @@ impl Template {
             rule,
             places,
         };
-        template.check_replaced()?;
+        template.check_key_is_replaced()?;
         Ok(template)
     }
 
     /// Fails if the filter's own code would still read the user's key from a request with a fresh
     /// one.
-    fn check_replaced(&self) -> Result<(), String> {
+    fn check_key_is_replaced(&self) -> Result<(), String> {
         if let Some(rule) = &self.rule
             && rule::has_same_key(rule, [&self.request, &self.with_fresh_key()?])
         {
@@ -127,13 +128,13 @@ impl Template {
 
     /// Readdresses `request` to the proxy at `address`. It keeps its `Host`, which routes and
     /// fingerprints depend on, and so goes over HTTP/1.1.
-    pub fn through(
+    pub fn readdress(
         &self,
         request: &Request,
         address: &str,
         timeout: Duration,
     ) -> Result<Request, String> {
-        let mut url = plain_url(address)?;
+        let mut url = parse_http_url(address)?;
         if url.query().is_some() || !["/", request.url.path()].contains(&url.path()) {
             return Err(
                 "expected only a scheme, a host and a port; the path is that of --curl".to_owned(),
@@ -178,7 +179,8 @@ fn user_key(request: &Request, places: &Places) -> Option<String> {
     Some(value.to_owned())
 }
 
-/// Puts `key` into each field. The last comes first, so that the ranges of the others stay valid.
+/// Puts `key` into each field. `fields` must be in the order of their ranges. The last is replaced
+/// first, so that the other ranges stay valid.
 fn replace_values(bytes: &[u8], fields: &[Field], key: &str) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     for field in fields.iter().rev() {
@@ -190,7 +192,8 @@ fn replace_values(bytes: &[u8], fields: &[Field], key: &str) -> Vec<u8> {
 /// Turns a curl command line, or `@FILE`, into a request with its client. Refuses safe methods, and
 /// transfer options that the client can't follow.
 fn parse(command: &str, timeout: Duration) -> Result<(Request, Transfer), String> {
-    let line = String::from_utf8(curl::content(command)?).map_err(|_| "the file is not UTF-8")?;
+    let line =
+        String::from_utf8(curl::literal_or_file(command)?).map_err(|_| "the file is not UTF-8")?;
     let Curl {
         request: given,
         mut transfer,
@@ -203,7 +206,7 @@ fn parse(command: &str, timeout: Duration) -> Result<(Request, Transfer), String
 
     let url = format!("{}://{}{}", given.scheme, given.authority, given.path);
     let url = Url::parse(&url).map_err(|error| format!("the URL is wrong: {error}"))?;
-    let url = plain_url(url.as_str())?;
+    let url = parse_http_url(url.as_str())?;
 
     let method =
         Method::from_bytes(given.method.as_bytes()).map_err(|_| "-X: expected a method")?;

@@ -8,10 +8,11 @@ use hyper::body::{Body, Bytes, Frame, SizeHint};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// A body that waits at a gate, and tells when the connection has taken it. The client can't copy it, so it can't resend it.
+/// A body that is held back until `may_start` resolves, and tells when the connection has taken it.
+/// The client can't copy it, so it can't resend it.
 pub struct TimedBody {
     pub bytes: Bytes,
-    pub gate: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
+    pub may_start: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
     pub tell_sent: watch::Sender<Instant>,
 }
 
@@ -26,7 +27,7 @@ impl Body for TimedBody {
         if self.bytes.is_empty() {
             return Poll::Ready(None);
         }
-        ready!(self.gate.as_mut().poll(context));
+        ready!(self.may_start.as_mut().poll(context));
         Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.bytes)))))
     }
 

@@ -1,6 +1,6 @@
 //! Has the resource that loads a filter checked by the rules of its control plane.
 //!
-//! `docs/dev/control-planes.md` has the behaviour of the control planes, and its sources. A check is silent if the set lacks the neighbour that
+//! `docs/dev/control-planes.md` has the behaviour of the control planes, and its sources. A check is silent if the set lacks another resource that
 //! it needs, and `unread` names the fields that no check reads.
 
 use idempotency::config::Config;

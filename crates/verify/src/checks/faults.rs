@@ -10,12 +10,12 @@ use tokio::time::sleep;
 
 use super::causes;
 use super::session::{Baseline, Session};
-use crate::evidence::Source;
+use crate::evidence::Origin;
 use crate::exchange::{self, Exchange, HUNG_UP, Response, Step, Timing};
 use crate::outcome::Outcome;
 
 /// Below this, the duration of an execution is lost in the jitter of the network.
-const MIN_WORK: Duration = Duration::from_millis(10);
+const MIN_EXECUTION_TIME: Duration = Duration::from_millis(10);
 
 /// Runs the `hang-up` check: disconnects halfway through a request, retries it, and expects one
 /// execution. `is_detached` is `None` if the request's rule is unknown.
@@ -29,34 +29,35 @@ pub async fn hang_up(
     if !baseline.takes_new_keys {
         return Outcome::not_testable("needs a new key that gets a result");
     }
-    if baseline.work < MIN_WORK {
+    if baseline.execution_time < MIN_EXECUTION_TIME {
         return Outcome::not_testable("the service responds too fast to hang up on it");
     }
 
     let first = session
-        .send(abandoned, Timing::HangUp(baseline.work / 2))
+        .send(abandoned, Timing::HangUp(baseline.execution_time / 2))
         .await;
     if !first.response.as_ref().is_err_and(|error| error == HUNG_UP) {
         let expected_runs = u64::from(first.result().is_some());
-        if let Some(runs @ 2..) = session.count(&first, expected_runs).await {
+        if let Some(runs @ 2..) = session.count_runs_after(&first, expected_runs).await {
             return ran_repeatedly(runs, &first);
         }
         return Outcome::not_testable(format!(
             "the request got {} before the hang-up",
-            first.answer()
+            first.answer_in_words()
         ));
     }
 
     // The server must notice the hang-up before the retry comes.
-    sleep(baseline.work).await;
-    let runs_before_retry = session.rise(0).await;
+    sleep(baseline.execution_time).await;
+    let runs_before_retry = session.count_new_runs(0).await;
     if let Some(runs @ 2..) = runs_before_retry {
         return ran_repeatedly(runs, &first);
     }
 
+    // If the first request has not been counted yet, one execution is still to be expected.
     let uncounted_runs = u64::from(runs_before_retry == Some(0));
     let (retry, runs_after_retry) = session
-        .retry(retry, retry.times, uncounted_runs, invites_retry)
+        .send_retries(retry, retry.times, uncounted_runs, invites_retry)
         .await;
     let counted =
         runs_before_retry
@@ -67,7 +68,7 @@ pub async fn hang_up(
     let proof = [&first, &retry];
 
     if let Some(runs @ 2..) = counted {
-        return Outcome::double(
+        return Outcome::double_execution(
             format!("the request and its retry ran {runs} times"),
             causes::RELEASED,
             &proof,
@@ -99,12 +100,13 @@ pub async fn hang_up(
 /// Classifies a retry after a hang-up that got no result, and was not seen to run again.
 fn without_result(retry: &Exchange, is_detached: Option<bool>, proof: &[&Exchange]) -> Outcome {
     let is_failed = |response: &Response| {
-        response.status == StatusCode::FAILED_DEPENDENCY || response.refusal() == Some("failed")
+        response.status == StatusCode::FAILED_DEPENDENCY
+            || response.filter_refusal() == Some("failed")
     };
-    if retry.is(is_failed) {
+    if retry.response_is(is_failed) {
         let detail = format!(
             "the retry is refused with {}, so nothing runs twice",
-            retry.answer()
+            retry.answer_in_words()
         );
         return match is_detached {
             Some(true) => Outcome::fail(format!("{detail}, but a detached rule promises the result"), causes::OTHER_RULE, proof),
@@ -116,9 +118,9 @@ fn without_result(retry: &Exchange, is_detached: Option<bool>, proof: &[&Exchang
         };
     }
 
-    if retry.is(Response::is_refusal) {
+    if retry.response_is(Response::rejects_request) {
         return Outcome::fail(
-            format!("the retry got {}, not the result", retry.answer()),
+            format!("the retry got {}, not the result", retry.answer_in_words()),
             causes::NO_RESULT,
             proof,
         );
@@ -130,12 +132,12 @@ fn without_result(retry: &Exchange, is_detached: Option<bool>, proof: &[&Exchang
 /// Whether a client would try again after this response: while the request is in flight, or after a
 /// 5xx that is not final. Some servers have freed the key by then.
 fn invites_retry(response: &Response) -> bool {
-    let is_final = response.refusal() == Some("failed") || response.is_refusal();
-    response.is_in_flight() || (response.meaning().is_server_error() && !is_final)
+    let is_final = response.filter_refusal() == Some("failed") || response.rejects_request();
+    response.is_in_flight() || (response.effective_status().is_server_error() && !is_final)
 }
 
 fn ran_repeatedly(runs: u64, exchange: &Exchange) -> Outcome {
-    Outcome::double(
+    Outcome::double_execution(
         format!("one request ran {runs} times"),
         causes::PROXY_RETRIES,
         &[exchange],
@@ -167,13 +169,13 @@ pub async fn race(session: &mut Session, baseline: &Baseline, step: &Step) -> Ou
     };
 
     let expected_runs = u64::from(winner.result().is_some());
-    let counted = session.count(winner, expected_runs).await;
+    let counted = session.count_runs_after(winner, expected_runs).await;
     let extra_runs = counted.map(|runs| runs.saturating_sub(1));
-    let source = |duplicate: &Exchange, extra_runs| {
+    let origin = |duplicate: &Exchange, extra_runs| {
         Some(
             session
                 .evidence
-                .source(winner.result()?, duplicate.result()?, extra_runs),
+                .origin(winner.result()?, duplicate.result()?, extra_runs),
         )
     };
 
@@ -181,8 +183,8 @@ pub async fn race(session: &mut Session, baseline: &Baseline, step: &Step) -> Ou
     let runs_of_each = extra_runs.filter(|runs| *runs == 0);
     let rerun = duplicates.iter().find(|duplicate| {
         matches!(
-            source(duplicate, runs_of_each),
-            Some(Source::OtherExecution(_))
+            origin(duplicate, runs_of_each),
+            Some(Origin::OtherExecution(_))
         )
     });
     if rerun.is_some() || extra_runs > Some(0) {
@@ -192,7 +194,7 @@ pub async fn race(session: &mut Session, baseline: &Baseline, step: &Step) -> Ou
         };
         let mut proof = vec![winner];
         proof.extend(rerun.or(duplicates.first()));
-        return Outcome::double(
+        return Outcome::double_execution(
             format!("{} requests with one key ran {runs}", step.times),
             causes::NOT_ATOMIC,
             &proof,
@@ -205,25 +207,25 @@ pub async fn race(session: &mut Session, baseline: &Baseline, step: &Step) -> Ou
 
     // A request that ended in an error may have run, unless the count says otherwise.
     let is_settled = |duplicate: &&Exchange| {
-        duplicate.is(Response::is_in_flight)
-            || source(duplicate, extra_runs) == Some(Source::SameExecution)
+        duplicate.response_is(Response::is_in_flight)
+            || origin(duplicate, extra_runs) == Some(Origin::SameExecution)
             || (extra_runs.is_some() && duplicate.response.is_ok())
     };
-    if let Some(open) = duplicates.iter().find(|duplicate| !is_settled(duplicate)) {
-        return Outcome::without_evidence(open).showing(&[open]);
+    if let Some(unsettled) = duplicates.iter().find(|duplicate| !is_settled(duplicate)) {
+        return Outcome::without_evidence(unsettled).showing(&[unsettled]);
     }
 
     // A duplicate that got a result overlapped only if it was sent well within the execution.
     let has_waited = |duplicate: &Exchange| {
         let apart = duplicate.sent.max(winner.sent) - duplicate.sent.min(winner.sent);
         duplicate.result().is_some()
-            && baseline.work >= MIN_WORK
-            && apart < baseline.work / 2
+            && baseline.execution_time >= MIN_EXECUTION_TIME
+            && apart < baseline.execution_time / 2
             && duplicate.sent < result.arrived
     };
     let overlapping = duplicates
         .iter()
-        .filter(|duplicate| duplicate.is(Response::is_in_flight) || has_waited(duplicate))
+        .filter(|duplicate| duplicate.response_is(Response::is_in_flight) || has_waited(duplicate))
         .count();
     if overlapping == 0 {
         return Outcome::not_testable(
@@ -245,16 +247,18 @@ pub async fn server_error(session: &mut Session, step: &Step) -> Outcome {
     }
 
     let exchange = session.send(step, Timing::Plain).await;
-    let counted = session.count(&exchange, 1).await;
-    let answer = exchange.answer();
+    let counted = session.count_runs_after(&exchange, 1).await;
+    let answer = exchange.answer_in_words();
 
     match counted {
-        Some(runs @ 2..) => Outcome::double(
+        Some(runs @ 2..) => Outcome::double_execution(
             format!("one failing request ran {runs} times"),
             causes::PROXY_RETRIES,
             &[&exchange],
         ),
-        Some(_) if exchange.is(|response| response.meaning().is_server_error()) => {
+        Some(_)
+            if exchange.response_is(|response| response.effective_status().is_server_error()) =>
+        {
             Outcome::pass(format!("a request that fails with {answer} ran once"))
         }
         Some(_) => Outcome::not_testable(format!("the failing request got {answer}, not a 5xx"))

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use self::replay::Opening;
+use self::replay::FirstChecks;
 use self::session::{Baseline, Session};
 use crate::check::Check;
 use crate::counter::Counter;
@@ -48,26 +48,26 @@ pub async fn run(
         timeout,
         notes: Vec::new(),
         requests_sent: 0,
-        repeated: None,
+        repeated_run: None,
     };
 
     if let Some(counter) = &mut session.counter {
         counter
-            .begin()
+            .take_first_reading()
             .await
             .map_err(|why| format!("--count: {why}. Nothing was sent to the service"))?;
-        if let Err(why) = counter.expect_rest().await {
-            session.distrust_counter(&why);
+        if let Err(why) = counter.check_is_steady().await {
+            session.give_up_counter(&why);
         }
     }
 
-    let opening = replay::run_first_checks(&mut session, plan, &detectors.markers);
-    let (opening, took) = timed(Check::Retry, progress, opening).await;
-    let Opening {
+    let first_checks = replay::run_first_checks(&mut session, plan, &detectors.markers);
+    let (first_checks, took) = timed(Check::Retry, progress, first_checks).await;
+    let FirstChecks {
         retry,
         new_key,
         baseline,
-    } = opening;
+    } = first_checks;
     let is_unreachable = retry
         .exchanges
         .first()
@@ -186,7 +186,7 @@ async fn perform(session: &mut Session, baseline: &Baseline, check: Check, task:
         Task::Nothing(outcome) => outcome.clone(),
     };
 
-    match session.repeated.take() {
+    match session.repeated_run.take() {
         Some(repeated) if !outcome.is_double_execution => repeated,
         _ => outcome,
     }

@@ -2,7 +2,7 @@
 
 use super::causes;
 use super::session::{Baseline, Session};
-use crate::evidence::{Distinct, Marker, Source};
+use crate::evidence::{Distinct, Marker, Origin};
 use crate::exchange::{Exchange, Response, Step};
 use crate::outcome::Outcome;
 use crate::plan::Plan;
@@ -31,7 +31,7 @@ const TRANSFER_HEADERS: [&str; 9] = [
 ];
 
 /// What the first two checks, `retry` and `new-key`, found.
-pub struct Opening {
+pub struct FirstChecks {
     pub retry: Outcome,
     /// `None` if `new-key` was not sent.
     pub new_key: Option<Outcome>,
@@ -39,7 +39,7 @@ pub struct Opening {
     pub baseline: Option<Baseline>,
 }
 
-impl From<Outcome> for Opening {
+impl From<Outcome> for FirstChecks {
     fn from(retry: Outcome) -> Self {
         Self {
             retry,
@@ -51,9 +51,13 @@ impl From<Outcome> for Opening {
 
 /// Runs the `retry` and `new-key` checks: sends the first request, its retry, and a request with a
 /// new key. On the way, it finds the replay marker and drops evidence that proves unreliable.
-pub async fn run_first_checks(session: &mut Session, plan: &Plan, markers: &[String]) -> Opening {
-    let (first, _) = session.send_new(&plan.first).await;
-    if let Some(double) = session.repeated.take() {
+pub async fn run_first_checks(
+    session: &mut Session,
+    plan: &Plan,
+    markers: &[String],
+) -> FirstChecks {
+    let (first, _) = session.send_with_new_key(&plan.first).await;
+    if let Some(double) = session.repeated_run.take() {
         return double.into();
     }
     let Some(result) = first.result().cloned() else {
@@ -74,7 +78,7 @@ pub async fn run_first_checks(session: &mut Session, plan: &Plan, markers: &[Str
     }
 
     let (retry, counted) = session
-        .retry(&plan.retry, plan.retry.times, 0, Response::is_in_flight)
+        .send_retries(&plan.retry, plan.retry.times, 0, Response::is_in_flight)
         .await;
     let proof = [&first, &retry];
     let Some(replay) = retry.result() else {
@@ -96,9 +100,9 @@ pub async fn run_first_checks(session: &mut Session, plan: &Plan, markers: &[Str
         ));
     }
 
-    let source = session.evidence.source(&result, replay, counted);
-    if let Source::OtherExecution(sign) = &source {
-        return Outcome::double(
+    let origin = session.evidence.origin(&result, replay, counted);
+    if let Origin::OtherExecution(sign) = &origin {
+        return Outcome::double_execution(
             format!("the retry ran again: {sign}"),
             cause_of_rerun(session, replay),
             &proof,
@@ -110,15 +114,15 @@ pub async fn run_first_checks(session: &mut Session, plan: &Plan, markers: &[Str
     if replay.body != result.body && counted.is_none() {
         return seeming_rerun(cause_of_rerun(session, replay), &proof).into();
     }
-    if source == Source::Unknown {
+    if origin == Origin::Unknown {
         return Outcome::without_evidence(&retry).showing(&proof).into();
     }
 
-    let (with_new_key, new_key_counted) = session.send_new(&plan.new_key).await;
+    let (with_new_key, new_key_counted) = session.send_with_new_key(&plan.new_key).await;
     let new_key = check_new_key(session, &first, &result, &with_new_key, new_key_counted);
     // Judge the retry again, since `check_new_key` may have dropped evidence.
-    if session.evidence.source(&result, replay, counted) != Source::SameExecution {
-        return Opening {
+    if session.evidence.origin(&result, replay, counted) != Origin::SameExecution {
+        return FirstChecks {
             new_key: Some(new_key),
             ..Outcome::without_evidence(&retry).showing(&proof).into()
         };
@@ -129,14 +133,14 @@ pub async fn run_first_checks(session: &mut Session, plan: &Plan, markers: &[Str
     } else {
         first.latency()
     };
-    let outcome = compare(&result, replay, &proof, markers);
+    let outcome = compare_replay(&result, replay, &proof, markers);
     let baseline = Baseline {
-        work: execution.saturating_sub(retry.latency()),
+        execution_time: execution.saturating_sub(retry.latency()),
         first,
         result,
         takes_new_keys: with_new_key.result().is_some(),
     };
-    Opening {
+    FirstChecks {
         retry: outcome,
         new_key: Some(new_key),
         baseline: Some(baseline),
@@ -144,9 +148,10 @@ pub async fn run_first_checks(session: &mut Session, plan: &Plan, markers: &[Str
 }
 
 fn advice_without_result(first: &Exchange) -> &'static str {
-    if first.is(|response| response.status.is_redirection()) {
+    if first.response_is(|response| response.status.is_redirection()) {
         "No redirect is followed: give the final URL."
-    } else if first.is(|response| response.refusal() == Some("grpc-not-protected")) {
+    } else if first.response_is(|response| response.filter_refusal() == Some("grpc-not-protected"))
+    {
         "The rule needs \"grpc\": \"protect\"."
     } else {
         "The checks need a request that succeeds."
@@ -155,39 +160,41 @@ fn advice_without_result(first: &Exchange) -> &'static str {
 
 /// Sends a change that the rule leaves out of its fingerprint, and expects a replay.
 pub async fn ignored_change(session: &mut Session, baseline: &Baseline, step: &Step) -> Outcome {
-    let (exchange, counted) = session.send_known(step).await;
+    let (exchange, counted) = session.send_with_used_key(step).await;
     let proof = [&baseline.first, &exchange];
     let label = step.label;
     let ran = |sign: &str| {
-        Outcome::double(
+        Outcome::double_execution(
             format!("the {label} ran under the same key: {sign}"),
             causes::CHANGE_RUNS,
             &proof,
         )
     };
 
-    let source = exchange
+    let origin = exchange
         .result()
-        .map(|result| session.evidence.source(&baseline.result, result, counted));
-    match source {
-        Some(Source::SameExecution) => Outcome::pass(format!(
+        .map(|result| session.evidence.origin(&baseline.result, result, counted));
+    match origin {
+        Some(Origin::SameExecution) => Outcome::pass(format!(
             "the {label} got the first one's response, as the rule's fingerprint says"
         )),
-        Some(Source::OtherExecution(sign)) => ran(&sign),
-        Some(Source::Unknown) => Outcome::without_evidence(&exchange),
+        Some(Origin::OtherExecution(sign)) => ran(&sign),
+        Some(Origin::Unknown) => Outcome::without_evidence(&exchange),
         None if counted > Some(0) => ran("--count rose"),
-        None if exchange.is(|response| response.refusal() == Some("mismatch")) => Outcome::fail(
-            format!("the {label} is refused, and not replayed"),
-            causes::OTHER_RULE,
-            &proof,
-        ),
+        None if exchange.response_is(|response| response.filter_refusal() == Some("mismatch")) => {
+            Outcome::fail(
+                format!("the {label} is refused, and not replayed"),
+                causes::OTHER_RULE,
+                &proof,
+            )
+        }
         None => Outcome::inconclusive(&exchange),
     }
 }
 
 /// The outcome of a retry that got another body, while nothing reliable shows that it did not run.
 pub fn seeming_rerun(cause: &'static str, proof: &[&Exchange]) -> Outcome {
-    Outcome::double(
+    Outcome::double_execution(
         "the retry ran again, as it seems: it got another body",
         cause,
         proof,
@@ -197,19 +204,19 @@ pub fn seeming_rerun(cause: &'static str, proof: &[&Exchange]) -> Outcome {
 
 /// Classifies a retry that got no result although the first request did.
 fn without_result(first: &Exchange, retry: &Exchange, counted: Option<u64>) -> Outcome {
-    let answer = retry.answer();
+    let answer = retry.answer_in_words();
     let proof = [first, retry];
 
     if counted > Some(0) {
-        Outcome::double(
+        Outcome::double_execution(
             format!("the retry ran again and got {answer}: --count rose"),
             causes::NOT_COVERED,
             &proof,
         )
-    } else if retry.is(Response::lacks_grpc_status) {
+    } else if retry.response_is(Response::lacks_grpc_status) {
         Outcome::fail(format!("the retry got {answer}"), causes::ALTERED, &proof)
-    } else if retry.is(Response::is_refusal) {
-        let is_ours = retry.is(|response| response.refusal().is_some());
+    } else if retry.response_is(Response::rejects_request) {
+        let is_ours = retry.response_is(|response| response.filter_refusal().is_some());
         let cause = match (is_ours, retry.step.request.is_call()) {
             (true, true) => causes::CALL_NOT_KEPT,
             (true, false) => causes::NOT_KEPT,
@@ -235,7 +242,8 @@ fn cause_of_rerun(session: &Session, retry: &Response) -> &'static str {
     }
 }
 
-/// Checks that the new key ran, and drops the evidence that fails to tell these two executions apart.
+/// Checks that the new key ran. Removes from `session` the evidence (`--distinct`, the replay
+/// marker) that fails to tell this execution from the first one.
 fn check_new_key(
     session: &mut Session,
     first: &Exchange,
@@ -259,15 +267,15 @@ fn check_new_key(
         ));
     }
 
-    if let Some(double) = session.repeated.take() {
+    if let Some(double) = session.repeated_run.take() {
         return double;
     }
     let Some(new) = with_new_key.result() else {
         return Outcome::inconclusive(with_new_key);
     };
 
-    match session.evidence.source(result, new, counted) {
-        Source::OtherExecution(sign) => {
+    match session.evidence.origin(result, new, counted) {
+        Origin::OtherExecution(sign) => {
             if session
                 .evidence
                 .marker
@@ -278,7 +286,7 @@ fn check_new_key(
             }
             Outcome::pass(format!("a new key runs: {sign}"))
         }
-        Source::SameExecution => {
+        Origin::SameExecution => {
             session.evidence.marker = None;
             Outcome::fail(
                 "a new key got a replay",
@@ -286,13 +294,13 @@ fn check_new_key(
                 &[first, with_new_key],
             )
         }
-        Source::Unknown => Outcome::without_evidence(with_new_key),
+        Origin::Unknown => Outcome::without_evidence(with_new_key),
     }
 }
 
 /// Compares a result with its replay. Fails if the status, body, trailers or `RESULT_HEADERS`
 /// differ, and only notes other headers that do.
-pub fn compare(
+pub fn compare_replay(
     result: &Response,
     replay: &Response,
     proof: &[&Exchange],
@@ -353,5 +361,5 @@ fn has_other_trailers(result: &Response, replay: &Response) -> bool {
             .any(|start| name.as_str().starts_with(start))
     });
     result.is_call
-        && names.any(|name| result.trailers.get_all(name) != replay.ending().get_all(name))
+        && names.any(|name| result.trailers.get_all(name) != replay.final_fields().get_all(name))
 }

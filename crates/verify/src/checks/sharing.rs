@@ -1,22 +1,22 @@
 //! `other-caller` and `second-proxy`: a record is shared by all proxies, and by no other caller.
 
 use super::causes;
-use super::replay::{compare, seeming_rerun};
+use super::replay::{compare_replay, seeming_rerun};
 use super::session::{Baseline, Session};
-use crate::evidence::Source;
+use crate::evidence::Origin;
 use crate::exchange::{Response, Step};
 use crate::outcome::{Outcome, Verdict};
 
 fn is_mismatch(response: &Response) -> bool {
-    response.refusal() == Some("mismatch")
+    response.filter_refusal() == Some("mismatch")
 }
 
 /// Runs the `other-caller` check: the first request's key must run anew for another caller.
 pub async fn other_caller(session: &mut Session, baseline: &Baseline, step: &Step) -> Outcome {
-    let (exchange, counted) = session.send_known(step).await;
+    let (exchange, counted) = session.send_with_used_key(step).await;
     let proof = [&baseline.first, &exchange];
 
-    if exchange.is(is_mismatch) {
+    if exchange.response_is(is_mismatch) {
         return Outcome::fail(
             "the other caller is refused because of the first one's key",
             causes::SHARED_SCOPE,
@@ -27,16 +27,16 @@ pub async fn other_caller(session: &mut Session, baseline: &Baseline, step: &Ste
         return Outcome::inconclusive(&exchange);
     };
 
-    match session.evidence.source(&baseline.result, result, counted) {
-        Source::OtherExecution(sign) => Outcome::pass(format!(
+    match session.evidence.origin(&baseline.result, result, counted) {
+        Origin::OtherExecution(sign) => Outcome::pass(format!(
             "the same key runs apart for the other caller: {sign}"
         )),
-        Source::SameExecution => Outcome::fail(
+        Origin::SameExecution => Outcome::fail(
             "the other caller got the first one's response",
             causes::SHARED_SCOPE,
             &proof,
         ),
-        Source::Unknown => Outcome::without_evidence(&exchange),
+        Origin::Unknown => Outcome::without_evidence(&exchange),
     }
 }
 
@@ -58,10 +58,10 @@ pub async fn second_proxy(session: &mut Session, baseline: &Baseline, steps: &[S
 
 /// Retries the first request at one other proxy, and expects a replay.
 async fn check_proxy(session: &mut Session, baseline: &Baseline, step: &Step) -> Outcome {
-    let (exchange, counted) = session.send_known(step).await;
+    let (exchange, counted) = session.send_with_used_key(step).await;
     let proof = [&baseline.first, &exchange];
     let ran = |sign: &str| {
-        Outcome::double(
+        Outcome::double_execution(
             format!("the retry ran again at the other proxy: {sign}"),
             causes::OWN_STORES,
             &proof,
@@ -69,16 +69,16 @@ async fn check_proxy(session: &mut Session, baseline: &Baseline, step: &Step) ->
     };
 
     match exchange.result() {
-        Some(replay) => match session.evidence.source(&baseline.result, replay, counted) {
-            Source::SameExecution => compare(&baseline.result, replay, &proof, &[]),
-            Source::OtherExecution(sign) => ran(&sign),
-            Source::Unknown if replay.body != baseline.result.body => {
+        Some(replay) => match session.evidence.origin(&baseline.result, replay, counted) {
+            Origin::SameExecution => compare_replay(&baseline.result, replay, &proof, &[]),
+            Origin::OtherExecution(sign) => ran(&sign),
+            Origin::Unknown if replay.body != baseline.result.body => {
                 seeming_rerun(causes::OWN_STORES, &proof)
             }
-            Source::Unknown => Outcome::without_evidence(&exchange),
+            Origin::Unknown => Outcome::without_evidence(&exchange),
         },
         None if counted > Some(0) => ran("--count rose"),
-        None if exchange.is(is_mismatch) => Outcome::fail(
+        None if exchange.response_is(is_mismatch) => Outcome::fail(
             "the other proxy takes the retry for another request",
             causes::OTHER_FINGERPRINT,
             &proof,

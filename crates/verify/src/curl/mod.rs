@@ -90,7 +90,7 @@ struct Parser {
     queries: Vec<String>,
     cookies: Vec<String>,
     is_json: bool,
-    is_query: bool,
+    sends_data_as_query: bool,
     /// The headers of options such as `-A`. One of `-H` wins over them.
     option_headers: BTreeMap<&'static str, String>,
     /// The names of the headers of `-H 'name;'`.
@@ -132,7 +132,7 @@ impl Curl {
             };
 
             for option in options {
-                parser.read(&option, || {
+                parser.apply_option(&option, || {
                     let value = attached
                         .take()
                         .or_else(|| words.next())
@@ -170,28 +170,31 @@ fn header_of(option: &str, value: &str) -> Option<String> {
 }
 
 impl Parser {
-    /// Reads one option, or a URL. `value` takes the option's value from the command line.
-    fn read(
+    /// Applies one option, or a URL. Each call of `value` consumes the option's value from the
+    /// command line. A value `@FILE` is read from disk.
+    fn apply_option(
         &mut self,
         option: &str,
         mut value: impl FnMut() -> Result<String, String>,
     ) -> Result<(), String> {
         let transfer = &mut self.curl.transfer;
-        let mut header = |name, value| drop(self.option_headers.insert(name, value));
+        let mut set_header = |name, value| drop(self.option_headers.insert(name, value));
 
         match option {
             "-X" | "--request" => self.method = Some(value()?),
             "-I" | "--head" => self.method = Some("HEAD".to_owned()),
-            "-H" | "--header" => self.add_headers(&content(&value()?)?)?,
-            "-A" | "--user-agent" => header("user-agent", value()?),
-            "-e" | "--referer" => header("referer", value()?.trim_end_matches(";auto").to_owned()),
+            "-H" | "--header" => self.add_headers(&literal_or_file(&value()?)?)?,
+            "-A" | "--user-agent" => set_header("user-agent", value()?),
+            "-e" | "--referer" => {
+                set_header("referer", value()?.trim_end_matches(";auto").to_owned())
+            }
             "--oauth2-bearer" => self.bearer = Some(value()?),
             "-u" | "--user" => {
                 let user = value()?;
                 if !user.contains(':') {
                     return Err(not_understood("-u without a colon and a password"));
                 }
-                header("authorization", basic_authorization(user.as_bytes()));
+                set_header("authorization", basic_authorization(user.as_bytes()));
             }
             "-b" | "--cookie" => {
                 let cookie = value()?;
@@ -202,20 +205,20 @@ impl Parser {
             }
             "-d" | "--data" | "--data-ascii" => {
                 let value = value()?;
-                let mut bytes = content(&value)?;
+                let mut bytes = literal_or_file(&value)?;
                 // Like curl, which strips the line endings of a file.
                 if value.starts_with('@') {
                     bytes.retain(|byte| !matches!(byte, b'\r' | b'\n'));
                 }
                 self.add_data(&bytes);
             }
-            "--data-binary" => self.add_data(&content(&value()?)?),
+            "--data-binary" => self.add_data(&literal_or_file(&value()?)?),
             "--data-raw" => self.add_data(value()?.as_bytes()),
             "--data-urlencode" => self.add_data(url_encoded(&value()?)?.as_bytes()),
             "--json" => {
                 self.data
                     .get_or_insert_default()
-                    .extend(content(&value()?)?);
+                    .extend(literal_or_file(&value()?)?);
                 self.is_json = true;
             }
             "--url-query" => {
@@ -226,7 +229,7 @@ impl Parser {
                 };
                 self.queries.push(query);
             }
-            "-G" | "--get" => self.is_query = true,
+            "-G" | "--get" => self.sends_data_as_query = true,
             "-F" | "--form" | "--form-string" | "-T" | "--upload-file" => {
                 return Err(format!(
                     "{option} is not read: give the body with --data-binary @FILE (or --body FILE of `explain`), and its \
@@ -376,13 +379,13 @@ impl Parser {
             request.headers.push((name.clone(), String::new()));
         }
         for (name, value) in &self.option_headers {
-            request.default_header(name, value);
+            request.add_header_if_absent(name, value);
         }
     }
 
     /// Appends `--url-query` to the path, or with `-G` the data.
     fn apply_queries(&mut self) {
-        if self.is_query
+        if self.sends_data_as_query
             && let Some(data) = self.data.take()
         {
             // Curl then leaves out `--url-query`.
@@ -398,12 +401,12 @@ impl Parser {
         let request = &mut self.curl.request;
 
         if self.is_json {
-            request.default_header("content-type", "application/json");
-            request.default_header("accept", "application/json");
+            request.add_header_if_absent("content-type", "application/json");
+            request.add_header_if_absent("accept", "application/json");
         } else if self.data.is_some() {
-            request.default_header("content-type", "application/x-www-form-urlencoded");
+            request.add_header_if_absent("content-type", "application/x-www-form-urlencoded");
         }
-        request.default_header("accept", "*/*");
+        request.add_header_if_absent("accept", "*/*");
 
         // `-H 'name:'` only keeps curl from sending a header of its own.
         request
@@ -421,7 +424,7 @@ fn basic_authorization(user: &[u8]) -> String {
 }
 
 /// The value itself, or the content of the file for `@FILE`.
-pub fn content(value: &str) -> Result<Vec<u8>, String> {
+pub fn literal_or_file(value: &str) -> Result<Vec<u8>, String> {
     let Some(file) = value.strip_prefix('@') else {
         return Ok(value.as_bytes().to_vec());
     };
@@ -434,7 +437,7 @@ pub fn content(value: &str) -> Result<Vec<u8>, String> {
 fn url_encoded(value: &str) -> Result<String, String> {
     let (name, bytes) = match (value.split_once('='), value.split_once('@')) {
         (Some((name, text)), _) => (name, text.as_bytes().to_vec()),
-        (None, Some((name, file))) => (name, content(&format!("@{file}"))?),
+        (None, Some((name, file))) => (name, literal_or_file(&format!("@{file}"))?),
         (None, None) => ("", value.as_bytes().to_vec()),
     };
 

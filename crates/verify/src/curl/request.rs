@@ -41,7 +41,7 @@ impl ClientRequest {
     }
 
     /// Adds a header, unless there is one of that name.
-    pub fn default_header(&mut self, name: &str, value: &str) {
+    pub fn add_header_if_absent(&mut self, name: &str, value: &str) {
         if !self.headers.iter().any(|(known, _)| known == name) {
             self.headers.push((name.to_owned(), value.to_owned()));
         }

@@ -40,7 +40,7 @@ pub fn split(line: &str) -> Result<Vec<Word>, String> {
         Err(why) => Err(splitter
             .unexpanded
             .take()
-            .unwrap_or_else(|| splitter.with_location(why))),
+            .unwrap_or_else(|| splitter.with_preceding_option(why))),
     }
 }
 
@@ -71,13 +71,15 @@ impl Splitter<'_> {
                     return Err(format!("^ {CMD_QUOTING}"));
                 }
                 // To a shell, `a=1&b=2` is a command and an assignment, which nobody means.
-                '&' | ';' if self.word.is_some() && self.is_before_field() => self.push(letter),
+                '&' | ';' if self.word.is_some() && self.form_field_comes_next() => {
+                    self.push(letter)
+                }
                 '|' | '&' | ';' | '<' | '>' | '(' | ')' => {
                     return Err(format!(
                         "{letter} is for the shell: give the curl command alone, or put the value in single quotes"
                     ));
                 }
-                ',' | '.' if self.has_brace && (letter == ',' || self.is_before(".")) => {
+                ',' | '.' if self.has_brace && (letter == ',' || self.comes_next(".")) => {
                     return Err(
                         "a shell makes several words of {…}: put the value in single quotes"
                             .to_owned(),
@@ -93,7 +95,7 @@ impl Splitter<'_> {
     }
 
     /// Adds to an error the option that comes before it.
-    fn with_location(&self, why: String) -> String {
+    fn with_preceding_option(&self, why: String) -> String {
         // Only the name of an option is sure to be no credential.
         let is_option =
             |word: &str| word.len() == 2 || word.starts_with("--") && !word.contains('=');
@@ -135,16 +137,17 @@ impl Splitter<'_> {
 
     /// Consumes a line break (CR, LF or both) if one comes next, and returns whether it did.
     fn skip_line_break(&mut self) -> bool {
+        // `|` and not `||`, so that both characters of CRLF are consumed.
         self.letters.next_if_eq(&'\r').is_some() | self.letters.next_if_eq(&'\n').is_some()
     }
 
     /// Whether `text` comes next.
-    fn is_before(&self, text: &str) -> bool {
+    fn comes_next(&self, text: &str) -> bool {
         self.letters.clone().take(text.len()).eq(text.chars())
     }
 
     /// Whether the name of a form's field and its `=` come next.
-    fn is_before_field(&self) -> bool {
+    fn form_field_comes_next(&self) -> bool {
         let is_of_name = |letter: &char| letter.is_alphanumeric() || "_-.[]%".contains(*letter);
         self.letters.clone().find(|letter| !is_of_name(letter)) == Some('=')
     }
@@ -175,7 +178,7 @@ impl Splitter<'_> {
                     return Err(format!("\"\" {CMD_QUOTING}"));
                 }
                 '"' => return Ok(()),
-                '^' if self.is_before("\\^") || self.is_before("%^") => {
+                '^' if self.comes_next("\\^") || self.comes_next("%^") => {
                     return Err(format!("^ {CMD_QUOTING}"));
                 }
                 '\\' if self.skip_line_break() => {}
@@ -196,7 +199,7 @@ impl Splitter<'_> {
             let why = format!(
                 "only a shell can expand {part}: write the value in its place, and text in single quotes"
             );
-            self.unexpanded = Some(self.with_location(why));
+            self.unexpanded = Some(self.with_preceding_option(why));
         }
 
         self.push(letter);

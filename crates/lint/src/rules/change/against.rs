@@ -15,6 +15,7 @@ use crate::run_store::{CompareRunStores, RunFile, RunStoreChange};
 /// A filter in the old files or in the new ones.
 struct Instance<'a> {
     file: &'a str,
+    /// The index of its group, which is the files that are checked together and share a report.
     group: usize,
     manifest: &'a Manifest,
     filter: &'a Filter,
@@ -66,8 +67,8 @@ pub fn check(
             && let Some(report) = reports.get_mut(new.group)
         {
             let run_store =
-                compare_run_stores.and_then(|compare| compare(run_file(old), run_file(new)));
-            compare(old, new, run_store, report);
+                compare_run_stores.and_then(|compare| compare(as_run_file(old), as_run_file(new)));
+            report_changes(old, new, run_store, report);
         }
     }
 
@@ -278,7 +279,7 @@ fn may_be_copy(instance: &Instance<'_>, partner: Option<&Instance<'_>>) -> bool 
 }
 
 /// Reports each change from `old` to `new` that harms retries.
-fn compare(
+fn report_changes(
     old: &Instance<'_>,
     new: &Instance<'_>,
     run_store: Option<RunStoreChange>,
@@ -368,18 +369,25 @@ fn to_finding(change: Change, filter: &Filter, config: &Config) -> Finding {
 
     Finding {
         rule,
-        ..Finding::new(severity, code(kind), (&location, span), message, advice)
+        ..Finding::new(
+            severity,
+            finding_code(kind),
+            (&location, span),
+            message,
+            advice,
+        )
     }
 }
 
-fn run_file<'a>(instance: &Instance<'a>) -> RunFile<'a> {
+/// The input of `CompareRunStores`, which compares the stores in two files of `idempotency run`.
+fn as_run_file<'a>(instance: &Instance<'a>) -> RunFile<'a> {
     RunFile {
         name: instance.file,
         plugin: &instance.filter.plugin,
     }
 }
 
-const fn code(kind: Kind) -> Code {
+const fn finding_code(kind: Kind) -> Code {
     match kind {
         Kind::Store => Code::ChangedStore,
         Kind::Format => Code::ChangedFormat,

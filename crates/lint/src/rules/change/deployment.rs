@@ -15,16 +15,18 @@ use crate::run_store::RunStoreChange;
 #[derive(Default)]
 pub struct Deployment {
     pub(super) plugin: Option<Plugin>,
-    /// The Redis behind the link or the store service.
+    /// The Redis behind the store service, or behind the link: the cluster and internal listener by
+    /// which the Wasm module reaches Redis.
     pub(super) redis: Option<Server>,
-    /// How the store under `run` differs from that of the old version. Only the new version has it.
+    /// How the store of `idempotency run` differs from that of the old version. Only the new
+    /// version has it.
     pub(super) run_store: Option<RunStoreChange>,
     /// The addresses of the store's cluster.
     pub(super) endpoints: BTreeSet<String>,
     /// The VM's environment, as far as the file has the values.
     variables: BTreeMap<String, String>,
     /// `None` if the files have no route table.
-    routes: Option<BTreeSet<Override>>,
+    routes: Option<BTreeSet<RouteChoice>>,
 }
 
 /// The names by which Envoy finds the embedded table.
@@ -48,7 +50,7 @@ pub(super) struct Server {
 
 /// A route that chooses its rule, or switches the filter off.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Override {
+struct RouteChoice {
     /// The route's `match`, as JSON.
     requests: String,
     rule: Option<String>,
@@ -93,7 +95,7 @@ impl Deployment {
     }
 
     /// The route overrides that the filter obeys under `config`. `None` if they are unknown.
-    fn overrides(&self, config: &Config) -> Option<BTreeSet<&Override>> {
+    fn overrides(&self, config: &Config) -> Option<BTreeSet<&RouteChoice>> {
         if config.route_metadata {
             Some(self.routes.as_ref()?.iter().collect())
         } else {
@@ -262,7 +264,7 @@ fn redis_behind_service(manifest: &Manifest) -> Option<Server> {
 
 /// Collects the routes of the filter's chain that name a rule or switch the filter off. `None` if
 /// the files lack the route table.
-fn route_overrides(manifest: &Manifest, filter: &Filter) -> Option<BTreeSet<Override>> {
+fn route_overrides(manifest: &Manifest, filter: &Filter) -> Option<BTreeSet<RouteChoice>> {
     let (manager, _) = ConnectionManager::containing(manifest, filter)?;
     let table = manager.routes(manifest)?;
     let routes = RouteTable::from(&table.node).routes_with_metadata();
@@ -273,7 +275,7 @@ fn route_overrides(manifest: &Manifest, filter: &Filter) -> Option<BTreeSet<Over
         } else {
             Some(metadata.rule().value?.to_owned())
         };
-        Some(Override {
+        Some(RouteChoice {
             requests: condition.to_json().to_string(),
             rule,
         })

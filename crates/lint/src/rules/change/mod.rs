@@ -134,7 +134,7 @@ fn describe_life(rule: &Rule) -> String {
     format!("{} ({setting})", shown(time))
 }
 
-/// The advice for a change that can't keep the records.
+/// The advice for a change that can't keep the records. `life` comes from `describe_life`.
 fn pause_advice(life: &str) -> String {
     format!(
         "accept no new requests until their clients have stopped retrying, at most {life}, and change it then"

@@ -25,7 +25,9 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
     };
 
     let mut changes = Vec::new();
-    if let Some(is_certain) = key_change(old, new, &before.hash_key_env, &after.hash_key_env) {
+    if let Some(is_certain) =
+        certainty_of_key_change(old, new, &before.hash_key_env, &after.hash_key_env)
+    {
         let change = Change::certain(
             Kind::HashKey,
             "protect.hash_key_env",
@@ -48,7 +50,7 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
     for key in &before.keys {
         let kept = after.keys.iter().find(|kept| kept.id == key.id);
         let change = match kept {
-            Some(kept) => key_change(old, new, &key.env, &kept.env),
+            Some(kept) => certainty_of_key_change(old, new, &key.env, &kept.env),
             None => Some(true),
         };
         let Some(is_certain) = change else { continue };
@@ -74,8 +76,9 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
     changes
 }
 
-/// Compares the keys in two variables. `None` if they are the same, and otherwise whether they are certain to differ.
-fn key_change(
+/// Compares the keys in two environment variables. `Some(true)` if their values differ. If the
+/// files lack a value, `Some(false)` if the names differ. Otherwise `None`.
+fn certainty_of_key_change(
     old: Version<'_>,
     new: Version<'_>,
     old_variable: &str,

@@ -12,8 +12,8 @@ use super::{Change, Kind, describe_life, pause_advice};
 
 const UUID_LENGTH: usize = 36;
 
-/// Finds the differences between the enforced rule `old` and its successor that harm retries. `new`
-/// is `None` if no rule takes the retry.
+/// Finds the differences that harm retries between the enforced rule `old` and `new`, the rule that
+/// gets its requests after the change. `new` is `None` if no rule does.
 pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
     let Some(new) = new.filter(|new| new.mode == Mode::Enforce) else {
         return vec![Change::certain(
@@ -66,7 +66,7 @@ fn store_key_changes(old: &Rule, new: &Rule) -> Vec<Change> {
             "list the parts in their old order: it is part of the store key, and has no other effect"
                 .to_owned()
         } else {
-            keep_advice(old, "scope")
+            advice_to_keep(old, "scope")
         };
         changes.push(Change::certain(
             Kind::Scope,
@@ -82,7 +82,7 @@ fn store_key_changes(old: &Rule, new: &Rule) -> Vec<Change> {
             Kind::Namespace,
             "namespace",
             message,
-            keep_advice(old, "namespace"),
+            advice_to_keep(old, "namespace"),
         ));
     }
 
@@ -122,7 +122,7 @@ fn store_key_message(old: &Rule, new: &Rule, what: &str, result: &str) -> String
     )
 }
 
-fn keep_advice(old: &Rule, setting: &str) -> String {
+fn advice_to_keep(old: &Rule, setting: &str) -> String {
     format!(
         "keep the old {setting} for these requests, and use the new one on new paths or hosts only. No setting finds the old \
          records otherwise: {}",
@@ -131,10 +131,11 @@ fn keep_advice(old: &Rule, setting: &str) -> String {
 }
 
 /// Returns a change if `new` no longer accepts a fingerprint that records of `old` may have.
+/// `older_recipes` is the setting `fingerprint.previous`.
 fn fingerprint_change(old: &Rule, new: &Rule) -> Option<Change> {
-    let is_known =
-        |recipe: &FingerprintSpec| new.fingerprint == *recipe || new.older_recipes.contains(recipe);
-    if !is_known(&old.fingerprint) {
+    let is_accepted =
+        |spec: &FingerprintSpec| new.fingerprint == *spec || new.older_recipes.contains(spec);
+    if !is_accepted(&old.fingerprint) {
         return Some(Change::certain(
             Kind::Fingerprint,
             "fingerprint",
@@ -151,7 +152,7 @@ fn fingerprint_change(old: &Rule, new: &Rule) -> Option<Change> {
         ));
     }
 
-    if old.older_recipes.iter().all(is_known) {
+    if old.older_recipes.iter().all(is_accepted) {
         return None;
     }
 
@@ -268,7 +269,7 @@ fn limit_changes(old: &Rule, new: &Rule) -> Vec<Change> {
         .iter()
         .flat_map(|source| &source.0)
         .any(|part| matches!(part, KeyPart::Header(_)));
-    let is_limited = |part: &ScopePart| {
+    let has_length_limit = |part: &ScopePart| {
         !matches!(
             part,
             ScopePart::Authorization | ScopePart::Cookie(_) | ScopePart::Constant(_)
@@ -299,7 +300,8 @@ fn limit_changes(old: &Rule, new: &Rule) -> Vec<Change> {
             "a longer key get 400",
         ));
     }
-    if new.max_scope_length < old.max_scope_length && scope_parts(new).iter().any(is_limited) {
+    if new.max_scope_length < old.max_scope_length && scope_parts(new).iter().any(has_length_limit)
+    {
         changes.push(narrower_limit(
             old,
             "max_scope_length",
@@ -317,6 +319,8 @@ fn limit_changes(old: &Rule, new: &Rule) -> Vec<Change> {
     changes
 }
 
+/// The change for a tightened `setting`. `result` continues the sentence "retries of earlier
+/// requests with".
 fn narrower_limit(old: &Rule, setting: &'static str, result: &str) -> Change {
     Change::possible(
         Kind::Limit,

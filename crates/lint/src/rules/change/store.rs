@@ -50,6 +50,7 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
             }
 
             let loss = table_loss(old, new, before, after);
+            // The table's size matters only if the table may be the same one.
             if loss.is_none_or(|loss| loss.unless.is_some()) {
                 changes.extend(table_size_change(new, before, after, life));
             }

@@ -1,6 +1,8 @@
 //! Finds the new rules that get the requests of each old one. A record doesn't depend on the name of its rule.
 //!
 //! The search makes up a request for each combination of rules that match together, and asks the filter which rule takes it.
+//!
+//! Such a new rule is a *successor* of the old one.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -62,7 +64,7 @@ pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
     let kept = kept_rules(before, after, index_of_namesake);
 
     let mut successions = Successions::new();
-    let is_complete = search(before, after, &kept, &mut successions).is_ok();
+    let is_complete = search_successions(before, after, &kept, &mut successions).is_ok();
 
     let mut changes = Vec::new();
     let matched: BTreeSet<usize> = successions.keys().map(|(index, _)| *index).collect();
@@ -79,7 +81,8 @@ pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
         let is_named_by_route = named
             .as_ref()
             .is_some_and(|named| named.contains(&*rule.name));
-        if is_named_by_route || !(is_complete || is_matched) {
+        let may_be_missed = !(is_complete || is_matched);
+        if is_named_by_route || may_be_missed {
             successions.entry((index, Some(successor))).or_default();
         } else if named.is_none() && !is_matched && !kept.contains(&(false, index)) {
             // Its `match` gives it no request, so it is there for routes that name it.
@@ -154,7 +157,7 @@ fn kept_rules(
 
         let matches_alike = old.matcher.methods == new.matcher.methods
             && old.matcher.hosts == new.matcher.hosts
-            && path_text(old) == path_text(new);
+            && path_matcher_key(old) == path_matcher_key(new);
         let is_harmless = || old.mode != Mode::Enforce || rule::compare(old, Some(new)).is_empty();
         if last_kept < Some(new_index) && matches_alike && old.mode == new.mode && is_harmless() {
             kept.extend([(false, index), (true, new_index)]);
@@ -166,7 +169,7 @@ fn kept_rules(
 }
 
 /// The kind and the text of a rule's path matcher, in a form that can be compared and sorted.
-fn path_text(rule: &Rule) -> (&'static str, &str) {
+fn path_matcher_key(rule: &Rule) -> (&'static str, &str) {
     match &rule.matcher.path {
         PathMatcher::Any => ("any", ""),
         PathMatcher::Exact(path) => ("exact", path),
@@ -177,7 +180,7 @@ fn path_text(rule: &Rule) -> (&'static str, &str) {
 
 /// Fills `successions` by trying one path for each combination of path matchers that match
 /// together. On `TooComplex`, the successions found so far stay.
-fn search(
+fn search_successions(
     before: &[Rc<Rule>],
     after: &[Rc<Rule>],
     kept: &BTreeSet<(bool, usize)>,
@@ -188,13 +191,15 @@ fn search(
     for (is_new, rules) in [(false, before), (true, after)] {
         for (index, rule) in rules.iter().enumerate() {
             let is_wide = rule.mode != Mode::Off;
-            let (pattern, entries) =
-                groups.entry((path_text(rule), is_wide)).or_insert_with(|| {
+            let (pattern, entries) = groups
+                .entry((path_matcher_key(rule), is_wide))
+                .or_insert_with(|| {
                     (
                         Pattern::new(&rule.matcher.path, is_wide, &automaton_bytes_left),
                         Vec::new(),
                     )
                 });
+            // A path is worth trying only if it matches a rule that has changed.
             pattern.is_wanted |= !kept.contains(&(is_new, index));
             entries.push(Entry {
                 is_new,
@@ -222,7 +227,7 @@ fn search(
                 .iter()
                 .filter_map(|index| entries.get(*index))
                 .flatten();
-            try_hosts(entries.copied(), path, budget, successions)
+            record_for_each_host(entries.copied(), path, budget, successions)
         },
     )?;
 
@@ -230,7 +235,7 @@ fn search(
 }
 
 /// Records the successions on `path` for each host and port that the rules tell apart.
-fn try_hosts<'a>(
+fn record_for_each_host<'a>(
     entries: impl Iterator<Item = Entry<'a>>,
     path: &[u8],
     budget: &mut Budget,
@@ -261,7 +266,7 @@ fn try_hosts<'a>(
             } else {
                 [&host, &b":"[..], port].concat()
             };
-            try_methods(
+            record_for_each_method(
                 &entries,
                 &authority,
                 !name.is_empty(),
@@ -341,7 +346,7 @@ fn is_wildcard(name: &[u8]) -> bool {
 
 /// Records, for each method, which enforced old rule and which new rule take a request for `host`
 /// and `path`. The example shows the host only if `is_host_named`.
-fn try_methods(
+fn record_for_each_method(
     entries: &[Entry<'_>],
     host: &[u8],
     is_host_named: bool,

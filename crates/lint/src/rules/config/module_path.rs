@@ -49,7 +49,8 @@ pub fn check(set: &Set, group: &Group, is_required: bool, report: &mut Report) {
     }
 }
 
-/// The path of the module, and the line that gives it.
+/// The path of the module, and the line that gives it. A library's folder comes from `SEARCH_PATH`
+/// in this process's environment. `None` for remote or inline code.
 fn local_path(manifest: &Manifest, instance: &Filter) -> Option<(String, Span)> {
     let (location, span) = ModuleSettings::new(instance).location(manifest)?;
     let path = match location {

@@ -13,13 +13,19 @@ use crate::report::Report;
 const KINDS: &str = "WasmPlugin TrafficExtension EnvoyFilter VirtualService EnvoyExtensionPolicy EnvoyPatchPolicy EnvoyProxy \
     BackendTrafficPolicy ClientTrafficPolicy SecurityPolicy Gateway GatewayClass HTTPRoute GRPCRoute";
 
-/// Reports each file of a group that lacks an idempotency filter. With `is_elsewhere`, another
-/// group has a filter, and the finding is only a warning.
-pub fn check_filter(group: &Group, is_elsewhere: bool, is_separate: bool, report: &mut Report) {
+/// Reports each file of a group that lacks an idempotency filter. With `other_group_has_filter`,
+/// the finding is only a warning. `is_separate` says that the files are checked one by one.
+pub fn check_filter(
+    group: &Group,
+    other_group_has_filter: bool,
+    is_separate: bool,
+    report: &mut Report,
+) {
     const ADVICE: &str = "a filter is found by its configuration (store and rules), or by \"idempotency\" in its name, \
                           root_id or module; give a file of routes together with the file that loads the filter";
 
     let manifest = &group.manifest;
+    // The bare configuration of a helper filter in the Redis listener of version 0.1.0.
     let is_link_plugin = manifest
         .link_filters
         .iter()
@@ -28,7 +34,7 @@ pub fn check_filter(group: &Group, is_elsewhere: bool, is_separate: bool, report
     // A reader's filter may be in a file that was not given. It must be beside the reader only if
     // the files show all that a request passes, or are the whole set and have no filter.
     let needs_filter_beside = |reader: &Filter| {
-        let is_in_whole_set = reader.host != Host::None && !is_elsewhere && !is_separate;
+        let is_in_whole_set = reader.host != Host::None && !other_group_has_filter && !is_separate;
         reader.host == Host::EnvoyGateway || manifest.is_closed || is_in_whole_set
     };
     if !manifest.filters.is_empty()
@@ -40,7 +46,7 @@ pub fn check_filter(group: &Group, is_elsewhere: bool, is_separate: bool, report
 
     for file in &group.files {
         let path = group.path_prefix(*file);
-        if is_elsewhere {
+        if other_group_has_filter {
             let message =
                 "none of the filters applies to this file, so what it serves may be unprotected";
             report.warn(Code::NoFilter, (path, Span::NONE), message, ADVICE);
@@ -60,7 +66,7 @@ pub fn check_filter(group: &Group, is_elsewhere: bool, is_separate: bool, report
 pub fn check_kinds(manifest: &Manifest, report: &mut Report) {
     for resource in &manifest.resources {
         let kind = resource.kind();
-        let is_meant = |known: &&str| {
+        let is_near = |known: &&str| {
             strsim::damerau_levenshtein(&kind.to_ascii_lowercase(), &known.to_ascii_lowercase())
                 <= 1
         };
@@ -68,7 +74,7 @@ pub fn check_kinds(manifest: &Manifest, report: &mut Report) {
         // The Gateway API puts an X in front of its experimental kinds.
         let meant = KINDS
             .split(' ')
-            .find(is_meant)
+            .find(is_near)
             .filter(|known| *known != kind.trim_start_matches('X'));
 
         let is_of_mesh = Resource::new(resource).api_version().is_none_or(|api| {

@@ -37,11 +37,13 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             report,
         };
         check_methods(rule, &mut warnings);
-        if !check_path(rule, rule_paths, &mut warnings) {
+        let is_path_usable = check_path(rule, rule_paths, &mut warnings);
+        if !is_path_usable {
             continue;
         }
 
-        // Find the first of the earlier rules that takes all requests of this one.
+        // Find the first of the earlier rules that takes all requests of this one. The trie offers
+        // the candidates, and the closure returns `false` in order to see them all.
         let hosts = Hosts::from_rule(&rule.matcher.hosts);
         let mut first: Option<usize> = None;
         let search = reachable.any_overlapping(

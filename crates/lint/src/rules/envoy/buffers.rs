@@ -131,7 +131,7 @@ pub fn check_mesh(manifest: &Manifest, filter: &Filter, config: &Config, report:
     limits.extend(patched_limits(manifest, filter));
 
     for limit in &limits {
-        let limit_bytes = quantity(limit.value).unwrap_or(u64::MAX);
+        let limit_bytes = parse_quantity(limit.value).unwrap_or(u64::MAX);
         if limit_bytes < largest {
             let at = (limit.path, limit.value.span());
             report_too_small(limit.name, limit_bytes, largest, at, &Overlap::Yes, report);
@@ -201,6 +201,7 @@ fn patched_limits<'m>(manifest: &'m Manifest, filter: &Filter) -> Vec<MeshLimit<
     let mut found: Vec<PatchedLimit<'m>> = Vec::new();
     for resource in resources {
         let selection = Selection::new(resource);
+        // `lacks` is `None` if a selection has all traffic of the other one.
         let covers_filter = filter_selection
             .as_ref()
             .is_some_and(|selected| selection.lacks(selected).is_none());
@@ -260,7 +261,7 @@ fn gateway_limits(resource: &Placed) -> Vec<MeshLimit<'_>> {
 }
 
 /// Parses a number, or a Kubernetes quantity such as `64Ki`.
-fn quantity(node: &Node) -> Option<u64> {
+fn parse_quantity(node: &Node) -> Option<u64> {
     let Some(text) = node.text() else {
         return node.integer();
     };
@@ -280,7 +281,8 @@ fn quantity(node: &Node) -> Option<u64> {
     digits.parse::<u64>().ok()?.checked_mul(unit)
 }
 
-/// Reports a limit at which Envoy refuses a request before the filter has seen all of it.
+/// Reports a limit at which Envoy refuses a request before the filter has seen all of it: as an
+/// error if `overlap` is certain, as a warning if it is not, and not at all if there is none.
 fn report_too_small(
     name: &str,
     limit_bytes: u64,

@@ -28,14 +28,14 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
 }
 
-/// Reports each `cluster_header` by which a client can send a request to the Redis link or the
+/// Reports each `cluster_header` by which a client can send a request to the filter's Redis cluster or
 /// execution cluster. It looks at all listeners, since one without the filter reaches them too.
 fn check_clusters(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let link = config
+    let redis_cluster = config
         .redis()
         .filter(|redis| redis.service.is_none() && !filter.is_native)
         .map(|redis| &redis.cluster);
-    let Some(cluster) = link.or(config.execute_cluster.as_ref()) else {
+    let Some(cluster) = redis_cluster.or(config.execute_cluster.as_ref()) else {
         return;
     };
 
@@ -62,7 +62,7 @@ fn check_clusters(manifest: &Manifest, filter: &Filter, config: &Config, report:
                 );
                 let advice =
                     "name the cluster in the route, or list the header in internal_only_headers";
-                if link.is_some() {
+                if redis_cluster.is_some() {
                     report.error(
                         Code::ClusterHeader,
                         (&table.path, span),

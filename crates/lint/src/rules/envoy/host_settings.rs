@@ -150,8 +150,13 @@ fn check_stop_iteration(filter: &Filter, config: &Config, report: &mut Report) {
 }
 
 /// Reports a failure policy that lets requests pass a crashed VM, or never replaces that VM.
-/// `is_pair` says that the instance is a reader, or has one.
-fn check_failure_policy(manifest: &Manifest, filter: &Filter, is_pair: bool, report: &mut Report) {
+/// `filter` may also be a body reader.
+fn check_failure_policy(
+    manifest: &Manifest,
+    filter: &Filter,
+    is_or_has_reader: bool,
+    report: &mut Report,
+) {
     let Field {
         name,
         value: policy,
@@ -161,8 +166,8 @@ fn check_failure_policy(manifest: &Manifest, filter: &Filter, is_pair: bool, rep
     let is_envoy_gateway = filter.host == Host::EnvoyGateway;
     // Only an `EnvoyPatchPolicy` can set `FAIL_RELOAD` under Envoy Gateway, and those who use a
     // reader often can't have one.
-    let can_reload =
-        !(is_envoy_gateway && is_pair) || resources::<EnvoyPatchPolicy>(manifest).next().is_some();
+    let can_reload = !(is_envoy_gateway && is_or_has_reader)
+        || resources::<EnvoyPatchPolicy>(manifest).next().is_some();
 
     if policy == Some("FAIL_OPEN") {
         let is_reader = manifest
@@ -220,7 +225,7 @@ fn check_environment(filter: &Filter, config: &Config, report: &mut Report) {
 /// Reports the functions that the module needs and `allowed_capabilities` lacks. A function that
 /// Envoy withholds fails in each request, or keeps the module from loading.
 fn check_capabilities(filter: &Filter, is_detached: bool, report: &mut Report) {
-    /// The module works without these, and the list that version 0.2.0 shipped lacks them.
+    /// Only detached executions need these, and the list that version 0.2.0 shipped lacks them.
     const FOR_DETACHED: [&str; 1] = ["proxy_on_done"];
 
     let Some(allowed) = ModuleSettings::new(filter).allowed_capabilities() else {

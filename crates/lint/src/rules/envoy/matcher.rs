@@ -88,6 +88,7 @@ enum Skipped {
 /// A search for requests that a matcher skips, with a cache and a limit on its steps.
 struct Search<'m> {
     matcher: Matcher<'m>,
+    /// The matcher's conditions on the path, each with its regex.
     conditions: Vec<(ConditionId<'m>, String)>,
     /// One for each condition; `None` if one is too large or of an unknown kind.
     automata: Option<Vec<Automaton>>,
@@ -139,6 +140,7 @@ impl<'m> Search<'m> {
             .flat_map(|method| [method.clone(), method.to_ascii_lowercase()]);
 
         for method in methods {
+            // A shortcut: the matcher skips no path at all for this method.
             if self.skipped_path(".*", &method)?.is_none() {
                 continue;
             }
@@ -242,7 +244,7 @@ impl State {
 
 /// The possible results of a matcher.
 #[derive(Debug, Clone, Copy, Default)]
-struct Verdict {
+struct PossibleResults {
     may_skip: bool,
     may_match_nothing: bool,
 }
@@ -257,24 +259,25 @@ struct Request<'a> {
 
 impl Request<'_> {
     /// Evaluates the matcher. A condition on anything but method and path may be true or false.
-    fn evaluate(&self, matcher: Matcher<'_>) -> Verdict {
+    fn evaluate(&self, matcher: Matcher<'_>) -> PossibleResults {
         let mut may_skip = false;
 
-        // Follows an entry unless its condition is false. Returns whether matching is certain to end there.
-        let mut ends_at = |holds: Option<bool>, on_match: OnMatch<'_>| {
+        // Follows an entry unless its condition is false, and updates `may_skip`. Returns whether
+        // matching is certain to end there.
+        let mut follow_entry = |holds: Option<bool>, on_match: OnMatch<'_>| {
             if holds == Some(false) {
                 return false;
             }
 
-            let verdict = self.follow(on_match);
-            may_skip |= verdict.may_skip;
-            holds == Some(true) && !verdict.may_match_nothing
+            let results = self.follow(on_match);
+            may_skip |= results.may_skip;
+            holds == Some(true) && !results.may_match_nothing
         };
 
         for (predicate, on_match) in matcher.list() {
-            let holds = predicate.and_then(|predicate| self.holds(predicate));
-            if on_match.is_some_and(|on_match| ends_at(holds, on_match)) {
-                return Verdict {
+            let holds = predicate.and_then(|predicate| self.evaluate_predicate(predicate));
+            if on_match.is_some_and(|on_match| follow_entry(holds, on_match)) {
+                return PossibleResults {
                     may_skip,
                     may_match_nothing: false,
                 };
@@ -282,7 +285,7 @@ impl Request<'_> {
         }
 
         if let Some((input, mut entries)) = matcher.tree() {
-            let value = input.and_then(|input| self.value(input));
+            let value = input.and_then(|input| self.input_value(input));
             // The longest prefix wins.
             entries.sort_by_key(|entry| (entry.is_prefix, std::cmp::Reverse(entry.key.len())));
 
@@ -294,8 +297,11 @@ impl Request<'_> {
                         value == entry.key
                     }
                 });
-                if ends_at(holds.or_else(|| self.meets(entry.id())), entry.on_match) {
-                    return Verdict {
+                if follow_entry(
+                    holds.or_else(|| self.path_meets(entry.id())),
+                    entry.on_match,
+                ) {
+                    return PossibleResults {
                         may_skip,
                         may_match_nothing: false,
                     };
@@ -305,13 +311,13 @@ impl Request<'_> {
 
         match matcher.on_no_match() {
             Some(otherwise) => {
-                let verdict = self.follow(otherwise);
-                Verdict {
-                    may_skip: may_skip || verdict.may_skip,
-                    ..verdict
+                let results = self.follow(otherwise);
+                PossibleResults {
+                    may_skip: may_skip || results.may_skip,
+                    ..results
                 }
             }
-            None => Verdict {
+            None => PossibleResults {
                 may_skip,
                 may_match_nothing: true,
             },
@@ -319,10 +325,10 @@ impl Request<'_> {
     }
 
     /// Evaluates what a matched entry leads to: a nested matcher or an action.
-    fn follow(&self, on_match: OnMatch<'_>) -> Verdict {
+    fn follow(&self, on_match: OnMatch<'_>) -> PossibleResults {
         match on_match.nested_matcher() {
             Some(matcher) => self.evaluate(matcher),
-            None => Verdict {
+            None => PossibleResults {
                 may_skip: on_match.may_skip_filter(),
                 may_match_nothing: on_match.keeps_matching(),
             },
@@ -330,30 +336,33 @@ impl Request<'_> {
     }
 
     /// Evaluates a predicate. `None` if method and path don't decide it.
-    fn holds(&self, predicate: Predicate<'_>) -> Option<bool> {
+    fn evaluate_predicate(&self, predicate: Predicate<'_>) -> Option<bool> {
         // One true part decides an "or", and one false part decides an "and".
-        let (parts, decides) = match predicate.kind()? {
+        let (parts, deciding_value) = match predicate.kind()? {
             PredicateKind::Single(input, condition) => {
                 let condition = condition?;
-                return self.meets(condition.id()).or_else(|| {
-                    let value = self.value(input?)?;
+                return self.path_meets(condition.id()).or_else(|| {
+                    let value = self.input_value(input?)?;
                     Some(Automaton::from_pattern(&condition.to_regex()?)?.takes(value.as_bytes()))
                 });
             }
-            PredicateKind::Not(inner) => return self.holds(inner).map(|holds| !holds),
+            PredicateKind::Not(inner) => return self.evaluate_predicate(inner).map(|holds| !holds),
             PredicateKind::Or(parts) => (parts, true),
             PredicateKind::And(parts) => (parts, false),
         };
 
-        let known: Vec<Option<bool>> = parts.into_iter().map(|part| self.holds(part)).collect();
-        if known.contains(&Some(decides)) {
-            return Some(decides);
+        let known: Vec<Option<bool>> = parts
+            .into_iter()
+            .map(|part| self.evaluate_predicate(part))
+            .collect();
+        if known.contains(&Some(deciding_value)) {
+            return Some(deciding_value);
         }
-        known.iter().all(Option::is_some).then_some(!decides)
+        known.iter().all(Option::is_some).then_some(!deciding_value)
     }
 
     /// Whether the request's path meets a condition. `None` if the condition is not about the path.
-    fn meets(&self, condition: ConditionId<'_>) -> Option<bool> {
+    fn path_meets(&self, condition: ConditionId<'_>) -> Option<bool> {
         let at = self
             .conditions
             .iter()
@@ -362,7 +371,7 @@ impl Request<'_> {
     }
 
     /// The value of a matcher's input, which is known only for the method.
-    fn value(&self, input: MatchInput<'_>) -> Option<&str> {
+    fn input_value(&self, input: MatchInput<'_>) -> Option<&str> {
         (input.request_header() == Some(":method")).then_some(self.method)
     }
 }

@@ -24,7 +24,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         return;
     }
 
-    check_source(manifest, filter, report);
+    check_download(manifest, filter, report);
 
     if let Some(redis) = config.redis()
         && redis.server.is_none()
@@ -90,7 +90,7 @@ fn check_claims(manifest: &Manifest, filter: &Filter, config: &Config, report: &
 }
 
 /// Reports a module that is downloaded, since Envoy leaves the filter out if the download fails.
-fn check_source(manifest: &Manifest, filter: &Filter, report: &mut Report) {
+fn check_download(manifest: &Manifest, filter: &Filter, report: &mut Report) {
     let settings = ModuleSettings::new(filter);
     let in_filter = settings
         .unguarded_download()

@@ -91,7 +91,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         );
     }
 
-    check_scope_sources(&entries, before, filter, config, report);
+    check_jwt_claims(&entries, before, filter, config, report);
 }
 
 /// The kind and the line of each entry that has one of the kinds.
@@ -127,7 +127,7 @@ fn check_insertion(filter: &Filter, report: &mut Report) {
 
 /// Reports a scope with a JWT claim if no filter in front verifies the token, or no provider stores
 /// the claims under the scope's `metadata_key`.
-fn check_scope_sources(
+fn check_jwt_claims(
     entries: &[HttpFilter<'_>],
     before: &[HttpFilter<'_>],
     filter: &Filter,

@@ -62,13 +62,18 @@ impl<'m> Rerouting<'m> {
         visited: &VisitedRoute<'_, '_>,
         config: &Config,
     ) -> Option<HttpFilter<'m>> {
-        let first = self.first_unprotected(visited, config)?;
+        let first = self.first_harmful_position(visited, config)?;
         let mut others = self.rerouters(first).map(|(_, entry)| entry);
         others.find(|entry| entry.is_enabled(&visited.levels) && !contains_grpc_lua(entry.node()))
     }
 
-    /// The position from which a change of this route leaves a request unprotected. `None` if the route is protected.
-    fn first_unprotected(&self, visited: &VisitedRoute<'_, '_>, config: &Config) -> Option<usize> {
+    /// The position in the chain from which on a filter that changes this route leaves the request
+    /// unprotected. `None` if the idempotency filter is on for the route.
+    fn first_harmful_position(
+        &self,
+        visited: &VisitedRoute<'_, '_>,
+        config: &Config,
+    ) -> Option<usize> {
         // Envoy picks the filters by the first route.
         if !self.entries.get(self.position)?.is_enabled(&visited.levels) {
             return Some(0);
@@ -79,16 +84,18 @@ impl<'m> Rerouting<'m> {
         }
 
         // A chain without any mutation is reported by `unnoticed`.
-        let is_refreshed = |(_, entry): &(usize, HttpFilter<'m>)| entry.is_enabled(&visited.levels);
-        if !self.sees_first_route || self.mutations().next().as_ref().is_none_or(is_refreshed) {
+        let is_enabled_here =
+            |(_, entry): &(usize, HttpFilter<'m>)| entry.is_enabled(&visited.levels);
+        if !self.sees_first_route || self.mutations().next().as_ref().is_none_or(is_enabled_here) {
             return Some(self.position);
         }
 
-        let nearest_enabled = self.mutations().find(is_refreshed);
+        let nearest_enabled = self.mutations().find(is_enabled_here);
         Some(nearest_enabled.map_or(0, |(index, _)| index))
     }
 
-    /// The header mutations in front of the filter, the nearest first.
+    /// The header mutations in front of the filter, the nearest first. Each makes Envoy choose the
+    /// route anew, so the module sees the changes of all filters before it.
     fn mutations(&self) -> impl Iterator<Item = (usize, HttpFilter<'m>)> {
         let earlier = self
             .entries
@@ -127,7 +134,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 
     let table = manager.routes(manifest);
     if let Some(table) = &table {
-        check_exits(&rerouting, table, config, report);
+        check_unprotected_routes(&rerouting, table, config, report);
     }
 
     let tables = table
@@ -154,12 +161,19 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 
 /// Warns of an unprotected route that a client can select by a header or a parameter, if another
 /// filter can then move the request to a different route.
-fn check_exits(rerouting: &Rerouting<'_>, table: &Placed, config: &Config, report: &mut Report) {
+fn check_unprotected_routes(
+    rerouting: &Rerouting<'_>,
+    table: &Placed,
+    config: &Config,
+    report: &mut Report,
+) {
     route_table::walk(&table.node, config, |visited| {
         let condition = visited.route().condition();
-        let is_chosen = condition.headers().next().is_some() || condition.tests_query();
-        if is_chosen && let Some(exit) = rerouting.unprotected_rerouter(visited, config) {
-            let kind = exit.kind();
+        let is_chosen_by_client = condition.headers().next().is_some() || condition.tests_query();
+        if is_chosen_by_client
+            && let Some(rerouter) = rerouting.unprotected_rerouter(visited, config)
+        {
+            let kind = rerouter.kind();
             report.warn(
                 Code::RouteStale,
                 (&table.path, visited.route().span()),

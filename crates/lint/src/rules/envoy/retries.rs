@@ -1,4 +1,7 @@
 //! Checks retries, hedging and mirrors, which copy a request behind the filter, unless the retry guard stops them.
+//!
+//! The *retry guard* is generated Envoy configuration that stops the router from sending a claimed
+//! request again. A *gap* is a reason why it fails to do so on a route.
 
 use idempotency::config::{Config, Mode, Rule};
 use idempotency_manifest::{Filter, Manifest, Span};
@@ -31,8 +34,10 @@ pub struct RetryCheck<'a> {
 }
 
 /// The context of a finding about a setting that the retry guard doesn't cover.
-struct Uncovered<'a> {
+struct Unguarded<'a> {
     path: &'a str,
+    /// Whether requests of the rules meet the setting, which decides between an error and a
+    /// warning.
     overlap: &'a Overlap,
     /// Why the guard doesn't cover the setting. `None` if no guard applies.
     gap: Option<GuardGap>,
@@ -106,25 +111,25 @@ impl<'a> RetryCheck<'a> {
             .guard
             .as_ref()
             .and_then(|guard| self.find_guard_gap(guard, visited, &retries));
-        let is_covered = self.guard.is_some() && gap.is_none();
-        let uncovered = Uncovered {
+        let is_guarded = self.guard.is_some() && gap.is_none();
+        let unguarded = Unguarded {
             path,
             overlap: &overlap,
             gap,
         };
 
         let [_, host, table] = visited.settings();
-        check_copies(&[action.level(), host, table], &uncovered, report);
+        check_hedging_and_mirrors(&[action.level(), host, table], &unguarded, report);
 
-        if !is_covered && !retries.is_switched_off() {
+        if !is_guarded && !retries.is_switched_off() {
             let has_count_header = retries.header(RetryHeaderKind::MaxRetries).is_some();
             if let Some(policy) = retries
                 .policy
                 .filter(|policy| policy.allows_retries() || has_count_header)
             {
-                self.check_policy(policy, &uncovered, report);
+                self.check_policy(policy, &unguarded, report);
             }
-            self.check_headers(&retries, &uncovered, report);
+            self.check_headers(&retries, &unguarded, report);
         }
 
         for cluster in action
@@ -133,12 +138,12 @@ impl<'a> RetryCheck<'a> {
         {
             // A direct execution has a router of its own, without the guard.
             let (direct, _) = visited.find(rules, |rule| rule.is_direct);
-            if !is_covered {
-                self.check_cluster_policy(cluster, &uncovered, report);
+            if !is_guarded {
+                self.check_cluster_policy(cluster, &unguarded, report);
             } else if direct != Overlap::No {
                 self.check_cluster_policy(
                     cluster,
-                    &Uncovered {
+                    &Unguarded {
                         path,
                         overlap: &direct,
                         gap: None,
@@ -169,7 +174,7 @@ impl<'a> RetryCheck<'a> {
         overlap: &Overlap,
         report: &mut Report,
     ) {
-        let uncovered = Uncovered {
+        let unguarded = Unguarded {
             path,
             overlap,
             gap: None,
@@ -178,9 +183,9 @@ impl<'a> RetryCheck<'a> {
         if let Some(policy) = levels.iter().find_map(|level| level.retry_policy())
             && policy.allows_retries()
         {
-            self.check_policy(policy, &uncovered, report);
+            self.check_policy(policy, &unguarded, report);
         }
-        check_copies(levels, &uncovered, report);
+        check_hedging_and_mirrors(levels, &unguarded, report);
     }
 
     /// Returns why the retry guard doesn't cover the retries of a route, or `None` if it does.
@@ -217,7 +222,9 @@ impl<'a> RetryCheck<'a> {
         chains.filter(|(chain, _)| *chain == own_chain).count() > 1
     }
 
-    /// Whether this router sends the rule's requests, other than the few that can't be detached.
+    /// Whether the rule is enforced, and its requests normally pass this router: that of the
+    /// execution listener for a detached rule, and that of the filter's own chain for an inline
+    /// one.
     fn usually_sends(&self, rule: &Rule) -> bool {
         rule.mode == Mode::Enforce && rule.execute_timeout().is_some() == self.is_execution_listener
     }
@@ -225,7 +232,7 @@ impl<'a> RetryCheck<'a> {
     fn check_cluster_policy(
         &self,
         cluster: Cluster<'_>,
-        uncovered: &Uncovered<'_>,
+        unguarded: &Unguarded<'_>,
         report: &mut Report,
     ) {
         if let Some(policy) = cluster
@@ -234,9 +241,9 @@ impl<'a> RetryCheck<'a> {
         {
             self.check_policy(
                 policy,
-                &Uncovered {
+                &Unguarded {
                     path: cluster.path(),
-                    ..*uncovered
+                    ..*unguarded
                 },
                 report,
             );
@@ -248,7 +255,7 @@ impl<'a> RetryCheck<'a> {
     fn check_policy(
         &self,
         policy: RetryPolicy<'_>,
-        uncovered: &Uncovered<'_>,
+        unguarded: &Unguarded<'_>,
         report: &mut Report,
     ) {
         let retry_on = policy.retry_on();
@@ -258,14 +265,14 @@ impl<'a> RetryCheck<'a> {
 
         let unsafe_conditions = policy.unsafe_conditions();
         if unsafe_conditions.is_empty() {
-            self.warn_of_distrust(uncovered, report);
+            self.warn_of_untrusted_retries(unguarded, report);
         } else {
             let setting = format!("retry_on: {}", unsafe_conditions.join(","));
-            uncovered.report_resending(&setting, retry_on.span, ONLY_SAFE, report);
+            unguarded.report_resending(&setting, retry_on.span, ONLY_SAFE, report);
         }
 
         if let Some(span) = policy.per_try_timeout_span() {
-            warn_of_try_limit("per_try_timeout", (uncovered.path, span), report);
+            warn_of_per_try_timeout("per_try_timeout", (unguarded.path, span), report);
         }
     }
 
@@ -274,7 +281,7 @@ impl<'a> RetryCheck<'a> {
     fn check_headers(
         &self,
         retries: &RouteRetries<'_>,
-        uncovered: &Uncovered<'_>,
+        unguarded: &Unguarded<'_>,
         report: &mut Report,
     ) {
         if retries.conditions().is_empty() {
@@ -282,7 +289,7 @@ impl<'a> RetryCheck<'a> {
         }
 
         for header in &retries.headers {
-            let at = (uncovered.path, header.span);
+            let at = (unguarded.path, header.span);
 
             match header.kind {
                 RetryHeaderKind::Conditions => {
@@ -291,15 +298,15 @@ impl<'a> RetryCheck<'a> {
                         .iter()
                         .all(|condition| SAFE_RETRIES.contains(condition))
                     {
-                        self.warn_of_distrust(uncovered, report);
+                        self.warn_of_untrusted_retries(unguarded, report);
                     } else {
                         let setting = format!("the header {}: {}", header.name, header.value);
-                        uncovered.report_resending(&setting, header.span, NO_HEADER, report);
+                        unguarded.report_resending(&setting, header.span, NO_HEADER, report);
                     }
                 }
-                RetryHeaderKind::PerTryTimeout => warn_of_try_limit(header.name, at, report),
+                RetryHeaderKind::PerTryTimeout => warn_of_per_try_timeout(header.name, at, report),
                 RetryHeaderKind::Hedging => {
-                    uncovered
+                    unguarded
                         .overlap
                         .report(report, Code::Hedging, at, HEDGED, NO_HEADER)
                 }
@@ -309,7 +316,7 @@ impl<'a> RetryCheck<'a> {
     }
 
     /// Warns at the first rule that lacks `trust_route_retries` although the retries are safe.
-    fn warn_of_distrust(&self, uncovered: &Uncovered<'_>, report: &mut Report) {
+    fn warn_of_untrusted_retries(&self, unguarded: &Unguarded<'_>, report: &mut Report) {
         let is_distrusting = |rule: &Rule| rule.mode != Mode::Off && !rule.trust_route_retries;
         let Some(index) = self
             .config
@@ -320,7 +327,7 @@ impl<'a> RetryCheck<'a> {
             return;
         };
 
-        let advice = match uncovered.gap {
+        let advice = match unguarded.gap {
             None | Some(GuardGap::TrustedRetries) => {
                 "set trust_route_retries: true, and keep retry_on as it is".to_owned()
             }
@@ -338,7 +345,7 @@ impl<'a> RetryCheck<'a> {
     }
 }
 
-impl Uncovered<'_> {
+impl Unguarded<'_> {
     fn report_resending(&self, setting: &str, span: Span, advice: &str, report: &mut Report) {
         let mut message =
             format!("{setting} may send a request again that the service has executed");
@@ -360,26 +367,30 @@ impl Uncovered<'_> {
 }
 
 /// Checks hedging and mirrors. The first of the `levels` that has a setting decides.
-fn check_copies(levels: &[RouteLevel<'_>], uncovered: &Uncovered<'_>, report: &mut Report) {
+fn check_hedging_and_mirrors(
+    levels: &[RouteLevel<'_>],
+    unguarded: &Unguarded<'_>,
+    report: &mut Report,
+) {
     if let Some(hedge) = levels.iter().find_map(|level| level.hedge_policy())
         && hedge.sends_copies()
     {
         let advice = "take hedge_policy out of covered routes";
-        uncovered.overlap.report(
+        unguarded.overlap.report(
             report,
             Code::Hedging,
-            (uncovered.path, hedge.span()),
+            (unguarded.path, hedge.span()),
             HEDGED,
             advice,
         );
     }
 
     if let Some(span) = RouteLevel::mirrors_span(levels) {
-        warn_of_mirror(uncovered.path, span, report);
+        warn_of_mirror(unguarded.path, span, report);
     }
 }
 
-fn warn_of_try_limit(setting: &str, at: (&str, Span), report: &mut Report) {
+fn warn_of_per_try_timeout(setting: &str, at: (&str, Span), report: &mut Report) {
     report.warn(
         Code::RouteRetries,
         at,

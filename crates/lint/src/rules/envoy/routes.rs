@@ -101,7 +101,8 @@ struct Check<'a> {
 }
 
 impl Check<'_> {
-    /// Checks a table or a patch that is not tied to a chain.
+    /// Checks a table or a patch that is not tied to a chain. A patch without whole routes is read
+    /// as settings that it merges into existing ones.
     fn check_unattached(&self, placed: &Placed, report: &mut Report) {
         let patch = PatchContent::new(&placed.node);
         let value = patch.value().unwrap_or(&placed.node);

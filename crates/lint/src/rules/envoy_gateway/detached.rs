@@ -25,7 +25,7 @@ pub fn check<'m>(
         return;
     }
 
-    check_late_headers(index, attachment, &RuleSet::new(config), report);
+    check_headers_set_after_routing(index, attachment, &RuleSet::new(config), report);
 
     for neighbor in attachment.neighbours::<BackendTrafficPolicy>(index) {
         check_resource(**neighbor.policy, report);
@@ -54,7 +54,7 @@ fn is_behind_wasm(settings: &ProxySettings<'_>, filter: &str) -> bool {
 
 /// Reports a header that authentication sets and a route matches on. The execution listener chooses
 /// the route again with that header, and so may choose another.
-fn check_late_headers<'m>(
+fn check_headers_set_after_routing<'m>(
     index: &Index<'m>,
     attachment: &Attachment<'m>,
     rules: &RuleSet<'_>,

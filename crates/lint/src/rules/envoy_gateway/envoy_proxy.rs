@@ -1,4 +1,6 @@
 //! Checks the `EnvoyProxy` of a filter's Gateways: its order of filters, its variables and its clusters.
+//!
+//! A *gate* is an authentication or authorization filter that a `SecurityPolicy` switches on.
 
 use std::collections::BTreeSet;
 
@@ -36,6 +38,7 @@ pub fn check<'m>(
         let users = policies
             .iter()
             .filter(|neighbor| neighbor.policy.has_gate(gate));
+        // `None` if no policy uses the gate, and `Some(None)` if one is certain to.
         let most_certain = users.map(|neighbor| neighbor.uncertainty).min();
         GateUsage {
             gate: gate.filter,

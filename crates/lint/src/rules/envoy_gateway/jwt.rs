@@ -6,7 +6,7 @@ use idempotency_manifest::Filter;
 use crate::model::gateway::{Attachment, Gate, Level, SecurityPolicy};
 use crate::model::kubernetes::Index;
 use crate::report::Report;
-use crate::rules::mesh::jwt::{CODE, REFUSED, keys};
+use crate::rules::mesh::jwt::{CODE, REFUSED, metadata_key_locations};
 use crate::rules::mesh::severity::error_unless;
 
 /// Reports each `metadata_key` of a scope that is not the name of a JWT provider on the filter's
@@ -18,7 +18,7 @@ pub fn check<'m>(
     config: &Config,
     report: &mut Report,
 ) {
-    let keys = keys(filter, config);
+    let keys = metadata_key_locations(filter, config);
     if keys.is_empty() || !index.has_any::<SecurityPolicy>() {
         return;
     }

@@ -19,7 +19,8 @@ pub fn check(manifest: &Manifest, report: &mut Report) {
     }
 }
 
-/// Reports the patches that name a Wasm filter outside `names`, or a listener of another Gateway.
+/// Reports the patches that name a listener of another Gateway, or a Wasm filter that is not among
+/// `names`, the generated names of all filters in the files.
 fn check_policy(names: &BTreeSet<String>, policy: EnvoyPatchPolicy<'_>, report: &mut Report) {
     const MAX_NAMED: usize = 5;
     let gateway = policy.target_name().unwrap_or_default();

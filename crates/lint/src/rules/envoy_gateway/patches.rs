@@ -63,6 +63,8 @@ pub fn check<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mut Re
 }
 
 /// The names of the patched listeners, by the `path` and the `jsonPath` that the patches change.
+/// Only patches of the filter count, and those of buffer limits unless a `ClientTrafficPolicy` may
+/// set them.
 fn patched_listeners<'m>(
     index: &Index<'m>,
     attachment: &Attachment<'m>,

@@ -34,7 +34,7 @@ pub fn check<'m>(
     let list = ExtensionList::from_filter(filter);
     for neighbor in attachment.neighbours::<EnvoyExtensionPolicy>(index) {
         match neighbor.level {
-            Level::Same => report_equal(policy, &neighbor, report),
+            Level::Same => report_same_target(policy, &neighbor, report),
             Level::Wider => check_wider(attachment, &neighbor, report),
             Level::Narrower => check_narrower(index, &neighbor, &rules, list, report),
         }
@@ -79,7 +79,8 @@ fn check_narrower<'m>(
     );
 }
 
-/// Reports the targets and sections that the filter's policy and its patch policies name in vain.
+/// Reports the targets and sections that the filter's policy and its patch policies name, and that
+/// the files lack.
 fn check_targets<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mut Report) {
     let policy = attachment.policy;
     for (kind, name) in policy.targets() {
@@ -155,7 +156,11 @@ fn check_status(policy: EnvoyExtensionPolicy<'_>, report: &mut Report) {
 }
 
 /// Reports another policy with the same target. Envoy Gateway applies only the older of the two.
-fn report_equal(policy: EnvoyExtensionPolicy<'_>, neighbor: &OtherPolicy<'_>, report: &mut Report) {
+fn report_same_target(
+    policy: EnvoyExtensionPolicy<'_>,
+    neighbor: &OtherPolicy<'_>,
+    report: &mut Report,
+) {
     const ADVICE: &str = "merge the two policies into one, with the filter's entries last";
     let (kind, name, _) = neighbor.target.id;
     let both = format!(

@@ -4,20 +4,20 @@ use crate::model::gateway::known_fields::ENVOY_GATEWAY;
 use crate::model::gateway::{EnvoyExtensionPolicy, EnvoyPatchPolicy, EnvoyProxy};
 use crate::model::kubernetes::{Index, Kind};
 use crate::report::Report;
-use crate::rules::mesh::unread::{note, note_all, note_api};
+use crate::rules::mesh::unread::{list_foreign_api, list_unchecked, list_unchecked_settings};
 
 const DOMAIN: &str = "gateway.envoyproxy.io";
 
 pub fn check(index: &Index<'_>, loader: EnvoyExtensionPolicy<'_>, report: &mut Report) {
-    note_all(index, ENVOY_GATEWAY, DOMAIN, EnvoyProxy::KIND, report);
-    note_api(**loader, DOMAIN, report);
+    list_unchecked_settings(index, ENVOY_GATEWAY, DOMAIN, EnvoyProxy::KIND, report);
+    list_foreign_api(**loader, DOMAIN, report);
 
     for policy in index.all::<EnvoyPatchPolicy>() {
         if !policy
             .operations()
             .all(|operation| operation.adds_or_replaces())
         {
-            note(*policy, "operations other than add and replace", report);
+            list_unchecked(*policy, "operations other than add and replace", report);
         }
     }
 }

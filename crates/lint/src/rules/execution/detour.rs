@@ -1,4 +1,5 @@
-//! The two listeners of a detached request.
+//! The two listeners of a detached request. Its *detour* leads from the clients' listener, which
+//! has the filter, through the execution listener to the service.
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Manifest, Placed};
@@ -7,6 +8,8 @@ use crate::model::envoy::{ConnectionManager, HttpFilter};
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table::{self, VisitedRoute};
 
+/// The way of a detached request: from the clients' listener (`main`) through the execution
+/// listener.
 pub struct Detour<'m> {
     pub manifest: &'m Manifest,
     pub config: &'m Config,
@@ -55,7 +58,9 @@ impl<'m> Detour<'m> {
         main.http_filters().into_iter().skip(position + 1).collect()
     }
 
-    /// Visits the routes that a detached request may take. An uncertain match counts, because the client chooses the spelling of its path.
+    /// Visits the routes that a detached request may take. An uncertain match counts, because the
+    /// client chooses the spelling of its path. The routes that `idempotency run` adds for requests
+    /// which the filter lets pass are left out.
     pub fn walk(&self, table: &Placed, mut visit: impl FnMut(&VisitedRoute<'_, '_>)) {
         let entry = self
             .main

@@ -1,4 +1,7 @@
 //! Checks what a direct execution skips, and what would let a client steer it or mislead the service.
+//!
+//! A *direct* execution (`detached_direct`) is sent by the filter straight to the route's cluster,
+//! past later filters and the route's own settings.
 
 use idempotency::config::{Config, Mode};
 use idempotency_manifest::{Filter, Host, Manifest, Placed, Span};
@@ -184,6 +187,7 @@ impl Check<'_> {
             self.report_skipped(table.header_changes(), path);
         });
 
+        // Undo what the walk has set, for the checks of patches that follow.
         self.overlap = Overlap::Yes;
         for (host_path, host) in table.hosts_with_paths() {
             if let Some(span) = host.matcher_span() {
@@ -259,7 +263,7 @@ impl Check<'_> {
             );
         }
 
-        if !removes_internal(cluster) {
+        if !removes_internal_header(cluster) {
             self.overlap.report(
                 self.report,
                 Code::DirectCaller,
@@ -282,6 +286,8 @@ impl Check<'_> {
         }
     }
 
+    /// Reports each of `settings` as one that a direct execution skips. `self.overlap` decides
+    /// between an error and a warning.
     fn report_skipped(&mut self, settings: Vec<(&str, Span)>, path: &str) {
         for (name, span) in settings {
             self.overlap.report(
@@ -348,7 +354,7 @@ impl Check<'_> {
     }
 }
 
-fn removes_internal(cluster: Cluster<'_>) -> bool {
+fn removes_internal_header(cluster: Cluster<'_>) -> bool {
     let mut removed = cluster
         .http_filters()
         .into_iter()

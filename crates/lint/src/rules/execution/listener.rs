@@ -56,7 +56,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     };
     check_cluster(name, cluster, report);
 
-    let Some(listener) = listener_behind(manifest, name, cluster, report) else {
+    let Some(listener) = find_listener_or_report(manifest, name, cluster, report) else {
         return;
     };
 
@@ -114,7 +114,8 @@ fn check_client_timeouts(main: ConnectionManager<'_>, config: &Config, report: &
 }
 
 /// Finds the cluster's target: an internal listener, or a socket listener for the native module.
-fn listener_behind<'a>(
+/// Reports if it is missing, or if the bootstrap lacks the extension for internal listeners.
+fn find_listener_or_report<'a>(
     manifest: &'a Manifest,
     name: &str,
     cluster: Cluster<'_>,
@@ -176,9 +177,9 @@ fn check_route_timeouts(table: &Placed, detour: &Detour<'_>, report: &mut Report
         let outlasts = |execution: f64| timeout == 0.0 || timeout >= execution;
         // An execution listener in a mesh may copy Istio's routes, which have no timeout and serve
         // all rules. That is not reported.
-        if !outlasts(shortest)
-            || (timeout == 0.0 && detour.main.is_none() && !config.execute_if.is_empty())
-        {
+        let is_copied_from_istio =
+            timeout == 0.0 && detour.main.is_none() && !config.execute_if.is_empty();
+        if !outlasts(shortest) || is_copied_from_istio {
             return;
         }
 

@@ -119,7 +119,9 @@ fn check_filters(detour: &Detour<'_>, main: ConnectionManager<'_>, report: &mut 
 
     for later in detour.later_filters() {
         let is_plain_router = later.is_router() && later.upstream_filters_of_user().is_empty();
-        // The Lua filter for gRPC, a body reader, the retry guard and the verdict of `run` serve the filter itself.
+        // These serve the idempotency filter itself: the Lua filter for gRPC, a body reader, the
+        // retry guard, and the filter by which `idempotency run` tells its routes that a request
+        // may pass.
         let is_ours = later.mentions(NEEDS_BODY)
             || later.mentions("body_reader")
             || later.is_of_retry_guard()
@@ -129,7 +131,7 @@ fn check_filters(detour: &Detour<'_>, main: ConnectionManager<'_>, report: &mut 
             && !is_ours
             && !execution_filters
                 .iter()
-                .any(|filter| does_the_same(*filter, later))
+                .any(|filter| has_same_config(*filter, later))
         {
             report.error(
                 Code::ExecuteFilters,
@@ -146,7 +148,7 @@ fn check_filters(detour: &Detour<'_>, main: ConnectionManager<'_>, report: &mut 
 
 /// Whether two filters have the same configuration. Of two routers, only the user's upstream
 /// filters are compared, since they may differ in the retry guard.
-fn does_the_same(left: HttpFilter<'_>, right: HttpFilter<'_>) -> bool {
+fn has_same_config(left: HttpFilter<'_>, right: HttpFilter<'_>) -> bool {
     if !(left.is_router() && right.is_router()) {
         return left.has_config_of(right);
     }

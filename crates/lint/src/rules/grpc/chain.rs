@@ -3,7 +3,7 @@
 use idempotency::config::Config;
 use idempotency_manifest::Manifest;
 
-use super::lua::{self, Fault, Rules};
+use super::lua::{self, Fault, RulePredicate};
 use crate::model::envoy::{ConnectionManager, HttpFilter, contains_grpc_lua};
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table;
@@ -16,7 +16,7 @@ pub fn fault(
     manager: ConnectionManager<'_>,
     position: usize,
     config: &Config,
-    rules: Rules<'_>,
+    rules: RulePredicate<'_>,
 ) -> Option<Fault> {
     if takes_only_grpc_web(manager, position) {
         return None;
@@ -35,7 +35,7 @@ pub fn fault(
             Some(entry) => Fault::in_front((manager.path(), entry.span())),
             None => Fault::missing((manager.path(), filter.span())),
         };
-        return Some(fault.unless(why_lua_may_be_hidden(manifest, manager, behind)));
+        return Some(fault.with_uncertainty(why_lua_may_be_hidden(manifest, manager, behind)));
     };
 
     if distance > 0 {
@@ -93,7 +93,7 @@ fn disabled_lua_fault(
     filter: HttpFilter<'_>,
     entry: HttpFilter<'_>,
     config: &Config,
-    rules: Rules<'_>,
+    rules: RulePredicate<'_>,
 ) -> Option<Fault> {
     const CAUSE: &str = "the Lua filter for gRPC replays is disabled for covered calls";
 
@@ -104,7 +104,7 @@ fn disabled_lua_fault(
         }
 
         let fault = Fault::new((manager.path(), is_disabled.span), CAUSE);
-        return Some(fault.unless(Some("routes that are not in the file may enable it")));
+        return Some(fault.with_uncertainty(Some("routes that are not in the file may enable it")));
     };
 
     let rules = RuleSet::filtered(config, rules);
@@ -120,7 +120,7 @@ fn disabled_lua_fault(
         let fault = Fault::new((&format!("{}{}", table.path, visited.path), span), CAUSE);
         match visited.overlap(&rules) {
             Overlap::No => {}
-            Overlap::Maybe(why) => faults.push(fault.unless(Some(&why))),
+            Overlap::Maybe(why) => faults.push(fault.with_uncertainty(Some(&why))),
             Overlap::Yes => faults.push(fault),
         }
     });
@@ -135,7 +135,7 @@ fn skipped_lua_fault(
     manager: ConnectionManager<'_>,
     entry: HttpFilter<'_>,
     config: &Config,
-    rules: Rules<'_>,
+    rules: RulePredicate<'_>,
 ) -> Option<Fault> {
     let conditions = entry.matcher()?;
     if lua::skips_only_unmarked(conditions) {
@@ -146,15 +146,16 @@ fn skipped_lua_fault(
         .active_rules()
         .filter(|rule| rules(rule))
         .map(|rule| matcher::may_skip_post(conditions, rule));
-    let is_decided = results.find(|result| !matches!(result, Ok(false)))?.is_ok();
+    // The first rule that may be skipped decides. An `Err` means that the matcher is too complex.
+    let is_skip_found = results.find(|result| !matches!(result, Ok(false)))?.is_ok();
 
     let asks_more = conditions
         .inputs()
         .iter()
         .any(|input| !matches!(input.header(), Some(":method" | ":path")));
-    let uncertainty = (!is_decided || asks_more)
+    let uncertainty = (!is_skip_found || asks_more)
         .then_some("the matcher is too complex, or asks for more than method and path");
 
     let cause = "a matcher skips the Lua filter for gRPC replays for covered calls";
-    Some(Fault::new((manager.path(), conditions.span()), cause).unless(uncertainty))
+    Some(Fault::new((manager.path(), conditions.span()), cause).with_uncertainty(uncertainty))
 }

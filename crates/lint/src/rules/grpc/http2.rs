@@ -31,6 +31,8 @@ pub fn check_routes(
     };
 
     let rules = RuleSet::filtered(config, |rule| rule.grpc_calls.is_some());
+    // A route that is not only for gRPC may rightly lead to HTTP/1.1. Its cluster is reported only
+    // if no other cluster of the rules may speak HTTP/2, which an unknown one may.
     let mut has_http2 = false;
     let mut uncertain = Vec::new();
     route_table::walk_calls(&table.node, config, |visited| {

@@ -9,7 +9,7 @@ use crate::model::envoy::{MatchInput, Matcher, Predicate, PredicateKind};
 use crate::report::Report;
 
 /// Selects the rules that a search is about.
-pub type Rules<'a> = &'a dyn Fn(&Rule) -> bool;
+pub type RulePredicate<'a> = &'a dyn Fn(&Rule) -> bool;
 
 /// Why calls don't pass the Lua filter.
 pub struct Fault {
@@ -58,7 +58,7 @@ impl Fault {
     }
 
     /// Sets the reason why the files don't prove the fault. With `None`, the fault is certain.
-    pub fn unless(self, uncertainty: Option<&str>) -> Self {
+    pub fn with_uncertainty(self, uncertainty: Option<&str>) -> Self {
         Self {
             uncertainty: uncertainty.map(str::to_owned),
             ..self
@@ -90,7 +90,7 @@ pub fn check(
     filter: &Filter,
     config: &Config,
     report: &mut Report,
-    find: impl Fn(Rules<'_>) -> Option<Fault>,
+    find: impl Fn(RulePredicate<'_>) -> Option<Fault>,
 ) {
     const CODE: Code = Code::GrpcLua;
     const ADVICE: &str = "put the Lua filter of envoy/grpc.yaml right behind the filter; the guides for Istio and Envoy Gateway \

@@ -43,7 +43,8 @@ pub fn fault_in_istio(manifest: &Manifest, filter: &Filter) -> Option<Fault> {
         }
     }
 
-    let missing = || Fault::missing((&filter.path, filter.settings.span())).unless(Some(ELSEWHERE));
+    let missing =
+        || Fault::missing((&filter.path, filter.settings.span())).with_uncertainty(Some(ELSEWHERE));
     let least_certain = faults
         .into_iter()
         .max_by_key(|fault| fault.uncertainty.is_some());
@@ -83,7 +84,8 @@ fn fault_in_envoy_gateway(
             ELSEWHERE
         };
         return Some(
-            Fault::missing((&filter.path, filter.settings.span())).unless(Some(uncertainty)),
+            Fault::missing((&filter.path, filter.settings.span()))
+                .with_uncertainty(Some(uncertainty)),
         );
     };
 
@@ -91,7 +93,7 @@ fn fault_in_envoy_gateway(
         return None;
     }
 
-    Some(Fault::in_front((policy.path(), entry.span())).unless(settings.uncertainty))
+    Some(Fault::in_front((policy.path(), entry.span())).with_uncertainty(settings.uncertainty))
 }
 
 /// Returns a fault unless the Lua filter of `extension` is certain to run behind the filter.
@@ -101,7 +103,8 @@ fn extension_fault(
     filter: &Filter,
 ) -> Option<Fault> {
     let at = extension.priority_location();
-    let unknown = |uncertainty| Some(Fault::new(at, UNKNOWN_PLACE).unless(Some(uncertainty)));
+    let unknown =
+        |uncertainty| Some(Fault::new(at, UNKNOWN_PLACE).with_uncertainty(Some(uncertainty)));
     if filter.host != Host::Istio {
         return unknown("the two are not loaded in the same way");
     }
@@ -131,7 +134,7 @@ fn patch_fault(patch: ConfigPatch<'_>, loader: Extension<'_>, filter: &Filter) -
         Some(Operation::InsertAfter) if names_filter => None,
         Some(Operation::InsertBefore) if names_filter => Some(Fault::in_front(at)),
         Some(Operation::InsertFirst) => Some(Fault::in_front(at)),
-        _ => Some(Fault::new(at, UNKNOWN_PLACE).unless(Some(
+        _ => Some(Fault::new(at, UNKNOWN_PLACE).with_uncertainty(Some(
             "it is not inserted with INSERT_AFTER and the filter's name",
         ))),
     }

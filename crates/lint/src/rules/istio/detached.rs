@@ -38,7 +38,7 @@ pub fn check<'m>(
 
     let is_sidecar = proxies.is_only_in_server_sidecars() || proxies.kind == Proxy::Sidecar;
     for filter in index.all::<EnvoyFilter>() {
-        if is_foreign(*filter, proxies) {
+        if is_other_resource_on_proxies(*filter, proxies) {
             check_patches(*filter, is_sidecar, report);
         }
     }
@@ -46,15 +46,16 @@ pub fn check<'m>(
     if is_sidecar {
         check_ports(index, proxies, report);
         for sidecar in index.with_kind("Sidecar").map(Extension::from) {
-            if is_foreign(sidecar, proxies) {
+            if is_other_resource_on_proxies(sidecar, proxies) {
                 check_inbound_protocol(*sidecar, report);
             }
         }
     }
 }
 
-/// Whether a resource may apply to the filter's proxies, and belongs neither to the filter nor to its chart.
-fn is_foreign<'m>(extension: Extension<'m>, proxies: &Proxies<'_, 'm>) -> bool {
+/// Whether a resource may apply to the filter's proxies, and belongs neither to the filter nor
+/// to this project's Helm chart.
+fn is_other_resource_on_proxies<'m>(extension: Extension<'m>, proxies: &Proxies<'_, 'm>) -> bool {
     !extension.is_same(*proxies.resource)
         && !extension.is_of_the_chart()
         && !extension.selection().is_apart(&proxies.selection)
@@ -66,7 +67,9 @@ fn check_plugins<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut 
     let extensions = index.all::<TrafficExtension>().map(|extension| *extension);
 
     for plugin in wasm_plugins.chain(extensions) {
-        if is_foreign(plugin, proxies) && plugin.position() >= proxies.resource.position() {
+        if is_other_resource_on_proxies(plugin, proxies)
+            && plugin.position() >= proxies.resource.position()
+        {
             report_skipped(
                 plugin,
                 plugin.priority_location(),

@@ -6,7 +6,7 @@ use idempotency_manifest::Filter;
 use crate::model::istio::{Proxies, RequestAuthentication};
 use crate::model::kubernetes::Index;
 use crate::report::Report;
-use crate::rules::mesh::jwt::{CODE, REFUSED, keys};
+use crate::rules::mesh::jwt::{CODE, REFUSED, metadata_key_locations};
 
 /// Reports a `metadata_key` other than Istio's `payload`, and proxies that none of the
 /// `RequestAuthentication`s applies to.
@@ -17,7 +17,7 @@ pub fn check(
     config: &Config,
     report: &mut Report,
 ) {
-    let keys = keys(filter, config);
+    let keys = metadata_key_locations(filter, config);
     if keys.is_empty() {
         return;
     }

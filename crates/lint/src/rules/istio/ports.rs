@@ -30,6 +30,7 @@ pub fn check(services: &[Service<'_>], report: &mut Report) {
     }
 }
 
+/// Whether Istio passes a port's traffic on without reading it as HTTP.
 fn is_opaque(protocol: Option<&str>) -> bool {
     protocol.is_some_and(|protocol| {
         OPAQUE

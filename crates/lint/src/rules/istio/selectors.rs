@@ -52,7 +52,8 @@ pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Repo
     report_nearest_workload(index, proxies, report);
 }
 
-/// Names the workload whose labels come closest to the selector.
+/// Warns that the selector matches no pod, and names the workload whose labels come closest. Silent
+/// if no workload has a label with one of the selector's names.
 fn report_nearest_workload<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Report) {
     let at = proxies.resource.selector_location();
     let labels = &proxies.selection.labels;

@@ -20,13 +20,18 @@ pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Repo
         .workloads
         .iter()
         .filter(|workload| Proxy::from_workload(index, workload) == Proxy::Sidecar);
-    let mut without = candidates
-        .filter_map(|workload| Some((workload, explain(workload.missing_sidecar(index)?))));
+    let mut without = candidates.filter_map(|workload| {
+        Some((
+            workload,
+            cause_and_uncertainty(workload.missing_sidecar(index)?),
+        ))
+    });
     let Some((workload, (cause, uncertainty))) = without.next() else {
         return check_services(index, proxies, report);
     };
 
-    // A resource without a selector may be meant for any pod that has a proxy.
+    // A resource without a selector may be meant for any pod that has a proxy, so one such workload
+    // is enough. The `+ 1` is the workload that `next` took.
     if proxies.selects_all_pods() && without.count() + 1 < proxies.workloads.len() {
         return;
     }
@@ -49,7 +54,7 @@ pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Repo
 }
 
 /// The cause, and why it may be uncertain.
-fn explain(missing: NoSidecar) -> (&'static str, Option<&'static str>) {
+fn cause_and_uncertainty(missing: NoSidecar) -> (&'static str, Option<&'static str>) {
     match missing {
         NoSidecar::NoContainer => ("it has no container istio-proxy", None),
         NoSidecar::PodOptsOut => ("its pods have sidecar.istio.io/inject: \"false\"", None),

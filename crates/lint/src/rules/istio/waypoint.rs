@@ -39,7 +39,7 @@ pub fn check<'m>(
                 check_cluster(index, gateway, filter, config, report);
             }
         } else if let Some(gateway) = target.cast() {
-            check_traffic(index, gateway, &["none"], report);
+            check_waypoint_for_label(index, gateway, &["none"], report);
             check_cluster(index, gateway, filter, config, report);
         }
     }
@@ -77,7 +77,7 @@ fn check_service<'m>(
 
     let gateway = index.get(name, namespace);
     match gateway {
-        Some(gateway) => check_traffic(index, gateway, &["none", "workload"], report),
+        Some(gateway) => check_waypoint_for_label(index, gateway, &["none", "workload"], report),
         None if index.all().any(Gateway::is_waypoint) => report.warn(
             Code::NoTarget,
             service.labels_location(),
@@ -94,7 +94,12 @@ fn check_service<'m>(
 }
 
 /// Reports a waypoint whose `waypoint-for` label has one of the `wrong` values.
-fn check_traffic<'m>(index: &Index<'m>, gateway: Gateway<'m>, wrong: &[&str], report: &mut Report) {
+fn check_waypoint_for_label<'m>(
+    index: &Index<'m>,
+    gateway: Gateway<'m>,
+    wrong: &[&str],
+    report: &mut Report,
+) {
     if let Some(traffic) = gateway
         .waypoint_traffic(index)
         .filter(|traffic| wrong.contains(traffic))

@@ -8,7 +8,7 @@ use idempotency_manifest::Filter;
 use crate::codes::Code;
 use crate::report::Report;
 
-const ISTIOS_DRAIN: Duration = Duration::from_secs(5);
+const ISTIO_DEFAULT_DRAIN: Duration = Duration::from_secs(5);
 
 /// What the finding says about a control plane.
 pub struct Texts {
@@ -40,14 +40,14 @@ pub fn check(
     };
 
     // An execution with a `respond_timeout` outlasts its client, and so every route.
-    let late = config
+    let outlasting = config
         .active_rules()
         .filter_map(|rule| rule.respond_timeout.and(rule.execute_timeout()));
-    let longest = late.fold(longest, Duration::max);
+    let longest = outlasting.fold(longest, Duration::max);
 
     let Texts { default, setting } = texts;
     let cause = match drain {
-        Some(drain) if drain > ISTIOS_DRAIN && drain >= longest => return,
+        Some(drain) if drain > ISTIO_DEFAULT_DRAIN && drain >= longest => return,
         Some(drain) => format!(
             "a drain time of {} s is too short for a slow request",
             drain.as_secs_f64()

@@ -79,8 +79,8 @@ pub fn is_wider(
     rules.overlap_with(route, can_be_left).0 == Overlap::Yes
 }
 
-/// Whether a rule is only for some hosts.
-pub fn are_named(config: &Config) -> bool {
+/// Whether `hosts` restrict any active rule to some hosts.
+pub fn restrict_any_rule(config: &Config) -> bool {
     !config.active_rules().all(has_all_hosts)
 }
 

@@ -12,7 +12,10 @@ pub const CODE: Code = Code::ScopeJwt;
 pub const REFUSED: &str = "every covered request is refused with 400";
 
 /// Maps each `metadata_key` in the scopes of active rules to the location of its first use.
-pub fn keys<'c>(filter: &'c Filter, config: &'c Config) -> BTreeMap<&'c str, (&'c str, Span)> {
+pub fn metadata_key_locations<'c>(
+    filter: &'c Filter,
+    config: &'c Config,
+) -> BTreeMap<&'c str, (&'c str, Span)> {
     let mut found = BTreeMap::new();
 
     for (index, rule) in config.rules.iter().enumerate() {

@@ -11,7 +11,9 @@ use crate::report::Report;
 
 pub const USE_SERVICE: &str = "an ordinary cluster of the mesh reaches Redis with store.redis.service (docs/deploy/store-service.md) or store.redis.gateway; only a patch can add the Redis listener";
 
-/// Checks the name of a store's cluster that is not in the file. Returns `false` if the mesh does not make that cluster.
+/// Checks the name of a store's cluster that is not in the file, and reports one that is meant for
+/// the mesh and is wrong. Returns whether the name is meant for the mesh. If not, the caller
+/// reports the cluster as missing.
 pub fn check_cluster(
     manifest: &Manifest,
     filter: &Filter,
@@ -27,12 +29,13 @@ pub fn check_cluster(
 
     let named = &redis.cluster;
     if parse_outbound_cluster(named).is_some() {
-        // An EnvoyFilter in another file can make a link of the cluster.
+        // Istio's cluster carries HTTP, which only these two use. It reaches Redis itself only if
+        // an `EnvoyFilter` in another file changes it.
         return redis.service.is_some() || redis.gateway.is_some();
     }
 
-    let is_meant = redis.service.is_some() || named.contains('|');
-    if is_meant {
+    let is_meant_for_mesh = redis.service.is_some() || named.contains('|');
+    if is_meant_for_mesh {
         report.error(
             Code::RedisCluster,
             at,
@@ -41,10 +44,11 @@ pub fn check_cluster(
         );
     }
 
-    is_meant
+    is_meant_for_mesh
 }
 
-/// Checks a store that uses `backends` of Envoy Gateway 1.10. Returns `false` if it names no backend in this file.
+/// Checks a store that uses `backends` of Envoy Gateway 1.10. Returns whether the cluster's name is
+/// meant for such a backend, even if it was reported as wrong.
 fn check_backend(
     manifest: &Manifest,
     redis: &RedisConfig,

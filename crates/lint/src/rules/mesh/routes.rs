@@ -32,14 +32,14 @@ struct Walk<'a, 'm> {
     /// The rules whose requests take the routes in an execution listener of the mesh's proxies.
     detached: RuleSet<'a>,
     /// The prefix that the paths of all active rules share.
-    beginning: &'a str,
+    rule_prefix: &'a str,
     /// Whether a path segment ends after that prefix in every rule.
     ends_segment: bool,
     /// The longest timeout of a route that takes covered requests. `None` until there is such a
     /// route.
     longest_timeout: Option<Duration>,
-    /// Whether a rule is only for some hosts.
-    has_hosts: bool,
+    /// Whether a rule is only for some hosts, and the proxies are known to route by host.
+    compares_hosts: bool,
     /// Whether the walk has met a route that takes covered requests and names its hosts.
     has_seen_hosts: bool,
 }
@@ -78,22 +78,23 @@ pub fn check<'m>(
 ) -> Duration {
     const HOSTS: &str = "whether the routes have more hosts than the rules";
 
-    let has_hosts =
-        hosts::are_named(config) && !matches!(reach, Reach::Unknown) && reach.routes_by_host();
+    let compares_hosts = hosts::restrict_any_rule(config)
+        && !matches!(reach, Reach::Unknown)
+        && reach.routes_by_host();
     let has_routes = index.has_any::<VirtualService>()
         || index.has_any::<HttpRoute>()
         || index.has_any::<GrpcRoute>()
         || index.has_any::<BackendTrafficPolicy>();
     if !has_routes {
-        if has_hosts {
+        if compares_hosts {
             report.unchecked(HOSTS);
         }
         return Duration::ZERO;
     }
 
     let rules = RuleSet::new(config);
-    let beginning = beginning(config);
-    let ends_segment = ends_segment(config, beginning.len());
+    let rule_prefix = common_rule_prefix(config);
+    let ends_segment = ends_segment(config, rule_prefix.len());
     let mut walk = Walk {
         index,
         reach,
@@ -102,10 +103,10 @@ pub fn check<'m>(
         detached: RuleSet::filtered(config, |rule| {
             rule.execute_timeout().is_some() && !rule.is_direct && !matches!(reach, Reach::Unknown)
         }),
-        beginning,
+        rule_prefix,
         ends_segment,
         longest_timeout: None,
-        has_hosts,
+        compares_hosts,
         has_seen_hosts: false,
     };
 
@@ -119,7 +120,7 @@ pub fn check<'m>(
     }
     walk.check_traffic_policies(report);
 
-    if has_hosts && !walk.has_seen_hosts {
+    if compares_hosts && !walk.has_seen_hosts {
         report.unchecked(HOSTS);
     }
     if walk.longest_timeout.is_none() {
@@ -213,7 +214,7 @@ impl<'m> Walk<'_, 'm> {
                 matches,
             )
         });
-        let cover = covers.max();
+        let covering_len = covers.max();
 
         for (number, (rule, matches)) in rules.iter().enumerate() {
             let is_used = Overlap::from(self.reach.rule_usage(self.index, route, *rule));
@@ -230,7 +231,7 @@ impl<'m> Walk<'_, 'm> {
             }
 
             let is_shadowed = matches.iter().all(|route_match| {
-                prefix(route_match).is_some_and(|prefix| Some(prefix.len()) < cover)
+                prefix(route_match).is_some_and(|prefix| Some(prefix.len()) < covering_len)
             });
             let path = route.rule_path(number);
             report_faults(
@@ -326,6 +327,8 @@ impl<'m> Walk<'_, 'm> {
         overlap(&self.detached, matches) != Overlap::No
     }
 
+    /// The hosts to which a route is restricted. Empty, which stands for all, if the proxies don't
+    /// route by host.
     fn hostnames(&self, route: Route<'m>) -> Vec<&'m str> {
         if self.reach.routes_by_host() {
             effective_hostnames(self.index, route)
@@ -354,17 +357,17 @@ impl<'m> Walk<'_, 'm> {
     /// Whether a route's prefix has the paths of all rules.
     fn covers_all_rule_paths(&self, route: &RouteMatch<'_>) -> bool {
         let RoutePath::Segments(path) = route.path else {
-            return prefix(route).is_some_and(|prefix| self.beginning.starts_with(prefix));
+            return prefix(route).is_some_and(|prefix| self.rule_prefix.starts_with(prefix));
         };
         if path == "/" {
             return true;
         }
 
-        let rest = self.beginning.strip_prefix(path.trim_end_matches('/'));
+        let rest = self.rule_prefix.strip_prefix(path.trim_end_matches('/'));
         rest.is_some_and(|rest| rest.starts_with('/') || (rest.is_empty() && self.ends_segment))
     }
 
-    /// Notes the timeout and the hosts of a route that takes covered requests.
+    /// Updates `longest_timeout` with a route that takes covered requests, and checks its hosts.
     fn record_covered_route(
         &mut self,
         list: &HostList<'_>,
@@ -383,7 +386,7 @@ impl<'m> Walk<'_, 'm> {
         matches: &[RouteMatch<'_>],
         report: &mut Report,
     ) {
-        if !self.has_hosts {
+        if !self.compares_hosts {
             return;
         }
 
@@ -482,7 +485,7 @@ fn ends_segment(config: &Config, offset: usize) -> bool {
 }
 
 /// The text with which the paths of all rules begin.
-fn beginning(config: &Config) -> &str {
+fn common_rule_prefix(config: &Config) -> &str {
     let beginnings = config.active_rules().map(|rule| match &rule.matcher.path {
         PathMatcher::Exact(path) | PathMatcher::Prefix(path) => path.as_str(),
         matcher @ (PathMatcher::Any | PathMatcher::Regex(_)) => matcher.beginning(),

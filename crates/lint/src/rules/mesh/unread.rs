@@ -8,7 +8,7 @@ use crate::report::Report;
 /// Lists as unchecked the unknown fields, foreign controllers and parameters, and unusual route
 /// parents in the files. `domain` is in the name of the control plane's controller, and
 /// `parameters` is the kind of settings that the checks follow.
-pub fn note_all(
+pub fn list_unchecked_settings(
     index: &Index<'_>,
     known: &[KnownFields],
     domain: &str,
@@ -17,7 +17,7 @@ pub fn note_all(
 ) {
     for entry in GATEWAY_API.iter().chain(known) {
         for resource in index.with_kind(entry.0) {
-            note_fields(resource, &[*entry], report);
+            list_unknown_fields(resource, &[*entry], report);
         }
     }
 
@@ -28,13 +28,13 @@ pub fn note_all(
             .controller_name()
             .is_some_and(|name| !name.starts_with(domain))
         {
-            note(resource, "spec.controllerName", report);
+            list_unchecked(resource, "spec.controllerName", report);
         }
         if resource
             .parameters_kind()
             .is_some_and(|kind| kind != parameters)
         {
-            note(resource, "parametersRef", report);
+            list_unchecked(resource, "parametersRef", report);
         }
     }
 
@@ -43,28 +43,28 @@ pub fn note_all(
     for route in http_routes.chain(grpc_routes) {
         let mut kinds = route.parent_refs().map(|parent| parent.kind());
         if let Some(kind) = kinds.find(|kind| ![Gateway::KIND, Service::KIND].contains(kind)) {
-            note(*route, &format!("the parent {kind}"), report);
+            list_unchecked(*route, &format!("the parent {kind}"), report);
         }
     }
 }
 
-pub fn note_fields(resource: Resource<'_>, known: &[KnownFields], report: &mut Report) {
+pub fn list_unknown_fields(resource: Resource<'_>, known: &[KnownFields], report: &mut Report) {
     for field in &resource.unknown_fields(known) {
-        note(resource, field, report);
+        list_unchecked(resource, field, report);
     }
 }
 
 /// Lists a resource as unchecked if its `apiVersion` is outside `domain`, since other projects have
 /// kinds of the same names.
-pub fn note_api(resource: Resource<'_>, domain: &str, report: &mut Report) {
+pub fn list_foreign_api(resource: Resource<'_>, domain: &str, report: &mut Report) {
     if resource
         .api_version()
         .is_some_and(|api| !api.contains(&format!("{domain}/")))
     {
-        note(resource, "apiVersion", report);
+        list_unchecked(resource, "apiVersion", report);
     }
 }
 
-pub fn note(resource: Resource<'_>, what: &str, report: &mut Report) {
+pub fn list_unchecked(resource: Resource<'_>, what: &str, report: &mut Report) {
     report.unchecked(format!("{what} of the kind {}", resource.kind()));
 }

@@ -18,8 +18,9 @@ pub struct Between {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
     ChangesBody,
-    /// The filter passes the head, and keeps the body for a while.
+    /// The filter passes the headers on, and keeps the body for a while.
     DelaysBody,
+    /// The filter stops the headers while it waits, so the body passes the reader too early.
     Holds,
     /// The filter runs the operator's code, or is of an unknown kind.
     Unknown,

@@ -1,4 +1,7 @@
 //! Checks that each filter with `body_from: reader` has a body reader right in front of it.
+//!
+//! A *body reader* is a second instance of the module that reads the request's body for the
+//! filter. A *place* is a chain that has the filter, with the filter's position in it.
 
 mod between;
 mod chain;
@@ -19,19 +22,20 @@ use crate::report::Report;
 
 const REFUSED: &str = "covered requests with a body are refused";
 
-/// A filter at one of its places, and the position of each reader, with its index.
-struct Need<'m> {
+/// A filter that uses a reader, at one of its places.
+struct ReaderUser<'m> {
     filter: &'m Filter,
     needs_body: bool,
     /// The index of the chain, and the filter's position in it. `None` if the files don't show the chain.
     place: Option<(usize, usize)>,
+    /// The index of each reader, and where that reader is relative to the filter.
     positions: Vec<(usize, ReaderPosition)>,
 }
 
 /// Reports each filter whose reader is missing or misplaced, and each reader that no filter uses.
 pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Report) {
-    let needs = find_needs(manifest, loaded);
-    let positions = needs.iter().flat_map(|need| &need.positions);
+    let users = find_reader_users(manifest, loaded);
+    let positions = users.iter().flat_map(|user| &user.positions);
     let serving: BTreeSet<usize> = positions
         .filter(|(_, position)| {
             matches!(
@@ -43,14 +47,14 @@ pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Rep
         .collect();
 
     let mut used = serving.clone();
-    for need in &needs {
-        if let Some((index, position)) = need.intended_reader(&serving)
+    for user in &users {
+        if let Some((index, position)) = user.intended_reader(&serving)
             && let Some(reader) = manifest.readers.get(*index)
         {
             used.insert(*index);
             report_position(reader, position, report);
-        } else if need.needs_body {
-            report_missing(manifest, need, report);
+        } else if user.needs_body {
+            report_missing(manifest, user, report);
         }
     }
 
@@ -64,7 +68,7 @@ pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Rep
     }
 }
 
-impl Need<'_> {
+impl ReaderUser<'_> {
     /// Picks the best placed reader as the one that is meant for the filter. `serving` has the
     /// indexes of the readers that are in front of any filter.
     fn intended_reader(&self, serving: &BTreeSet<usize>) -> Option<&(usize, ReaderPosition)> {
@@ -83,8 +87,11 @@ impl Need<'_> {
 }
 
 /// Lists each place of each filter that uses a reader, with the positions of all readers to it.
-fn find_needs<'m>(manifest: &Manifest, loaded: &[(&'m Filter, Config)]) -> Vec<Need<'m>> {
-    let mut needs = Vec::new();
+fn find_reader_users<'m>(
+    manifest: &Manifest,
+    loaded: &[(&'m Filter, Config)],
+) -> Vec<ReaderUser<'m>> {
+    let mut users = Vec::new();
 
     for (filter, config) in loaded {
         if !uses_reader(filter, config) {
@@ -103,7 +110,7 @@ fn find_needs<'m>(manifest: &Manifest, loaded: &[(&'m Filter, Config)]) -> Vec<N
                     Some((index, position(manifest, reader, filter, config, place)?))
                 })
                 .collect();
-            needs.push(Need {
+            users.push(ReaderUser {
                 filter,
                 needs_body,
                 place,
@@ -112,7 +119,7 @@ fn find_needs<'m>(manifest: &Manifest, loaded: &[(&'m Filter, Config)]) -> Vec<N
         }
     }
 
-    needs
+    users
 }
 
 /// The readers that Envoy loads, each with its index.
@@ -214,11 +221,11 @@ fn report_position(reader: &Filter, position: &ReaderPosition, report: &mut Repo
 }
 
 /// Reports a filter without a reader: as a warning if the files may not show it, else as an error.
-fn report_missing(manifest: &Manifest, need: &Need<'_>, report: &mut Report) {
+fn report_missing(manifest: &Manifest, user: &ReaderUser<'_>, report: &mut Report) {
     const CODE: Code = Code::ReaderMissing;
     const ADVICE: &str = "load the module once more right in front of the filter, with the configuration {\"role\": \"body_reader\"}";
 
-    let Need { filter, place, .. } = need;
+    let ReaderUser { filter, place, .. } = user;
     let at = (filter.path.as_str(), filter.plugin.span_at("body_from"));
     let uncertainty = match (place, filter.host) {
         (Some((chain_index, position)), _) => chain::uncertainty(manifest, *chain_index, *position),
@@ -250,8 +257,8 @@ fn report_missing(manifest: &Manifest, need: &Need<'_>, report: &mut Report) {
 }
 
 fn report_unused(reader: &Filter, report: &mut Report) {
-    let is_whole = reader.chain.is_some() || reader.host == Host::EnvoyGateway;
-    let elsewhere = if is_whole {
+    let shows_all_filters = reader.chain.is_some() || reader.host == Host::EnvoyGateway;
+    let elsewhere = if shows_all_filters {
         ""
     } else {
         "; the filter may be in another file"

@@ -3,7 +3,7 @@
 use idempotency_manifest::{Filter, Manifest, Node};
 
 use super::between::{Between, Effect};
-use super::plugins::other_workloads;
+use super::plugins::selection_mismatch;
 use super::position::ReaderPosition;
 use crate::model::istio::{ConfigPatch, EnvoyFilter, Extension, Operation, Selection};
 use crate::model::kubernetes::resources;
@@ -14,7 +14,7 @@ const ADVICE: &str = "insert both before the router in one EnvoyFilter, the read
 struct Patch<'m> {
     resource: Extension<'m>,
     path: String,
-    source: ConfigPatch<'m>,
+    config_patch: ConfigPatch<'m>,
     operation: Operation<'m>,
     entry: &'m Node,
     /// The name of the filter beside which it inserts.
@@ -23,11 +23,11 @@ struct Patch<'m> {
 
 impl Patch<'_> {
     fn name(&self) -> Option<&str> {
-        self.source.filter_name()
+        self.config_patch.filter_name()
     }
 
     fn inserts(&self, instance: &Filter) -> bool {
-        let discovers = self.source.discovered_filter() == Some(&instance.name);
+        let discovers = self.config_patch.discovered_filter() == Some(&instance.name);
         discovers || instance.path.starts_with(&self.path)
     }
 }
@@ -43,14 +43,14 @@ pub fn position(manifest: &Manifest, reader: &Filter, filter: &Filter) -> Reader
         );
     };
 
-    if let Some(position) = other_workloads(reader_patch.resource, filter_patch.resource) {
+    if let Some(position) = selection_mismatch(reader_patch.resource, filter_patch.resource) {
         return position;
     }
-    if let Some((setting, span)) = reader_patch.source.lacks(filter_patch.source) {
+    if let Some((setting, span)) = reader_patch.config_patch.lacks(filter_patch.config_patch) {
         return ReaderPosition::OtherTraffic(span, format!("their patches differ in {setting}"));
     }
 
-    let (_, span) = reader_patch.source.operation_location();
+    let (_, span) = reader_patch.config_patch.operation_location();
     if reader_patch.resource.path() != filter_patch.resource.path()
         && reader_patch.resource.patch_priority() == filter_patch.resource.patch_priority()
     {
@@ -71,11 +71,17 @@ pub fn position(manifest: &Manifest, reader: &Filter, filter: &Filter) -> Reader
 
     let selection = filter_patch.resource.selection();
     let shares_chain = |patch: &&Patch<'_>| {
-        (patch.source.lacks(filter_patch.source).is_none()
-            || filter_patch.source.lacks(patch.source).is_none())
+        (patch
+            .config_patch
+            .lacks(filter_patch.config_patch)
+            .is_none()
+            || filter_patch
+                .config_patch
+                .lacks(patch.config_patch)
+                .is_none())
             && !patch.resource.selection().is_apart(&selection)
     };
-    let chain = apply(patches.iter().filter(shares_chain), first.anchor);
+    let chain = simulate_chain(patches.iter().filter(shares_chain), first.anchor);
     let position_of = |wanted: &Patch<'_>| chain.iter().position(|patch| patch.path == wanted.path);
     let (Some(reader_position), Some(filter_position)) =
         (position_of(reader_patch), position_of(filter_patch))
@@ -100,7 +106,7 @@ pub fn position(manifest: &Manifest, reader: &Filter, filter: &Filter) -> Reader
 fn classify(patch: &Patch<'_>, selection: &Selection<'_>) -> Between {
     let mut between = Between::from_entry(patch.entry.into(), &patch.path);
 
-    // The patch may select other pods.
+    // The patch may select other pods, so `max` softens any effect that is worse than `Unknown`.
     if !patch.resource.selection().is_nested(selection) {
         between.effect = between.effect.max(Effect::Unknown);
     }
@@ -112,18 +118,18 @@ fn classify(patch: &Patch<'_>, selection: &Selection<'_>) -> Between {
 fn patches(manifest: &Manifest) -> Vec<Patch<'_>> {
     let mut found = Vec::new();
     for resource in resources::<EnvoyFilter>(manifest) {
-        for source in resource.patches() {
-            if source.applies_to_http_filter()
-                && let Some(operation) = source.operation()
-                && let Some(entry) = source.value()
+        for config_patch in resource.patches() {
+            if config_patch.applies_to_http_filter()
+                && let Some(operation) = config_patch.operation()
+                && let Some(entry) = config_patch.value()
             {
                 found.push(Patch {
                     resource: *resource,
-                    path: source.path(),
-                    source,
+                    path: config_patch.path(),
+                    config_patch,
                     operation,
                     entry,
-                    anchor: source.anchor(),
+                    anchor: config_patch.anchor(),
                 });
             }
         }
@@ -135,7 +141,7 @@ fn patches(manifest: &Manifest) -> Vec<Patch<'_>> {
 
 /// Applies the patches to a chain that has only `istio_filter`, and returns them in the order of
 /// their filters. A patch whose anchor is not in the chain yet is left out.
-fn apply<'p, 'm>(
+fn simulate_chain<'p, 'm>(
     patches: impl Iterator<Item = &'p Patch<'m>>,
     istio_filter: Option<&str>,
 ) -> Vec<&'p Patch<'m>> {

@@ -19,7 +19,7 @@ pub fn istio_position(
 ) -> ReaderPosition {
     const ADVICE: &str = "give both the same phase, and the reader the higher priority";
 
-    if let Some(position) = other_workloads(reader, filter) {
+    if let Some(position) = selection_mismatch(reader, filter) {
         return position;
     }
 
@@ -65,7 +65,7 @@ fn plugins_between(
 }
 
 /// Finds the setting by which the reader's resource misses workloads or listeners of the filter's.
-pub fn other_workloads(reader: Extension<'_>, filter: Extension<'_>) -> Option<ReaderPosition> {
+pub fn selection_mismatch(reader: Extension<'_>, filter: Extension<'_>) -> Option<ReaderPosition> {
     let setting = reader.selection().lacks(&filter.selection())?;
     let (_, span) = reader.setting_location(setting);
     Some(ReaderPosition::OtherTraffic(

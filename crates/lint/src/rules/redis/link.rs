@@ -1,4 +1,8 @@
 //! Checks each part of the Redis link: the TCP cluster, its framing filter, `redis_proxy` and Redis.
+//!
+//! The *link* is the Wasm module's way to Redis. The module can't open a socket, so it sends a gRPC
+//! stream to a cluster that strips the framing and passes the bytes to an internal listener with
+//! `redis_proxy`.
 
 use idempotency::config::RedisConfig;
 use idempotency_manifest::{Filter, Host, Manifest, Span};
@@ -179,6 +183,7 @@ fn old_link_manager<'m>(
         .filter(|manager| count_link_filters(manifest, *manager) > 0)
 }
 
+/// Counts the filters with the role `request_end_hold`, which only the link of version 0.1.0 has.
 fn count_link_filters(manifest: &Manifest, manager: ConnectionManager<'_>) -> usize {
     let names = manager
         .http_filters()
@@ -369,12 +374,12 @@ fn check_proxy(
 fn check_failover(path: &str, proxy: RedisProxy<'_>, report: &mut Report) {
     let size = proxy.flush_bytes();
     let time = proxy.flush_seconds();
-    let fits = size.value.is_some_and(|bytes| (32..=128).contains(&bytes));
+    let is_size_right = size.value.is_some_and(|bytes| (32..=128).contains(&bytes));
 
-    if !fits || time.value <= proxy.op_timeout_seconds().value {
+    if !is_size_right || time.value <= proxy.op_timeout_seconds().value {
         report.warn(
             Code::RedisFailover,
-            (path, if fits { time.span } else { size.span }),
+            (path, if is_size_right { time.span } else { size.span }),
             "after a failover behind one address, redis_proxy stays with the former primary: results are not stored, and their \
              requests run again",
             "set max_buffer_size_before_flush: 128 and buffer_flush_timeout: 60s in its settings",

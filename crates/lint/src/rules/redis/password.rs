@@ -6,7 +6,8 @@ use crate::codes::Code;
 use crate::model::envoy::{Cluster, DataSource};
 use crate::report::Report;
 
-/// Reports Redis credentials that begin with a byte order mark or end with a newline.
+/// Reports Redis credentials that begin with a byte order mark or end with a newline. It reads the
+/// files and environment variables that they name on this machine.
 pub fn check(set: &Set, group: &Group, report: &mut Report) {
     for cluster in Cluster::all(&group.manifest) {
         let Some(file) = set.files.get(group.holder(cluster.path(), Span::NONE)) else {
@@ -27,7 +28,7 @@ pub fn check(set: &Set, group: &Group, report: &mut Report) {
                 );
             }
 
-            let Some(flaw) = content(file, source).as_deref().and_then(find_flaw) else {
+            let Some(flaw) = read_bytes(file, source).as_deref().and_then(find_flaw) else {
                 continue;
             };
             report.error(
@@ -45,7 +46,7 @@ pub fn check(set: &Set, group: &Group, report: &mut Report) {
 
 /// Reads the bytes of a `DataSource`. `None` if its file can't be read here, which is no fault: the
 /// path is often that of a container.
-fn content(file: &File, source: DataSource<'_>) -> Option<Vec<u8>> {
+fn read_bytes(file: &File, source: DataSource<'_>) -> Option<Vec<u8>> {
     if let Some(path) = source.filename() {
         return limits::read(&file.beside(path)?).ok();
     }

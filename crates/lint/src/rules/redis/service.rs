@@ -46,6 +46,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
             "set explicit_http_config: { http2_protocol_options: {} } in its HttpProtocolOptions",
         ),
         Some(_) => {}
+        // The guard reports a wrong name itself, and is true if the name is meant for the mesh.
         None if mesh::check_cluster(manifest, filter, redis, at, report) => {
             check_port(manifest, name, report)
         }
