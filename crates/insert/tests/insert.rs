@@ -31,6 +31,7 @@ fn shop(retry_policy: &Value, cluster_fields: &Value) -> Value {
 
     let mut cluster = cluster_fields.clone();
     cluster["name"] = json!("shop");
+    cluster["load_assignment"] = json!({"cluster_name": "shop", "endpoints": []});
     json!({"static_resources": {"listeners": [listener], "clusters": [cluster]}})
 }
 
@@ -147,7 +148,11 @@ fn only_covered_requests_lose_the_retry_of_a_reset_over_http2() {
     );
     assert!(has_only_safe_resets(&inline[0]) && !has_only_safe_resets(&inline[1]));
 
-    let detached = protect(&bootstrap, json!({"execution": "detached"})).unwrap();
+    let detached = protect(
+        &bootstrap,
+        json!({"execution": "detached", "execute_timeout": "60s"}),
+    )
+    .unwrap();
     assert_eq!(routes(&detached, 0), inline[1..]);
     assert_eq!(routes(&detached, 1)[0]["route"]["retry_policy"], narrowed);
 }
