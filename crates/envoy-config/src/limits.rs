@@ -24,7 +24,8 @@ pub fn largest_body(config: &Config) -> u64 {
         .unwrap_or(0)
 }
 
-/// How many bytes of a request Envoy must be able to hold.
+/// The buffer that Envoy needs for a request: `DEFAULT_BUFFER_BYTES`, or twice the largest body if
+/// that doesn't fit.
 pub fn buffer_limit(config: &Config) -> u64 {
     let largest = largest_body(config);
     if largest >= DEFAULT_BUFFER_BYTES {

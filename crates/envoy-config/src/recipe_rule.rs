@@ -132,6 +132,8 @@ impl RecipeRule {
         true
     }
 
+    /// Replaces the recipe's own path in `match`. It works only once, since `self.path` stays the
+    /// same.
     pub fn set_path(&mut self, path: &str) {
         let old_path = self.path.clone();
         let quoted = serde_json::json!(path).to_string();

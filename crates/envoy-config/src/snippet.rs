@@ -56,7 +56,7 @@ impl Entries<'_> {
                 module: NativeModule::File(module),
                 plugin,
             };
-            return vec![self.skipping(Filter::Native(filter))];
+            return vec![self.wrap_in_skip_matcher(Filter::Native(filter))];
         }
 
         let vm = Vm::from_config(module, self.config);
@@ -64,7 +64,7 @@ impl Entries<'_> {
         if self.config.body_from == BodyFrom::Reader {
             filters.push(HttpFilter::BodyReader(vm.clone()));
         }
-        filters.push(self.skipping(Filter::Wasm(WasmFilter::new(vm, plugin))));
+        filters.push(self.wrap_in_skip_matcher(Filter::Wasm(WasmFilter::new(vm, plugin))));
         if self.config.protects_grpc() {
             filters.push(HttpFilter::GrpcLua);
         }
@@ -73,14 +73,14 @@ impl Entries<'_> {
     }
 
     /// Wraps the filter in a matcher by which requests that no rule can cover skip it.
-    fn skipping(&self, filter: Filter) -> HttpFilter {
+    fn wrap_in_skip_matcher(&self, filter: Filter) -> HttpFilter {
         let mut prefixes: BTreeSet<&str> = self
             .config
             .rules
             .iter()
             .map(|rule| rule.matcher.path.beginning())
             .collect();
-        // A rule for `/` covers every path.
+        // A prefix of `/` or less fits every path. Without prefixes, only safe methods skip.
         if !self.skips_uncovered || prefixes.iter().any(|prefix| prefix.len() < 2) {
             prefixes.clear();
         }
@@ -192,14 +192,15 @@ impl Snippet<'_> {
         let retries = trusts_retries.then_some(Retries::Http);
 
         VirtualHost {
-            action: RouteAction::new(&self.upstream, timeout(config), retries),
+            action: RouteAction::new(&self.upstream, choose_route_timeout(config), retries),
             has_grpc: config.protects_grpc(),
             slow_route: None,
         }
     }
 }
 
-/// Whether the service's cluster needs the change for `detached_direct`.
+/// Whether a rule is `detached_direct`. The service's cluster must then remove `x-envoy-internal`,
+/// which Envoy adds to such requests.
 pub fn has_direct_rule(config: &Config) -> bool {
     config.active_rules().any(|rule| rule.is_direct)
 }
@@ -215,7 +216,7 @@ pub fn shortest_execution(config: &Config) -> Option<Duration> {
 
 /// Chooses the route's timeout: just below the shortest `execute_timeout`, or else Envoy's default,
 /// raised to the longest `wait_timeout`.
-fn timeout(config: &Config) -> Timeout {
+fn choose_route_timeout(config: &Config) -> Timeout {
     if let Some(shortest) = shortest_execution(config) {
         return Timeout::BelowExecution(route_timeout(shortest).into());
     }

@@ -18,6 +18,7 @@ const MAX_WAIT: Duration = Duration::from_mins(5);
 /// This length leaves room for a number within the 64 characters of a rule's name.
 const MAX_NAME_BYTES: usize = 56;
 
+/// A first plugin configuration for a user. Its `Display` is the YAML.
 #[derive(Template)]
 #[template(path = "starter/plain.yaml", escape = "none")]
 pub struct Starter<'a> {
@@ -54,7 +55,7 @@ pub struct LabelList {
     pub words: Vec<LabelWord>,
 }
 
-/// What stands above the rules.
+/// The top of the file, above the rules: the sections `run` and `store`.
 #[derive(Template)]
 #[template(path = "starter/head.yaml", escape = "none")]
 pub struct Head {
@@ -107,6 +108,7 @@ impl LabelList {
 }
 
 impl Memory {
+    /// A store of this size, with the standard comment.
     pub fn plain(size: Size) -> Self {
         let notes = [
             "In Envoy's memory, until it stops; `idempotency run --store records.db` keeps the records.",
@@ -187,6 +189,7 @@ impl Starter<'_> {
             return vec![(Scalar::plain("default"), None)];
         }
 
+        // The template has a rule of this name.
         let mut taken = BTreeSet::from(["grpc-tools".to_owned()]);
         let mut rules = Vec::new();
         for (number, path) in (1usize..).zip(self.paths) {

@@ -1,4 +1,4 @@
-//! Says where the result gives less than the README's table, although `validate` accepts it.
+//! Warns where the result protects less than it could, although `validate` accepts it.
 
 use idempotency::config::{Config, OnAbandoned, Rule, ScopePart};
 use idempotency_lint::envoy::{ConnectionManager, HttpFilter, RouteTable};
@@ -8,7 +8,7 @@ use crate::chain::scope_parts;
 use crate::diagnostic::Diagnostic;
 
 /// Warns of the store and of the rules under which a request can run again or be cancelled.
-pub fn on_rules(config: &Config, warnings: &mut Vec<Diagnostic>) {
+pub fn warn_of_rules(config: &Config, warnings: &mut Vec<Diagnostic>) {
     if let Some(rate) = config.sustained_keys_per_100_seconds() {
         warnings.push(Diagnostic::general(format!(
             "the embedded store forgets its records at a restart, and each Envoy has its own, so retries then run again. It takes {}.{:02} \
@@ -55,7 +55,7 @@ fn rule_warning(
 }
 
 /// Warns of routes that stay unchanged, and of scopes that a client can forge. `position` is that of the filter in the chain.
-pub fn on_listener(
+pub fn warn_of_listener(
     manifest: &Manifest,
     manager: ConnectionManager<'_>,
     position: usize,
@@ -74,6 +74,8 @@ pub fn on_listener(
         ));
     }
 
+    // Such a filter in front may set a scope's header without naming it in the file, so the warning
+    // below could be wrong.
     let may_set_any_header =
         |filter: &HttpFilter<'_>| filter.package() == Some("ext_authz") || filter.may_reroute();
     if manager

@@ -9,14 +9,14 @@ use idempotency_manifest::InputError;
 use idempotency_manifest::edit::Part;
 use serde_json::{Map, Value};
 
-use crate::diagnostic::{Diagnostic, Error, found};
+use crate::diagnostic::{Diagnostic, Error, require_editable};
 
 pub const FILTERS: &str = "http_filters";
 const PAYLOAD: &str = "payload_in_metadata";
 
 /// Chooses the filter's index in `http_filters`: as late as possible, since any filter may
 /// authenticate, and those in front still see the client's connection. Only transcoders stay behind
-/// it, and limits if all rules are inline.
+/// it, and also rate and bandwidth limits if no rule is detached.
 pub fn position(manager: ConnectionManager<'_>, config: &Config) -> Result<usize, Diagnostic> {
     let filters = manager.http_filters();
     let before_router = match filters.split_last() {
@@ -134,7 +134,7 @@ pub fn provide_claims(
             let provider_part = part
                 .find_mut(&format!("{FILTERS}[{index}].typed_config"))
                 .and_then(|typed_config| typed_config.at_mut(&["providers", name]));
-            found(provider_part, provider.span())?.set(PAYLOAD, Part::from_text(key));
+            require_editable(provider_part, provider.span())?.set(PAYLOAD, Part::from_text(key));
 
             let message = format!("the provider {name} has {PAYLOAD}: {key}, for the scope");
             changes.push(Diagnostic::at(provider.line, message));
@@ -144,6 +144,7 @@ pub fn provide_claims(
     Ok(())
 }
 
+/// Whether the rule's scope reads JWT claims, but not `iss`.
 fn has_claims_without_issuer(rule: &Rule) -> bool {
     claims(rule).next().is_some() && claims(rule).all(|claim| claim.name != "iss")
 }
@@ -170,6 +171,7 @@ fn claims(rule: &Rule) -> impl Iterator<Item = Claim<'_>> {
     })
 }
 
+/// The parts of the rule's scope; empty for a scope that is no list of parts.
 pub fn scope_parts(rule: &Rule) -> &[ScopePart] {
     if let Scope::Parts(parts) = &rule.scope {
         parts
@@ -179,7 +181,7 @@ pub fn scope_parts(rule: &Rule) -> &[ScopePart] {
 }
 
 /// Exempts the filter's responses from `local_reply_config`, which would wrap the service's response as if it were an error of Envoy.
-pub fn keep_own_replies(
+pub fn exempt_own_replies(
     manager: ConnectionManager<'_>,
     part: &mut Part,
     changes: &mut Vec<Diagnostic>,

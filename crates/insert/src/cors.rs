@@ -26,6 +26,8 @@ pub fn allow_keys(config: &Config, manager: &mut Part, changes: &mut Vec<Diagnos
 
 /// Adds the headers that `policy` lacks, and describes the change. A part that is no CORS policy stays as it is.
 fn allow_headers(policy: &mut Part, headers: &BTreeSet<&str>) -> Option<Diagnostic> {
+    // Either field marks a CORS policy. The second is a list, which has no text, so `allowed` is
+    // then empty.
     let field = policy
         .get(ALLOW_HEADERS)
         .or_else(|| policy.get("allow_origin_string_match"))?;

@@ -1,4 +1,5 @@
-//! Makes the execution listeners. Managers share one only if their routes and their later filters are the same.
+//! Makes the execution listeners, through which the filter sends detached requests to the service.
+//! Connection managers share one only if their `Copies` are equal.
 
 use envoy_config::blocks::{self, Execution, LogFormat};
 use envoy_config::snippet::Entries;
@@ -34,7 +35,7 @@ pub struct ExecutionParts {
     pub clusters: Vec<Part>,
 }
 
-/// What an execution listener has from a manager.
+/// The settings and the filters that an execution listener copies from a connection manager.
 #[derive(PartialEq)]
 struct Copies {
     settings: Vec<(&'static str, Part)>,
@@ -46,7 +47,7 @@ impl Executions {
     /// Finds or creates the execution listener for a manager, and returns the name of its cluster;
     /// `None` if no rule needs one. The manager must still be unchanged, and will get the filter at
     /// `position`.
-    pub fn cluster_for(
+    pub fn find_or_add_listener(
         &mut self,
         manager: &mut Part,
         position: usize,

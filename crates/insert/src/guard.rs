@@ -1,4 +1,5 @@
-//! Adds the retry guard to a connection manager.
+//! Adds the retry guard to a connection manager: the filters in and before the router that keep it
+//! from sending a claimed request twice.
 
 use envoy_config::blocks::RetryGuard;
 use idempotency::http::retry_guard::NAMESPACE;
@@ -9,7 +10,8 @@ use crate::chain::FILTERS;
 const UPSTREAM_FILTERS: &str = "upstream_http_filters";
 const ROUTER_TYPE: &str = "type.googleapis.com/envoy.extensions.filters.http.router.v3.Router";
 
-/// Adds the guard to the router, which is the manager's last filter, and the guard's report in front of it.
+/// Adds the guard to the router, which is the manager's last filter, and in front of the router
+/// the filters that tell the idempotency filter how the attempts ended.
 pub fn add(manager: &mut Part) -> Result<(), EditError> {
     let mut filters = manager.list_mut(FILTERS);
     let Some(router) = filters.pop() else {

@@ -10,6 +10,9 @@
 //!
 //! `resources` then adds the listeners and clusters. Last, `validation` checks the result: an error there is a refusal, with the
 //! line of the user's file.
+//!
+//! The first reading is the *manifest*, and a node of the editable text is a `Part`. The manifest
+//! never changes, so its paths and indexes describe the file as the user wrote it.
 
 #![forbid(unsafe_code)]
 
@@ -57,7 +60,7 @@ pub struct Inserted {
 
 /// Returns the bootstrap in `file` with the filter added.
 pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error> {
-    let source = source::read(file)?;
+    let source = source::check_and_trim(file)?;
     let manifest = source.manifest()?;
     let mut document = Document::parse(&String::from_utf8_lossy(&source.bytes))?;
     let managers = listeners::choose(&manifest, insertion.listeners)?;
@@ -89,7 +92,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         ));
     }
 
-    advice::on_rules(insertion.filter.config, &mut result.warnings);
+    advice::warn_of_rules(insertion.filter.config, &mut result.warnings);
     let validation_warnings = validation::check(&file.name, &printed)?;
     result.warnings.extend(validation_warnings);
 
@@ -114,13 +117,16 @@ fn protect(
     let position = chain::position(manager, config)?;
 
     limits::raise(manager, config, &mut document.root, &mut result.changes)?;
-    let part = diagnostic::found(document.root.find_mut(manager.path()), manager.span())?;
+    let part =
+        diagnostic::require_editable(document.root.find_mut(manager.path()), manager.span())?;
     cors::allow_keys(config, part, &mut result.changes);
 
     let planner = Planner::new(manifest, manager, position, config);
     let routes = Routes::new(&planner, config);
-    let cluster = executions.cluster_for(part, position, &routes, filter, result)?;
-    routes.change(part, result)?;
+    // The order matters: the execution listener copies the manager before its routes and filters
+    // change, and the filter goes in last, because it shifts the indexes of the filters behind it.
+    let cluster = executions.find_or_add_listener(part, position, &routes, filter, result)?;
+    routes.adapt_to_clients(part, result)?;
 
     guard::add(part)?;
     if let Some(router) = manager.http_filters().last() {
@@ -132,9 +138,9 @@ fn protect(
     }
 
     chain::provide_claims(manager, config, part, &mut result.changes)?;
-    chain::keep_own_replies(manager, part, &mut result.changes)?;
+    chain::exempt_own_replies(manager, part, &mut result.changes)?;
     chain::insert(part, position, filter, cluster.as_deref())?;
 
-    advice::on_listener(manifest, manager, position, config, &mut result.warnings);
+    advice::warn_of_listener(manifest, manager, position, config, &mut result.warnings);
     Ok(())
 }

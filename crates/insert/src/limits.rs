@@ -6,7 +6,7 @@ use idempotency::config::Config;
 use idempotency_lint::envoy::{ConnectionManager, Field};
 use idempotency_manifest::edit::Part;
 
-use crate::diagnostic::{Diagnostic, Error, found};
+use crate::diagnostic::{Diagnostic, Error, require_editable};
 
 /// Raises the listener's buffer, the HTTP/2 stream window and the idle timeout where they are too
 /// low, and records each change.
@@ -46,7 +46,7 @@ fn raise_buffer(
         "not {}, since the filter holds a whole request body",
         buffer.value
     );
-    set(root, path, buffer, &limit, &reason).map(Some)
+    set_and_describe(root, path, buffer, &limit, &reason).map(Some)
 }
 
 /// Raises the idle timeout, if it is on and can end a request that is still running.
@@ -66,18 +66,18 @@ fn raise_idle_timeout(
         "not {}s, since a client waits in silence for its response",
         idle.value
     );
-    set(root, manager.path(), &idle, &timeout, &reason).map(Some)
+    set_and_describe(root, manager.path(), &idle, &timeout, &reason).map(Some)
 }
 
 /// Sets a field of the part at `path`, and describes the change. A new field goes above the part's filters.
-fn set<T>(
+fn set_and_describe<T>(
     root: &mut Part,
     path: &str,
     field: &Field<T>,
     value: &str,
     reason: &str,
 ) -> Result<Diagnostic, Error> {
-    let parent = found(root.find_mut(path), field.span)?;
+    let parent = require_editable(root.find_mut(path), field.span)?;
     let next_field = if parent.get("filter_chains").is_some() {
         "filter_chains"
     } else {

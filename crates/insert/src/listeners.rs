@@ -22,16 +22,22 @@ pub fn choose<'m>(
         .iter()
         .filter_map(|manager| manager.listener())
         .collect();
+    // The managers of one listener follow each other, so this leaves each listener once.
     listeners.dedup_by_key(|listener| listener.path());
     check_choice(&listeners, wanted)?;
 
-    let is_chosen =
-        |listener| wanted.is_empty() || wanted.iter().any(|name| is_called(listener, name));
+    let is_chosen = |listener| {
+        wanted.is_empty()
+            || wanted
+                .iter()
+                .any(|name| has_name_or_address(listener, name))
+    };
     managers.retain(|manager| manager.listener().is_some_and(is_chosen));
     Ok(managers)
 }
 
-/// Refuses a file that loads the module already.
+/// Refuses a file that loads the module already. A bare plugin configuration, which has
+/// `Host::None`, loads nothing and doesn't count.
 fn check_filter_is_absent(manifest: &Manifest) -> Result<(), Diagnostic> {
     let Some(filter) = manifest
         .instances()
@@ -64,7 +70,10 @@ fn check_choice(listeners: &[Listener<'_>], wanted: &[String]) -> Result<(), Err
     }
 
     for name in wanted {
-        if !listeners.iter().any(|listener| is_called(*listener, name)) {
+        if !listeners
+            .iter()
+            .any(|listener| has_name_or_address(*listener, name))
+        {
             return Err(Error::Choice(format!(
                 "--listener {name}: the listeners for HTTP are {}",
                 describe_all(listeners)
@@ -83,7 +92,7 @@ pub fn is_in_bootstrap(path: &str) -> bool {
 }
 
 /// Whether `name` is the listener's name, its address or its port.
-fn is_called(listener: Listener<'_>, name: &str) -> bool {
+fn has_name_or_address(listener: Listener<'_>, name: &str) -> bool {
     listener.name() == name
         || address(listener)
             .is_some_and(|address| address == name || address.ends_with(&format!(":{name}")))

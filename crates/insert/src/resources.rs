@@ -4,7 +4,7 @@ use envoy_config::blocks::{INTERNAL_LISTENERS, Store};
 use idempotency_manifest::edit::Part;
 use idempotency_manifest::{Manifest, Placed, Span};
 
-use crate::diagnostic::{Diagnostic, Error, found};
+use crate::diagnostic::{Diagnostic, Error, require_editable};
 use crate::execution::{ExecutionParts, Executions};
 use crate::listeners::is_in_bootstrap;
 
@@ -39,7 +39,7 @@ pub fn add(
         }
     }
 
-    let resources = found(root.get_mut("static_resources"), Span::NONE)?;
+    let resources = require_editable(root.get_mut("static_resources"), Span::NONE)?;
     for listener in listeners {
         check_name_is_free(&listener, &manifest.listeners)?;
         resources.push("listeners", listener);

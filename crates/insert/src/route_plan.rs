@@ -33,13 +33,16 @@ pub struct Plan {
 /// Which covered requests a route can take.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Takes {
+    /// Requests that a rule matches. The route's copy then takes all with the rules' methods.
     Methods,
     /// The route's metadata names a rule, which then covers every method that isn't safe.
     UnsafeMethods,
-    /// Only requests like `/static/../payments`, which run inline.
+    /// Only detours: paths like `/static/../payments`, which match this route as written and a rule
+    /// once they are normalized. They run inline.
     Detours,
 }
 
+/// A setting of a route that would harm a covered request: send it twice, or refuse its body.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     Retries(GuardGap),
@@ -58,6 +61,7 @@ pub enum Resets {
     /// for each of these path prefixes.
     Narrowed {
         inline_prefixes: BTreeSet<String>,
+        /// Whether a header asks for those retries, so that a narrower `retry_on` can't stop them.
         is_by_header: bool,
     },
 }
@@ -68,6 +72,7 @@ pub struct Planner<'m> {
     manager: ConnectionManager<'m>,
     config: &'m Config,
     rules: RuleSet<'m>,
+    /// The filters whose headers, such as `x-envoy-retry-on`, reach the router.
     header_sources: Vec<HttpFilter<'m>>,
     /// Whether a filter behind the idempotency filter can give a request any route.
     is_rerouted: bool,
@@ -123,6 +128,7 @@ impl<'m> Planner<'m> {
         let loses_retries = faults
             .iter()
             .any(|fault| matches!(fault, Fault::Retries(_)));
+        // A copy without retries retries no reset either.
         let resets = if loses_retries || takes == Takes::Detours {
             Resets::Unchanged
         } else {

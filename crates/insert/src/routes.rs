@@ -13,7 +13,7 @@ use idempotency_lint::envoy::{RouteLevel, SAFE_RETRIES};
 use idempotency_manifest::edit::Part;
 use serde_json::json;
 
-use crate::diagnostic::{Diagnostic, Error, found};
+use crate::diagnostic::{Diagnostic, Error, require_editable};
 use crate::route_plan::{Fault, Plan, Planner, Resets, Takes};
 use crate::{Inserted, guard};
 
@@ -31,7 +31,7 @@ const DETOUR: &str = r"[^?]*(/\.\.?([/;?]|$)|\\|%(2[5EFef]|5[Cc]|[25]?%)).*";
 
 /// The changes of one table.
 pub struct Routes {
-    /// The last route comes first, so that no copy moves a route that is still to be changed.
+    /// The routes that enforced rules take, the last one first.
     plans: Vec<Plan>,
     /// The routes that shadow rules take. They change once those rules are enforced.
     shadow_plans: Vec<Plan>,
@@ -42,6 +42,7 @@ pub struct Routes {
 
 impl Routes {
     pub fn new(planner: &Planner<'_>, config: &Config) -> Self {
+        // Last route first, so that an inserted copy moves no route that is still to be changed.
         let mut plans = planner.plans(Mode::Enforce);
         plans.reverse();
 
@@ -60,9 +61,9 @@ impl Routes {
 
     /// Applies the plans to the route table of the listener for clients, and reports each change.
     /// Routes of shadow rules only get a warning.
-    pub fn change(&self, manager: &mut Part, result: &mut Inserted) -> Result<(), Error> {
+    pub fn adapt_to_clients(&self, manager: &mut Part, result: &mut Inserted) -> Result<(), Error> {
         for plan in &self.plans {
-            let table = found(manager.get_mut(TABLE), plan.span)?;
+            let table = require_editable(manager.get_mut(TABLE), plan.span)?;
             self.apply(plan, host_of(plan, table)?)?;
 
             let messages = [self.describe_split(plan), self.describe_resets(plan)];
@@ -98,13 +99,13 @@ impl Routes {
 
         // Shadow plans go first: they insert no route, so the positions in all plans stay valid.
         for plan in &self.shadow_plans {
-            limit_execution(plan, host_of(plan, table)?)?;
+            set_execution_timeout(plan, host_of(plan, table)?)?;
         }
 
         for plan in &self.plans {
             let host = host_of(plan, table)?;
 
-            if let Some(limit) = limit_execution(plan, host)? {
+            if let Some(limit) = set_execution_timeout(plan, host)? {
                 plan.report_timeout(limit, result);
             }
             if let Resets::Narrowed { is_by_header, .. } = plan.resets {
@@ -112,7 +113,7 @@ impl Routes {
                 route_of(plan, host)?.replace(narrowed);
             }
 
-            // Both tables must have the same routes.
+            // This table must get the same copies of routes as that of the listener for clients.
             self.apply(plan, host)?;
         }
 
@@ -177,7 +178,8 @@ impl Routes {
             };
 
             // A setting of the action also overrides that of its virtual host.
-            found(copy.get_mut("route"), plan.span)?.set(name, Part::parse(value)?.copy());
+            require_editable(copy.get_mut("route"), plan.span)?
+                .set(name, Part::parse(value)?.copy());
         }
 
         let comment = format!(
@@ -340,23 +342,23 @@ impl Plan {
 
 fn host_of<'p>(plan: &Plan, table: &'p mut Part) -> Result<&'p mut Part, Error> {
     let path = format!("virtual_hosts[{}]", plan.position.host);
-    Ok(found(table.find_mut(&path), plan.span)?)
+    Ok(require_editable(table.find_mut(&path), plan.span)?)
 }
 
 fn route_of<'p>(plan: &Plan, host: &'p mut Part) -> Result<&'p mut Part, Error> {
     let path = format!("routes[{}]", plan.position.route);
-    Ok(found(host.find_mut(&path), plan.span)?)
+    Ok(require_editable(host.find_mut(&path), plan.span)?)
 }
 
 /// Sets the timeout of an execution listener's route to just below the shortest `execute_timeout`
 /// of its rules, and removes its other time limits. Returns that `execute_timeout`, or `None` if
 /// the route has no detached rule.
-fn limit_execution(plan: &Plan, host: &mut Part) -> Result<Option<Duration>, Error> {
+fn set_execution_timeout(plan: &Plan, host: &mut Part) -> Result<Option<Duration>, Error> {
     let Some(&(limit, _)) = plan.execute_timeouts.first() else {
         return Ok(None);
     };
 
-    let action = found(route_of(plan, host)?.get_mut("route"), plan.span)?;
+    let action = require_editable(route_of(plan, host)?.get_mut("route"), plan.span)?;
     action.set(
         "timeout",
         Part::parse(&Seconds::from(route_timeout(limit)).to_string())?,
@@ -375,7 +377,7 @@ fn limit_execution(plan: &Plan, host: &mut Part) -> Result<Option<Duration>, Err
 /// retries at all.
 fn narrowed_route(plan: &Plan, host: &mut Part, is_by_header: bool) -> Result<Part, Error> {
     let mut route = route_of(plan, host)?.copy();
-    let action = found(route.get_mut("route"), plan.span)?;
+    let action = require_editable(route.get_mut("route"), plan.span)?;
 
     if is_by_header {
         action.set(RETRY_POLICY, Part::parse(NO_RETRIES_BY_HEADER)?.copy());
@@ -383,7 +385,7 @@ fn narrowed_route(plan: &Plan, host: &mut Part, is_by_header: bool) -> Result<Pa
     }
 
     let current_policy = action.get(RETRY_POLICY).or_else(|| host.get(RETRY_POLICY));
-    let mut policy = found(current_policy, plan.span)?.copy();
+    let mut policy = require_editable(current_policy, plan.span)?.copy();
     policy.set("retry_on", Part::from_text(&SAFE_RETRIES.join(",")));
     action.set(RETRY_POLICY, policy);
 
@@ -395,7 +397,7 @@ fn narrowed_route(plan: &Plan, host: &mut Part, is_by_header: bool) -> Result<Pa
 fn with_conditions(plan: &Plan, route: &Part, header_matchers: &[String]) -> Result<Part, Error> {
     let mut copy = route.copy();
 
-    let condition = found(copy.get_mut("match"), plan.span)?;
+    let condition = require_editable(copy.get_mut("match"), plan.span)?;
     for matcher in header_matchers {
         condition.push("headers", Part::parse(matcher)?.copy());
     }

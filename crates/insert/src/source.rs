@@ -4,7 +4,7 @@ use idempotency_manifest::{File, InputError};
 
 /// Returns the file's text without a final `---`. Refuses an empty file, and a `.json` file that is
 /// not valid JSON.
-pub fn read(file: &File) -> Result<File, InputError> {
+pub fn check_and_trim(file: &File) -> Result<File, InputError> {
     let name = file.name.clone();
     let bytes = file.text_bytes()?;
 

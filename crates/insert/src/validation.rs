@@ -27,7 +27,7 @@ pub fn check(name: &str, printed: &Printed) -> Result<Vec<Diagnostic>, Error> {
     let mut warnings = Vec::new();
 
     for finding in findings(file)? {
-        // The loader's warning about Envoy's buffer is moot: `limits::raise` has seen to it.
+        // The loader's warning about Envoy's buffer is moot: `limits::raise` has made it large enough.
         let is_about_buffer = finding.message == buffer_warning("").message;
         if finding.severity == Severity::Note || is_about_buffer {
             continue;
@@ -59,6 +59,8 @@ fn to_diagnostic(finding: &Finding, printed: &Printed) -> Diagnostic {
         ..
     } = finding;
 
+    // A path with `: ` is `FILE: PATH` in a file that the bootstrap refers to, or `FILTER: SETTING`
+    // in a plugin configuration. Neither has a line in the user's file.
     let (place, line) = match path.split_once(": ") {
         Some((file, _)) if !is_in_bootstrap(path) => {
             (format!("{file}, line {}: ", span.line), None)

@@ -102,9 +102,9 @@ pub fn validate_with(
     let mut set = Set::read(&options.files, options.separately)?;
 
     if let Some(old) = &mut old {
-        loader::complete(old, config_loader);
+        loader::complete_configs(old, config_loader);
     }
-    let completed_configs = loader::complete(&mut set, config_loader);
+    let completed_configs = loader::complete_configs(&mut set, config_loader);
 
     let mut reports: Vec<Report> = set
         .groups

@@ -1,4 +1,7 @@
 //! Reads a plugin configuration with the filter's own loader, and reports its messages unchanged.
+//!
+//! A *bare* configuration is a file of its own, with no Envoy around it. `idempotency run`
+//! *completes* such a file: it turns it into the configuration that the filter gets.
 
 use idempotency::config::{self, Config, ConfigError, ConfigErrors, ConfigWarning};
 use idempotency_manifest::{File, Filter, Group, Plugin, Set};
@@ -13,7 +16,7 @@ pub type ConfigLoader<'a> = dyn FnMut(&File, &Plugin) -> Option<LoadedConfig> + 
 pub type LoadedConfig = Result<(String, Vec<ConfigWarning>), Vec<ConfigError>>;
 
 /// Replaces each configuration that `loader` completes. Returns the loader's result for each group.
-pub fn complete(set: &mut Set, loader: &mut ConfigLoader<'_>) -> Vec<Option<LoadedConfig>> {
+pub fn complete_configs(set: &mut Set, loader: &mut ConfigLoader<'_>) -> Vec<Option<LoadedConfig>> {
     set.groups
         .iter_mut()
         .map(|group| complete_group(group, &set.files, loader))
@@ -42,7 +45,7 @@ fn complete_group(
 }
 
 /// Loads the filter's configuration, and adds its errors, warnings and summary to the report.
-/// `completed` is the result of `complete` for its group. Returns `None` if there are errors.
+/// `completed` is the result of `complete_configs` for its group. Returns `None` if there are errors.
 pub fn load(
     filter: &Filter,
     completed: Option<&LoadedConfig>,

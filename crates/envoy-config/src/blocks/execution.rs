@@ -19,7 +19,8 @@ pub struct Execution {
     pub idle_timeout: Seconds,
     pub log_format: LogFormat,
     pub routes: Routes,
-    /// Only routes that the user can't change do without it.
+    /// Whether the router has the retry guard. `run` needs none, since the user can't add retries
+    /// to its routes.
     pub has_retry_guard: bool,
 }
 

@@ -18,7 +18,8 @@ pub enum HttpFilter {
     Skipping(Skipping<Filter>),
     /// The idempotency filter from a [`FilterFile`], for `envoy/ecds.yaml`.
     EcdsExample,
-    /// The module once more, right in front of the filter, for `body_from: reader`.
+    /// A second instance of the module, right in front of the filter, that reads the request body
+    /// for it (`body_from: reader`).
     BodyReader(Vm),
     /// The Lua filter right behind the Wasm module, without which it can't replay a gRPC call.
     GrpcLua,
@@ -162,7 +163,8 @@ pub struct Skipping<F: Display> {
 }
 
 impl<F: Display> Skipping<F> {
-    /// If there are `prefixes`, a plain path that has none of them doesn't enter the filter either.
+    /// Wraps the filter. With `prefixes`, a path that begins with none of them skips it too, unless
+    /// a service could normalize it to one that does.
     pub fn new<'a>(filter: F, prefixes: impl IntoIterator<Item = &'a str>) -> Self {
         let covered = prefixes.into_iter().map(|prefix| PathPrefix {
             prefix: Scalar::quoted(prefix),

@@ -1,4 +1,5 @@
-//! The link: the way to Redis, inside Envoy.
+//! The link: the internal listener and the two clusters through which the Wasm module, which can't
+//! open a socket, reaches Redis.
 //!
 //! ```text
 //! filter -> cluster redis-link -> listener redis_proxy -> cluster redis
@@ -16,6 +17,7 @@ use super::tls::Tls;
 /// `parts/framing.wat`, compiled.
 const FRAMING: &str = include_str!("../../parts/framing.base64");
 
+/// The internal listener and the two clusters that carry the filter's commands to Redis.
 pub struct Link {
     pub platform: Platform,
     /// The plugin configuration's `store.redis.cluster`.
@@ -99,7 +101,8 @@ impl Link {
     /// Creates a link with the cluster name that `store` expects, and a timeout below the store's
     /// own.
     pub fn from_config(store: &RedisConfig, topology: Topology, nodes: Nodes) -> Self {
-        // The timeout stays below half of the store's, or at a quarter if a shard may hang.
+        // The share of the store's timeout: below half, and a quarter in a Redis Cluster, where a
+        // single shard may hang.
         let share = if matches!(topology, Topology::Cluster { .. }) {
             0.25
         } else {

@@ -56,6 +56,8 @@ pub struct RouteAction {
 }
 
 impl RouteAction {
+    /// Creates the action. For a service with TLS, it replaces the client's `Host` with the
+    /// service's.
     pub fn new(service: &Address, timeout: Timeout, retries: Option<Retries>) -> Self {
         Self {
             timeout,

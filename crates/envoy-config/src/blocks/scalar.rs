@@ -14,7 +14,7 @@ impl Scalar {
         Self(text.to_owned())
     }
 
-    /// For a text from the user.
+    /// A text from the user, quoted with Rust's escapes.
     pub fn quoted(text: &str) -> Self {
         Self(format!("{text:?}"))
     }

@@ -22,7 +22,9 @@ pub struct Service {
     pub version: HttpVersion,
     /// Whether requests lose `x-envoy-internal`, as a `detached_direct` rule needs it.
     pub removes_internal_mark: bool,
-    /// Whether the cluster has what `run`'s listener counts on. It needs `removes_internal_mark`, whose filter does both.
+    /// Whether the cluster allows `MAX_HEADERS` headers, restores the forwarding headers that
+    /// `run`'s listener has set aside, and drops request trailers. The last two need
+    /// `removes_internal_mark`, whose filter does them.
     pub is_of_run: bool,
     pub tls: Option<Tls>,
 }

@@ -35,6 +35,8 @@ pub struct ClientCertificate {
 }
 
 impl Tls {
+    /// Accepts a certificate for any of `servers`, and sends the first that is no IP address as
+    /// SNI.
     pub fn new(peer: Peer, servers: &[Socket], ca_file: Scalar) -> Self {
         Self {
             peer,

@@ -46,6 +46,7 @@ pub fn key_server(address: &Address, roots: &Path) -> Service {
     }
 }
 
+/// Builds the cluster for an HTTP server. With TLS, it accepts every kind of key that curl does.
 fn server(address: &Address, roots: &Path) -> Service {
     let mut server = Service::from_address(address, &roots.to_string_lossy());
     if let Some(tls) = &mut server.tls {

@@ -17,7 +17,8 @@ const LOOPBACK: [&str; 2] = ["127.0.0.0/8", "::1/128"];
 /// The peers whose forwarding headers reach the service.
 #[derive(Clone, Default)]
 pub enum Trust {
-    /// Loopback. Others keep only the headers that a rule reads.
+    /// The user has not chosen: loopback is trusted, and other peers keep only the forwarding
+    /// headers that a rule reads.
     #[default]
     Unstated,
     LoopbackAnd(Vec<IpNet>),
@@ -41,6 +42,8 @@ struct Chain<'a> {
     routes: Routes,
 }
 
+/// The peers of one filter chain. `kept` names the forwarding headers that untrusted peers may
+/// still send.
 enum Peers<'a> {
     Trusted(BTreeSet<IpNet>),
     Others { kept: BTreeSet<&'a str> },
@@ -134,6 +137,7 @@ pub fn forwarded_names(config: &Config) -> BTreeSet<&str> {
         .collect()
 }
 
+/// Whether the name has only letters, digits, `-` and `_`, so that a template needn't escape it.
 fn is_plain_name(name: &str) -> bool {
     name.bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))

@@ -26,10 +26,13 @@ pub struct RoutesFile<'a> {
 pub enum Limit {
     /// No limit, once the filter has let the request pass.
     NoneIfUncovered,
+    /// The time until the response begins.
     UntilResponse(Seconds),
+    /// The time until the response ends.
     Whole(Seconds),
 }
 
+/// Makes a listener get the route table `name` from the file at `path`. Nothing is read here.
 pub fn from_file(name: &'static str, path: &std::path::Path) -> Routes {
     Routes::File {
         name,

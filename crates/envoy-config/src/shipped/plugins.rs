@@ -54,6 +54,7 @@ pub fn payments(store: JsonStore) -> Plugin {
     .plugin()
 }
 
+/// The payments configuration with a second, inline rule.
 pub fn payments_and_streams() -> Plugin {
     Payments {
         store: JsonStore::for_payments(),

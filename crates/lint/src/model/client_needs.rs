@@ -1,4 +1,5 @@
-//! Finds what a resource of a mesh reads besides the request itself, or does behind every plugin.
+//! Finds the *client needs* of a mesh's resource: settings that read more than the request itself,
+//! such as the client's address, or act behind every plugin. A detached request loses them.
 
 use idempotency_manifest::{Node, Span};
 
@@ -17,6 +18,7 @@ const TYPES: [&str; 3] = ["DynamicResolver", "InferencePool", "SourceIP"];
 const CLAIMS: &str = "@request.auth.claims";
 
 impl Resource<'_> {
+    /// Its settings that read more than the request itself, or act behind every plugin.
     pub fn client_needs(self) -> Vec<(String, Span)> {
         self.node()
             .get("spec")

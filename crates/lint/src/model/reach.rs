@@ -7,7 +7,8 @@ use super::istio::{
 };
 use super::kubernetes::{Index, Kind, Service, is_same_namespace, labels_conflict};
 
-/// Whether the proxies use a route.
+/// Whether the proxies use a route. The variants rise in certainty, so `max` picks the most certain
+/// use.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub enum Usage {
     No,
@@ -31,7 +32,8 @@ pub enum Reach<'a, 'm> {
 }
 
 impl<'m> Reach<'_, 'm> {
-    /// Whether the hosts of a route decide which requests it gets. Inside the mesh, their address does.
+    /// Whether a request's `Host` header chooses its route. Inside the mesh, the address that the
+    /// client connects to does.
     pub fn routes_by_host(&self) -> bool {
         !matches!(self, Self::Istio(proxies) if proxies.accepts_any_host())
     }

@@ -59,7 +59,7 @@ impl Automaton {
             .fold(state, |state, byte| self.next(state, *byte))
     }
 
-    /// The state after the leading "/".
+    /// The state after the slash with which every path begins.
     pub fn begin(&self) -> Option<StateID> {
         self.after(b"/")
     }

@@ -74,6 +74,7 @@ impl<'a> Pattern<'a> {
         matches!(self.automaton.get(), Some(None))
     }
 
+    /// The automaton of a regex. The first call builds it, at the cost of `bytes_left`.
     fn automaton(&self) -> Option<&Automaton> {
         let PathMatcher::Regex(regex) = self.matcher else {
             return None;
@@ -101,7 +102,7 @@ impl<'a> Pattern<'a> {
 
     /// Returns the progress once `read` bytes of the literal beginning have matched. At its end, a
     /// regex goes on in its automaton; without one, any continuation counts as a match.
-    fn after(&self, read: usize) -> Progress {
+    fn progress_at(&self, read: usize) -> Progress {
         if read < self.beginning.len() {
             return Progress::Beginning(read);
         }
@@ -126,8 +127,9 @@ impl<'a> Pattern<'a> {
                 Some(expected) => {
                     let is_expected = *expected == byte
                         || (self.is_lenient && expected.eq_ignore_ascii_case(&byte));
-                    is_expected.then(|| self.after(read + 1))
+                    is_expected.then(|| self.progress_at(read + 1))
                 }
+                // `beginning` lacks the matcher's last slash, so only a slash can follow it.
                 None if matches!(self.matcher, PathMatcher::Exact(_)) => {
                     (byte == b'/').then_some(Progress::Slash)
                 }
@@ -163,9 +165,9 @@ impl<'a> Pattern<'a> {
     }
 }
 
-/// A pattern that can still match.
+/// A pattern that can still match, and how far it has read.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-struct Reader {
+struct Cursor {
     /// The pattern's index.
     index: usize,
     progress: Progress,
@@ -180,30 +182,30 @@ pub fn each_combination(
 ) -> Result<(), TooComplex> {
     let is_wanted = |index: usize| patterns.get(index).is_some_and(|pattern| pattern.is_wanted);
 
-    let start: Vec<Reader> = patterns
+    let start: Vec<Cursor> = patterns
         .iter()
         .enumerate()
-        .map(|(index, pattern)| Reader {
+        .map(|(index, pattern)| Cursor {
             index,
-            progress: pattern.after(0),
+            progress: pattern.progress_at(0),
         })
         .collect();
     let mut queue = VecDeque::from([(b"/".to_vec(), advance(patterns, &start, b'/'))]);
     let mut seen_states = HashSet::new();
     let mut seen_combinations = HashSet::new();
 
-    while let Some((path, readers)) = queue.pop_front() {
-        let combination = matching_patterns(patterns, &readers);
+    while let Some((path, cursors)) = queue.pop_front() {
+        let combination = matching_patterns(patterns, &cursors);
         if combination.iter().copied().any(is_wanted)
             && seen_combinations.insert(combination.clone())
         {
             visit(&path, &combination, budget)?;
         }
 
-        for byte in next_bytes(patterns, &readers, &path) {
-            budget.spend(readers.len())?;
-            let next = advance(patterns, &readers, byte);
-            if !next.iter().any(|reader| is_wanted(reader.index)) {
+        for byte in next_bytes(patterns, &cursors, &path) {
+            budget.spend(cursors.len())?;
+            let next = advance(patterns, &cursors, byte);
+            if !next.iter().any(|cursor| is_wanted(cursor.index)) {
                 continue;
             }
 
@@ -219,44 +221,44 @@ pub fn each_combination(
     Ok(())
 }
 
-/// The readers that can still match after `byte`.
-fn advance(patterns: &[Pattern<'_>], readers: &[Reader], byte: u8) -> Vec<Reader> {
-    readers
+/// The cursors that can still match after `byte`.
+fn advance(patterns: &[Pattern<'_>], cursors: &[Cursor], byte: u8) -> Vec<Cursor> {
+    cursors
         .iter()
-        .filter_map(|&Reader { index, progress }| {
+        .filter_map(|&Cursor { index, progress }| {
             let progress = patterns.get(index)?.next(progress, byte)?;
-            Some(Reader { index, progress })
+            Some(Cursor { index, progress })
         })
         .collect()
 }
 
 /// The indexes of the patterns that match the path read so far.
-fn matching_patterns(patterns: &[Pattern<'_>], readers: &[Reader]) -> Vec<usize> {
-    readers
+fn matching_patterns(patterns: &[Pattern<'_>], cursors: &[Cursor]) -> Vec<usize> {
+    cursors
         .iter()
-        .filter(|reader| {
+        .filter(|cursor| {
             patterns
-                .get(reader.index)
-                .is_some_and(|pattern| pattern.is_match(reader.progress))
+                .get(cursor.index)
+                .is_some_and(|pattern| pattern.is_match(cursor.progress))
         })
-        .map(|reader| reader.index)
+        .map(|cursor| cursor.index)
         .collect()
 }
 
 /// Chooses the bytes to try after `path`: few, but enough to reach every state that can follow.
-fn next_bytes(patterns: &[Pattern<'_>], readers: &[Reader], path: &[u8]) -> Vec<u8> {
+fn next_bytes(patterns: &[Pattern<'_>], cursors: &[Cursor], path: &[u8]) -> Vec<u8> {
     let mut bytes: Vec<u8> = Vec::new();
     let mut has_expression = false;
     let mut is_case_sensitive = false;
 
-    for reader in readers {
-        let Some(pattern) = patterns.get(reader.index) else {
+    for cursor in cursors {
+        let Some(pattern) = patterns.get(cursor.index) else {
             continue;
         };
 
-        has_expression |= matches!(reader.progress, Progress::Expression(_));
+        has_expression |= matches!(cursor.progress, Progress::Expression(_));
         is_case_sensitive |= !pattern.is_lenient;
-        if let Progress::Beginning(read) = reader.progress
+        if let Progress::Beginning(read) = cursor.progress
             && let Some(expected) = pattern.beginning.get(read)
             && !bytes.contains(expected)
         {

@@ -1,4 +1,6 @@
-//! Reduces a set of paths to the text that they share, so that most sets are told apart without an automaton.
+//! An *outline* is the literal text that all paths of a set share, with wildcards for the rest:
+//! `/payments/[0-9]+` has `/payments/…/`. Sets whose outlines don't meet share no path, so most are
+//! told apart without an automaton.
 
 use regex_syntax::ParserBuilder;
 use regex_syntax::hir::{Class, Hir, HirKind, Look};
@@ -143,6 +145,7 @@ fn has_byte(class: &Class, byte: u8) -> bool {
     }
 }
 
+/// Whether any part of the regex can match a slash.
 fn has_slash(regex: &Hir) -> bool {
     match regex.kind() {
         HirKind::Literal(text) => text.0.contains(&b'/'),

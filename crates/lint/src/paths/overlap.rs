@@ -21,7 +21,8 @@ pub use super::path_set::RoutePath;
 /// are slow to build.
 const MAX_SEARCHES: usize = 100;
 
-/// The conditions of a route that a rule has too. A client can meet all others.
+/// A route's conditions on what a rule matches too: path, method and host. Its other conditions are
+/// left out, since a client can meet them.
 #[derive(Debug, Default, Clone)]
 pub struct RouteMatch<'a> {
     pub path: RoutePath<'a>,
@@ -32,6 +33,7 @@ pub struct RouteMatch<'a> {
     pub hosts: Vec<&'a str>,
 }
 
+/// Whether a route takes requests of a rule. The variants rise in certainty.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Overlap {
     No,
@@ -114,10 +116,11 @@ pub trait Precedence {
     }
 }
 
+/// Nothing comes before the route.
 impl Precedence for () {}
 
-/// The rules of a configuration, indexed for comparison with routes. Only overlaps with the
-/// *wanted* rules are reported.
+/// The rules of a configuration, indexed for comparison with routes. A rule is *wanted* if the
+/// caller asks about it, and only overlaps with those are reported.
 pub struct RuleSet<'c> {
     rules: Vec<IndexedRule<'c>>,
     wanted: Trie,
@@ -273,7 +276,7 @@ impl<'c> RuleSet<'c> {
             .methods
             .iter()
             .filter(|method| route.has_method(method))
-            .filter(|method| !self.is_preceded(candidate, route, hosts, method))
+            .filter(|method| !self.is_taken_by_earlier_rule(candidate, route, hosts, method))
             .collect();
         if methods.is_empty() || !hosts.overlap(&candidate.hosts) {
             return Overlap::No;
@@ -355,7 +358,7 @@ impl<'c> RuleSet<'c> {
 
     /// Whether an earlier, unwanted rule gets all requests with this method that the route shares
     /// with `candidate`. The first rule that matches wins, so `candidate` never sees them.
-    fn is_preceded(
+    fn is_taken_by_earlier_rule(
         &self,
         candidate: &IndexedRule,
         route: &Requests,

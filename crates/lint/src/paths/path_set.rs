@@ -1,4 +1,5 @@
-//! The paths of a rule or a route. Text and samples answer most questions, since an automaton is slow to build.
+//! The paths of a rule or a route. An automaton is slow to build, so most questions are answered by
+//! *literals*, which are exact paths and prefixes, and by a *sample*, which is one path of the set.
 
 use std::cell::OnceCell;
 
@@ -32,8 +33,10 @@ pub enum Shared {
     Spelling(String),
 }
 
+/// The paths that a rule or a route matches.
 pub struct PathSet<'a> {
     form: Form<'a>,
+    /// The literal text that its paths share, with wildcards, as keys for a `Trie`.
     pub outlines: Vec<Outline>,
     /// One of the paths.
     sample: Option<String>,
@@ -41,11 +44,12 @@ pub struct PathSet<'a> {
 }
 
 enum Form<'a> {
-    Texts {
-        texts: Vec<Text>,
+    Literals {
+        literals: Vec<Literal>,
         ignores_case: bool,
     },
-    /// A rule's expression is compiled already.
+    /// `compiled` is the matcher of a rule, which tests a path without an automaton. A route has
+    /// none.
     Regex {
         pattern: String,
         compiled: Option<&'a PathMatcher>,
@@ -53,12 +57,12 @@ enum Form<'a> {
 }
 
 /// A prefix or a whole path.
-struct Text {
+struct Literal {
     path: String,
     is_prefix: bool,
 }
 
-impl Text {
+impl Literal {
     fn exact(path: impl Into<String>) -> Self {
         Self {
             path: path.into(),
@@ -82,18 +86,25 @@ impl Text {
 impl<'a> PathSet<'a> {
     /// Builds the set of paths that a rule covers: in any case, with and without the last slash.
     pub fn from_rule(matcher: &'a PathMatcher) -> Self {
-        let texts = match matcher {
+        let literals = match matcher {
             PathMatcher::Exact(path) => {
-                vec![Text::exact(path), Text::exact(toggle_last_slash(path))]
+                vec![
+                    Literal::exact(path),
+                    Literal::exact(toggle_last_slash(path)),
+                ]
             }
             PathMatcher::Prefix(path) if path.ends_with('/') => {
-                vec![Text::prefix(path), Text::exact(toggle_last_slash(path))]
+                vec![
+                    Literal::prefix(path),
+                    Literal::exact(toggle_last_slash(path)),
+                ]
             }
-            PathMatcher::Prefix(path) => vec![Text::prefix(path)],
+            PathMatcher::Prefix(path) => vec![Literal::prefix(path)],
+            // The loader has built case and the last slash into a rule's regex already.
             PathMatcher::Any | PathMatcher::Regex(_) => return Self::from_exemption(matcher),
         };
 
-        Self::from_texts(texts, true)
+        Self::from_literals(literals, true)
     }
 
     /// Builds the set of paths that a rule in mode `off` exempts. Such a rule matches only as it is
@@ -112,38 +123,40 @@ impl<'a> PathSet<'a> {
     /// Builds the set of paths that a route matches. As in Envoy, `ignores_case` has no effect on a
     /// regex.
     pub fn from_route(path: RoutePath, ignores_case: bool) -> Self {
-        let texts = match path {
+        let literals = match path {
             RoutePath::Any | RoutePath::Unknown(_) | RoutePath::Prefix("") => {
-                vec![Text::prefix("/")]
+                vec![Literal::prefix("/")]
             }
-            RoutePath::Exact(path) => vec![Text::exact(path)],
-            RoutePath::Prefix(path) => vec![Text::prefix(path)],
+            RoutePath::Exact(path) => vec![Literal::exact(path)],
+            RoutePath::Prefix(path) => vec![Literal::prefix(path)],
             RoutePath::Segments(path) => {
                 let path = path.trim_end_matches('/');
-                vec![Text::exact(path), Text::prefix(format!("{path}/"))]
+                vec![Literal::exact(path), Literal::prefix(format!("{path}/"))]
             }
             RoutePath::Regex(pattern) => return Self::from_regex(pattern, pattern, None),
         };
 
-        Self::from_texts(texts, ignores_case)
+        Self::from_literals(literals, ignores_case)
     }
 
-    /// Builds a set from exact paths and prefixes. Those that don't begin with a slash match
-    /// nothing.
-    fn from_texts(mut texts: Vec<Text>, ignores_case: bool) -> Self {
-        texts.retain(|text| text.path.starts_with('/'));
+    /// Builds a set from exact paths and prefixes. `literals` must be one path, perhaps also with
+    /// its last slash toggled, because the set gets only one outline. Those that don't begin with a
+    /// slash match nothing.
+    fn from_literals(mut literals: Vec<Literal>, ignores_case: bool) -> Self {
+        literals.retain(|literal| literal.path.starts_with('/'));
 
-        // The outline of the other text differs at most in its last slash.
-        let outlines = match texts.iter().max_by_key(|text| text.is_prefix) {
+        // Take the prefix if there is one (`true` is the greater key), since its outline covers the
+        // exact path too. Two exact paths have the same outline, which always ends with a slash.
+        let outlines = match literals.iter().max_by_key(|literal| literal.is_prefix) {
             Some(widest) => vec![Outline::from_text(&widest.path, widest.is_prefix)],
             None => Vec::new(),
         };
 
         Self {
             outlines,
-            sample: texts.first().map(|text| text.path.clone()),
-            form: Form::Texts {
-                texts,
+            sample: literals.first().map(|literal| literal.path.clone()),
+            form: Form::Literals {
+                literals,
                 ignores_case,
             },
             automaton: OnceCell::new(),
@@ -179,6 +192,8 @@ impl<'a> PathSet<'a> {
         }
     }
 
+    /// The set's automaton, which the first call builds; `None` if the regex is invalid or too
+    /// large.
     fn automaton(&self) -> Option<&Automaton> {
         self.automaton
             .get_or_init(|| self.build_automaton().map(Box::new))
@@ -188,11 +203,11 @@ impl<'a> PathSet<'a> {
     fn build_automaton(&self) -> Option<Automaton> {
         match &self.form {
             Form::Regex { pattern, .. } => Automaton::from_pattern(pattern),
-            Form::Texts {
-                texts,
+            Form::Literals {
+                literals,
                 ignores_case,
             } => {
-                let alternatives: Vec<String> = texts.iter().map(Text::to_regex).collect();
+                let alternatives: Vec<String> = literals.iter().map(Literal::to_regex).collect();
                 let flag = if *ignores_case { "i" } else { "" };
                 Automaton::from_pattern(&format!("(?{flag}:{})", alternatives.join("|")))
             }
@@ -210,7 +225,7 @@ impl<'a> PathSet<'a> {
     /// Whether the set has this path; `None` for an expression that is too large.
     pub fn contains(&self, path: &str) -> Option<bool> {
         match &self.form {
-            Form::Texts { .. } => Some(self.has_text(path, false)),
+            Form::Literals { .. } => Some(self.literals_match(path, false)),
             Form::Regex {
                 compiled: Some(PathMatcher::Regex(regex)),
                 ..
@@ -222,9 +237,9 @@ impl<'a> PathSet<'a> {
 
     /// Whether one of the set's exact paths or prefixes matches `path`. With `is_prefix`, it must
     /// match every path that begins with `path`. Always `false` for a regex.
-    fn has_text(&self, path: &str, is_prefix: bool) -> bool {
-        let Form::Texts {
-            texts,
+    fn literals_match(&self, path: &str, is_prefix: bool) -> bool {
+        let Form::Literals {
+            literals,
             ignores_case,
         } = &self.form
         else {
@@ -234,34 +249,34 @@ impl<'a> PathSet<'a> {
         let is_same = |left: &str, right: &str| {
             left == right || (*ignores_case && left.eq_ignore_ascii_case(right))
         };
-        texts.iter().any(|text| {
-            if text.is_prefix {
-                path.get(..text.path.len())
-                    .is_some_and(|start| is_same(start, &text.path))
+        literals.iter().any(|literal| {
+            if literal.is_prefix {
+                path.get(..literal.path.len())
+                    .is_some_and(|start| is_same(start, &literal.path))
             } else {
-                !is_prefix && is_same(path, &text.path)
+                !is_prefix && is_same(path, &literal.path)
             }
         })
     }
 
     /// Whether the set has every path of `subset`; `false` if that is not certain.
     pub fn includes(&self, subset: &Self) -> bool {
-        if self.has_text("/", true) {
+        if self.literals_match("/", true) {
             return true;
         }
 
         match (&self.form, &subset.form) {
             (
-                Form::Texts { ignores_case, .. },
-                Form::Texts {
-                    texts,
+                Form::Literals { ignores_case, .. },
+                Form::Literals {
+                    literals,
                     ignores_case: subset_ignores_case,
                 },
             ) => {
                 (*ignores_case || !subset_ignores_case)
-                    && texts
+                    && literals
                         .iter()
-                        .all(|text| self.has_text(&text.path, text.is_prefix))
+                        .all(|literal| self.literals_match(&literal.path, literal.is_prefix))
             }
             (
                 Form::Regex { pattern, .. },
@@ -331,7 +346,7 @@ impl<'a> PathSet<'a> {
         };
         Ok(match self.form {
             // A literal route names this spelling on purpose, so the overlap counts as certain.
-            Form::Texts { .. } => Shared::Path(spelling),
+            Form::Literals { .. } => Shared::Path(spelling),
             Form::Regex { .. } => Shared::Spelling(spelling),
         })
     }

@@ -16,7 +16,7 @@ pub struct MatchReader<'a> {
     /// The methods that each expression takes; `None` if it is too large.
     by_pattern: HashMap<String, Option<Vec<&'a str>>>,
     /// Whether only gRPC calls are considered. A route's `grpc` condition is then always met.
-    pub has_only_calls: bool,
+    pub has_only_grpc_calls: bool,
 }
 
 impl<'a> MatchReader<'a> {
@@ -29,7 +29,7 @@ impl<'a> MatchReader<'a> {
         Self {
             methods: listed.chain(["POST", "PUT", "PATCH", "DELETE"]).collect(),
             by_pattern: HashMap::new(),
-            has_only_calls: false,
+            has_only_grpc_calls: false,
         }
     }
 
@@ -45,7 +45,7 @@ impl<'a> MatchReader<'a> {
             host_conditions: Vec::new(),
         };
         let mut takes_all = !condition.has_other_conditions()
-            && (!condition.takes_only_grpc() || self.has_only_calls);
+            && (!condition.takes_only_grpc() || self.has_only_grpc_calls);
 
         for header in condition.headers() {
             match header.name() {
@@ -77,7 +77,7 @@ impl<'a> MatchReader<'a> {
     /// Removes from `requests` the methods that earlier routes with otherwise equal conditions have
     /// taken, and records this route's methods for later ones. `taken` maps those other conditions,
     /// as JSON, to the methods.
-    pub fn leave_to_earlier(
+    pub fn deduct_and_record_methods(
         &mut self,
         condition: RouteCondition<'_>,
         requests: &mut Requests<'a>,

@@ -56,7 +56,7 @@ pub fn walk_calls<'m>(
     visit: impl FnMut(&VisitedRoute<'_, 'm>),
 ) {
     let mut reader = MatchReader::new(config);
-    reader.has_only_calls = true;
+    reader.has_only_grpc_calls = true;
     walk_with(reader, table.into(), visit);
 }
 
@@ -87,7 +87,7 @@ fn walk_with<'m>(
 
         for (route_index, (path, route)) in virtual_host.routes_with_paths().enumerate() {
             let (mut requests, takes_all) = reader.read(route.condition());
-            reader.leave_to_earlier(route.condition(), &mut requests, &mut taken_methods);
+            reader.deduct_and_record_methods(route.condition(), &mut requests, &mut taken_methods);
 
             let is_listed = host_index < listed_hosts && route_index < listed_routes;
             visit(&VisitedRoute {
@@ -172,7 +172,8 @@ impl<'m> VisitedRoute<'_, 'm> {
         (overlap, rule)
     }
 
-    /// Whether a path such as `/static/../payments` can lead from this route to a rule.
+    /// Whether the route can take a detour: a path such as `/static/../payments`, which matches it
+    /// as written, and a rule once it is normalized.
     pub fn takes_detours(&self, config: &Config) -> bool {
         let has_host =
             |rule: &Rule| Hosts::from_rule(&rule.matcher.hosts).overlap(&self.host.hosts);
@@ -189,6 +190,7 @@ impl<'m> VisitedRoute<'_, 'm> {
             let has_methods = methods
                 .as_ref()
                 .is_some_and(|methods| methods.iter().all(|method| earlier.has_method(method)));
+            // `None` stands for all methods.
             (earlier.methods.is_none() || has_methods) && earlier.paths.includes(paths)
         })
     }

@@ -39,7 +39,8 @@ pub fn rule_pattern(matcher: &PathMatcher) -> String {
 }
 
 impl Automaton {
-    /// Whether some path matches `self` but not `excluded`. Returns `true` if the search hits its limit.
+    /// Whether some path matches `self` but not `excluded`; with `None`, whether any path matches.
+    /// Returns `true` if the search hits its limit.
     pub fn has_path_without(&self, excluded: Option<&Self>) -> bool {
         let Some(start) = self.begin() else {
             return true;

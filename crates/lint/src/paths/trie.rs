@@ -118,6 +118,8 @@ fn patterns_overlap(left: &str, right: &str) -> bool {
         return false;
     }
 
+    // `api.*` and `*.com` share `api.com`, although neither matches the other. Any wildcard at the
+    // end is assumed to meet any other.
     let wildcards_meet = (left.ends_with('*') && right.contains('*'))
         || (right.ends_with('*') && left.contains('*'));
     wildcards_meet || pattern_matches(left, right) || pattern_matches(right, left)

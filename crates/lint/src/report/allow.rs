@@ -12,6 +12,7 @@ use crate::spelling::did_you_mean;
 /// Begins a comment that allows warnings of its file.
 const COMMENT: &str = "# validate --allow ";
 
+/// One `--allow`: a code, and perhaps a place, whose findings the user has accepted.
 #[derive(Debug)]
 pub struct Allowance {
     code: String,
@@ -46,8 +47,8 @@ impl Allowance {
             .collect()
     }
 
-    /// Whether the allowance suppresses this finding. If so, it counts as used.
-    pub fn covers(&mut self, file: &str, finding: &Finding) -> bool {
+    /// Returns whether the allowance suppresses this finding, and if so marks it as used.
+    pub fn try_suppress(&mut self, file: &str, finding: &Finding) -> bool {
         let covers = self.has_code(finding)
             && self
                 .place
@@ -107,7 +108,7 @@ pub fn allowed_warnings(
         let finding = Finding::from_loader_warning(warning, config, (&warning.path, span));
         allowances
             .iter_mut()
-            .any(|allowance| allowance.covers(&file.name, &finding))
+            .any(|allowance| allowance.try_suppress(&file.name, &finding))
     });
 
     warnings

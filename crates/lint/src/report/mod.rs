@@ -47,6 +47,7 @@ impl Report {
         ));
     }
 
+    /// Adds the finding, unless the report has one with the same code, path and message.
     pub fn push(&mut self, finding: Finding) {
         // Two filters that share a link produce the same findings.
         if self.known.insert(finding.identity()) {
@@ -84,12 +85,13 @@ impl Report {
         self.add(Severity::Note, code, at, message, advice);
     }
 
-    /// Names something that the files don't show, in a few words for the last line.
+    /// Records something that could not be checked, in a few words for the output's last line.
     pub fn unchecked(&mut self, what: impl Into<String>) {
         self.unchecked.insert(what.into());
     }
 
-    /// Reports an error for a self-contained file, and otherwise a warning.
+    /// Reports that something is missing: as an error in a self-contained file, and otherwise as a
+    /// warning, since it may be elsewhere.
     pub fn missing(
         &mut self,
         manifest: &Manifest,

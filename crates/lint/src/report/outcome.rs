@@ -1,4 +1,8 @@
 //! Sorts the findings of a set by the files in which they must be mended.
+//!
+//! A finding's *origin* is the file in which its line is written. Its *holder* is the group's file
+//! that has it, or that refers to the xDS file that does. A file's *home* is the first group that
+//! has it.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -37,7 +41,8 @@ impl FileOutcome {
             .count()
     }
 
-    /// Whether a finding leaves the protection uncertain. A warning of the filter's loader describes a choice, and no gap in what is known.
+    /// Whether the file has an error or a warning. Warnings of the filter's loader don't count:
+    /// they describe a choice of the user, and leave no doubt about the protection.
     pub fn is_uncertain(&self) -> bool {
         self.findings.iter().any(|finding| match finding.severity {
             Severity::Error => true,
@@ -66,7 +71,7 @@ impl Outcome {
         }
         outcome.warn_of_unreadable_files(set);
 
-        outcome.allow(allowed);
+        outcome.suppress_and_merge(allowed);
         for group in &set.groups {
             outcome.spread_uncertainty(group);
         }
@@ -78,7 +83,7 @@ impl Outcome {
         self.files.iter().map(|file| file.count(severity)).sum()
     }
 
-    fn edit(&mut self, file: usize, change: impl FnOnce(&mut FileOutcome)) {
+    fn update_file(&mut self, file: usize, change: impl FnOnce(&mut FileOutcome)) {
         if let Some(file) = self.files.get_mut(file) {
             change(file);
         }
@@ -107,13 +112,13 @@ impl Outcome {
 
         for link_filter in &group.manifest.link_filters {
             if let Some(file) = home_file(&link_filter.path) {
-                self.edit(file, |file| file.link_filters += 1);
+                self.update_file(file, |file| file.link_filters += 1);
             }
         }
 
         for reader in &group.manifest.readers {
             if let Some(file) = home_file(&reader.path) {
-                self.edit(file, |file| file.body_readers += 1);
+                self.update_file(file, |file| file.body_readers += 1);
             }
         }
     }
@@ -138,7 +143,7 @@ impl Outcome {
         }
 
         if is_referred {
-            self.edit(holder, |file| file.filters.push(filter));
+            self.update_file(holder, |file| file.filters.push(filter));
         }
     }
 
@@ -170,7 +175,7 @@ impl Outcome {
             let is_allowed = finding.severity != Severity::Error
                 && allowances
                     .iter_mut()
-                    .any(|allowance| allowance.covers(&file.name, &finding));
+                    .any(|allowance| allowance.try_suppress(&file.name, &finding));
             if !is_allowed {
                 file.findings.push(finding);
             }
@@ -188,7 +193,7 @@ impl Outcome {
                 String::new(),
             );
 
-            self.edit(*file, |file| file.findings.push(finding));
+            self.update_file(*file, |file| file.findings.push(finding));
             self.unchecked.insert("files that can't be read".to_owned());
         }
     }
@@ -204,13 +209,13 @@ impl Outcome {
             .any(FileOutcome::is_uncertain);
         if is_uncertain {
             for file in files {
-                self.edit(file, |file| file.is_group_uncertain = true);
+                self.update_file(file, |file| file.is_group_uncertain = true);
             }
         }
     }
 
     /// Drops the findings that `--allow` covers, and sorts and merges the rest.
-    fn allow(&mut self, allowed: &[String]) {
+    fn suppress_and_merge(&mut self, allowed: &[String]) {
         let mut allowances: Vec<Allowance> =
             allowed.iter().map(|text| Allowance::new(text)).collect();
 
@@ -221,14 +226,14 @@ impl Outcome {
                 // Every allowance is asked, so that each one that fits counts as used.
                 let mut is_allowed = false;
                 for allowance in &mut allowances {
-                    is_allowed |= allowance.covers(name, finding);
+                    is_allowed |= allowance.try_suppress(name, finding);
                 }
 
                 !is_allowed && seen.insert(finding.identity())
             });
 
             findings.sort_by_key(|finding| finding.severity);
-            *findings = one_for_each_line(std::mem::take(findings));
+            *findings = merge_by_line(std::mem::take(findings));
         }
 
         self.allow_errors = allowances.iter().filter_map(Allowance::error).collect();
@@ -238,7 +243,7 @@ impl Outcome {
 /// Merges the findings that report the same problem at the same line, and notes their number in the
 /// first. Many routes can share one setting, from their virtual host or by a YAML alias. This must
 /// run after `--allow`, whose places may name single routes.
-fn one_for_each_line(findings: Vec<Finding>) -> Vec<Finding> {
+fn merge_by_line(findings: Vec<Finding>) -> Vec<Finding> {
     let mut kept: Vec<(Finding, usize)> = Vec::new();
     let mut first_positions = HashMap::new();
 

@@ -25,8 +25,8 @@ pub fn to_json(set: &Set, outcome: &Outcome) -> serde_json::Value {
     json!({
         "files": files,
         "skipped": set.skipped,
-        "checked": checked(set, outcome),
-        "not_checked": unchecked(set, outcome),
+        "checked": list_checked(set, outcome),
+        "not_checked": list_unchecked(set, outcome),
         "allow_mistakes": outcome.allow_errors,
     })
 }
@@ -72,25 +72,25 @@ pub fn to_text(set: &Set, outcome: &Outcome, strict: bool, styles: &Styles) -> S
     let _ = writeln!(
         text,
         "Checked {}: {}, {}. Not checked: {}, which `idempotency verify` tests.",
-        checked(set, outcome).join(", "),
-        count(outcome.count(Severity::Error), "error"),
-        count(outcome.count(Severity::Warning), "warning"),
-        unchecked(set, outcome).join("; "),
+        list_checked(set, outcome).join(", "),
+        number_with_noun(outcome.count(Severity::Error), "error"),
+        number_with_noun(outcome.count(Severity::Warning), "warning"),
+        list_unchecked(set, outcome).join("; "),
     );
     text
 }
 
 /// A number with its noun, such as `1 file` or `2 files`.
-fn count(number: usize, noun: &str) -> String {
+fn number_with_noun(number: usize, noun: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
     format!("{number} {noun}{plural}")
 }
 
 /// Lists what was checked, such as `2 files` and `1 filter`, for the last line.
-fn checked(set: &Set, outcome: &Outcome) -> Vec<String> {
+fn list_checked(set: &Set, outcome: &Outcome) -> Vec<String> {
     let mut counts = vec![
-        count(set.files.len() - set.unreadable.len(), "file"),
-        count(set.filters().count(), "filter"),
+        number_with_noun(set.files.len() - set.unreadable.len(), "file"),
+        number_with_noun(set.filters().count(), "filter"),
     ];
 
     let body_readers = outcome.files.iter().map(|file| file.body_readers).sum();
@@ -105,14 +105,14 @@ fn checked(set: &Set, outcome: &Outcome) -> Vec<String> {
         (count_parts(set, |manifest| &manifest.clusters), "cluster"),
     ] {
         if number > 0 {
-            counts.push(count(number, noun));
+            counts.push(number_with_noun(number, noun));
         }
     }
 
     counts
 }
 
-/// Counts the parts of one kind. A file that is in several groups counts only in its home group.
+/// Counts the parts of one kind. A file that is in several groups counts only in the first.
 fn count_parts(set: &Set, parts_of: fn(&Manifest) -> &[Placed]) -> usize {
     let mut total = 0;
 
@@ -127,11 +127,11 @@ fn count_parts(set: &Set, parts_of: fn(&Manifest) -> &[Placed]) -> usize {
 }
 
 /// Lists what was not checked, for the last line.
-fn unchecked(set: &Set, outcome: &Outcome) -> Vec<String> {
+fn list_unchecked(set: &Set, outcome: &Outcome) -> Vec<String> {
     let mut unchecked: Vec<String> = outcome.unchecked.iter().cloned().collect();
 
     if !set.skipped.is_empty() {
-        unchecked.push(count(set.skipped.len(), "skipped path"));
+        unchecked.push(number_with_noun(set.skipped.len(), "skipped path"));
     }
     unchecked.push("the running system".to_owned());
 
@@ -165,7 +165,7 @@ fn file_to_text(file: &FileOutcome, strict: bool, styles: &Styles) -> String {
 /// Writes the line that says which filters the file has.
 fn write_heading(text: &mut String, file: &FileOutcome, styles: &Styles) {
     let strong = styles.strong;
-    let filters = count(file.filters.len(), "filter");
+    let filters = number_with_noun(file.filters.len(), "filter");
     let _ = write!(text, "{strong}{}{strong:#}: found {filters}", file.name);
 
     let names: Vec<&str> = file
@@ -178,7 +178,11 @@ fn write_heading(text: &mut String, file: &FileOutcome, styles: &Styles) {
         let _ = write!(text, ": {}", names.join(", "));
     }
     if file.body_readers > 0 {
-        let _ = write!(text, ", and {}", count(file.body_readers, "body reader"));
+        let _ = write!(
+            text,
+            ", and {}",
+            number_with_noun(file.body_readers, "body reader")
+        );
     }
 
     text.push('\n');
@@ -236,14 +240,17 @@ fn summary(file: &FileOutcome, strict: bool, styles: &Styles) -> String {
         };
         return format!(
             "{style}{}{style:#}, {}{rules}",
-            count(errors, "error"),
-            count(warnings, "warning")
+            number_with_noun(errors, "error"),
+            number_with_noun(warnings, "warning")
         );
     }
 
     let good = styles.good;
     if warnings > 0 {
-        format!("{good}ok{good:#}{rules}, {}", count(warnings, "warning"))
+        format!(
+            "{good}ok{good:#}{rules}, {}",
+            number_with_noun(warnings, "warning")
+        )
     } else {
         format!("{good}ok{good:#}{rules}")
     }

@@ -118,6 +118,7 @@ impl<'m> Cluster<'m> {
             .map(Node::span)
     }
 
+    /// Whether the cluster sets `thresholds` of its own, in place of Envoy's default limits.
     pub fn has_circuit_breakers(self) -> Field<bool> {
         let breakers = Field::new(&self.0.node, &["circuit_breakers"]);
         breakers
@@ -273,6 +274,7 @@ impl<'m> Cluster<'m> {
         let is_by_header = cluster
             .at(&["original_dst_lb_config", "use_http_header"])
             .is_some_and(Node::is_true);
+        // The destination then comes from a header, which is part of the request.
         if is_by_header {
             return found;
         }

@@ -103,6 +103,7 @@ impl<'m> HttpFilter<'m> {
     /// this is a guess from the text of the script.
     pub fn writes_state(self, key: &str) -> bool {
         let package = self.package().unwrap_or_default();
+        // A filter is assumed to write the metadata namespace that has its own name.
         if key.strip_prefix("envoy.filters.http.") == Some(package) {
             return true;
         }
@@ -117,7 +118,8 @@ impl<'m> HttpFilter<'m> {
         self.mentions(&format!(":set(\"{key}\"")) || self.mentions(&format!(":set('{key}'"))
     }
 
-    /// Whether it is the filter by which `run` gives the verdict to its routes.
+    /// Whether it is the filter by which `run` tells its routes, in filter state, that the
+    /// idempotency filter has let a request pass.
     pub fn writes_verdict(self) -> bool {
         self.writes_state(VERDICT)
     }
@@ -359,6 +361,7 @@ impl<'m> HttpFilter<'m> {
         typed_config(self.0).map(|(_, config)| config)
     }
 
+    /// Its `typed_config` as written, without unwrapping a `TypedStruct`.
     fn raw_config(self) -> Option<&'m Node> {
         self.0.get("typed_config")
     }

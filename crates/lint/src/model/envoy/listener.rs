@@ -56,7 +56,7 @@ impl<'m> Listener<'m> {
         direction.map(|direction| direction == Some("INBOUND"))
     }
 
-    /// In bytes.
+    /// How many bytes of a request the listener buffers: its own limit, or Envoy's default.
     pub fn buffer_limit(self) -> Field<u64> {
         Field::new(&self.0.node, &[BUFFER])
             .read(Node::integer)

@@ -87,7 +87,8 @@ pub const BUFFER: &str = "per_connection_buffer_limit_bytes";
 /// The field of a connection manager's HTTP/2 options that limits a request.
 pub const WINDOW: &str = "initial_stream_window_size";
 
-/// The filter state in which `run` gives the filter's verdict to its routes.
+/// The filter state by which `run`'s routes know that the idempotency filter has let a request
+/// pass.
 const VERDICT: &str = "idempotency.verdict";
 
 /// A field that a finding can point at, whether it is set or not.

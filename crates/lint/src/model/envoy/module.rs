@@ -75,7 +75,7 @@ impl<'m> ModuleSettings<'m> {
         (self.host == Host::Istio && matches!(phase, "AUTHN" | "AUTHZ")).then_some(span)
     }
 
-    /// Whether the module may hold the head of a request until its body has arrived.
+    /// Whether the module may hold back the headers of a request until its body has arrived.
     pub fn allows_stop_iteration(self) -> Field<bool> {
         Field::new(self.node, &["allow_on_headers_stop_iteration"]).flag()
     }
@@ -228,6 +228,7 @@ impl<'m> ModuleSettings<'m> {
             })
     }
 
+    /// The `dynamic_module_config` of a native module in Envoy's own form.
     fn native(self) -> Option<&'m Node> {
         self.node.get("dynamic_module_config")
     }

@@ -1,4 +1,5 @@
-//! Recognises the retry guard. Only the filters that `envoy-snippet` writes count, with the same scripts.
+//! Recognises the retry guard: the filters in and before the router that keep it from sending a
+//! claimed request twice. Only those that `envoy-snippet` writes count, with the same scripts.
 
 use envoy_config::blocks::RetryGuard;
 use idempotency::http::retry_guard::CLAIMED_STATE;
@@ -14,9 +15,13 @@ enum GuardPart {
     /// Sets the filter state that marks a request as claimed. Only an execution listener has this
     /// part; elsewhere the idempotency filter sets the state.
     Claimed,
+    /// Tells the idempotency filter how the attempts ended.
     ReportScript,
+    /// Puts how the attempts ended into a header for the report script.
     Ending,
+    /// Puts the number of bytes sent so far into a header for the guard script.
     BytesSent,
+    /// Stops an attempt if an earlier one may have reached the service.
     GuardScript,
 }
 

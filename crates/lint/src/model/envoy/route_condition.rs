@@ -51,6 +51,7 @@ impl<'m> RouteCondition<'m> {
         config.text_field("path_template")
     }
 
+    /// Whether `case_sensitive` is false. Absent or null, it is true.
     pub fn ignores_case(self) -> bool {
         self.0
             .get("case_sensitive")

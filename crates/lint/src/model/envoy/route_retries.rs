@@ -128,8 +128,8 @@ impl<'m> RouteRetries<'m> {
         conditions
     }
 
-    /// Whether the route's policy rules out every retry, even one that a header asks for. This
-    /// fails if a cluster has a policy, which replaces the route's.
+    /// Whether the route's policy rules out every retry, even one that a header asks for. It
+    /// doesn't if a cluster has a policy, which replaces the route's.
     pub fn is_switched_off(&self) -> bool {
         self.policy.is_some_and(RetryPolicy::matches_no_request) && !self.has_cluster_policy()
     }
@@ -315,6 +315,7 @@ fn cluster_gap(cluster: Cluster<'_>) -> Option<GuardGap> {
     }
 
     let filters = cluster.http_filters();
+    // A cluster's own filters replace those of the router, and with them the guard.
     (!filters.is_empty() && !is_guarded(&filters)).then_some(GuardGap::ClusterFilters)
 }
 

@@ -1,4 +1,7 @@
 //! Tells where a policy of Envoy Gateway applies, and how the targets of other policies stand to that.
+//!
+//! A *section* is one listener of a Gateway or one rule of a route; `None` stands for the whole
+//! resource. A route's *parents* are the Gateways to which it is attached.
 
 use std::collections::BTreeSet;
 use std::ops::Deref;
@@ -10,7 +13,8 @@ use super::route::{Route, RouteRule};
 use super::target::Target;
 use crate::model::kubernetes::{ById, Id, Index, Kind, Workload, is_same_namespace};
 
-/// Of several policies of a kind, a route gets the narrowest, and among equals the oldest.
+/// How much another policy's target spans, compared with that of the filter's policy. Of several
+/// policies of a kind, a route gets the narrowest, and among equals the oldest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
     Narrower,
@@ -59,7 +63,8 @@ pub struct Attachment<'m> {
     target_sections: ById<'m, Option<&'m str>>,
     /// The section of each parent of a target.
     parent_sections: ById<'m, Option<&'m str>>,
-    /// The set doesn't show the Gateway of some target.
+    /// Whether the files lack a targeted route, or show no target at all, so that not all Gateways
+    /// are known.
     lacks_route: bool,
 }
 
@@ -137,13 +142,13 @@ impl<'m> Attachment<'m> {
             .collect()
     }
 
-    /// The policies that may decide on this gate for the filter's routes.
+    /// The policies that may decide on one kind of access check, `gate`, for the filter's routes.
     pub fn security_policies(
         &self,
         index: &Index<'m>,
         gate: Gate,
     ) -> Vec<Neighbour<'m, SecurityPolicy<'m>>> {
-        self.in_effect(index, gate.field)
+        self.neighbours_in_effect(index, gate.field)
     }
 
     /// The policies that may decide on the retries of the filter's routes.
@@ -151,7 +156,7 @@ impl<'m> Attachment<'m> {
         &self,
         index: &Index<'m>,
     ) -> Vec<Neighbour<'m, BackendTrafficPolicy<'m>>> {
-        self.in_effect(index, BackendTrafficPolicy::RETRY)
+        self.neighbours_in_effect(index, BackendTrafficPolicy::RETRY)
     }
 
     /// Finds the other policies of kind `P` that may share a route with the filter's policy. A
@@ -184,7 +189,7 @@ impl<'m> Attachment<'m> {
 
     /// Finds the neighbours whose `field` may take effect. Wider policies are left out if each of
     /// the filter's targets has a policy of its own that overrides that field.
-    fn in_effect<P>(&self, index: &Index<'m>, field: &str) -> Vec<Neighbour<'m, P>>
+    fn neighbours_in_effect<P>(&self, index: &Index<'m>, field: &str) -> Vec<Neighbour<'m, P>>
     where
         P: Kind<'m> + Deref<Target = Policy<'m>> + Copy,
     {
@@ -208,7 +213,8 @@ impl<'m> Attachment<'m> {
         found
     }
 
-    /// Whether the policy applies to a rule of a route.
+    /// Whether the policy applies to a rule of a route. If the files show none of its targets, it
+    /// is assumed to.
     pub fn has_rule(&self, route: Route<'m>, rule: RouteRule<'_>) -> bool {
         let mut sections = self.target_sections.get(route.id());
         self.targets.is_empty()

@@ -12,6 +12,7 @@ use crate::model::kubernetes::{Kind, Resource, resources};
 /// An entry of `spec.backends`, which becomes one cluster for each Gateway.
 pub struct Backend<'m> {
     node: &'m Node,
+    /// What the names of its clusters have in front of the Gateway's name.
     prefix: String,
     /// Each as `NAMESPACE/NAME`; empty if the file names none.
     gateways: BTreeSet<String>,
@@ -53,6 +54,7 @@ impl<'m> Backend<'m> {
         backends
     }
 
+    /// The entry's own `name`, not that of the Service behind it.
     pub fn alias(&self) -> Option<&'m str> {
         self.node.text_field("name")
     }
@@ -82,6 +84,7 @@ impl<'m> Backend<'m> {
     }
 }
 
+/// The Gateways that the policy targets, each as `NAMESPACE/NAME`.
 fn gateway_names(policy: Resource<'_>) -> impl Iterator<Item = String> {
     let targets = policy.targets().filter(|(kind, _)| *kind == Gateway::KIND);
     targets.map(move |(_, name)| format!("{}/{name}", namespace(policy.placed())))

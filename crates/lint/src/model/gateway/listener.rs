@@ -127,6 +127,7 @@ pub fn effective_hostnames<'m>(index: &Index<'m>, route: Route<'m>) -> Vec<&'m s
     hosts
 }
 
+/// Whether `pattern`, which may begin with `*`, matches `host`.
 fn is_within(host: &str, pattern: &str) -> bool {
     host == pattern
         || pattern

@@ -178,7 +178,7 @@ impl<'m> ExtensionEntry<'m> {
     }
 }
 
-/// A setting of a `SecurityPolicy` that refuses callers.
+/// A kind of access check in a `SecurityPolicy`, such as `jwt` or `basicAuth`.
 #[derive(Clone, Copy)]
 pub struct Gate {
     pub(super) field: &'static str,
@@ -218,6 +218,7 @@ impl Gate {
 }
 
 impl<'m> SecurityPolicy<'m> {
+    /// Whether the policy has this kind of access check.
     pub fn has_gate(self, gate: Gate) -> bool {
         self.spec(gate.field).is_some()
     }

@@ -97,6 +97,7 @@ impl<'m> RouteRule<'m> {
             .collect()
     }
 
+    /// Its settings that read more than the request itself, or act behind every plugin.
     pub fn client_needs(self) -> Vec<(String, Span)> {
         client_needs(self.0)
     }

@@ -13,7 +13,7 @@ impl Proxies<'_, '_> {
     /// over the mesh's setting. If some pod has neither, or no pod is known, patches and Gateways
     /// are consulted. `None` means Istio's default.
     pub fn drain_time(&self, index: &Index<'_>) -> Option<Duration> {
-        let in_mesh = shortest(index, &["ConfigMap", "IstioOperator"]);
+        let in_mesh = shortest_drain_time(index, &["ConfigMap", "IstioOperator"]);
 
         // `None` is less than any time, so there is a result only if every pod has one.
         let of_pods = self
@@ -31,14 +31,14 @@ impl Proxies<'_, '_> {
             .filter(|workload| workload.labels.is_empty());
         patches
             .filter_map(|patch| find_drain_time(patch.pod))
-            .chain(shortest(index, &[Gateway::KIND]))
+            .chain(shortest_drain_time(index, &[Gateway::KIND]))
             .min()
             .or(in_mesh)
     }
 }
 
 /// Finds the shortest drain time that a resource of these kinds sets.
-fn shortest(index: &Index<'_>, kinds: &[&str]) -> Option<Duration> {
+fn shortest_drain_time(index: &Index<'_>, kinds: &[&str]) -> Option<Duration> {
     kinds
         .iter()
         .flat_map(|kind| index.with_kind(kind))

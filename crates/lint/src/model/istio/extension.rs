@@ -52,6 +52,7 @@ impl<'m> Extension<'m> {
         nodes.map(move |(index, node)| ConfigPatch::new(self.0, index, node))
     }
 
+    /// Whether this project's Helm chart has made the resource.
     pub fn is_of_the_chart(self) -> bool {
         self.label("app.kubernetes.io/name") == Some("envoy-idempotency")
     }
@@ -111,7 +112,7 @@ impl<'m> Extension<'m> {
         })
     }
 
-    /// The location of a setting that `Selection::lacks` has named.
+    /// The location of `namespace`, which is in the metadata, or else of a field of `spec`.
     pub fn setting_location(self, setting: &str) -> Location<'m> {
         if setting == "namespace" {
             self.namespace_location()

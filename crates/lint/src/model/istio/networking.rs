@@ -155,6 +155,7 @@ impl<'m> VirtualRoute<'m> {
             .filter_map(|entry| entry.at(&["destination", "host"])?.text())
     }
 
+    /// Its settings that read more than the request itself, or act behind every plugin.
     pub fn client_needs(self) -> Vec<(String, Span)> {
         client_needs(self.0)
     }

@@ -52,6 +52,7 @@ impl<'m> PatchContent<'m> {
             .filter_map(|(name, limit)| Some((name, limit?)))
     }
 
+    /// The patch's `match`.
     fn selector(self) -> Option<&'m Node> {
         self.0.get("match")
     }

@@ -9,7 +9,8 @@ use crate::model::kubernetes::{
     Index, Kind, Labels, Service, Workload, is_same_namespace, label_value,
 };
 
-/// The kind of proxy that a resource is for, as far as the set shows it.
+/// The kind of proxy that a resource is for, as far as the files show it. The order matters: of
+/// targets of mixed kinds, the first here wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Proxy {
     Gateway,
@@ -19,6 +20,7 @@ pub enum Proxy {
     Sidecar,
 }
 
+/// The proxies that a resource of Istio selects, as far as the files show them.
 pub struct Proxies<'i, 'm> {
     pub resource: Extension<'m>,
     pub selection: Selection<'m>,

@@ -133,7 +133,8 @@ impl<'m> Selection<'m> {
     }
 }
 
-/// Whether a selector in one namespace applies in another.
+/// Whether a selector in one namespace may apply in another. One in Istio's root namespace applies
+/// in all.
 pub fn reaches(selector_namespace: &str, namespace: &str) -> bool {
     selector_namespace == ROOT_NAMESPACE || is_same_namespace(selector_namespace, namespace)
 }

@@ -62,7 +62,7 @@ impl<'m> Gateway<'m> {
     pub fn waypoint_may_have_cluster(self, index: &Index<'m>, host: &str) -> bool {
         if index
             .all::<EnvoyFilter>()
-            .any(|filter| references(filter, self, host))
+            .any(|filter| gives_cluster(filter, self, host))
         {
             return true;
         }
@@ -81,7 +81,7 @@ impl<'m> Gateway<'m> {
 }
 
 /// Whether the `EnvoyFilter` gives the waypoint a cluster for this host.
-fn references(filter: EnvoyFilter<'_>, waypoint: Gateway<'_>, host: &str) -> bool {
+fn gives_cluster(filter: EnvoyFilter<'_>, waypoint: Gateway<'_>, host: &str) -> bool {
     let lists_host = filter
         .annotation(REFERENCED_SERVICES)
         .is_some_and(|hosts| hosts.split([',', '/']).any(|listed| listed.trim() == host));

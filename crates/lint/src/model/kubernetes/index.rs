@@ -8,7 +8,7 @@ use super::labels::Labels;
 use super::resource::{Id, Kind, Resource};
 use super::workload::Workload;
 
-/// Values that belong to resources.
+/// A map from a resource's kind, name and namespace to any number of values.
 pub struct ById<'m, V>(BTreeMap<Id<'m>, Vec<V>>);
 
 impl<'m, V> ById<'m, V> {
@@ -47,6 +47,7 @@ impl<'m, V> FromIterator<(Id<'m>, V)> for ById<'m, V> {
     }
 }
 
+/// The Kubernetes resources of a manifest, by kind, name and label.
 pub struct Index<'m> {
     pub manifest: &'m Manifest,
     pub workloads: Vec<Workload<'m>>,

@@ -59,8 +59,8 @@ impl<'m> ServicePort<'m> {
         self.0.span_at(&["appProtocol"])
     }
 
-    /// Whether the port declares a protocol that Istio knows. Otherwise Istio detects the protocol
-    /// of each client.
+    /// Whether the port declares a protocol that Istio knows, or is not for TCP. Otherwise Istio
+    /// detects the protocol of each client.
     pub fn declares_protocol(self) -> bool {
         const KNOWN: &str =
             "http http2 https grpc grpc-web kubernetes.io/h2c tcp tls udp mongo mysql redis";

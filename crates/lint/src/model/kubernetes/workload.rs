@@ -83,6 +83,7 @@ impl<'m> Workload<'m> {
     }
 }
 
+/// Whether the pod has ended, or is being deleted.
 fn has_ended(pod: &Node) -> bool {
     let is_deleted = pod
         .at(&["metadata", "deletionTimestamp"])
