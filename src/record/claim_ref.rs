@@ -17,7 +17,9 @@ pub struct ClaimRef {
 }
 
 impl ClaimRef {
-    /// Returns the claim that stores this request's redirect. All workers compute the same owner.
+    /// Returns the claim for the separate record in which a redirect is stored for retries, since
+    /// the redirected request takes the original key. Its owner is derived from its key, so all
+    /// workers compute the same one.
     #[must_use]
     pub fn of_redirect(&self) -> Self {
         let key = self.key.of_redirect(self.fingerprint.bytes());
@@ -28,7 +30,7 @@ impl ClaimRef {
         }
     }
 
-    /// Whether [`Self::of_redirect`] made this claim.
+    /// Whether `of_redirect` made this claim. Any other claim has a random owner.
     #[must_use]
     pub fn is_of_redirect(&self) -> bool {
         *self.owner.bytes() == self.key.tag()

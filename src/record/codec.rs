@@ -13,6 +13,9 @@
 //! tombstone is of version 1, and so is a seal, whatever it contains.
 //!
 //! Version 3 is either of them, [compressed](super::compression), and is inflated before it is decoded.
+//!
+//! A tombstone is what is stored of a response whose body is not kept: its status and a few
+//! headers. A sealed response is an encrypted one.
 
 use std::ops::Range;
 
@@ -47,6 +50,7 @@ pub enum DecodeError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResponseEncoder {
     bytes: Vec<u8>,
+    /// The length of all that precedes the body in `bytes`.
     head: usize,
 }
 
@@ -88,7 +92,8 @@ impl ResponseEncoder {
         Some(bytes)
     }
 
-    /// Encodes a tombstone with the headers that `keeps` accepts.
+    /// Encodes a tombstone with the headers that `keeps` accepts. The head decodes as a response
+    /// without a body, because only `finish` writes the body's length.
     #[must_use]
     pub fn to_tombstone(&self, keeps: impl Fn(&[u8]) -> bool) -> Vec<u8> {
         let head = self.bytes.get(..self.head).unwrap_or_default();
@@ -125,7 +130,7 @@ impl ResponseEncoder {
         self.bytes.get(self.head..).unwrap_or_default()
     }
 
-    /// Bytes held, head included.
+    /// The size of the allocation, with the head and the spare capacity.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
         self.bytes.capacity()
@@ -191,8 +196,8 @@ fn read_fields<'a>(rest: &mut Reader<'a>, count: u16) -> Option<Vec<(&'a [u8], &
     Some(fields)
 }
 
-/// Encodes a sealed response: `ciphertext` is its body, and `seal` (the nonce and the key id) takes
-/// the place of the origin.
+/// Encodes a response that the caller has already encrypted: `ciphertext` is its body, and `seal`
+/// (the nonce and the key id) takes the place of the origin.
 #[must_use]
 pub fn seal(status: u16, seal: &[u8], ciphertext: &[u8]) -> Option<Vec<u8>> {
     seal_in_place(status, seal, ciphertext.to_vec())

@@ -20,12 +20,12 @@ const HEAD_BYTES: usize = 8;
 /// Compresses an encoded response if that saves at least an eighth. Otherwise returns it unchanged.
 #[must_use]
 pub fn compress(encoded: Vec<u8>) -> Vec<u8> {
-    compressed(&encoded).unwrap_or(encoded)
+    try_compress(&encoded).unwrap_or(encoded)
 }
 
 /// Encodes a response in version 3. Returns `None` if it is too short, too long, a tombstone or
 /// sealed, or if compression saves less than an eighth.
-fn compressed(encoded: &[u8]) -> Option<Vec<u8>> {
+fn try_compress(encoded: &[u8]) -> Option<Vec<u8>> {
     if !(MIN_INFLATED_BYTES..=MAX_INFLATED_BYTES).contains(&encoded.len()) {
         return None;
     }
@@ -45,7 +45,7 @@ fn compressed(encoded: &[u8]) -> Option<Vec<u8>> {
 /// [`DecodeError::Malformed`] if the encoding is damaged, or longer than [`MAX_INFLATED_BYTES`] when inflated.
 pub fn inflate(encoded: Vec<u8>) -> Result<Vec<u8>, DecodeError> {
     if is_compressed(&encoded) {
-        decompressed(&encoded).ok_or(DecodeError::Malformed)
+        try_inflate(&encoded).ok_or(DecodeError::Malformed)
     } else {
         Ok(encoded)
     }
@@ -57,7 +57,7 @@ pub fn inflate(encoded: Vec<u8>) -> Result<Vec<u8>, DecodeError> {
 /// As [`inflate`].
 pub fn inflated(encoded: &[u8]) -> Result<Cow<'_, [u8]>, DecodeError> {
     if is_compressed(encoded) {
-        decompressed(encoded)
+        try_inflate(encoded)
             .map(Cow::Owned)
             .ok_or(DecodeError::Malformed)
     } else {
@@ -67,7 +67,7 @@ pub fn inflated(encoded: &[u8]) -> Result<Cow<'_, [u8]>, DecodeError> {
 
 /// Inflates an encoding of version 3. Returns `None` if it is too long, or if the result does not
 /// have the length and the status that the head announces.
-fn decompressed(encoded: &[u8]) -> Option<Vec<u8>> {
+fn try_inflate(encoded: &[u8]) -> Option<Vec<u8>> {
     let Compressed {
         status,
         length,

@@ -1,5 +1,6 @@
 //! Protects records from readers of the store: it encrypts stored responses and labels, and computes fingerprints with a secret key.
 //!
+//! To seal is to encrypt and authenticate, and to open is to decrypt.
 //! A sealed response is bound to its key and request, and fails to decrypt elsewhere. Unsealed records and both fingerprint forms are
 //! accepted, so settings can change while requests run.
 
@@ -88,7 +89,8 @@ impl Protection {
         })
     }
 
-    /// Returns the fingerprint for a new record.
+    /// Returns the fingerprint for a new record: an HMAC of `plain` if new records are sealed, and
+    /// otherwise `plain` itself.
     #[must_use]
     pub fn fingerprint(&self, plain: Plain) -> Fingerprint {
         if self.seals_with.is_some() {
@@ -183,7 +185,10 @@ impl Protection {
         }
     }
 
-    /// Seals a label's JSON for the record under `key`. An `owner` must seal each part only once.
+    /// Encrypts a label's JSON for the record under `key`. Returns it unchanged without a sealing
+    /// key, and empty if encryption fails.
+    ///
+    /// The nonce consists of `owner` and `part`, so an owner must seal each part only once.
     #[must_use]
     pub fn seal_label(
         &self,

@@ -11,6 +11,10 @@
 //! | in flight, other owner, lease over | takeover or abandoned | stale | stale | stale |
 //! | terminal record made by the same operation and owner | its answer | stale | applied | stale |
 //! | any other terminal record | its answer | stale | stale | stale |
+//!
+//! A claim is a request's exclusive right to run under its key. It holds until its lease ends,
+//! unless it is renewed. Later writes are fenced: they carry the claim's random token, the owner,
+//! and are stale if the record has another one.
 
 mod claim_ref;
 pub mod codec;

@@ -5,7 +5,8 @@ use std::hash::{Hash, Hasher};
 
 use super::scope::{Reach, ScopeValues};
 
-/// A caller, identified by its scope's hash. Colliding callers have one share; targeting another caller takes 2^64 tries.
+/// A caller, identified by its scope's hash. Each caller may use only a share of a quota. Colliding
+/// callers have one share; targeting another caller takes 2^64 tries.
 #[derive(Debug, Clone, Copy, Default)]
 #[cfg_attr(feature = "serialize", derive(serde::Serialize, serde::Deserialize))]
 pub struct Caller {

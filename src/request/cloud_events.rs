@@ -5,7 +5,7 @@ use crate::http::headers::{HeaderBlock, trim_ows};
 use crate::request::escape::{needs_escape, percent_encode};
 use crate::request::key::KeyError;
 
-/// Whether the source has the header with an event's ID.
+/// Whether this entry of `key.from` reads `ce-id`, the header with an event's ID.
 pub(super) fn has_id(source: &KeySource) -> bool {
     source
         .0
@@ -28,7 +28,11 @@ pub(super) fn is_structured(headers: &HeaderBlock) -> bool {
 ///
 /// An event's attribute is no structured field: a URI may have commas, semicolons and parentheses
 /// (section 3.1.3.2).
-pub(super) fn attribute(headers: &HeaderBlock, name: &str, error: KeyError) -> Option<Vec<u8>> {
+pub(super) fn recover_attribute(
+    headers: &HeaderBlock,
+    name: &str,
+    error: KeyError,
+) -> Option<Vec<u8>> {
     if !name.starts_with("ce-") {
         return None;
     }

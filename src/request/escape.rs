@@ -10,6 +10,7 @@ pub(super) enum Spelling {
 }
 
 impl Spelling {
+    /// Percent-encodes `value` if the spelling is `Escaped`, and otherwise returns it unchanged.
     pub fn apply(self, value: Vec<u8>) -> Vec<u8> {
         match self {
             Self::Plain => value,
@@ -19,7 +20,7 @@ impl Spelling {
 
     /// Returns the empty part that is appended to an escaped key. It keeps the escaped `a b` apart
     /// from the plain `a%20b`.
-    pub fn mark(self) -> Option<IdempotencyKey> {
+    pub fn extra_part(self) -> Option<IdempotencyKey> {
         (self == Self::Escaped).then(IdempotencyKey::unread)
     }
 }

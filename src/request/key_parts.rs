@@ -1,4 +1,7 @@
 //! Reads the value at one place of `key.from`.
+//!
+//! A source is one entry of `key.from`. It has one or more parts, each of which names a place: a
+//! header, a query parameter, an attribute, or a value in the body.
 
 use crate::config::{KeyPart, KeySource, Rule};
 use crate::http::headers::RequestHead;
@@ -16,7 +19,9 @@ pub(super) fn head_value(part: &KeyPart, rule: &Rule, head: &RequestHead<'_>) ->
     let value = match part {
         KeyPart::Header(name) => match parse_key(head.headers.lines(name), &rule.key) {
             Ok(key) => return Ok(key),
-            Err(error) => Some(cloud_events::attribute(head.headers, name, error).ok_or(error)?),
+            Err(error) => {
+                Some(cloud_events::recover_attribute(head.headers, name, error).ok_or(error)?)
+            }
         },
         KeyPart::Query(name) => query_value(head.path_and_query(), name)?,
         KeyPart::Property(path) => property_value(head, path),
@@ -31,7 +36,7 @@ pub(super) fn head_value(part: &KeyPart, rule: &Rule, head: &RequestHead<'_>) ->
 /// Reads one of Envoy's attributes as text.
 pub(super) fn property_value(head: &RequestHead<'_>, path: &[String]) -> Option<Vec<u8>> {
     let path: Vec<&str> = path.iter().map(String::as_str).collect();
-    head.attributes.attribute(&path).map(as_text)
+    head.attributes.attribute(&path).map(integer_to_digits)
 }
 
 /// Returns the decoded value of the query parameter `name`. Fails if the parameter is repeated or
@@ -112,7 +117,7 @@ fn json_value(json: &[u8]) -> Result<Vec<u8>, KeyError> {
 
 /// Converts an attribute that holds an integer to decimal digits, and leaves any other unchanged.
 /// Envoy encodes metadata numbers as 8-byte doubles.
-pub(super) fn as_text(value: Vec<u8>) -> Vec<u8> {
+pub(super) fn integer_to_digits(value: Vec<u8>) -> Vec<u8> {
     const FIRST_INEXACT: f64 = 9_007_199_254_740_992.0;
 
     let is_text = value.iter().all(u8::is_ascii_graphic);

@@ -1,4 +1,8 @@
 //! Extracts a key from the sources in `key.from`, each of which may combine several values.
+//!
+//! A source is one entry of `key.from`, and its parts are the places whose values are joined into
+//! the key. It is complete if the request has all of them. A fallback is a source with only some of
+//! another's parts. The head is all of a request but its body, and a call is a protected gRPC call.
 
 use crate::config::{KeyPart, KeySource, Rule};
 use crate::http::headers::RequestHead;
@@ -50,7 +54,7 @@ pub fn read_key(
         .kind()
         .read(body, &Selection::Only(Vec::new()), &rule.key_pointers);
     let mut found = parsed.map(|value| value.found);
-    values.search(rule, &declared, body, &mut found);
+    values.search_if_keyless(rule, &declared, body, &mut found);
     values.key_with(rule, &found)
 }
 
@@ -202,7 +206,7 @@ impl HeadValues {
         let Some(found) = found else {
             return Ok(None);
         };
-        if self.reads_event_data(source) {
+        if self.would_read_event_data(source) {
             return Ok(None);
         }
 
@@ -266,7 +270,13 @@ impl HeadValues {
     ///
     /// The search comes last because store keys never change: it must neither replace nor
     /// contradict another key.
-    pub(crate) fn search(&self, rule: &Rule, declared: &Declared, body: &[u8], found: &mut Found) {
+    pub(crate) fn search_if_keyless(
+        &self,
+        rule: &Rule,
+        declared: &Declared,
+        body: &[u8],
+        found: &mut Found,
+    ) {
         if found.is_ok() && !may_be_misread(declared, body) {
             return;
         }
@@ -280,7 +290,8 @@ impl HeadValues {
         };
         let key = self.key(rule, &hits.values);
         // Without a key, the search only helps if it proves that an unreadable body has none.
-        if key == Ok(None) && !(hits.is_exhaustive && found.is_err()) {
+        let settles_unreadable_body = hits.is_exhaustive && found.is_err();
+        if key == Ok(None) && !settles_unreadable_body {
             return;
         }
 
@@ -291,7 +302,7 @@ impl HeadValues {
     }
 
     /// Whether the source would look into an event's data, whose `id` is not the event's.
-    fn reads_event_data(&self, source: &KeySource) -> bool {
+    fn would_read_event_data(&self, source: &KeySource) -> bool {
         self.is_body_data && !cloud_events::has_id(source) && !has_sns_id(source)
     }
 }
@@ -348,7 +359,8 @@ fn join(values: impl ExactSizeIterator<Item = Value>, spelling: Spelling) -> Val
         return Err(error);
     }
 
-    parts.extend(spelling.mark());
+    // Only an escaped key gets an extra part.
+    parts.extend(spelling.extra_part());
     Ok(IdempotencyKey::join(parts))
 }
 
@@ -358,6 +370,8 @@ fn is_fallback(source: &KeySource, earlier: &KeySource) -> bool {
     source.0.len() < earlier.0.len() && source.0.iter().all(|part| earlier.0.contains(part))
 }
 
+/// Whether the source has a fallback or is one. A blank value then counts as absent, so that the
+/// shorter source can apply.
 fn has_or_is_fallback(source: &KeySource, rule: &Rule) -> bool {
     rule.key_from
         .iter()

@@ -1,10 +1,13 @@
 //! Reads a request's labels, and writes them as the JSON object that its record stores.
 //!
 //! A value is whole or absent: a part of a key or a caller would name another request.
+//!
+//! A label is a value of the request, such as its key or its path, that the rule has stored for
+//! operators.
 
 use super::grpc::{MessageFormat, OpenMessage};
 use super::key::IdempotencyKey;
-use super::key_parts::{as_text, property_value, query_value};
+use super::key_parts::{integer_to_digits, property_value, query_value};
 use super::payload::{Declared, search};
 use super::scope::part_value;
 use crate::config::json::Json;
@@ -40,7 +43,7 @@ impl LabelReader {
     pub fn start(rule: &Rule, head: &RequestHead<'_>, is_call: bool) -> Self {
         let labels = &rule.labels;
         let mut reader = Self {
-            caller: caller(rule, head),
+            caller: caller_label(rule, head),
             values: labels
                 .values
                 .iter()
@@ -154,7 +157,7 @@ fn read_pointers(rule: &Rule, declared: &Declared, body: &[u8], values: &mut [Op
         return;
     };
     for (slot, json) in slots.into_iter().zip(hits.values) {
-        *slot = json.as_deref().and_then(scalar);
+        *slot = json.as_deref().and_then(scalar_to_json_string);
     }
 }
 
@@ -178,7 +181,7 @@ fn read_protobuf_fields(rule: &Rule, message: &OpenMessage<'_>, values: &mut [Op
 ///
 /// If all callers share the scope, the label is `null`, and is also written if the rule asks only
 /// for the label `key`.
-fn caller(rule: &Rule, head: &RequestHead<'_>) -> Option<String> {
+fn caller_label(rule: &Rule, head: &RequestHead<'_>) -> Option<String> {
     let parts = match &rule.scope {
         Scope::Shared => Vec::new(),
         Scope::Parts(parts) => parts
@@ -209,7 +212,7 @@ fn caller(rule: &Rule, head: &RequestHead<'_>) -> Option<String> {
 fn scope_value(part: &ScopePart, rule: &Rule, head: &RequestHead<'_>) -> Option<String> {
     let mut value = part_value(part, rule.max_scope_length, head)?;
     if !matches!(part, ScopePart::Header(_)) {
-        value = as_text(value);
+        value = integer_to_digits(value);
     }
     json_string(&value, MAX_VALUE_BYTES)
 }
@@ -237,7 +240,7 @@ fn head_value(part: &KeyPart, head: &RequestHead<'_>) -> Option<String> {
 
 /// Converts a JSON string, number or Boolean to a JSON string. Returns `None` for other types, and
 /// for a value that is too long.
-fn scalar(json: &[u8]) -> Option<String> {
+fn scalar_to_json_string(json: &[u8]) -> Option<String> {
     // No escape is longer than six bytes.
     if json.len() > 6 * MAX_VALUE_BYTES + 2 {
         return None;

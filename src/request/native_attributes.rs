@@ -154,20 +154,27 @@ fn protobuf_value(value: &Value) -> Option<Vec<u8>> {
         Value::Number(number) => {
             Some([&[NUMBER_TAG][..], &number.as_f64()?.to_le_bytes()].concat())
         }
-        Value::String(text) => Some(field(3, text.as_bytes())),
+        Value::String(text) => Some(delimited_field(3, text.as_bytes())),
         Value::Bool(is_true) => Some(vec![BOOL_TAG, u8::from(*is_true)]),
-        Value::Object(members) => Some(field(5, &protobuf_struct(members))),
+        Value::Object(members) => Some(delimited_field(5, &protobuf_struct(members))),
         Value::Null | Value::Array(_) => None,
     }
 }
 
 /// Encodes an entry of the map in field 1.
 fn map_entry(name: &str, value: &[u8]) -> Vec<u8> {
-    field(1, &[field(1, name.as_bytes()), field(2, value)].concat())
+    delimited_field(
+        1,
+        &[
+            delimited_field(1, name.as_bytes()),
+            delimited_field(2, value),
+        ]
+        .concat(),
+    )
 }
 
 /// Encodes a length-delimited field.
-fn field(number: u8, content: &[u8]) -> Vec<u8> {
+fn delimited_field(number: u8, content: &[u8]) -> Vec<u8> {
     let mut bytes = vec![number << 3 | 2];
     let mut length = content.len();
     loop {

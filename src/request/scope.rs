@@ -1,5 +1,8 @@
 //! Extracts the caller's scope from a request and frames it for hashing.
 //!
+//! A scope says whose key it is, so that callers never share a record. Its parts are values such as
+//! a header or a JWT claim. To frame them is to write each after its length.
+//!
 //! There is no fallback: a missing part is an error, never a scope that callers share. No error
 //! and no `Debug` output holds a part's value. How far a source can be trusted is the operator's choice.
 
@@ -33,7 +36,7 @@ pub struct ScopeValues {
     reach: Reach,
 }
 
-/// Whom a scope stands for.
+/// How many callers a scope stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[cfg_attr(feature = "serialize", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) enum Reach {
@@ -179,7 +182,7 @@ pub fn resolve_scope(rule: &Rule, head: &RequestHead<'_>) -> Result<ScopeValues,
             let mut token = token.to_ascii_lowercase();
             token.retain(u8::is_ascii_alphanumeric);
             update_framed(&mut caller, &token);
-        } else if !is_of_request(part) {
+        } else if !is_request_attribute(part) {
             caller.update(values.framed.get(start..).unwrap_or_default());
         }
     }
@@ -219,13 +222,13 @@ pub(crate) fn have_one_caller(rules: &[Rc<Rule>]) -> bool {
         Scope::Shared => true,
         Scope::Parts(parts) => parts
             .iter()
-            .all(|part| matches!(part, ScopePart::Constant(_)) || is_of_request(part)),
+            .all(|part| matches!(part, ScopePart::Constant(_)) || is_request_attribute(part)),
     };
     names_no_caller && scopes.all(|scope| scope == first)
 }
 
 /// Whether the part is an attribute such as the path, which says nothing about the caller.
-fn is_of_request(part: &ScopePart) -> bool {
+fn is_request_attribute(part: &ScopePart) -> bool {
     matches!(part, ScopePart::Property(path) if matches!(&**path, [of, _] if of == "request"))
 }
 
@@ -415,6 +418,7 @@ pub(crate) fn token_failure(head: &RequestHead<'_>) -> Option<String> {
         .filter(|why| !why.is_empty())
 }
 
+/// Returns the trimmed value of a header that must occur exactly once.
 fn single_line<'a>(head: &RequestHead<'a>, name: &str) -> Result<&'a [u8], ScopeFault> {
     let mut lines = head.headers.lines(name);
     let line = lines.next().ok_or(ScopeFault::Missing)?;
@@ -440,8 +444,9 @@ fn attribute_value(
         .attribute(&path)
         .ok_or(ScopeFault::Missing)?;
 
-    let has_one_type = matches!(part, ScopePart::PeerCertificate(_)) || value.is_empty();
-    if !has_one_type && !is_scalar(&value, &path, head) {
+    // A certificate field is always a string, and `check_length` rejects an empty value.
+    let needs_no_type_check = matches!(part, ScopePart::PeerCertificate(_)) || value.is_empty();
+    if !needs_no_type_check && !is_scalar(&value, &path, head) {
         return Err(ScopeFault::NotAScalar);
     }
 
@@ -474,6 +479,7 @@ fn is_scalar(value: &[u8], path: &[&str], head: &RequestHead<'_>) -> bool {
     }
 }
 
+/// Returns `value`, unless it is empty or longer than `max_length`.
 fn check_length(value: &[u8], max_length: usize) -> Result<&[u8], ScopeFault> {
     if value.is_empty() {
         return Err(ScopeFault::Empty);

@@ -18,7 +18,8 @@ const STATUS_FIELDS: [&[u8]; 3] = [GRPC_STATUS, GRPC_MESSAGE, GRPC_DETAILS];
 
 /// Adapts `reply` to the request, which is gRPC if there is a `call`. `end` is how the response's claim ends.
 ///
-/// Returns the reply and, if it has gRPC messages, the problem for a proxy that can't send them.
+/// Returns the reply. If it has gRPC messages, also returns the refusal to fall back on where Envoy
+/// can't send their body.
 ///
 /// # Errors
 /// The problem for a client that can't be given this response.
@@ -48,7 +49,7 @@ pub fn adapt(
 
     let not_kept = || Problem::ResponseNotKept {
         status,
-        headers: response.pointers(),
+        headers: response.result_headers(),
         end,
     };
     let reply = adapted.ok_or_else(not_kept)?;
@@ -74,7 +75,7 @@ impl Response {
     }
 
     /// Copies the headers that a tombstone would keep: `Location`, `ETag` and `grpc-status`.
-    fn pointers(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
+    fn result_headers(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         copy_result_pointers(&self.headers, self.grpc_status())
     }
 
@@ -89,7 +90,7 @@ impl Response {
 
         let headers = self.headers.iter().collect();
         let trailers: Vec<_> = self.trailers.iter().collect();
-        assemble(reply, headers, &trailers)
+        with_fields(reply, headers, &trailers)
     }
 
     /// Prepares a gRPC response for `call`: puts the status in the trailers, or everything in the
@@ -98,6 +99,7 @@ impl Response {
     /// Returns `None` if the status is missing, the client can't decompress a replayed message, or
     /// the fields don't fit a reply.
     fn for_grpc(&self, reply: LocalReply, call: &GrpcCall) -> Option<LocalReply> {
+        // Give up if the response has no status.
         self.grpc_status()?;
 
         let (status, mut headers): (Vec<_>, Vec<_>) = self
@@ -130,7 +132,7 @@ impl Response {
             headers.append(&mut trailers);
         }
 
-        assemble(reply, headers, &trailers)
+        with_fields(reply, headers, &trailers)
     }
 
     /// Converts a response that is not gRPC to the gRPC error that a client would derive from it.
@@ -163,7 +165,7 @@ impl Response {
 }
 
 /// Gives `reply` these fields; `None` if the host would drop them.
-fn assemble<'a>(
+fn with_fields<'a>(
     reply: LocalReply,
     mut headers: Vec<Field<'a>>,
     trailers: &[Field<'a>],

@@ -1,8 +1,12 @@
 //! Follows the upstream's response as it arrives: what it says about the execution, and what is kept of it.
+//!
+//! A verdict is what a response's status and headers mean for the record. A tombstone is stored in
+//! place of a response whose body is not kept. The execution listener is the internal listener
+//! through which a detached request runs.
 
 use super::event_stream::{LastEvent, is_compressed, is_event_stream};
 use super::grpc_status::{Ending, GrpcHead, code_of, is_protected_grpc, message_of};
-use super::intermediary::readable;
+use super::intermediary::inflate_if_gzip;
 use super::kept::Kept;
 pub(crate) use super::kept::{Captured, Purpose};
 use super::mcp::Progress;
@@ -25,6 +29,7 @@ use crate::request::labels::{MAX_ERROR_BYTES, error_label};
 #[derive(Debug)]
 pub(crate) struct Capture {
     verdict: Verdict,
+    /// What `ResponseHead::refusal_mark` has returned.
     refusal: Option<Vec<u8>>,
     /// The beginning of the body, or of a `grpc-message`, if that has to identify the sender.
     error_prefix: Option<Vec<u8>>,
@@ -79,8 +84,9 @@ impl<'a> ResponseHead<'a> {
         self.headers?.number("content-length")
     }
 
-    /// Returns another hop's refusal mark for this key, or [`UNREADABLE`].
-    fn refusal(&self, client_key: &IdempotencyKey) -> Option<&'a [u8]> {
+    /// Returns the kind of refusal if another proxy with this filter has refused this key, or
+    /// `UNREADABLE` for what may be an Envoy error with a compressed body.
+    fn refusal_mark(&self, client_key: &IdempotencyKey) -> Option<&'a [u8]> {
         let headers = self.headers?;
         if self.end {
             lone_head_refusal_mark(headers, self.status, client_key)
@@ -107,7 +113,7 @@ impl Capture {
             is_from_listener,
         } = head;
         let announced = head.announced_length();
-        let refusal = head.refusal(client_key);
+        let refusal = head.refusal_mark(client_key);
         // A refusal by another instance of this filter does not come from the service.
         let is_from_service = is_from_upstream && refusal.is_none_or(|mark| mark == UNREADABLE);
 
@@ -198,7 +204,7 @@ impl Capture {
         }
 
         let prefix = self.error_prefix.as_deref()?;
-        error_label(&readable(prefix, MAX_ERROR_BYTES))
+        error_label(&inflate_if_gzip(prefix, MAX_ERROR_BYTES))
     }
 
     /// Whether the capture reads the body's bytes, and not only their number.
@@ -208,7 +214,8 @@ impl Capture {
             || matches!(&self.error_prefix, Some(bytes) if bytes.len() < MAX_ERROR_PREFIX_BYTES)
     }
 
-    /// Whether the client takes the response for complete, because the body has reached its announced length.
+    /// Whether the client takes the response for complete, because the body has reached its
+    /// announced length. A gRPC client also waits for the status.
     pub fn has_announced_length(&self) -> bool {
         self.announced == Some(self.received) && self.grpc_head.is_none()
     }
@@ -234,11 +241,11 @@ impl Capture {
     /// Counts, searches and keeps the next part of the body. `skipped_bytes` is the number of
     /// further bytes that arrived but were not read. After such a gap, only a tombstone is kept.
     pub fn on_body(&mut self, chunk: &[u8], skipped_bytes: usize, rule: &Rule) {
-        // No event can be recognised after a gap.
+        // No event can be recognised after a gap, so `take` ends the search for the last one.
         let has_gap = skipped_bytes > 0
             && (self.last_event.take().is_some() || matches!(self.kept, Kept::Whole { .. }));
         let chunk = match &mut self.last_event {
-            Some(last_event) => last_event.read(chunk),
+            Some(last_event) => last_event.search(chunk),
             None => chunk,
         };
 
@@ -249,7 +256,7 @@ impl Capture {
             self.is_head_undecided = false;
         }
         if self.received > rule.max_response_body_bytes || has_gap {
-            self.kept.drop_body();
+            self.kept.reduce_to_tombstone();
         }
 
         if let Some(bytes) = &mut self.error_prefix {
@@ -267,7 +274,7 @@ impl Capture {
     /// could not return them, which leaves only a tombstone.
     pub fn on_trailers(&mut self, trailers: Option<&HeaderBlock>, rule: &Rule) {
         let Some(trailers) = trailers else {
-            self.kept.drop_body();
+            self.kept.reduce_to_tombstone();
             return;
         };
 
@@ -318,11 +325,12 @@ impl Capture {
         if self.verdict.meaning != StatusMeaning::Replay {
             self.kept = Kept::Nothing;
         } else if self.verdict.omits_response || self.grpc_status.is_none() {
-            self.kept.drop_body();
+            self.kept.reduce_to_tombstone();
         }
     }
 
-    /// Returns the outcome of a response that has ended.
+    /// Returns the outcome of a response that has ended. An MCP response that asks for a retry
+    /// counts as not processed, unless the service has stated an outcome in a header.
     pub fn outcome(&self) -> Outcome {
         if self.verdict.terms.stated.is_none()
             && self.mcp.as_deref().is_some_and(Progress::asks_for_retry)
@@ -372,12 +380,12 @@ impl Capture {
         if self.has_announced_length() && self.received > 0 {
             // The body was complete, so the close doesn't affect the outcome.
             if self.expects_trailers {
-                self.kept.drop_body();
+                self.kept.reduce_to_tombstone();
             }
             return None;
         }
 
-        if self.is_undecided() {
+        if self.may_still_be_proxy_error() {
             return Some(Outcome::Failed(Reason::Intermediary));
         }
 
@@ -397,7 +405,7 @@ impl Capture {
                 Outcome::Completed
                     if is_stated || (reason == Reason::ClientGone && !is_unfinished) =>
                 {
-                    self.kept.drop_body();
+                    self.kept.reduce_to_tombstone();
                     None
                 }
                 Outcome::Completed => Some(Outcome::Failed(reason)),
@@ -413,7 +421,7 @@ impl Capture {
     /// Returns `None` if nothing was kept.
     pub fn finish(mut self) -> Option<Captured> {
         if !self.is_whole() {
-            self.kept.drop_body();
+            self.kept.reduce_to_tombstone();
         }
         if let (Kept::Tombstone(encoded), Some(code)) = (&mut self.kept, self.grpc_status) {
             *encoded = with_grpc_status(encoded, code).unwrap_or_default();
@@ -423,7 +431,7 @@ impl Capture {
     }
 
     /// Whether the response may still turn out to be another Envoy's error for a lost request.
-    fn is_undecided(&self) -> bool {
+    fn may_still_be_proxy_error(&self) -> bool {
         let Some(prefix) = &self.error_prefix else {
             return false;
         };

@@ -57,7 +57,7 @@ impl LastEvent {
 
     /// Searches the next part of the body for the last event. Returns `chunk` without any bytes
     /// that follow that event.
-    pub fn read<'a>(&mut self, chunk: &'a [u8]) -> &'a [u8] {
+    pub fn search<'a>(&mut self, chunk: &'a [u8]) -> &'a [u8] {
         let max_line_bytes = self.wanted.len().saturating_add(LINE_SLACK_BYTES);
 
         for (at, &byte) in chunk.iter().enumerate() {
@@ -88,13 +88,13 @@ impl LastEvent {
         if !self.line.is_empty() {
             self.end_line();
         }
-        self.is_reached |= self.field == Field::Wanted && split(&self.wanted).0 == b"data";
+        self.is_reached |= self.field == Field::Wanted && split_field(&self.wanted).0 == b"data";
     }
 
     /// Compares the finished line with the wanted one, and begins a new line.
     fn end_line(&mut self) {
-        let (name, value) = split(&self.line);
-        let (wanted_name, wanted_value) = split(&self.wanted);
+        let (name, value) = split_field(&self.line);
+        let (wanted_name, wanted_value) = split_field(&self.wanted);
         if name == wanted_name {
             let is_wanted = self.field == Field::Absent && value == wanted_value;
             self.field = if is_wanted {
@@ -109,7 +109,7 @@ impl LastEvent {
 }
 
 /// Splits a line into the name and the value of its field.
-pub(super) fn split(line: &[u8]) -> (&[u8], &[u8]) {
+pub(super) fn split_field(line: &[u8]) -> (&[u8], &[u8]) {
     let mut parts = line.splitn(2, |byte| *byte == b':');
     let name = parts.next().unwrap_or_default();
     let value = parts.next().unwrap_or_default();
@@ -155,7 +155,7 @@ mod tests {
                     let read: Vec<u8> = body
                         .as_bytes()
                         .chunks(size)
-                        .flat_map(|chunk| last.read(chunk))
+                        .flat_map(|chunk| last.search(chunk))
                         .copied()
                         .collect();
                     let found = (last.is_reached(), read.as_slice());
@@ -178,7 +178,7 @@ mod tests {
             ("event: stop", "event: stop\ndata: {", false),
         ] {
             let mut last = LastEvent::new(wanted);
-            last.read(body.as_bytes());
+            last.search(body.as_bytes());
             last.end();
             assert_eq!(last.is_reached(), is_reached, "{body:?}");
         }

@@ -1,4 +1,6 @@
 //! A refusal as a gRPC status: the code, the pushback, and the details of `google.rpc.Status`.
+//!
+//! The pushback is the delay after which the client should retry.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
@@ -93,10 +95,13 @@ impl Problem {
 
 /// Encodes a `google.rpc.ErrorInfo`.
 fn error_info(reason: &str, metadata: &[(&str, Option<&str>)]) -> Vec<u8> {
-    let mut info = [field(1, reason), field(2, DOMAIN)].concat();
+    let mut info = [delimited_field(1, reason), delimited_field(2, DOMAIN)].concat();
     for (name, value) in metadata {
         if let Some(value) = value {
-            info.extend(field(3, [field(1, name), field(2, value)].concat()));
+            info.extend(delimited_field(
+                3,
+                [delimited_field(1, name), delimited_field(2, value)].concat(),
+            ));
         }
     }
     info
@@ -105,17 +110,21 @@ fn error_info(reason: &str, metadata: &[(&str, Option<&str>)]) -> Vec<u8> {
 /// Encodes a `google.rpc.Status` with one detail.
 fn rpc_status(code: Code, message: &str, error_info: &[u8]) -> Vec<u8> {
     const CODE_TAG: u8 = 1 << 3;
-    let detail = [field(1, ERROR_INFO), field(2, error_info)].concat();
+    let detail = [
+        delimited_field(1, ERROR_INFO),
+        delimited_field(2, error_info),
+    ]
+    .concat();
 
     let mut status = vec![CODE_TAG];
     push_varint(&mut status, code.number() as usize);
-    status.extend(field(2, message));
-    status.extend(field(3, detail));
+    status.extend(delimited_field(2, message));
+    status.extend(delimited_field(3, detail));
     status
 }
 
 /// Encodes a length-delimited protobuf field whose `number` is below 16.
-fn field(number: u8, value: impl AsRef<[u8]>) -> Vec<u8> {
+fn delimited_field(number: u8, value: impl AsRef<[u8]>) -> Vec<u8> {
     const LENGTH_DELIMITED: u8 = 2;
     let mut bytes = vec![number << 3 | LENGTH_DELIMITED];
     push_varint(&mut bytes, value.as_ref().len());

@@ -1,4 +1,7 @@
 //! Classifies a gRPC response by its status, which comes last: in the trailers, or in a head that is the whole response.
+//!
+//! A response of the second kind is called trailers-only. A pushback is the header
+//! `grpc-retry-pushback-ms`, with which a server asks for a retry after a delay.
 
 use percent_encoding::percent_decode;
 
@@ -89,7 +92,7 @@ impl GrpcHead {
             is_from_service && (rule.control.is_some() || rule.not_processed.is_some());
         Self {
             directives: reads_directives
-                .then(|| HeaderBlock::from_pairs(directives(headers, rule))),
+                .then(|| HeaderBlock::from_pairs(directive_lines(headers, rule))),
             is_refusal_of_key,
             server_header: "server",
         }
@@ -127,13 +130,14 @@ impl GrpcHead {
 
         if let Some(of_head) = &self.directives {
             let of_trailers = match ending {
-                Ending::Trailers { trailers, .. } => Some(directives(trailers, rule)),
+                Ending::Trailers { trailers, .. } => Some(directive_lines(trailers, rule)),
                 Ending::TrailersOnly(_) | Ending::Missing(_) => None,
             };
             let lines = of_head.iter().chain(of_trailers.into_iter().flatten());
             verdict.apply_service_headers(rule, &HeaderBlock::from_pairs(lines));
         }
 
+        // An error may be a proxy's, unless both the rule and the service have it replayed.
         verdict.may_be_proxy_error = !may_be_success
             && (meaning != StatusMeaning::Replay || verdict.meaning != StatusMeaning::Replay);
         verdict
@@ -198,8 +202,9 @@ impl GrpcHead {
     }
 }
 
-/// Returns the lines that `control` and `not_processed` read.
-fn directives<'a>(
+/// Returns the lines in which the service speaks about its record: the headers that the rule's
+/// `control` and `not_processed` name. With the latter comes the refusal header, which voids it.
+fn directive_lines<'a>(
     lines: &'a HeaderBlock,
     rule: &'a Rule,
 ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {

@@ -1,4 +1,7 @@
 //! Recognises the error of another Envoy between this one and the service, which may have lost a request that ran.
+//!
+//! That Envoy is the intermediary. A request is lost if it timed out or was reset there after it
+//! may have reached the service.
 
 use std::borrow::Cow;
 
@@ -43,11 +46,11 @@ const ENVOY_NEVER_PROCESSED: [&[u8]; 6] = [
 /// Whether a body holds an upstream Envoy's error for a request which may have run.
 pub(super) fn is_intermediary_failure(body: &[u8]) -> bool {
     let prefix = body.get(..MAX_ERROR_PREFIX_BYTES).unwrap_or(body);
-    reports_loss(&readable(prefix, MAX_ERROR_PREFIX_BYTES))
+    reports_loss(&inflate_if_gzip(prefix, MAX_ERROR_PREFIX_BYTES))
 }
 
 /// Inflates up to `max_bytes` of a gzip body. Any other body is returned unchanged.
-pub(super) fn readable(body: &[u8], max_bytes: usize) -> Cow<'_, [u8]> {
+pub(super) fn inflate_if_gzip(body: &[u8], max_bytes: usize) -> Cow<'_, [u8]> {
     if !body.starts_with(GZIP_MAGIC) {
         return body.into();
     }
@@ -185,7 +188,8 @@ pub fn is_unreadable_text(headers: &HeaderBlock, status: u16) -> bool {
         && may_be_intermediary(first("server"), first("content-type"))
 }
 
-/// Whether `body` is a prefix of an Envoy error message.
+/// Whether `body` is the beginning of one of Envoy's error texts, so that more bytes may complete
+/// it.
 #[must_use]
 pub fn may_become_intermediary(body: &[u8]) -> bool {
     std::iter::once(&ENVOY_RESET_TEXT)

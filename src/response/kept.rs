@@ -1,4 +1,7 @@
 //! What is kept of a response: all of it, encoded as it arrives and within its budget, or a tombstone.
+//!
+//! A tombstone has only the status and the headers that lead to the result. `room` is always a
+//! reservation from the memory budget, which must cover the encoder's allocation.
 
 use super::grpc_status::is_protected_grpc;
 use super::replay::{
@@ -103,7 +106,7 @@ impl Kept {
         };
         let mut encoder = ResponseEncoder::begin(status, lines, origin)?;
         let body_bytes = usize::try_from(announced.unwrap_or(0)).ok()?;
-        grow(&mut encoder, &mut room, body_bytes).then_some(Self::Whole {
+        try_reserve(&mut encoder, &mut room, body_bytes).then_some(Self::Whole {
             encoder,
             room,
             trailers: None,
@@ -137,11 +140,11 @@ impl Kept {
 
         let min_growth = encoder.body().len() / GROWTH_DIVISOR;
         let has_room = encoder.spare_bytes() >= chunk.len()
-            || grow(encoder, room, chunk.len().max(min_growth));
+            || try_reserve(encoder, room, chunk.len().max(min_growth));
         if has_room {
             encoder.push(chunk);
         } else {
-            self.drop_body();
+            self.reduce_to_tombstone();
         }
     }
 
@@ -168,7 +171,7 @@ impl Kept {
             || body_bytes.saturating_add(size) > rule.max_response_body_bytes
             || !fit_a_reply(lines.iter().copied())
         {
-            self.drop_body();
+            self.reduce_to_tombstone();
             return;
         }
 
@@ -180,14 +183,14 @@ impl Kept {
         {
             // This serialization is a little longer than that in the record.
             let block = trailers.insert(HeaderBlock::from_pairs(lines));
-            if !grow(encoder, room, block.as_bytes().len()) {
-                self.drop_body();
+            if !try_reserve(encoder, room, block.as_bytes().len()) {
+                self.reduce_to_tombstone();
             }
         }
     }
 
     /// Keeps only a tombstone.
-    pub fn drop_body(&mut self) {
+    pub fn reduce_to_tombstone(&mut self) {
         match self {
             Self::Whole { encoder, .. } => {
                 *self = Self::Tombstone(encoder.to_tombstone(is_kept_by_tombstones))
@@ -231,7 +234,11 @@ impl Kept {
 
 /// Makes space for `bytes` more in the encoder, and extends the reservation `room` to cover it.
 /// Returns `false`, without allocating, if the reservation can't grow.
-fn grow(encoder: &mut ResponseEncoder, room: &mut Option<Reservation>, bytes: usize) -> bool {
+fn try_reserve(
+    encoder: &mut ResponseEncoder,
+    room: &mut Option<Reservation>,
+    bytes: usize,
+) -> bool {
     let missing = bytes.saturating_sub(encoder.spare_bytes());
     let wanted = encoder.held_bytes().saturating_add(missing) as u64;
     if let Some(room) = room

@@ -1,4 +1,7 @@
 //! Why the filter refuses a request, one stable kind per meaning, and what a client can do about it.
+//!
+//! A refusal mark is the value of `x-idempotency-refusal` in a response: the kind of refusal by
+//! another hop, that is, by a proxy further upstream that also runs this filter.
 
 use crate::config::{Rule, Statuses};
 use crate::encoding::digits::parse_decimal;

@@ -214,8 +214,8 @@ impl RefusalContext {
         });
         let type_uri = format!("{}{}", config.problem_type_base, problem.kind());
 
-        let form = match &self.call {
-            Some(call) => Form {
+        let parts = match &self.call {
+            Some(call) => RefusalParts {
                 status: 200,
                 content_type: call.content_type(),
                 headers: problem.grpc_headers(
@@ -229,7 +229,7 @@ impl RefusalContext {
             },
             None => {
                 let id = self.mcp().and_then(McpCall::id);
-                Form::of_http(
+                RefusalParts::of_http(
                     problem,
                     refusals,
                     should_retry,
@@ -244,7 +244,7 @@ impl RefusalContext {
         let link = format!("<{type_uri}>; rel=\"describedby\"");
         let should_retry: &[u8] = if should_retry { b"true" } else { b"false" };
         let mut pairs: Vec<(&[u8], &[u8])> = vec![
-            (b"content-type", form.content_type),
+            (b"content-type", parts.content_type),
             (b"cache-control", b"no-store"),
             (b"link", link.as_bytes()),
             (REFUSAL_HEADER.as_bytes(), problem.kind().as_bytes()),
@@ -256,7 +256,8 @@ impl RefusalContext {
             pairs.push((REFUSED_KEY_HEADER.as_bytes(), digits.as_str().as_bytes()));
         }
         pairs.extend(
-            form.headers
+            parts
+                .headers
                 .iter()
                 .map(|(name, value)| (*name, value.as_bytes())),
         );
@@ -266,15 +267,15 @@ impl RefusalContext {
             pairs.extend(pointers.map(|(name, value)| (name.as_slice(), value.as_slice())));
         }
         if let (Some(cors), Some(origin)) = (&refusals.cors, &self.origin) {
-            add_cors(&mut pairs, cors, origin, form.exposed);
+            add_cors(&mut pairs, cors, origin, parts.exposed);
         }
 
-        LocalReply::new(form.status, &pairs, form.content, problem.code_details())
+        LocalReply::new(parts.status, &pairs, parts.content, problem.code_details())
     }
 }
 
 /// The parts of a refusal that depend on the protocol.
-struct Form<'a> {
+struct RefusalParts<'a> {
     status: u16,
     content_type: &'a [u8],
     headers: Vec<(&'static [u8], String)>,
@@ -282,7 +283,7 @@ struct Form<'a> {
     exposed: &'static [u8],
 }
 
-impl<'a> Form<'a> {
+impl<'a> RefusalParts<'a> {
     /// Renders a refusal for plain HTTP: in the API's own format if one is configured, and
     /// otherwise as problem details.
     fn of_http(

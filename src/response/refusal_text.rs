@@ -79,7 +79,7 @@ impl Problem {
             }
             Self::Abandoned => format!("The proxy that executed it stopped before the outcome was known. {RETAINED}"),
             Self::ResponseNotKept { status, end, .. } => {
-                not_kept(&format!("The service answered {status}"), *end, should_retry)
+                explain_not_kept(&format!("The service answered {status}"), *end, should_retry)
             }
             Self::StoreUnavailable => {
                 "Nothing was forwarded. Send the request again with the same key.".to_owned()
@@ -113,7 +113,7 @@ impl Problem {
             .original_code()
             .map(|code| format!(" {code}"))
             .unwrap_or_default();
-        not_kept(&format!("The service answered{code}"), *end, should_retry)
+        explain_not_kept(&format!("The service answered{code}"), *end, should_retry)
     }
 
     /// The class of the error, in the terms of Stripe's and OpenAI's APIs.
@@ -162,7 +162,7 @@ const fn describe_outcome(reason: Reason) -> &'static str {
 
 /// Completes the sentence `answered` with why the client gets no response, and what a retry would
 /// do.
-fn not_kept(answered: &str, end: ClaimEnd, should_retry: bool) -> String {
+fn explain_not_kept(answered: &str, end: ClaimEnd, should_retry: bool) -> String {
     match end {
         ClaimEnd::Fail(_) | ClaimEnd::Release(_) => format!(
             "{answered}, but the response could not be delivered. {}",

@@ -1,4 +1,7 @@
 //! Selects the response headers to store, and builds replays.
+//!
+//! A tombstone is stored in place of a response whose body is not kept. It has the status and the
+//! result pointers: `Location`, `ETag` and `grpc-status`.
 
 use super::grpc_call::GRPC_STATUS;
 use super::reply::LocalReply;
@@ -132,7 +135,8 @@ pub fn with_grpc_status(tombstone: &[u8], code: u32) -> Option<Vec<u8>> {
     ResponseEncoder::tombstone(stored.status, headers)
 }
 
-/// Reduces an encoded response to its status; `None` if it is unreadable.
+/// Encodes a tombstone that has nothing but the status of an encoded response. Returns `None` if
+/// that is unreadable.
 #[must_use]
 pub fn status_of(response: &[u8]) -> Option<Vec<u8>> {
     let status = compressed_status(response)
@@ -175,7 +179,8 @@ impl<'a> HopByHop<'a> {
     }
 }
 
-/// Whether a header is internal to this filter. No setting preserves it.
+/// Whether a header is internal to this filter, such as those in which the execution listener
+/// reports how a request ended. No setting preserves it.
 #[must_use]
 pub fn is_execution_report(name: &[u8]) -> bool {
     name.starts_with(EXECUTION_REPORT) || name == NEEDS_BODY.as_bytes()

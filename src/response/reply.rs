@@ -93,7 +93,8 @@ pub fn restore_headers(sent: &HeaderBlock, made: &HeaderBlock) -> Option<Vec<u8>
     Some(serialize_pairs(&pairs))
 }
 
-/// Whether Envoy has turned a plain reply with the headers `sent` into a gRPC status.
+/// Whether Envoy has turned a plain reply into a gRPC status. The filter `sent` the first headers,
+/// and Envoy `made` the second of them.
 pub(crate) fn is_made_grpc(sent: &HeaderBlock, made: &HeaderBlock) -> bool {
     made.first(STATUS).is_some() && sent.first(STATUS).is_none()
 }

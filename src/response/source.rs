@@ -3,6 +3,10 @@
 //! Only `response.code_details == "via_upstream"` is an upstream's response; everything else was made by this
 //! Envoy. Details are those of `source/common/stream_info/` and `source/common/router/router.cc`; an unknown one
 //! is a failure, since it proves nothing.
+//!
+//! In a detached execution the filter sends the request itself, as an HTTP callout, to the
+//! execution listener: an internal listener that routes it and reports its own details in response
+//! headers.
 
 use super::code_details::{
     EARLY_RESET, LATE_RESET, NEVER_PROCESSED, NEVER_ROUTED, NOTHING_RAN, OWN_DETAILS, TIMEOUTS,
@@ -74,13 +78,12 @@ pub fn response_source(facts: &ResponseFacts<'_>, trust_route_retries: bool) -> 
     }
 
     let attempts = facts.attempts.unwrap_or(0);
-    let earlier_attempts_excluded = attempts <= 1 || trust_route_retries;
+    let no_earlier_attempt_ran = attempts <= 1 || trust_route_retries;
 
-    if let Some(reason) = braced(details, EARLY_RESET) {
+    if let Some(reason) = text_in_braces(details, EARLY_RESET) {
         // Without an attempt count, a reset proves nothing.
-        let proven = facts.attempts.is_some()
-            && earlier_attempts_excluded
-            && NEVER_PROCESSED.contains(&reason);
+        let proven =
+            facts.attempts.is_some() && no_earlier_attempt_ran && NEVER_PROCESSED.contains(&reason);
         return if proven {
             ResponseSource::NotSent
         } else {
@@ -89,7 +92,7 @@ pub fn response_source(facts: &ResponseFacts<'_>, trust_route_retries: bool) -> 
     }
 
     if NEVER_ROUTED.contains(&details) {
-        return if earlier_attempts_excluded {
+        return if no_earlier_attempt_ran {
             ResponseSource::NotSent
         } else {
             ResponseSource::Failed(Reason::Reset)
@@ -200,7 +203,7 @@ fn is_timeout_text(text: &[u8]) -> bool {
 }
 
 /// Returns the text between `prefix`, which ends with `{`, and the next `|` or `}`.
-fn braced<'a>(details: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
+fn text_in_braces<'a>(details: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
     let rest = details.strip_prefix(prefix)?;
     let end = rest.iter().position(|byte| matches!(byte, b'|' | b'}'))?;
     rest.get(..end)

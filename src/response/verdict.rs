@@ -100,14 +100,14 @@ impl Verdict {
     pub(super) fn apply_service_headers(&mut self, rule: &Rule, headers: &HeaderBlock) {
         if !self.is_success
             && let Some(mark) = &rule.not_processed
-            && has_mark(headers, mark)
+            && says_not_processed(headers, mark)
         {
             self.set_stated_outcome(StatusMeaning::Release);
         }
 
         if let Some(control) = &rule.control {
             match Directives::parse(headers.lines(&control.header)) {
-                Ok(directives) => self.obey(directives, control, rule),
+                Ok(directives) => self.apply_directives(directives, control, rule),
                 Err(Malformed) => self.objection = Some(Objection::Malformed),
             }
         }
@@ -115,6 +115,9 @@ impl Verdict {
 
     /// Whether the head alone shows that the claim will not be released, however many attempts
     /// there were. For a gRPC response, trailers with a status other than OK can still change that.
+    ///
+    /// It is never so under `control` or `mcp`, with which the service may release even a success.
+    /// `end` says that the head is the whole response.
     #[must_use]
     pub fn is_always_kept(rule: &Rule, status: u16, headers: &HeaderBlock, end: bool) -> bool {
         let is_kept = match &rule.grpc_calls {
@@ -135,7 +138,7 @@ impl Verdict {
 
     /// Applies the directives of a control header, as far as the rule allows them. What it does not
     /// allow is noted in `objection`.
-    fn obey(&mut self, directives: Directives, control: &Control, rule: &Rule) {
+    fn apply_directives(&mut self, directives: Directives, control: &Control, rule: &Rule) {
         // A status in `release_statuses` has the operator's consent already.
         let may_release =
             !self.is_success || control.release_success || self.meaning == StatusMeaning::Release;
@@ -220,7 +223,7 @@ pub fn is_sent_elsewhere(rule: &Rule, status: u16) -> bool {
 ///
 /// Lines that contradict each other prove nothing. Nor does a refusal of this filter, for whichever
 /// key, because it may also ask for the retry of a request that ran.
-fn has_mark(headers: &HeaderBlock, mark: &NotProcessed) -> bool {
+fn says_not_processed(headers: &HeaderBlock, mark: &NotProcessed) -> bool {
     headers.first(&mark.header).is_some()
         && headers.first(REFUSAL_HEADER).is_none()
         && headers

@@ -25,6 +25,7 @@ const FORMAT: u8 = 1;
 /// The initial capacity of an encoding, which has room for the usual texts.
 const USUAL_BYTES: usize = 192;
 
+/// All of a record but the bytes of its response. It has nothing to do with an HTTP head.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Head {
     /// The record, with the length of its response in place of the response.
@@ -40,6 +41,7 @@ pub struct Head {
     pub resolution: Option<Resolution>,
 }
 
+/// A long response that its owner is sending to the store in parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Upload {
     /// Retries wait for the response until this time.
@@ -88,7 +90,7 @@ impl Head {
 
     /// Builds the reply that tells a retry to wait for `remaining`. `received` is the number of
     /// bytes so far of a response that is being uploaded.
-    pub(super) fn in_flight(
+    pub(super) fn in_flight_reply(
         &self,
         remaining: Duration,
         received: Option<usize>,

@@ -74,6 +74,8 @@ pub struct Claim {
     pub reads_request_id: bool,
 }
 
+/// An operation that the filter or an operator asks of the store, not an HTTP request.
+///
 /// A `life` is the time from now after which the record expires.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
@@ -138,7 +140,7 @@ pub enum Request {
     },
 }
 
-/// The record that an operator has decided on.
+/// The record as it was shown to the operator. The change is refused if it differs by now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shown {
     /// As [`Head::state_word`] has it.
@@ -294,6 +296,6 @@ impl Request {
             return None;
         }
 
-        Some(head.in_flight(claim.grace, None, now))
+        Some(head.in_flight_reply(claim.grace, None, now))
     }
 }

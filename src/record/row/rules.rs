@@ -1,4 +1,10 @@
 //! Decides each request. Tests compare the replies with those of Redis.
+//!
+//! Nothing here writes. Each method of `Situation` returns a `Decision`, whose change the caller
+//! writes before it sends the reply. A `Head` is a record without its response.
+//!
+//! A long response is uploaded: the record is first completed with a tombstone (a response without
+//! its body), and retries wait while the parts arrive.
 
 use std::time::Duration;
 
@@ -91,12 +97,12 @@ impl Situation<'_> {
         match decide_claim(Some(&head.record), &claim.terms, now) {
             // After an outage, an owner that is alive needs time to write.
             ClaimDecision::Take { .. } if claim.suspects_outage && !claim.grace.is_zero() => {
-                reply_only(head.in_flight(claim.grace, None, now))
+                reply_only(head.in_flight_reply(claim.grace, None, now))
             }
             ClaimDecision::Take { attempt } => self.grant(claim, attempt),
             ClaimDecision::Own { attempt } => confirmed(Reply::Claimed { attempt }),
             ClaimDecision::InFlight { remaining, .. } => {
-                reply_only(head.in_flight(remaining, None, now))
+                reply_only(head.in_flight_reply(remaining, None, now))
             }
             ClaimDecision::Abandoned => reply_only(Reply::Abandoned {
                 fingerprint,
@@ -107,7 +113,7 @@ impl Situation<'_> {
                 reason,
                 request: request_id.to_owned(),
             }),
-            ClaimDecision::Completed => self.replay(claim, head),
+            ClaimDecision::Completed => self.answer_completed(claim, head),
         }
     }
 
@@ -120,7 +126,7 @@ impl Situation<'_> {
 
     /// Answers a claim that found a completed record. While the response is still being uploaded,
     /// the claim is told to wait. After that time, the upload is cancelled and the tombstone stays.
-    fn replay(&self, claim: &Claim, head: &Head) -> Decision {
+    fn answer_completed(&self, claim: &Claim, head: &Head) -> Decision {
         let reply = self.completed_reply(claim, head);
         let Some(Upload { until, .. }) = head.upload else {
             return reply_only(reply);
@@ -135,7 +141,7 @@ impl Situation<'_> {
             Duration::ZERO
         };
         if !remaining.is_zero() {
-            return reply_only(head.in_flight(remaining, Some(self.parts.len()), now));
+            return reply_only(head.in_flight_reply(remaining, Some(self.parts.len()), now));
         }
 
         // The tombstone is a final answer, so a late owner must not take it back.
@@ -143,6 +149,8 @@ impl Situation<'_> {
     }
 
     /// The reply that carries a completed record's response, or says that it has to be downloaded.
+    /// `self.piece` holds all of a response that fits the reply, so another length means a damaged
+    /// row.
     fn completed_reply(&self, claim: &Claim, head: &Head) -> Reply {
         let fingerprint = head.record.fingerprint;
         let length = head.response_length().unwrap_or_default();
@@ -172,7 +180,7 @@ impl Situation<'_> {
         }
 
         let state = RecordState::InFlight { lease_until };
-        self.write(writer, WriteKind::Renew, state, life, &[])
+        self.fenced_write(writer, WriteKind::Renew, state, life, &[])
     }
 
     /// Stores the whole response. It also replaces the tombstone of this owner's unfinished upload.
@@ -185,7 +193,7 @@ impl Situation<'_> {
             return put(Reply::Applied, head, Some(response.to_vec()));
         }
 
-        self.write(writer, WriteKind::Complete, state, life, response)
+        self.fenced_write(writer, WriteKind::Complete, state, life, response)
     }
 
     /// Marks the record as failed, with the label `error`. During an upload, only cancels the
@@ -198,7 +206,7 @@ impl Situation<'_> {
         }
 
         let state = RecordState::Failed { reason };
-        let mut decision = self.write(writer, WriteKind::Fail, state, life, &[]);
+        let mut decision = self.fenced_write(writer, WriteKind::Fail, state, life, &[]);
         if let Change::Put { head, .. } = &mut decision.change {
             error.clone_into(&mut head.error);
         }
@@ -206,7 +214,7 @@ impl Situation<'_> {
     }
 
     /// Gives the record this `state` and `response`, unless the write is stale or already applied.
-    fn write(
+    fn fenced_write(
         &self,
         writer: &Writer,
         kind: WriteKind,
@@ -249,6 +257,7 @@ impl Situation<'_> {
         }
     }
 
+    /// Tells whether the record has this owner, once earlier writes have settled.
     fn probe(&self, owner: &Owner) -> Decision {
         match self.head_owned_by(owner) {
             Some(_) => confirmed(Reply::Applied),
@@ -363,6 +372,7 @@ impl Situation<'_> {
         }
     }
 
+    /// Deletes the record for an operator, if it is still as it was shown.
     fn forget(&self, shown: &Shown) -> Decision {
         match self.head_if_as_shown(shown) {
             Ok(_) => Decision {
@@ -511,6 +521,7 @@ const fn confirmed(reply: Reply) -> Decision {
     }
 }
 
+/// Replies once `head` is written. A `response` of `None` keeps the stored one.
 fn put(reply: Reply, head: Head, response: Option<Vec<u8>>) -> Decision {
     Decision {
         reply,

@@ -1,4 +1,7 @@
 //! The hash of a request, before and after it is keyed.
+//!
+//! A recipe is a rule's `fingerprint` setting: which parts of a request are hashed, and how. Its
+//! mark is 8 bytes that identify it at the end of a fingerprint.
 
 use std::fmt;
 
@@ -27,7 +30,7 @@ impl fmt::Debug for Fingerprint {
     }
 }
 
-/// A request's unkeyed hash. [`crate::record::encryption::Protection`] derives the stored fingerprint from it.
+/// A request's unkeyed hash. `Protection` derives the stored fingerprint from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Plain {
     pub(super) hash: [u8; 32],
@@ -46,7 +49,8 @@ impl Plain {
         &self.hash
     }
 
-    /// Builds a fingerprint from `hash`. If the recipe has a mark, that replaces the last 8 bytes.
+    /// Builds a fingerprint from `hash`, which is this hash or its HMAC. If the recipe has a mark,
+    /// that replaces the last 8 bytes.
     #[must_use]
     pub fn as_hashed(&self, mut hash: [u8; 32]) -> Fingerprint {
         if let (Some(mark), Some(end)) = (self.mark, hash.last_chunk_mut()) {
@@ -55,7 +59,8 @@ impl Plain {
         Fingerprint(hash)
     }
 
-    /// Whether this fingerprint was certainly taken by another recipe.
+    /// Whether `found` was certainly computed with another recipe, because it lacks this one's
+    /// mark.
     #[must_use]
     pub fn is_by_another_recipe(&self, found: &Fingerprint) -> bool {
         self.mark.is_some_and(|mark| !found.0.ends_with(&mark))

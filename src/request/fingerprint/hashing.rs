@@ -1,4 +1,4 @@
-//! Hashes a request with one recipe.
+//! Hashes a request with one recipe: a `fingerprint` setting, which says what parts of a request count.
 //!
 //! The framing is injective: every piece follows its length and every list its count, so different requests
 //! hash different bytes. Nothing is decoded or normalized but the authority and the order of query parameters of
@@ -85,7 +85,7 @@ impl Hashing {
         let selection = match part {
             BodyPart::Ignored => return None,
             BodyPart::Bytes => {
-                self.update(chunk);
+                self.hash_and_count(chunk);
                 return None;
             }
             BodyPart::Value(selection) => selection,
@@ -97,19 +97,20 @@ impl Hashing {
             && !value.is_empty()
         {
             self.hasher.update([kind.tag()]);
-            value.write(&mut |piece| self.update(piece));
+            value.write(&mut |piece| self.hash_and_count(piece));
         } else {
             self.hasher.update([UNPARSED]);
-            self.update(chunk);
+            self.hash_and_count(chunk);
         }
         Some(parsed)
     }
 
-    /// Hashes a call's whole body. `canonical` is its message, if that could be opened.
+    /// Hashes a gRPC call's whole body. `canonical` is its message, inflated and with its maps
+    /// sorted, or `None` if that could not be extracted.
     pub fn update_call(&mut self, part: &BodyPart, body: &[u8], canonical: Option<&[u8]>) {
         match part {
             BodyPart::Ignored => {}
-            BodyPart::Bytes => self.update(body),
+            BodyPart::Bytes => self.hash_and_count(body),
             // Pointers name nothing in a message, so all of it counts.
             BodyPart::Value(_) => {
                 let tag = if canonical.is_some() {
@@ -118,12 +119,12 @@ impl Hashing {
                     UNPARSED
                 };
                 self.hasher.update([tag]);
-                self.update(canonical.unwrap_or(body));
+                self.hash_and_count(canonical.unwrap_or(body));
             }
         }
     }
 
-    fn update(&mut self, bytes: &[u8]) {
+    fn hash_and_count(&mut self, bytes: &[u8]) {
         self.length = self.length.wrapping_add(bytes.len() as u64);
         self.hasher.update(bytes);
     }
@@ -141,13 +142,13 @@ impl Hashing {
 
         Plain {
             hash: self.hasher.finalize().into(),
-            mark: mark_of(recipe),
+            mark: recipe_mark(recipe),
         }
     }
 }
 
 /// Returns the fingerprint suffix that identifies a recipe. Recipes from version 0.1.0 have none, so their fingerprints are unchanged.
-fn mark_of(recipe: &FingerprintSpec) -> Option<[u8; 8]> {
+fn recipe_mark(recipe: &FingerprintSpec) -> Option<[u8; 8]> {
     let mut hasher = Sha256::new();
     match (&recipe.body, recipe.authority) {
         (BodyPart::Value(selection), _) => {

@@ -1,4 +1,8 @@
 //! Request fingerprints: an incremental SHA-256 over the framed head and body.
+//!
+//! A recipe is a `fingerprint` setting: which parts of a request are hashed, and how. A rule also
+//! lists its earlier recipes, so that retries still match the records from before a change. A call
+//! is a gRPC call that the rule protects.
 
 mod digest;
 mod hashing;
@@ -28,7 +32,9 @@ pub struct FingerprintHasher {
     has_body: bool,
     current: Hashing,
     older: Vec<Hashing>,
+    /// Why comparison by value fell back to bytes.
     unfit: Option<CanonicalizeError>,
+    /// The values in the body at the places of `key.from`.
     found: Found,
     /// Set if the key may be in the body.
     search: Option<KeySearch>,
@@ -130,7 +136,9 @@ impl FingerprintHasher {
             || recipes(&self.rule).any(is_by_value)
     }
 
-    /// Hashes the next bytes of the body; how it is cut into chunks makes no difference.
+    /// Hashes the next bytes of the body, and looks for the key's values in them. If
+    /// `takes_whole_body` is true, `chunk` must be the whole body. Otherwise it may be cut
+    /// anywhere.
     pub fn update_body(&mut self, chunk: &[u8]) {
         if chunk.is_empty() {
             return;
@@ -166,7 +174,7 @@ impl FingerprintHasher {
         }
 
         if let Some(KeySearch { head, declared }) = &self.search {
-            head.search(rule, declared, chunk, &mut self.found);
+            head.search_if_keyless(rule, declared, chunk, &mut self.found);
         }
 
         for (recipe, hashing) in rule.older_recipes.iter().zip(&mut self.older) {

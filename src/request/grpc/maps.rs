@@ -29,7 +29,7 @@ fn sort_levels(message: &mut [u8], levels: usize) -> Result<(), Malformed> {
     let mut run = 0..0;
     let mut run_number = 0;
     let mut run_fields = 0;
-    while let Some(Ok(field)) = Fields::from(message, run.end).next() {
+    while let Some(Ok(field)) = Fields::starting_at(message, run.end).next() {
         if field.number != run_number {
             sort_run(message, run, run_fields);
             run = field.span.clone();

@@ -1,4 +1,5 @@
-//! Opens a call's message for its key and its fingerprint.
+//! Opens a gRPC call's message for its key and its fingerprint. To open it is to remove its
+//! framing and to inflate it.
 
 use std::borrow::Cow;
 

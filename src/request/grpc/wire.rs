@@ -45,11 +45,11 @@ pub(super) struct Fields<'a> {
 
 impl<'a> Fields<'a> {
     pub fn of(message: &'a [u8]) -> Self {
-        Self::from(message, 0)
+        Self::starting_at(message, 0)
     }
 
     /// Begins with the field at the offset `start`.
-    pub fn from(message: &'a [u8], start: usize) -> Self {
+    pub fn starting_at(message: &'a [u8], start: usize) -> Self {
         Self {
             rest: Reader(message.get(start..).unwrap_or_default()),
             length: message.len(),
@@ -61,9 +61,9 @@ impl<'a> Fields<'a> {
     }
 
     /// Reads the next field, and skips the content of a group. Returns `None` if it is malformed.
-    fn field(&mut self) -> Option<Field> {
+    fn read_field(&mut self) -> Option<Field> {
         let start = self.offset();
-        let (number, token) = self.token()?;
+        let (number, token) = self.read_token()?;
         let value = match token {
             Token::Value(value) => value,
             Token::GroupStart => {
@@ -84,7 +84,7 @@ impl<'a> Fields<'a> {
     fn skip_group(&mut self, number: u32) -> Option<()> {
         let mut open = vec![number];
         while !open.is_empty() {
-            match self.token()? {
+            match self.read_token()? {
                 (_, Token::Value(_)) => {}
                 (number, Token::GroupStart) if open.len() < MAX_GROUP_DEPTH => open.push(number),
                 (number, Token::GroupEnd) if open.last() == Some(&number) => {
@@ -97,8 +97,8 @@ impl<'a> Fields<'a> {
     }
 
     /// Reads a tag and the value that follows it, if any. Returns them with the field's number.
-    fn token(&mut self) -> Option<(u32, Token)> {
-        let tag = u32::try_from(self.varint()?).ok()?;
+    fn read_token(&mut self) -> Option<(u32, Token)> {
+        let tag = u32::try_from(self.read_varint()?).ok()?;
         let number = tag >> 3;
         let wire_type = tag & 7;
         if number == 0 {
@@ -106,10 +106,10 @@ impl<'a> Fields<'a> {
         }
 
         let token = match wire_type {
-            0 => Token::Value(Value::Number(self.varint()?)),
+            0 => Token::Value(Value::Number(self.read_varint()?)),
             1 => Token::Value(Value::Number(u64::from_le_bytes(*self.rest.array()?))),
             2 => {
-                let length = usize::try_from(self.varint()?).ok()?;
+                let length = usize::try_from(self.read_varint()?).ok()?;
                 let start = self.offset();
                 self.rest.take(length)?;
                 Token::Value(Value::Delimited(start..self.offset()))
@@ -124,7 +124,7 @@ impl<'a> Fields<'a> {
         Some((number, token))
     }
 
-    fn varint(&mut self) -> Option<u64> {
+    fn read_varint(&mut self) -> Option<u64> {
         let mut value = 0;
         for at in 0..MAX_VARINT_BYTES {
             let [byte] = *self.rest.array()?;
@@ -146,7 +146,7 @@ impl Iterator for Fields<'_> {
             return None;
         }
 
-        let field = self.field();
+        let field = self.read_field();
         if field.is_none() {
             self.rest = Reader(&[]);
         }

@@ -27,7 +27,7 @@ impl IdempotencyKey {
     pub fn from_value(value: &[u8], policy: &KeyPolicy) -> Result<Self, KeyError> {
         let mut key = Vec::with_capacity(value.len().min(policy.max_length));
         for (index, byte) in value.iter().enumerate() {
-            push(&mut key, check_visible(*byte, index)?, policy.max_length)?;
+            push_within_limit(&mut key, check_visible(*byte, index)?, policy.max_length)?;
         }
         Self::checked(key, policy)
     }
@@ -61,12 +61,14 @@ impl IdempotencyKey {
         [digits.format(self.0.len()).as_bytes(), b":", &self.0].concat()
     }
 
-    /// Returns an empty placeholder, which no client can send.
+    /// Returns the empty key, which no client can send. It stands in for a key that is still to be
+    /// read from the body, and is the extra part of an escaped key.
     pub(crate) fn unread() -> Self {
         Self(Vec::new())
     }
 
-    /// Returns a short hash that identifies the key across hops, whose store keys differ.
+    /// Returns a short hash in hexadecimal digits. It identifies the key to other proxies with this
+    /// filter, whose store keys differ.
     #[doc(hidden)]
     #[must_use]
     pub fn digits(&self) -> ShortHex {
@@ -136,7 +138,7 @@ fn parse_string(cursor: &mut Cursor<'_>, max_length: usize) -> Result<Vec<u8>, K
             },
             Some(byte) => check_visible(byte, index)?,
         };
-        push(&mut key, byte, max_length)?;
+        push_within_limit(&mut key, byte, max_length)?;
     }
 }
 
@@ -153,7 +155,7 @@ fn parse_bare(cursor: &mut Cursor<'_>, max_length: usize) -> Result<Vec<u8>, Key
             }
             Some(byte) => check_visible(byte, index)?,
         };
-        push(&mut key, byte, max_length)?;
+        push_within_limit(&mut key, byte, max_length)?;
     }
 }
 
@@ -166,7 +168,7 @@ fn check_visible(byte: u8, index: usize) -> Result<u8, KeyError> {
     }
 }
 
-fn push(key: &mut Vec<u8>, byte: u8, max_length: usize) -> Result<(), KeyError> {
+fn push_within_limit(key: &mut Vec<u8>, byte: u8, max_length: usize) -> Result<(), KeyError> {
     if key.len() >= max_length {
         return Err(KeyError::TooLong { max_length });
     }
@@ -318,6 +320,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
+    /// The index of the next byte in the untrimmed line.
     fn at(&self) -> usize {
         self.end - self.rest.len()
     }
@@ -332,6 +335,7 @@ impl<'a> Cursor<'a> {
         Some(*first)
     }
 
+    /// Consumes `byte` if it is next, and returns whether it was.
     fn eat(&mut self, byte: u8) -> bool {
         let found = self.peek() == Some(byte);
         if found {

@@ -79,7 +79,7 @@ impl StoreKey {
         }
     }
 
-    /// Attributes the key to `caller`.
+    /// Returns the same key, counted against the quotas of `caller`.
     #[doc(hidden)]
     #[must_use]
     pub fn of_caller(self, caller: Caller) -> StoreKey {

@@ -31,7 +31,7 @@ struct Field {
 
 /// Decodes the fields of a form. Returns `None` if it is malformed, not UTF-8 or too large.
 pub(super) fn fields(body: &[u8]) -> Option<Fields> {
-    let mut fields = Fields::of(body);
+    let mut fields = Fields::sized_for(body);
     let mut rest = body;
     while let Some((first, after)) = rest.split_first() {
         if *first == b'&' {
@@ -78,7 +78,8 @@ fn take_byte(text: &mut &[u8]) -> Option<u8> {
 }
 
 impl Fields {
-    pub fn of(body: &[u8]) -> Self {
+    /// Returns no fields yet, with a capacity and a size limit that suit `body`.
+    pub fn sized_for(body: &[u8]) -> Self {
         let max_text_bytes = body.len().saturating_mul(2).max(ALWAYS_ALLOWED_BYTES);
         Self {
             text: Vec::with_capacity(body.len()),
@@ -123,7 +124,8 @@ impl Fields {
         }
     }
 
-    /// Adds [`Self::text`] from `start` on as a field. `None` if the fields would take too much memory.
+    /// Records the end of `text`, from `start` on, as a field whose name ends at `name_end`. The
+    /// caller has appended it already. Returns `None` if the fields take too much memory.
     pub fn add(&mut self, start: usize, name_end: usize) -> Option<()> {
         let prefix = prefix(self.text.get(start..)?, name_end - start);
         self.fields.push(Field {

@@ -1,4 +1,6 @@
 //! Parses `multipart/form-data` (RFC 7578) into boundary-independent fields.
+//!
+//! A part's head is its header lines.
 
 use sha2::{Digest as _, Sha256};
 
@@ -16,7 +18,7 @@ const DISPOSITION: &[u8] = b"content-disposition:";
 ///
 /// A part with only a name and text becomes a string. Any other becomes an object with its raw headers and content hash.
 pub(super) fn fields(body: &[u8], boundary: &[u8]) -> Option<Fields> {
-    let mut fields = Fields::of(body);
+    let mut fields = Fields::sized_for(body);
     each_part(body, boundary, |head, content| {
         add_part(head, content, &mut fields)
     })?;
@@ -34,13 +36,13 @@ pub(super) fn each_part<'a>(
 
     // Reject a preamble or epilogue, because some services would read it.
     while !matches!(rest, b"--" | b"--\r\n") {
-        let (padding, part) = split_at(rest, LINE_END)?;
+        let (padding, part) = split_once(rest, LINE_END)?;
         if !trim_ows(padding).1.is_empty() {
             return None;
         }
 
-        let (part, after) = split_at(part, &delimiter)?;
-        let (head, content) = split_at(part, b"\r\n\r\n")?;
+        let (part, after) = split_once(part, &delimiter)?;
+        let (head, content) = split_once(part, b"\r\n\r\n")?;
         visit(head, content)?;
         rest = after;
     }
@@ -48,7 +50,7 @@ pub(super) fn each_part<'a>(
 }
 
 /// Splits `text` at the first `separator`.
-fn split_at<'a>(text: &'a [u8], separator: &[u8]) -> Option<(&'a [u8], &'a [u8])> {
+fn split_once<'a>(text: &'a [u8], separator: &[u8]) -> Option<(&'a [u8], &'a [u8])> {
     let (first, _) = separator.split_first()?;
     let mut at = 0;
     loop {

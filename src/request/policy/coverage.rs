@@ -1,9 +1,12 @@
 //! Chooses a request's rule, or says why it has none.
+//!
+//! A rule covers the requests that it matches. A reading of a path is one way in which a service
+//! may interpret it, such as with escapes decoded or dot segments resolved.
 
 use std::borrow::Cow;
 use std::rc::Rc;
 
-use super::matching::{covers, covers_place};
+use super::matching::{covers, covers_host_and_path};
 use crate::config::{MissingKey, Mode, Rule, Unprotectable};
 use crate::http::authority::Authority;
 use crate::http::headers::{HeaderBlock, RequestHead};
@@ -138,7 +141,9 @@ fn strictest_match<'c>(
                 found = Some((rank, rule));
             }
 
-            // An unclear host may be that of any rule. An absent one is that of the first rule that takes all hosts.
+            // The first match decides this reading, unless the host is in doubt. An ambiguous host
+            // may be that of any rule. An absent one is that of the first rule that takes all
+            // hosts.
             if !authority.is_ambiguous && (!authority.may_be_any() || rule.matcher.hosts.is_empty())
             {
                 break;
@@ -149,7 +154,8 @@ fn strictest_match<'c>(
     found.map(|(_, rule)| rule)
 }
 
-/// Orders rules by how many requests they let pass without a claim.
+/// Returns a sort key by which the strictest rule comes first: the one that lets the fewest
+/// requests pass without a claim.
 fn leniency(rule: &Rule) -> (Mode, bool, bool, bool) {
     (
         rule.mode,
@@ -198,7 +204,7 @@ pub(crate) fn takes_detour(rule: &Rule, head: &RequestHead<'_>) -> bool {
     }
 
     let authority = head.authority();
-    let is_covered = |path: Cow<'_, [u8]>| covers_place(rule, &authority, &path);
+    let is_covered = |path: Cow<'_, [u8]>| covers_host_and_path(rule, &authority, &path);
     !readings_in_place(path).into_iter().any(is_covered) && readings(path).any(is_covered)
 }
 
@@ -210,8 +216,8 @@ pub fn why_not_covered(
     path_and_query: &[u8],
 ) -> Bypass {
     let path = path_of(path_and_query);
-    let is_place = |rule: &Rc<Rule>| covers_place(rule, authority, path);
-    if rules.iter().any(is_place) {
+    let matches_target = |rule: &Rc<Rule>| covers_host_and_path(rule, authority, path);
+    if rules.iter().any(matches_target) {
         Bypass::Method
     } else {
         Bypass::NotCovered

@@ -7,7 +7,8 @@ use super::coverage::RouteOverride;
 use crate::config::Rule;
 use crate::http::path::plain_path;
 
-/// Finds rules by the [beginnings](crate::config::PathMatcher::beginning) of their paths, so that a request doesn't read every rule.
+/// Finds rules by their beginnings, so that a request doesn't read every rule. A rule's beginning
+/// is the prefix that all of its paths share.
 #[derive(Debug, Default)]
 pub struct RuleIndex {
     /// The distinct lengths of the beginnings, in ascending order.

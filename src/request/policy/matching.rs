@@ -4,7 +4,7 @@ use crate::config::{HostPattern, Mode, PathMatcher, Rule};
 use crate::http::authority::{Authority, split_port};
 
 pub(super) fn covers(rule: &Rule, method: &[u8], authority: &Authority<'_>, path: &[u8]) -> bool {
-    covers_place(rule, authority, path)
+    covers_host_and_path(rule, authority, path)
         && rule
             .matcher
             .methods
@@ -13,7 +13,7 @@ pub(super) fn covers(rule: &Rule, method: &[u8], authority: &Authority<'_>, path
 }
 
 /// Whether the rule matches the host and the path, whatever the method is.
-pub(super) fn covers_place(rule: &Rule, authority: &Authority<'_>, path: &[u8]) -> bool {
+pub(super) fn covers_host_and_path(rule: &Rule, authority: &Authority<'_>, path: &[u8]) -> bool {
     let hosts = &rule.matcher.hosts;
     // Check the path first: it rules out most rules quickly.
     path_matches(&rule.matcher.path, path, rule.mode != Mode::Off)

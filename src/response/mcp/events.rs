@@ -1,7 +1,7 @@
 //! Finds the JSON-RPC response among the events of a stream (HTML standard, "Parsing an event stream").
 
 use super::message::Response;
-use crate::response::event_stream::split;
+use crate::response::event_stream::split_field;
 
 /// A place in a stream that may still grow. Each event is searched once, however the stream is cut into frames.
 #[derive(Debug, Default)]
@@ -48,7 +48,7 @@ fn message_in(event: &[u8]) -> Option<Vec<u8>> {
     let mut data = Vec::new();
     let mut is_message = true;
     for line in event.split(|byte| matches!(byte, b'\r' | b'\n')) {
-        match split(line) {
+        match split_field(line) {
             (b"data", value) => data.extend(value.iter().chain(b"\n")),
             (b"event", kind) => is_message = matches!(kind, b"" | b"message"),
             _ => {}

@@ -7,7 +7,7 @@ use super::message::Response;
 pub(in crate::response) struct Progress {
     /// Set for an event stream.
     events: Option<Events>,
-    /// Set once the response has arrived.
+    /// `None` until the JSON-RPC response has arrived, and then whether it asks for a retry.
     asks_for_retry: Option<bool>,
 }
 
@@ -41,6 +41,7 @@ impl Progress {
         self.events.is_some() && self.asks_for_retry.is_some()
     }
 
+    /// Whether this is an event stream that has not reached the response yet.
     pub const fn lacks_last_event(&self) -> bool {
         self.events.is_some() && self.asks_for_retry.is_none()
     }

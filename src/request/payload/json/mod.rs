@@ -6,6 +6,9 @@
 //!
 //! The parser makes one pass without recursion. It keeps the canonical text in source order and records unsorted objects, which
 //! [`Canonical::write`] reorders. The text takes up to 5 bytes per source byte, and the objects up to 8 MB.
+//!
+//! Two lists of JSON pointers steer it. The selected ones say which values count for the
+//! fingerprint. The sought ones name values that are also copied out, such as the parts of a key.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -149,15 +152,15 @@ pub fn read(
         selected,
         sought,
         found: vec![None; sought.len()],
-        is_hit_wanted: !is_wanted,
+        keeps_pointed_values: !is_wanted,
         value: Place {
             paths,
             is_wanted,
             start: 0,
         },
         container: Container {
-            selects: paths != 0 || !is_wanted,
-            closes: 0,
+            tracks_pointers: paths != 0 || !is_wanted,
+            closing_bracket: 0,
             position: 0,
             has_kept: false,
         },
@@ -188,15 +191,15 @@ struct Reader<'a> {
     selected: &'a [Pointer],
     sought: &'a [Pointer],
     found: Vec<Option<Vec<u8>>>,
-    /// Whether a selected value is kept, or left out.
-    is_hit_wanted: bool,
+    /// Whether a value that a `selected` pointer names is kept (`Only`), or left out (`AllBut`).
+    keeps_pointed_values: bool,
     /// The current value, if pointers lead into its container.
     value: Place,
     /// The innermost container.
     container: Container,
     /// The enclosing containers.
     outer: Vec<Container>,
-    /// The places of open containers whose parent has `selects` set.
+    /// The places of open containers whose parent has `tracks_pointers` set.
     places: Vec<Place>,
     objects: Vec<Object>,
     /// Members of open objects.
@@ -227,10 +230,10 @@ const WHOLE: Place = Place {
 
 #[derive(Clone, Copy)]
 struct Container {
-    /// Pointers lead into the container.
-    selects: bool,
+    /// Pointers lead into the container, so each of its values is compared with them.
+    tracks_pointers: bool,
     /// The closing bracket; 0 at top level.
-    closes: u8,
+    closing_bracket: u8,
     /// Where its members begin in [`Reader::pending`], or which item comes next.
     position: usize,
     /// The container has a selected value.
@@ -248,15 +251,15 @@ impl<'a> Reader<'a> {
             // Read a scalar or an empty container, or descend to a container's first value.
             at = self.skip_space(text, at);
             match byte_at(text, at) {
-                b'"' => at = self.string(text, at)?,
-                b'-' | b'0'..=b'9' => at = self.number(text, at)?,
+                b'"' => at = self.read_string(text, at)?,
+                b'-' | b'0'..=b'9' => at = self.read_number(text, at)?,
                 opens @ (b'{' | b'[') => {
                     // The brackets are two places apart in ASCII.
-                    let closes = opens + 2;
-                    self.open(closes)?;
+                    let closing_bracket = opens + 2;
+                    self.open(closing_bracket)?;
                     at = self.skip_space(text, at + 1);
-                    if byte_at(text, at) != closes {
-                        at = if closes == b'}' {
+                    if byte_at(text, at) != closing_bracket {
+                        at = if closing_bracket == b'}' {
                             self.begin_member(text, at)?
                         } else {
                             self.begin_item(at)
@@ -265,32 +268,32 @@ impl<'a> Reader<'a> {
                     }
                     at = self.close(at)?;
                 }
-                _ => at = self.word(at)?,
+                _ => at = self.read_literal(at)?,
             }
 
             // A value has ended. Close containers until a comma announces the next one, or the text ends.
             loop {
-                if self.container.selects {
+                if self.container.tracks_pointers {
                     self.at = at;
                     self.end_value();
                 }
 
                 at = self.skip_space(text, at);
                 match byte_at(text, at) {
-                    b',' if self.container.closes == b'}' => {
+                    b',' if self.container.closing_bracket == b'}' => {
                         at = self.skip_space(text, at + 1);
                         at = self.begin_member(text, at)?;
                         break;
                     }
-                    b',' if self.container.closes == b']' => {
+                    b',' if self.container.closing_bracket == b']' => {
                         at = self.begin_item(at + 1);
                         break;
                     }
-                    0 if self.container.closes == 0 && at == self.text.len() => {
+                    0 if self.container.closing_bracket == 0 && at == self.text.len() => {
                         self.copy(at);
                         return Ok(());
                     }
-                    byte if byte == self.container.closes => at = self.close(at)?,
+                    byte if byte == self.container.closing_bracket => at = self.close(at)?,
                     _ => return Err(CanonicalizeError::Syntax),
                 }
             }
@@ -314,7 +317,9 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    /// Copies the source up to `at` to the output.
+    /// Appends the source from `copied` up to `at` to the output. Copying is put off until
+    /// something has to be dropped or rewritten: to drop bytes, callers copy up to them and then
+    /// advance `copied`.
     fn copy(&mut self, at: usize) {
         push_part(self.text, self.copied, at, &mut self.out);
         self.copied = at;
@@ -326,6 +331,7 @@ impl<'a> Reader<'a> {
         self.out.len() + (at - self.copied)
     }
 
+    /// Returns the offset after any white space at `at`, and leaves that out of the output.
     #[inline(always)]
     fn skip_space(&mut self, text: &[u8], at: usize) -> usize {
         if byte_at(text, at) > b' ' {
@@ -345,27 +351,27 @@ impl<'a> Reader<'a> {
         at
     }
 
-    /// Enters an object or an array, whose closing bracket is `closes`.
-    fn open(&mut self, closes: u8) -> Result<(), CanonicalizeError> {
+    /// Enters an object or an array, whose closing bracket is `closing_bracket`.
+    fn open(&mut self, closing_bracket: u8) -> Result<(), CanonicalizeError> {
         if self.outer.len() >= MAX_DEPTH {
             return Err(CanonicalizeError::TooDeep);
         }
 
-        if self.container.selects {
+        if self.container.tracks_pointers {
             self.places.push(self.value);
         }
 
-        let position = if closes == b'}' {
+        let position = if closing_bracket == b'}' {
             self.pending.len()
         } else {
             0
         };
-        let selects = self.container.selects && self.value.paths != 0;
+        let tracks_pointers = self.container.tracks_pointers && self.value.paths != 0;
 
         self.outer.push(self.container);
         self.container = Container {
-            selects,
-            closes,
+            tracks_pointers,
+            closing_bracket,
             position,
             has_kept: false,
         };
@@ -380,7 +386,7 @@ impl<'a> Reader<'a> {
         }
 
         let start = self.output_offset(at);
-        let after = self.string(text, at)?;
+        let after = self.read_string(text, at)?;
         let name_end = self.output_offset(after) - 1;
 
         let at = self.skip_space(text, after);
@@ -398,7 +404,7 @@ impl<'a> Reader<'a> {
             is_kept: true,
         });
 
-        if self.container.selects {
+        if self.container.tracks_pointers {
             self.copy(at + 1);
             let name = self.out.get(start + 1..name_end).unwrap_or_default();
             self.value = self.next_place(&|pointer, depth| pointer.has_name(depth, name));
@@ -409,7 +415,7 @@ impl<'a> Reader<'a> {
     /// Begins the next item of an array. Returns `at` unchanged.
     #[inline(always)]
     fn begin_item(&mut self, at: usize) -> usize {
-        if self.container.selects {
+        if self.container.tracks_pointers {
             self.copy(at);
             let index = self.container.position;
             self.container.position += 1;
@@ -446,7 +452,7 @@ impl<'a> Reader<'a> {
             if !leads(pointer, depth - 1) {
                 place.paths ^= bit;
             } else if pointer.depth() == depth && sought.is_none() {
-                place.is_wanted = self.is_hit_wanted;
+                place.is_wanted = self.keeps_pointed_values;
             }
         }
         place
@@ -489,7 +495,7 @@ impl<'a> Reader<'a> {
         {
             self.objects.pop();
         }
-        if self.container.closes == b']' {
+        if self.container.closing_bracket == b']' {
             // A placeholder preserves later indexes.
             self.out.push(b'_');
         } else if let Some(member) = self.pending.last_mut() {
@@ -502,18 +508,18 @@ impl<'a> Reader<'a> {
     #[inline(always)]
     fn close(&mut self, at: usize) -> Result<usize, CanonicalizeError> {
         let Container {
-            closes,
+            closing_bracket,
             position,
             has_kept,
             ..
         } = self.container;
-        if closes == b'}' {
+        if closing_bracket == b'}' {
             self.put_in_order(position, at)?;
             self.pending.truncate(position);
         }
 
         self.container = self.outer.pop().ok_or(CanonicalizeError::Syntax)?;
-        if self.container.selects {
+        if self.container.tracks_pointers {
             self.value = self.places.pop().unwrap_or(WHOLE);
             self.value.is_wanted |= has_kept;
         }
@@ -551,8 +557,8 @@ impl<'a> Reader<'a> {
             out.get(start..).unwrap_or_default()
         };
 
-        let was_in_order = sort(members, object, start, order)?;
-        if was_in_order && !container.selects {
+        let was_in_order = sort_member_keys(members, object, start, order)?;
+        if was_in_order && !container.tracks_pointers {
             return Ok(());
         }
 
@@ -596,7 +602,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads `true`, `false` or `null`, and returns the offset after it.
-    fn word(&self, at: usize) -> Result<usize, CanonicalizeError> {
+    fn read_literal(&self, at: usize) -> Result<usize, CanonicalizeError> {
         let rest = self.text.get(at..).unwrap_or_default();
         let word = [&b"true"[..], b"false", b"null"]
             .into_iter()
@@ -607,27 +613,27 @@ impl<'a> Reader<'a> {
 
     /// Reads the string whose opening quote is at `at`, and returns the offset after it.
     #[inline(always)]
-    fn string(&mut self, text: &[u8], at: usize) -> Result<usize, CanonicalizeError> {
+    fn read_string(&mut self, text: &[u8], at: usize) -> Result<usize, CanonicalizeError> {
         let at = plain_end(text, at + 1);
         if byte_at(text, at) == b'"' {
             return Ok(at + 1);
         }
 
         self.at = at;
-        self.escapes()?;
+        self.rewrite_escapes()?;
         Ok(self.at)
     }
 
     /// Reads the rest of a string from its first escape, and writes each escape in its canonical
     /// form.
-    fn escapes(&mut self) -> Result<(), CanonicalizeError> {
+    fn rewrite_escapes(&mut self) -> Result<(), CanonicalizeError> {
         while !self.skip(b'"') {
             self.copy(self.at);
             if !self.skip(b'\\') {
                 return Err(CanonicalizeError::Syntax);
             }
 
-            for byte in self.escaped()?.encode_utf8(&mut [0; 4]).bytes() {
+            for byte in self.decode_escape()?.encode_utf8(&mut [0; 4]).bytes() {
                 push_byte(byte, &mut self.out);
             }
             self.copied = self.at;
@@ -640,7 +646,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Decodes the escape after a backslash.
-    fn escaped(&mut self) -> Result<char, CanonicalizeError> {
+    fn decode_escape(&mut self) -> Result<char, CanonicalizeError> {
         match self.take(1)? {
             b"b" => Ok('\x08'),
             b"f" => Ok('\x0c'),
@@ -655,11 +661,11 @@ impl<'a> Reader<'a> {
 
     /// Decodes the digits after `\u`, and the second escape of a surrogate pair.
     fn unicode_escape(&mut self) -> Result<char, CanonicalizeError> {
-        let mut code = self.code_unit()?;
+        let mut code = self.read_code_unit()?;
 
         let is_high_surrogate = (0xd800..0xdc00).contains(&code);
         if is_high_surrogate && self.skip(b'\\') && self.skip(b'u') {
-            let low = self.code_unit()?.wrapping_sub(0xdc00);
+            let low = self.read_code_unit()?.wrapping_sub(0xdc00);
             if low >= 0x400 {
                 return Err(CanonicalizeError::LoneSurrogate);
             }
@@ -670,14 +676,14 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads four hex digits.
-    fn code_unit(&mut self) -> Result<u32, CanonicalizeError> {
+    fn read_code_unit(&mut self) -> Result<u32, CanonicalizeError> {
         let bytes = FromHex::from_hex(self.take(4)?).map_err(|_| CanonicalizeError::Syntax)?;
         Ok(u16::from_be_bytes(bytes).into())
     }
 
     /// Reads the number at `start`, and returns the offset after it.
     #[inline(always)]
-    fn number(&mut self, text: &[u8], start: usize) -> Result<usize, CanonicalizeError> {
+    fn read_number(&mut self, text: &[u8], start: usize) -> Result<usize, CanonicalizeError> {
         let first = byte_at(text, start);
         let mut at = start + 1;
         while byte_at(text, at).is_ascii_digit() {
@@ -692,19 +698,23 @@ impl<'a> Reader<'a> {
             return Ok(at);
         }
         self.at = start;
-        self.any_number()?;
+        self.rewrite_number()?;
         Ok(self.at)
     }
 
     /// Reads a number of any form at `self.at`, and rewrites it if it is not canonical.
-    fn any_number(&mut self) -> Result<(), CanonicalizeError> {
+    fn rewrite_number(&mut self) -> Result<(), CanonicalizeError> {
         let start = self.at;
         let is_negative = self.skip(b'-');
-        let whole = self.digits()?;
+        let whole = self.read_digits()?;
         if whole.len() > 1 && whole.starts_with(b"0") {
             return Err(CanonicalizeError::Syntax);
         }
-        let fraction = if self.skip(b'.') { self.digits()? } else { &[] };
+        let fraction = if self.skip(b'.') {
+            self.read_digits()?
+        } else {
+            &[]
+        };
         let has_exponent = self.skip(b'e') || self.skip(b'E');
 
         let is_long = whole.len() > MAX_PLAIN_DIGITS || fraction.len() > MAX_PLAIN_DIGITS;
@@ -721,7 +731,7 @@ impl<'a> Reader<'a> {
         }
 
         let exponent = if has_exponent {
-            self.exponent()?
+            self.read_exponent()?
         } else {
             Some(0)
         };
@@ -737,18 +747,18 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the sign and the digits after an `e`. Returns `None` if there are too many digits.
-    fn exponent(&mut self) -> Result<Option<i64>, CanonicalizeError> {
+    fn read_exponent(&mut self) -> Result<Option<i64>, CanonicalizeError> {
         let is_negative = self.skip(b'-');
         if !is_negative {
             self.skip(b'+');
         }
 
-        let magnitude = small_number(self.digits()?);
+        let magnitude = parse_exponent(self.read_digits()?);
         Ok(magnitude.map(|value| if is_negative { -value } else { value }))
     }
 
     /// Reads one or more digits.
-    fn digits(&mut self) -> Result<&'a [u8], CanonicalizeError> {
+    fn read_digits(&mut self) -> Result<&'a [u8], CanonicalizeError> {
         let start = self.at;
         while byte_at(self.text, self.at).is_ascii_digit() {
             self.at += 1;
@@ -786,7 +796,7 @@ pub(super) fn prefix(text: &[u8], length: usize) -> u64 {
 /// Fills `order` with the members' sort keys in name order, rejecting duplicates. Returns whether they are known to be sorted already.
 /// `object` is the canonical text from `start`.
 #[inline(always)]
-fn sort(
+fn sort_member_keys(
     members: &[Member],
     object: &[u8],
     start: usize,
@@ -798,6 +808,7 @@ fn sort(
     };
     // Names are only compared if their prefixes are equal.
     let compare = |left: u64, right: u64| {
+        // The keys differ above the index bits, that is, in their prefixes.
         if (left ^ right) > INDEX_MASK {
             left.cmp(&right)
         } else {
@@ -892,7 +903,7 @@ fn count_zeros<'a>(digits: impl Iterator<Item = &'a u8>) -> usize {
 }
 
 /// Parses an exponent's digits; `None` if there are too many.
-fn small_number(digits: &[u8]) -> Option<i64> {
+fn parse_exponent(digits: &[u8]) -> Option<i64> {
     let digits = digits.get(count_zeros(digits.iter())..)?;
     if digits.len() > MAX_EXPONENT_DIGITS {
         return None;

@@ -40,6 +40,7 @@ pub(super) fn in_multipart(body: &[u8], boundary: &[u8], sought: &[Pointer]) -> 
         Some(name) => search.visit_field(name, || Some(quoted(content))),
         None => search.visit_field(&only_name(head)?, || Some(Vec::new())),
     });
+    // A search that stopped at the limit on fields has not found the body malformed.
     (end.is_some() || !search.hits.is_exhaustive).then_some(search.hits)
 }
 
@@ -92,6 +93,7 @@ impl<'a> Search<'a> {
             }
 
             match pointer.depth() {
+                // The pointer names the whole list, and a container is reported as empty.
                 1 => *hit = Some(Vec::new()),
                 2 if pointer.has_item(1, *count) => {
                     let value = value();

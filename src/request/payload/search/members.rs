@@ -1,4 +1,6 @@
 //! Searches JSON by its brackets, commas and quotes alone, in one pass. Only the sought values have to be valid.
+//!
+//! A set of pointers, such as `paths`, is a bit mask: bit `n` stands for `sought[n]`.
 
 use super::hits::{Hits, MAX_COMPARED};
 use crate::encoding::json_pointer::{MAX_POINTERS, Pointer, Selection};
@@ -7,7 +9,7 @@ use crate::request::payload::error::CanonicalizeError;
 use crate::request::payload::json;
 
 /// Whether the text begins like an object or an array.
-pub(super) fn is_json(text: &[u8]) -> bool {
+pub(super) fn begins_like_json(text: &[u8]) -> bool {
     matches!(text.trim_ascii_start().first(), Some(b'{' | b'['))
 }
 
@@ -63,7 +65,7 @@ pub(super) fn search(mut text: &[u8], sought: &[Pointer]) -> Option<Hits> {
         // The token is the value of the pointers that end here.
         let ending = matching(sought, paths, |pointer| pointer.depth() == depth);
         for (at, slot) in found.iter_mut().enumerate() {
-            if !has(ending, at) {
+            if !has_bit(ending, at) {
                 continue;
             }
             if slot.is_some_and(|earlier| earlier != token) {
@@ -107,7 +109,7 @@ struct Container {
     paths: u64,
 }
 
-const fn has(paths: u64, at: usize) -> bool {
+const fn has_bit(paths: u64, at: usize) -> bool {
     at < MAX_POINTERS && paths >> at & 1 == 1
 }
 
@@ -115,7 +117,7 @@ const fn has(paths: u64, at: usize) -> bool {
 fn matching(sought: &[Pointer], paths: u64, test: impl Fn(&Pointer) -> bool) -> u64 {
     let mut passed = 0;
     for (at, pointer) in sought.iter().enumerate() {
-        if has(paths, at) && test(pointer) {
+        if has_bit(paths, at) && test(pointer) {
             passed |= 1 << at;
         }
     }

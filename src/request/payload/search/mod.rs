@@ -12,16 +12,17 @@ use crate::encoding::json_pointer::Pointer;
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// Whether the parser may accept the body and still miss its values: nearly any text is a form.
+/// Whether a body that is declared as a form begins like JSON or with a byte order mark. Nearly any
+/// text parses as a form, so the parser may accept it and still miss its values.
 pub(crate) fn may_be_misread(declared: &Declared, body: &[u8]) -> bool {
     declared.format == Kind::Form
-        && (body.starts_with(BYTE_ORDER_MARK) || members::is_json(&as_utf8(body)))
+        && (body.starts_with(BYTE_ORDER_MARK) || members::begins_like_json(&as_utf8(body)))
 }
 
 /// Searches a body for the values at `sought`. `None` if it is neither JSON nor a form.
 pub(crate) fn search(declared: &Declared, body: &[u8], sought: &[Pointer]) -> Option<Hits> {
     let text = as_utf8(body);
-    let json = if !declared.is_sequence && members::is_json(&text) {
+    let json = if !declared.is_sequence && members::begins_like_json(&text) {
         members::search(&text, sought)
     } else {
         None
@@ -43,10 +44,10 @@ pub(crate) fn search(declared: &Declared, body: &[u8], sought: &[Pointer]) -> Op
 
 /// Removes a byte order mark, and converts UTF-16 and UTF-32, which many JSON parsers detect by the first character.
 fn as_utf8(body: &[u8]) -> Cow<'_, [u8]> {
-    let converted = convert(body, u32::from_le_bytes, utf32)
-        .or_else(|| convert(body, u32::from_be_bytes, utf32))
-        .or_else(|| convert(body, u16::from_le_bytes, utf16))
-        .or_else(|| convert(body, u16::from_be_bytes, utf16));
+    let converted = decode_wide(body, u32::from_le_bytes, utf32)
+        .or_else(|| decode_wide(body, u32::from_be_bytes, utf32))
+        .or_else(|| decode_wide(body, u16::from_le_bytes, utf16))
+        .or_else(|| decode_wide(body, u16::from_be_bytes, utf16));
 
     match converted {
         Some(text) => Cow::Owned(text.into_bytes()),
@@ -56,7 +57,7 @@ fn as_utf8(body: &[u8]) -> Cow<'_, [u8]> {
 
 /// Decodes the body as code units of `N` bytes, if the first one is a byte order mark or can begin
 /// JSON. `unit` reads a code unit in one byte order, and `decode` turns the units into text.
-fn convert<const N: usize, Unit: Into<u32>>(
+fn decode_wide<const N: usize, Unit: Into<u32>>(
     body: &[u8],
     unit: fn([u8; N]) -> Unit,
     decode: fn(&mut dyn Iterator<Item = Unit>) -> String,
