@@ -74,8 +74,9 @@ async fn the_table_holds_in_a_users_own_envoy() {
         "defaults: {defaults}\nrules:\n- {}\n- {{ name: all }}\n",
         SHORT_TIMES.join("\n- ")
     );
-    let scratch =
-        Scratch::with_files(&[("idempotency.yaml", &rules), ("envoy.yaml", RETRYING_SHOP)]);
+    // The rules of one route share the shortest `execute_timeout`, so this one needs its own.
+    let shop = RETRYING_SHOP.replace("prefix: /search", "prefix: /hangs");
+    let scratch = Scratch::with_files(&[("idempotency.yaml", &rules), ("envoy.yaml", &shop)]);
 
     let mut into = Command::new(COMMAND);
     into.args([
