@@ -100,19 +100,35 @@ impl Listing {
                 );
             } else if !is_folder && path.exists() && !path.is_file() {
                 self.skip(&path, "not a regular file");
-            } else if !self.mark_seen(&path) {
-                if path.is_symlink() {
-                    self.skip(&path, "a link to what is read under another name");
-                }
-            } else if !is_folder || self.add_folder(&path).is_err() {
-                // A folder that can't be listed is reported like a file that can't be read.
-                self.files.push(Listed {
-                    path,
-                    is_named: false,
-                });
+            } else {
+                self.add_entry(path, is_folder);
             }
         }
 
         Ok(())
+    }
+
+    /// Lists a file, or the files below a folder, unless another path has led to it before.
+    fn add_entry(&mut self, path: PathBuf, is_folder: bool) {
+        let is_new = self.mark_seen(&path);
+        if !is_new {
+            if path.is_symlink() {
+                self.skip(&path, "a link to what is read under another name");
+            }
+            return;
+        }
+
+        if is_folder {
+            let listing = self.add_folder(&path);
+            if listing.is_ok() {
+                return;
+            }
+        }
+
+        // A folder that can't be listed is reported like a file that can't be read.
+        self.files.push(Listed {
+            path,
+            is_named: false,
+        });
     }
 }

@@ -17,23 +17,25 @@ pub struct Field {
     pub value: Range<usize>,
 }
 
-/// The fields of a query or a form.
+/// Lists the `name=value` pairs of a query or a form. Skips a pair without `=`.
 pub fn parse_form(form: &[u8]) -> Vec<Field> {
     let mut fields = Vec::new();
     let mut start = 0;
 
     for pair in form.split(|byte| *byte == b'&') {
         let name = pair.split(|byte| *byte == b'=').next().unwrap_or_default();
-        if name.len() < pair.len() {
-            let value = start + name.len() + 1..start + pair.len();
-            let name = percent_decode(name).decode_utf8_lossy().into_owned();
+        let value_start = start + name.len() + 1;
+        let end = start + pair.len();
+
+        if pair.contains(&b'=') {
             fields.push(Field {
-                name,
+                name: percent_decode(name).decode_utf8_lossy().into_owned(),
                 pointer: String::new(),
-                value,
+                value: value_start..end,
             });
         }
-        start += pair.len() + 1;
+
+        start = end + 1;
     }
 
     fields

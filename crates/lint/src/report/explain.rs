@@ -55,7 +55,7 @@ impl Explanation {
     }
 }
 
-/// Turns Markdown links into plain text: `[label](page.md)` becomes `label (docs/page.md)`.
+/// Turns Markdown links into plain text: the label, and then the path below `docs/` in parentheses.
 fn spell_out_links(markdown: &str) -> String {
     let mut text = String::new();
     let mut rest = markdown;

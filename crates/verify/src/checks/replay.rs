@@ -39,6 +39,7 @@ pub struct FirstChecks {
     pub baseline: Option<Baseline>,
 }
 
+/// The checks have stopped early, with this outcome for `retry`.
 impl From<Outcome> for FirstChecks {
     fn from(retry: Outcome) -> Self {
         Self {
@@ -57,8 +58,8 @@ pub async fn run_first_checks(
     markers: &[String],
 ) -> FirstChecks {
     let (first, _) = session.send_with_new_key(&plan.first).await;
-    if let Some(double) = session.repeated_run.take() {
-        return double.into();
+    if let Some(double_execution) = session.repeated_run.take() {
+        return double_execution.into();
     }
     let Some(result) = first.result().cloned() else {
         return Outcome::inconclusive(&first)
@@ -66,28 +67,19 @@ pub async fn run_first_checks(
             .into();
     };
 
-    if let Some(distinct) = session
-        .evidence
-        .distinct
-        .take_if(|distinct| distinct.value_in(&result).is_none())
-    {
-        session.notes.push(format!(
-            "--distinct was given up: the response has no {}.",
-            distinct.name()
-        ));
-    }
+    drop_distinct_if_absent(session, &result);
 
-    let (retry, counted) = session
+    let (retry, counted_runs) = session
         .send_retries(&plan.retry, plan.retry.times, 0, Response::is_in_flight)
         .await;
     let proof = [&first, &retry];
     let Some(replay) = retry.result() else {
-        return without_result(&first, &retry, counted).into();
+        return without_result(&first, &retry, counted_runs).into();
     };
 
     session.evidence.marker = Marker::find(markers, &result, replay);
     // The count alone may be late, so it takes a second sign to overrule `--distinct`.
-    if counted == Some(0)
+    if counted_runs == Some(0)
         && (session.evidence.marker.is_some() || replay.body == result.body)
         && let Some(distinct) = session
             .evidence
@@ -100,7 +92,7 @@ pub async fn run_first_checks(
         ));
     }
 
-    let origin = session.evidence.origin(&result, replay, counted);
+    let origin = session.evidence.origin(&result, replay, counted_runs);
     if let Origin::OtherExecution(sign) = &origin {
         return Outcome::double_execution(
             format!("the retry ran again: {sign}"),
@@ -111,7 +103,7 @@ pub async fn run_first_checks(
     }
     // Another body suggests a second execution. `--distinct` is not proven yet, and proving it
     // would cost one more execution, so stop here.
-    if replay.body != result.body && counted.is_none() {
+    if replay.body != result.body && counted_runs.is_none() {
         return seeming_rerun(cause_of_rerun(session, replay), &proof).into();
     }
     if origin == Origin::Unknown {
@@ -121,21 +113,21 @@ pub async fn run_first_checks(
     let (with_new_key, new_key_counted) = session.send_with_new_key(&plan.new_key).await;
     let new_key = check_new_key(session, &first, &result, &with_new_key, new_key_counted);
     // Judge the retry again, since `check_new_key` may have dropped evidence.
-    if session.evidence.origin(&result, replay, counted) != Origin::SameExecution {
+    if session.evidence.origin(&result, replay, counted_runs) != Origin::SameExecution {
         return FirstChecks {
             new_key: Some(new_key),
             ..Outcome::without_evidence(&retry).showing(&proof).into()
         };
     }
 
-    let execution = if with_new_key.result().is_some() {
+    let fastest_run = if with_new_key.result().is_some() {
         first.latency().min(with_new_key.latency())
     } else {
         first.latency()
     };
     let outcome = compare_replay(&result, replay, &proof, markers);
     let baseline = Baseline {
-        execution_time: execution.saturating_sub(retry.latency()),
+        execution_time: fastest_run.saturating_sub(retry.latency()),
         first,
         result,
         takes_new_keys: with_new_key.result().is_some(),
@@ -144,6 +136,20 @@ pub async fn run_first_checks(
         retry: outcome,
         new_key: Some(new_key),
         baseline: Some(baseline),
+    }
+}
+
+/// Gives up `--distinct` if the first response lacks its value.
+fn drop_distinct_if_absent(session: &mut Session, first_response: &Response) {
+    if let Some(distinct) = session
+        .evidence
+        .distinct
+        .take_if(|distinct| distinct.value_in(first_response).is_none())
+    {
+        session.notes.push(format!(
+            "--distinct was given up: the response has no {}.",
+            distinct.name()
+        ));
     }
 }
 

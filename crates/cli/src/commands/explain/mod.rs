@@ -121,6 +121,7 @@ fn explain(config: &Config, request: &Request) -> Result<Report, Failure> {
             }
         }
         (None, None, bypass) => {
+            // A covered request that is neither claimed nor refused has no key.
             let bypass = bypass.unwrap_or(Bypass::NoKey);
             Verdict::Bypassed {
                 why: bypass.as_str(),

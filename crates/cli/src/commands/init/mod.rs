@@ -245,8 +245,7 @@ impl Args {
             std::path::absolute(path).unwrap_or(path.to_owned())
         };
 
-        // A detached rule has its time limits in the rule, so `run` needs `timeout` only without
-        // one.
+        // Detached rules have their own time limits. Only inline rules need `run.timeout`.
         let timeout = if is_inline {
             self.rules.handling.timeout
         } else {

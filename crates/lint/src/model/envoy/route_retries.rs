@@ -72,6 +72,7 @@ pub enum RefusedStreams {
     NotRetried,
     /// Refused streams are retried, and no reset that may follow an execution is. So the guard may let them pass.
     RetriedAlone,
+    /// The route retries unsafe resets, and each such condition includes refused streams.
     RetriedWithUnsafeResets,
 }
 
@@ -211,6 +212,7 @@ impl<'m> RouteRetries<'m> {
         }
     }
 
+    /// Whether the route retries an unsafe reset: one after which the service may have run.
     pub fn retries_unsafe_resets(&self) -> bool {
         self.all_conditions().into_iter().any(is_unsafe_reset)
     }

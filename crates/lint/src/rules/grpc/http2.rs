@@ -14,7 +14,8 @@ const ADVICE: &str = "set explicit_http_config: { http2_protocol_options: {} }";
 /// Filters that turn a call into a request of HTTP/1.1.
 const BRIDGES: [&str; 2] = ["grpc_http1_reverse_bridge", "grpc_json_reverse_transcoder"];
 
-/// Reports the clusters that get protected gRPC calls and speak only HTTP/1.1.
+/// Reports the clusters that get protected gRPC calls and speak only HTTP/1.1, or that follow the
+/// client's protocol under a `detached_direct` rule.
 pub fn check_routes(
     manifest: &Manifest,
     manager: ConnectionManager<'_>,
@@ -31,10 +32,10 @@ pub fn check_routes(
     };
 
     let rules = RuleSet::filtered(config, |rule| rule.grpc_calls.is_some());
-    // A route that is not only for gRPC may rightly lead to HTTP/1.1. Its cluster is reported only
-    // if no other cluster of the rules may speak HTTP/2, which an unknown one may.
-    let mut has_http2 = false;
-    let mut uncertain = Vec::new();
+    // A route that also serves plain HTTP may rightly lead to HTTP/1.1. Its cluster is reported
+    // only if every cluster of these rules is known to speak nothing else.
+    let mut may_have_http2 = false;
+    let mut http1_of_mixed_routes = Vec::new();
     route_table::walk_calls(&table.node, config, |visited| {
         let overlap = visited.overlap(&rules);
         if overlap == Overlap::No {
@@ -46,7 +47,7 @@ pub fn check_routes(
 
         for name in action.clusters() {
             let Some(cluster) = Cluster::named(manifest, name) else {
-                has_http2 = true;
+                may_have_http2 = true;
                 continue;
             };
 
@@ -57,15 +58,15 @@ pub fn check_routes(
             }
 
             if !cluster.speaks_only_http1() {
-                has_http2 = true;
+                may_have_http2 = true;
             } else if visited.route().condition().takes_only_grpc() {
                 report_http1(cluster, &overlap, report);
             } else {
-                uncertain.push(cluster);
+                http1_of_mixed_routes.push(cluster);
             }
         }
     });
-    if has_http2 {
+    if may_have_http2 {
         return;
     }
 
@@ -73,7 +74,7 @@ pub fn check_routes(
     let overlap = Overlap::Maybe(
         "its route may be meant for other requests, but no route of the rule has HTTP/2".to_owned(),
     );
-    for cluster in uncertain {
+    for cluster in http1_of_mixed_routes {
         report_http1(cluster, &overlap, report);
     }
 }
