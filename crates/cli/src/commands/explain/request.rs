@@ -115,9 +115,11 @@ impl Request {
             (":authority", &authority),
             (":path", &path),
         ];
+        // Only a URL gives a scheme. An empty one is malformed, so the request would run inline.
         let headers = pseudo
-            .map(|(name, value)| (name.to_owned(), value.clone()))
             .into_iter()
+            .filter(|(name, value)| *name != ":scheme" || !value.is_empty())
+            .map(|(name, value)| (name.to_owned(), value.clone()))
             .chain(lines);
 
         Ok(Self {
