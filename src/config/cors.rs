@@ -89,17 +89,8 @@ impl OriginPattern {
 
         let text = text.to_ascii_lowercase();
         let (scheme, authority) = text.split_once("://")?;
-        let (host, port) = match authority.rsplit_once(':') {
-            Some((host, port)) if is_made_of(port, |c| c.is_ascii_digit()) => {
-                (host, Some(port.parse::<u16>().ok()?))
-            }
-            Some(_) | None => (authority, None),
-        };
-        // A browser leaves out the scheme's own port.
-        let port = match (scheme, port) {
-            (_, None) | ("http", Some(80)) | ("https", Some(443)) => String::new(),
-            (_, Some(port)) => format!(":{port}"),
-        };
+        let (host, port) = split_port(authority)?;
+        let port = port_suffix(scheme, port);
 
         let is_valid_scheme =
             is_made_of(scheme, |c| c.is_ascii_alphanumeric() || "+.-".contains(c));
@@ -112,12 +103,8 @@ impl OriginPattern {
                 .then(|| Self::Subdomains(format!("{scheme}://"), format!(".{parent}{port}")));
         }
 
-        let address = host
-            .strip_prefix('[')
-            .and_then(|rest| rest.strip_suffix(']'));
-        let is_address = address
-            .is_some_and(|address| is_made_of(address, |c| c.is_ascii_hexdigit() || c == ':'));
-        (is_address || is_host_name(host)).then(|| Self::Exact(format!("{scheme}://{host}{port}")))
+        (is_ipv6_literal(host) || is_host_name(host))
+            .then(|| Self::Exact(format!("{scheme}://{host}{port}")))
     }
 }
 
@@ -127,6 +114,33 @@ fn is_host_name(host: &str) -> bool {
             c.is_ascii_alphanumeric() || matches!(c, '-' | '_')
         })
     })
+}
+
+/// Whether the host is hexadecimal digits and colons in brackets.
+fn is_ipv6_literal(host: &str) -> bool {
+    host.strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'))
+        .is_some_and(|address| is_made_of(address, |c| c.is_ascii_hexdigit() || c == ':'))
+}
+
+/// Splits an authority into its host and its port. Returns `None` if the port is out of range.
+fn split_port(authority: &str) -> Option<(&str, Option<u16>)> {
+    match authority.rsplit_once(':') {
+        Some((host, port)) if is_made_of(port, |c| c.is_ascii_digit()) => {
+            Some((host, Some(port.parse().ok()?)))
+        }
+        Some(_) | None => Some((authority, None)),
+    }
+}
+
+/// Writes a port as a browser does, which leaves out the scheme's own.
+fn port_suffix(scheme: &str, port: Option<u16>) -> String {
+    match port {
+        None => String::new(),
+        Some(80) if scheme == "http" => String::new(),
+        Some(443) if scheme == "https" => String::new(),
+        Some(port) => format!(":{port}"),
+    }
 }
 
 fn is_made_of(text: &str, is_allowed: fn(char) -> bool) -> bool {

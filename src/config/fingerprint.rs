@@ -206,26 +206,30 @@ impl Value for BodyPart {
         refuse_overlaps(&settings.exclude, problems);
 
         let form = settings.r#as.value()?;
-        match (form, settings.include.value(), settings.exclude.value()) {
-            (BodyForm::Value, None, None) => Some(Self::Value(Selection::All)),
-            (BodyForm::Value, Some(included), None) => {
-                Some(Self::Value(Selection::Only(sorted(included))))
-            }
-            (BodyForm::Value, None, Some(excluded)) => {
-                Some(Self::Value(Selection::AllBut(sorted(excluded))))
-            }
-            (BodyForm::Bytes, None, None) => Some(Self::Bytes),
-            (BodyForm::Value, Some(_), Some(_)) => {
-                problems.refuse(path, "got include and exclude, expected one of them");
-                None
-            }
-            (BodyForm::Bytes, _, _) => {
+        let included = settings.include.value();
+        let excluded = settings.exclude.value();
+        let has_selection = included.is_some() || excluded.is_some();
+
+        match form {
+            BodyForm::Bytes if has_selection => {
                 problems.refuse(
                     path,
                     "got include or exclude, expected them with \"as\": \"value\" only",
                 );
                 None
             }
+            BodyForm::Bytes => Some(Self::Bytes),
+            BodyForm::Value if included.is_some() && excluded.is_some() => {
+                problems.refuse(path, "got include and exclude, expected one of them");
+                None
+            }
+            BodyForm::Value => Some(Self::Value(if let Some(included) = included {
+                Selection::Only(sorted(included))
+            } else if let Some(excluded) = excluded {
+                Selection::AllBut(sorted(excluded))
+            } else {
+                Selection::All
+            })),
         }
     }
 

@@ -285,34 +285,39 @@ fn warn_about_scope(rule: &SharedSettings, problems: &mut Problems) {
     }
 
     for part in parts {
-        match part {
-            ScopePart::Authorization => problems.warn(
+        warn_about_changing_part(part, at, problems);
+    }
+}
+
+/// Warns about a part of a scope that can change between a request and its retry.
+fn warn_about_changing_part(part: &ScopePart, at: &str, problems: &mut Problems) {
+    match part {
+        ScopePart::Authorization => problems.warn(
+            at,
+            "the authorization header changes when the credential does, and a retry then runs again: \
+             prefer a stable claim, such as {\"jwt_claim\": \"sub\", \"metadata_key\": \"…\"}",
+        ),
+        ScopePart::Cookie(_) => problems.warn(
+            at,
+            "a new or rewritten session cookie is a new caller, whose retry runs again; and a replay outlives a logout, \
+             because the service doesn't see the retry",
+        ),
+        ScopePart::PeerCertificate(CertificateField::Sha256) => problems.warn(
+            at,
+            "the certificate's digest changes when it is renewed, and a retry then runs again: \
+             prefer \"uri_san\" or \"subject\"",
+        ),
+        ScopePart::Header(name) if NEW_EACH_ATTEMPT.contains(&name.as_str()) => {
+            problems.warn(
                 at,
-                "the authorization header changes when the credential does, and a retry then runs again: \
-                 prefer a stable claim, such as {\"jwt_claim\": \"sub\", \"metadata_key\": \"…\"}",
-            ),
-            ScopePart::Cookie(_) => problems.warn(
-                at,
-                "a new or rewritten session cookie is a new caller, whose retry runs again; and a replay outlives a logout, \
-                 because the service doesn't see the retry",
-            ),
-            ScopePart::PeerCertificate(CertificateField::Sha256) => problems.warn(
-                at,
-                "the certificate's digest changes when it is renewed, and a retry then runs again: \
-                 prefer \"uri_san\" or \"subject\"",
-            ),
-            ScopePart::Header(name) if NEW_EACH_ATTEMPT.contains(&name.as_str()) => {
-                problems.warn(
-                    at,
-                    format_args!("{name} is usually new in each attempt, and a retry then runs again"),
-                );
-            }
-            ScopePart::Header(_)
-            | ScopePart::JwtClaim { .. }
-            | ScopePart::PeerCertificate(CertificateField::UriSan | CertificateField::Subject)
-            | ScopePart::Property(_)
-            | ScopePart::Constant(_) => {}
+                format_args!("{name} is usually new in each attempt, and a retry then runs again"),
+            );
         }
+        ScopePart::Header(_)
+        | ScopePart::JwtClaim { .. }
+        | ScopePart::PeerCertificate(CertificateField::UriSan | CertificateField::Subject)
+        | ScopePart::Property(_)
+        | ScopePart::Constant(_) => {}
     }
 }
 

@@ -13,7 +13,7 @@ use crate::request::key::{IdempotencyKey, KeyError, StoreKey, parse_key};
 use crate::request::key_sources::{HeadValues, places};
 use crate::request::payload::CanonicalizeError;
 use crate::request::policy::{Bypass, is_between_rules, misspelt_method, protocol_bypass};
-use crate::request::scope::{ScopeFault, ScopeValues, resolve_scope, token_failure};
+use crate::request::scope::{ScopeError, ScopeFault, ScopeValues, resolve_scope, token_failure};
 use crate::response::refusal::Problem;
 
 /// What `jwt_authn` says if the issuer doesn't answer.
@@ -96,7 +96,7 @@ pub(super) fn identify(
             HeadValues::read(rule, head, is_call).map_err(|error| invalid_key(rule, error))?;
         if values.needs_body(rule) {
             head_values = Some(Rc::new(values));
-            IdempotencyKey::unread()
+            IdempotencyKey::empty()
         } else {
             require_key(rule, values.key(rule, &[]))?
         }
@@ -146,15 +146,7 @@ fn require_scope(
         ));
     }
 
-    // A client that isn't authenticated is no sign of an error in the configuration.
-    let warning = if error.fault == ScopeFault::Missing && !rule.require_caller {
-        Some(Warning::ScopeMissing)
-    } else if error.fault == ScopeFault::NotAScalar {
-        Some(Warning::ScopeNotAScalar)
-    } else {
-        None
-    };
-    if let Some(warning) = warning {
+    if let Some(warning) = scope_warning(&error, rule) {
         let place = format!("rule {}, {error}", rule.name);
         cx.push(Effect::WarnOfRule(warning, place));
     }
@@ -169,6 +161,18 @@ fn require_scope(
         Problem::InvalidScope { why }
     };
     Err(Unclaimed::refused(problem, Counter::RejectedInvalidScope))
+}
+
+/// Returns the warning for a scope error that the configuration may have caused.
+fn scope_warning(error: &ScopeError, rule: &Rule) -> Option<Warning> {
+    // A client that isn't authenticated is no sign of an error in the configuration.
+    if error.fault == ScopeFault::Missing && !rule.require_caller {
+        Some(Warning::ScopeMissing)
+    } else if error.fault == ScopeFault::NotAScalar {
+        Some(Warning::ScopeNotAScalar)
+    } else {
+        None
+    }
 }
 
 /// Returns the parsed key, or the refusal or bypass for one that is missing or invalid.

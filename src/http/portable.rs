@@ -4,6 +4,7 @@
 //! execution listener refuses has an unknown outcome. Over HTTP/2, it can also close the connection that other requests share.
 
 use super::headers::HeaderBlock;
+use super::protocol::is_token;
 
 /// Envoy's default of 60 KiB, less room for the headers that a hop adds.
 const MAX_HEAD_BYTES: usize = 56 * 1024;
@@ -48,13 +49,6 @@ fn is_origin_form(path: &[u8]) -> bool {
         && path
             .iter()
             .all(|byte| byte.is_ascii_graphic() && *byte != b'#')
-}
-
-fn is_token(value: &[u8]) -> bool {
-    !value.is_empty()
-        && value
-            .iter()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(byte))
 }
 
 fn is_field_value(value: &[u8]) -> bool {

@@ -12,11 +12,11 @@ pub fn is_safe(method: &[u8]) -> bool {
 }
 
 /// Whether the text can be a method or a header name (RFC 9110 section 5.6.2).
-pub(crate) fn is_token(text: &str) -> bool {
+pub(crate) fn is_token(text: &[u8]) -> bool {
     !text.is_empty()
         && text
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte))
+            .iter()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(byte))
 }
 
 /// Whether a request asks for a tunnel or another protocol: CONNECT, extended CONNECT (RFC 8441 section 4), or

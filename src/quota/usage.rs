@@ -365,13 +365,16 @@ impl Usage {
 
     /// Decodes the shared summary, or the earlier one if this one was never written.
     fn stored_parts(&self, slot: &Slot) -> Vec<Part> {
-        match (slot, &self.earlier_name) {
-            (Slot::Absent, Some(name)) => match self.shared.load(name) {
+        if matches!(slot, Slot::Absent)
+            && let Some(name) = &self.earlier_name
+        {
+            return match self.shared.load(name) {
                 Ok(earlier) => decode(earlier.bytes(), false),
                 Err(_) => Vec::new(),
-            },
-            _ => decode(slot.bytes(), true),
+            };
         }
+
+        decode(slot.bytes(), true)
     }
 
     /// Applies a change to this worker's view only.

@@ -199,12 +199,16 @@ fn read_fields<'a>(rest: &mut Reader<'a>, count: u16) -> Option<Vec<(&'a [u8], &
 /// Encodes a response that the caller has already encrypted: `ciphertext` is its body, and `seal`
 /// (the nonce and the key id) takes the place of the origin.
 #[must_use]
-pub fn seal(status: u16, seal: &[u8], ciphertext: &[u8]) -> Option<Vec<u8>> {
-    seal_in_place(status, seal, ciphertext.to_vec())
+pub fn encode_sealed(status: u16, seal: &[u8], ciphertext: &[u8]) -> Option<Vec<u8>> {
+    encode_sealed_in_place(status, seal, ciphertext.to_vec())
 }
 
-/// Like `seal`, but reuses the allocation of `ciphertext`.
-pub(crate) fn seal_in_place(status: u16, seal: &[u8], mut ciphertext: Vec<u8>) -> Option<Vec<u8>> {
+/// Like `encode_sealed`, but reuses the allocation of `ciphertext`.
+pub(crate) fn encode_sealed_in_place(
+    status: u16,
+    seal: &[u8],
+    mut ciphertext: Vec<u8>,
+) -> Option<Vec<u8>> {
     let ResponseEncoder { bytes, head } = ResponseEncoder::begin(status, [], Some(seal))?;
     ciphertext.reserve_exact(head);
     ciphertext.splice(..0, bytes);
@@ -230,7 +234,7 @@ pub struct StoredResponse<'a> {
     pub body: Option<&'a [u8]>,
     /// Trailers in order, with repeats.
     pub trailers: Vec<(&'a [u8], &'a [u8])>,
-    /// The value passed to [`seal`]. If set, the body is ciphertext.
+    /// The value passed to [`encode_sealed`]. If set, the body is ciphertext.
     pub seal: Option<&'a [u8]>,
 }
 

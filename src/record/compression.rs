@@ -133,7 +133,7 @@ fn compressible_status(encoded: &[u8]) -> Option<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::codec::{EMPTY, ResponseEncoder, seal};
+    use crate::record::codec::{EMPTY, ResponseEncoder, encode_sealed};
 
     fn response(body: &[u8]) -> Vec<u8> {
         let mut encoder = ResponseEncoder::begin(201, [], None).unwrap();
@@ -178,7 +178,7 @@ mod tests {
         for encoded in [
             response(&noise),
             tombstone,
-            seal(201, b"id", repeats).unwrap(),
+            encode_sealed(201, b"id", repeats).unwrap(),
         ] {
             assert_eq!(compress(encoded.clone()), encoded);
         }

@@ -15,8 +15,8 @@ use sha2::Sha256;
 use crate::clock::Timestamp;
 use crate::config::ProtectConfig;
 use crate::record::codec::{
-    DecodeError, EMPTY, FORMAT_VERSION, ResponseEncoder, StoredResponse, is_sealed, seal_in_place,
-    status_and_origin,
+    DecodeError, EMPTY, FORMAT_VERSION, ResponseEncoder, StoredResponse, encode_sealed_in_place,
+    is_sealed, status_and_origin,
 };
 use crate::record::compression::compressed_status;
 use crate::record::{ClaimRef, Owner};
@@ -142,7 +142,7 @@ impl Protection {
         let associated = associated_data(&claim.key, &claim.fingerprint, status);
         response.reserve_exact(MAX_SEAL_BYTES);
         let sealed = match cipher.encrypt_in_place(&nonce.into(), &associated, &mut response) {
-            Ok(()) => seal_in_place(status, &[&nonce, id.as_bytes()].concat(), response),
+            Ok(()) => encode_sealed_in_place(status, &[&nonce, id.as_bytes()].concat(), response),
             Err(_) => ResponseEncoder::tombstone(status, []),
         };
         sealed.unwrap_or_default()

@@ -21,7 +21,7 @@ impl Spelling {
     /// Returns the empty part that is appended to an escaped key. It keeps the escaped `a b` apart
     /// from the plain `a%20b`.
     pub fn extra_part(self) -> Option<IdempotencyKey> {
-        (self == Self::Escaped).then(IdempotencyKey::unread)
+        (self == Self::Escaped).then(IdempotencyKey::empty)
     }
 }
 

@@ -17,12 +17,7 @@ pub(super) type Value = Result<Option<IdempotencyKey>, KeyError>;
 /// reported as absent.
 pub(super) fn head_value(part: &KeyPart, rule: &Rule, head: &RequestHead<'_>) -> Value {
     let value = match part {
-        KeyPart::Header(name) => match parse_key(head.headers.lines(name), &rule.key) {
-            Ok(key) => return Ok(key),
-            Err(error) => {
-                Some(cloud_events::recover_attribute(head.headers, name, error).ok_or(error)?)
-            }
-        },
+        KeyPart::Header(name) => return header_key(name, rule, head),
         KeyPart::Query(name) => query_value(head.path_and_query(), name)?,
         KeyPart::Property(path) => property_value(head, path),
         KeyPart::Body(_) | KeyPart::Protobuf(_) => None,
@@ -31,6 +26,20 @@ pub(super) fn head_value(part: &KeyPart, rule: &Rule, head: &RequestHead<'_>) ->
     value
         .map(|value| IdempotencyKey::from_value(&value, &rule.key))
         .transpose()
+}
+
+/// Parses the header `name` as a key. A CloudEvents attribute that the key grammar rejects may
+/// still be one.
+fn header_key(name: &str, rule: &Rule, head: &RequestHead<'_>) -> Value {
+    let error = match parse_key(head.headers.lines(name), &rule.key) {
+        Ok(key) => return Ok(key),
+        Err(error) => error,
+    };
+
+    match cloud_events::recover_attribute(head.headers, name, error) {
+        Some(attribute) => IdempotencyKey::from_value(&attribute, &rule.key).map(Some),
+        None => Err(error),
+    }
 }
 
 /// Reads one of Envoy's attributes as text.

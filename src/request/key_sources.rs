@@ -152,25 +152,10 @@ impl HeadValues {
         let mut first_error = None;
         let mut first_complete = None;
         for source in &rule.key_from {
-            let may_be_blank = has_or_is_fallback(source, rule);
-            let spelling = if source.0.len() > 1 {
-                spelling
-            } else {
-                Spelling::Plain
-            };
-            let values = source.0.iter().map(|part| {
-                if is_in_body(part, self.is_call) {
-                    let found = in_body.next().and_then(Option::as_deref);
-                    self.body_part(found, source, rule, spelling, may_be_blank)
-                } else {
-                    head_part(in_head.next(), may_be_blank)
-                }
-            });
-            let value = join(values, spelling);
+            let value = self.source_value(source, rule, spelling, &mut in_head, &mut in_body);
 
-            if value == Ok(None)
-                || first_complete.is_some_and(|earlier| is_fallback(source, earlier))
-            {
+            let is_superseded = first_complete.is_some_and(|earlier| is_fallback(source, earlier));
+            if value == Ok(None) || is_superseded {
                 continue;
             }
             first_complete = first_complete.or(Some(source));
@@ -188,10 +173,37 @@ impl HeadValues {
             }
         }
 
-        match (key, first_error) {
-            (None, Some(error)) => Err(error),
-            (key, _) => Ok(key),
+        match first_error {
+            Some(error) if key.is_none() => Err(error),
+            _ => Ok(key),
         }
+    }
+
+    /// Joins the parts of one source, taking the value of each from `in_head` or `in_body`.
+    fn source_value<'a>(
+        &self,
+        source: &KeySource,
+        rule: &Rule,
+        spelling: Spelling,
+        in_head: &mut impl Iterator<Item = Value>,
+        in_body: &mut impl Iterator<Item = &'a Option<Vec<u8>>>,
+    ) -> Value {
+        let may_be_blank = has_or_is_fallback(source, rule);
+        let spelling = if source.0.len() > 1 {
+            spelling
+        } else {
+            Spelling::Plain
+        };
+
+        let values = source.0.iter().map(|part| {
+            if is_in_body(part, self.is_call) {
+                let found = in_body.next().and_then(Option::as_deref);
+                self.body_part(found, source, rule, spelling, may_be_blank)
+            } else {
+                head_part(in_head.next(), may_be_blank)
+            }
+        });
+        join(values, spelling)
     }
 
     /// Converts what was `found` in the body for one of the source's parts. With `may_be_blank`, blank JSON counts as absent.
@@ -231,25 +243,24 @@ impl HeadValues {
         rule: &Rule,
         found: &Found,
     ) -> Result<Option<IdempotencyKey>, KeyError> {
-        let key = match found {
-            Ok(values) => self.key(rule, values),
-            Err(why) if self.is_call => self.key_of_unreadable_call(rule, *why),
-            Err(_) => self.key(rule, &[]),
+        let why = match found {
+            Ok(values) => return self.key(rule, values),
+            Err(why) => *why,
+        };
+        let key = if self.is_call {
+            self.key_of_unreadable_call(rule, why)
+        } else {
+            self.key(rule, &[])
         };
 
-        match (key, found) {
-            // The service reads the last of the fields, which may contradict any other key.
-            (_, Err(why @ CanonicalizeError::RepeatedField)) => {
-                Err(KeyError::UnreadableBody { why: why.as_str() })
-            }
-            // The service may read such a body, and its client relies on the key in it.
-            (Ok(None), Err(why))
-                if !matches!(why, CanonicalizeError::Kind | CanonicalizeError::Syntax) =>
-            {
-                Err(KeyError::UnreadableBody { why: why.as_str() })
-            }
-            (key, _) => key,
+        // The service reads the last of the fields, which may contradict any other key.
+        let may_contradict_key = matches!(why, CanonicalizeError::RepeatedField);
+        // The service may read such a body, and its client relies on the key in it.
+        let may_hide_key = !matches!(why, CanonicalizeError::Kind | CanonicalizeError::Syntax);
+        if may_contradict_key || (may_hide_key && key == Ok(None)) {
+            return Err(KeyError::UnreadableBody { why: why.as_str() });
         }
+        key
     }
 
     /// Assembles the key of a call whose message can't be read.

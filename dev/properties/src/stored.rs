@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use idempotency::clock::Timestamp;
 use idempotency::config::{OnAbandoned, SharedDataConfig, WhenFull};
-use idempotency::record::codec::{DecodeError, ResponseEncoder, StoredResponse, seal};
+use idempotency::record::codec::{DecodeError, ResponseEncoder, StoredResponse, encode_sealed};
 use idempotency::record::compression::{MAX_INFLATED_BYTES, compress, inflate};
 use idempotency::record::{ClaimTerms, Owner};
 use idempotency::request::fingerprint::Fingerprint;
 use idempotency::request::key::StoreKey;
-use idempotency::response::replay::{status_of, tombstone_of};
+use idempotency::response::replay::{bare_tombstone_of, tombstone_of};
 use idempotency::store::embedded::SharedDataStore;
 use idempotency::store::outbox::Outbox;
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
@@ -45,7 +45,7 @@ fn compression_loses_nothing(data: &[u8]) {
         let stored = compress(encoded.clone());
         assert!(stored == encoded || stored[0] == 3 && stored.len() < encoded.len());
         assert_eq!(tombstone_of(&stored), tombstone_of(&encoded));
-        assert_eq!(status_of(&stored), status_of(&encoded));
+        assert_eq!(bare_tombstone_of(&stored), bare_tombstone_of(&encoded));
         assert_eq!(inflate(stored), Ok(encoded));
     }
 }
@@ -62,7 +62,7 @@ fn decoding_loses_nothing(data: &[u8]) {
     };
     if let Some(text) = stored.seal {
         return assert_eq!(
-            seal(stored.status, text, stored.body.unwrap()).as_deref(),
+            encode_sealed(stored.status, text, stored.body.unwrap()).as_deref(),
             Some(data)
         );
     }

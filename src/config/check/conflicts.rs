@@ -129,21 +129,21 @@ fn refuse_short_ttl(
     let ttl = shown(*ttl);
     let lock_ttl = shown(*lock_ttl);
     let min_ttl = shown(min_ttl);
+
     // The error is reported at the TTL, unless only `lock_ttl` is set, or only it is in the rule.
-    match (ttl_at, lock_at) {
-        (Some(at), _) if in_rule(at) || !lock_at.is_some_and(in_rule) => {
-            problems.refuse(
-                at,
-                format!("got \"{ttl}\", expected at least \"{min_ttl}\", twice the lock_ttl of \"{lock_ttl}\""),
-            );
-        }
-        (_, Some(at)) => {
-            problems.refuse(
-                at,
-                format!("got \"{lock_ttl}\", expected at most half of the {name} of \"{ttl}\""),
-            );
-        }
-        (_, None) => {}
+    let only_lock_is_in_rule = lock_at.is_some_and(in_rule) && !ttl_at.is_some_and(in_rule);
+    if let Some(at) = ttl_at
+        && !only_lock_is_in_rule
+    {
+        problems.refuse(
+            at,
+            format!("got \"{ttl}\", expected at least \"{min_ttl}\", twice the lock_ttl of \"{lock_ttl}\""),
+        );
+    } else if let Some(at) = lock_at {
+        problems.refuse(
+            at,
+            format!("got \"{lock_ttl}\", expected at most half of the {name} of \"{ttl}\""),
+        );
     }
 }
 

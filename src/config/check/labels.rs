@@ -38,12 +38,23 @@ pub(super) fn check_labels(
         );
     }
 
+    warn_about_unreadable_values(&labels, rule, at, problems);
+}
+
+/// Warns about each label whose value is in a part of the request that the rule doesn't read.
+fn warn_about_unreadable_values(
+    labels: &Labels,
+    rule: &SharedSettings,
+    at: &str,
+    problems: &mut Problems,
+) {
     let body = rule
         .fingerprint
         .get()
         .and_then(|fingerprint| fingerprint.body.get());
     let holds_body =
         body != Some(&BodyPart::Ignored) || has_key_in_body(rule) || rule.mcp.get() == Some(&true);
+
     for value in &labels.values {
         let why = match value.from {
             KeyPart::Body(_) if !holds_body => {

@@ -27,12 +27,7 @@ pub(super) fn build_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
             timeout: shared.execute_timeout.value()?,
         },
     };
-    let on_abandoned = match (shared.on_abandoned.effective()?, execution) {
-        // Without a path, `on_abandoned` is not given. A detached rule then retains: if the client
-        // has left, the record is the only trace of the execution.
-        ((_, None), Execution::Detached { .. }) => OnAbandoned::Retain,
-        ((on_abandoned, _), _) => *on_abandoned,
-    };
+    let on_abandoned = on_abandoned(shared, execution)?;
     let respond_timeout = match execution {
         Execution::Inline => None,
         Execution::Detached { timeout } => shared
@@ -121,15 +116,7 @@ pub(super) fn build_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
         replay_header: shared.replay_header.value()?,
         drop_response_headers: shared.drop_response_headers.value()?,
         keep_response_headers: shared.keep_response_headers.value()?,
-        refusals: Refusals {
-            statuses: shared.statuses.get()?.checked()?,
-            cors: if shared.cors.is_absent() {
-                None
-            } else {
-                Some(shared.cors.get()?.checked()?)
-            },
-            formats: shared.refusals.value()?,
-        },
+        refusals: build_refusals(shared)?,
         control: if shared.control.is_absent() {
             None
         } else {
@@ -140,6 +127,34 @@ pub(super) fn build_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
         } else {
             Some(shared.not_processed.get()?.checked()?)
         },
+    })
+}
+
+/// Returns the rule's `on_abandoned`. Unless it is given, a detached rule retains: if the client
+/// has left, the record is the only trace of the execution.
+fn on_abandoned(rule: &SharedSettings, execution: Execution) -> Option<OnAbandoned> {
+    let (on_abandoned, given_at) = rule.on_abandoned.effective()?;
+    let is_detached = matches!(execution, Execution::Detached { .. });
+
+    if is_detached && given_at.is_none() {
+        Some(OnAbandoned::Retain)
+    } else {
+        Some(*on_abandoned)
+    }
+}
+
+fn build_refusals(rule: &SharedSettings) -> Option<Refusals> {
+    let statuses = rule.statuses.get()?.checked()?;
+    let cors = if rule.cors.is_absent() {
+        None
+    } else {
+        Some(rule.cors.get()?.checked()?)
+    };
+
+    Some(Refusals {
+        statuses,
+        cors,
+        formats: rule.refusals.value()?,
     })
 }
 

@@ -266,10 +266,13 @@ pub(crate) fn member_path(parent: &str, name: &str) -> String {
         && name
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-'));
-    match (is_plain, parent.is_empty()) {
-        (true, true) => name.to_owned(),
-        (true, false) => format!("{parent}.{name}"),
-        (false, _) => format!("{parent}[{}]", quoted(name)),
+
+    if !is_plain {
+        format!("{parent}[{}]", quoted(name))
+    } else if parent.is_empty() {
+        name.to_owned()
+    } else {
+        format!("{parent}.{name}")
     }
 }
 

@@ -151,10 +151,7 @@ impl Text {
         let is_visible = is_visible(text);
 
         let is_valid = match self {
-            Self::Name => {
-                let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
-                (1..=64).contains(&length) && text.bytes().all(is_allowed)
-            }
+            Self::Name => is_name(text),
             Self::Cluster | Self::Authority => (1..=255).contains(&length) && is_visible,
             Self::KeyPrefix => {
                 if text.contains(['{', '}']) {
@@ -175,13 +172,7 @@ impl Text {
                     .map(|name| name.to_ascii_lowercase());
             }
             Self::HeaderAsWritten(refused) => return self.parse_header(text, refused),
-            // Browsers take more than RFC 6265's tokens, and frameworks use it, as in `koa:sess`.
-            Self::Cookie => {
-                (1..=256).contains(&length)
-                    && text
-                        .bytes()
-                        .all(|byte| byte.is_ascii_graphic() && !b"\",;=".contains(&byte))
-            }
+            Self::Cookie => is_cookie_name(text),
             Self::HeaderValue => is_header_value(text),
             Self::MediaType => is_header_value(text) && is_media_type(text),
             Self::ProblemTypeBase => is_problem_type_base(text),
@@ -218,7 +209,7 @@ impl Text {
 
     fn parse_method(self, text: &str) -> Result<String, String> {
         let upper = text.to_ascii_uppercase();
-        if !is_token(text) || text.len() > 64 {
+        if !is_token(text.as_bytes()) || text.len() > 64 {
             return Err(self.expected());
         }
         if SAFE_METHODS.contains(&upper.as_str()) {
@@ -244,7 +235,7 @@ impl Text {
                 self.expected_because("every header is named in full, there are no wildcards")
             );
         }
-        if !is_token(text) || text.len() > 256 {
+        if !is_token(text.as_bytes()) || text.len() > 256 {
             return Err(self.expected());
         }
 
@@ -291,7 +282,23 @@ fn is_media_type(text: &str) -> bool {
     let essence = text.split(';').next().unwrap_or_default().trim_end();
     essence
         .split_once('/')
-        .is_some_and(|(kind, subtype)| is_token(kind) && is_token(subtype))
+        .is_some_and(|(kind, subtype)| is_token(kind.as_bytes()) && is_token(subtype.as_bytes()))
+}
+
+fn is_name(text: &str) -> bool {
+    (1..=64).contains(&text.len())
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
+}
+
+/// Whether a browser takes the text as a cookie's name. That is more than RFC 6265's tokens, and
+/// frameworks use it, as in `koa:sess`.
+fn is_cookie_name(text: &str) -> bool {
+    (1..=256).contains(&text.len())
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_graphic() && !b"\",;=".contains(&byte))
 }
 
 /// Whether the text is an HTTP URL or a URN to which a name can be appended, and is safe in a
@@ -305,13 +312,13 @@ fn is_problem_type_base(text: &str) -> bool {
         .strip_prefix("urn:")
         .is_some_and(|rest| rest.len() > 1 && !rest.starts_with(':'));
 
-    (is_url || is_urn)
-        && text.ends_with(['/', '#'])
-        && text.len() <= 512
-        && !text.strip_suffix('#').unwrap_or(text).contains('#')
-        && text
-            .bytes()
-            .all(|byte| byte.is_ascii_graphic() && !b"\"'<>\\^`{|}".contains(&byte))
+    let has_inner_hash = text.strip_suffix('#').unwrap_or(text).contains('#');
+    let can_take_name = text.ends_with(['/', '#']) && !has_inner_hash;
+    let is_safe_in_link = text
+        .bytes()
+        .all(|byte| byte.is_ascii_graphic() && !b"\"'<>\\^`{|}".contains(&byte));
+
+    (is_url || is_urn) && can_take_name && is_safe_in_link && text.len() <= 512
 }
 
 #[cfg(test)]

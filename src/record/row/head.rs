@@ -130,19 +130,19 @@ impl Head {
         out.extend(created.as_millis().to_be_bytes());
         out.extend(self.claimed_at.to_be_bytes());
 
-        match (state, self.upload) {
-            (RecordState::InFlight { lease_until }, _) => {
+        match state {
+            RecordState::InFlight { lease_until } => {
                 out.push(b'i');
                 out.extend(lease_until.as_millis().to_be_bytes());
             }
-            (RecordState::Failed { reason }, _) => {
+            RecordState::Failed { reason } => {
                 out.extend([b'f', reason.code()]);
                 out.extend(reason.status().to_be_bytes());
             }
-            (RecordState::Completed { response }, upload) => {
-                out.push(if upload.is_some() { b'u' } else { b'c' });
+            RecordState::Completed { response } => {
+                out.push(if self.upload.is_some() { b'u' } else { b'c' });
                 push_length(&mut out, *response);
-                if let Some(Upload { until, total }) = upload {
+                if let Some(Upload { until, total }) = self.upload {
                     out.extend(until.as_millis().to_be_bytes());
                     push_length(&mut out, total);
                 }

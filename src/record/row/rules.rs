@@ -155,7 +155,7 @@ impl Situation<'_> {
         let fingerprint = head.record.fingerprint;
         let length = head.response_length().unwrap_or_default();
 
-        if length > claim.room.min(super::MAX_PIECE_BYTES) {
+        if length > claim.room_bytes.min(super::MAX_PIECE_BYTES) {
             Reply::Large {
                 fingerprint,
                 owner: head.record.owner,
@@ -236,24 +236,27 @@ impl Situation<'_> {
     /// Gives a claim back: deletes the record of a first attempt, and ends the lease of a later
     /// one.
     fn release(&self, owner: &Owner) -> Decision {
-        let decision = self.decide_write(owner, WriteKind::Release);
-
-        match (decision, self.found.head()) {
-            // An earlier attempt may have run: the next one has to know, so its record stays, without a lease.
-            (WriteDecision::Apply, Some(head)) if head.record.attempt > 1 => {
-                let mut head = head.clone();
-                head.record.state = RecordState::InFlight {
-                    lease_until: self.now.store,
-                };
-                put(Reply::Applied, head, None)
-            }
-            (WriteDecision::Apply, _) => Decision {
-                reply: Reply::Applied,
-                change: Change::Remove,
-            },
+        match self.decide_write(owner, WriteKind::Release) {
+            WriteDecision::Apply => {}
             // The claim that is given back may still be on its way.
-            (WriteDecision::AlreadyApplied, _) => confirmed(Reply::Applied),
-            (WriteDecision::Stale, _) => confirmed(Reply::Stale),
+            WriteDecision::AlreadyApplied => return confirmed(Reply::Applied),
+            WriteDecision::Stale => return confirmed(Reply::Stale),
+        }
+
+        // An earlier attempt may have run: the next one has to know, so its record stays, without a lease.
+        if let Some(head) = self.found.head()
+            && head.record.attempt > 1
+        {
+            let mut head = head.clone();
+            head.record.state = RecordState::InFlight {
+                lease_until: self.now.store,
+            };
+            return put(Reply::Applied, head, None);
+        }
+
+        Decision {
+            reply: Reply::Applied,
+            change: Change::Remove,
         }
     }
 

@@ -35,9 +35,14 @@ impl Compression {
     /// Returns `None` unless the call names exactly one algorithm, and that is known.
     pub fn of(headers: &HeaderBlock) -> Option<Self> {
         let mut lines = headers.lines("grpc-encoding");
-        match (trim_ows(lines.next()?).1, lines.next()) {
-            (b"gzip", None) => Some(Self::Gzip),
-            (b"deflate", None) => Some(Self::Deflate),
+        let (_, name) = trim_ows(lines.next()?);
+        if lines.next().is_some() {
+            return None;
+        }
+
+        match name {
+            b"gzip" => Some(Self::Gzip),
+            b"deflate" => Some(Self::Deflate),
             _ => None,
         }
     }

@@ -63,7 +63,7 @@ impl IdempotencyKey {
 
     /// Returns the empty key, which no client can send. It stands in for a key that is still to be
     /// read from the body, and is the extra part of an escaped key.
-    pub(crate) fn unread() -> Self {
+    pub(crate) fn empty() -> Self {
         Self(Vec::new())
     }
 

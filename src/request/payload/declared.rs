@@ -51,10 +51,14 @@ impl Declared {
                 .map(|(_, value)| value)
         };
 
-        let format = match (media_type.as_slice(), parameter(b"boundary")) {
-            (b"application/x-www-form-urlencoded", _) => Kind::Form,
-            (b"multipart/form-data", Some(boundary)) => Kind::Multipart(boundary.clone()),
-            (json, _) if json == b"application/json" || json.ends_with(b"+json") => Kind::Json,
+        let format = match media_type.as_slice() {
+            b"application/x-www-form-urlencoded" => Kind::Form,
+            b"multipart/form-data" => match parameter(b"boundary") {
+                Some(boundary) => Kind::Multipart(boundary.clone()),
+                None => Kind::Other,
+            },
+            b"application/json" => Kind::Json,
+            other if other.ends_with(b"+json") => Kind::Json,
             _ => Kind::Other,
         };
         let encoding = if is_encoded {

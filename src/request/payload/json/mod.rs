@@ -10,11 +10,17 @@
 //! Two lists of JSON pointers steer it. The selected ones say which values count for the
 //! fingerprint. The sought ones name values that are also copied out, such as the parts of a key.
 
-use std::cmp::Ordering;
-use std::ops::Range;
+mod canonical;
+mod number;
+mod order;
 
 use hex::FromHex;
 
+pub use self::canonical::Canonical;
+use self::canonical::Object;
+use self::number::{MAX_PLAIN_DIGITS, count_zeros, parse_exponent, write_number};
+pub(super) use self::order::prefix;
+use self::order::{Member, kept_ranges, sort_member_keys};
 use super::error::CanonicalizeError;
 use crate::encoding::json_pointer::{MAX_POINTERS, Pointer, Selection};
 use crate::encoding::json_text::{SHORT_PART, plain_end, push_byte, push_part};
@@ -23,106 +29,9 @@ use crate::encoding::json_text::{SHORT_PART, plain_end, push_byte, push_part};
 const MAX_DEPTH: usize = 127;
 /// How many members all objects may have together.
 const MAX_MEMBERS: usize = 100_000;
-/// The maximum digits on either side of the point before an exponent is used.
-const MAX_PLAIN_DIGITS: usize = 20;
-/// An exponent of this many digits can't overflow when the length of a text is added.
-const MAX_EXPONENT_DIGITS: usize = 18;
 
 /// Objects up to this size in bytes are reordered immediately, which is cheap.
 const MAX_SHORT_OBJECT_BYTES: usize = 512;
-/// Up to this many members are sorted in place.
-const MAX_INSERTION_SORT_MEMBERS: usize = 16;
-/// The sort key bits that hold the member index. The rest hold its name prefix.
-const INDEX_MASK: u64 = MAX_MEMBERS.next_power_of_two() as u64 - 1;
-
-/// The output chunk size, in bytes.
-const CHUNK_BYTES: usize = 4096;
-
-/// A parsed JSON text.
-#[derive(Debug)]
-pub struct Canonical {
-    /// In the order of the source.
-    text: Vec<u8>,
-    /// Objects that [`Self::write`] reorders, sorted by offset.
-    objects: Vec<Object>,
-    /// The value for each pointer that was sought: a string with its quotes, a number or a word; empty for a container.
-    pub found: Vec<Option<Vec<u8>>>,
-}
-
-#[derive(Debug)]
-struct Object {
-    /// The offsets after `{` and at `}`.
-    start: usize,
-    end: usize,
-    /// The positions of the selected members, sorted by name.
-    members: Vec<Range<usize>>,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Member {
-    /// The offsets of the name's quotes.
-    start: usize,
-    name_end: usize,
-    is_kept: bool,
-}
-
-impl Canonical {
-    /// Wraps text that is already canonical.
-    pub(super) const fn of(text: Vec<u8>) -> Self {
-        Self {
-            text,
-            objects: Vec::new(),
-            found: Vec::new(),
-        }
-    }
-
-    /// Whether nothing of the text was selected.
-    #[must_use]
-    pub const fn is_empty(&self) -> bool {
-        self.text.is_empty()
-    }
-
-    /// Writes the canonical form, piece by piece.
-    pub fn write(&self, out: &mut dyn FnMut(&[u8])) {
-        // Batch small parts, which is faster than hashing each one.
-        let mut piece = Vec::with_capacity(CHUNK_BYTES);
-        // The ranges of the text that are still to be written, the next one last.
-        let mut stack = vec![(0..self.text.len(), false)];
-
-        while let Some((part, needs_comma)) = stack.pop() {
-            if needs_comma {
-                piece.push(b',');
-            }
-
-            // Stop at the first unsorted object. Its members come next, and then the rest of this part.
-            let mut end = part.end;
-            let next = self
-                .objects
-                .partition_point(|object| object.start <= part.start);
-            if let Some(object) = self.objects.get(next)
-                && object.start < part.end
-            {
-                end = object.start;
-                stack.push((object.end..part.end, false));
-                let members = object.members.iter().enumerate().rev();
-                stack.extend(members.map(|(index, member)| (member.clone(), index > 0)));
-            }
-
-            let text = self.text.get(part.start..end).unwrap_or_default();
-            if piece.len() + text.len() > CHUNK_BYTES {
-                out(&piece);
-                piece.clear();
-            }
-            if text.len() > CHUNK_BYTES {
-                out(text);
-            } else {
-                piece.extend_from_slice(text);
-            }
-        }
-
-        out(&piece);
-    }
-}
 
 /// Parses a JSON text into the canonical form of its `selection`, and collects the values at the
 /// `sought` pointers.
@@ -562,14 +471,7 @@ impl<'a> Reader<'a> {
             return Ok(());
         }
 
-        let kept = order.iter().filter_map(|key| {
-            let (member, later) = members.get((key & INDEX_MASK) as usize..)?.split_first()?;
-            // Exclude the separating comma.
-            member
-                .is_kept
-                .then(|| member.start..later.first().map_or(end, |next| next.start - 1))
-        });
-
+        let kept = kept_ranges(members, order, end);
         if end - start > MAX_SHORT_OBJECT_BYTES {
             let index = objects.partition_point(|object| object.start < start);
             objects.insert(
@@ -721,12 +623,7 @@ impl<'a> Reader<'a> {
         let may_be_zero = is_negative && whole == b"0";
         if !(is_long || has_exponent || may_be_zero) {
             // Such a number is canonical but for the zeros that end its fraction.
-            let zeros = count_zeros(fraction.iter().rev());
-            if zeros > 0 {
-                // Drop the point too if the fraction is all zeros.
-                self.copy(self.at - zeros - usize::from(zeros == fraction.len()));
-                self.copied = self.at;
-            }
+            self.drop_trailing_zeros(fraction);
             return Ok(());
         }
 
@@ -744,6 +641,17 @@ impl<'a> Reader<'a> {
             exponent,
             &mut self.out,
         )
+    }
+
+    /// Leaves out the zeros that end `fraction`, which has just been read.
+    #[inline(always)]
+    fn drop_trailing_zeros(&mut self, fraction: &[u8]) {
+        let zeros = count_zeros(fraction.iter().rev());
+        if zeros > 0 {
+            // Drop the point too if the fraction is all zeros.
+            self.copy(self.at - zeros - usize::from(zeros == fraction.len()));
+            self.copied = self.at;
+        }
     }
 
     /// Reads the sign and the digits after an `e`. Returns `None` if there are too many digits.
@@ -774,146 +682,6 @@ impl<'a> Reader<'a> {
 #[inline(always)]
 fn byte_at(text: &[u8], at: usize) -> u8 {
     text.get(at).copied().unwrap_or(0)
-}
-
-/// Packs a name's first 8 bytes into a number. Unequal prefixes sort like their names.
-#[inline(always)]
-pub(super) fn prefix(text: &[u8], length: usize) -> u64 {
-    let word = match text.first_chunk() {
-        Some(word) => u64::from_be_bytes(*word),
-        None => text
-            .iter()
-            .rev()
-            .fold(0, |word, byte| word >> 8 | u64::from(*byte) << 56),
-    };
-    if length < 8 {
-        word & !(u64::MAX >> (8 * length))
-    } else {
-        word
-    }
-}
-
-/// Fills `order` with the members' sort keys in name order, rejecting duplicates. Returns whether they are known to be sorted already.
-/// `object` is the canonical text from `start`.
-#[inline(always)]
-fn sort_member_keys(
-    members: &[Member],
-    object: &[u8],
-    start: usize,
-    order: &mut Vec<u64>,
-) -> Result<bool, CanonicalizeError> {
-    let name = |key: u64| {
-        let member = members.get((key & INDEX_MASK) as usize)?;
-        object.get(member.start - start..member.name_end - start)
-    };
-    // Names are only compared if their prefixes are equal.
-    let compare = |left: u64, right: u64| {
-        // The keys differ above the index bits, that is, in their prefixes.
-        if (left ^ right) > INDEX_MASK {
-            left.cmp(&right)
-        } else {
-            name(left).cmp(&name(right))
-        }
-    };
-
-    order.clear();
-    order.extend(members.iter().enumerate().map(|(index, member)| {
-        let name = object.get(member.start + 1 - start..).unwrap_or_default();
-        let name_prefix = prefix(name, member.name_end - member.start - 1);
-        (name_prefix & !INDEX_MASK) | index as u64
-    }));
-
-    let mut was_in_order = members.len() <= MAX_INSERTION_SORT_MEMBERS;
-    if !was_in_order {
-        order.sort_unstable_by(|left, right| compare(*left, *right));
-    }
-
-    // An insertion sort. It takes one step for each member that is in order, and meets every repeated name.
-    let order = order.as_mut_slice();
-    for mut at in 1..order.len() {
-        while let Some([left, right]) = order.get_mut(at.wrapping_sub(1)..at + 1) {
-            if (*left ^ *right) <= INDEX_MASK {
-                match compare(*left, *right) {
-                    Ordering::Less => break,
-                    Ordering::Equal => return Err(CanonicalizeError::RepeatedName),
-                    Ordering::Greater => {}
-                }
-            } else if left < right {
-                break;
-            }
-
-            std::mem::swap(left, right);
-            was_in_order = false;
-            at -= 1;
-        }
-    }
-
-    Ok(was_in_order)
-}
-
-/// Writes a number without redundant zeros, using an exponent only for long numbers.
-///
-/// `digits` are all its digits without the point, and `fraction` says how many of them follow the
-/// point. `exponent` is `None` if it was too long to parse.
-fn write_number(
-    is_negative: bool,
-    digits: &[u8],
-    fraction: usize,
-    exponent: Option<i64>,
-    out: &mut Vec<u8>,
-) -> Result<(), CanonicalizeError> {
-    let digits = digits.get(count_zeros(digits.iter())..).unwrap_or_default();
-    let zeros = count_zeros(digits.iter().rev());
-    let digits = digits.get(..digits.len() - zeros).unwrap_or_default();
-    if digits.is_empty() {
-        out.push(b'0');
-        return Ok(());
-    }
-
-    // No text is long enough to make this overflow.
-    let exponent = exponent.ok_or(CanonicalizeError::Exponent)? + zeros as i64 - fraction as i64;
-    if exponent.unsigned_abs() >= 10_u64.pow(MAX_EXPONENT_DIGITS as u32) {
-        return Err(CanonicalizeError::Exponent);
-    }
-
-    let whole = digits.len() as i64 + exponent;
-    let max_digits = MAX_PLAIN_DIGITS as i64;
-    if is_negative {
-        out.push(b'-');
-    }
-    if whole > max_digits || exponent < -max_digits {
-        out.extend_from_slice(digits);
-        out.extend_from_slice(format!("e{exponent}").as_bytes());
-        return Ok(());
-    }
-
-    // Write the integer part and any significant fractional digits.
-    for at in (whole - 1).min(0)..whole.max(digits.len() as i64) {
-        if at == whole {
-            out.push(b'.');
-        }
-        let digit = usize::try_from(at).ok().and_then(|at| digits.get(at));
-        out.push(digit.copied().unwrap_or(b'0'));
-    }
-    Ok(())
-}
-
-fn count_zeros<'a>(digits: impl Iterator<Item = &'a u8>) -> usize {
-    digits.take_while(|digit| **digit == b'0').count()
-}
-
-/// Parses an exponent's digits; `None` if there are too many.
-fn parse_exponent(digits: &[u8]) -> Option<i64> {
-    let digits = digits.get(count_zeros(digits.iter())..)?;
-    if digits.len() > MAX_EXPONENT_DIGITS {
-        return None;
-    }
-
-    let mut number = 0;
-    for digit in digits {
-        number = number * 10 + i64::from(digit.wrapping_sub(b'0'));
-    }
-    Some(number)
 }
 
 #[cfg(test)]

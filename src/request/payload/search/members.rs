@@ -25,35 +25,22 @@ pub(super) fn search(mut text: &[u8], sought: &[Pointer]) -> Option<Hits> {
     let mut error = None;
 
     while let Some(token) = next_token(&mut text) {
-        // Find the pointers that lead to this token, if it begins a value.
+        if matches!(token, b"}" | b"]") {
+            open.pop();
+            continue;
+        }
+        if token == b":" {
+            continue;
+        }
+
         let depth = open.len();
-        let paths = match (token, open.last_mut()) {
-            (b"}" | b"]", _) => {
-                open.pop();
-                continue;
-            }
-            (b",", Some(container)) => {
-                container.index += 1;
-                name = &[];
-                continue;
-            }
-            (b":", _) => continue,
-            (b"{" | b"[", None) if compared > 0 => return None,
-            (_, None) => all,
-            (_, Some(container)) if !container.is_object => {
-                matching(sought, container.paths, |pointer| {
-                    pointer.has_item(depth - 1, container.index)
-                })
-            }
-            ([first, ..], Some(_)) if name.is_empty() && !matches!(first, b'{' | b'[') => {
-                name = token;
-                continue;
-            }
-            (_, Some(container)) => match canonical_name(std::mem::take(&mut name)) {
-                Some(name) => matching(sought, container.paths, |pointer| {
-                    pointer.has_name(depth - 1, &name)
-                }),
-                None => 0,
+        let opens_container = matches!(token, b"{" | b"[");
+        let paths = match open.last_mut() {
+            None if opens_container && compared > 0 => return None,
+            None => all,
+            Some(container) => match container.advance(token, &mut name, sought, depth - 1) {
+                Some(paths) => paths,
+                None => continue,
             },
         };
 
@@ -64,20 +51,12 @@ pub(super) fn search(mut text: &[u8], sought: &[Pointer]) -> Option<Hits> {
 
         // The token is the value of the pointers that end here.
         let ending = matching(sought, paths, |pointer| pointer.depth() == depth);
-        for (at, slot) in found.iter_mut().enumerate() {
-            if !has_bit(ending, at) {
-                continue;
-            }
-            if slot.is_some_and(|earlier| earlier != token) {
-                *slot = Some(&[]);
-                error = Some(CanonicalizeError::RepeatedName);
-            } else {
-                *slot = Some(token);
-            }
+        if let Err(repeated) = record_value(token, ending, &mut found) {
+            error = Some(repeated);
         }
 
         // Enter a container only if another pointer goes on into it.
-        if matches!(token, b"{" | b"[") {
+        if opens_container {
             if paths != ending {
                 open.push(Container {
                     is_object: token == b"{",
@@ -107,6 +86,68 @@ struct Container {
     index: usize,
     /// A bit for each pointer that leads into the container.
     paths: u64,
+}
+
+impl Container {
+    /// Takes the container's next token. If that begins a value, returns the pointers that lead to it.
+    ///
+    /// `name` holds a member's name until its value comes. `depth` is that of the container.
+    fn advance<'a>(
+        &mut self,
+        token: &'a [u8],
+        name: &mut &'a [u8],
+        sought: &[Pointer],
+        depth: usize,
+    ) -> Option<u64> {
+        if token == b"," {
+            self.index += 1;
+            *name = &[];
+            return None;
+        }
+
+        if !self.is_object {
+            return Some(matching(sought, self.paths, |pointer| {
+                pointer.has_item(depth, self.index)
+            }));
+        }
+
+        let is_scalar = token
+            .first()
+            .is_some_and(|first| !matches!(first, b'{' | b'['));
+        if name.is_empty() && is_scalar {
+            *name = token;
+            return None;
+        }
+
+        let Some(name) = canonical_name(std::mem::take(name)) else {
+            return Some(0);
+        };
+        Some(matching(sought, self.paths, |pointer| {
+            pointer.has_name(depth, &name)
+        }))
+    }
+}
+
+/// Records `token` as the value of each pointer in `paths`. A pointer that has another value
+/// already gets an empty one, and the call fails once all are recorded.
+fn record_value<'a>(
+    token: &'a [u8],
+    paths: u64,
+    found: &mut [Option<&'a [u8]>],
+) -> Result<(), CanonicalizeError> {
+    let mut result = Ok(());
+    for (at, slot) in found.iter_mut().enumerate() {
+        if !has_bit(paths, at) {
+            continue;
+        }
+        if slot.is_some_and(|earlier| earlier != token) {
+            *slot = Some(&[]);
+            result = Err(CanonicalizeError::RepeatedName);
+        } else {
+            *slot = Some(token);
+        }
+    }
+    result
 }
 
 const fn has_bit(paths: u64, at: usize) -> bool {
