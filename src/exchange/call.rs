@@ -62,12 +62,14 @@ impl OpenCall {
 
     /// Fails if the call has stayed open for `grpc_end_timeout` after its message.
     pub fn on_ticked(&self, rule: &Rule, now: Timestamp) -> Result<(), Rejection> {
-        match (self.whole_at, &rule.grpc_calls) {
-            (Some(whole_at), Some(calls)) if now.since(whole_at) >= calls.end_timeout => {
-                Err(not_unary(CallError::StaysOpen))
-            }
-            _ => Ok(()),
+        if let Some(whole_at) = self.whole_at
+            && let Some(calls) = &rule.grpc_calls
+            && now.since(whole_at) >= calls.end_timeout
+        {
+            return Err(not_unary(CallError::StaysOpen));
         }
+
+        Ok(())
     }
 }
 

@@ -269,16 +269,7 @@ impl Claiming {
             }
             | ClaimReply::Failed {
                 fingerprint: found, ..
-            } if found != fingerprint => {
-                if self
-                    .digests
-                    .all()
-                    .all(|plain| plain.is_by_another_recipe(&found))
-                {
-                    cx.count(Counter::MismatchesRecipe);
-                }
-                look_for_redirect(self.request, self.digests, self.fingerprint, cx)
-            }
+            } if found != fingerprint => self.on_mismatch(&found, cx),
             ClaimReply::InFlight {
                 elapsed, remaining, ..
             } => self.on_in_flight(elapsed, remaining, cx),
@@ -303,6 +294,19 @@ impl Claiming {
                 self.request.answer_completed(&fingerprint, response, cx)
             }
         }
+    }
+
+    /// Handles a record whose fingerprint, `found`, is not the request's.
+    fn on_mismatch(self, found: &Fingerprint, cx: &mut StepContext<'_>) -> State {
+        let is_by_another_recipe = self
+            .digests
+            .all()
+            .all(|plain| plain.is_by_another_recipe(found));
+        if is_by_another_recipe {
+            cx.count(Counter::MismatchesRecipe);
+        }
+
+        look_for_redirect(self.request, self.digests, self.fingerprint, cx)
     }
 
     /// Executes the request, unless its record exceeds a quota.

@@ -57,9 +57,9 @@ impl Request {
             ));
         }
 
-        let upload_until = match (self.upload, self.rule.upload_deadline) {
-            (Some(_), Some(deadline)) => Some(cx.now.after(deadline)),
-            _ => None,
+        let upload_until = match self.rule.upload_deadline {
+            Some(deadline) if self.upload.is_some() => Some(cx.now.after(deadline)),
+            Some(_) | None => None,
         };
         State::Forwarded(Box::new(Forwarded {
             upload_until,

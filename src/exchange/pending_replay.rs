@@ -15,7 +15,7 @@ use crate::response::reply::LocalReply;
 #[derive(Debug, Default)]
 pub struct PendingReplay {
     /// Covers a replay for as long as it waits in the worker.
-    room: Option<Reservation>,
+    memory: Option<Reservation>,
     /// Covers the response of a detached execution for as long as it waits.
     execution: Option<Rc<ExecutionMemory>>,
     /// To be applied if the client gets the replay.
@@ -34,7 +34,7 @@ impl PendingReplay {
 
     /// Frees the reserved memory, once the proxy has taken the messages.
     pub fn release_room(&mut self) {
-        self.room = None;
+        self.memory = None;
         self.execution = None;
     }
 }
@@ -47,14 +47,14 @@ impl Request {
             cx.count(Counter::Replayed);
         } else {
             let bytes = reply.content.len() as u64;
-            let Ok(room) = cx.env.staged.reserve(self.key.caller(), bytes) else {
+            let Ok(memory) = cx.env.staged.reserve(self.key.caller(), bytes) else {
                 cx.count(Counter::ReplayNoRoom);
                 cx.log_with_key("replay_no_room", &self.rule, 0, &self.key);
                 // The call has run. The usual refusals for a lack of room say that nothing did.
                 return cx.refuse_key(Problem::StoreUnavailable, &self.client_key, &self.key);
             };
 
-            let pending = self.pending_replay(room, cx);
+            let pending = self.pending_replay(memory, cx);
             cx.push(Effect::PendingReplay(Box::new(pending)));
         }
 
@@ -64,7 +64,7 @@ impl Request {
 
     /// Prepares the effects for both cases: that the client gets the replay, and that it gets the
     /// fallback. They are emitted as usual, then taken off the step's list to be applied later.
-    fn pending_replay(&self, room: Reservation, cx: &mut StepContext<'_>) -> PendingReplay {
+    fn pending_replay(&self, memory: Reservation, cx: &mut StepContext<'_>) -> PendingReplay {
         let start = cx.effects.len();
 
         cx.count(Counter::Replayed);
@@ -74,7 +74,7 @@ impl Request {
         let if_refused = cx.effects.split_off(start);
 
         PendingReplay {
-            room: Some(room),
+            memory: Some(memory),
             execution: None,
             if_sent,
             if_refused,

@@ -67,10 +67,7 @@ pub(super) fn on_head(
     let (identity, unread) = match identify(&rule, head, is_call, cx) {
         Ok(identified) => identified,
         Err(why) => {
-            let is_passed = matches!(why, Unclaimed::Passed(Bypass::Grpc | Bypass::Upgrade));
-            if is_passed && head.headers.first(&rule.header).is_some() {
-                cx.count(Counter::BypassedKeyIgnored);
-            }
+            count_ignored_key(&why, &rule, head, cx);
             return refuse_or_bypass(why, &rule, HeadersToStrip::own(head.headers), cx);
         }
     };
@@ -109,6 +106,19 @@ pub(super) fn on_head(
         progress_at: cx.now,
         until,
     }))
+}
+
+/// Counts a gRPC call or an upgrade that passes unprotected although it has a key.
+fn count_ignored_key(
+    why: &Unclaimed,
+    rule: &Rule,
+    head: &RequestHead<'_>,
+    cx: &mut StepContext<'_>,
+) {
+    let is_passed = matches!(why, Unclaimed::Passed(Bypass::Grpc | Bypass::Upgrade));
+    if is_passed && head.headers.first(&rule.header).is_some() {
+        cx.count(Counter::BypassedKeyIgnored);
+    }
 }
 
 /// Refuses or bypasses an unclaimed request.

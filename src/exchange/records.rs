@@ -9,7 +9,7 @@ use crate::config::{Mode, Rule};
 use crate::quota::budget::QuotaError;
 use crate::quota::usage::{Charge, Usage, Witness};
 use crate::record::Owner;
-use crate::response::replay::{status_of, tombstone_of};
+use crate::response::replay::{bare_tombstone_of, tombstone_of};
 use crate::store::{ClaimRef, Write};
 
 /// How often the claims that ended without their exchange are forgotten.
@@ -122,7 +122,7 @@ impl Records {
         {
             return tombstone;
         }
-        status_of(&response).unwrap_or(response)
+        bare_tombstone_of(&response).unwrap_or(response)
     }
 
     /// Counts the record of a new claim.

@@ -85,7 +85,7 @@ impl Forwarded {
             request_origin: request_origin.as_deref(),
             provenance: &lease.provenance,
             logged_time: cx.env.logged_time(),
-            room: Some(cx.env.captured.begin(lease.claim.key.caller())),
+            memory: Some(cx.env.captured.begin(lease.claim.key.caller())),
         };
         let is_from_upstream = source == ResponseSource::Upstream;
         let head = ResponseHead {

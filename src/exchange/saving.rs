@@ -1,6 +1,6 @@
 //! Ends a claim with its final write, and holds the response until the store has answered.
 //!
-//! `room` is the memory that is reserved for a detached execution.
+//! `memory` is what is reserved for a detached execution.
 
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -33,7 +33,7 @@ pub(super) struct Saving {
     /// Covers the write of an inline execution.
     _captured: Option<Reservation>,
     /// Covers the request and the response of a detached execution.
-    room: Option<Rc<ExecutionMemory>>,
+    memory: Option<Rc<ExecutionMemory>>,
 }
 
 /// How the client gets the answer whose record is being written.
@@ -99,16 +99,18 @@ impl Lease {
     /// Returns the outcome of the whole request, given that of its last attempt. They differ if a
     /// retry of the route or an internal redirect may have run it before.
     pub fn overall_outcome(&self, outcome: Outcome, has_response: bool) -> Outcome {
-        match (outcome, self.ran_before) {
-            // `outcome` covers only the last pass or attempt. A release would let a retry repeat an
-            // earlier one that may have run.
-            (Outcome::SentElsewhere, Some(_)) if has_response => Outcome::Completed,
-            (Outcome::NotSent | Outcome::NotProcessed | Outcome::SentElsewhere, Some(reason)) => {
+        let Some(reason) = self.ran_before else {
+            return outcome;
+        };
+
+        // `outcome` covers only the last pass or attempt. A release would let a retry repeat an
+        // earlier one that may have run.
+        match outcome {
+            Outcome::SentElsewhere if has_response => Outcome::Completed,
+            Outcome::NotSent | Outcome::NotProcessed | Outcome::SentElsewhere => {
                 Outcome::Failed(reason)
             }
-            (outcome, None) | (outcome @ (Outcome::Completed | Outcome::Failed(_)), Some(_)) => {
-                outcome
-            }
+            Outcome::Completed | Outcome::Failed(_) => outcome,
         }
     }
 
@@ -153,7 +155,7 @@ impl Lease {
         let mut captured = None;
         let (write, log_outcome) = match terms.claim_end(&rule, outcome) {
             ClaimEnd::Complete => {
-                let Captured { encoded, room } = response.unwrap_or_default();
+                let Captured { encoded, memory } = response.unwrap_or_default();
                 let ttl = terms.record_ttl(&rule);
                 let encoded = cx.env.compress(&claim, encoded);
                 let encoded = cx.env.records.admit_response(&claim, encoded, ttl, cx.now);
@@ -164,7 +166,7 @@ impl Lease {
                 }
 
                 let write = completion_write(&claim, encoded, ttl, cx);
-                captured = room.map(|room| room.holding(response_bytes(&write)));
+                captured = memory.map(|memory| memory.holding(response_bytes(&write)));
                 (write, Cow::Borrowed("executed"))
             }
             ClaimEnd::Fail(reason) => {
@@ -194,7 +196,7 @@ impl Lease {
             has_body,
             delivery,
             _captured: captured,
-            room: None,
+            memory: None,
         }
     }
 }
@@ -248,28 +250,28 @@ impl Saving {
     pub fn deliver_detached(
         &mut self,
         reply: Option<LocalReply>,
-        mut room: ExecutionMemory,
+        mut memory: ExecutionMemory,
         cx: &mut StepContext<'_>,
     ) {
         match reply {
             None => {
                 self.delivery = Delivery::NoClient;
-                room.shrink_to(response_bytes(&self.write));
-                self.room = Some(Rc::new(room));
+                memory.shrink_to(response_bytes(&self.write));
+                self.memory = Some(Rc::new(memory));
             }
             Some(reply) if self.rule.commit == Commit::BeforeResponseEnd => {
-                self.reply_after_write(reply, room)
+                self.reply_after_write(reply, memory)
             }
-            Some(reply) => self.reply_at_once(reply, room, cx),
+            Some(reply) => self.reply_at_once(reply, memory, cx),
         }
     }
 
-    /// Sends `reply` without waiting for the write. `room` shrinks to what stays in the worker: the
+    /// Sends `reply` without waiting for the write. `memory` shrinks to what stays in the worker: the
     /// write, and the messages of a gRPC reply.
     fn reply_at_once(
         &mut self,
         reply: LocalReply,
-        mut room: ExecutionMemory,
+        mut memory: ExecutionMemory,
         cx: &mut StepContext<'_>,
     ) {
         // Only a reply with gRPC messages has a fallback.
@@ -278,20 +280,20 @@ impl Saving {
         } else {
             0
         };
-        room.shrink_to(response_bytes(&self.write).saturating_add(waiting_bytes));
-        self.room = Some(Rc::new(room));
+        memory.shrink_to(response_bytes(&self.write).saturating_add(waiting_bytes));
+        self.memory = Some(Rc::new(memory));
 
-        keep_room_for(&reply, self.room.as_ref(), cx);
+        keep_room_for(&reply, self.memory.as_ref(), cx);
         self.delivery = Delivery::Before(cx.send_keeping_head(reply));
     }
 
     /// Keeps `reply` until the record is written.
-    fn reply_after_write(&mut self, mut reply: LocalReply, mut room: ExecutionMemory) {
+    fn reply_after_write(&mut self, mut reply: LocalReply, mut memory: ExecutionMemory) {
         let mut held_bytes = response_bytes(&self.write);
 
         // The reserved memory is sized for one copy of the body. If both the write's and the
         // reply's fit, keep both, which saves decrypting the write again.
-        let fits_twice = room.fits(held_bytes.saturating_add(reply.content.len() as u64));
+        let fits_twice = memory.fits(held_bytes.saturating_add(reply.content.len() as u64));
         let is_body_in_write = self.has_body
             && reply.code_details == EXECUTED
             && !reply.content.is_empty()
@@ -302,8 +304,8 @@ impl Saving {
             reply.content = Vec::new();
         }
 
-        room.shrink_to(held_bytes.saturating_add(reply.content.len() as u64));
-        self.room = Some(Rc::new(room));
+        memory.shrink_to(held_bytes.saturating_add(reply.content.len() as u64));
+        self.memory = Some(Rc::new(memory));
         self.delivery = Delivery::After {
             reply,
             is_body_in_write,
@@ -333,7 +335,7 @@ impl Saving {
             rule,
             write,
             delivery,
-            room,
+            memory,
             ..
         } = self;
 
@@ -370,7 +372,7 @@ impl Saving {
                     }
                 }
 
-                keep_room_for(&reply, room.as_ref(), cx);
+                keep_room_for(&reply, memory.as_ref(), cx);
                 cx.send(reply)
             }
             Delivery::Before(own_head) => State::Replying(own_head),
@@ -381,11 +383,15 @@ impl Saving {
 
 /// Keeps an execution's memory reserved while the messages of a gRPC `reply` wait in the worker for
 /// the proxy to take them.
-fn keep_room_for(reply: &LocalReply, room: Option<&Rc<ExecutionMemory>>, cx: &mut StepContext<'_>) {
-    if let Some(room) = room
+fn keep_room_for(
+    reply: &LocalReply,
+    memory: Option<&Rc<ExecutionMemory>>,
+    cx: &mut StepContext<'_>,
+) {
+    if let Some(memory) = memory
         && reply.fallback.is_some()
     {
-        let pending = PendingReplay::of_execution(room);
+        let pending = PendingReplay::of_execution(memory);
         cx.push(Effect::PendingReplay(Box::new(pending)));
     }
 }

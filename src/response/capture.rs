@@ -94,6 +94,35 @@ impl<'a> ResponseHead<'a> {
             refusal_mark(headers, self.status, client_key)
         }
     }
+
+    /// Returns what the head of a gRPC response contributes to its verdict, or `None` if its HTTP
+    /// status is not 200.
+    fn grpc_head(
+        &self,
+        rule: &Rule,
+        is_from_service: bool,
+        is_refusal_of_key: bool,
+    ) -> Option<GrpcHead> {
+        if self.status != 200 {
+            return None;
+        }
+
+        let grpc_head = GrpcHead::new(self.headers?, rule, is_from_service, is_refusal_of_key);
+        Some(if self.is_from_listener {
+            grpc_head.through_listener()
+        } else {
+            grpc_head
+        })
+    }
+
+    /// Returns the verdict of the HTTP status, and of the headers if they are the service's.
+    fn http_verdict(&self, rule: &Rule, is_from_service: bool) -> Verdict {
+        if is_from_service && let Some(headers) = self.headers {
+            Verdict::of_service(rule, self.status, headers)
+        } else {
+            Verdict::of_status(rule, self.status)
+        }
+    }
 }
 
 impl Capture {
@@ -110,7 +139,7 @@ impl Capture {
             headers,
             end,
             is_from_upstream,
-            is_from_listener,
+            ..
         } = head;
         let announced = head.announced_length();
         let refusal = head.refusal_mark(client_key);
@@ -118,25 +147,16 @@ impl Capture {
         let is_from_service = is_from_upstream && refusal.is_none_or(|mark| mark == UNREADABLE);
 
         let is_grpc = headers.is_some_and(|headers| is_protected_grpc(rule, headers));
-        let grpc_head = match headers {
-            Some(headers) if is_grpc && status == 200 => {
-                let grpc_head = GrpcHead::new(headers, rule, is_from_service, refusal.is_some());
-                Some(if is_from_listener {
-                    grpc_head.through_listener()
-                } else {
-                    grpc_head
-                })
-            }
-            Some(_) | None => None,
+        let grpc_head = if is_grpc {
+            head.grpc_head(rule, is_from_service, refusal.is_some())
+        } else {
+            None
         };
-
         let verdict = if grpc_head.is_some() {
             // Any status may follow, so the response is captured.
             Verdict::of_grpc(StatusMeaning::Replay, Reason::Truncated, true)
-        } else if is_from_service && let Some(headers) = headers {
-            Verdict::of_service(rule, status, headers)
         } else {
-            Verdict::of_status(rule, status)
+            head.http_verdict(rule, is_from_service)
         };
 
         let is_stream =
@@ -241,9 +261,11 @@ impl Capture {
     /// Counts, searches and keeps the next part of the body. `skipped_bytes` is the number of
     /// further bytes that arrived but were not read. After such a gap, only a tombstone is kept.
     pub fn on_body(&mut self, chunk: &[u8], skipped_bytes: usize, rule: &Rule) {
-        // No event can be recognised after a gap, so `take` ends the search for the last one.
-        let has_gap = skipped_bytes > 0
-            && (self.last_event.take().is_some() || matches!(self.kept, Kept::Whole { .. }));
+        let has_gap = skipped_bytes > 0;
+        // No event can be recognised after a gap, so the search for the last one ends.
+        let was_searching = has_gap && self.last_event.take().is_some();
+        let is_spoiled = was_searching || (has_gap && matches!(self.kept, Kept::Whole { .. }));
+
         let chunk = match &mut self.last_event {
             Some(last_event) => last_event.search(chunk),
             None => chunk,
@@ -255,7 +277,7 @@ impl Capture {
         if !chunk.is_empty() {
             self.is_head_undecided = false;
         }
-        if self.received > rule.max_response_body_bytes || has_gap {
+        if self.received > rule.max_response_body_bytes || is_spoiled {
             self.kept.reduce_to_tombstone();
         }
 
@@ -389,6 +411,12 @@ impl Capture {
             return Some(Outcome::Failed(Reason::Intermediary));
         }
 
+        self.on_body_cut_short(reason)
+    }
+
+    /// Handles a body that the close has cut short for `reason`. Returns `None` if the head still
+    /// decides the outcome.
+    fn on_body_cut_short(&mut self, reason: Reason) -> Option<Outcome> {
         let is_stated = self.verdict.terms.stated.is_some();
         if let Some(last_event) = &mut self.last_event {
             last_event.end();

@@ -68,6 +68,20 @@ fn single_line<'a>(lines: &'a HeaderBlock, name: &str) -> Option<&'a [u8]> {
     (lines.lines(name).count() == 1).then_some(value)
 }
 
+/// Returns the reason to record if a response with this status and ending counts as a failure.
+fn failure_reason(code: Option<u32>, ending: Ending<'_>) -> Reason {
+    match code {
+        // After these two, the handler may still finish.
+        Some(code) if code == Code::Cancelled.number() => Reason::Reset,
+        Some(code) if code == Code::DeadlineExceeded.number() => Reason::Timeout,
+        Some(_) => Reason::FAILURE_WITHOUT_STATUS,
+        None => match ending {
+            Ending::Missing(reason) => reason,
+            Ending::TrailersOnly(_) | Ending::Trailers { .. } => Reason::Truncated,
+        },
+    }
+}
+
 impl<'a> Ending<'a> {
     /// Returns the headers or trailers that should contain the status.
     pub const fn lines(self) -> Option<&'a HeaderBlock> {
@@ -115,14 +129,7 @@ impl GrpcHead {
             Some(code) => self.meaning(code, ending, rule),
             None => StatusMeaning::Failure,
         };
-        let failure = match (code, ending) {
-            (None, Ending::Missing(reason)) => reason,
-            (None, Ending::TrailersOnly(_) | Ending::Trailers { .. }) => Reason::Truncated,
-            // After these two, the handler may still finish.
-            (Some(code), _) if code == Code::Cancelled.number() => Reason::Reset,
-            (Some(code), _) if code == Code::DeadlineExceeded.number() => Reason::Timeout,
-            (Some(_), _) => Reason::FAILURE_WITHOUT_STATUS,
-        };
+        let failure = failure_reason(code, ending);
 
         // A status that never came may have been OK.
         let may_be_success = code.is_none_or(|code| code == Code::Ok.number());

@@ -1,6 +1,6 @@
 //! What is kept of a response: all of it, encoded as it arrives and within its budget, or a tombstone.
 //!
-//! A tombstone has only the status and the headers that lead to the result. `room` is always a
+//! A tombstone has only the status and the headers that lead to the result. `memory` is always a
 //! reservation from the memory budget, which must cover the encoder's allocation.
 
 use super::grpc_status::is_protected_grpc;
@@ -21,10 +21,10 @@ const GROWTH_DIVISOR: usize = 10;
 
 #[derive(Debug)]
 pub(super) enum Kept {
-    /// The response is encoded as it arrives. `room` is the memory reserved for the encoder.
+    /// The response is encoded as it arrives. `memory` is reserved for the encoder.
     Whole {
         encoder: ResponseEncoder,
-        room: Option<Reservation>,
+        memory: Option<Reservation>,
         trailers: Option<HeaderBlock>,
     },
     /// The response could be kept, and only its length is followed.
@@ -37,13 +37,13 @@ pub(super) enum Kept {
 
 /// What a capture does with a response that can be replayed.
 pub(crate) enum Purpose<'a> {
-    /// Encode the response, within `room`. Without `room`, the exchange has reserved the memory elsewhere.
+    /// Encode the response, within `memory`. Without `memory`, the exchange has reserved it elsewhere.
     Keep {
         request_origin: Option<&'a [u8]>,
         provenance: &'a Provenance,
         /// The Unix time that replays report, if they do.
         logged_time: Option<u64>,
-        room: Option<Reservation>,
+        memory: Option<Reservation>,
     },
     /// Only find out whether the response could be kept.
     Measure,
@@ -53,7 +53,7 @@ pub(crate) enum Purpose<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Captured {
     pub encoded: Vec<u8>,
-    pub room: Option<Reservation>,
+    pub memory: Option<Reservation>,
 }
 
 impl Kept {
@@ -85,7 +85,7 @@ impl Kept {
             request_origin,
             provenance,
             logged_time,
-            mut room,
+            mut memory,
         } = purpose
         else {
             return Some(Self::Measured);
@@ -106,9 +106,9 @@ impl Kept {
         };
         let mut encoder = ResponseEncoder::begin(status, lines, origin)?;
         let body_bytes = usize::try_from(announced.unwrap_or(0)).ok()?;
-        try_reserve(&mut encoder, &mut room, body_bytes).then_some(Self::Whole {
+        try_reserve(&mut encoder, &mut memory, body_bytes).then_some(Self::Whole {
             encoder,
-            room,
+            memory,
             trailers: None,
         })
     }
@@ -134,13 +134,16 @@ impl Kept {
 
     /// Appends `chunk` to the body, or falls back to a tombstone if the memory for it is refused.
     pub fn push(&mut self, chunk: &[u8]) {
-        let Self::Whole { encoder, room, .. } = self else {
+        let Self::Whole {
+            encoder, memory, ..
+        } = self
+        else {
             return;
         };
 
         let min_growth = encoder.body().len() / GROWTH_DIVISOR;
         let has_room = encoder.spare_bytes() >= chunk.len()
-            || try_reserve(encoder, room, chunk.len().max(min_growth));
+            || try_reserve(encoder, memory, chunk.len().max(min_growth));
         if has_room {
             encoder.push(chunk);
         } else {
@@ -177,13 +180,13 @@ impl Kept {
 
         if let Self::Whole {
             encoder,
-            room,
+            memory,
             trailers,
         } = self
         {
             // This serialization is a little longer than that in the record.
             let block = trailers.insert(HeaderBlock::from_pairs(lines));
-            if !try_reserve(encoder, room, block.as_bytes().len()) {
+            if !try_reserve(encoder, memory, block.as_bytes().len()) {
                 self.reduce_to_tombstone();
             }
         }
@@ -205,44 +208,44 @@ impl Kept {
         match self {
             Self::Whole {
                 encoder,
-                room,
+                memory,
                 trailers: None,
             } if !is_grpc => Some(Captured {
                 encoded: encoder.finish(),
-                room,
+                memory,
             }),
             Self::Whole {
                 encoder,
-                room,
+                memory,
                 trailers,
             } => {
                 let encoded =
                     encoder.finish_with_trailers(trailers.iter().flat_map(HeaderBlock::iter));
                 Some(Captured {
                     encoded: encoded.or_else(|| ResponseEncoder::tombstone(status, []))?,
-                    room,
+                    memory,
                 })
             }
             Self::Tombstone(encoded) => Some(Captured {
                 encoded,
-                room: None,
+                memory: None,
             }),
             Self::Measured | Self::Nothing => None,
         }
     }
 }
 
-/// Makes space for `bytes` more in the encoder, and extends the reservation `room` to cover it.
+/// Makes space for `bytes` more in the encoder, and extends `memory` to cover it.
 /// Returns `false`, without allocating, if the reservation can't grow.
 fn try_reserve(
     encoder: &mut ResponseEncoder,
-    room: &mut Option<Reservation>,
+    memory: &mut Option<Reservation>,
     bytes: usize,
 ) -> bool {
     let missing = bytes.saturating_sub(encoder.spare_bytes());
     let wanted = encoder.held_bytes().saturating_add(missing) as u64;
-    if let Some(room) = room
-        && room.grow(wanted.saturating_sub(room.bytes())).is_err()
+    if let Some(memory) = memory
+        && memory.grow(wanted.saturating_sub(memory.bytes())).is_err()
     {
         return false;
     }

@@ -206,12 +206,7 @@ impl RefusalContext {
         let refusals = rule.map_or(&config.refusals, |rule| &rule.refusals);
         let should_retry = problem.should_retry(rule);
 
-        let instance = key.map(|(_, record)| {
-            format!(
-                "urn:envoy-idempotency:records/{}",
-                record.short_hex().as_str()
-            )
-        });
+        let instance = key.map(|(_, record)| instance_uri(record));
         let type_uri = format!("{}{}", config.problem_type_base, problem.kind());
 
         let parts = match &self.call {
@@ -333,6 +328,14 @@ impl<'a> RefusalParts<'a> {
             exposed: EXPOSED,
         }
     }
+}
+
+/// Returns the URI by which a refusal names its record.
+fn instance_uri(record: &StoreKey) -> String {
+    format!(
+        "urn:envoy-idempotency:records/{}",
+        record.short_hex().as_str()
+    )
 }
 
 /// Serializes a refusal as `application/problem+json` (RFC 9457).

@@ -138,7 +138,7 @@ pub fn with_grpc_status(tombstone: &[u8], code: u32) -> Option<Vec<u8>> {
 /// Encodes a tombstone that has nothing but the status of an encoded response. Returns `None` if
 /// that is unreadable.
 #[must_use]
-pub fn status_of(response: &[u8]) -> Option<Vec<u8>> {
+pub fn bare_tombstone_of(response: &[u8]) -> Option<Vec<u8>> {
     let status = compressed_status(response)
         .or_else(|| Some(StoredResponse::decode(response).ok()?.status))?;
     ResponseEncoder::tombstone(status, [])

@@ -102,14 +102,16 @@ pub fn response_source(facts: &ResponseFacts<'_>, trust_route_retries: bool) -> 
     if details.starts_with(LATE_RESET) {
         return ResponseSource::Failed(Reason::Truncated);
     }
-    if attempts == 0 && !details.starts_with(b"upstream_") && details != b"response_timeout" {
+
+    let is_about_upstream = details.starts_with(b"upstream_");
+    if attempts == 0 && !is_about_upstream && details != b"response_timeout" {
         // A later filter's refusal, or a timeout in one: no upstream was ever tried.
         return ResponseSource::NotSent;
     }
     if TIMEOUTS.contains(&details) {
         return ResponseSource::Failed(Reason::Timeout);
     }
-    if details.starts_with(b"upstream_") {
+    if is_about_upstream {
         return ResponseSource::Failed(Reason::Reset);
     }
     ResponseSource::Failed(Reason::Replaced)

@@ -1,6 +1,7 @@
 //! Applies the effects of an exchange to the host and the store.
 
 use std::borrow::Cow;
+use std::rc::Rc;
 
 use super::ExchangeId;
 use super::executions::HeldRequest;
@@ -9,6 +10,7 @@ use super::services::Services;
 use super::staged_reply::StagedReply;
 use super::store::Backend;
 use crate::clock::Timestamp;
+use crate::config::Rule;
 use crate::exchange::{Effect, Io, PendingReplay, StoreAnswer, StoreOp};
 use crate::metrics::{Counter, Gauge};
 use crate::response::reply::LocalReply;
@@ -86,6 +88,19 @@ impl<'a, H: Host> Effects<'a, H> {
         matches!(write, Write::Release) && remote.is_unclaimed(&claim.owner)
     }
 
+    /// Puts a write into the outbox, which sends it later.
+    fn defer_write(&mut self, claim: ClaimRef, write: Write, rule: &Rc<Rule>) {
+        let Services { deferred, host, .. } = &mut *self.shared;
+        deferred.add(host, claim, write, rule, self.now);
+
+        // Store a redirect now: the client follows it at once, and may retry the original
+        // request just as soon.
+        if claim.is_of_redirect() {
+            self.shared.flush_deferred(false, self.now);
+        }
+        self.shared.speed_up_ticks();
+    }
+
     fn remove_header(&mut self, map: HeaderMap, name: &str) {
         self.call_host(|host, stream| host.remove_header(stream, map, name));
     }
@@ -129,14 +144,7 @@ impl<H: Host> Io for Effects<'_, H> {
             }
             Effect::Outbox { claim, write, .. } if self.is_needless_release(&claim, &write) => {}
             Effect::Outbox { claim, write, rule } => {
-                let Services { deferred, host, .. } = &mut *self.shared;
-                deferred.add(host, claim, write, &rule, self.now);
-                // Store a redirect now: the client follows it at once, and may retry the original
-                // request just as soon.
-                if claim.is_of_redirect() {
-                    self.shared.flush_deferred(false, self.now);
-                }
-                self.shared.speed_up_ticks();
+                self.defer_write(claim, write, &rule);
             }
             Effect::HandOver(handover) => {
                 let owner = handover.claim().owner;

@@ -311,11 +311,14 @@ fn route_override<H: Host>(host: &H, stream: StreamId) -> RouteOverride {
     let off = field("off").or_else(|| field("false"));
     let rule = field("rule");
 
-    // Envoy writes a boolean as one byte. Invalid metadata maps to an unknown rule, which refuses the request.
-    match (off.as_deref(), rule) {
-        (Some([1]), None) => RouteOverride::Off,
-        (None | Some([0]), Some(name)) => RouteOverride::Rule(name),
-        (Some([0]), None) => RouteOverride::None,
-        (None | Some(_), None | Some(_)) => RouteOverride::Rule(Vec::new()),
+    // Envoy writes a boolean as one byte.
+    let is_on = matches!(off.as_deref(), Some([0]));
+    let is_off = matches!(off.as_deref(), Some([1]));
+    match rule {
+        Some(name) if is_on || off.is_none() => RouteOverride::Rule(name),
+        None if is_on => RouteOverride::None,
+        None if is_off => RouteOverride::Off,
+        // Invalid metadata maps to an unknown rule, which refuses the request.
+        Some(_) | None => RouteOverride::Rule(Vec::new()),
     }
 }

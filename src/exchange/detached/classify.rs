@@ -40,18 +40,10 @@ pub(super) fn classify(
         lease.ran_before = Some(Reason::Redirected);
     }
 
-    let source = if report.is_none() && has_service_time(headers) {
-        // The response came from an upstream, not from the callout's router. What looks like an
-        // error of Envoy in it may be the service's own text.
-        ResponseSource::Failed(Reason::Replaced)
-    } else if report.is_none()
-        && cx.refusal_context.is_grpc()
-        && status == 200
-        && response.is_only_a_head()
-    {
-        grpc_callout_source(headers)
-    } else {
+    let source = if report.is_some() {
         execution_source(&facts, lease.rule.trust_route_retries)
+    } else {
+        unreported_source(response, &facts, &lease.rule, cx.refusal_context.is_grpc())
     };
     if let Some(warning) = setup_warning(report, source, &lease.rule) {
         cx.push(Effect::Warn(warning));
@@ -81,7 +73,7 @@ pub(super) fn classify(
         request_origin,
         provenance: &lease.provenance,
         logged_time: cx.env.logged_time(),
-        room: None,
+        memory: None,
     };
     let mut capture = Capture::start(head, &lease.rule, &lease.client_key, purpose);
     capture.on_rest(body, response.trailers.as_ref(), &lease.rule);
@@ -95,22 +87,47 @@ pub(super) fn classify(
     (outcome, capture.finish())
 }
 
+/// Determines the origin of a response that has no report of how the execution ended.
+fn unreported_source(
+    response: &ExecutionResponse<'_>,
+    facts: &ExecutionFacts<'_>,
+    rule: &Rule,
+    is_grpc: bool,
+) -> ResponseSource {
+    if has_service_time(response.headers) {
+        // The response came from an upstream, not from the callout's router. What looks like an
+        // error of Envoy in it may be the service's own text.
+        return ResponseSource::Failed(Reason::Replaced);
+    }
+    if is_grpc && facts.status == 200 && response.is_only_a_head() {
+        return grpc_callout_source(response.headers);
+    }
+
+    execution_source(facts, rule.trust_route_retries)
+}
+
 /// Returns the warning for a response which shows that the way to the service is misconfigured or down.
 fn setup_warning(
     report: Option<Report<'_>>,
     source: ResponseSource,
     rule: &Rule,
 ) -> Option<Warning> {
-    match (report, source) {
-        (Some(report), ResponseSource::NotSent) if report.is_from_own_filter() => {
-            Some(Warning::ExecutionLoops)
+    if let Some(report) = report {
+        if source == ResponseSource::NotSent && report.is_from_own_filter() {
+            return Some(Warning::ExecutionLoops);
         }
-        (None, ResponseSource::NotSent) => Some(Warning::of(NotDispatched::Unreachable, rule)),
-        (None, ResponseSource::Failed(Reason::Replaced)) if rule.is_direct => {
+        return report
+            .attempts
+            .is_none()
+            .then_some(Warning::ExecutionDetailsMissing);
+    }
+
+    match source {
+        ResponseSource::NotSent => Some(Warning::of(NotDispatched::Unreachable, rule)),
+        ResponseSource::Failed(Reason::Replaced) if rule.is_direct => {
             Some(Warning::ServiceTimeMissing)
         }
-        (None, ResponseSource::Failed(Reason::Replaced))
-        | (Some(Report { attempts: None, .. }), _) => Some(Warning::ExecutionDetailsMissing),
-        (Some(_) | None, _) => None,
+        ResponseSource::Failed(Reason::Replaced) => Some(Warning::ExecutionDetailsMissing),
+        ResponseSource::Failed(_) | ResponseSource::Upstream => None,
     }
 }

@@ -27,18 +27,15 @@ pub fn execution_lines<'a>(
     let mut lines = Vec::with_capacity(headers.len());
     for (name, value) in headers.iter() {
         let is_empty_length = name == b"content-length" && !has_body;
+        let is_not_executed = is_listed(&NOT_EXECUTED, name) && !is_empty_length;
         // The execution listener has the route, which may remove or set this header. A direct callout has none.
         let selects_host =
             matches!(target, Target::Cluster(_)) && name == ORIGINAL_DST_HEADER.as_bytes();
-        let is_hop_by_hop =
-            hop_by_hop.has(name) && !(name == b"te" && value.eq_ignore_ascii_case(b"trailers"));
+        let is_te_trailers = name == b"te" && value.eq_ignore_ascii_case(b"trailers");
+        let is_hop_by_hop = hop_by_hop.has(name) && !is_te_trailers;
         // The service would give up when the client does. `execute_timeout` is the deadline.
         let is_deadline = name == b"grpc-timeout" && is_grpc;
-        if is_hop_by_hop
-            || is_deadline
-            || selects_host
-            || (is_listed(&NOT_EXECUTED, name) && !is_empty_length)
-        {
+        if is_hop_by_hop || is_deadline || selects_host || is_not_executed {
             continue;
         }
 

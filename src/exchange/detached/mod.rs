@@ -49,7 +49,7 @@ pub(super) struct Executing {
     client_waits: bool,
     /// The headers of the 504 after `respond_timeout`, until Envoy builds the response.
     pub own_head: Option<HeaderBlock>,
-    room: ExecutionMemory,
+    memory: ExecutionMemory,
 }
 
 impl Request {
@@ -72,14 +72,14 @@ impl Request {
 
         let body_bytes = self.held.bytes();
         let response_bytes = self.rule.max_response_body_bytes;
-        let room = match ExecutionMemory::reserve(
+        let memory = match ExecutionMemory::reserve(
             &cx.env.detached,
             &cx.env.reserve,
             self.key.caller(),
             body_bytes,
             response_bytes,
         ) {
-            Ok(room) => room,
+            Ok(memory) => memory,
             Err(why) => return self.refuse_without_room(claim, why, cx),
         };
 
@@ -112,7 +112,7 @@ impl Request {
             protected,
             client_waits: true,
             own_head: None,
-            room,
+            memory,
         }))
     }
 
@@ -171,7 +171,7 @@ impl Executing {
 
     /// Reserves memory for a detached response body; returns `false` on failure.
     pub fn make_room(&mut self, bytes: u64) -> bool {
-        self.room.grow_to(bytes)
+        self.memory.grow_to(bytes)
     }
 
     /// Ends the claim with the callout's result, and answers the client if it still waits.
@@ -183,7 +183,7 @@ impl Executing {
             until,
             protected,
             client_waits,
-            room,
+            memory,
             ..
         } = self;
         if !client_waits {
@@ -220,7 +220,7 @@ impl Executing {
         };
 
         let mut saving = lease.end(outcome, response, Delivery::NoClient, cx);
-        saving.deliver_detached(client_waits.then_some(reply), room, cx);
+        saving.deliver_detached(client_waits.then_some(reply), memory, cx);
         State::Saving(Box::new(saving))
     }
 }

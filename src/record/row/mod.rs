@@ -65,7 +65,7 @@ pub struct Claim {
     pub fingerprint_version: u8,
     pub provenance: Provenance,
     /// The longest response that the reply may carry, in bytes.
-    pub room: usize,
+    pub room_bytes: usize,
     /// How long a live owner needs to write after an outage.
     pub grace: Duration,
     /// Whether the store may just have had an outage.
@@ -250,7 +250,7 @@ impl Request {
     #[must_use]
     pub fn wanted(&self) -> Range<usize> {
         if let Self::Claim(claim) = self {
-            0..claim.room.min(MAX_PIECE_BYTES)
+            0..claim.room_bytes.min(MAX_PIECE_BYTES)
         } else if let Self::Download { offset, bytes, .. } = self {
             *offset..offset.saturating_add((*bytes).min(MAX_PIECE_BYTES))
         } else {

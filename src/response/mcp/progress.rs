@@ -21,7 +21,9 @@ impl Progress {
 
     /// Searches an event stream for the response. `body` is all that has arrived so far.
     pub fn on_body(&mut self, body: &[u8]) {
-        if let (Some(events), None) = (&mut self.events, self.asks_for_retry) {
+        if self.asks_for_retry.is_none()
+            && let Some(events) = &mut self.events
+        {
             self.asks_for_retry = events
                 .next_response(body)
                 .as_deref()

@@ -43,13 +43,7 @@ pub(crate) fn replay_to(call: &McpCall, mut reply: LocalReply) -> Option<LocalRe
         Some(_) | None => None,
     };
 
-    // Some clients would return to the session of the first call.
-    let is_stale = |name: &[u8]| {
-        (rewritten.is_some() && BODY_VALIDATORS.contains(&name))
-            || (call.has_session && name == SESSION_ID.as_bytes())
-    };
-    let pairs: Vec<_> = headers.iter().filter(|(name, _)| !is_stale(name)).collect();
-    reply.headers = serialize_pairs(&pairs);
+    reply.headers = without_stale_headers(&headers, call, rewritten.is_some());
 
     if let Some(message) = rewritten {
         // The other events belong to the first request: its progress token, and questions that have been answered.
@@ -61,4 +55,17 @@ pub(crate) fn replay_to(call: &McpCall, mut reply: LocalReply) -> Option<LocalRe
         reply.body_at = 0;
     }
     Some(reply)
+}
+
+/// Serializes the stored headers that are still true of the reply to `call`.
+fn without_stale_headers(headers: &HeaderBlock, call: &McpCall, is_rewritten: bool) -> Vec<u8> {
+    let is_stale = |name: &[u8]| {
+        let is_old_validator = is_rewritten && BODY_VALIDATORS.contains(&name);
+        // Some clients would return to the session of the first call.
+        let is_old_session = call.has_session && name == SESSION_ID.as_bytes();
+        is_old_validator || is_old_session
+    };
+
+    let pairs: Vec<_> = headers.iter().filter(|(name, _)| !is_stale(name)).collect();
+    serialize_pairs(&pairs)
 }

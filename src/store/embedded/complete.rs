@@ -64,6 +64,30 @@ enum Tried {
     Status,
 }
 
+/// Returns an entry that reserves space for a lost record. It is tagged with the record's owner, so
+/// claims can't find it.
+fn placeholder_entry(completion: &Completion<'_>, seat: &Seat, reserved_bytes: u32) -> Entry {
+    let Completion {
+        place, claim, now, ..
+    } = *completion;
+
+    Entry {
+        tag: *claim.owner.bytes(),
+        slot: seat.slot,
+        fingerprint_version: FINGERPRINT_VERSION,
+        caller: place.caller,
+        reserved_bytes,
+        record: Record {
+            fingerprint: claim.fingerprint,
+            owner: claim.owner,
+            attempt: claim.attempt,
+            created: now,
+            expires: now.after(SEAT_TTL),
+            state: RecordState::InFlight { lease_until: now },
+        },
+    }
+}
+
 impl<C: Cas> SharedDataStore<C> {
     /// Stores a response and marks its record as completed. A response that doesn't fit is kept as
     /// a tombstone, or as its status alone.
@@ -156,7 +180,6 @@ impl<C: Cas> SharedDataStore<C> {
             self.drop_expired(place.bucket, &mut loaded, *now);
             let seat = self.find_or_make_seat(place, &mut loaded.bucket, &claim.owner)?;
 
-            let status = completion.decoded.status;
             let kept = if let Some(draft) = &mut saving.draft {
                 if seat.reserved_bytes < draft.size() {
                     self.reserve_for_draft(completion, loaded, &seat, saving)?;
@@ -168,29 +191,15 @@ impl<C: Cas> SharedDataStore<C> {
                     continue;
                 }
 
-                let generation = loaded.bucket.next_version();
-                let (value, mark) = draft.stamp(generation);
-                let name = self.names.slot(place.bucket, slot);
-                if !swap(&self.cas, name, seen, value, &mut self.events)? {
-                    continue;
-                }
-
-                if let Some(earlier) = saving.written.replace(WrittenBody { slot, mark })
-                    && earlier.slot != slot
-                {
-                    self.clear_slot(place.bucket, earlier.slot, earlier.mark);
-                }
-
-                Kept::Body {
-                    status,
-                    generation,
-                    length: mark.length,
-                    checksum: mark.checksum,
+                let written = &mut saving.written;
+                match self.write_draft(completion, &mut loaded, slot, seen, draft, written)? {
+                    Some(kept) => kept,
+                    None => continue,
                 }
             } else {
                 // An earlier attempt may have left bytes there.
                 loaded.leftovers.push(seat.slot);
-                Kept::Status(status)
+                Kept::Status(completion.decoded.status)
             };
 
             let record = found.map(|entry| entry.record);
@@ -210,6 +219,39 @@ impl<C: Cas> SharedDataStore<C> {
         Err(StoreError::Unavailable)
     }
 
+    /// Writes the draft to `slot`, notes that in `written`, and clears the slot of an earlier try.
+    /// Returns `None` if the slot has changed since it was `seen`.
+    fn write_draft(
+        &mut self,
+        completion: &Completion<'_>,
+        loaded: &mut LoadedBucket,
+        slot: u8,
+        seen: Seen,
+        draft: &mut BodyDraft,
+        written: &mut Option<WrittenBody>,
+    ) -> Result<Option<Kept>, StoreError> {
+        let bucket = completion.place.bucket;
+        let generation = loaded.bucket.next_version();
+        let (value, mark) = draft.stamp(generation);
+        let name = self.names.slot(bucket, slot);
+        if !swap(&self.cas, name, seen, value, &mut self.events)? {
+            return Ok(None);
+        }
+
+        if let Some(earlier) = written.replace(WrittenBody { slot, mark })
+            && earlier.slot != slot
+        {
+            self.clear_slot(bucket, earlier.slot, earlier.mark);
+        }
+
+        Ok(Some(Kept::Body {
+            status: completion.decoded.status,
+            generation,
+            length: mark.length,
+            checksum: mark.checksum,
+        }))
+    }
+
     /// Reserves space for the draft in the bucket, with a larger grant if needed. Failing that, frees space or shrinks the draft. The
     /// caller then retries.
     fn reserve_for_draft(
@@ -219,27 +261,13 @@ impl<C: Cas> SharedDataStore<C> {
         seat: &Seat,
         saving: &mut Saving,
     ) -> Result<(), StoreError> {
-        let Completion {
-            place, claim, now, ..
-        } = completion;
+        let Completion { place, now, .. } = completion;
         let reserved_bytes = saving.draft.as_ref().map_or(0, BodyDraft::size);
 
-        // For a lost record, reserve an entry tagged with its owner, which claims can't find.
-        let entry = loaded.bucket.get(seat.at).unwrap_or_else(|| Entry {
-            tag: *claim.owner.bytes(),
-            slot: seat.slot,
-            fingerprint_version: FINGERPRINT_VERSION,
-            caller: place.caller,
-            reserved_bytes,
-            record: Record {
-                fingerprint: claim.fingerprint,
-                owner: claim.owner,
-                attempt: claim.attempt,
-                created: *now,
-                expires: now.after(SEAT_TTL),
-                state: RecordState::InFlight { lease_until: *now },
-            },
-        });
+        let entry = loaded
+            .bucket
+            .get(seat.at)
+            .unwrap_or_else(|| placeholder_entry(completion, seat, reserved_bytes));
         loaded.bucket.put(
             seat.at,
             &Entry {

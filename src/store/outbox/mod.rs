@@ -28,7 +28,7 @@ use crate::record::codec::is_tombstone;
 use crate::record::compression::inflated_length;
 use crate::record::{Reason, in_flight_ttl};
 use crate::request::caller::Caller;
-use crate::response::replay::{status_of, tombstone_of};
+use crate::response::replay::{bare_tombstone_of, tombstone_of};
 
 /// Limits the work of making tombstones in a worker that shuts down, which can't spread it over
 /// callbacks. After inflating this many bytes, it keeps only the status of a compressed response.
@@ -276,7 +276,7 @@ impl Outbox {
             (None, reservation)
         } else {
             let reduce = if skips_inflating {
-                status_of
+                bare_tombstone_of
             } else {
                 tombstone_of
             };
@@ -300,7 +300,7 @@ impl Outbox {
             record_ttl: terms.record_ttl,
             next_try: terms.first_try,
             pause: FIRST_PAUSE,
-            // Renew early, so that failing attempts don't use up what is left of the lease.
+            // Renew early: attempts that Redis never answers could otherwise outlast the lease.
             renew_at: now.after(terms.lock_ttl / 12),
             give_up: terms.give_up,
             failures: 0,
@@ -414,19 +414,9 @@ impl Outbox {
             Ok(WriteReply::Applied | WriteReply::AppliedAsTombstone) if was_renewal => {
                 entry.on_renewed(now);
 
-                // Redis is up but this write keeps timing out, so drop its body.
-                let response_bytes = held_bytes(&entry.write);
-                if entry.failed_rounds >= MAX_FAILED_ROUNDS
-                    && let Some(smaller) =
-                        degraded(&entry.write, response_bytes.saturating_sub(1), tombstone_of)
-                {
+                if let Some(inflated_bytes) = entry.degrade_if_stuck() {
                     count(Counter::Tombstones);
-                    self.inflated_bytes = self
-                        .inflated_bytes
-                        .saturating_add(inflated_size_of(&entry.write));
-                    entry.reservation.shrink_to(held_bytes(&smaller));
-                    entry.write = smaller;
-                    entry.failed_rounds = 0;
+                    self.inflated_bytes = self.inflated_bytes.saturating_add(inflated_bytes);
                 }
             }
             Ok(WriteReply::Applied) => return self.remove(id),
@@ -451,9 +441,7 @@ impl Outbox {
             }
             Err(_) => {
                 count(Counter::StoreErrors);
-                entry.failures = entry.failures.saturating_add(1);
-                entry.next_try = now.after(entry.pause);
-                entry.pause = entry.pause.saturating_mul(2).min(MAX_PAUSE);
+                entry.back_off(now);
             }
         }
 
@@ -550,7 +538,7 @@ fn degraded(write: &Write, max_bytes: u64, reduce: Reduce) -> Option<Write> {
         Some(tombstone)
     } else {
         // A tombstone can be longer than its compressed response.
-        status_of(response).filter(|status| !is_tombstone(response) && fits(status))
+        bare_tombstone_of(response).filter(|status| !is_tombstone(response) && fits(status))
     };
 
     Some(match kept {
@@ -595,6 +583,30 @@ impl Entry {
             self.failed_rounds = 0;
         }
         self.failures = 0;
+    }
+
+    /// Drops the response's body if Redis is up but this write keeps timing out. Returns how many
+    /// bytes were inflated for that, or `None` if the write stays as it is.
+    fn degrade_if_stuck(&mut self) -> Option<usize> {
+        if self.failed_rounds < MAX_FAILED_ROUNDS {
+            return None;
+        }
+
+        let max_bytes = held_bytes(&self.write).saturating_sub(1);
+        let smaller = degraded(&self.write, max_bytes, tombstone_of)?;
+        let inflated_bytes = inflated_size_of(&self.write);
+
+        self.reservation.shrink_to(held_bytes(&smaller));
+        self.write = smaller;
+        self.failed_rounds = 0;
+        Some(inflated_bytes)
+    }
+
+    /// Counts a failed attempt, sets the time of the next, and doubles the pause after that one.
+    fn back_off(&mut self, now: Timestamp) {
+        self.failures = self.failures.saturating_add(1);
+        self.next_try = now.after(self.pause);
+        self.pause = self.pause.saturating_mul(2).min(MAX_PAUSE);
     }
 
     fn reset_failures(&mut self) {

@@ -24,7 +24,7 @@ use crate::record::{Owner, Reason};
 use crate::request::caller::Caller;
 use crate::request::fingerprint::Fingerprint;
 use crate::request::key::StoreKey;
-use crate::response::replay::{status_of, tombstone_of};
+use crate::response::replay::{bare_tombstone_of, tombstone_of};
 use crate::store::{ClaimRef, Write};
 
 const VERSION: u8 = 1;
@@ -78,14 +78,7 @@ impl Outbox {
     #[must_use]
     pub fn spill(&self, earlier: &[u8], max_bytes: u64, now: Timestamp) -> Spill {
         // A VM's memory never shrinks, so a buffer that grows by doubling would take three times its size for good.
-        let response_bytes: u64 = self
-            .entries
-            .values()
-            .map(|entry| entry.reservation.bytes())
-            .sum();
-        // The 2 bytes are the status of a failure, and the extra entry is that of `keep_in_gauge`.
-        let entry_bytes = (self.len() + 1) * (FRAMING_BYTES + FIXED_BYTES + 2);
-        let capacity = 1 + earlier.len() + entry_bytes + response_bytes.min(max_bytes) as usize;
+        let capacity = self.spill_capacity(earlier, max_bytes);
         let mut spill = Spill {
             bytes: Vec::with_capacity(capacity),
             writes: 0,
@@ -115,7 +108,7 @@ impl Outbox {
             let skips_inflating = spill.tombstones >= MAX_INFLATED_RESPONSES
                 && matches!(&entry.write, Write::Complete { response, .. } if is_compressed(response));
             let reduce = if skips_inflating {
-                status_of
+                bare_tombstone_of
             } else {
                 tombstone_of
             };
@@ -144,6 +137,19 @@ impl Outbox {
         }
 
         spill
+    }
+
+    /// Returns the size in bytes to allocate for a spill.
+    fn spill_capacity(&self, earlier: &[u8], max_bytes: u64) -> usize {
+        let response_bytes: u64 = self
+            .entries
+            .values()
+            .map(|entry| entry.reservation.bytes())
+            .sum();
+        // The 2 bytes are the status of a failure, and the extra entry is that of `keep_in_gauge`.
+        let entry_bytes = (self.len() + 1) * (FRAMING_BYTES + FIXED_BYTES + 2);
+
+        1 + earlier.len() + entry_bytes + response_bytes.min(max_bytes) as usize
     }
 
     /// Takes over what another outbox spilled. Bytes that can't be read are left out.

@@ -174,11 +174,16 @@ impl PendingCommand {
 
     /// Returns the class that the job's next step has in the congestion window.
     pub(super) fn class(&self) -> Class {
-        match (&self.step, self.operation()) {
-            (Step::Upload(_), _) => Class::Upload,
-            (Step::Download(_), _) => Class::Download,
-            (_, Some(Operation::Write(_, write))) if *write != Write::Release => Class::Write,
-            (Step::Whole | Step::Outcome, _) => Class::Claim,
+        let stores_outcome = matches!(
+            self.operation(),
+            Some(Operation::Write(_, write)) if *write != Write::Release
+        );
+
+        match self.step {
+            Step::Upload(_) => Class::Upload,
+            Step::Download(_) => Class::Download,
+            Step::Whole | Step::Outcome if stores_outcome => Class::Write,
+            Step::Whole | Step::Outcome => Class::Claim,
         }
     }
 
@@ -233,12 +238,7 @@ impl PendingCommand {
         self.room_bytes = room_bytes;
         self.split_if_longer_than(room_bytes);
 
-        let carried_bytes = match (&self.step, self.as_upload()) {
-            (Step::Whole, Some(upload)) => upload.response.len(),
-            (Step::Upload(offset), Some(upload)) => upload.part(*offset, room_bytes).len(),
-            (Step::Download(download), _) => download.missing_bytes().min(room_bytes),
-            (Step::Whole | Step::Outcome | Step::Upload(_), _) => 0,
-        };
+        let carried_bytes = self.carried_bytes();
         let script_bytes = self
             .script(&context.scripts)
             .map_or(0, |script| script.called(self.call).1.len());
@@ -246,13 +246,23 @@ impl PendingCommand {
         let bytes = COMMAND_BYTES + script_bytes + carried_bytes + label_bytes;
 
         // Only the reply to a claim may bring a response whose size is unknown.
-        let is_claim = matches!(
-            (&self.step, self.operation()),
-            (Step::Whole, Some(Operation::Claim(_)))
-        );
+        let is_claim = matches!(self.step, Step::Whole)
+            && matches!(self.operation(), Some(Operation::Claim(_)));
         let offered_bytes = if is_claim { room_bytes } else { 0 };
 
         (bytes, offered_bytes)
+    }
+
+    /// Returns how many bytes of a response the next attempt uploads or downloads.
+    fn carried_bytes(&self) -> usize {
+        match &self.step {
+            Step::Whole => self.as_upload().map_or(0, |upload| upload.response.len()),
+            Step::Upload(offset) => self
+                .as_upload()
+                .map_or(0, |upload| upload.part(*offset, self.room_bytes).len()),
+            Step::Download(download) => download.missing_bytes().min(self.room_bytes),
+            Step::Outcome => 0,
+        }
     }
 
     /// Switches a completion whose response is longer than `bytes` to separate steps: first its
@@ -340,7 +350,9 @@ impl PendingCommand {
             .after(range_of_slot(self.slot), now, time_left);
 
         // Making the outcome's tombstone inflates the response, which counts against a limit.
-        if let (Step::Outcome, Some(upload)) = (&self.step, self.as_upload()) {
+        if matches!(self.step, Step::Outcome)
+            && let Some(upload) = self.as_upload()
+        {
             context.inflatable_bytes = context
                 .inflatable_bytes
                 .saturating_sub(inflated_length(upload.response));
@@ -600,13 +612,15 @@ impl PendingCommand {
             return Settled::Eviction(None);
         };
 
-        let answer = match (self.step, operation) {
-            (Step::Download(_), _) => Answer::Claim(Err(StoreError::Interrupted)),
-            (_, Operation::Claim(_)) => match self.arrival {
+        let answer = match operation {
+            _ if matches!(self.step, Step::Download(_)) => {
+                Answer::Claim(Err(StoreError::Interrupted))
+            }
+            Operation::Claim(_) => match self.arrival {
                 Some(arrival) => Answer::Claim(Ok(arrival.reply)),
                 None => Answer::Claim(Err(error)),
             },
-            (_, Operation::Write(..) | Operation::Probe(..)) => Answer::Write(Err(error)),
+            Operation::Write(..) | Operation::Probe(..) => Answer::Write(Err(error)),
         };
         Settled::Answered(ticket, answer, self.quiet_at)
     }

@@ -16,7 +16,7 @@ use super::operation::{decimal, millis, parse_fingerprint, push_claim_ref, text}
 use super::resp::Value;
 use crate::quota::budget::Reservation;
 use crate::request::fingerprint::Fingerprint;
-use crate::response::replay::{status_of, tombstone_of};
+use crate::response::replay::{bare_tombstone_of, tombstone_of};
 use crate::store::{ClaimRef, ClaimReply};
 
 /// The largest value that stores an outcome.
@@ -48,7 +48,7 @@ impl<'a> Upload<'a> {
     pub fn push_outcome(&self, argv: &mut Vec<Cow<'a, [u8]>>, wait: Duration) {
         let tombstone = tombstone_of(self.response)
             .filter(|tombstone| tombstone.len() <= MAX_OUTCOME_BYTES)
-            .or_else(|| status_of(self.response))
+            .or_else(|| bare_tombstone_of(self.response))
             .unwrap_or_default();
 
         self.push_claim_ttl_and_length(argv);

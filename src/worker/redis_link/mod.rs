@@ -101,16 +101,7 @@ impl Link {
             settings.timeout,
         );
 
-        let transport = match (&settings.server, &settings.gateway) {
-            (Some(_), _) if H::HAS_REDIS_CLIENT => Transport::Client(Client::default()),
-            (Some(_), _) => return Err(NO_CLIENT.to_owned()),
-            (None, _) if H::HAS_REDIS_CLIENT => return Err(NO_CLUSTER.to_owned()),
-            (None, Some(gateway)) => {
-                Transport::Gateway(Box::new(Gateway::open(&settings.cluster, gateway)?))
-            }
-            (None, None) => Transport::Streams(Streams::open(settings, &context)?),
-        };
-
+        let transport = Self::open_transport::<H>(settings, &context)?;
         if settings.format == RecordFormat::Compact && !matches!(transport, Transport::Gateway(_)) {
             context.send_identity();
         }
@@ -131,6 +122,29 @@ impl Link {
             eviction: EvictionWatch::new(EVICTION_CHECK_PAUSE),
             answers: VecDeque::new(),
             held_back: BTreeMap::new(),
+        })
+    }
+
+    /// Chooses the transport for these settings, or returns an error if the host can't use it.
+    fn open_transport<H: Host>(
+        settings: &RedisConfig,
+        context: &Context,
+    ) -> Result<Transport, String> {
+        if H::HAS_REDIS_CLIENT {
+            return match settings.server {
+                Some(_) => Ok(Transport::Client(Client::default())),
+                None => Err(NO_CLUSTER.to_owned()),
+            };
+        }
+        if settings.server.is_some() {
+            return Err(NO_CLIENT.to_owned());
+        }
+
+        Ok(match &settings.gateway {
+            Some(gateway) => {
+                Transport::Gateway(Box::new(Gateway::open(&settings.cluster, gateway)?))
+            }
+            None => Transport::Streams(Streams::open(settings, context)?),
         })
     }
 

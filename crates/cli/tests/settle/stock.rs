@@ -264,7 +264,7 @@ fn requests(record: &Record) -> impl Iterator<Item = Request> {
         terms,
         fingerprint_version: FINGERPRINT_VERSION,
         provenance,
-        room: 4096,
+        room_bytes: 4096,
         grace: Duration::ZERO,
         suspects_outage: false,
         reads_request_id: true,

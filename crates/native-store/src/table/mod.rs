@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use idempotency::clock::Timestamp;
 use idempotency::config::{MIN_BYTES_PER_RECORD, SharedDataConfig, WhenFull};
 use idempotency::record::{ClaimDecision, WriteDecision, decide_claim, decide_write, in_flight};
-use idempotency::response::replay::{status_of, tombstone_of};
+use idempotency::response::replay::{bare_tombstone_of, tombstone_of};
 use idempotency::store::embedded::StoreEvents;
 use idempotency::store::transition::{changed, completed};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
@@ -259,7 +259,7 @@ impl Store for TableStore {
         let written = match self.complete_if_it_fits(claim_ref, write, Arc::from(tombstone), now) {
             Some(reply) => reply,
             None => self.apply_write(claim_ref, write, now, |found| {
-                let status = status_of(response).unwrap_or_default().into();
+                let status = bare_tombstone_of(response).unwrap_or_default().into();
                 Some(completed(found, claim_ref, status, *record_ttl, now))
             })?,
         };

@@ -116,7 +116,7 @@ pub fn claim(owner: u8, lock_ttl: Duration) -> Request {
             request: "req-7".into(),
             labels: String::new(),
         },
-        room: 4096,
+        room_bytes: 4096,
         grace: Duration::ZERO,
         suspects_outage: false,
         reads_request_id: true,
