@@ -79,29 +79,14 @@ impl Listing {
 
         let is_chart = folder.join("Chart.yaml").is_file();
         for path in entries {
-            let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
             let is_folder = path.is_dir();
-            let extension = path
-                .extension()
-                .and_then(OsStr::to_str)
-                .map(str::to_ascii_lowercase);
-            if !is_folder && !matches!(extension.as_deref(), Some("yaml" | "yml" | "json")) {
+            if !is_folder && !is_yaml_or_json(&path) {
                 continue;
             }
 
-            if name.starts_with('.') {
-                self.skip(&path, "hidden");
-            } else if is_folder && name == "node_modules" {
-                self.skip(&path, "packages of other projects");
-            } else if is_folder && is_chart && name == "templates" {
-                self.skip(
-                    &path,
-                    "the templates of a Helm chart: check the output of `helm template`",
-                );
-            } else if !is_folder && path.exists() && !path.is_file() {
-                self.skip(&path, "not a regular file");
-            } else {
-                self.add_entry(path, is_folder);
+            match reason_to_skip(&path, is_folder, is_chart) {
+                Some(reason) => self.skip(&path, reason),
+                None => self.add_entry(path, is_folder),
             }
         }
 
@@ -130,5 +115,30 @@ impl Listing {
             path,
             is_named: false,
         });
+    }
+}
+
+fn is_yaml_or_json(path: &Path) -> bool {
+    let extension = path
+        .extension()
+        .and_then(OsStr::to_str)
+        .map(str::to_ascii_lowercase);
+    matches!(extension.as_deref(), Some("yaml" | "yml" | "json"))
+}
+
+/// Returns why an entry of a folder is left out. `is_in_chart` says that the folder is a Helm chart.
+fn reason_to_skip(path: &Path, is_folder: bool, is_in_chart: bool) -> Option<&'static str> {
+    let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
+
+    if name.starts_with('.') {
+        Some("hidden")
+    } else if is_folder && name == "node_modules" {
+        Some("packages of other projects")
+    } else if is_folder && is_in_chart && name == "templates" {
+        Some("the templates of a Helm chart: check the output of `helm template`")
+    } else if !is_folder && path.exists() && !path.is_file() {
+        Some("not a regular file")
+    } else {
+        None
     }
 }

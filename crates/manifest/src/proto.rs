@@ -228,11 +228,7 @@ impl Messages {
             return Ok(());
         }
 
-        // The value of a JSON patch belongs to the field that its path ends with.
-        let patched_field = match node.text_field("path") {
-            Some(path) if field == "operation" => path.rsplit('/').next().map(str::to_owned),
-            Some(_) | None => None,
-        };
+        let patched_field = patched_field(field, node);
 
         let Value::Map(members) = &mut node.value else {
             return node
@@ -254,10 +250,7 @@ impl Messages {
                 return Err(Error::Refused(member.line, why.to_owned()));
             }
 
-            let is_free_form = is_among(name, FREE_FORM)
-                || (field == "node" && name == "metadata")
-                || (self.is_policy && name == "config");
-            if is_free_form {
+            if self.is_free_form(field, name) {
                 continue;
             }
 
@@ -272,6 +265,13 @@ impl Messages {
         }
 
         Ok(())
+    }
+
+    /// Whether the member `name` of the field `parent` holds any JSON, and not a message.
+    fn is_free_form(&self, parent: &str, name: &str) -> bool {
+        is_among(name, FREE_FORM)
+            || (parent == "node" && name == "metadata")
+            || (self.is_policy && name == "config")
     }
 
     /// Rewrites the value of a known enum, boolean, list or duration field to its usual spelling.
@@ -294,6 +294,16 @@ impl Messages {
             node.value = Value::Text(format!("{seconds}s"));
         }
     }
+}
+
+/// If `node` is the operation of a JSON patch, returns the field that its value belongs to: the
+/// one that its path ends with.
+fn patched_field(field: &str, node: &Node) -> Option<String> {
+    if field != "operation" {
+        return None;
+    }
+    let path = node.text_field("path")?;
+    path.rsplit('/').next().map(str::to_owned)
 }
 
 /// Refuses a field that is set in both snake case and camel case. Envoy accepts that, and which one

@@ -115,14 +115,18 @@ impl Set {
         }
         set.drop_referred();
         set.group_resource_files(&resource_documents, &file_indices);
-
-        for (index, group) in set.groups.iter().enumerate() {
-            for file in &group.files {
-                set.first_groups.entry(*file).or_insert(index);
-            }
-        }
+        set.index_first_groups();
 
         Ok(set)
+    }
+
+    /// Records for each file the first group that has it.
+    fn index_first_groups(&mut self) {
+        for (index, group) in self.groups.iter().enumerate() {
+            for file in &group.files {
+                self.first_groups.entry(*file).or_insert(index);
+            }
+        }
     }
 
     /// Makes a set of one file that need not be on disk. The files that it refers to are looked up

@@ -25,11 +25,13 @@ pub fn for_envoy(scalar: &Scalar) -> Value {
         return Value::Text(text.to_owned());
     }
 
-    match (boolean(text), integer(text, &[("0x", 16), ("0X", 16)])) {
-        (Some(value), _) => Value::Bool(value),
-        (None, Some(number)) if i32::try_from(number).is_ok() => Value::Integer(number),
-        (None, Some(number)) => Value::Text(number.to_string()),
-        (None, None) => Value::Text(text.to_owned()),
+    if let Some(value) = boolean(text) {
+        return Value::Bool(value);
+    }
+    match integer(text, &[("0x", 16), ("0X", 16)]) {
+        Some(number) if i32::try_from(number).is_ok() => Value::Integer(number),
+        Some(number) => Value::Text(number.to_string()),
+        None => Value::Text(text.to_owned()),
     }
 }
 

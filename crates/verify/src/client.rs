@@ -32,39 +32,48 @@ pub fn client(transfer: &Transfer, url: &Url, timeout: Duration) -> Result<Clien
     }
 
     if let Some(file) = &transfer.ca_file {
-        let roots = Certificate::from_pem_bundle(&read_option_file("--cacert", file)?)
-            .ok()
-            .filter(|roots| !roots.is_empty());
-        builder =
-            builder.tls_certs_only(roots.ok_or("--cacert: expected certificates in PEM format")?);
+        builder = builder.tls_certs_only(read_roots(file)?);
     } else if url.scheme() == "http" && transfer.proxy.is_none() {
         // Otherwise a system without root certificates would be an error.
         builder = builder.tls_certs_only([]);
     }
 
     if let Some(file) = &transfer.certificate_file {
-        let key = match &transfer.key_file {
-            Some(file) => read_option_file("--key", file)?,
-            None => Vec::new(),
-        };
-        let pem = [read_option_file("--cert", file)?, key].join(&b'\n');
-        let wrong =
-            "--cert and --key: expected a certificate and a key without a password, in PEM format";
-        builder = builder.identity(Identity::from_pem(&pem).map_err(|_| wrong)?);
+        builder = builder.identity(read_identity(file, transfer.key_file.as_deref())?);
     }
 
     let url_host = url.host_str().unwrap_or_default();
     for entry in &transfer.resolve {
         let (host, port, addresses) =
             parse_resolve(entry).ok_or("--resolve: expected HOST:PORT:ADDRESS")?;
-        if (host == "*" || host.eq_ignore_ascii_case(url_host))
-            && url.port_or_known_default() == Some(port)
-        {
+        let is_for_host = host == "*" || host.eq_ignore_ascii_case(url_host);
+        if is_for_host && url.port_or_known_default() == Some(port) {
             builder = builder.resolve_to_addrs(url_host, &addresses);
         }
     }
 
     builder.build().map_err(describe)
+}
+
+/// Reads the certificates of `--cacert`, of which there must be at least one.
+fn read_roots(file: &str) -> Result<Vec<Certificate>, String> {
+    match Certificate::from_pem_bundle(&read_option_file("--cacert", file)?) {
+        Ok(roots) if !roots.is_empty() => Ok(roots),
+        Ok(_) | Err(_) => Err("--cacert: expected certificates in PEM format".to_owned()),
+    }
+}
+
+/// Reads the client's certificate and key. Without `--key`, the file of `--cert` has both.
+fn read_identity(certificate_file: &str, key_file: Option<&str>) -> Result<Identity, String> {
+    let key = match key_file {
+        Some(file) => read_option_file("--key", file)?,
+        None => Vec::new(),
+    };
+    let pem = [read_option_file("--cert", certificate_file)?, key].join(&b'\n');
+
+    let wrong =
+        "--cert and --key: expected a certificate and a key without a password, in PEM format";
+    Identity::from_pem(&pem).map_err(|_| wrong.to_owned())
 }
 
 /// Reads the file that an option names. The error leaves out the file's name, since curl lets a

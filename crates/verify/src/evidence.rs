@@ -125,14 +125,21 @@ impl Evidence {
             .and_then(|distinct| distinct.differs(earlier, later));
         let rerun = |sign: &str| Origin::OtherExecution(sign.to_owned());
 
-        match (counted, differs, self.is_marked(later)) {
-            (Some(more @ 1..), _, _) => rerun(&format!("--count rose by {more}")),
-            (_, Some(true), _) => rerun("--distinct differs"),
-            (Some(0), _, _) | (_, Some(false), _) => Origin::SameExecution,
-            (None, None, Some(true)) if earlier.body == later.body => Origin::SameExecution,
-            (None, None, Some(false)) => rerun("the response has no replay marker"),
+        if let Some(more @ 1..) = counted {
+            return rerun(&format!("--count rose by {more}"));
+        }
+        if differs == Some(true) {
+            return rerun("--distinct differs");
+        }
+        if counted == Some(0) || differs == Some(false) {
+            return Origin::SameExecution;
+        }
+
+        match self.is_marked(later) {
+            Some(true) if earlier.body == later.body => Origin::SameExecution,
+            Some(false) => rerun("the response has no replay marker"),
             // There is no marker, or a different body contradicts it.
-            (None, None, Some(true) | None) => Origin::Unknown,
+            Some(true) | None => Origin::Unknown,
         }
     }
 }

@@ -64,33 +64,15 @@ fn parse_json(json: &[u8]) -> Vec<Field> {
         let start = at;
         at += 1;
 
-        match (byte, path.last_mut()) {
-            (b'{', _) => path.push(Container::Object(String::new())),
-            (b'[', _) => path.push(Container::Array(0)),
-            (b'}' | b']', _) => drop(path.pop()),
-            (b',', Some(Container::Array(index))) => *index += 1,
-            (b':', Some(Container::Object(last))) => {
-                *last = text_at(json, &previous)
-                    .replace('~', "~0")
-                    .replace('/', "~1")
-            }
-            _ => {}
-        }
+        update_path(&mut path, byte, json, &previous);
 
         let value = match byte {
             b'"' => {
-                while let Some(&inner) = json.get(at).filter(|inner| **inner != b'"') {
-                    at += if inner == b'\\' { 2 } else { 1 };
-                }
-                at += 1;
+                at = end_of_string(json, at);
                 start + 1..at - 1
             }
             b'-' | b'0'..=b'9' => {
-                at += json
-                    .iter()
-                    .skip(at)
-                    .take_while(|next| b"0123456789.eE+-".contains(next))
-                    .count();
+                at = end_of_number(json, at);
                 start..at
             }
             b':' => {
@@ -116,6 +98,40 @@ fn parse_json(json: &[u8]) -> Vec<Field> {
     }
 
     fields
+}
+
+/// Moves `path` past a byte of punctuation. `previous` is the place of the latest string or number.
+fn update_path(path: &mut Vec<Container>, byte: u8, json: &[u8], previous: &Range<usize>) {
+    match (byte, path.last_mut()) {
+        (b'{', _) => path.push(Container::Object(String::new())),
+        (b'[', _) => path.push(Container::Array(0)),
+        (b'}' | b']', _) => drop(path.pop()),
+        (b',', Some(Container::Array(index))) => *index += 1,
+        (b':', Some(Container::Object(last))) => {
+            *last = text_at(json, previous)
+                .replace('~', "~0")
+                .replace('/', "~1")
+        }
+        _ => {}
+    }
+}
+
+/// Returns the offset behind the closing quote of the string that `at` is inside of.
+fn end_of_string(json: &[u8], mut at: usize) -> usize {
+    while let Some(&byte) = json.get(at)
+        && byte != b'"'
+    {
+        at += if byte == b'\\' { 2 } else { 1 };
+    }
+    at + 1
+}
+
+/// Returns the offset behind the number that goes on at `at`.
+fn end_of_number(json: &[u8], at: usize) -> usize {
+    let rest = json.iter().skip(at);
+    at + rest
+        .take_while(|next| b"0123456789.eE+-".contains(next))
+        .count()
 }
 
 fn json_pointer(path: &[Container]) -> String {

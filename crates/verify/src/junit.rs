@@ -33,13 +33,11 @@ impl Report {
         } = checked;
 
         let counts_against = Findings::counts_against(checked, self.is_strict);
-        let mut status = match (outcome.verdict, counts_against) {
-            (Verdict::Pass, false) => TestCaseStatus::success(),
-            (Verdict::Fail, _) => TestCaseStatus::non_success(NonSuccessKind::Failure),
-            (Verdict::Pass | Verdict::NotTestable | Verdict::Skipped, true) => {
-                TestCaseStatus::non_success(NonSuccessKind::Error)
-            }
-            (Verdict::NotTestable | Verdict::Skipped, false) => TestCaseStatus::skipped(),
+        let mut status = match outcome.verdict {
+            Verdict::Fail => TestCaseStatus::non_success(NonSuccessKind::Failure),
+            _ if counts_against => TestCaseStatus::non_success(NonSuccessKind::Error),
+            Verdict::Pass => TestCaseStatus::success(),
+            Verdict::NotTestable | Verdict::Skipped => TestCaseStatus::skipped(),
         };
 
         let detail = xml_text(&outcome.detail);

@@ -4,7 +4,7 @@
 use idempotency::config::{KeyPart, KeySource, Rule};
 use idempotency::request::key_sources::places;
 use idempotency::request::payload::Pointer;
-use reqwest::header::HeaderName;
+use reqwest::header::{HeaderMap, HeaderName};
 
 use crate::fields::{self, Field, Syntax};
 use crate::options::Options;
@@ -80,6 +80,52 @@ fn find_possible_key(request: &Request, only_headers: bool) -> Option<String> {
     is_in_text.then(|| "the body, which is neither JSON nor a form,".to_owned())
 }
 
+/// The header that gets the key if the request has none: the first source that is one header alone.
+fn header_to_add(rule: &Rule, sources: &[KeySource]) -> Result<HeaderName, String> {
+    let header = sources.iter().find_map(|source| match source.0.as_slice() {
+        [KeyPart::Header(name)] => HeaderName::try_from(name).ok(),
+        _ => None,
+    });
+    header.ok_or_else(|| {
+        format!(
+            "the request has no key that can be replaced: rule {} reads {}",
+            rule.name,
+            places(rule)
+        )
+    })
+}
+
+/// Fails if more than one field could be the key.
+fn check_is_unambiguous(candidates: &[&Field]) -> Result<(), String> {
+    if let [first, second, ..] = candidates {
+        return Err(format!(
+            "several fields could be the key, such as {:?} and {:?}; give a request with one",
+            first.name, second.name
+        ));
+    }
+    Ok(())
+}
+
+/// Fails for a header that mentions idempotency, but is not named like a key.
+fn check_no_header_may_be_key(headers: &HeaderMap) -> Result<(), String> {
+    for name in headers.keys() {
+        if mentions_idempotency(name.as_str()) && !is_key_name(name.as_str()) {
+            return Err(format!(
+                "the header {name} may be a key; name the key's place with --key-header or --key-field"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The header that the user has `named`, followed by the request's others with the name of a key.
+fn key_headers(headers: &HeaderMap, named: Option<&HeaderName>) -> Vec<HeaderName> {
+    let usual = headers
+        .keys()
+        .filter(|name| is_key_name(name.as_str()) && named != Some(*name));
+    named.into_iter().chain(usual).cloned().collect()
+}
+
 impl Places {
     /// Finds the places from which the rule reads its key. Of several parts that make one key, only
     /// one is replaced. If the request has no key, the rule's header is added.
@@ -114,17 +160,7 @@ impl Places {
         }
 
         if taken.is_empty() {
-            let header = sources.iter().find_map(|source| match source.0.as_slice() {
-                [KeyPart::Header(name)] => HeaderName::try_from(name).ok(),
-                _ => None,
-            });
-            all.added = Some(header.ok_or_else(|| {
-                format!(
-                    "the request has no key that can be replaced: rule {} reads {}",
-                    rule.name,
-                    places(rule)
-                )
-            })?);
+            all.added = Some(header_to_add(rule, sources)?);
             all.headers.extend(all.added.clone());
         }
 
@@ -199,35 +235,13 @@ impl Places {
                     .to_owned(),
             );
         }
-        if let ([first, second, ..], _) | (_, [first, second, ..]) =
-            (named.as_slice(), usual.as_slice())
-        {
-            return Err(format!(
-                "several fields could be the key, such as {:?} and {:?}; give a request with one",
-                first.name, second.name
-            ));
+        check_is_unambiguous(&named)?;
+        check_is_unambiguous(&usual)?;
+        if options.key_header.is_none() && options.key_field.is_none() {
+            check_no_header_may_be_key(headers)?;
         }
 
-        if options.key_header.is_none()
-            && options.key_field.is_none()
-            && let Some(name) = headers
-                .keys()
-                .find(|name| mentions_idempotency(name.as_str()) && !is_key_name(name.as_str()))
-        {
-            return Err(format!(
-                "the header {name} may be a key; name the key's place with --key-header or --key-field"
-            ));
-        }
-
-        let usual_headers = headers.keys().filter(|name| {
-            is_key_name(name.as_str()) && options.key_header.as_ref() != Some(*name)
-        });
-        let mut names: Vec<_> = options
-            .key_header
-            .iter()
-            .chain(usual_headers)
-            .cloned()
-            .collect();
+        let mut names = key_headers(headers, options.key_header.as_ref());
         if names.is_empty() && named.is_empty() && usual.is_empty() {
             names.push(HeaderName::from_static("idempotency-key"));
         }

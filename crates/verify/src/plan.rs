@@ -1,6 +1,6 @@
 //! Every request that a run may send. The checks send only these, so the stated bound and `--dry-run` hold.
 
-use idempotency::config::Config;
+use idempotency::config::{Config, Rule};
 use reqwest::header::HeaderMap;
 
 use crate::check::Check;
@@ -109,16 +109,8 @@ impl Plan {
 
         let other_body = other_body(template, &first)?;
         let other_query = other_query(template, &first)?;
-        let missing_key = match template.without_key() {
-            Some(request) => Task::MissingKey(once("request without a key", request)),
-            None => not_testable("the key is in a field, and only a header is left out"),
-        };
+        let missing_key = missing_key(template);
         let malformed = template.with_key(template.key_format.malformed()?)?;
-        let hang_up = Task::HangUp {
-            abandoned: once("request whose client hangs up", abandoned.clone()),
-            retry: repeated(3, "retry after the hang-up", abandoned),
-            is_detached: rule.map(|rule| rule.execute_timeout().is_some()),
-        };
 
         let failing = options
             .failing
@@ -143,27 +135,11 @@ impl Plan {
                 Check::SecondProxy,
                 second_proxy(template, &first, options).map_err(|why| format!("--also: {why}"))?,
             ),
-            (Check::HangUp, hang_up),
-            (
-                Check::Race,
-                Task::Race(repeated(
-                    options.concurrency.into(),
-                    "request of the race",
-                    template.with_fresh_key()?,
-                )),
-            ),
+            (Check::HangUp, hang_up(abandoned, rule)),
+            (Check::Race, race(template, options)?),
             (Check::ServerError, server_error(failing.as_ref())?),
         ];
-
-        for (check, task) in &mut later {
-            if options.skip.contains(check) {
-                *task = skipped("left out by --skip");
-            } else if let Some(rule) = rule
-                && let Some(why) = rule::reason_to_skip(rule, *check)
-            {
-                *task = skipped(why);
-            }
-        }
+        skip_unwanted(&mut later, options, rule);
 
         let new_key = once("request with a new key", template.with_fresh_key()?);
         Ok(Self {
@@ -202,6 +178,19 @@ impl Plan {
     /// The most executions that the plan can cause, which is if every request runs.
     pub fn most_executions(&self) -> usize {
         self.steps().map(|step| step.times).sum()
+    }
+}
+
+/// Replaces the task of each check that `--skip` names, or that the rule makes pointless.
+fn skip_unwanted(tasks: &mut [(Check, Task)], options: &Options, rule: Option<&Rule>) {
+    for (check, task) in tasks {
+        if options.skip.contains(check) {
+            *task = skipped("left out by --skip");
+        } else if let Some(rule) = rule
+            && let Some(why) = rule::reason_to_skip(rule, *check)
+        {
+            *task = skipped(why);
+        }
     }
 }
 
@@ -247,6 +236,13 @@ fn other_query(template: &Template, first: &Request) -> Result<Task, String> {
     ))
 }
 
+fn missing_key(template: &Template) -> Task {
+    match template.without_key() {
+        Some(request) => Task::MissingKey(once("request without a key", request)),
+        None => not_testable("the key is in a field, and only a header is left out"),
+    }
+}
+
 /// Plans the `other-caller` check: the first request with the headers of `--other-caller`.
 fn other_caller(first: &Request, options: &Options) -> Result<Task, String> {
     if options.other_caller.is_empty() {
@@ -258,7 +254,9 @@ fn other_caller(first: &Request, options: &Options) -> Result<Task, String> {
         let content = curl::literal_or_file(value)?;
         let lines = String::from_utf8_lossy(&content);
         for line in lines.lines().filter(|line| !line.trim().is_empty()) {
-            given.header(line).ok_or("expected 'name: value'")?;
+            given
+                .add_header_line(line)
+                .ok_or("expected 'name: value'")?;
         }
     }
 
@@ -299,6 +297,23 @@ fn second_proxy(template: &Template, first: &Request, options: &Options) -> Resu
     }
 
     Ok(Task::SecondProxy(steps))
+}
+
+fn hang_up(abandoned: Request, rule: Option<&Rule>) -> Task {
+    Task::HangUp {
+        abandoned: once("request whose client hangs up", abandoned.clone()),
+        retry: repeated(3, "retry after the hang-up", abandoned),
+        is_detached: rule.map(|rule| rule.execute_timeout().is_some()),
+    }
+}
+
+fn race(template: &Template, options: &Options) -> Result<Task, String> {
+    let request = template.with_fresh_key()?;
+    Ok(Task::Race(repeated(
+        options.concurrency.into(),
+        "request of the race",
+        request,
+    )))
 }
 
 fn server_error(failing: Option<&Template>) -> Result<Task, String> {

@@ -97,14 +97,9 @@ pub fn ignores_probe(rule: &Rule) -> bool {
 
 /// Returns why a check must be skipped, if the rule lets its request run by design.
 pub fn reason_to_skip(rule: &Rule, check: Check) -> Option<&'static str> {
-    let parts = match &rule.scope {
-        Scope::Shared => &[][..],
-        Scope::Parts(parts) => parts,
-    };
-    let has_query = |part: &ScopePart| matches!(part, ScopePart::Property(path) if *path == ["request", "path"] || *path == ["request", "query"]);
     let is_released = rule.on_unknown == OnFailure::Release && rule.execute_timeout().is_none();
 
-    if check == Check::OtherQuery && parts.iter().any(has_query) {
+    if check == Check::OtherQuery && scope_has_query(&rule.scope) {
         Some("the rule's scope has the query, so another query runs apart")
     } else if check == Check::MissingKey && rule.missing_key == MissingKey::Pass {
         Some("the rule lets a request without a key pass")
@@ -113,4 +108,14 @@ pub fn reason_to_skip(rule: &Rule, check: Check) -> Option<&'static str> {
     } else {
         None
     }
+}
+
+/// Whether requests that differ in their query get different records.
+fn scope_has_query(scope: &Scope) -> bool {
+    let Scope::Parts(parts) = scope else {
+        return false;
+    };
+    parts.iter().any(|part| {
+        matches!(part, ScopePart::Property(path) if *path == ["request", "path"] || *path == ["request", "query"])
+    })
 }

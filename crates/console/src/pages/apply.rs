@@ -43,13 +43,7 @@ pub fn change_and_audit(
             }
             // Redis can deny a script's command after its first write, so read the record again.
             ErrorKind::Denied if is_intact(records, found) => {
-                let text = if error.is_unconfirmed {
-                    format!("{}. Nothing was changed", error.message)
-                } else {
-                    error.to_string()
-                };
-                let title = format!("{} doesn't allow this change", console.store.kind().name());
-                return Outcome::Denied(Notice::new(StatusCode::FORBIDDEN, title, text));
+                return Outcome::Denied(denial_notice(console, error));
             }
             // The change may have been made, so it gets its line.
             ErrorKind::Denied | ErrorKind::Store => {}
@@ -75,21 +69,33 @@ pub fn change_and_audit(
         format!("The audit line could not be written ({error}), so keep it yourself: {line}")
     });
 
-    match (applied, audit_failure) {
-        (Err(error), audit_failure) => {
-            let message = match audit_failure {
-                Some(audit_failure) => format!("{error}. {audit_failure}"),
-                None => error.to_string(),
-            };
-            Outcome::Unconfirmed(Notice::of(Error { message, ..error }, console))
-        }
-        (Ok(()), None) => Outcome::Done(Notice::new(StatusCode::OK, "Done", change.result())),
-        (Ok(()), Some(audit_failure)) => Outcome::Unaudited(Notice::new(
+    if let Err(error) = applied {
+        let message = match audit_failure {
+            Some(audit_failure) => format!("{error}. {audit_failure}"),
+            None => error.to_string(),
+        };
+        return Outcome::Unconfirmed(Notice::of(Error { message, ..error }, console));
+    }
+
+    match audit_failure {
+        None => Outcome::Done(Notice::new(StatusCode::OK, "Done", change.result())),
+        Some(audit_failure) => Outcome::Unaudited(Notice::new(
             StatusCode::INTERNAL_SERVER_ERROR,
             "Done, but without an audit line",
             format!("{} {audit_failure}", change.result()),
         )),
     }
+}
+
+/// The notice for a change that the store has denied, and that left the record intact.
+fn denial_notice(console: &Console, error: &Error) -> Notice {
+    let text = if error.is_unconfirmed {
+        format!("{}. Nothing was changed", error.message)
+    } else {
+        error.to_string()
+    };
+    let title = format!("{} doesn't allow this change", console.store.kind().name());
+    Notice::new(StatusCode::FORBIDDEN, title, text)
 }
 
 /// Reads the record again, and returns whether its state, attempt and owner are still the same.

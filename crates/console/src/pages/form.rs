@@ -141,16 +141,20 @@ impl Fields {
     }
 
     fn status(&self, grpc_status: Option<Code>) -> Result<u16, Error> {
-        match (grpc_status, self.status.trim()) {
-            (Some(_), "" | "200") => Ok(200),
-            (Some(_), _) => Err(Error::invalid("Status: only plain HTTP has one")),
-            (None, _) if !self.grpc_message.is_empty() => {
-                Err(Error::invalid("gRPC message: plain HTTP has none"))
-            }
-            (None, status) => status
-                .parse()
-                .map_err(|_| Error::invalid("Status: expected a number, such as 201")),
+        let status = self.status.trim();
+        if grpc_status.is_some() {
+            return match status {
+                "" | "200" => Ok(200),
+                _ => Err(Error::invalid("Status: only plain HTTP has one")),
+            };
         }
+
+        if !self.grpc_message.is_empty() {
+            return Err(Error::invalid("gRPC message: plain HTTP has none"));
+        }
+        status
+            .parse()
+            .map_err(|_| Error::invalid("Status: expected a number, such as 201"))
     }
 
     /// Returns the body's bytes, decoded from base64 if that box is ticked.

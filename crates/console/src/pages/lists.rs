@@ -68,10 +68,12 @@ pub struct Status {
 
 impl Params {
     pub const fn visit(&self) -> Visit {
-        match (&self.poll, &self.again) {
-            (Some(_), _) => Visit::Poll,
-            (None, Some(_)) => Visit::Again,
-            (None, None) => Visit::Load,
+        if self.poll.is_some() {
+            Visit::Poll
+        } else if self.again.is_some() {
+            Visit::Again
+        } else {
+            Visit::Load
         }
     }
 }

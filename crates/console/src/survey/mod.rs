@@ -175,16 +175,16 @@ fn likely_keys(surveys: &[Arc<Survey>], query: &Query, key_prefix: &str) -> Vec<
 /// finished survey took, the longer it is reused.
 fn is_reusable(survey: &Survey, visit: Visit) -> bool {
     let findings = survey.findings();
-    match (&findings.progress, visit) {
-        (Progress::Dropped, _) | (_, Visit::Again) | (Progress::Failed { .. }, Visit::Load) => {
-            false
-        }
-        (Progress::Running { .. }, _) | (Progress::Failed { .. }, Visit::Poll) => true,
-        (Progress::Done { at }, Visit::Load) => {
+    match (visit, &findings.progress) {
+        (Visit::Again, _) | (_, Progress::Dropped) => false,
+        (_, Progress::Running { .. }) => true,
+        (Visit::Load, Progress::Failed { .. }) => false,
+        (Visit::Poll, Progress::Failed { .. }) => true,
+        (Visit::Load, Progress::Done { at }) => {
             let took = findings.took(*at);
             took > PAGE_WAIT && at.elapsed() < took
         }
-        (Progress::Done { at }, Visit::Poll) => {
+        (Visit::Poll, Progress::Done { at }) => {
             survey.query.is_some()
                 || at.elapsed() < findings.took(*at).max(PAGE_WAIT) * RECOUNT_FACTOR
         }

@@ -220,15 +220,11 @@ mod tests {
         let mut tally = Tally::default();
         for number in (0..5_000_u64).map(|number| number * 7 % 5_000) {
             let nothing = Found::unreadable(&format!("idem:{number:064x}"), "", None);
-            let (state, rule) = (
-                State::Abandoned {
+            tally.count_and_list(&Found {
+                state: State::Abandoned {
                     since: Duration::ZERO,
                 },
-                number.to_string().repeat(500),
-            );
-            tally.count_and_list(&Found {
-                state,
-                rule,
+                rule: number.to_string().repeat(500),
                 created_ms: number,
                 ..nothing
             });

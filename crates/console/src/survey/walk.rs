@@ -96,6 +96,17 @@ impl Shared {
         Ok(found)
     }
 
+    /// Delays the next step on the scan's server. An urgent scan keeps that step for itself, ahead
+    /// of other surveys.
+    fn schedule_next_step(&self, scan: &mut dyn Scan, priority: Priority) {
+        self.delay_next_step(scan);
+        match priority {
+            Priority::Urgent if scan.is_done() => self.pace().release(scan.server()),
+            Priority::Urgent => self.pace().reserve(scan.server()),
+            Priority::Usual => {}
+        }
+    }
+
     /// Lengthens the rest of the scan's server, by how long its last step kept it busy.
     fn delay_next_step(&self, scan: &mut dyn Scan) {
         let busy = scan.take_busy_time();
@@ -202,7 +213,11 @@ impl Survey {
         }
 
         self.read_and_list(shared, hints)?;
+        self.scan_for(shared, query)
+    }
 
+    /// Scans for the query's digits, if it has any, and then reads all records if it has more.
+    fn scan_for(&self, shared: &Shared, query: &Query) -> Result<(), Error> {
         // Digits get a pass of their own, which is several times as quick: the store compares the keys, and few records are read.
         let is_redis = shared.store.kind() == Kind::Redis;
         let digits = if is_redis {
@@ -324,13 +339,7 @@ impl Survey {
                 seal::reveal_labels(found, &self.keys);
             }
 
-            shared.delay_next_step(&mut **scan);
-            // An urgent scan keeps its server's next step for itself, ahead of other surveys.
-            match priority {
-                Priority::Urgent if scan.is_done() => shared.pace().release(scan.server()),
-                Priority::Urgent => shared.pace().reserve(scan.server()),
-                Priority::Usual => {}
-            }
+            shared.schedule_next_step(&mut **scan, priority);
 
             let pass_percent = percent_passed(&scans);
             let mut findings = self.findings();

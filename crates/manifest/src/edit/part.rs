@@ -105,12 +105,14 @@ impl Part {
         let mut items = Vec::<String>::new();
         let mut comment = String::new();
         for line in yaml.split_inclusive('\n') {
-            match (line.strip_prefix("- "), items.last_mut()) {
-                (Some(first), _) => items.push(std::mem::take(&mut comment) + first),
-                (None, Some(item)) if !line.starts_with('#') => {
-                    item.push_str(line.strip_prefix("  ").unwrap_or(line));
-                }
-                (None, _) => comment.push_str(line),
+            if let Some(first) = line.strip_prefix("- ") {
+                items.push(std::mem::take(&mut comment) + first);
+            } else if let Some(item) = items.last_mut()
+                && !line.starts_with('#')
+            {
+                item.push_str(line.strip_prefix("  ").unwrap_or(line));
+            } else {
+                comment.push_str(line);
             }
         }
 

@@ -224,23 +224,12 @@ impl Reader<'_> {
         span: Range<usize>,
     ) {
         let is_plain = style == ScalarStyle::Plain;
-        match style {
-            ScalarStyle::SingleQuoted | ScalarStyle::DoubleQuoted => {
-                let quote = next_token(self.text, span.start);
-                self.cursor = quote + quoted_length(self.rest(quote));
-            }
+        let is_absent = is_plain && text.is_empty() && place.anchor == 0 && tag.is_none();
+        if is_absent {
             // The parser reports an absent value at the next token, which may be lines later.
-            ScalarStyle::Plain if text.is_empty() && place.anchor == 0 && tag.is_none() => {
-                place.value.start = self.cursor;
-            }
-            ScalarStyle::Plain | ScalarStyle::Literal | ScalarStyle::Folded => {
-                self.cursor = self
-                    .text
-                    .get(..span.end)
-                    .unwrap_or_default()
-                    .trim_end()
-                    .len();
-            }
+            place.value.start = self.cursor;
+        } else {
+            self.cursor = self.end_of_scalar(style, span);
         }
 
         let is_word = is_plain && tag.is_none() && is_word(text);
@@ -258,22 +247,41 @@ impl Reader<'_> {
             return;
         }
 
-        let json = if self.is_json && is_plain {
-            text.to_owned()
-        } else {
-            let value = yaml::for_envoy(&Scalar {
-                text: text.into(),
-                is_plain,
-                tag: tag.map(Box::new),
-            });
-            let node = Node {
-                value,
-                ..Node::NULL
-            };
-            node.to_json().to_string()
-        };
+        let json = self.scalar_as_json(text, is_plain, tag);
         let plain = is_word.then(|| text.to_owned());
         self.add(Content::Scalar(Spelling { json, plain }), place, line);
+    }
+
+    /// Returns the offset behind the scalar that the parser reports at `span`.
+    fn end_of_scalar(&self, style: ScalarStyle, span: Range<usize>) -> usize {
+        match style {
+            ScalarStyle::SingleQuoted | ScalarStyle::DoubleQuoted => {
+                let quote = next_token(self.text, span.start);
+                quote + quoted_length(self.rest(quote))
+            }
+            ScalarStyle::Plain | ScalarStyle::Literal | ScalarStyle::Folded => {
+                let up_to_end = self.text.get(..span.end).unwrap_or_default();
+                up_to_end.trim_end().len()
+            }
+        }
+    }
+
+    /// Spells a scalar in JSON, with the type that Envoy gives it.
+    fn scalar_as_json(&self, text: &str, is_plain: bool, tag: Option<Tag>) -> String {
+        if self.is_json && is_plain {
+            return text.to_owned();
+        }
+
+        let value = yaml::for_envoy(&Scalar {
+            text: text.into(),
+            is_plain,
+            tag: tag.map(Box::new),
+        });
+        let node = Node {
+            value,
+            ..Node::NULL
+        };
+        node.to_json().to_string()
     }
 
     /// Keeps the name for the next value, and moves the cursor behind its colon.

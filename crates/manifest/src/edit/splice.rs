@@ -152,15 +152,8 @@ impl<'d> Splicer<'d> {
 
     /// Replaces the source text at `place` with a rendering of `part`, and keeps its anchor.
     fn replace(&mut self, part: &Part, place: &Place, is_in_brackets: bool) {
-        let start = place.value.start;
         let column = self.column(place.entry) + 2;
-        let anchor = if place.anchor > 0 {
-            self.rest(start)
-                .split_whitespace()
-                .find(|word| word.starts_with('&'))
-        } else {
-            None
-        };
+        let anchor = self.anchor_at(place);
 
         let text = if is_in_brackets {
             self.flow.one_line(part)
@@ -171,25 +164,39 @@ impl<'d> Splicer<'d> {
             || is_inline(&text, part)
             || (anchor.is_none() && self.rest(place.entry).starts_with('-'));
 
-        // The replacement starts right after the colon or the dash, unless a comment is in between.
+        let (start, space) = match self.end_of_indicator(place) {
+            Some(end) => (end, " "),
+            None => (place.value.start, ""),
+        };
+        let replacement = match anchor {
+            Some(anchor) if is_on_this_line => format!("{space}{anchor} {text}"),
+            Some(anchor) => format!("{space}{anchor}\n{text}"),
+            None if is_on_this_line => format!("{space}{text}"),
+            None => format!("\n{text}"),
+        };
+        self.splices
+            .push((start..place.value.end, indent(&replacement, column)));
+    }
+
+    /// Returns the anchor of the value at `place`, with its `&`.
+    fn anchor_at(&self, place: &Place) -> Option<&str> {
+        if place.anchor == 0 {
+            return None;
+        }
+        self.rest(place.value.start)
+            .split_whitespace()
+            .find(|word| word.starts_with('&'))
+    }
+
+    /// Returns the offset behind the colon or the dash before a value, unless a comment is in
+    /// between.
+    fn end_of_indicator(&self, place: &Place) -> Option<usize> {
+        let start = place.value.start;
         let before = self.text.get(..start).unwrap_or_default().trim_end();
         let follows_indicator = place.entry < start
             && before.ends_with([':', '-'])
             && !self.line_before(before.len()).contains('#');
-        let (start, space) = if follows_indicator {
-            (before.len(), " ")
-        } else {
-            (start, "")
-        };
-
-        let replacement = match (anchor, is_on_this_line) {
-            (Some(anchor), true) => format!("{space}{anchor} {text}"),
-            (None, true) => format!("{space}{text}"),
-            (Some(anchor), false) => format!("{space}{anchor}\n{text}"),
-            (None, false) => format!("\n{text}"),
-        };
-        self.splices
-            .push((start..place.value.end, indent(&replacement, column)));
+        follows_indicator.then_some(before.len())
     }
 
     /// Queues an insertion. Calls must come in the order of the text, because `apply` does not sort

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::causes;
 use super::session::{Baseline, Session};
-use crate::evidence::Origin;
+use crate::evidence::{Evidence, Origin};
 use crate::exchange::{self, Exchange, HUNG_UP, Response, Step, Timing};
 use crate::outcome::Outcome;
 
@@ -37,14 +37,7 @@ pub async fn hang_up(
         .send(abandoned, Timing::HangUp(baseline.execution_time / 2))
         .await;
     if !first.response.as_ref().is_err_and(|error| error == HUNG_UP) {
-        let expected_runs = u64::from(first.result().is_some());
-        if let Some(runs @ 2..) = session.count_runs_after(&first, expected_runs).await {
-            return ran_repeatedly(runs, &first);
-        }
-        return Outcome::not_testable(format!(
-            "the request got {} before the hang-up",
-            first.answer_in_words()
-        ));
+        return answered_before_hang_up(session, &first).await;
     }
 
     // The server must notice the hang-up before the retry comes.
@@ -59,13 +52,41 @@ pub async fn hang_up(
     let (retry, runs_after_retry) = session
         .send_retries(retry, retry.times, uncounted_runs, invites_retry)
         .await;
-    let counted =
-        runs_before_retry
-            .zip(runs_after_retry)
-            .map(|(runs_before_retry, runs_after_retry)| {
-                runs_before_retry.saturating_add(runs_after_retry)
-            });
-    let proof = [&first, &retry];
+    let counted = runs_before_retry
+        .zip(runs_after_retry)
+        .map(|(before, after)| before.saturating_add(after));
+    classify_retry(
+        &session.evidence,
+        [&first, &retry],
+        runs_before_retry,
+        counted,
+        is_detached,
+    )
+}
+
+/// Classifies a request that ended before its client could hang up.
+async fn answered_before_hang_up(session: &mut Session, first: &Exchange) -> Outcome {
+    let expected_runs = u64::from(first.result().is_some());
+    if let Some(runs @ 2..) = session.count_runs_after(first, expected_runs).await {
+        return ran_repeatedly(runs, first);
+    }
+
+    Outcome::not_testable(format!(
+        "the request got {} before the hang-up",
+        first.answer_in_words()
+    ))
+}
+
+/// Classifies the retry after a hang-up. `proof` is the abandoned request and the retry, and
+/// `counted` the executions of both.
+fn classify_retry(
+    evidence: &Evidence,
+    proof: [&Exchange; 2],
+    runs_before_retry: Option<u64>,
+    counted: Option<u64>,
+    is_detached: Option<bool>,
+) -> Outcome {
+    let [_, retry] = proof;
 
     if let Some(runs @ 2..) = counted {
         return Outcome::double_execution(
@@ -75,26 +96,23 @@ pub async fn hang_up(
         );
     }
 
-    let is_marked = retry
-        .result()
-        .and_then(|result| session.evidence.is_marked(result));
-    if runs_before_retry == Some(0)
-        && is_marked != Some(true)
-        && (retry.result().is_some() || counted == Some(0))
-    {
+    let has_result = retry.result().is_some();
+    let is_marked = retry.result().and_then(|result| evidence.is_marked(result)) == Some(true);
+    let first_may_not_have_run = runs_before_retry == Some(0) && !is_marked;
+    if first_may_not_have_run && (has_result || counted == Some(0)) {
         return Outcome::not_testable("the request was not seen to run before its retry")
             .showing(&proof);
     }
 
-    if retry.result().is_some() {
-        if counted == Some(1) || is_marked == Some(true) {
+    if has_result {
+        if counted == Some(1) || is_marked {
             return Outcome::pass("the retry got the result, and the request ran once");
         }
         let detail = "the retry got a result without a replay marker; only --count can tell whether the request had run before";
         return Outcome::not_testable(detail).showing(&proof);
     }
 
-    without_result(&retry, is_detached, &proof)
+    without_result(retry, is_detached, &proof)
 }
 
 /// Classifies a retry after a hang-up that got no result, and was not seen to run again.
@@ -147,85 +165,37 @@ fn ran_repeatedly(runs: u64, exchange: &Exchange) -> Outcome {
 /// Runs the `race` check: sends copies of one request at once, and expects one execution. It passes
 /// only if some of them are seen to overlap with that execution.
 pub async fn race(session: &mut Session, baseline: &Baseline, step: &Step) -> Outcome {
-    let together = Timing::Together(Arc::new(Barrier::new(step.times)));
-    let requests: JoinSet<_> = (0..step.times)
-        .map(|_| exchange::send(step.clone(), together.clone()))
-        .collect();
-    session.requests_sent += step.times;
-    let mut exchanges = requests.join_all().await;
-
-    // Sort the request that ran to the front: the earliest result that is not marked as a replay.
-    exchanges.sort_by_key(|exchange| match exchange.result() {
-        Some(result) => (
-            false,
-            session.evidence.is_marked(result),
-            Some(result.arrived),
-        ),
-        None => (true, None, None),
-    });
-
+    let mut exchanges = send_together(session, step).await;
+    sort_winner_first(&mut exchanges, &session.evidence);
     let Some((winner, duplicates)) = exchanges.split_first() else {
         return Outcome::not_testable("no request was sent");
     };
 
     let expected_runs = u64::from(winner.result().is_some());
     let counted = session.count_runs_after(winner, expected_runs).await;
-    let extra_runs = counted.map(|runs| runs.saturating_sub(1));
-    let origin = |duplicate: &Exchange, extra_runs| {
-        Some(
-            session
-                .evidence
-                .origin(winner.result()?, duplicate.result()?, extra_runs),
-        )
+    let race = Race {
+        evidence: &session.evidence,
+        winner,
+        duplicates,
+        counted,
     };
 
-    // A count above zero doesn't tell which of the duplicates ran.
-    let runs_of_each = extra_runs.filter(|runs| *runs == 0);
-    let rerun = duplicates.iter().find(|duplicate| {
-        matches!(
-            origin(duplicate, runs_of_each),
-            Some(Origin::OtherExecution(_))
-        )
-    });
-    if rerun.is_some() || extra_runs > Some(0) {
-        let runs = match counted {
-            Some(runs @ 2..) => format!("{runs} times"),
-            _ => "more than once".to_owned(),
-        };
-        let mut proof = vec![winner];
-        proof.extend(rerun.or(duplicates.first()));
-        return Outcome::double_execution(
-            format!("{} requests with one key ran {runs}", step.times),
-            causes::NOT_ATOMIC,
-            &proof,
-        );
+    if let Some(double_execution) = race.double_execution(step.times) {
+        return double_execution;
     }
-
-    let Some(result) = winner.result() else {
+    if winner.result().is_none() {
         return Outcome::inconclusive(winner);
-    };
-
-    // A request that ended in an error may have run, unless the count says otherwise.
-    let is_settled = |duplicate: &&Exchange| {
-        duplicate.response_is(Response::is_in_flight)
-            || origin(duplicate, extra_runs) == Some(Origin::SameExecution)
-            || (extra_runs.is_some() && duplicate.response.is_ok())
-    };
-    if let Some(unsettled) = duplicates.iter().find(|duplicate| !is_settled(duplicate)) {
+    }
+    if let Some(unsettled) = duplicates
+        .iter()
+        .find(|duplicate| !race.is_settled(duplicate))
+    {
         return Outcome::without_evidence(unsettled).showing(&[unsettled]);
     }
 
-    // A duplicate that got a result overlapped only if it was sent well within the execution.
-    let has_waited = |duplicate: &Exchange| {
-        let apart = duplicate.sent.max(winner.sent) - duplicate.sent.min(winner.sent);
-        duplicate.result().is_some()
-            && baseline.execution_time >= MIN_EXECUTION_TIME
-            && apart < baseline.execution_time / 2
-            && duplicate.sent < result.arrived
-    };
     let overlapping = duplicates
         .iter()
-        .filter(|duplicate| duplicate.response_is(Response::is_in_flight) || has_waited(duplicate))
+        .filter(|duplicate| race.overlaps(duplicate, baseline.execution_time))
         .count();
     if overlapping == 0 {
         return Outcome::not_testable(
@@ -237,6 +207,101 @@ pub async fn race(session: &mut Session, baseline: &Baseline, step: &Step) -> Ou
         "{} requests at once ran once; {overlapping} overlapped with the execution",
         step.times
     ))
+}
+
+/// Sends all copies of a request at the same moment, and waits for their responses.
+async fn send_together(session: &mut Session, step: &Step) -> Vec<Exchange> {
+    let together = Timing::Together(Arc::new(Barrier::new(step.times)));
+    let requests: JoinSet<_> = (0..step.times)
+        .map(|_| exchange::send(step.clone(), together.clone()))
+        .collect();
+    session.requests_sent += step.times;
+    requests.join_all().await
+}
+
+/// Sorts the request that ran to the front: the earliest result that is not marked as a replay.
+fn sort_winner_first(exchanges: &mut [Exchange], evidence: &Evidence) {
+    exchanges.sort_by_key(|exchange| match exchange.result() {
+        Some(result) => (false, evidence.is_marked(result), Some(result.arrived)),
+        None => (true, None, None),
+    });
+}
+
+/// The exchanges of a finished race.
+struct Race<'a> {
+    evidence: &'a Evidence,
+    /// The request that is taken to have run.
+    winner: &'a Exchange,
+    duplicates: &'a [Exchange],
+    /// The executions that `--count` saw, including the winner's.
+    counted: Option<u64>,
+}
+
+impl Race<'_> {
+    /// The executions that `--count` saw beyond the winner's.
+    fn extra_runs(&self) -> Option<u64> {
+        self.counted.map(|runs| runs.saturating_sub(1))
+    }
+
+    /// Where a duplicate's result comes from. `None` if it or the winner has no result.
+    fn origin(&self, duplicate: &Exchange, extra_runs: Option<u64>) -> Option<Origin> {
+        let earlier = self.winner.result()?;
+        let later = duplicate.result()?;
+        Some(self.evidence.origin(earlier, later, extra_runs))
+    }
+
+    /// The outcome of the race, if a duplicate is seen to have run too.
+    fn double_execution(&self, requests: usize) -> Option<Outcome> {
+        // A count above zero doesn't tell which of the duplicates ran.
+        let runs_of_each = self.extra_runs().filter(|runs| *runs == 0);
+        let rerun = self.duplicates.iter().find(|duplicate| {
+            matches!(
+                self.origin(duplicate, runs_of_each),
+                Some(Origin::OtherExecution(_))
+            )
+        });
+        let has_count_risen = self.extra_runs() > Some(0);
+        if rerun.is_none() && !has_count_risen {
+            return None;
+        }
+
+        let runs = match self.counted {
+            Some(runs @ 2..) => format!("{runs} times"),
+            _ => "more than once".to_owned(),
+        };
+        let mut proof = vec![self.winner];
+        proof.extend(rerun.or(self.duplicates.first()));
+        Some(Outcome::double_execution(
+            format!("{requests} requests with one key ran {runs}"),
+            causes::NOT_ATOMIC,
+            &proof,
+        ))
+    }
+
+    /// Whether a duplicate is known not to have run. One that ended in an error may have, unless
+    /// the count says otherwise.
+    fn is_settled(&self, duplicate: &Exchange) -> bool {
+        duplicate.response_is(Response::is_in_flight)
+            || self.origin(duplicate, self.extra_runs()) == Some(Origin::SameExecution)
+            || (self.counted.is_some() && duplicate.response.is_ok())
+    }
+
+    /// Whether a duplicate is seen to have arrived while the winner ran.
+    fn overlaps(&self, duplicate: &Exchange, execution_time: Duration) -> bool {
+        if duplicate.response_is(Response::is_in_flight) {
+            return true;
+        }
+        let Some(result) = self.winner.result() else {
+            return false;
+        };
+
+        // A duplicate that got a result overlapped only if it was sent well within the execution.
+        let apart = duplicate.sent.max(self.winner.sent) - duplicate.sent.min(self.winner.sent);
+        duplicate.result().is_some()
+            && execution_time >= MIN_EXECUTION_TIME
+            && apart < execution_time / 2
+            && duplicate.sent < result.arrived
+    }
 }
 
 /// Runs the `server-error` check: sends a request that fails, and expects one execution. It needs

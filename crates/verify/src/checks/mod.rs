@@ -51,15 +51,7 @@ pub async fn run(
         repeated_run: None,
     };
 
-    if let Some(counter) = &mut session.counter {
-        counter
-            .take_first_reading()
-            .await
-            .map_err(|why| format!("--count: {why}. Nothing was sent to the service"))?;
-        if let Err(why) = counter.check_is_steady().await {
-            session.give_up_counter(&why);
-        }
-    }
+    start_counter(&mut session).await?;
 
     let first_checks = replay::run_first_checks(&mut session, plan, &detectors.markers);
     let (first_checks, took) = timed(Check::Retry, progress, first_checks).await;
@@ -86,17 +78,15 @@ pub async fn run(
     });
 
     for (check, task) in &plan.later {
-        let (outcome, took) = match (&baseline, task) {
-            (Some(baseline), _) if !has_double_execution(&checks) => {
-                timed(
-                    *check,
-                    progress,
-                    perform(&mut session, baseline, *check, task),
-                )
-                .await
-            }
-            (_, Task::Nothing(outcome)) => (outcome.clone(), Duration::ZERO),
-            _ => (not_sent(&checks), Duration::ZERO),
+        let (outcome, took) = if let Some(baseline) = &baseline
+            && !has_double_execution(&checks)
+        {
+            let work = perform(&mut session, baseline, *check, task);
+            timed(*check, progress, work).await
+        } else if let Task::Nothing(outcome) = task {
+            (outcome.clone(), Duration::ZERO)
+        } else {
+            (not_sent(&checks), Duration::ZERO)
         };
         checks.push(Checked {
             check: *check,
@@ -106,6 +96,21 @@ pub async fn run(
     }
 
     Ok(into_findings(session, checks, is_unreachable))
+}
+
+/// Takes the first reading of `--count`, and gives the counter up if it is not steady.
+async fn start_counter(session: &mut Session) -> Result<(), String> {
+    if let Some(counter) = &mut session.counter {
+        counter
+            .take_first_reading()
+            .await
+            .map_err(|why| format!("--count: {why}. Nothing was sent to the service"))?;
+        if let Err(why) = counter.check_is_steady().await {
+            session.give_up_counter(&why);
+        }
+    }
+
+    Ok(())
 }
 
 fn into_findings(session: Session, checks: Vec<Checked>, is_unreachable: bool) -> Findings {

@@ -1,5 +1,7 @@
 //! `retry` and `new-key`: a retry is replayed, and a new key runs. They also find out which evidence works.
 
+use std::time::Duration;
+
 use super::causes;
 use super::session::{Baseline, Session};
 use crate::evidence::{Distinct, Marker, Origin};
@@ -78,36 +80,9 @@ pub async fn run_first_checks(
     };
 
     session.evidence.marker = Marker::find(markers, &result, replay);
-    // The count alone may be late, so it takes a second sign to overrule `--distinct`.
-    if counted_runs == Some(0)
-        && (session.evidence.marker.is_some() || replay.body == result.body)
-        && let Some(distinct) = session
-            .evidence
-            .distinct
-            .take_if(|distinct| distinct.differs(&result, replay) == Some(true))
-    {
-        session.notes.push(format!(
-            "--distinct was given up: {} also differs without an execution.",
-            distinct.name()
-        ));
-    }
-
-    let origin = session.evidence.origin(&result, replay, counted_runs);
-    if let Origin::OtherExecution(sign) = &origin {
-        return Outcome::double_execution(
-            format!("the retry ran again: {sign}"),
-            cause_of_rerun(session, replay),
-            &proof,
-        )
-        .into();
-    }
-    // Another body suggests a second execution. `--distinct` is not proven yet, and proving it
-    // would cost one more execution, so stop here.
-    if replay.body != result.body && counted_runs.is_none() {
-        return seeming_rerun(cause_of_rerun(session, replay), &proof).into();
-    }
-    if origin == Origin::Unknown {
-        return Outcome::without_evidence(&retry).showing(&proof).into();
+    drop_distinct_if_unstable(session, &result, replay, counted_runs);
+    if let Some(outcome) = reason_to_stop(session, &result, replay, counted_runs, proof) {
+        return outcome.into();
     }
 
     let (with_new_key, new_key_counted) = session.send_with_new_key(&plan.new_key).await;
@@ -120,14 +95,9 @@ pub async fn run_first_checks(
         };
     }
 
-    let fastest_run = if with_new_key.result().is_some() {
-        first.latency().min(with_new_key.latency())
-    } else {
-        first.latency()
-    };
     let outcome = compare_replay(&result, replay, &proof, markers);
     let baseline = Baseline {
-        execution_time: fastest_run.saturating_sub(retry.latency()),
+        execution_time: execution_time(&first, &with_new_key, &retry),
         first,
         result,
         takes_new_keys: with_new_key.result().is_some(),
@@ -136,6 +106,73 @@ pub async fn run_first_checks(
         retry: outcome,
         new_key: Some(new_key),
         baseline: Some(baseline),
+    }
+}
+
+/// The outcome of `retry` if its `replay` ran again, or is not seen to be a replay of `result`.
+/// `proof` is the first request and the retry.
+fn reason_to_stop(
+    session: &Session,
+    result: &Response,
+    replay: &Response,
+    counted_runs: Option<u64>,
+    proof: [&Exchange; 2],
+) -> Option<Outcome> {
+    let [_, retry] = proof;
+
+    let origin = session.evidence.origin(result, replay, counted_runs);
+    if let Origin::OtherExecution(sign) = &origin {
+        return Some(Outcome::double_execution(
+            format!("the retry ran again: {sign}"),
+            cause_of_rerun(session, replay),
+            &proof,
+        ));
+    }
+
+    // Another body suggests a second execution. `--distinct` is not proven yet, and proving it
+    // would cost one more execution, so stop here.
+    if replay.body != result.body && counted_runs.is_none() {
+        return Some(seeming_rerun(cause_of_rerun(session, replay), &proof));
+    }
+
+    if origin == Origin::Unknown {
+        return Some(Outcome::without_evidence(retry).showing(&proof));
+    }
+    None
+}
+
+/// How much longer the fastest execution took than the replay.
+fn execution_time(first: &Exchange, with_new_key: &Exchange, retry: &Exchange) -> Duration {
+    let fastest_run = if with_new_key.result().is_some() {
+        first.latency().min(with_new_key.latency())
+    } else {
+        first.latency()
+    };
+    fastest_run.saturating_sub(retry.latency())
+}
+
+/// Gives up `--distinct` if its value differs in a replay that is known not to have run.
+fn drop_distinct_if_unstable(
+    session: &mut Session,
+    result: &Response,
+    replay: &Response,
+    counted_runs: Option<u64>,
+) {
+    // The count alone may be late, so it takes a second sign to overrule `--distinct`.
+    let has_second_sign = session.evidence.marker.is_some() || replay.body == result.body;
+    if counted_runs != Some(0) || !has_second_sign {
+        return;
+    }
+
+    if let Some(distinct) = session
+        .evidence
+        .distinct
+        .take_if(|distinct| distinct.differs(result, replay) == Some(true))
+    {
+        session.notes.push(format!(
+            "--distinct was given up: {} also differs without an execution.",
+            distinct.name()
+        ));
     }
 }
 
@@ -223,10 +260,12 @@ fn without_result(first: &Exchange, retry: &Exchange, counted: Option<u64>) -> O
         Outcome::fail(format!("the retry got {answer}"), causes::ALTERED, &proof)
     } else if retry.response_is(Response::rejects_request) {
         let is_ours = retry.response_is(|response| response.filter_refusal().is_some());
-        let cause = match (is_ours, retry.step.request.is_call()) {
-            (true, true) => causes::CALL_NOT_KEPT,
-            (true, false) => causes::NOT_KEPT,
-            (false, _) => causes::NOT_COVERED,
+        let cause = if !is_ours {
+            causes::NOT_COVERED
+        } else if retry.step.request.is_call() {
+            causes::CALL_NOT_KEPT
+        } else {
+            causes::NOT_KEPT
         };
         Outcome::fail(
             format!("the retry got {answer}, not the first response"),
@@ -312,17 +351,7 @@ pub fn compare_replay(
     proof: &[&Exchange],
     markers: &[String],
 ) -> Outcome {
-    let differs = |name: &&str| result.headers.get_all(*name) != replay.headers.get_all(*name);
-    let mut parts: Vec<_> = RESULT_HEADERS.into_iter().filter(differs).collect();
-    if result.status != replay.status {
-        parts.push("status");
-    }
-    if result.body != replay.body {
-        parts.push("body");
-    }
-    if has_other_trailers(result, replay) {
-        parts.push("trailers");
-    }
+    let parts = altered_parts(result, replay);
     if !parts.is_empty() {
         let detail = format!(
             "the retry did not run, but its response differs in: {}",
@@ -331,16 +360,7 @@ pub fn compare_replay(
         return Outcome::fail(detail, causes::ALTERED, proof);
     }
 
-    let is_expected = |name: &str| {
-        TRANSFER_HEADERS.iter().any(|start| name.starts_with(start))
-            || markers.iter().any(|marker| marker == name)
-    };
-    let names = result.headers.keys().map(|name| name.as_str());
-    let differing: Vec<_> = names
-        .filter(differs)
-        .filter(|name| !is_expected(name))
-        .collect();
-
+    let differing = other_differing_headers(result, replay, markers);
     let same = if result.is_call {
         "messages and trailers"
     } else {
@@ -359,13 +379,54 @@ pub fn compare_replay(
     }
 }
 
+/// Names the parts of a result that must be the same in its replay, and are not.
+fn altered_parts(result: &Response, replay: &Response) -> Vec<&'static str> {
+    let mut parts: Vec<_> = RESULT_HEADERS
+        .into_iter()
+        .filter(|name| header_differs(result, replay, name))
+        .collect();
+    if result.status != replay.status {
+        parts.push("status");
+    }
+    if result.body != replay.body {
+        parts.push("body");
+    }
+    if has_other_trailers(result, replay) {
+        parts.push("trailers");
+    }
+    parts
+}
+
+/// Names the result's headers that differ in the replay, except for markers and `TRANSFER_HEADERS`.
+fn other_differing_headers<'a>(
+    result: &'a Response,
+    replay: &Response,
+    markers: &[String],
+) -> Vec<&'a str> {
+    let is_marker = |name: &str| markers.iter().any(|marker| marker == name);
+    result
+        .headers
+        .keys()
+        .map(|name| name.as_str())
+        .filter(|name| header_differs(result, replay, name))
+        .filter(|name| !is_transfer_header(name) && !is_marker(name))
+        .collect()
+}
+
+fn header_differs(result: &Response, replay: &Response, name: &str) -> bool {
+    result.headers.get_all(name) != replay.headers.get_all(name)
+}
+
+fn is_transfer_header(name: &str) -> bool {
+    TRANSFER_HEADERS.iter().any(|start| name.starts_with(start))
+}
+
 /// Whether the replay of a call lacks a trailer of the result, or has another value in it.
 fn has_other_trailers(result: &Response, replay: &Response) -> bool {
-    let mut names = result.trailers.keys().filter(|name| {
-        !TRANSFER_HEADERS
-            .iter()
-            .any(|start| name.as_str().starts_with(start))
-    });
+    let mut names = result
+        .trailers
+        .keys()
+        .filter(|name| !is_transfer_header(name.as_str()));
     result.is_call
         && names.any(|name| result.trailers.get_all(name) != replay.final_fields().get_all(name))
 }

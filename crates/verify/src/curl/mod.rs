@@ -177,7 +177,6 @@ impl Parser {
         option: &str,
         mut value: impl FnMut() -> Result<String, String>,
     ) -> Result<(), String> {
-        let transfer = &mut self.curl.transfer;
         let mut set_header = |name, value| drop(self.option_headers.insert(name, value));
 
         match option {
@@ -236,6 +235,28 @@ impl Parser {
                      content-type with -H"
                 ));
             }
+            "-g" | "--globoff" => self.has_no_globs = true,
+            "--path-as-is" => {
+                self.keeps_path = true;
+                self.curl.unread_transfer = Some(option.to_owned());
+            }
+            "--url" => self.set_url(value()?)?,
+            _ if option.starts_with('-') => self.apply_transfer_option(option, value)?,
+            _ => self.set_url(option.to_owned())?,
+        }
+
+        Ok(())
+    }
+
+    /// Applies an option that leaves the request as it is, and refuses an unknown one.
+    fn apply_transfer_option(
+        &mut self,
+        option: &str,
+        mut value: impl FnMut() -> Result<String, String>,
+    ) -> Result<(), String> {
+        let transfer = &mut self.curl.transfer;
+
+        match option {
             "-k" | "--insecure" => transfer.is_insecure = true,
             "--compressed" => transfer.is_compressed = true,
             "--http1.1" => transfer.protocol = Protocol::Http1,
@@ -245,12 +266,6 @@ impl Parser {
             "--key" => transfer.key_file = Some(value()?),
             "--resolve" => transfer.resolve.push(value()?),
             "-x" | "--proxy" => transfer.proxy = Some(value()?).filter(|proxy| !proxy.is_empty()),
-            "-g" | "--globoff" => self.has_no_globs = true,
-            "--path-as-is" => {
-                self.keeps_path = true;
-                self.curl.unread_transfer = Some(option.to_owned());
-            }
-            "--url" => self.set_url(value()?)?,
             _ if is_among(IRRELEVANT, option) => {}
             _ if is_among(IRRELEVANT_WITH_VALUE, option) => drop(value()?),
             _ if is_among(TRANSFER_OPTIONS, option) => {
@@ -260,12 +275,10 @@ impl Parser {
                 value()?;
                 self.curl.unread_transfer = Some(option.to_owned());
             }
-            _ if option.starts_with('-') => {
-                return Err(not_understood(
-                    option.split(['=', ' ']).next().unwrap_or_default(),
-                ));
+            _ => {
+                let name = option.split(['=', ' ']).next().unwrap_or_default();
+                return Err(not_understood(name));
             }
-            _ => self.set_url(option.to_owned())?,
         }
 
         Ok(())
@@ -284,7 +297,7 @@ impl Parser {
             } else {
                 self.curl
                     .request
-                    .header(line)
+                    .add_header_line(line)
                     .ok_or("-H: expected 'name: value'")?;
             }
         }
@@ -336,7 +349,7 @@ impl Parser {
         } else {
             url::without_globs(&url)?
         };
-        request.url(&url).ok_or("expected a URL with a host")?;
+        request.set_url(&url).ok_or("expected a URL with a host")?;
         if !self.keeps_path {
             request.path = url::without_dot_segments(&request.path);
         }
@@ -435,10 +448,12 @@ pub fn literal_or_file(value: &str) -> Result<Vec<u8>, String> {
 
 /// Encodes `TEXT`, `NAME=TEXT` or `NAME@FILE` as `--data-urlencode` does.
 fn url_encoded(value: &str) -> Result<String, String> {
-    let (name, bytes) = match (value.split_once('='), value.split_once('@')) {
-        (Some((name, text)), _) => (name, text.as_bytes().to_vec()),
-        (None, Some((name, file))) => (name, literal_or_file(&format!("@{file}"))?),
-        (None, None) => ("", value.as_bytes().to_vec()),
+    let (name, bytes) = if let Some((name, text)) = value.split_once('=') {
+        (name, text.as_bytes().to_vec())
+    } else if let Some((name, file)) = value.split_once('@') {
+        (name, literal_or_file(&format!("@{file}"))?)
+    } else {
+        ("", value.as_bytes().to_vec())
     };
 
     let encoded = percent_encode(&bytes, ESCAPED)

@@ -15,7 +15,7 @@ pub struct ClientRequest {
 
 impl ClientRequest {
     /// Adds the header of a line `name: value`. `None` if the line is not of that form.
-    pub fn header(&mut self, line: &str) -> Option<()> {
+    pub fn add_header_line(&mut self, line: &str) -> Option<()> {
         let (name, value) = line.split_once(':').filter(|(name, _)| !name.is_empty())?;
         self.headers
             .push((name.trim().to_ascii_lowercase(), value.trim().to_owned()));
@@ -23,7 +23,7 @@ impl ClientRequest {
     }
 
     /// Sets the scheme, the authority and the path. `None` if the URL has no host.
-    pub fn url(&mut self, url: &str) -> Option<()> {
+    pub fn set_url(&mut self, url: &str) -> Option<()> {
         let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
         self.scheme = scheme.to_ascii_lowercase();
 

@@ -25,7 +25,7 @@ pub fn read(path: &Path, has_other_body: bool) -> Result<ClientRequest, Failure>
         ..ClientRequest::default()
     };
     parsed
-        .url(text_at(request, "/url"))
+        .set_url(text_at(request, "/url"))
         .ok_or_else(|| invalid("the request has no URL with a host"))?;
 
     let headers = request.get("headers").and_then(Value::as_array);
