@@ -43,21 +43,19 @@ pub(crate) fn complete(
         ));
     }
 
-    response.body = match (code == Code::Ok, &response.body) {
-        (true, Some(message)) => Some(framed(message, &content_type, labels)?),
-        (true, None) => {
+    if code == Code::Ok {
+        let Some(message) = &response.body else {
             return Err(
                 "--grpc-status: OK needs the response's message in --body, or --data '' for an empty one"
                     .to_owned(),
             );
-        }
-        (false, Some(_)) => {
-            return Err(format!(
-                "{grpc_status}: a call that ends with {code} has no body; give its text in {grpc_message}"
-            ));
-        }
-        (false, None) => None,
-    };
+        };
+        response.body = Some(framed(message, &content_type, labels)?);
+    } else if response.body.is_some() {
+        return Err(format!(
+            "{grpc_status}: a call that ends with {code} has no body; give its text in {grpc_message}"
+        ));
+    }
 
     response
         .trailers

@@ -269,15 +269,13 @@ impl Stored {
             return State::unreadable("a field is missing");
         }
 
-        match (
-            self.text("state").as_str(),
-            self.number("lease_until"),
-            self.reason(),
-        ) {
-            ("in_flight", Some(until), _) => State::of_lease(until, now),
-            ("completed", _, _) if self.has_response => State::Completed,
-            ("completed", _, _) => State::unreadable("its response is missing"),
-            ("failed", _, Some(reason)) => State::Failed { reason },
+        match self.text("state").as_str() {
+            "in_flight" if let Some(until) = self.number("lease_until") => {
+                State::of_lease(until, now)
+            }
+            "completed" if self.has_response => State::Completed,
+            "completed" => State::unreadable("its response is missing"),
+            "failed" if let Some(reason) = self.reason() => State::Failed { reason },
             _ => State::unreadable("its state is unknown or incomplete"),
         }
     }

@@ -337,38 +337,42 @@ impl Clue {
     /// Compares this clue with a record's labels and IDs. If what it needs is encrypted or absent,
     /// the result says so instead of `No`.
     fn fit(&self, found: &Found) -> Fit {
+        if self.is_in_record(found) {
+            return Fit::Yes;
+        }
+
         let labels = &found.labels;
-        let value = self.value();
-        let unknown = if labels.sealed_with().is_some() {
+        let is_sealed = labels.sealed_with().is_some();
+        let unknown = if is_sealed {
             Fit::Sealed
         } else {
             Fit::Unlabelled
         };
 
         match self {
-            Self::Any(_)
-                if texts(found).any(|text| self.matches(text))
-                    || self.matches(&found.trace)
-                    || self.is_in_path(found) =>
-            {
-                Fit::Yes
-            }
-            Self::Any(_) if labels.values.is_empty() || unknown == Fit::Sealed => unknown,
-            Self::Label { name, .. } if self.is_in_label(found, name) => Fit::Yes,
-            // What looks like a name may be the start of a value.
-            Self::Label { name, .. }
-                if texts(found).any(|text| text.split_once('=') == Some((name, value))) =>
-            {
-                Fit::Yes
-            }
+            Self::Any(_) if labels.values.is_empty() || is_sealed => unknown,
             Self::Label { name, .. } if !labels.values.contains_key(name) => unknown,
-            Self::RequestId(_)
-                if self.matches(&found.request) || self.is_in_label(found, REQUEST_ID) =>
-            {
-                Fit::Yes
-            }
             Self::RequestId(_) if found.request.is_empty() => Fit::Unlabelled,
             Self::Any(_) | Self::Label { .. } | Self::RequestId(_) => Fit::No,
+        }
+    }
+
+    /// Whether the record's readable labels or its IDs have the clue's value.
+    fn is_in_record(&self, found: &Found) -> bool {
+        match self {
+            Self::Any(_) => {
+                texts(found).any(|text| self.matches(text))
+                    || self.matches(&found.trace)
+                    || self.is_in_path(found)
+            }
+            Self::Label { name, value } => {
+                // What looks like a name may be the start of a value.
+                self.is_in_label(found, name)
+                    || texts(found).any(|text| text.split_once('=') == Some((name, value)))
+            }
+            Self::RequestId(_) => {
+                self.matches(&found.request) || self.is_in_label(found, REQUEST_ID)
+            }
         }
     }
 

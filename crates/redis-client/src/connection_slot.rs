@@ -6,6 +6,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
@@ -108,12 +109,7 @@ async fn maintain(
     for number in 0.. {
         pace.tick().await;
 
-        // The cluster client waits for a hung node at each of its steps.
-        let time_limit = if matches!(topology, Topology::Cluster(_)) {
-            4 * CONNECT_TIMEOUT
-        } else {
-            CONNECT_TIMEOUT
-        };
+        let time_limit = connect_timeout(&topology);
         let primaries = cluster.borrow().primaries.clone();
         let connected = tokio::select! {
             connected = timeout(time_limit, topology.connect(&context, primaries)) => connected,
@@ -155,18 +151,34 @@ async fn maintain(
             return;
         };
 
-        match (&topology, reason) {
-            (Topology::Server(info), DisconnectReason::Cluster) => {
-                topology = Topology::Cluster(vec![info.clone()])
-            }
-            (
-                Topology::Server(_) | Topology::Sentinels(_),
-                DisconnectReason::Dead | DisconnectReason::TimedOut(_),
-            ) => withdraw(&state, number),
-            // The connections to the other nodes of a cluster remain usable.
-            _ => {}
+        if reason == DisconnectReason::Cluster
+            && let Topology::Server(info) = &topology
+        {
+            topology = Topology::Cluster(vec![info.clone()]);
+        } else if is_unusable(&topology, reason) {
+            withdraw(&state, number);
         }
     }
+}
+
+/// How long one attempt to connect may take.
+fn connect_timeout(topology: &Topology) -> Duration {
+    // The cluster client waits for a hung node at each of its steps.
+    if matches!(topology, Topology::Cluster(_)) {
+        4 * CONNECT_TIMEOUT
+    } else {
+        CONNECT_TIMEOUT
+    }
+}
+
+/// Whether a connection must get no more commands while it waits for its replacement.
+const fn is_unusable(topology: &Topology, reason: DisconnectReason) -> bool {
+    let is_broken = matches!(
+        reason,
+        DisconnectReason::Dead | DisconnectReason::TimedOut(_)
+    );
+    // The connections to the other nodes of a cluster remain usable.
+    is_broken && matches!(topology, Topology::Server(_) | Topology::Sentinels(_))
 }
 
 /// Waits until the connection with this `number` must be replaced. Returns `None` when the slot has no handle left.

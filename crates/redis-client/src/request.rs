@@ -61,7 +61,9 @@ pub async fn execute(mut request: Request, mut connection_slot: ConnectionSlot) 
         Ok(Some(Err(error))) => disconnect_reason(error),
         Ok(_) => None,
     };
-    if let (Some(number), Some(reason)) = (used, reason) {
+    if let Some(number) = used
+        && let Some(reason) = reason
+    {
         connection_slot.ask_to_replace(number, reason);
     }
 

@@ -16,7 +16,10 @@ const PROBES: [(&str, &[&str]); 4] = [
 
 /// Fails if `config` writes compact records, and a primary denies what they need.
 pub fn check(redis: Option<&Redis>, config: &Config) -> Result<(), Error> {
-    let (Some(redis), Some(prefix)) = (redis, compact_prefix(config)) else {
+    let Some(redis) = redis else {
+        return Ok(());
+    };
+    let Some(prefix) = compact_prefix(config) else {
         return Ok(());
     };
 

@@ -218,12 +218,11 @@ mod tests {
 
     #[test]
     fn a_request_keeps_its_store_key_whichever_rule_takes_it() {
-        let (pay, all) = (rule("pay", "/pay/"), rule("all", "/"));
+        let pay = rule("pay", "/pay/");
+        let all = rule("all", "/");
         let apart = |rule: &Value| with(rule, "namespace", json!("apart"));
-        let (card, payouts) = (
-            apart(&rule("card", "/PAY/card")),
-            apart(&rule("payouts", "/payouts")),
-        );
+        let card = apart(&rule("card", "/PAY/card"));
+        let payouts = apart(&rule("payouts", "/payouts"));
         let rest = apart(&all);
         let taken = "rule pay would get another namespace from rule";
         let open = "rule pay: it is no longer enforced";
@@ -271,7 +270,8 @@ mod tests {
 
     #[test]
     fn records_count_until_they_expire_whatever_became_of_their_rule() {
-        let (pay, other) = (rule("pay", "/pay/"), rule("other", "/other/"));
+        let pay = rule("pay", "/pay/");
+        let other = rule("other", "/other/");
         let apart = with(&pay, "namespace", json!("apart"));
         let mut history = History::default();
         history.add(config(&[&pay, &other], None), Duration::ZERO);
@@ -352,10 +352,8 @@ mod tests {
     #[test]
     fn only_an_envoy_that_started_with_a_grpc_rule_takes_another() {
         let pay = rule("pay", "/pay/");
-        let (plain, grpc) = (
-            config(&[&pay], None),
-            config(&[&with(&pay, "grpc", json!("protect"))], None),
-        );
+        let plain = config(&[&pay], None);
+        let grpc = config(&[&with(&pay, "grpc", json!("protect"))], None);
         assert_judged(
             &plain,
             &grpc,

@@ -38,32 +38,8 @@ impl Envoy {
         files: &EnvoyFiles,
         redis_password: Option<&str>,
     ) -> Result<Self, Error> {
-        // Unlike Envoy's own count, this one respects the limits of a container.
-        let workers = std::thread::available_parallelism().map_or(1, usize::from);
         let mut command = Command::new(binary);
-        command.arg("--config-path").arg(files.path(BOOTSTRAP));
-        command
-            .arg("--admin-address-path")
-            .arg(files.path(ADMIN_ADDRESS));
-        command.args([
-            "--concurrency",
-            &workers.to_string(),
-            "--disable-hot-restart",
-        ]);
-        command.args([
-            "--drain-strategy",
-            "immediate",
-            "--file-flush-interval-msec",
-            "50",
-        ]);
-        command.args([
-            "--log-level",
-            "error",
-            "--component-log-level",
-            "wasm:warn,config:warn",
-            "--log-format",
-            "%v",
-        ]);
+        add_arguments(&mut command, files);
 
         command
             .env_remove(URL)
@@ -123,6 +99,36 @@ impl Envoy {
     fn signal(&self, signal: Signal) {
         let _ = rustix::process::kill_process_group(Pid::from_child(&self.child), signal);
     }
+}
+
+/// Adds Envoy's options: its files, its number of workers, and how it drains and logs.
+fn add_arguments(command: &mut Command, files: &EnvoyFiles) {
+    // Unlike Envoy's own count, this one respects the limits of a container.
+    let workers = std::thread::available_parallelism().map_or(1, usize::from);
+
+    command.arg("--config-path").arg(files.path(BOOTSTRAP));
+    command
+        .arg("--admin-address-path")
+        .arg(files.path(ADMIN_ADDRESS));
+    command.args([
+        "--concurrency",
+        &workers.to_string(),
+        "--disable-hot-restart",
+    ]);
+    command.args([
+        "--drain-strategy",
+        "immediate",
+        "--file-flush-interval-msec",
+        "50",
+    ]);
+    command.args([
+        "--log-level",
+        "error",
+        "--component-log-level",
+        "wasm:warn,config:warn",
+        "--log-format",
+        "%v",
+    ]);
 }
 
 impl Drop for Envoy {

@@ -33,16 +33,17 @@ impl Records {
             timeout: TIMEOUT,
         });
 
-        let (Some(store), Some(settings)) = (in_redis.or(in_database), plugin.config.redis())
-        else {
-            return Err(Error::usage(format!(
-                "{option} can't read the records in Envoy's memory: add --store records.db"
-            )));
-        };
+        if let Some(store) = in_redis.or(in_database)
+            && let Some(settings) = plugin.config.redis()
+        {
+            return Ok(Self {
+                store,
+                key_prefix: settings.key_prefix.clone(),
+            });
+        }
 
-        Ok(Self {
-            store,
-            key_prefix: settings.key_prefix.clone(),
-        })
+        Err(Error::usage(format!(
+            "{option} can't read the records in Envoy's memory: add --store records.db"
+        )))
     }
 }

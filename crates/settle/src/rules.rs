@@ -92,15 +92,18 @@ fn gap(rule: &Rule) -> Option<String> {
     let has_key = rule.labels.has(LabelWord::Key);
     let has_caller = is_shared || rule.labels.has(LabelWord::Caller);
 
-    let why = match (has_key, has_caller) {
-        _ if parts.iter().any(ScopePart::is_credential) => {
-            "its caller is a credential, which is never a label"
-        }
-        (true, true) => return None,
-        (true, false) => "its labels lack caller",
-        (false, true) => "its labels lack key",
-        (false, false) => "its labels lack key and caller",
+    let why = if parts.iter().any(ScopePart::is_credential) {
+        "its caller is a credential, which is never a label"
+    } else if !has_key && !has_caller {
+        "its labels lack key and caller"
+    } else if !has_key {
+        "its labels lack key"
+    } else if !has_caller {
+        "its labels lack caller"
+    } else {
+        return None;
     };
+
     Some(format!(
         "rule {:?}: {why}, so the service is told of its records, but no answer is stored",
         rule.name

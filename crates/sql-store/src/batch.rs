@@ -140,15 +140,9 @@ impl Batches {
                 has_written |= has_won;
                 if has_won {
                     self.uploads.sync_with_record(key, slot.current().head());
-                    for (index, reply) in slot.pending_replies {
-                        answer(index, Ok((reply, now)));
-                    }
+                    slot.answer_after_commit(now, answer);
                 } else if may_retry {
-                    for (index, _) in slot.pending_replies {
-                        if let Some(job) = jobs.get(index) {
-                            open.push(OpenJob { index, job });
-                        }
-                    }
+                    slot.reopen_jobs(jobs, &mut open);
                 } else {
                     slot.answer_without_write(jobs, &contention_error(), now, answer);
                 }
@@ -265,14 +259,12 @@ impl Slot {
 
     /// The `wanted` bytes of the response: of one that this round has put, or else those that were read with the row.
     fn piece<'a>(&'a self, row: Option<&'a Row>, wanted: Range<usize>) -> &'a [u8] {
-        match (&self.response, row) {
-            (Some(whole), _) => {
-                let end = wanted.end.min(whole.len());
-                whole.get(wanted.start..end).unwrap_or_default()
-            }
-            (None, Some(row)) => &row.piece,
-            (None, None) => &[],
+        if let Some(whole) = &self.response {
+            let end = wanted.end.min(whole.len());
+            return whole.get(wanted.start..end).unwrap_or_default();
         }
+
+        row.map_or(&[], |row| &row.piece)
     }
 
     fn apply(&mut self, change: Change) {
@@ -306,6 +298,22 @@ impl Slot {
             } else {
                 Some(&[])
             },
+        }
+    }
+
+    /// Gives the replies that have waited for this slot's write.
+    fn answer_after_commit(self, now: Now, answer: &mut Answer<'_>) {
+        for (index, reply) in self.pending_replies {
+            answer(index, Ok((reply, now)));
+        }
+    }
+
+    /// Drops the replies that have waited for a lost write, and adds their jobs to `open`.
+    fn reopen_jobs<'j>(self, jobs: &'j [Job], open: &mut Vec<OpenJob<'j>>) {
+        for (index, _) in self.pending_replies {
+            if let Some(job) = jobs.get(index) {
+                open.push(OpenJob { index, job });
+            }
         }
     }
 

@@ -53,16 +53,23 @@ pub fn is_placeholder(text: &str) -> bool {
     }
 
     let name = text.rsplit('/').next().unwrap_or_default();
-    let is_of_variable = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_';
-    let is_variable = text.contains('_') && text.chars().all(is_of_variable);
     let is_unfilled = name.contains(MARKS)
         || name.starts_with('!')
         || MISSING_VALUES.contains(&&*text.to_ascii_lowercase());
-    let is_host = matches!(*text.split('.').collect::<Vec<_>>(), [_, _, .., last] if last.len() == 2 && last != "db");
+    let is_host = name == text && has_country_domain(text);
+    let has_stray_characters = text != text.trim() || text.contains(char::is_control);
 
-    (is_host && name == text)
-        || is_variable
-        || is_unfilled
-        || text != text.trim()
-        || text.contains(char::is_control)
+    is_host || is_variable_name(text) || is_unfilled || has_stray_characters
+}
+
+/// Whether the text has three or more parts between dots, and ends like `db.example.de`.
+fn has_country_domain(text: &str) -> bool {
+    let parts: Vec<_> = text.split('.').collect();
+    matches!(*parts, [_, _, .., last] if last.len() == 2 && last != "db")
+}
+
+/// Whether the text looks like the name of an environment variable, such as `DATABASE_URL`.
+fn is_variable_name(text: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_';
+    text.contains('_') && text.chars().all(is_allowed)
 }

@@ -103,11 +103,10 @@ fn parse_claim(arguments: &[&[u8]]) -> Option<Claim> {
         b"retain" => OnAbandoned::Retain,
         _ => return None,
     };
-    // `room` is the longest response that the reply may carry, in bytes.
-    let (room, grace, suspects_outage) = match optional {
+    let (max_response_bytes, grace, suspects_outage) = match optional {
         [] => (MAX_RESPONSE_BYTES, Duration::ZERO, false),
-        [room, grace, outage, rest @ ..] if rest.len() <= 2 => {
-            (number(room)?, millis(grace)?, *outage == b"1")
+        [max_bytes, grace, outage, rest @ ..] if rest.len() <= 2 => {
+            (number(max_bytes)?, millis(grace)?, *outage == b"1")
         }
         _ => return None,
     };
@@ -131,7 +130,7 @@ fn parse_claim(arguments: &[&[u8]]) -> Option<Claim> {
                 .map(text)
                 .unwrap_or_default(),
         },
-        room,
+        room_bytes: max_response_bytes,
         grace,
         suspects_outage,
         reads_request_id: labels.is_some(),
@@ -246,10 +245,12 @@ pub fn encode_reply(nonce: u64, now: Timestamp, reply: Option<&Reply>) -> Vec<u8
         } => {
             let digits = hex(fingerprint.bytes());
             let status = reason.status().to_string();
-            match (reason.status(), request.as_str()) {
-                (0, "") => texts(&["failed", &digits, reason.as_str()]),
-                (_, "") => texts(&["failed", &digits, reason.as_str(), &status]),
-                (_, _) => texts(&["failed", &digits, reason.as_str(), &status, request]),
+            if !request.is_empty() {
+                texts(&["failed", &digits, reason.as_str(), &status, request])
+            } else if reason.status() != 0 {
+                texts(&["failed", &digits, reason.as_str(), &status])
+            } else {
+                texts(&["failed", &digits, reason.as_str()])
             }
         }
         Reply::Applied => texts(&["applied"]),

@@ -77,10 +77,14 @@ async fn answer(request: &Request<()>, probed: &dyn Probed) -> Response<String> 
         return refusal;
     }
 
-    match (request.uri().path(), probed.unreadiness()) {
-        ("/healthz", _) | ("/readyz", None) => plain(StatusCode::OK, "ok"),
-        ("/readyz", Some(why)) => plain(StatusCode::SERVICE_UNAVAILABLE, why),
-        ("/metrics", _) => match probed.metrics().await {
+    let unreadiness = probed.unreadiness();
+    match request.uri().path() {
+        "/healthz" => plain(StatusCode::OK, "ok"),
+        "/readyz" => match unreadiness {
+            None => plain(StatusCode::OK, "ok"),
+            Some(why) => plain(StatusCode::SERVICE_UNAVAILABLE, why),
+        },
+        "/metrics" => match probed.metrics().await {
             Some((content_type, text)) => response(StatusCode::OK, content_type, text),
             None => plain(
                 StatusCode::SERVICE_UNAVAILABLE,

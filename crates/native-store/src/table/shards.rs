@@ -15,7 +15,7 @@ use idempotency::quota::share::Caller;
 use idempotency::record::codec::EMPTY;
 use idempotency::record::{Record, RecordState};
 use idempotency::request::key::StoreKey;
-use idempotency::response::replay::status_of;
+use idempotency::response::replay::bare_tombstone_of;
 
 use super::usage::{Limits, Resource, Shortfall, Usage};
 use crate::lock;
@@ -184,22 +184,9 @@ impl Table {
             Some(_) | None => key.caller(),
         };
 
-        if found.is_none() {
-            self.records
-                .reserve(Resource::Record, caller, 1, limits.records)?;
-        }
-        if bytes_after > bytes_before {
-            let extra_bytes = bytes_after - bytes_before;
-            if let Err(shortfall) =
-                self.bytes
-                    .reserve(Resource::Bytes, caller, extra_bytes, limits.bytes)
-            {
-                if found.is_none() {
-                    self.records.give_back(caller, 1);
-                }
-                return Err(shortfall);
-            }
-        }
+        let is_new = found.is_none();
+        let extra_bytes = bytes_after.saturating_sub(bytes_before);
+        self.reserve(caller, is_new, extra_bytes, limits)?;
         self.bytes
             .give_back(caller, bytes_before.saturating_sub(bytes_after));
 
@@ -225,6 +212,31 @@ impl Table {
         Ok(())
     }
 
+    /// Charges `caller` for a record if it is new, and for `extra_bytes`: for both or for neither.
+    fn reserve(
+        &self,
+        caller: Caller,
+        is_new: bool,
+        extra_bytes: u64,
+        limits: Limits,
+    ) -> Result<(), Shortfall> {
+        if is_new {
+            self.records
+                .reserve(Resource::Record, caller, 1, limits.records)?;
+        }
+        if extra_bytes == 0 {
+            return Ok(());
+        }
+
+        let reserved = self
+            .bytes
+            .reserve(Resource::Bytes, caller, extra_bytes, limits.bytes);
+        if reserved.is_err() && is_new {
+            self.records.give_back(caller, 1);
+        }
+        reserved
+    }
+
     pub fn remove(&self, shard: &mut Shard, bucket: usize) {
         let Ok(found) = shard.entries.get_bucket_entry(bucket) else {
             return;
@@ -245,7 +257,7 @@ impl Table {
         self.bytes
             .give_back(entry.caller(), response_bytes(&entry.record));
         if let RecordState::Completed { response } = &mut entry.record.state {
-            *response = status_of(response).unwrap_or_default().into();
+            *response = bare_tombstone_of(response).unwrap_or_default().into();
         }
     }
 }

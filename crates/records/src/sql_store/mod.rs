@@ -97,24 +97,33 @@ impl Records for Database {
         };
 
         let reply = execute(&mut *self.backend, key, request).map_err(write_error)?;
-        let rejection = if reply == Reply::Applied {
+        if reply == Reply::Applied {
             return Ok(());
-        } else if reply == Reply::Changed {
-            Rejection::Changed
-        } else if reply == Reply::Gone {
-            Rejection::Gone
-        } else if reply == Reply::Alive {
-            Rejection::Alive
-        } else if reply == Reply::Unreadable {
-            Rejection::Unreadable
-        } else {
-            return Err(Error::store(format!("{}: unexpected answer", self.name)));
-        };
-        Err(rejection.into_error())
+        }
+
+        match rejection_of(&reply) {
+            Some(rejection) => Err(rejection.into_error()),
+            None => Err(Error::store(format!("{}: unexpected answer", self.name))),
+        }
     }
 
     fn scans(self: Box<Self>, selection: Selection<'_>) -> Result<Vec<Box<dyn Scan>>, Error> {
         Ok(vec![Box::new(RowScan::new(*self, selection)?)])
+    }
+}
+
+/// Why the store has rejected a change, or `None` if `reply` is no rejection.
+fn rejection_of(reply: &Reply) -> Option<Rejection> {
+    if *reply == Reply::Changed {
+        Some(Rejection::Changed)
+    } else if *reply == Reply::Gone {
+        Some(Rejection::Gone)
+    } else if *reply == Reply::Alive {
+        Some(Rejection::Alive)
+    } else if *reply == Reply::Unreadable {
+        Some(Rejection::Unreadable)
+    } else {
+        None
     }
 }
 

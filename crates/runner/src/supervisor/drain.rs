@@ -67,15 +67,10 @@ impl Supervisor<'_> {
             Ok(()) => true,
             Err(Interruption::EnvoyEnded) => return Err(self.reap_envoy()),
             // What is left may be requests without a claim, such as downloads.
-            Err(_) => left
-                .as_ref()
-                .is_some_and(|stats| stats.sum(".in_flight") + unstored(stats) == 0),
+            Err(_) => left.as_ref().is_some_and(has_stored_all_results),
         };
-        if let Some(keys @ 1..) = left.map(|stats| stats.sum(".outbox_releases")) {
-            self.warn(&format!(
-                "the store did not release the keys of {keys} requests that were refused or left no result. Those that it had \
-                 claimed count as abandoned after lock_ttl"
-            ));
+        if let Some(stats) = &left {
+            self.warn_of_unreleased_keys(stats);
         }
 
         self.envoy.terminate();
@@ -98,6 +93,17 @@ impl Supervisor<'_> {
 
         self.reporter.event(Event::Stopped);
         Ok(())
+    }
+
+    /// Warns if the store has yet to release some keys.
+    fn warn_of_unreleased_keys(&self, stats: &Stats) {
+        let keys = stats.sum(".outbox_releases");
+        if keys > 0 {
+            self.warn(&format!(
+                "the store did not release the keys of {keys} requests that were refused or left no result. Those that it had \
+                 claimed count as abandoned after lock_ttl"
+            ));
+        }
     }
 
     /// Whether the console and the settler have ended, and all their audit lines are written.
@@ -195,4 +201,9 @@ fn unstored(stats: &Stats) -> u64 {
     stats
         .sum(".outbox")
         .saturating_sub(stats.sum(".outbox_releases"))
+}
+
+/// Whether no claim is held, and no result waits for the store.
+fn has_stored_all_results(stats: &Stats) -> bool {
+    stats.sum(".in_flight") + unstored(stats) == 0
 }

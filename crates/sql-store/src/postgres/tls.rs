@@ -60,12 +60,13 @@ impl Tls {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
 
-        let config = match (&self.certificate, &self.key) {
-            (Some(chain), Some(key)) => {
-                let certified = client_certificate(chain, key, &provider)?;
-                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))
-            }
-            _ => builder.with_no_client_auth(),
+        let config = if let Some(chain) = &self.certificate
+            && let Some(key) = &self.key
+        {
+            let certified = client_certificate(chain, key, &provider)?;
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))
+        } else {
+            builder.with_no_client_auth()
         };
         Ok(MakeRustlsConnect::new(config))
     }

@@ -59,17 +59,7 @@ impl File {
             .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)
             .map_err(failed)?;
 
-        let number = |name| connection.pragma_query_value(None, name, |row| row.get::<_, i32>(0));
-        let is_ours = match number("application_id") {
-            Err(error) if error.sqlite_error_code() == Some(ErrorCode::NotADatabase) => false,
-            found => found.map_err(failed)? == APPLICATION_ID,
-        };
-        let version = if is_ours {
-            number("user_version").map_err(failed)?
-        } else {
-            0
-        };
-        check_identity(path, is_ours, version)?;
+        refuse_foreign_file(&connection, path)?;
 
         connection.execute_batch(SETTINGS).map_err(failed)?;
         let mark = read_mark(&connection).map_err(failed)?;
@@ -136,4 +126,22 @@ impl File {
             Err(error) => Err(failure(path, &error)),
         }
     }
+}
+
+/// Fails unless the file's header says that it is a store of this version.
+fn refuse_foreign_file(connection: &Connection, path: &Path) -> Result<(), Error> {
+    let failed = |error| failure(path, &error);
+    let number = |name| connection.pragma_query_value(None, name, |row| row.get::<_, i32>(0));
+
+    let is_ours = match number("application_id") {
+        Err(error) if error.sqlite_error_code() == Some(ErrorCode::NotADatabase) => false,
+        found => found.map_err(failed)? == APPLICATION_ID,
+    };
+    let version = if is_ours {
+        number("user_version").map_err(failed)?
+    } else {
+        0
+    };
+
+    check_identity(path, is_ours, version)
 }
