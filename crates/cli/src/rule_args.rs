@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use envoy_config::starter::{Caller, Head, LabelList, Starter, label_name};
+use envoy_config::starter::{Caller, LabelList, Preamble, Starter, label_name};
 use envoy_config::timeouts::Timeouts;
 use idempotency::config::{LabelWord, parse_size};
 use idempotency_options::Handling;
@@ -59,10 +59,9 @@ pub enum OnAbandoned {
 impl RuleArgs {
     /// Renders the YAML of a configuration with these options. `preamble` is what stands above the
     /// rules: the field `run`, or the embedded store.
-    pub fn render_yaml(&self, scope: &Caller, preamble: Head, record_ttl: Duration) -> String {
-        // A file with `run` names a store that outlives Envoy, where an operator can resolve
-        // records. So by default an abandoned request doesn't run again, a detached one may outlast
-        // its client's time limit, and records get labels.
+    pub fn render_yaml(&self, scope: &Caller, preamble: Preamble, record_ttl: Duration) -> String {
+        // The file of `init --upstream`, which has `run`, has other defaults than flags alone:
+        // docs/deploy/choose.md#defaults-of-each-set-up.
         let has_run = !preamble.run.is_empty();
         let default_on_abandoned = if has_run {
             OnAbandoned::Retain
@@ -100,7 +99,7 @@ impl RuleArgs {
 
     /// The labels of `--labels`, each once. Without that option, a file with the field `run` gets
     /// the `defaults`. Any other gets none, because the embedded store keeps no labels.
-    pub fn labels_or(&self, preamble: &Head, defaults: &[LabelWord]) -> LabelList {
+    pub fn labels_or(&self, preamble: &Preamble, defaults: &[LabelWord]) -> LabelList {
         let mut words = if self.labels.is_empty() && !preamble.run.is_empty() {
             defaults.to_vec()
         } else {

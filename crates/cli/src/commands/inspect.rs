@@ -39,7 +39,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let source = args
         .source
         .load_source(args.target.config_choice(args.reveal), output)?;
-    let keys = if args.reveal {
+    let reveal_keys = if args.reveal {
         let settings = args.target.settings(&source)?;
         let protect = settings.and_then(|settings| settings.protect);
         Some(seal::keys(protect.as_ref())?)
@@ -76,13 +76,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     };
 
     seal::reveal_labels(&mut found, &source.label_keys());
-    if let Some(keys) = &keys {
-        seal::reveal(&mut found, keys)
-            .map_err(Failure::from)
-            .map_err(|failure| Failure {
-                message: format!("--reveal: {failure}"),
-                ..failure
-            })?;
+    if let Some(keys) = &reveal_keys {
+        seal::reveal(&mut found, keys).map_err(|error| reveal_failure(error.into()))?;
     }
 
     if output.json {
@@ -91,6 +86,14 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         output.print(&show::to_text(&found, args.show_body));
     }
     Ok(Exit::Ok)
+}
+
+/// Names `--reveal` in the message of a failure to decrypt.
+fn reveal_failure(failure: Failure) -> Failure {
+    Failure {
+        message: format!("--reveal: {failure}"),
+        ..failure
+    }
 }
 
 /// Searches for the records that fit `--find` and `--rule`, and prints what could not be searched.

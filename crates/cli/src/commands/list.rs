@@ -275,6 +275,11 @@ impl Listing {
             output.print(&show::table(found));
         }
 
+        self.print_totals(args, scanned, left_out);
+    }
+
+    /// Prints on standard error how many records were listed, and of how many.
+    fn print_totals(&self, args: &Args, scanned: &Scanned, left_out: usize) {
         let limited = if left_out > 0 && !args.summary {
             format!(", {left_out} more left out by --limit")
         } else {
@@ -285,7 +290,10 @@ impl Listing {
         } else {
             ""
         };
-        eprintln!("{listed} of {} records{open}{limited}", scanned.records);
+        eprintln!(
+            "{} of {} records{open}{limited}",
+            self.listed, scanned.records
+        );
     }
 }
 
@@ -360,11 +368,14 @@ impl Args {
         } else {
             ""
         };
-        (self.state.is_empty() || self.state.iter().any(|filter| filter.matches(&found.state)))
-            && (self.reason.is_empty() || self.reason.contains(&reason))
-            && self.rule.as_ref().is_none_or(|rule| *rule == found.rule)
-            && self.older_than.is_none_or(|min_age| found.age >= min_age)
-            && self.newer_than.is_none_or(|max_age| found.age <= max_age)
+        let has_state =
+            self.state.is_empty() || self.state.iter().any(|filter| filter.matches(&found.state));
+        let has_reason = self.reason.is_empty() || self.reason.contains(&reason);
+        let has_rule = self.rule.as_ref().is_none_or(|rule| *rule == found.rule);
+        let is_old_enough = self.older_than.is_none_or(|min_age| found.age >= min_age);
+        let is_new_enough = self.newer_than.is_none_or(|max_age| found.age <= max_age);
+
+        has_state && has_reason && has_rule && is_old_enough && is_new_enough
     }
 
     /// Sorts the records for display and applies the limit.

@@ -371,12 +371,6 @@ const TERMS: [(&str, &str); 2] = [
 fn add_rows(settings: &[Setting], parent: &str, text: &mut String) {
     for setting in settings {
         let name = format!("{parent}{}", setting.name);
-        let default = match setting.default {
-            // `stringify!` breaks long lines.
-            Some(default) => format!("`{}`", default.replace('\n', " ")),
-            None if setting.is_required => "**required**".to_owned(),
-            None => String::new(),
-        };
 
         let has_table = SECTIONS.contains(&setting.name);
         let mut allowed = if has_table {
@@ -398,20 +392,35 @@ fn add_rows(settings: &[Setting], parent: &str, text: &mut String) {
         let row = [
             &format!("`{name}`"),
             &type_name(&setting.kind),
-            &default,
+            &default_cell(setting),
             setting.description.trim(),
             &allowed,
         ];
-        for cell in row {
-            let _ = write!(text, "| {}", cell.replace('|', "\\|"));
-            text.push_str(if cell.is_empty() { "" } else { " " });
-        }
-        text.push_str("|\n");
+        write_row(&row, text);
 
         if !has_table && nested.is_none() {
             add_rows(setting.kind.settings(), &format!("{name}."), text);
         }
     }
+}
+
+/// The text in the column of defaults.
+fn default_cell(setting: &Setting) -> String {
+    match setting.default {
+        // `stringify!` breaks long lines.
+        Some(default) => format!("`{}`", default.replace('\n', " ")),
+        None if setting.is_required => "**required**".to_owned(),
+        None => String::new(),
+    }
+}
+
+/// Appends one row of a Markdown table.
+fn write_row(row: &[&str], text: &mut String) {
+    for cell in row {
+        let _ = write!(text, "| {}", cell.replace('|', "\\|"));
+        text.push_str(if cell.is_empty() { "" } else { " " });
+    }
+    text.push_str("|\n");
 }
 
 fn type_name(kind: &Kind) -> String {

@@ -81,39 +81,12 @@ pub fn run(
     output: &Output,
 ) -> Result<Exit, Failure> {
     let is_batch = keys.from_stdin;
-    let mut wanted = Vec::new();
-    let mut refused = keys.ambiguous;
-    for key in &keys.keys {
-        match read_and_check(args, job, key, records) {
-            Ok(Some(found)) => wanted.push(found),
-            Ok(None) if is_batch => {
-                output.warn(&format!("{key}: no record"));
-                refused += 1;
-            }
-            Ok(None) => return Err(Failure::findings(format!("{key}: no record"))),
-            Err(failure) if is_batch && failure.exit != Exit::StoreUnreachable => {
-                output.warn(&format!("{key}: {failure}"));
-                refused += 1;
-            }
-            Err(failure) => return Err(failure),
-        }
-    }
-
+    let wanted = read_changeable(args, job, keys, records, output)?;
     if let Some(rules) = job.rules {
         warn_of_foreign_records(&wanted, rules, output);
     }
 
-    // The user must see what they confirm, so with --json this goes to standard error.
-    let text = match wanted.as_slice() {
-        [found] if !is_batch => show::to_text(found, false),
-        [] => return Err(Failure::refused("none of these records can be changed")),
-        all => show::table(all),
-    };
-    if output.json {
-        anstream::eprint!("{text}");
-    } else {
-        output.print(&text);
-    }
+    show_for_review(&wanted, is_batch, output)?;
     if args.dry_run {
         eprintln!("--dry-run: nothing was changed");
         return Ok(Exit::Ok);
@@ -126,6 +99,68 @@ pub fn run(
     };
     confirm(&question, args.yes, is_batch)?;
 
+    let changed = apply_to_each(args, job, &wanted, is_batch, records, output)?;
+    let named = keys.keys.len() + keys.ambiguous;
+    if is_batch {
+        eprintln!("{changed} of {named} records changed");
+    }
+    Ok(if changed < named {
+        Exit::Refused
+    } else {
+        Exit::Ok
+    })
+}
+
+/// Reads the records in `keys`, and returns those that can be changed.
+fn read_changeable(
+    args: &Args,
+    job: &Job<'_>,
+    keys: &Keys,
+    records: &mut dyn Records,
+    output: &Output,
+) -> Result<Vec<Found>, Failure> {
+    let is_batch = keys.from_stdin;
+    let mut changeable = Vec::new();
+    for key in &keys.keys {
+        match read_and_check(args, job, key, records) {
+            Ok(Some(found)) => changeable.push(found),
+            Ok(None) if is_batch => output.warn(&format!("{key}: no record")),
+            Ok(None) => return Err(Failure::findings(format!("{key}: no record"))),
+            Err(failure) if can_skip(&failure, is_batch) => {
+                output.warn(&format!("{key}: {failure}"))
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok(changeable)
+}
+
+/// Prints the records that are about to be changed. Fails if there are none.
+fn show_for_review(wanted: &[Found], is_batch: bool, output: &Output) -> Result<(), Failure> {
+    // The user must see what they confirm, so with --json this goes to standard error.
+    let text = match wanted {
+        [found] if !is_batch => show::to_text(found, false),
+        [] => return Err(Failure::refused("none of these records can be changed")),
+        all => show::table(all),
+    };
+    if output.json {
+        anstream::eprint!("{text}");
+    } else {
+        output.print(&text);
+    }
+    Ok(())
+}
+
+/// Applies the change to each record in the store, and returns how many were changed.
+fn apply_to_each(
+    args: &Args,
+    job: &Job<'_>,
+    wanted: &[Found],
+    is_batch: bool,
+    records: &mut dyn Records,
+    output: &Output,
+) -> Result<usize, Failure> {
+    let mut changed = 0;
     let mut progress = Progress::default();
     for (index, found) in wanted.iter().enumerate() {
         progress.show(|| format!("{index} of {} records", wanted.len()));
@@ -133,26 +168,26 @@ pub fn run(
             by: &args.by,
             note: &args.note,
         };
-        match records
-            .apply(found, &job.change, signature)
-            .map_err(Failure::from)
-        {
-            Ok(()) => print_changed(args, job, found, is_batch, output),
-            Err(failure) if is_batch && failure.exit != Exit::StoreUnreachable => {
+        let result = records.apply(found, &job.change, signature);
+        match result.map_err(Failure::from) {
+            Ok(()) => {
+                print_changed(args, job, found, is_batch, output);
+                changed += 1;
+            }
+            Err(failure) if can_skip(&failure, is_batch) => {
                 progress.end();
                 output.warn(&format!("{}: {failure}", found.redis_key));
-                refused += 1;
             }
             Err(failure) => return Err(failure),
         }
     }
     progress.end();
+    Ok(changed)
+}
 
-    if is_batch {
-        let named = keys.keys.len() + keys.ambiguous;
-        eprintln!("{} of {named} records changed", named - refused);
-    }
-    Ok(if refused > 0 { Exit::Refused } else { Exit::Ok })
+/// Whether the command goes on with the next record after this failure.
+fn can_skip(failure: &Failure, is_batch: bool) -> bool {
+    is_batch && failure.exit != Exit::StoreUnreachable
 }
 
 /// Warns of each record that no rule of the configuration can have made.

@@ -147,19 +147,18 @@ fn advice(needs_scan: bool, has_config: bool, has_key_and_caller: bool) -> &'sta
         return "Check the spelling of key and caller; or the record has expired or was released";
     }
 
-    match (has_config, has_key_and_caller) {
-        (true, true) => {
+    if has_key_and_caller {
+        return if has_config {
             "Check the spelling of key and caller, and give a --find caller=… for each part of the scope"
-        }
-        (false, true) => {
+        } else {
             "With --config, this search needs no labels, and finds completed records too"
-        }
-        (true, false) => {
-            "--find key=KEY --find caller=CALLER, with a caller for each part of the scope, needs no labels, and finds completed records too"
-        }
-        (false, false) => {
-            "With --config, --find key=KEY --find caller=CALLER needs no labels, and finds completed records too"
-        }
+        };
+    }
+
+    if has_config {
+        "--find key=KEY --find caller=CALLER, with a caller for each part of the scope, needs no labels, and finds completed records too"
+    } else {
+        "With --config, --find key=KEY --find caller=CALLER needs no labels, and finds completed records too"
     }
 }
 

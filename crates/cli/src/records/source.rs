@@ -61,13 +61,14 @@ impl Args {
         wanted: ConfigChoice<'_>,
         output: &Output,
     ) -> Result<Source, Failure> {
-        let path = match (wanted.path, self.store.is_named()) {
-            (Some(path), _) => Some(path.to_owned()),
-            (None, false) => Some(config_file::find(STORE_OPTION, output)?),
-            (None, true) if wanted.is_needed || wanted.filter.is_some() => {
-                Some(config_file::find("--config FILE", output)?)
-            }
-            (None, true) => None,
+        let path = if let Some(path) = wanted.path {
+            Some(path.to_owned())
+        } else if !self.store.is_named() {
+            Some(config_file::find(STORE_OPTION, output)?)
+        } else if wanted.is_needed || wanted.filter.is_some() {
+            Some(config_file::find("--config FILE", output)?)
+        } else {
+            None
         };
         let source = self.resolve(path.as_deref(), wanted.filter)?;
 

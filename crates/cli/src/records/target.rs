@@ -2,7 +2,7 @@
 //!
 //! The filter's own code reads the key header, takes the scope and derives the store key.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use idempotency::config::{ProtectConfig, RedisConfig, Rule, Scope};
@@ -193,33 +193,38 @@ impl Args {
             return Ok(None);
         };
 
-        let rule = match (&self.rule, config.rules.as_slice()) {
-            (Some(name), rules) => {
-                let Some(rule) = rules.iter().find(|rule| rule.name == *name) else {
-                    return Err(Failure::usage(format!(
-                        "--rule: {} has no rule of this name; its rules are {}",
-                        file.display(),
-                        rule_names(rules)
-                    )));
-                };
-                Some(Rc::clone(rule))
-            }
-            (None, [only]) => Some(Rc::clone(only)),
-            (None, rules) if self.key.is_some() => {
-                return Err(Failure::usage(format!(
-                    "--rule is needed: one of {}. {HINT}",
-                    rule_names(rules)
-                )));
-            }
-            (None, _) => None,
-        };
-
+        let rule = self.choose_rule(&config.rules, file)?;
         Ok(Some(Settings {
             redis: redis.clone(),
             protect: config.protect.clone(),
             rules: config.rules.clone(),
             rule,
         }))
+    }
+
+    /// Returns the rule that `--rule` names, or else the only one of `file`.
+    fn choose_rule(&self, rules: &[Rc<Rule>], file: &Path) -> Result<Option<Rc<Rule>>, Failure> {
+        if let Some(name) = &self.rule {
+            let Some(rule) = rules.iter().find(|rule| rule.name == *name) else {
+                return Err(Failure::usage(format!(
+                    "--rule: {} has no rule of this name; its rules are {}",
+                    file.display(),
+                    rule_names(rules)
+                )));
+            };
+            return Ok(Some(Rc::clone(rule)));
+        }
+
+        if let [only] = rules {
+            return Ok(Some(Rc::clone(only)));
+        }
+        if self.key.is_some() {
+            return Err(Failure::usage(format!(
+                "--rule is needed: one of {}. {HINT}",
+                rule_names(rules)
+            )));
+        }
+        Ok(None)
     }
 
     /// Matches each `--scope` and `--scope-file` to a part of the rule's scope, and collects the

@@ -17,15 +17,14 @@ pub fn metadata_key(config: &Config) -> Result<&str, &'static str> {
         }
     }
 
-    match (keys.pop_first(), keys.is_empty()) {
-        (Some(key), true) => Ok(key),
-        (Some(_), false) => {
-            Err("the scopes have several values of metadata_key, and there is one issuer: use one")
-        }
-        (None, _) => Err(
-            "no scope has a claim, so no token would be checked: use --scope jwt:CLAIM, or jwt_claim in a file",
-        ),
+    if keys.len() > 1 {
+        return Err(
+            "the scopes have several values of metadata_key, and there is one issuer: use one",
+        );
     }
+    keys.pop_first().ok_or(
+        "no scope has a claim, so no token would be checked: use --scope jwt:CLAIM, or jwt_claim in a file",
+    )
 }
 
 /// A warning for each rule that would refuse every request, because no request can have its scope.

@@ -55,11 +55,14 @@ impl Store {
             _ => Path::new(""),
         };
 
-        let store = match (address, choice.options.store.clone()) {
-            (Some("redis"), _) => choice.build_redis("redis", &choice.options.redis.clone())?,
-            (_, Some(url)) if is_redis(&url) => choice.build_redis("store", &[url])?,
-            (_, Some(text)) => choice.build_database(&text, folder)?,
-            (_, None) => choice.unnamed()?,
+        let store = if address == Some("redis") {
+            choice.build_redis("redis", &choice.options.redis.clone())?
+        } else {
+            match choice.options.store.clone() {
+                Some(url) if is_redis(&url) => choice.build_redis("store", &[url])?,
+                Some(text) => choice.build_database(&text, folder)?,
+                None => choice.unnamed()?,
+            }
         };
         Ok((store, choice.warnings))
     }
@@ -145,15 +148,18 @@ impl Choice<'_> {
             self.client,
         )?;
 
-        match (redis.has_exposed_password(), address, self.client) {
-            (true, "store", _) => return Err(exposed_password(REDIS_PASSWORD)),
-            (true, _, Client::Service | Client::Reader) => self.warn(
-                "redis",
-                &format!(
-                    "has a password, which every user can read in the list of processes: use {REDIS_PASSWORD} or --redis-password-file"
-                ),
-            ),
-            _ => {}
+        if redis.has_exposed_password() {
+            if address == "store" {
+                return Err(exposed_password(REDIS_PASSWORD));
+            }
+            if matches!(self.client, Client::Service | Client::Reader) {
+                self.warn(
+                    "redis",
+                    &format!(
+                        "has a password, which every user can read in the list of processes: use {REDIS_PASSWORD} or --redis-password-file"
+                    ),
+                );
+            }
         }
 
         if self.options.store_limit.is_some() {

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use envoy_config::address::{Address, Protocol};
 use envoy_config::snippet::{Entries, Snippet};
+use idempotency::config::Config;
 use idempotency_insert::Insertion;
 use idempotency_lint::{NEEDS_URL, NEEDS_URL_ADVICE};
 use idempotency_manifest::Loaded;
@@ -23,36 +24,10 @@ use crate::output::Output;
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let Loaded { json, config } = load(args, output)?;
-    let has_url = config.redis().is_some_and(|redis| redis.server.is_some());
-    let is_native = args.host.map_or(has_url, |host| host == Build::Native);
-
-    let file = args.file.display().to_string();
-    if has_url && !is_native {
-        let message =
-            "store.redis.url is for the native module: give store.redis.cluster, or --host native";
-        return Err(Failure::usage(format!("{file}: {message}")));
-    }
-    if is_native && !has_url && config.redis().is_some() {
-        return Err(Failure::usage(format!(
-            "{file}: {NEEDS_URL}; {NEEDS_URL_ADVICE}"
-        )));
-    }
-
+    let is_native = is_native_build(args, &config)?;
     let store = store::from_args(args, &config, is_native, output)?;
-    let module_name = if is_native {
-        "libidempotency.so"
-    } else {
-        "idempotency.wasm"
-    };
-    let module = args
-        .module
-        .clone()
-        .unwrap_or_else(|| find_module_or_warn(module_name));
-    let upstream = match Address::verbatim(&args.upstream, Protocol::Http) {
-        Some(address) => address,
-        None => Address::parse_upstream(&args.upstream)
-            .map_err(|why| Failure::usage(format!("--upstream: {why}")))?,
-    };
+    let module = module_path(args, is_native);
+    let upstream = parse_upstream(&args.upstream)?;
     warnings::warn_of_unused_options(args, store.as_ref(), is_native, &upstream, output);
 
     let filter = Entries {
@@ -94,6 +69,43 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
+/// Whether the snippet is for the native module. Fails if that build can't use the configured store.
+fn is_native_build(args: &Args, config: &Config) -> Result<bool, Failure> {
+    let has_url = config.redis().is_some_and(|redis| redis.server.is_some());
+    let is_native = args.host.map_or(has_url, |host| host == Build::Native);
+
+    let file = args.file.display().to_string();
+    if has_url && !is_native {
+        let message =
+            "store.redis.url is for the native module: give store.redis.cluster, or --host native";
+        return Err(Failure::usage(format!("{file}: {message}")));
+    }
+    if is_native && !has_url && config.redis().is_some() {
+        return Err(Failure::usage(format!(
+            "{file}: {NEEDS_URL}; {NEEDS_URL_ADVICE}"
+        )));
+    }
+
+    Ok(is_native)
+}
+
+/// Returns the value of `--module`, or looks for the module of this build.
+fn module_path(args: &Args, is_native: bool) -> String {
+    match &args.module {
+        Some(path) => path.clone(),
+        None if is_native => find_module_or_warn("libidempotency.so"),
+        None => find_module_or_warn("idempotency.wasm"),
+    }
+}
+
+fn parse_upstream(text: &str) -> Result<Address, Failure> {
+    match Address::verbatim(text, Protocol::Http) {
+        Some(address) => Ok(address),
+        None => Address::parse_upstream(text)
+            .map_err(|why| Failure::usage(format!("--upstream: {why}"))),
+    }
+}
+
 /// Loads the configuration that the filter gets, and warns of the settings that are left out.
 /// `--redis` puts the records into Redis, as it does for `run`.
 fn load(args: &Args, output: &Output) -> Result<Loaded, Failure> {
@@ -119,17 +131,8 @@ fn load(args: &Args, output: &Output) -> Result<Loaded, Failure> {
         check_store_of_run(&settings.store)?;
     }
     if file.run.is_some() {
-        let tokens = if settings.options.jwks.is_some() && args.into.is_none() {
-            ", and put a jwt_authn filter in front"
-        } else {
-            ""
-        };
-        eprintln!("note: the field `run` is left out: give the addresses as options{tokens}");
-        if is_on_database && !moves_to_redis {
-            eprintln!(
-                "note: your own Envoy reaches a file or PostgreSQL through `serve-store --store`"
-            );
-        }
+        let stays_on_database = is_on_database && !moves_to_redis;
+        print_notes_on_run(args, &settings, stays_on_database);
     }
     if !has_store_address {
         output.warn_of(StoreArgs::unread_variables("envoy-snippet"));
@@ -143,6 +146,21 @@ fn load(args: &Args, output: &Output) -> Result<Loaded, Failure> {
     }
     let store = redis_from_flags(args)?;
     Ok(settings.with_store(store).complete(&file)?)
+}
+
+/// Says that the field `run` is left out, and what must take its place.
+fn print_notes_on_run(args: &Args, settings: &Settings, stays_on_database: bool) {
+    let tokens = if settings.options.jwks.is_some() && args.into.is_none() {
+        ", and put a jwt_authn filter in front"
+    } else {
+        ""
+    };
+    eprintln!("note: the field `run` is left out: give the addresses as options{tokens}");
+    if stays_on_database {
+        eprintln!(
+            "note: your own Envoy reaches a file or PostgreSQL through `serve-store --store`"
+        );
+    }
 }
 
 /// The store that `--redis` and `--topology` describe.

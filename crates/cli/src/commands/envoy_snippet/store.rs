@@ -53,37 +53,8 @@ fn redis_store(
     output: &Output,
 ) -> Result<Store, Failure> {
     let has_gateway = redis.gateway.is_some();
-    let addresses = if args.redis.is_empty() {
-        vec![parse_address(DEFAULT_REDIS, has_gateway)?]
-    } else {
-        args.redis
-            .iter()
-            .map(|text| parse_address(text, has_gateway))
-            .collect::<Result<Vec<_>, _>>()?
-    };
-    if addresses.iter().any(|address| address.password.is_some()) {
-        return Err(Failure::usage(
-            "--redis has a password, which doesn't belong in arguments or in Envoy's configuration: use --password-file",
-        ));
-    }
-
-    let user = args
-        .user
-        .as_deref()
-        .or_else(|| addresses.iter().find_map(|address| address.user.as_deref()));
-    let login = match &args.password_file {
-        Some(file) => {
-            warn_of_line_break(file, output);
-            Some(Login {
-                user: user.map(Scalar::quoted),
-                password: Password::File(Scalar::quoted(file)),
-            })
-        }
-        None if user.is_some() => {
-            return Err(Failure::usage("--redis has a user: add --password-file"));
-        }
-        None => None,
-    };
+    let addresses = store_addresses(args, has_gateway)?;
+    let login = login(args, &addresses, output)?;
 
     let is_tls = args.tls || addresses.iter().any(|address| address.is_tls);
     let nodes = Nodes::new(&addresses);
@@ -115,6 +86,46 @@ fn redis_store(
         login,
         tls,
         ..Link::from_config(redis, topology, nodes)
+    }))
+}
+
+/// Parses the addresses of `--redis`, or the default one. Fails if one contains a password.
+fn store_addresses(args: &Args, has_gateway: bool) -> Result<Vec<Address>, Failure> {
+    let addresses = if args.redis.is_empty() {
+        vec![parse_address(DEFAULT_REDIS, has_gateway)?]
+    } else {
+        args.redis
+            .iter()
+            .map(|text| parse_address(text, has_gateway))
+            .collect::<Result<Vec<_>, _>>()?
+    };
+    if addresses.iter().any(|address| address.password.is_some()) {
+        return Err(Failure::usage(
+            "--redis has a password, which doesn't belong in arguments or in Envoy's configuration: use --password-file",
+        ));
+    }
+
+    Ok(addresses)
+}
+
+/// Builds the login from `--password-file`, and the user of `--user` or of an address.
+fn login(args: &Args, addresses: &[Address], output: &Output) -> Result<Option<Login>, Failure> {
+    let user = args
+        .user
+        .as_deref()
+        .or_else(|| addresses.iter().find_map(|address| address.user.as_deref()));
+
+    let Some(file) = &args.password_file else {
+        if user.is_some() {
+            return Err(Failure::usage("--redis has a user: add --password-file"));
+        }
+        return Ok(None);
+    };
+
+    warn_of_line_break(file, output);
+    Ok(Some(Login {
+        user: user.map(Scalar::quoted),
+        password: Password::File(Scalar::quoted(file)),
     }))
 }
 
@@ -153,21 +164,28 @@ fn topology(args: &Args, config: &Config) -> Result<Topology, Failure> {
 fn store_service(given: Option<&str>, config: &Config) -> Result<Option<Address>, Failure> {
     const OPTION: &str = "--store-service";
     let has_service = config.redis().is_some_and(|redis| redis.service.is_some());
-    match (given, has_service) {
-        (None, false) => Ok(None),
-        (None, true) => Err(Failure::usage(format!(
-            "the configuration has store.redis.service: add {OPTION} HOST:PORT"
-        ))),
-        (Some(_), false) => Err(Failure::usage(format!(
+
+    let Some(text) = given else {
+        if has_service {
+            return Err(Failure::usage(format!(
+                "the configuration has store.redis.service: add {OPTION} HOST:PORT"
+            )));
+        }
+        return Ok(None);
+    };
+    if !has_service {
+        return Err(Failure::usage(format!(
             "{OPTION} needs a configuration with store.redis.service"
-        ))),
-        (Some(text), true) => match parse_http(OPTION, text)? {
-            address if address.is_tls => Err(Failure::usage(format!(
-                "{OPTION}: the store service has no TLS: give HOST:PORT"
-            ))),
-            address => Ok(Some(address)),
-        },
+        )));
     }
+
+    let address = parse_http(OPTION, text)?;
+    if address.is_tls {
+        return Err(Failure::usage(format!(
+            "{OPTION}: the store service has no TLS: give HOST:PORT"
+        )));
+    }
+    Ok(Some(address))
 }
 
 fn parse_address(text: &str, is_gateway: bool) -> Result<Address, Failure> {

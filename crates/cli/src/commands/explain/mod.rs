@@ -13,6 +13,7 @@ mod report;
 mod request;
 mod rules;
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use idempotency::config::{Config, Mode, OnAbandoned, Rule, StoreConfig, shown};
@@ -52,15 +53,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let settings = Settings::for_rules(&flags, &file)?;
 
     output.warn_of(settings.warnings.iter().chain(&file.warning()));
-    match settings.store.named_by() {
-        Some(flag) if !settings.completes(&file) => output.warn(&format!(
-            "{flag} has no effect: the file names its own store"
-        )),
-        _ if file.run.is_some() && !flags.is_named() => {
-            output.warn_of(StoreArgs::unread_variables("explain"))
-        }
-        _ => {}
-    }
+    warn_of_unused_store(&settings, &file, &flags, output);
 
     let mut config = settings.load(&file)?.config;
     // The fake proxy has no body reader, and the result is the same wherever the body comes from.
@@ -73,20 +66,42 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if output.json {
         output.print_json(&serde_json::json!(report));
     } else {
-        let is_database = matches!(settings.store, Store::Database(_))
-            && config.redis().is_some_and(|redis| redis.service.is_some());
-        let key_label = if is_database {
-            "database key"
-        } else {
-            "Redis key"
-        };
-        output.print(&report.to_text(key_label));
+        output.print(&report.to_text(key_label(&settings.store, &config)));
     }
     Ok(if matches!(report.verdict, Verdict::Refused { .. }) {
         Exit::Findings
     } else {
         Exit::Ok
     })
+}
+
+/// Warns of a flag or a variable that names a store to no effect.
+fn warn_of_unused_store(
+    settings: &Settings,
+    file: &ConfigFile,
+    flags: &StoreArgs,
+    output: &Output,
+) {
+    match settings.store.named_by() {
+        Some(flag) if !settings.completes(file) => output.warn(&format!(
+            "{flag} has no effect: the file names its own store"
+        )),
+        _ if file.run.is_some() && !flags.is_named() => {
+            output.warn_of(StoreArgs::unread_variables("explain"))
+        }
+        _ => {}
+    }
+}
+
+/// The report's label for the record's key in the store.
+fn key_label(store: &Store, config: &Config) -> &'static str {
+    let is_database = matches!(store, Store::Database(_))
+        && config.redis().is_some_and(|redis| redis.service.is_some());
+    if is_database {
+        "database key"
+    } else {
+        "Redis key"
+    }
 }
 
 /// Runs the request through the filter, and builds the report on what happened to it.
@@ -105,29 +120,16 @@ fn explain(config: &Config, request: &Request) -> Result<Report, Failure> {
         Coverage::Misconfigured => (None, None),
     };
 
-    let verdict = match (&claim, &actions.reply, bypass) {
-        (Some(_), ..) => Verdict::Claims,
-        (None, Some(reply), _) => {
-            // A refusal in a custom format may lack the `detail`, so get it as problem details too.
-            let (plain, _) = simulate(&with_problem_details(config), request, None)?;
-            Verdict::Refused {
-                reply: Refusal::explained_by(reply, plain.reply.as_ref().unwrap_or(reply)),
-            }
+    let verdict = if claim.is_some() {
+        Verdict::Claims
+    } else if let Some(reply) = &actions.reply {
+        // A refusal in a custom format may lack the `detail`, so get it as problem details too.
+        let (plain, _) = simulate(&with_problem_details(config), request, None)?;
+        Verdict::Refused {
+            reply: Refusal::explained_by(reply, plain.reply.as_ref().unwrap_or(reply)),
         }
-        (None, None, None) if rule.is_some_and(|rule| rule.mode == Mode::Shadow) => {
-            Verdict::Bypassed {
-                why: "shadow",
-                text: "the rule is in shadow mode: the request passes, and what enforce would have refused is counted",
-            }
-        }
-        (None, None, bypass) => {
-            // A covered request that is neither claimed nor refused has no key.
-            let bypass = bypass.unwrap_or(Bypass::NoKey);
-            Verdict::Bypassed {
-                why: bypass.as_str(),
-                text: why_bypassed(bypass),
-            }
-        }
+    } else {
+        bypassed_verdict(rule.map(Rc::as_ref), bypass)
     };
 
     let covering_rule = if bypass.is_none() { rule } else { None };
@@ -149,6 +151,24 @@ fn explain(config: &Config, request: &Request) -> Result<Report, Failure> {
         report.upstream_answers = outcomes(rule, &request.headers);
     }
     Ok(report)
+}
+
+/// The verdict on a request that is neither claimed nor refused.
+fn bypassed_verdict(rule: Option<&Rule>, bypass: Option<Bypass>) -> Verdict {
+    let is_shadow = rule.is_some_and(|rule| rule.mode == Mode::Shadow);
+    if is_shadow && bypass.is_none() {
+        return Verdict::Bypassed {
+            why: "shadow",
+            text: "the rule is in shadow mode: the request passes, and what enforce would have refused is counted",
+        };
+    }
+
+    // A covered request that is neither claimed nor refused has no key.
+    let bypass = bypass.unwrap_or(Bypass::NoKey);
+    Verdict::Bypassed {
+        why: bypass.as_str(),
+        text: why_bypassed(bypass),
+    }
 }
 
 /// Copies the configuration without its custom formats, so that refusals are problem details.
@@ -226,6 +246,24 @@ fn simulate_store_replies(
     request: &Request,
     claim: &Claim,
 ) -> Result<Vec<Answer>, Failure> {
+    let mut answers = Vec::new();
+    for (record, reply) in possible_replies(config, rule, request, claim) {
+        let (actions, _) = simulate(config, request, Some(reply))?;
+        answers.push(Answer {
+            record,
+            answer: what_happens(rule, &actions),
+        });
+    }
+    Ok(answers)
+}
+
+/// Lists the store's possible replies to `claim`, each with the report's name for that case.
+fn possible_replies(
+    config: &Config,
+    rule: &Rule,
+    request: &Request,
+    claim: &Claim,
+) -> Vec<(&'static str, Result<ClaimReply, StoreError>)> {
     let fingerprint = claim.terms.fingerprint;
     let mut other_bytes = *fingerprint.bytes();
     other_bytes[0] ^= 1;
@@ -281,16 +319,7 @@ fn simulate_store_replies(
             Err(StoreError::OverShare),
         ));
     }
-
-    let mut answers = Vec::new();
-    for (record, reply) in cases {
-        let (actions, _) = simulate(config, request, Some(reply))?;
-        answers.push(Answer {
-            record,
-            answer: what_happens(rule, &actions),
-        });
-    }
-    Ok(answers)
+    cases
 }
 
 /// Makes up a stored response that suits an HTTP request or a gRPC call. Returns the report's name

@@ -127,10 +127,12 @@ impl Report {
 
 fn write_key(out: &mut String, key: &Key) {
     let Key { header, syntax, .. } = key;
-    let text = match (&key.value, &key.error) {
-        (_, Some(error)) => format!("{ERROR}{error}{ERROR:#} ({header})"),
-        (Some(value), None) => format!("{value} ({syntax}; from {header})"),
-        (None, None) => format!("none: not in {header}"),
+    let text = if let Some(error) = &key.error {
+        format!("{ERROR}{error}{ERROR:#} ({header})")
+    } else if let Some(value) = &key.value {
+        format!("{value} ({syntax}; from {header})")
+    } else {
+        format!("none: not in {header}")
     };
     write_field(out, "key", &text);
 }

@@ -22,6 +22,13 @@ pub struct Request {
     unexpanded: Vec<(String, String)>,
 }
 
+/// The request of `--curl`, `--har` or the single options, before `-H` and the body are applied.
+struct GivenRequest {
+    request: ClientRequest,
+    /// See [`Request::unexpanded`].
+    unexpanded: Vec<(String, String)>,
+}
+
 /// Attributes from the command line.
 #[derive(Debug, Default)]
 pub struct GivenAttributes {
@@ -50,80 +57,28 @@ impl Request {
     /// Builds the request from `--curl`, `--har` or the single options, and adds the pseudo headers
     /// and the attributes that Envoy would provide.
     pub fn new(args: &Args) -> Result<Self, Failure> {
-        let mut unexpanded = Vec::new();
-        let mut given = match (&args.curl, &args.har) {
-            (Some(line), _) => {
-                let curl =
-                    parse_curl(line).map_err(|why| Failure::usage(format!("--curl: {why}")))?;
-                unexpanded = curl.unexpanded;
-                curl.request
-            }
-            (None, Some(file)) => har::read(file, args.body.is_some() || args.data.is_some())?,
-            (None, None) => ClientRequest {
-                method: args.method.clone(),
-                authority: args.authority.clone(),
-                path: args.path.clone().unwrap_or_default(),
-                ..ClientRequest::default()
-            },
-        };
-
-        let body = match (&args.body, &args.data) {
-            (Some(path), _) => File::read(path)?.bytes,
-            (None, Some(text)) => text.clone().into_bytes(),
-            (None, None) => std::mem::take(&mut given.body),
+        let GivenRequest {
+            request: mut given,
+            unexpanded,
+        } = read_request(args)?;
+        let body = match read_body(args)? {
+            Some(body) => body,
+            None => std::mem::take(&mut given.body),
         };
         for line in &args.headers {
             given
-                .header(line)
+                .add_header_line(line)
                 .ok_or_else(|| Failure::usage(format!("-H {line:?}: expected NAME: VALUE")))?;
         }
 
-        let ClientRequest {
-            method,
-            scheme,
-            authority,
-            path,
-            headers: mut lines,
-            ..
-        } = given;
-        let host = lines.extract_if(.., |(name, _)| name == "host").last();
-        let authority = host.map_or(authority, |(_, value)| value);
-        let has_framing = lines
-            .iter()
-            .any(|(name, _)| name == "content-length" || name == "transfer-encoding");
-        if !body.is_empty() && !has_framing {
-            lines.push(("content-length".to_owned(), body.len().to_string()));
-        }
+        move_host_to_authority(&mut given);
+        add_content_length(&mut given, body.len());
 
         let mut properties = parse_pairs("--property", &args.properties)?;
-        let (url_path, query) = path.split_once('?').unwrap_or((&path, ""));
-        let request_properties = [
-            ("host", &*authority),
-            ("method", &method),
-            ("scheme", &scheme),
-            ("path", &path),
-            ("url_path", url_path),
-            ("query", query),
-        ];
-        properties.extend(
-            request_properties.map(|(name, value)| (format!("request/{name}"), value.to_owned())),
-        );
-
-        let pseudo = [
-            (":method", &method),
-            (":scheme", &scheme),
-            (":authority", &authority),
-            (":path", &path),
-        ];
-        // Only a URL gives a scheme. An empty one is malformed, so the request would run inline.
-        let headers = pseudo
-            .into_iter()
-            .filter(|(name, value)| *name != ":scheme" || !value.is_empty())
-            .map(|(name, value)| (name.to_owned(), value.clone()))
-            .chain(lines);
+        properties.extend(request_properties(&given));
 
         Ok(Self {
-            headers: HeaderBlock::from_pairs(headers),
+            headers: header_block(given),
             body,
             attributes: GivenAttributes {
                 claims: parse_pairs("--claim", &args.claims)?,
@@ -177,6 +132,91 @@ impl Request {
             route,
         )
     }
+}
+
+/// Reads the request from `--curl`, else from `--har`, else from the single options.
+fn read_request(args: &Args) -> Result<GivenRequest, Failure> {
+    if let Some(line) = &args.curl {
+        let curl = parse_curl(line).map_err(|why| Failure::usage(format!("--curl: {why}")))?;
+        return Ok(GivenRequest {
+            request: curl.request,
+            unexpanded: curl.unexpanded,
+        });
+    }
+
+    let request = match &args.har {
+        Some(file) => har::read(file, args.body.is_some() || args.data.is_some())?,
+        None => ClientRequest {
+            method: args.method.clone(),
+            authority: args.authority.clone(),
+            path: args.path.clone().unwrap_or_default(),
+            ..ClientRequest::default()
+        },
+    };
+    Ok(GivenRequest {
+        request,
+        unexpanded: Vec::new(),
+    })
+}
+
+/// Reads the body of `--body` or `--data`, if one of them is given.
+fn read_body(args: &Args) -> Result<Option<Vec<u8>>, Failure> {
+    if let Some(path) = &args.body {
+        return Ok(Some(File::read(path)?.bytes));
+    }
+    Ok(args.data.clone().map(String::into_bytes))
+}
+
+/// Removes the `host` headers, and makes the last one the authority.
+fn move_host_to_authority(request: &mut ClientRequest) {
+    let hosts = request.headers.extract_if(.., |(name, _)| name == "host");
+    if let Some((_, host)) = hosts.last() {
+        request.authority = host;
+    }
+}
+
+/// Adds `content-length`, unless the body is empty or a header already frames it.
+fn add_content_length(request: &mut ClientRequest, body_length: usize) {
+    let has_framing = request
+        .headers
+        .iter()
+        .any(|(name, _)| name == "content-length" || name == "transfer-encoding");
+    if body_length > 0 && !has_framing {
+        request
+            .headers
+            .push(("content-length".to_owned(), body_length.to_string()));
+    }
+}
+
+/// The attributes under `request/` that Envoy derives from the pseudo headers.
+fn request_properties(request: &ClientRequest) -> [(String, String); 6] {
+    let (url_path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
+    let properties = [
+        ("host", request.authority.as_str()),
+        ("method", &request.method),
+        ("scheme", &request.scheme),
+        ("path", &request.path),
+        ("url_path", url_path),
+        ("query", query),
+    ];
+    properties.map(|(name, value)| (format!("request/{name}"), value.to_owned()))
+}
+
+/// Builds the headers as Envoy passes them to the filter, with the pseudo headers first.
+fn header_block(request: ClientRequest) -> HeaderBlock {
+    let pseudo = [
+        (":method", request.method),
+        (":scheme", request.scheme),
+        (":authority", request.authority),
+        (":path", request.path),
+    ];
+    // Only a URL gives a scheme. An empty one is malformed, so the request would run inline.
+    let headers = pseudo
+        .into_iter()
+        .filter(|(name, value)| *name != ":scheme" || !value.is_empty())
+        .map(|(name, value)| (name.to_owned(), value))
+        .chain(request.headers);
+    HeaderBlock::from_pairs(headers)
 }
 
 fn find_value(pairs: &[(String, String)], is_wanted: impl Fn(&str) -> bool) -> Option<Vec<u8>> {

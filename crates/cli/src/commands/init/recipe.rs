@@ -8,7 +8,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use envoy_config::defaults::{FAILED_TTL, RATE, RECORD_TTL, Size};
 use envoy_config::recipe;
 use envoy_config::recipe_rule::RecipeRule;
-use envoy_config::starter::{Caller, Head, Memory, Recipes};
+use envoy_config::starter::{Caller, Memory, Preamble, Recipes};
 use envoy_config::timeouts::Timeouts;
 use idempotency::config::{LabelWord, shown};
 use idempotency_options::parse_duration;
@@ -146,16 +146,7 @@ impl Rules {
             }
         }
 
-        if args.handling.execute_timeout.is_some() && !self.has_detached() {
-            return Err(Failure::usage(
-                "--execute-timeout: the rules of these recipes are inline, so a request ends with its client: leave the option out",
-            ));
-        }
-        if args.handling.timeout.is_some() && !self.has_detached() && !has_run {
-            return Err(Failure::usage(
-                "--timeout: the rules of these recipes are inline, so the file has no time limit: give it to `idempotency run`",
-            ));
-        }
+        self.check_timeouts_apply(args, has_run)?;
 
         for rule in &mut self.0 {
             if args.inline && rule.is_detached() {
@@ -177,6 +168,25 @@ impl Rules {
                 Some(asked) => rule.0.set("on_abandoned", asked.setting()),
                 None => {}
             }
+        }
+        Ok(())
+    }
+
+    /// Fails if a time limit is given that has no effect, because all rules are inline.
+    fn check_timeouts_apply(&self, args: &RuleArgs, has_run: bool) -> Result<(), Failure> {
+        if self.has_detached() {
+            return Ok(());
+        }
+
+        if args.handling.execute_timeout.is_some() {
+            return Err(Failure::usage(
+                "--execute-timeout: the rules of these recipes are inline, so a request ends with its client: leave the option out",
+            ));
+        }
+        if args.handling.timeout.is_some() && !has_run {
+            return Err(Failure::usage(
+                "--timeout: the rules of these recipes are inline, so the file has no time limit: give it to `idempotency run`",
+            ));
         }
         Ok(())
     }
@@ -205,7 +215,7 @@ impl Rules {
         }
     }
 
-    pub fn render_yaml(&self, args: &RuleArgs, preamble: Head) -> String {
+    pub fn render_yaml(&self, args: &RuleArgs, preamble: Preamble) -> String {
         let rules = self.0.iter().map(|rule| rule.0.to_string()).collect();
         let has_apis = !self.0.iter().all(Rule::is_webhook);
         let labels = args.labels_or(&preamble, &[LabelWord::Method, LabelWord::Path]);

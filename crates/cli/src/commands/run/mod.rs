@@ -8,7 +8,7 @@ mod report;
 use std::path::PathBuf;
 
 use envoy_config::defaults::{RATE, RECORD_TTL, Size};
-use envoy_config::starter::{Head, Memory};
+use envoy_config::starter::{Caller, Memory, Preamble};
 use idempotency_manifest::File;
 use idempotency_options::{
     Client, ConfigFile, Given, ProxyOptions, Settings, StoreArgs, for_envoy,
@@ -105,28 +105,36 @@ fn options(args: &Args, output: &Output, report: &Report) -> Result<Options, Fai
 /// one has no path.
 fn configuration(args: &Args, output: &Output) -> Result<(Option<PathBuf>, ConfigFile), Failure> {
     let rules = &args.rules;
-    let path = match (&args.config, &rules.scope) {
-        (Some(path), _) => path.clone(),
-        (None, Some(scope)) => {
-            rules.check_scope(args.proxy.jwks.is_some())?;
-            let preamble = Head {
-                run: Vec::new(),
-                memory: Some(Memory::plain(Size::sustaining(RATE, RECORD_TTL))),
-            };
-            let file = File {
-                name: "--scope".to_owned(),
-                bytes: rules.render_yaml(scope, preamble, RECORD_TTL).into_bytes(),
-            };
-            return Ok((None, ConfigFile::parse(file, None)?));
-        }
-        (None, None) if rules.has_rule_options() => {
-            return Err(Failure::usage(
-                "--scope is missing: these options make a rule, and no file is read then. If you have a file, edit its rules",
-            ));
-        }
-        (None, None) => config_file::find("--scope or --config", output)?,
+    let path = if let Some(path) = &args.config {
+        path.clone()
+    } else if let Some(scope) = &rules.scope {
+        return Ok((None, generated_configuration(args, scope)?));
+    } else if rules.has_rule_options() {
+        return Err(Failure::usage(
+            "--scope is missing: these options make a rule, and no file is read then. If you have a file, edit its rules",
+        ));
+    } else {
+        config_file::find("--scope or --config", output)?
     };
 
     let file = ConfigFile::read(&path, None)?;
     Ok((Some(path), file))
+}
+
+/// Generates a configuration from `--scope` and the other options of a rule.
+fn generated_configuration(args: &Args, scope: &Caller) -> Result<ConfigFile, Failure> {
+    args.rules.check_scope(args.proxy.jwks.is_some())?;
+
+    let preamble = Preamble {
+        run: Vec::new(),
+        memory: Some(Memory::plain(Size::sustaining(RATE, RECORD_TTL))),
+    };
+    let file = File {
+        name: "--scope".to_owned(),
+        bytes: args
+            .rules
+            .render_yaml(scope, preamble, RECORD_TTL)
+            .into_bytes(),
+    };
+    Ok(ConfigFile::parse(file, None)?)
 }

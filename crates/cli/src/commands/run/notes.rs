@@ -1,7 +1,7 @@
 //! What the start lines say about the store and the rules.
 
 use envoy_config::defaults::RATE;
-use idempotency::config::{Config, OnAbandoned, OnFailure, RecordFormat, StoreConfig};
+use idempotency::config::{Config, OnAbandoned, OnFailure, RecordFormat, RedisConfig, StoreConfig};
 use idempotency_runner::{Database, Started};
 use idempotency_sql_store::Location;
 
@@ -85,13 +85,7 @@ const fn redis_record_bytes(format: RecordFormat) -> f64 {
 /// limit, there is only a sentence, which says how much memory the default rate needs.
 pub fn capacity(Started { redis, config, .. }: &Started<'_>) -> (Option<f64>, Option<String>) {
     let Some(store) = config.redis() else {
-        let rate = config
-            .sustained_keys_per_100_seconds()
-            .map(|keys| keys as f64 / 100.0);
-        let sentence = rate
-            .zip(config.capacity_note())
-            .map(|(rate, note)| capacity_sentence(rate, &note));
-        return (rate, sentence);
+        return embedded_capacity(config);
     };
     let Some(record_ttl) = config.active_rules().map(|rule| rule.record_ttl).max() else {
         return (None, None);
@@ -99,21 +93,10 @@ pub fn capacity(Started { redis, config, .. }: &Started<'_>) -> (Option<f64>, Op
 
     let rate_of = |records: f64| records / record_ttl.as_secs_f64();
     let record_bytes = redis_record_bytes(store.format);
-    let by_maxmemory = redis
-        .and_then(|redis| redis.max_bytes)
-        .map(|bytes| bytes as f64 / record_bytes);
-    let by_max_bytes = store.max_bytes.map(|bytes| bytes as f64 / 1024.0);
-    let by_max_records = store.max_records.map(f64::from);
-    let record_limits = [
-        (by_maxmemory, "with responses of 1 KiB (maxmemory of Redis)"),
-        (
-            by_max_bytes,
-            "with responses of 1 KiB (store.redis.max_bytes)",
-        ),
-        (by_max_records, "(store.redis.max_records)"),
-    ];
 
-    let tightest = record_limits
+    let max_memory = redis.and_then(|redis| redis.max_bytes);
+    let by_maxmemory = max_memory.map(|bytes| bytes as f64 / record_bytes);
+    let tightest = record_limits(store, by_maxmemory)
         .into_iter()
         .filter_map(|(records, note)| Some((rate_of(records?), note)))
         .min_by(|(a, _), (b, _)| a.total_cmp(b));
@@ -135,6 +118,34 @@ pub fn capacity(Started { redis, config, .. }: &Started<'_>) -> (Option<f64>, Op
     let note =
         format!("for each {needed_gib:.2} GiB of memory that Redis has, with responses of 1 KiB");
     (None, Some(capacity_sentence(rate, &note)))
+}
+
+/// [`capacity`] for the embedded store.
+fn embedded_capacity(config: &Config) -> (Option<f64>, Option<String>) {
+    let rate = config
+        .sustained_keys_per_100_seconds()
+        .map(|keys| keys as f64 / 100.0);
+    let sentence = rate
+        .zip(config.capacity_note())
+        .map(|(rate, note)| capacity_sentence(rate, &note));
+    (rate, sentence)
+}
+
+/// How many records each limit of the store allows, if it is set, with the note that names it.
+fn record_limits(
+    store: &RedisConfig,
+    by_maxmemory: Option<f64>,
+) -> [(Option<f64>, &'static str); 3] {
+    let by_max_bytes = store.max_bytes.map(|bytes| bytes as f64 / 1024.0);
+    let by_max_records = store.max_records.map(f64::from);
+    [
+        (by_maxmemory, "with responses of 1 KiB (maxmemory of Redis)"),
+        (
+            by_max_bytes,
+            "with responses of 1 KiB (store.redis.max_bytes)",
+        ),
+        (by_max_records, "(store.redis.max_records)"),
+    ]
 }
 
 fn capacity_sentence(rate: f64, note: &str) -> String {

@@ -175,14 +175,7 @@ impl Report {
 
         let (rate, capacity) = capacity(started);
         let (store, store_note) = store(started);
-        let mut notes = vec![store_note];
-        if let Some(endpoint) = started.settle {
-            notes.push(format!("{endpoint} is asked about failed requests"));
-        }
-        notes.extend(risks(started));
-        notes.extend(capacity);
-        notes.extend(after_a_crash(config));
-        notes.extend(after_a_disconnect(config));
+        let notes = start_notes(started, store_note, capacity);
 
         let mut text = format!("{GOOD}listening on {url}{GOOD:#}\n  forwarding to {upstream}");
         if let Some(url) = &admin {
@@ -242,15 +235,11 @@ impl Report {
             time,
             method,
             path,
-            status,
             duration_ms,
             outcome,
             ..
         } = request;
-        let status = request
-            .grpc_status
-            .map(str::to_owned)
-            .or_else(|| status.map(|code| code.to_string()));
+        let status = shown_status(request);
         let status = status.as_deref().unwrap_or("---");
         let mut text = format!(
             "{dim}{time}{dim:#} {method} {} {status} {strong}{outcome}{strong:#}",
@@ -268,20 +257,7 @@ impl Report {
         }
 
         let _ = write!(text, " {dim}{duration_ms}ms");
-        let attempt = request
-            .attempt
-            .filter(|attempt| *attempt > 1)
-            .map(|attempt| attempt.to_string());
-        for (name, value) in [
-            ("rule", request.rule),
-            ("attempt", attempt.as_deref()),
-            ("record", request.record),
-            ("request_id", request.request_id),
-        ] {
-            if let Some(value) = value {
-                let _ = write!(text, " {name}={value}");
-            }
-        }
+        write_request_fields(&mut text, request);
 
         self.print("request", Value::Null, &format!("{text}{dim:#}"));
     }
@@ -411,5 +387,44 @@ impl Report {
             text: text.to_owned(),
             is_problem: true,
         });
+    }
+}
+
+/// Collects the notes that follow the addresses at the start, in the order in which they are printed.
+fn start_notes(started: &Started<'_>, store_note: String, capacity: Option<String>) -> Vec<String> {
+    let mut notes = vec![store_note];
+    if let Some(endpoint) = started.settle {
+        notes.push(format!("{endpoint} is asked about failed requests"));
+    }
+    notes.extend(risks(started));
+    notes.extend(capacity);
+    notes.extend(after_a_crash(started.config));
+    notes.extend(after_a_disconnect(started.config));
+    notes
+}
+
+/// The gRPC status of a call, or else the HTTP status, if there was a response.
+fn shown_status(request: &Request<'_>) -> Option<String> {
+    match request.grpc_status {
+        Some(name) => Some(name.to_owned()),
+        None => request.status.map(|code| code.to_string()),
+    }
+}
+
+/// Appends the `name=value` fields of a request's log line.
+fn write_request_fields(text: &mut String, request: &Request<'_>) {
+    let attempt = request
+        .attempt
+        .filter(|attempt| *attempt > 1)
+        .map(|attempt| attempt.to_string());
+    for (name, value) in [
+        ("rule", request.rule),
+        ("attempt", attempt.as_deref()),
+        ("record", request.record),
+        ("request_id", request.request_id),
+    ] {
+        if let Some(value) = value {
+            let _ = write!(text, " {name}={value}");
+        }
     }
 }

@@ -47,10 +47,12 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     }
     write_junit(args.junit.as_deref(), || report.to_junit())?;
 
-    Ok(match (report.is_ok(), report.findings.is_unreachable) {
-        (true, _) => Exit::Ok,
-        (false, true) => Exit::StoreUnreachable,
-        (false, false) => Exit::Findings,
+    Ok(if report.is_ok() {
+        Exit::Ok
+    } else if report.findings.is_unreachable {
+        Exit::StoreUnreachable
+    } else {
+        Exit::Findings
     })
 }
 

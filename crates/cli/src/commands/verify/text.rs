@@ -83,10 +83,12 @@ pub fn report(report: &Report) -> String {
     lines.push(String::new());
     lines.extend(report.findings.notes.iter().cloned());
 
-    let (style, result) = match (report.is_ok(), report.findings.count(Verdict::Fail)) {
-        (true, _) => (GOOD, "ok"),
-        (false, 0) => (ERROR, "not shown"),
-        (false, _) => (ERROR, "failed"),
+    let (style, result) = if report.is_ok() {
+        (GOOD, "ok")
+    } else if report.findings.count(Verdict::Fail) == 0 {
+        (ERROR, "not shown")
+    } else {
+        (ERROR, "failed")
     };
     let numbers = Verdict::ALL
         .map(|verdict| format!("{} {}", report.findings.count(verdict), verdict.in_words()));
