@@ -22,7 +22,7 @@ const MAX_NAME_BYTES: usize = 56;
 #[derive(Template)]
 #[template(path = "starter/plain.yaml", escape = "none")]
 pub struct Starter<'a> {
-    pub head: Head,
+    pub head: Preamble,
     pub scope: &'a Caller,
     pub record_ttl: Duration,
     pub timeouts: Timeouts,
@@ -41,7 +41,7 @@ pub struct Starter<'a> {
 #[derive(Template)]
 #[template(path = "starter/recipes.yaml", escape = "none")]
 pub struct Recipes {
-    pub head: Head,
+    pub head: Preamble,
     pub rules: Vec<String>,
     pub has_apis: bool,
     pub has_detached: bool,
@@ -58,7 +58,7 @@ pub struct LabelList {
 /// The top of the file, above the rules: the sections `run` and `store`.
 #[derive(Template)]
 #[template(path = "starter/head.yaml", escape = "none")]
-pub struct Head {
+pub struct Preamble {
     /// The section `run`; empty for none.
     pub run: Vec<RunSetting>,
     /// `None` if `run` names the store.

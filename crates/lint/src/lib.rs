@@ -169,13 +169,13 @@ fn check_group(set: &Set, group: &Group, completed: Option<&LoadedConfig>) -> Re
             ),
             "run `validate` where Envoy runs, or in a folder above the file",
         );
-        report.unchecked("files that can't be read");
+        report.add_unchecked("files that can't be read");
     }
 
     let mut loaded = Vec::new();
     for filter in &manifest.filters {
         let Some(config) = loader::load(filter, completed, &mut report) else {
-            report.unchecked("all around a configuration with errors");
+            report.add_unchecked("all around a configuration with errors");
             continue;
         };
 

@@ -100,9 +100,13 @@ fn report_errors(filter: &Filter, errors: ConfigErrors, report: &mut Report) {
 
 /// The path of a setting in the filter's file.
 fn setting_path(filter: &Filter, setting: &str) -> String {
-    match (filter.path.as_str(), setting) {
-        ("", only) | (only, "") => only.to_owned(),
-        (path, setting) => format!("{path}: {setting}"),
+    let path = &filter.path;
+    if path.is_empty() {
+        setting.to_owned()
+    } else if setting.is_empty() {
+        path.clone()
+    } else {
+        format!("{path}: {setting}")
     }
 }
 

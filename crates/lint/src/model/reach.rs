@@ -5,7 +5,7 @@ use super::istio::{
     IstioGateway, Proxies, Proxy, Selection, VirtualService, gateway_name, ingress_uses_waypoint,
     reaches,
 };
-use super::kubernetes::{Index, Kind, Service, is_same_namespace, labels_conflict};
+use super::kubernetes::{Index, Kind, Service, labels_conflict, may_be_same_namespace};
 
 /// Whether the proxies use a route. The variants rise in certainty, so `max` picks the most certain
 /// use.
@@ -128,7 +128,8 @@ fn waypoint_usage<'m>(
     namespace: &'m str,
 ) -> Usage {
     let targets = &selection.targets;
-    let shares_namespace = is_same_namespace(namespace, selection.namespace) || namespace == "*";
+    let shares_namespace =
+        may_be_same_namespace(namespace, selection.namespace) || namespace == "*";
     if name == "*" || (shares_namespace && targets.contains(&(Service::KIND, name))) {
         return Usage::Yes;
     }
@@ -140,7 +141,7 @@ fn waypoint_usage<'m>(
     if let Some(service) = index.get::<Service>(name, namespace) {
         if let Some((waypoint, waypoint_namespace)) = service.waypoint(index) {
             let targets_waypoint = targets.contains(&(Gateway::KIND, waypoint))
-                && is_same_namespace(waypoint_namespace, selection.namespace);
+                && may_be_same_namespace(waypoint_namespace, selection.namespace);
             return Usage::from(targets_class || targets_waypoint);
         }
 
@@ -209,7 +210,7 @@ fn parent_usage<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, parent: Target
 
     let selection = &proxies.selection;
     let is_named = proxies.gateways.contains(&name);
-    if is_named && is_same_namespace(namespace, selection.namespace) {
+    if is_named && may_be_same_namespace(namespace, selection.namespace) {
         return Usage::Yes;
     }
     if !selection.targets.is_empty() || proxies.kind == Proxy::Sidecar {

@@ -278,10 +278,7 @@ fn next_bytes(patterns: &[Pattern<'_>], cursors: &[Cursor], path: &[u8]) -> Vec<
     let mut unexpected = if has_expression {
         ALPHABET.to_vec()
     } else {
-        let is_new = |byte: &u8| {
-            *byte != b'/' && !bytes.iter().any(|known| known.eq_ignore_ascii_case(byte))
-        };
-        let first_new = ALPHABET.iter().copied().find(is_new);
+        let first_new = first_unexpected_byte(&bytes);
         first_new.into_iter().chain([b'/']).collect()
     };
 
@@ -292,4 +289,14 @@ fn next_bytes(patterns: &[Pattern<'_>], cursors: &[Cursor], path: &[u8]) -> Vec<
 
     bytes.extend(unexpected);
     bytes
+}
+
+/// Finds a byte other than `/` that is not among `expected`, in either case.
+fn first_unexpected_byte(expected: &[u8]) -> Option<u8> {
+    ALPHABET.iter().copied().find(|byte| {
+        *byte != b'/'
+            && !expected
+                .iter()
+                .any(|known| known.eq_ignore_ascii_case(byte))
+    })
 }

@@ -284,24 +284,27 @@ impl<'c> RuleSet<'c> {
 
         let name = &rule.name;
         let shared = route.paths.shared_with(&candidate.paths, &self.wanted);
-        let path = match (shared, route.unchecked_condition(rule)) {
-            (Ok(Shared::Nothing), _) => return Overlap::No,
-            (_, Some(condition)) => {
-                return Overlap::Maybe(format!(
-                    "the route may take requests of rule {name}: its {condition} is not checked"
-                ));
-            }
-            (Err(TooComplex), None) => {
+        if let Some(condition) = route.unchecked_condition(rule)
+            && !matches!(shared, Ok(Shared::Nothing))
+        {
+            return Overlap::Maybe(format!(
+                "the route may take requests of rule {name}: its {condition} is not checked"
+            ));
+        }
+
+        let path = match shared {
+            Ok(Shared::Path(path)) => path,
+            Ok(Shared::Nothing) => return Overlap::No,
+            Err(TooComplex) => {
                 return Overlap::Maybe(format!(
                     "the route may take requests of rule {name}: the regexes are too many or too complex to check"
                 ));
             }
-            (Ok(Shared::Spelling(path)), None) => {
+            Ok(Shared::Spelling(path)) => {
                 return Overlap::Maybe(format!(
                     "the route takes only other spellings of the paths of rule {name}, such as {path}"
                 ));
             }
-            (Ok(Shared::Path(path)), None) => path,
         };
 
         if before.takes_hosts(&candidate.hosts) {

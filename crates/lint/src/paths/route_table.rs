@@ -286,7 +286,12 @@ impl<'m> Destinations<'m> {
 
     /// Whether any route may take requests of the rule, whose hosts and paths are `hosts` and
     /// `paths`. A route whose metadata names the rule always counts.
-    pub fn take(&self, rule: &Rule, hosts: &Hosts, paths: &PathSet) -> Result<bool, TooComplex> {
+    pub fn may_route(
+        &self,
+        rule: &Rule,
+        hosts: &Hosts,
+        paths: &PathSet,
+    ) -> Result<bool, TooComplex> {
         if self.named.contains(rule.name.as_str()) {
             return Ok(true);
         }

@@ -86,13 +86,13 @@ impl Report {
     }
 
     /// Records something that could not be checked, in a few words for the output's last line.
-    pub fn unchecked(&mut self, what: impl Into<String>) {
+    pub fn add_unchecked(&mut self, what: impl Into<String>) {
         self.unchecked.insert(what.into());
     }
 
     /// Reports that something is missing: as an error in a self-contained file, and otherwise as a
     /// warning, since it may be elsewhere.
-    pub fn missing(
+    pub fn add_missing(
         &mut self,
         manifest: &Manifest,
         code: Code,

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use envoy_config::defaults::{RATE, RECORD_TTL, Size};
-use envoy_config::starter::{Caller, Head, Memory, RunSetting};
+use envoy_config::starter::{Caller, Memory, Preamble, RunSetting};
 use idempotency::config::{Config, ConfigErrors, LabelWord};
 use idempotency_manifest as manifest;
 use idempotency_options::{
@@ -207,7 +207,7 @@ impl Args {
 
     /// Builds the top of the file: the field `run`, or else the embedded store, whose size is
     /// checked. `is_inline` says that no rule has a time limit of its own.
-    fn preamble(&self, memory: Memory, is_inline: bool) -> Result<Head, Failure> {
+    fn preamble(&self, memory: Memory, is_inline: bool) -> Result<Preamble, Failure> {
         if memory.size.max_records > MAX_RECORDS && !self.has_run() {
             let remedy = if self.recipe.is_empty() {
                 "shorten --record-ttl"
@@ -221,7 +221,7 @@ impl Args {
             )));
         }
 
-        Ok(Head {
+        Ok(Preamble {
             run: self.run_settings(is_inline)?,
             memory: (!self.has_run()).then_some(memory),
         })

@@ -11,7 +11,7 @@ use super::patch_policy::EnvoyPatchPolicy;
 use super::policy::{BackendTrafficPolicy, EnvoyExtensionPolicy, Gate, Policy, SecurityPolicy};
 use super::route::{Route, RouteRule};
 use super::target::Target;
-use crate::model::kubernetes::{ById, Id, Index, Kind, Workload, is_same_namespace};
+use crate::model::kubernetes::{ById, Id, Index, Kind, Workload, may_be_same_namespace};
 
 /// How much another policy's target spans, compared with that of the filter's policy. Of several
 /// policies of a kind, a route gets the narrowest, and among equals the oldest.
@@ -126,7 +126,7 @@ impl<'m> Attachment<'m> {
         };
 
         self.gateways.iter().any(|&(_, name, namespace)| {
-            name == owner_name && is_same_namespace(namespace, owner_namespace)
+            name == owner_name && may_be_same_namespace(namespace, owner_namespace)
         })
     }
 

@@ -28,7 +28,7 @@ pub use self::backend::{Backend, backend_service};
 pub use self::envoy_proxy::EnvoyProxy;
 pub use self::gateways::{Gateway, GatewayClass};
 pub use self::listener::{Listener, effective_hostnames};
-pub use self::patch_policy::EnvoyPatchPolicy;
+pub use self::patch_policy::{EnvoyPatchPolicy, JsonPatch};
 pub use self::policy::{
     BackendTrafficPolicy, ClientTrafficPolicy, EnvoyExtensionPolicy, ExtensionList, Gate,
     SecurityPolicy,

@@ -2,7 +2,9 @@
 
 use idempotency_manifest::Node;
 
-use crate::model::kubernetes::{Id, Index, Resource, is_same_namespace, label_value, parse_labels};
+use crate::model::kubernetes::{
+    Id, Index, Resource, label_value, may_be_same_namespace, parse_labels,
+};
 
 const GATEWAY: &str = "Gateway";
 
@@ -83,7 +85,7 @@ impl<'m> TargetSelector<'m> {
 
         let mut targets = Vec::new();
         for resource in index.labelled(self.kind().unwrap_or_default(), &labels) {
-            let is_elsewhere = !is_same_namespace(namespace, resource.namespace());
+            let is_elsewhere = !may_be_same_namespace(namespace, resource.namespace());
             if is_elsewhere && !crosses_namespaces {
                 continue;
             }

@@ -9,7 +9,7 @@ use crate::model::client_needs::client_needs;
 use crate::model::envoy::enabled_settings;
 use crate::model::gateway::is_path_only;
 use crate::model::kubernetes::{
-    ISTIO_GATEWAY, Id, Kind, Location, Resource, is_same_namespace, parse_duration, view,
+    ISTIO_GATEWAY, Id, Kind, Location, Resource, may_be_same_namespace, parse_duration, view,
 };
 
 view!(VirtualService(Resource) = "VirtualService");
@@ -37,7 +37,7 @@ impl DestinationRule<'_> {
         }
 
         let (rule_name, rule_namespace) = split_host(rule_host, self.namespace());
-        name == rule_name && is_same_namespace(namespace, rule_namespace)
+        name == rule_name && may_be_same_namespace(namespace, rule_namespace)
     }
 
     pub fn upgrades_to_http2(self) -> bool {

@@ -148,7 +148,7 @@ impl<'m> ConfigPatch<'m> {
 
     /// Finds the first field of `match` that makes this patch miss filter chains that `other`
     /// reaches. Returns its name and its line.
-    pub fn lacks(self, other: Self) -> Option<(&'static str, Span)> {
+    pub fn narrower_match_field(self, other: Self) -> Option<(&'static str, Span)> {
         for path in LIMITS {
             let Some(limit) = self.node.at(path) else {
                 continue;
@@ -161,6 +161,11 @@ impl<'m> ConfigPatch<'m> {
         }
 
         None
+    }
+
+    /// Whether this patch reaches all the filter chains that `other` reaches.
+    pub fn covers(self, other: Self) -> bool {
+        self.narrower_match_field(other).is_none()
     }
 }
 

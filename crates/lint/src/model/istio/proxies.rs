@@ -6,7 +6,7 @@ use super::patch::Context;
 use super::selection::{Mode, Selection, reaches};
 use crate::model::gateway::Gateway;
 use crate::model::kubernetes::{
-    Index, Kind, Labels, Service, Workload, is_same_namespace, label_value,
+    Index, Kind, Labels, Service, Workload, label_value, may_be_same_namespace,
 };
 
 /// The kind of proxy that a resource is for, as far as the files show it. The order matters: of
@@ -128,7 +128,7 @@ fn is_selected(
         return false;
     };
     targeted.iter().any(|gateway| {
-        gateway.name == name && is_same_namespace(gateway.namespace, workload.namespace)
+        gateway.name == name && may_be_same_namespace(gateway.namespace, workload.namespace)
     })
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use idempotency_manifest::{Node, Placed};
 
-use crate::model::kubernetes::{Labels, is_same_namespace, labels_conflict, parse_labels};
+use crate::model::kubernetes::{Labels, labels_conflict, may_be_same_namespace, parse_labels};
 
 /// Resources in this namespace apply to all others.
 const ROOT_NAMESPACE: &str = "istio-system";
@@ -63,7 +63,7 @@ impl<'m> Selection<'m> {
 
     /// Names the first setting that makes this selection miss traffic that `other` selects. Returns
     /// `None` if it has all of that traffic.
-    pub fn lacks(&self, other: &Self) -> Option<&'static str> {
+    pub fn narrower_setting(&self, other: &Self) -> Option<&'static str> {
         let has_targets = self.targets.is_empty() == other.targets.is_empty()
             && self.targets.is_superset(&other.targets);
         let has_listeners = other.listeners.iter().all(|wanted| {
@@ -85,9 +85,14 @@ impl<'m> Selection<'m> {
         }
     }
 
+    /// Whether this selection has all the traffic that `other` selects.
+    pub fn covers(&self, other: &Self) -> bool {
+        self.narrower_setting(other).is_none()
+    }
+
     /// Whether one of the two has all traffic of the other.
     pub fn is_nested(&self, other: &Self) -> bool {
-        self.lacks(other).is_none() || other.lacks(self).is_none()
+        self.covers(other) || other.covers(self)
     }
 
     /// Whether the file proves that the two share no traffic. Different labels may be those of one pod.
@@ -136,7 +141,7 @@ impl<'m> Selection<'m> {
 /// Whether a selector in one namespace may apply in another. One in Istio's root namespace applies
 /// in all.
 pub fn reaches(selector_namespace: &str, namespace: &str) -> bool {
-    selector_namespace == ROOT_NAMESPACE || is_same_namespace(selector_namespace, namespace)
+    selector_namespace == ROOT_NAMESPACE || may_be_same_namespace(selector_namespace, namespace)
 }
 
 /// Reads the entries of `match`. Without any, a resource selects all listeners.

@@ -5,7 +5,7 @@ use idempotency_manifest::Node;
 use super::extension::EnvoyFilter;
 use super::networking::VirtualService;
 use crate::model::gateway::{Gateway, GatewayClass, HttpRoute};
-use crate::model::kubernetes::{Index, Kind, Service, is_same_namespace};
+use crate::model::kubernetes::{Index, Kind, Service, may_be_same_namespace};
 
 /// The label of a waypoint that says which traffic it takes.
 pub const WAYPOINT_FOR: &str = "istio.io/waypoint-for";
@@ -86,7 +86,7 @@ fn gives_cluster(filter: EnvoyFilter<'_>, waypoint: Gateway<'_>, host: &str) -> 
         .annotation(REFERENCED_SERVICES)
         .is_some_and(|hosts| hosts.split([',', '/']).any(|listed| listed.trim() == host));
 
-    let shares_namespace = is_same_namespace(filter.namespace(), waypoint.namespace());
+    let shares_namespace = may_be_same_namespace(filter.namespace(), waypoint.namespace());
     let targets_waypoint = filter.targets().any(|(kind, name)| match kind {
         Gateway::KIND => name == waypoint.name() && shares_namespace,
         GatewayClass::KIND => true,

@@ -233,7 +233,7 @@ pub fn resources<'m, T: Kind<'m>>(manifest: &'m Manifest) -> impl Iterator<Item 
 }
 
 /// Whether two namespaces may be the same. An empty one is left to `kubectl`, and may be any.
-pub fn is_same_namespace(left: &str, right: &str) -> bool {
+pub fn may_be_same_namespace(left: &str, right: &str) -> bool {
     left == right || left.is_empty() || right.is_empty()
 }
 

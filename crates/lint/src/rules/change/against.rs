@@ -72,6 +72,14 @@ pub fn check(
         }
     }
 
+    warn_of_unpaired_new(&new, &pairs, reports);
+    if let Some(report) = reports.first_mut() {
+        warn_of_unpaired_old(&old, &pairs, report);
+    }
+}
+
+/// Warns of each new filter that replaces no old one, in the report of its group.
+fn warn_of_unpaired_new(new: &[Instance<'_>], pairs: &BTreeSet<Pair>, reports: &mut [Report]) {
     let replacing: BTreeSet<usize> = pairs.iter().map(|pair| pair.new).collect();
     for (index, instance) in new.iter().enumerate() {
         if replacing.contains(&index) {
@@ -91,15 +99,15 @@ pub fn check(
             "if it replaces a filter, give it that filter's name, or compare the two alone",
         );
     }
+}
 
+/// Warns of each old filter that no new one replaces.
+fn warn_of_unpaired_old(old: &[Instance<'_>], pairs: &BTreeSet<Pair>, report: &mut Report) {
     let replaced: BTreeSet<usize> = pairs.iter().map(|pair| pair.old).collect();
     for (index, instance) in old.iter().enumerate() {
         if replaced.contains(&index) {
             continue;
         }
-        let Some(report) = reports.first_mut() else {
-            continue;
-        };
 
         report.warn(
             Code::NotCompared,

@@ -119,14 +119,16 @@ impl Deployment {
         let before = self.overrides(config);
         let after = new.deployment.overrides(new.config);
 
-        let what = match (before, after) {
-            (Some(before), Some(after)) => {
-                let route = before.symmetric_difference(&after).next()?;
-                format!("the route {} chooses its rule differently", route.requests)
-            }
-            _ if config.route_metadata == new.config.route_metadata => return None,
-            _ => "with another route_metadata, routes that have metadata choose their rule differently"
-                .to_owned(),
+        let what = if let Some(before) = before
+            && let Some(after) = after
+        {
+            let route = before.symmetric_difference(&after).next()?;
+            format!("the route {} chooses its rule differently", route.requests)
+        } else if config.route_metadata != new.config.route_metadata {
+            "with another route_metadata, routes that have metadata choose their rule differently"
+                .to_owned()
+        } else {
+            return None;
         };
 
         Some(Change::possible(

@@ -1,5 +1,7 @@
 //! Compares the keys that protect records.
 
+use idempotency::config::ProtectConfig;
+
 use super::{Change, Kind, Version, pause_advice};
 
 /// Finds the changes of `protect` that make old records unreadable. `life` says in words how long
@@ -24,36 +26,58 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
         }];
     };
 
-    let mut changes = Vec::new();
-    if let Some(is_certain) =
-        certainty_of_key_change(old, new, &before.hash_key_env, &after.hash_key_env)
-    {
-        let change = Change::certain(
-            Kind::HashKey,
-            "protect.hash_key_env",
-            format!(
-                "with another protect.hash_key_env, retries of earlier requests would get 422{}",
-                unless_same_key(is_certain)
-            ),
-            format!(
-                "keep the key. To replace it, remove seal_with, which leaves new records unprotected, and change the key {life} \
-                 later; or {}",
-                pause_advice(life)
-            ),
-        );
-        changes.push(Change {
-            is_certain: is_certain && is_sealing,
-            ..change
-        });
-    }
+    let mut changes = Vec::from_iter(hash_key_change(old, new, before, after, life));
+    changes.extend(seal_key_changes(old, new, before, after, life));
+    changes
+}
 
+/// Finds a change of the hash key. It is certain only if the old version encrypts its records.
+fn hash_key_change(
+    old: Version<'_>,
+    new: Version<'_>,
+    before: &ProtectConfig,
+    after: &ProtectConfig,
+    life: &str,
+) -> Option<Change> {
+    let is_certain = certainty_of_key_change(old, new, &before.hash_key_env, &after.hash_key_env)?;
+
+    let change = Change::certain(
+        Kind::HashKey,
+        "protect.hash_key_env",
+        format!(
+            "with another protect.hash_key_env, retries of earlier requests would get 422{}",
+            unless_same_key(is_certain)
+        ),
+        format!(
+            "keep the key. To replace it, remove seal_with, which leaves new records unprotected, and change the key {life} \
+             later; or {}",
+            pause_advice(life)
+        ),
+    );
+    Some(Change {
+        is_certain: is_certain && before.seal_with.is_some(),
+        ..change
+    })
+}
+
+/// Finds the encryption keys that the new version drops, or whose id it gives to another key.
+fn seal_key_changes(
+    old: Version<'_>,
+    new: Version<'_>,
+    before: &ProtectConfig,
+    after: &ProtectConfig,
+    life: &str,
+) -> Vec<Change> {
+    let mut changes = Vec::new();
     for key in &before.keys {
         let kept = after.keys.iter().find(|kept| kept.id == key.id);
-        let change = match kept {
+        let certainty = match kept {
             Some(kept) => certainty_of_key_change(old, new, &key.env, &kept.env),
             None => Some(true),
         };
-        let Some(is_certain) = change else { continue };
+        let Some(is_certain) = certainty else {
+            continue;
+        };
 
         let change = Change::certain(
             Kind::SealKey,
@@ -87,10 +111,13 @@ fn certainty_of_key_change(
     let old_key = old.deployment.variable(old_variable);
     let new_key = new.deployment.variable(new_variable);
 
-    match (old_key, new_key) {
-        (Some(old_key), Some(new_key)) => (old_key != new_key).then_some(true),
-        _ => (old_variable != new_variable).then_some(false),
+    if let Some(old_key) = old_key
+        && let Some(new_key) = new_key
+    {
+        return (old_key != new_key).then_some(true);
     }
+
+    (old_variable != new_variable).then_some(false)
 }
 
 fn unless_same_key(is_certain: bool) -> &'static str {

@@ -265,21 +265,11 @@ fn limit_changes(old: &Rule, new: &Rule) -> Vec<Change> {
     } else {
         old.key.max_length
     };
-    let has_header = key_sources(old)
-        .iter()
-        .flat_map(|source| &source.0)
-        .any(|part| matches!(part, KeyPart::Header(_)));
-    let has_length_limit = |part: &ScopePart| {
-        !matches!(
-            part,
-            ScopePart::Authorization | ScopePart::Cookie(_) | ScopePart::Constant(_)
-        )
-    };
 
     let is_stricter = (old.key.syntax, new.key.syntax) == (KeySyntax::Lenient, KeySyntax::Strict);
 
     let mut changes = Vec::new();
-    if is_stricter && has_header {
+    if is_stricter && reads_key_from_header(old) {
         changes.push(narrower_limit(
             old,
             "key.syntax",
@@ -317,6 +307,22 @@ fn limit_changes(old: &Rule, new: &Rule) -> Vec<Change> {
     }
 
     changes
+}
+
+/// Whether any part of the rule's key comes from a header.
+fn reads_key_from_header(rule: &Rule) -> bool {
+    key_sources(rule)
+        .iter()
+        .flat_map(|source| &source.0)
+        .any(|part| matches!(part, KeyPart::Header(_)))
+}
+
+/// Whether `max_scope_length` applies to this part of a scope.
+fn has_length_limit(part: &ScopePart) -> bool {
+    !matches!(
+        part,
+        ScopePart::Authorization | ScopePart::Cookie(_) | ScopePart::Constant(_)
+    )
 }
 
 /// The change for a tightened `setting`. `result` continues the sentence "retries of earlier

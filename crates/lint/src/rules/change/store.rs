@@ -76,24 +76,7 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
         _ => vec![Loss::certain("store")],
     };
 
-    for Loss { setting, unless } in losses {
-        let message = format!(
-            "another {setting} would lose the records, and retries of earlier requests would run again"
-        );
-        let advice = format!(
-            "keep it. The filter can't move records, so the only other way is to {}",
-            pause_advice(life)
-        );
-        changes.push(match unless {
-            None => Change::certain(Kind::Store, setting, message, advice),
-            Some(unless) => Change::possible(
-                Kind::Store,
-                setting,
-                format!("{message}, unless {unless}"),
-                advice,
-            ),
-        });
-    }
+    changes.extend(losses.into_iter().map(|loss| loss_to_change(loss, life)));
 
     if (old.config.on_store_error, new.config.on_store_error)
         == (OnStoreError::Deny, OnStoreError::Allow)
@@ -107,6 +90,28 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
     }
 
     changes
+}
+
+/// Words a loss of records as a change, which is certain unless the loss has a condition.
+fn loss_to_change(loss: Loss, life: &str) -> Change {
+    let Loss { setting, unless } = loss;
+    let message = format!(
+        "another {setting} would lose the records, and retries of earlier requests would run again"
+    );
+    let advice = format!(
+        "keep it. The filter can't move records, so the only other way is to {}",
+        pause_advice(life)
+    );
+
+    match unless {
+        None => Change::certain(Kind::Store, setting, message, advice),
+        Some(unless) => Change::possible(
+            Kind::Store,
+            setting,
+            format!("{message}, unless {unless}"),
+            advice,
+        ),
+    }
 }
 
 /// Finds a change after which the filter opens another embedded table than before.
@@ -131,14 +136,17 @@ fn table_loss(
     }
 
     let has_default_namespace = before.namespace.is_none() && after.namespace.is_none();
-    match (old_plugin, new_plugin) {
-        (Some(old), Some(new)) => plugin_loss(old, new, has_default_namespace),
-        (None, None) => None,
-        _ => Some(Loss {
-            setting: "vm_id, name or root_id",
-            unless: Some("they are the same: only one side shows them"),
-        }),
+    if let Some(old) = old_plugin
+        && let Some(new) = new_plugin
+    {
+        return plugin_loss(old, new, has_default_namespace);
     }
+
+    let is_shown_on_one_side = old_plugin.is_some() || new_plugin.is_some();
+    is_shown_on_one_side.then_some(Loss {
+        setting: "vm_id, name or root_id",
+        unless: Some("they are the same: only one side shows them"),
+    })
 }
 
 /// The name of the embedded table: `namespace`, or else the plugin's name for the native module. So

@@ -82,20 +82,45 @@ pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
             .as_ref()
             .is_some_and(|named| named.contains(&*rule.name));
         let may_be_missed = !(is_complete || is_matched);
+        let is_only_for_routes = named.is_none() && !is_matched && !kept.contains(&(false, index));
         if is_named_by_route || may_be_missed {
             successions.entry((index, Some(successor))).or_default();
-        } else if named.is_none() && !is_matched && !kept.contains(&(false, index)) {
+        } else if is_only_for_routes {
             // Its `match` gives it no request, so it is there for routes that name it.
-            changes.extend(
-                differences(rule, after, Some(successor)).map(|change| Change {
-                    is_certain: false,
-                    message: format!("if a route names the rule: {}", change.message),
-                    ..change
-                }),
-            );
+            changes.extend(differences(rule, after, Some(successor)).map(only_if_route_names_rule));
         }
     }
 
+    changes.extend(succession_changes(before, after, successions));
+    changes.extend(old.deployment.route_change(old.config, new));
+    if !is_complete {
+        changes.push(Change::possible(
+            Kind::Unknown,
+            "rules",
+            "the rules are too complex to tell whether requests move from one to another",
+            "compare the store keys that `idempotency explain` prints for typical requests",
+        ));
+    }
+
+    changes
+}
+
+/// Marks a change as one that matters only if a route names the rule.
+fn only_if_route_names_rule(change: Change) -> Change {
+    Change {
+        is_certain: false,
+        message: format!("if a route names the rule: {}", change.message),
+        ..change
+    }
+}
+
+/// Compares each old rule with its successors, and gives each change its example request.
+fn succession_changes(
+    before: &[Rc<Rule>],
+    after: &[Rc<Rule>],
+    successions: Successions,
+) -> Vec<Change> {
+    let mut changes = Vec::new();
     for ((index, successor), example) in successions {
         let Some(rule) = before.get(index) else {
             continue;
@@ -105,16 +130,6 @@ pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
             example: example.clone(),
             ..change
         }));
-    }
-
-    changes.extend(old.deployment.route_change(old.config, new));
-    if !is_complete {
-        changes.push(Change::possible(
-            Kind::Unknown,
-            "rules",
-            "the rules are too complex to tell whether requests move from one to another",
-            "compare the store keys that `idempotency explain` prints for typical requests",
-        ));
     }
 
     changes

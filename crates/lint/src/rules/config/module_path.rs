@@ -19,7 +19,7 @@ pub fn check(set: &Set, group: &Group, is_required: bool, report: &mut Report) {
             continue;
         }
         let Some((module, span)) = local_path(&group.manifest, instance) else {
-            report.unchecked("remote or inline code");
+            report.add_unchecked("remote or inline code");
             continue;
         };
 
@@ -44,7 +44,7 @@ pub fn check(set: &Set, group: &Group, is_required: bool, report: &mut Report) {
                 message,
                 "where Envoy runs, --require-module makes this an error",
             );
-            report.unchecked("whether Envoy finds the module");
+            report.add_unchecked("whether Envoy finds the module");
         }
     }
 }

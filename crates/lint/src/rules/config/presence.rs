@@ -50,7 +50,7 @@ pub fn check_filter(
             let message =
                 "none of the filters applies to this file, so what it serves may be unprotected";
             report.warn(Code::NoFilter, (path, Span::NONE), message, ADVICE);
-            report.unchecked("files that no filter applies to");
+            report.add_unchecked("files that no filter applies to");
         } else {
             report.error(
                 Code::NoFilter,
@@ -146,7 +146,7 @@ pub fn check_duplicates(set: &Set, reports: &mut [Report]) {
 /// Names what the checks of a filter could not see.
 pub fn note_gaps(manifest: &Manifest, filter: &Filter, report: &mut Report) {
     if filter.host == Host::None {
-        return report.unchecked("the Envoy around a bare plugin configuration");
+        return report.add_unchecked("the Envoy around a bare plugin configuration");
     }
 
     let manager = ConnectionManager::containing(manifest, filter);
@@ -154,12 +154,12 @@ pub fn note_gaps(manifest: &Manifest, filter: &Filter, report: &mut Report) {
         manager.routes(manifest).is_some()
     });
     if !has_routes {
-        report.unchecked("retries, for lack of routes");
+        report.add_unchecked("retries, for lack of routes");
     }
 
     if manager.is_none() {
-        report.unchecked("the filter chain that the control plane builds");
+        report.add_unchecked("the filter chain that the control plane builds");
     } else if !manifest.is_closed {
-        report.unchecked("what Envoy gets from elsewhere");
+        report.add_unchecked("what Envoy gets from elsewhere");
     }
 }

@@ -42,18 +42,14 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             continue;
         }
 
-        // Find the first of the earlier rules that takes all requests of this one. The trie offers
-        // the candidates, and the closure returns `false` in order to see them all.
         let hosts = Hosts::from_rule(&rule.matcher.hosts);
         let mut first: Option<usize> = None;
+        // The trie offers the earlier rules, and the closure returns `false` to see them all.
         let search = reachable.any_overlapping(
             &hosts.sample(),
             &rule_paths.sample_outlines(),
             |candidate| {
-                if let Some(earlier) = config.rules.get(candidate)
-                    && let Some(earlier_paths) = paths.get(candidate)
-                    && covers_methods_and_hosts(&earlier.matcher, &rule.matcher)
-                    && earlier_paths.includes(rule_paths)
+                if covers_rule(config, &paths, candidate, index)
                     && first.is_none_or(|first| candidate < first)
                 {
                     first = Some(candidate);
@@ -62,44 +58,73 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             },
         );
         if let Some(earlier) = first.and_then(|first| config.rules.get(first)) {
-            warnings.add(
-                Code::RuleUnreachable,
-                ".name",
-                format!(
-                    "rule {} covers nothing: {} comes first and covers all of its requests",
-                    rule.name, earlier.name
-                ),
-                "put the narrower rule first",
-            );
+            warn_of_unreachable(rule, earlier, &mut warnings);
             continue;
         }
         reachable.insert(&hosts, &rule_paths.outlines, index);
 
         let is_routed = match &destinations {
-            Some(routes) => routes.take(rule, &hosts, rule_paths),
+            Some(routes) => routes.may_route(rule, &hosts, rule_paths),
             None => Ok(true),
         };
         if matches!(search.and(is_routed), Err(TooComplex)) && !has_given_up {
             has_given_up = true;
-            let message = format!(
-                "too many rules or routes are alike to tell whether requests reach rule {} and those after it",
-                rule.name
-            );
-            let advice = "begin each regex with the text that sets it apart";
-            warnings.add(Code::RuleUnchecked, ".match", message, advice);
+            warn_of_unchecked(rule, &mut warnings);
         }
         if matches!(is_routed, Ok(false)) {
-            warnings.add(
-                Code::RuleUnrouted,
-                ".match",
-                format!(
-                    "rule {} covers nothing: no route of this file takes requests that it matches",
-                    rule.name
-                ),
-                "compare its hosts and its path with the domains and matches of the routes",
-            );
+            warn_of_unrouted(rule, &mut warnings);
         }
     }
+}
+
+/// Whether the rule at the index `wide` takes all requests of the one at `narrow`. `paths` has the
+/// paths of each rule.
+fn covers_rule(config: &Config, paths: &[PathSet], wide: usize, narrow: usize) -> bool {
+    let rule_at = |index: usize| config.rules.get(index).zip(paths.get(index));
+    let Some((wide, wide_paths)) = rule_at(wide) else {
+        return false;
+    };
+    let Some((narrow, narrow_paths)) = rule_at(narrow) else {
+        return false;
+    };
+
+    covers_methods_and_hosts(&wide.matcher, &narrow.matcher) && wide_paths.includes(narrow_paths)
+}
+
+/// Warns that `earlier` takes all requests of the rule.
+fn warn_of_unreachable(rule: &Rule, earlier: &Rule, warnings: &mut RuleWarnings<'_>) {
+    warnings.add(
+        Code::RuleUnreachable,
+        ".name",
+        format!(
+            "rule {} covers nothing: {} comes first and covers all of its requests",
+            rule.name, earlier.name
+        ),
+        "put the narrower rule first",
+    );
+}
+
+/// Warns that the search has given up at this rule.
+fn warn_of_unchecked(rule: &Rule, warnings: &mut RuleWarnings<'_>) {
+    let message = format!(
+        "too many rules or routes are alike to tell whether requests reach rule {} and those after it",
+        rule.name
+    );
+    let advice = "begin each regex with the text that sets it apart";
+    warnings.add(Code::RuleUnchecked, ".match", message, advice);
+}
+
+/// Warns that no route takes requests of the rule.
+fn warn_of_unrouted(rule: &Rule, warnings: &mut RuleWarnings<'_>) {
+    warnings.add(
+        Code::RuleUnrouted,
+        ".match",
+        format!(
+            "rule {} covers nothing: no route of this file takes requests that it matches",
+            rule.name
+        ),
+        "compare its hosts and its path with the domains and matches of the routes",
+    );
 }
 
 /// Reports warnings at the fields of one rule.
@@ -198,7 +223,8 @@ fn covers_host(wide: &HostPattern, narrow: &HostPattern) -> bool {
     match (wide, narrow) {
         (HostPattern::Any, _) => true,
         (HostPattern::Suffix(wide), HostPattern::Exact(host) | HostPattern::Suffix(host)) => {
-            host.len() > wide.len() && host.ends_with(wide.as_str()) || wide == host
+            let is_below = host.len() > wide.len() && host.ends_with(wide.as_str());
+            is_below || wide == host
         }
         (HostPattern::Exact(wide), HostPattern::Exact(host)) => wide == host,
         (HostPattern::Suffix(_) | HostPattern::Exact(_), _) => false,

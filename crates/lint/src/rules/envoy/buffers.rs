@@ -201,20 +201,19 @@ fn patched_limits<'m>(manifest: &'m Manifest, filter: &Filter) -> Vec<MeshLimit<
     let mut found: Vec<PatchedLimit<'m>> = Vec::new();
     for resource in resources {
         let selection = Selection::new(resource);
-        // `lacks` is `None` if a selection has all traffic of the other one.
         let covers_filter = filter_selection
             .as_ref()
-            .is_some_and(|selected| selection.lacks(selected).is_none());
-        let replaces =
-            |earlier| covers_filter || selection.lacks(&Selection::new(earlier)).is_none();
+            .is_some_and(|selected| selection.covers(selected));
+        let replaces = |earlier| covers_filter || selection.covers(&Selection::new(earlier));
 
         let patches = EnvoyFilter::from(Resource::new(resource)).patches();
         for patch in patches.map(ConfigPatch::content) {
             for (name, value) in patch.buffer_limits() {
                 found.retain(|earlier| {
-                    !(earlier.limit.name == name
+                    let is_replaced = earlier.limit.name == name
                         && replaces(earlier.resource)
-                        && earlier.patch.has_same_match(patch))
+                        && earlier.patch.has_same_match(patch);
+                    !is_replaced
                 });
 
                 let limit = MeshLimit {

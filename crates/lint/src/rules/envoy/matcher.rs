@@ -261,52 +261,13 @@ impl Request<'_> {
     /// Evaluates the matcher. A condition on anything but method and path may be true or false.
     fn evaluate(&self, matcher: Matcher<'_>) -> PossibleResults {
         let mut may_skip = false;
-
-        // Follows an entry unless its condition is false, and updates `may_skip`. Returns whether
-        // matching is certain to end there.
-        let mut follow_entry = |holds: Option<bool>, on_match: OnMatch<'_>| {
-            if holds == Some(false) {
-                return false;
-            }
-
-            let results = self.follow(on_match);
-            may_skip |= results.may_skip;
-            holds == Some(true) && !results.may_match_nothing
-        };
-
-        for (predicate, on_match) in matcher.list() {
-            let holds = predicate.and_then(|predicate| self.evaluate_predicate(predicate));
-            if on_match.is_some_and(|on_match| follow_entry(holds, on_match)) {
-                return PossibleResults {
-                    may_skip,
-                    may_match_nothing: false,
-                };
-            }
-        }
-
-        if let Some((input, mut entries)) = matcher.tree() {
-            let value = input.and_then(|input| self.input_value(input));
-            // The longest prefix wins.
-            entries.sort_by_key(|entry| (entry.is_prefix, std::cmp::Reverse(entry.key.len())));
-
-            for entry in entries {
-                let holds = value.map(|value| {
-                    if entry.is_prefix {
-                        value.starts_with(entry.key)
-                    } else {
-                        value == entry.key
-                    }
-                });
-                if follow_entry(
-                    holds.or_else(|| self.path_meets(entry.id())),
-                    entry.on_match,
-                ) {
-                    return PossibleResults {
-                        may_skip,
-                        may_match_nothing: false,
-                    };
-                }
-            }
+        let ends_at_entry =
+            self.follow_list(matcher, &mut may_skip) || self.follow_tree(matcher, &mut may_skip);
+        if ends_at_entry {
+            return PossibleResults {
+                may_skip,
+                may_match_nothing: false,
+            };
         }
 
         match matcher.on_no_match() {
@@ -322,6 +283,60 @@ impl Request<'_> {
                 may_match_nothing: true,
             },
         }
+    }
+
+    /// Follows the entries of the matcher's list. Returns whether matching is certain to end there.
+    fn follow_list(&self, matcher: Matcher<'_>, may_skip: &mut bool) -> bool {
+        for (predicate, on_match) in matcher.list() {
+            let holds = predicate.and_then(|predicate| self.evaluate_predicate(predicate));
+            if let Some(on_match) = on_match
+                && self.follow_entry(holds, on_match, may_skip)
+            {
+                return true;
+            }
+        }
+
+        false
+    }
+
+    /// Follows the entries of the matcher's tree. Returns whether matching is certain to end there.
+    fn follow_tree(&self, matcher: Matcher<'_>, may_skip: &mut bool) -> bool {
+        let Some((input, mut entries)) = matcher.tree() else {
+            return false;
+        };
+        let value = input.and_then(|input| self.input_value(input));
+        // The longest prefix wins.
+        entries.sort_by_key(|entry| (entry.is_prefix, std::cmp::Reverse(entry.key.len())));
+
+        for entry in entries {
+            let holds = match value {
+                Some(value) if entry.is_prefix => Some(value.starts_with(entry.key)),
+                Some(value) => Some(value == entry.key),
+                None => self.path_meets(entry.id()),
+            };
+            if self.follow_entry(holds, entry.on_match, may_skip) {
+                return true;
+            }
+        }
+
+        false
+    }
+
+    /// Follows an entry unless its condition is false, and sets `may_skip` if it may skip the
+    /// filter. Returns whether matching is certain to end there.
+    fn follow_entry(
+        &self,
+        holds: Option<bool>,
+        on_match: OnMatch<'_>,
+        may_skip: &mut bool,
+    ) -> bool {
+        if holds == Some(false) {
+            return false;
+        }
+
+        let results = self.follow(on_match);
+        *may_skip |= results.may_skip;
+        holds == Some(true) && !results.may_match_nothing
     }
 
     /// Evaluates what a matched entry leads to: a nested matcher or an action.

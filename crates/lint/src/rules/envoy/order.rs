@@ -50,6 +50,27 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         );
     }
 
+    check_later_filters(manager, after, report);
+
+    for entry in before.iter().filter(|entry| entry.is_rate_limit()) {
+        let kind = entry.kind();
+        report.warn(
+            Code::FilterOrder,
+            (manager.path(), entry.span()),
+            format!("{kind} is in front of the filter: it also counts replays, which don't reach the service"),
+            "put the rate limit of the upstream behind the idempotency filter; a limit per caller may stay in front",
+        );
+    }
+
+    check_jwt_claims(&entries, before, filter, config, report);
+}
+
+/// Reports the filters behind the idempotency filter that replays must pass too.
+fn check_later_filters(
+    manager: ConnectionManager<'_>,
+    after: &[HttpFilter<'_>],
+    report: &mut Report,
+) {
     for (kind, span) in with_kinds(after, &AUTH_FILTERS) {
         report.error(
             Code::FilterOrder,
@@ -80,18 +101,6 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             "put CORS before the idempotency filter",
         );
     }
-
-    for entry in before.iter().filter(|entry| entry.is_rate_limit()) {
-        let kind = entry.kind();
-        report.warn(
-            Code::FilterOrder,
-            (manager.path(), entry.span()),
-            format!("{kind} is in front of the filter: it also counts replays, which don't reach the service"),
-            "put the rate limit of the upstream behind the idempotency filter; a limit per caller may stay in front",
-        );
-    }
-
-    check_jwt_claims(&entries, before, filter, config, report);
 }
 
 /// The kind and the line of each entry that has one of the kinds.

@@ -100,9 +100,8 @@ impl<'a> RetryCheck<'a> {
 
         // With a guard, only enforced rules count: `envoy-snippet --into` always adds the guard,
         // and leaves the routes of a shadow rule as they are.
-        let (overlap, _) = visited.find(rules, |rule| {
-            self.guard.is_none() || rule.mode == Mode::Enforce
-        });
+        let counts = |rule: &Rule| self.guard.is_none() || rule.mode == Mode::Enforce;
+        let (overlap, _) = visited.find(rules, counts);
         if overlap == Overlap::No {
             return;
         }
@@ -122,34 +121,24 @@ impl<'a> RetryCheck<'a> {
         check_hedging_and_mirrors(&[action.level(), host, table], &unguarded, report);
 
         if !is_guarded && !retries.is_switched_off() {
-            let has_count_header = retries.header(RetryHeaderKind::MaxRetries).is_some();
-            if let Some(policy) = retries
-                .policy
-                .filter(|policy| policy.allows_retries() || has_count_header)
-            {
-                self.check_policy(policy, &unguarded, report);
-            }
-            self.check_headers(&retries, &unguarded, report);
+            self.check_unguarded_retries(&retries, &unguarded, report);
         }
 
         for cluster in action
             .clusters()
             .filter_map(|name| Cluster::named(self.manifest, name))
         {
-            // A direct execution has a router of its own, without the guard.
             let (direct, _) = visited.find(rules, |rule| rule.is_direct);
             if !is_guarded {
                 self.check_cluster_policy(cluster, &unguarded, report);
             } else if direct != Overlap::No {
-                self.check_cluster_policy(
-                    cluster,
-                    &Unguarded {
-                        path,
-                        overlap: &direct,
-                        gap: None,
-                    },
-                    report,
-                );
+                // A direct execution has a router of its own, without the guard.
+                let for_direct = Unguarded {
+                    path,
+                    overlap: &direct,
+                    gap: None,
+                };
+                self.check_cluster_policy(cluster, &for_direct, report);
             }
 
             if let Some(span) = cluster.mirrors_span() {
@@ -164,6 +153,23 @@ impl<'a> RetryCheck<'a> {
         {
             check_refused_streams(&retries, (path, visited.route().span()), report);
         }
+    }
+
+    /// Checks the retry policy and the retry headers of a route that the guard doesn't cover.
+    fn check_unguarded_retries(
+        &self,
+        retries: &RouteRetries<'_>,
+        unguarded: &Unguarded<'_>,
+        report: &mut Report,
+    ) {
+        let has_count_header = retries.header(RetryHeaderKind::MaxRetries).is_some();
+        if let Some(policy) = retries.policy
+            && (policy.allows_retries() || has_count_header)
+        {
+            self.check_policy(policy, unguarded, report);
+        }
+
+        self.check_headers(retries, unguarded, report);
     }
 
     /// Checks the settings that a patch merges into routes. The first of the `levels` that has a setting decides.

@@ -50,7 +50,7 @@ pub fn check<'m>(
     check_merging(index, attachment, report);
     for settings in all_settings {
         if settings.uncertainty.is_some() {
-            report.unchecked("which EnvoyProxy the filter's Gateway takes");
+            report.add_unchecked("which EnvoyProxy the filter's Gateway takes");
         }
         check_order(settings, &gates, filter, report);
         check_variables(settings, filter, config, report);
@@ -75,7 +75,7 @@ fn check_merging<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mu
             continue;
         };
         if gateway.class_proxy(index).is_none() {
-            report.unchecked("whether the Gateway's class merges its Gateways");
+            report.add_unchecked("whether the Gateway's class merges its Gateways");
         }
 
         let gateway_proxy = EnvoyProxy::from_reference(index, reference, gateway.namespace());
@@ -126,10 +126,6 @@ fn check_order(
 
     for usage in gates {
         let gate = usage.gate;
-        let is_behind = |is_present: &dyn Fn(&str) -> bool| {
-            let mut sorted = order.sort(is_present).into_iter();
-            sorted.find(|kind| [module, gate].contains(kind)) == Some(module)
-        };
 
         // The order depends on the listener's filters, so try the fewest that it can have, and all.
         let fewest: BTreeSet<&str> = used
@@ -137,8 +133,9 @@ fn check_order(
             .copied()
             .chain([module, gate, "router"])
             .collect();
-        let is_behind_with_fewest = is_behind(&|kind| fewest.contains(kind));
-        let is_behind_with_all = is_behind(&|_| true);
+        let is_behind_with_fewest =
+            is_behind(&order.sort(&|kind| fewest.contains(kind)), gate, module);
+        let is_behind_with_all = is_behind(&order.sort(&|_| true), gate, module);
         if !is_behind_with_fewest && !is_behind_with_all {
             continue;
         }
@@ -170,6 +167,11 @@ fn check_order(
             break;
         }
     }
+}
+
+/// Whether `chain` has `module`, and no `gate` in front of it.
+fn is_behind(chain: &[&str], gate: &str, module: &str) -> bool {
+    chain.iter().find(|kind| [module, gate].contains(kind)) == Some(&module)
 }
 
 /// Warns of each variable that the filter needs and the `EnvoyProxy` doesn't give its pods. Without

@@ -22,7 +22,7 @@ pub fn check<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mut Re
 
     let listeners = listeners(index, attachment);
     if listeners.is_empty() {
-        report.unchecked("the listeners that patches name");
+        report.add_unchecked("the listeners that patches name");
     }
 
     let merging = Merging::from_attachment(index, attachment);
@@ -30,7 +30,7 @@ pub fn check<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mut Re
         check_target(*policy, merging, report);
     }
     if merging.is_some() {
-        return report.unchecked("the listeners of merged Gateways");
+        return report.add_unchecked("the listeners of merged Gateways");
     }
 
     let patched = patched_listeners(index, attachment, &policies);

@@ -79,6 +79,11 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
 
     check.check_unattached_routes();
+    warn_of_unseen_routes(filter, at, report);
+}
+
+/// Warns that direct execution is not fully checked, since the files lack Envoy's routes.
+fn warn_of_unseen_routes(filter: &Filter, at: (&str, Span), report: &mut Report) {
     let what = if filter.host == Host::None {
         "this is a plugin configuration"
     } else {

@@ -51,7 +51,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         let meant = did_you_mean(name, Cluster::all(manifest).map(Cluster::name));
         let message =
             format!("execute_cluster names {name}, and there is no cluster of that name{meant}");
-        report.missing(manifest, Code::ExecuteCluster, here, message, SEE);
+        report.add_missing(manifest, Code::ExecuteCluster, here, message, SEE);
         return;
     };
     check_cluster(name, cluster, report);
@@ -70,19 +70,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     check_report_headers(manager, report);
 
     let detour = Detour::new(manifest, filter, config, manager);
-    for table in &detour.tables {
-        choice::check(&detour, table, report);
-        check_route_timeouts(table, &detour, report);
-        routes::check_execution_table(
-            manifest,
-            filter,
-            config,
-            &detour.rules,
-            manager,
-            table,
-            report,
-        );
-    }
+    check_tables(&detour, filter, report);
 
     check_stream_idle_timeout(
         manager,
@@ -93,6 +81,23 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     );
     routes_and_filters::check(&detour, report);
     context::check(&detour, report);
+}
+
+/// Checks each route table of the execution listener.
+fn check_tables(detour: &Detour<'_>, filter: &Filter, report: &mut Report) {
+    for table in &detour.tables {
+        choice::check(detour, table, report);
+        check_route_timeouts(table, detour, report);
+        routes::check_execution_table(
+            detour.manifest,
+            filter,
+            detour.config,
+            &detour.rules,
+            detour.execution,
+            table,
+            report,
+        );
+    }
 }
 
 /// Reports a `stream_idle_timeout` that ends a client's stream while the filter lets it wait.
@@ -131,7 +136,7 @@ fn find_listener_or_report<'a>(
             let message = format!(
                 "{name} leads to the internal listener {target}, which does not exist{meant}"
             );
-            report.missing(manifest, Code::ExecuteListener, at, message, SEE);
+            report.add_missing(manifest, Code::ExecuteListener, at, message, SEE);
         }
         return listener;
     }
@@ -140,7 +145,7 @@ fn find_listener_or_report<'a>(
     if listener.is_none() {
         let at = (cluster.path(), cluster.span());
         let message = format!("{name} leads to no listener of this file");
-        report.missing(manifest, Code::ExecuteListener, at, message, SEE);
+        report.add_missing(manifest, Code::ExecuteListener, at, message, SEE);
     }
     listener
 }

@@ -182,8 +182,9 @@ impl ComparedRoute {
 
 /// Collects the routes that detached requests may take, in a form that can be compared.
 fn routes_by_host(detour: &Detour<'_>, table: &Placed) -> RoutesByHost {
-    let rules = || detour.config.rules_through_listener();
-    let methods: BTreeSet<&str> = rules()
+    let methods: BTreeSet<&str> = detour
+        .config
+        .rules_through_listener()
         .flat_map(|rule| &rule.matcher.methods)
         .map(String::as_str)
         .collect();
@@ -213,25 +214,34 @@ fn routes_by_host(detour: &Detour<'_>, table: &Placed) -> RoutesByHost {
             span: route.span(),
         };
 
-        let routes = by_host
-            .entry(visited.host().domains().map(str::to_owned).collect())
-            .or_default();
-        // Drop the routes right before a catch-all route with the same effect: they are redundant.
-        while compared_route.takes_all
-            && routes
-                .last()
-                .is_some_and(|last| last.effect == compared_route.effect)
-        {
-            routes.pop();
-        }
-        routes.push(compared_route);
+        let domains = visited.host().domains().map(str::to_owned).collect();
+        push_route(by_host.entry(domains).or_default(), compared_route);
     });
 
-    // Keep a host that has no route for detached requests. It answers them with 404, while the
-    // other table may pass them to a different host.
+    add_hosts_without_routes(detour, table, &mut by_host);
+    by_host
+}
+
+/// Appends a route. A catch-all route replaces those right before it that have the same effect,
+/// since they are redundant.
+fn push_route(routes: &mut Vec<ComparedRoute>, route: ComparedRoute) {
+    while route.takes_all
+        && routes
+            .last()
+            .is_some_and(|last| last.effect == route.effect)
+    {
+        routes.pop();
+    }
+    routes.push(route);
+}
+
+/// Adds a placeholder for each host of the rules that has no route for detached requests. Such a
+/// host answers them with 404, while the other table may pass them to a different host.
+fn add_hosts_without_routes(detour: &Detour<'_>, table: &Placed, by_host: &mut RoutesByHost) {
     for host in RouteTable::from(&table.node).virtual_hosts() {
         let hosts = Hosts::new(host.domains());
-        if rules().any(|rule| Hosts::from_rule(&rule.matcher.hosts).overlap(&hosts)) {
+        let mut rules = detour.config.rules_through_listener();
+        if rules.any(|rule| Hosts::from_rule(&rule.matcher.hosts).overlap(&hosts)) {
             let placeholder = ComparedRoute {
                 condition: Value::Null,
                 effect: Value::Null,
@@ -243,8 +253,6 @@ fn routes_by_host(detour: &Detour<'_>, table: &Placed) -> RoutesByHost {
                 .or_insert_with(|| vec![placeholder]);
         }
     }
-
-    by_host
 }
 
 /// Removes the `UNCOMPARED` settings from the JSON of a route, its action, a virtual host or a

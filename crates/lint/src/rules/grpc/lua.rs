@@ -92,10 +92,6 @@ pub fn check(
     report: &mut Report,
     find: impl Fn(RulePredicate<'_>) -> Option<Fault>,
 ) {
-    const CODE: Code = Code::GrpcLua;
-    const ADVICE: &str = "put the Lua filter of envoy/grpc.yaml right behind the filter; the guides for Istio and Envoy Gateway \
-                          say how in a mesh";
-
     if filter.is_native {
         return;
     }
@@ -113,26 +109,33 @@ pub fn check(
             continue;
         };
 
-        let effect = if is_detached {
-            "a detached call runs, and neither it nor a retry gets the response"
-        } else {
-            "a call runs once, and its retry gets ALREADY_EXISTS in place of the response"
-        };
-        let at = (fault.path.as_str(), fault.span);
-        let message = format!("{}: {}", fault.cause, fault.danger.unwrap_or(effect));
-
-        match fault.uncertainty {
-            Some(uncertainty) => report.warn(
-                CODE,
-                at,
-                format!("{message}; can't tell: {uncertainty}"),
-                ADVICE,
-            ),
-            None if is_detached || fault.danger.is_some() => {
-                report.error(CODE, at, message, ADVICE)
-            }
-            None => report.warn(CODE, at, message, ADVICE),
-        }
+        report_fault(&fault, is_detached, report);
         return;
+    }
+}
+
+/// Reports a fault. It is an error if it is certain, and either dangerous or of a detached rule.
+fn report_fault(fault: &Fault, is_detached: bool, report: &mut Report) {
+    const CODE: Code = Code::GrpcLua;
+    const ADVICE: &str = "put the Lua filter of envoy/grpc.yaml right behind the filter; the guides for Istio and Envoy Gateway \
+                          say how in a mesh";
+
+    let effect = if is_detached {
+        "a detached call runs, and neither it nor a retry gets the response"
+    } else {
+        "a call runs once, and its retry gets ALREADY_EXISTS in place of the response"
+    };
+    let at = (fault.path.as_str(), fault.span);
+    let message = format!("{}: {}", fault.cause, fault.danger.unwrap_or(effect));
+
+    match &fault.uncertainty {
+        Some(uncertainty) => report.warn(
+            CODE,
+            at,
+            format!("{message}; can't tell: {uncertainty}"),
+            ADVICE,
+        ),
+        None if is_detached || fault.danger.is_some() => report.error(CODE, at, message, ADVICE),
+        None => report.warn(CODE, at, message, ADVICE),
     }
 }

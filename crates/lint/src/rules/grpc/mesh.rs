@@ -113,7 +113,9 @@ fn extension_fault(
         Ordering::Less => Some(Fault::in_front(at)),
         Ordering::Equal => unknown("the two have the same phase and priority"),
         Ordering::Greater => {
-            let setting = extension.selection().lacks(&loader.selection())?;
+            let setting = extension
+                .selection()
+                .narrower_setting(&loader.selection())?;
             unknown(&format!("the two differ in {setting}"))
         }
     }

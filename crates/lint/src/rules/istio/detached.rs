@@ -7,7 +7,7 @@ use crate::model::istio::{
     ConfigPatch, Context, DestinationRule, EnvoyFilter, Extension, Operation, Proxies, Proxy,
     TrafficExtension, WasmPlugin,
 };
-use crate::model::kubernetes::{Index, Location, Resource, Service, is_same_namespace};
+use crate::model::kubernetes::{Index, Location, Resource, Service, may_be_same_namespace};
 use crate::report::Report;
 use crate::rules::mesh::detached::{INLINE, report_needs};
 
@@ -155,7 +155,8 @@ fn check_ports<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Re
         let selector = service.pod_selector();
         let has_proxy_labels =
             !selector.is_empty() && selector.is_subset(&proxies.selection.labels);
-        (has_proxy_labels && is_same_namespace(service.namespace(), proxies.selection.namespace))
+        (has_proxy_labels
+            && may_be_same_namespace(service.namespace(), proxies.selection.namespace))
             || proxies
                 .workloads
                 .iter()

@@ -9,7 +9,7 @@ use crate::model::gateway::Gateway;
 use crate::model::istio::{
     Proxies, Proxy, REFERENCED_SERVICES, WAYPOINT_FOR, parse_outbound_cluster,
 };
-use crate::model::kubernetes::{Index, Kind, Service, is_same_namespace};
+use crate::model::kubernetes::{Index, Kind, Service, may_be_same_namespace};
 use crate::report::Report;
 
 const CODE: Code = Code::Bypassed;
@@ -140,7 +140,7 @@ fn check_other_services(
         let namespace = candidate.namespace();
         let selector = candidate.pod_selector();
         if selector.is_empty()
-            || !is_same_namespace(namespace, proxies.selection.namespace)
+            || !may_be_same_namespace(namespace, proxies.selection.namespace)
             || targets.contains(&(Service::KIND, name))
         {
             continue;

@@ -87,7 +87,7 @@ pub fn check<'m>(
         || index.has_any::<BackendTrafficPolicy>();
     if !has_routes {
         if compares_hosts {
-            report.unchecked(HOSTS);
+            report.add_unchecked(HOSTS);
         }
         return Duration::ZERO;
     }
@@ -121,10 +121,10 @@ pub fn check<'m>(
     walk.check_traffic_policies(report);
 
     if compares_hosts && !walk.has_seen_hosts {
-        report.unchecked(HOSTS);
+        report.add_unchecked(HOSTS);
     }
     if walk.longest_timeout.is_none() {
-        report.unchecked("the retries of the filter's own routes");
+        report.add_unchecked("the retries of the filter's own routes");
     }
     walk.longest_timeout.unwrap_or_default()
 }

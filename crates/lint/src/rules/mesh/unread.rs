@@ -66,5 +66,5 @@ pub fn list_foreign_api(resource: Resource<'_>, domain: &str, report: &mut Repor
 }
 
 pub fn list_unchecked(resource: Resource<'_>, what: &str, report: &mut Report) {
-    report.unchecked(format!("{what} of the kind {}", resource.kind()));
+    report.add_unchecked(format!("{what} of the kind {}", resource.kind()));
 }

@@ -1,11 +1,11 @@
 //! Compares a reader and a filter in one of Envoy's filter chains.
 
 use idempotency::config::Config;
-use idempotency_manifest::{Filter, Manifest, Node};
+use idempotency_manifest::{Filter, Manifest, Node, Span};
 
 use super::between::{Between, Effect};
 use super::position::ReaderPosition;
-use crate::model::envoy::{ConnectionManager, Levels, Matcher};
+use crate::model::envoy::{ConnectionManager, HttpFilter, Levels, Matcher};
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table;
 use crate::rules::envoy::matcher;
@@ -53,13 +53,7 @@ pub fn position(
         None => vec![[&Node::NULL; 3]],
     };
     routes.retain(|levels| filter_entry.is_enabled(levels));
-    if let Some(levels) = routes
-        .iter()
-        .find(|levels| !reader_entry.is_enabled(levels))
-    {
-        let span = reader_entry
-            .route_setting(levels)
-            .map_or(reader_entry.is_disabled_by_default().span, Node::span);
+    if let Some(span) = where_disabled(*reader_entry, &routes) {
         return Some(ReaderPosition::OtherTraffic(
             span,
             "it is disabled on a route that has the filter".to_owned(),
@@ -85,6 +79,13 @@ pub fn position(
         Some((span, _)) => ReaderPosition::ComplexMatcher(span, between),
         None => ReaderPosition::InFront(between),
     })
+}
+
+/// Finds the setting that disables a filter on the first of `routes` where it doesn't run.
+fn where_disabled(entry: HttpFilter<'_>, routes: &[Levels<'_>]) -> Option<Span> {
+    let levels = routes.iter().find(|levels| !entry.is_enabled(levels))?;
+    let setting = entry.route_setting(levels);
+    Some(setting.map_or(entry.is_disabled_by_default().span, Node::span))
 }
 
 fn matcher_json(instance: &Filter) -> Option<serde_json::Value> {

@@ -227,11 +227,11 @@ fn report_missing(manifest: &Manifest, user: &ReaderUser<'_>, report: &mut Repor
 
     let ReaderUser { filter, place, .. } = user;
     let at = (filter.path.as_str(), filter.plugin.span_at("body_from"));
-    let uncertainty = match (place, filter.host) {
-        (Some((chain_index, position)), _) => chain::uncertainty(manifest, *chain_index, *position),
+    let uncertainty = match place {
+        Some((chain_index, position)) => chain::uncertainty(manifest, *chain_index, *position),
         // A route gets the `wasm` list of one policy only.
-        (None, Host::EnvoyGateway) => None,
-        (None, _) => Some("it is a resource of its own, which may be in another file".to_owned()),
+        None if filter.host == Host::EnvoyGateway => None,
+        None => Some("it is a resource of its own, which may be in another file".to_owned()),
     };
 
     let chain = place.and_then(|(chain, _)| manifest.chains.get(chain));

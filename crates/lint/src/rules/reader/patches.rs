@@ -30,6 +30,11 @@ impl Patch<'_> {
         let discovers = self.config_patch.discovered_filter() == Some(&instance.name);
         discovers || instance.path.starts_with(&self.path)
     }
+
+    /// Whether one of the two patches reaches all the filter chains of the other.
+    fn has_nested_match(&self, other: &Self) -> bool {
+        self.config_patch.covers(other.config_patch) || other.config_patch.covers(self.config_patch)
+    }
 }
 
 /// Works out where the reader ends up relative to the filter, by applying the patches as Istio
@@ -46,7 +51,10 @@ pub fn position(manifest: &Manifest, reader: &Filter, filter: &Filter) -> Reader
     if let Some(position) = selection_mismatch(reader_patch.resource, filter_patch.resource) {
         return position;
     }
-    if let Some((setting, span)) = reader_patch.config_patch.lacks(filter_patch.config_patch) {
+    if let Some((setting, span)) = reader_patch
+        .config_patch
+        .narrower_match_field(filter_patch.config_patch)
+    {
         return ReaderPosition::OtherTraffic(span, format!("their patches differ in {setting}"));
     }
 
@@ -57,31 +65,15 @@ pub fn position(manifest: &Manifest, reader: &Filter, filter: &Filter) -> Reader
         return ReaderPosition::Undefined(span, ADVICE);
     }
 
-    // The patch that is anchored at a filter of Istio, and not at the other patch's filter.
-    let first = if reader_patch.anchor == filter_patch.name() {
-        filter_patch
-    } else if filter_patch.anchor == reader_patch.name()
-        || (filter_patch.anchor, filter_patch.operation)
-            == (reader_patch.anchor, reader_patch.operation)
-    {
-        reader_patch
-    } else {
+    let Some(first) = anchored_at_istio(reader_patch, filter_patch) else {
         return ReaderPosition::Unknown("the two are inserted beside different filters of Istio");
     };
 
     let selection = filter_patch.resource.selection();
-    let shares_chain = |patch: &&Patch<'_>| {
-        (patch
-            .config_patch
-            .lacks(filter_patch.config_patch)
-            .is_none()
-            || filter_patch
-                .config_patch
-                .lacks(patch.config_patch)
-                .is_none())
-            && !patch.resource.selection().is_apart(&selection)
-    };
-    let chain = simulate_chain(patches.iter().filter(shares_chain), first.anchor);
+    let same_chain = patches.iter().filter(|patch| {
+        patch.has_nested_match(filter_patch) && !patch.resource.selection().is_apart(&selection)
+    });
+    let chain = simulate_chain(same_chain, first.anchor);
     let position_of = |wanted: &Patch<'_>| chain.iter().position(|patch| patch.path == wanted.path);
     let (Some(reader_position), Some(filter_position)) =
         (position_of(reader_patch), position_of(filter_patch))
@@ -100,6 +92,20 @@ pub fn position(manifest: &Manifest, reader: &Filter, filter: &Filter) -> Reader
         .filter(|patch| !manifest.readers.iter().any(|reader| patch.inserts(reader)))
         .map(|patch| classify(patch, &selection));
     ReaderPosition::InFront(between.collect())
+}
+
+/// Returns the patch that is anchored at a filter of Istio, and not at the other patch's filter.
+/// `None` if the two are inserted at different places among Istio's filters.
+fn anchored_at_istio<'p, 'm>(
+    reader: &'p Patch<'m>,
+    filter: &'p Patch<'m>,
+) -> Option<&'p Patch<'m>> {
+    if reader.anchor == filter.name() {
+        return Some(filter);
+    }
+
+    let is_same_place = filter.anchor == reader.anchor && filter.operation == reader.operation;
+    (filter.anchor == reader.name() || is_same_place).then_some(reader)
 }
 
 /// What the filter of a patch does to requests on the pods of `selection`.

@@ -66,7 +66,7 @@ fn plugins_between(
 
 /// Finds the setting by which the reader's resource misses workloads or listeners of the filter's.
 pub fn selection_mismatch(reader: Extension<'_>, filter: Extension<'_>) -> Option<ReaderPosition> {
-    let setting = reader.selection().lacks(&filter.selection())?;
+    let setting = reader.selection().narrower_setting(&filter.selection())?;
     let (_, span) = reader.setting_location(setting);
     Some(ReaderPosition::OtherTraffic(
         span,

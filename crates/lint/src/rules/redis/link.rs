@@ -115,7 +115,7 @@ fn check_internal_link(
         let message = format!(
             "the store's cluster leads to the internal listener {target}, which does not exist{meant}"
         );
-        report.missing(manifest, Code::RedisLinkListener, at, message, SEE);
+        report.add_missing(manifest, Code::RedisLinkListener, at, message, SEE);
         return;
     };
 
@@ -160,7 +160,7 @@ pub fn report_missing_cluster(
         "store.redis.cluster names {}, and there is no cluster of that name{meant}",
         redis.cluster
     );
-    report.missing(manifest, Code::RedisCluster, at, message, advice);
+    report.add_missing(manifest, Code::RedisCluster, at, message, advice);
 }
 
 pub fn warn_of_old_link(manifest: &Manifest, report: &mut Report) {
@@ -213,32 +213,43 @@ fn check_old_link(
         report.error(Code::RedisLinkListener, at, message, SEE);
     }
 
-    let hosts = manager
-        .inline_routes()
-        .into_iter()
-        .flat_map(RouteTable::virtual_hosts);
-    let mut routes = hosts.flat_map(VirtualHost::routes);
-    let cluster = routes
-        .find_map(|route| Cluster::named(manifest, route.action()?.destination().cluster().value?));
-
-    let mut socket = None;
+    let cluster = first_routed_cluster(manifest, manager);
     if let Some(cluster) = cluster {
         check_sockets(cluster, report);
-        socket = cluster.endpoints().next();
     }
-    let listener = Listener::all(manifest).find(|listener| match (socket, listener.address()) {
-        (Some(socket), Some(address)) => socket.has_same_path_or_port(address),
-        _ => false,
-    });
 
+    let listener = cluster.and_then(|cluster| listener_of_endpoint(manifest, cluster));
     if let Some(listener) = listener
         && let Some(proxy) = listener.redis_proxy()
     {
         check_proxy(manifest, listener.path(), proxy, redis, report);
     } else {
         let message = "the route to Redis leads to no listener with redis_proxy";
-        report.missing(manifest, Code::RedisLinkListener, at, message, SEE);
+        report.add_missing(manifest, Code::RedisLinkListener, at, message, SEE);
     }
+}
+
+/// Finds the first cluster of the file that one of the manager's inline routes leads to.
+fn first_routed_cluster<'m>(
+    manifest: &'m Manifest,
+    manager: ConnectionManager<'m>,
+) -> Option<Cluster<'m>> {
+    manager
+        .inline_routes()
+        .into_iter()
+        .flat_map(RouteTable::virtual_hosts)
+        .flat_map(VirtualHost::routes)
+        .find_map(|route| Cluster::named(manifest, route.action()?.destination().cluster().value?))
+}
+
+/// Finds the listener on the socket of the cluster's first endpoint.
+fn listener_of_endpoint<'m>(manifest: &'m Manifest, cluster: Cluster<'m>) -> Option<Listener<'m>> {
+    let socket = cluster.endpoints().next()?;
+    Listener::all(manifest).find(|listener| {
+        listener
+            .address()
+            .is_some_and(|address| socket.has_same_path_or_port(address))
+    })
 }
 
 /// Checks that the cluster strips the gRPC framing and forwards raw TCP.
@@ -308,7 +319,7 @@ pub fn check_extension(manifest: &Manifest, at: (&str, Span), report: &mut Repor
         Some(extensions) => (extensions.path.as_str(), extensions.node.span()),
         None => at,
     };
-    report.missing(
+    report.add_missing(
         manifest,
         Code::InternalListener,
         at,
@@ -359,7 +370,7 @@ fn check_proxy(
         let meant = did_you_mean(name, Cluster::all(manifest).map(Cluster::name));
         let message =
             format!("redis_proxy leads to the cluster {name}, which does not exist{meant}");
-        return report.missing(manifest, Code::RedisUpstream, at, message, SEE);
+        return report.add_missing(manifest, Code::RedisUpstream, at, message, SEE);
     };
 
     // The nodes of a Redis Cluster redirect to a new primary.

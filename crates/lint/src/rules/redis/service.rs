@@ -8,7 +8,7 @@ use crate::codes::Code;
 use crate::model::envoy::{Cluster, ModuleSettings};
 use crate::model::gateway::backend_service;
 use crate::model::istio::{DestinationRule, parse_outbound_cluster};
-use crate::model::kubernetes::{Service, resources};
+use crate::model::kubernetes::{Service, ServicePort, resources};
 use crate::report::Report;
 use crate::rules::mesh::names as mesh;
 
@@ -86,18 +86,7 @@ fn check_port(manifest: &Manifest, cluster: &str, report: &mut Report) {
             continue;
         };
 
-        let protocol = match port.app_protocol() {
-            Some(protocol) => protocol,
-            None if outbound.is_some() => port.protocol_in_name().unwrap_or_default(),
-            None => "",
-        };
-        let is_http2 = match protocol.to_ascii_lowercase().as_str() {
-            "kubernetes.io/h2c" | "grpc" => true,
-            "http2" => outbound.is_some(),
-            _ => outbound.is_some() && resources(manifest).any(DestinationRule::upgrades_to_http2),
-        };
-
-        if !is_http2 {
+        if !is_marked_as_http2(manifest, port, outbound.is_some()) {
             report.error(
                 HTTP2,
                 (service.path(), port.app_protocol_span()),
@@ -105,6 +94,21 @@ fn check_port(manifest: &Manifest, cluster: &str, report: &mut Report) {
                 "set appProtocol: kubernetes.io/h2c",
             );
         }
+    }
+}
+
+/// Whether the mesh speaks HTTP/2 to a port. Istio also reads the port's name and `DestinationRule`s.
+fn is_marked_as_http2(manifest: &Manifest, port: ServicePort<'_>, is_istio: bool) -> bool {
+    let protocol = match port.app_protocol() {
+        Some(protocol) => protocol,
+        None if is_istio => port.protocol_in_name().unwrap_or_default(),
+        None => "",
+    };
+
+    match protocol.to_ascii_lowercase().as_str() {
+        "kubernetes.io/h2c" | "grpc" => true,
+        "http2" => is_istio,
+        _ => is_istio && resources(manifest).any(DestinationRule::upgrades_to_http2),
     }
 }
 
