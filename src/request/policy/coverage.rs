@@ -131,11 +131,12 @@ fn strictest_match<'c>(
     let mut found = None;
 
     for path in readings(path_and_query) {
-        for (position, rule) in rules.iter().enumerate() {
-            if !covers(rule, method, authority, &path) {
-                continue;
-            }
+        let matching = rules
+            .iter()
+            .enumerate()
+            .filter(|(_, rule)| covers(rule, method, authority, &path));
 
+        for (position, rule) in matching {
             let rank = (leniency(rule), position);
             if found.is_none_or(|(best, _)| rank < best) {
                 found = Some((rank, rule));

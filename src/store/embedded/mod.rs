@@ -42,7 +42,7 @@ mod namespace;
 mod table;
 
 pub use self::geometry::Geometry;
-pub use self::namespace::{OpenError, default_namespace, has_other_rules, other_rules_warning};
+pub use self::namespace::{OpenError, default_namespace, other_rules_warning, replace_rules_hash};
 
 use self::entry::Entry;
 use self::geometry::Seed;

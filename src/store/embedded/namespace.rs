@@ -123,7 +123,7 @@ pub fn default_namespace(plugin_name: &[u8], root_id: &[u8]) -> String {
     )
 }
 
-/// What the filter logs if the namespace [has other rules](has_other_rules).
+/// What the filter logs if the namespace [has other rules](replace_rules_hash).
 #[must_use]
 pub fn other_rules_warning(namespace: &str) -> String {
     format!(
@@ -134,7 +134,7 @@ pub fn other_rules_warning(namespace: &str) -> String {
 
 /// Stores a hash of these rule identifiers in the namespace, and returns whether it has replaced
 /// another one. A second call with the same rules therefore returns `false`.
-pub fn has_other_rules<'a>(
+pub fn replace_rules_hash<'a>(
     cas: &impl Cas,
     namespace: &str,
     rules: impl Iterator<Item = &'a str>,
