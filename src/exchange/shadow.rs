@@ -466,6 +466,8 @@ impl Shadow {
         }
     }
 
+    /// Gives the capture the next part of the body. `skipped` counts the bytes that arrived but are
+    /// not in `chunk`. An event stream counts as ended at its last event, even if it stays open.
     fn on_response_body(
         &mut self,
         chunk: &[u8],

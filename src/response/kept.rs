@@ -204,6 +204,8 @@ impl Kept {
     }
 
     /// Returns the encoding to store. A gRPC response gets the format with trailers even if it has none.
+    /// Trailers beyond the format's limits leave a tombstone with only `status`. Returns `None` if
+    /// nothing was kept.
     pub fn finish(self, status: u16, is_grpc: bool) -> Option<Captured> {
         match self {
             Self::Whole {

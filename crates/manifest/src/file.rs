@@ -169,6 +169,10 @@ impl File {
     }
 
     /// Reads the xDS files that the documents refer to. A `/config_dump` is pruned instead.
+    ///
+    /// A file is looked for from the working directory, then from each folder above this file. One
+    /// that can't be found, opened or parsed is passed over. One that exceeds a limit, or that its
+    /// reader would refuse, is an error.
     fn follow_references(&self, mut top_level: Vec<Node>) -> Result<Documents, InputError> {
         // A dump has what Envoy read from other files.
         if top_level.iter().any(dump::is_dump) {

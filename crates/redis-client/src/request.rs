@@ -91,6 +91,7 @@ async fn send(
         }
 
         *used = Some(number);
+        // From here on the command may run, even if the wait for its reply is given up.
         request.outcome = Outcome::Missing;
         let reply = connection.query(&request.command).await;
 

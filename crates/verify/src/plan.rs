@@ -261,14 +261,15 @@ fn other_caller(first: &Request, options: &Options) -> Result<Task, String> {
     }
 
     let headers: HeaderMap = header_map(&given.headers)?;
-    let has_key = |name| {
+    let carries_idempotency_key = |name| {
         let value = first
             .headers
             .get(name)
             .and_then(|value| value.to_str().ok());
         value.is_some() && value == first.key.as_deref()
     };
-    if headers.keys().any(has_key) {
+    // A given header replaces that of the first request, so none may be the one with the key.
+    if headers.keys().any(carries_idempotency_key) {
         return Err("the other caller must use the same key".to_owned());
     }
 

@@ -154,8 +154,9 @@ fn check_fingerprint(path: &str, rule: &SharedSettings, problems: &mut Problems)
     }
 }
 
-/// Reports gRPC settings in a rule that doesn't protect calls. A setting in `defaults` may be meant
-/// for another rule.
+/// Warns of gRPC settings in a rule that doesn't protect calls, and refuses a key from a protobuf
+/// field. A setting in `defaults` may be meant for another rule, so it gets a warning only if no
+/// rule protects calls. `path` is the rule's place in the configuration.
 fn check_unused(path: &str, rule: &SharedSettings, any_protects: bool, problems: &mut Problems) {
     let written = [
         rule.grpc_replay_statuses.given_at(),

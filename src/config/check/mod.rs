@@ -106,6 +106,10 @@ pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> O
 }
 
 /// Fills absent settings with their built-in defaults. Takes out the rules, and returns them merged with `defaults`.
+///
+/// A rule's own setting wins, then that of `defaults`, then the top level's `statuses` and
+/// `refusals`, then the built-in one. `inherit` fills the gaps of one setting, and `merge` does so
+/// for each setting of a group.
 fn take_rules_with_defaults(settings: &mut PluginSettings) -> Vec<RuleSettings> {
     let mut defaults = settings.defaults.take().unwrap_or_default();
     defaults.statuses.inherit(&settings.statuses);

@@ -270,10 +270,14 @@ impl Situation<'_> {
 
     /// Answers a step of an upload that is already over, because the writer is stale or the record
     /// has its final response or tombstone. Returns `None` if the upload may go on.
+    ///
+    /// `Stale` is answered at once. The other replies vouch for the row, so they wait until it is
+    /// known to be on disk.
     fn answer_if_upload_ended(&self, writer: &Writer, total: usize) -> Option<Decision> {
         match self.decide_write(&writer.owner, WriteKind::Complete) {
             WriteDecision::Stale => Some(reply_only(Reply::Stale)),
             WriteDecision::AlreadyApplied if self.upload_of(writer).is_none() => {
+                // A record without a response has the length `None`, which is less than any `Some`.
                 let is_whole = self.found.head()?.response_length() >= Some(total);
                 Some(confirmed(if is_whole {
                     Reply::Applied

@@ -203,6 +203,7 @@ impl<'c> RuleSet<'c> {
         let requests = Requests {
             paths: PathSet::from_route(route.path, route.ignores_case),
             methods: Some(route.methods.clone()).filter(|methods| !methods.is_empty()),
+            // A path matcher of an unknown kind can't be compared, so an overlap is never certain.
             unread: if let RoutePath::Unknown(kind) = route.path {
                 Some(kind)
             } else {
@@ -212,6 +213,7 @@ impl<'c> RuleSet<'c> {
         };
         let hosts = Hosts::new(route.hosts.iter().copied());
 
+        // `()` is the `Precedence` in which nothing comes before the route.
         self.find(&requests, &hosts, &(), test)
     }
 

@@ -133,6 +133,7 @@ impl<'a> PathSet<'a> {
                 let path = path.trim_end_matches('/');
                 vec![Literal::exact(path), Literal::prefix(format!("{path}/"))]
             }
+            // Unlike a rule's regex, a route's is used as written, and has no compiled matcher.
             RoutePath::Regex(pattern) => return Self::from_regex(pattern, pattern, None),
         };
 
@@ -261,6 +262,7 @@ impl<'a> PathSet<'a> {
 
     /// Whether the set has every path of `subset`; `false` if that is not certain.
     pub fn includes(&self, subset: &Self) -> bool {
+        // A set that has "/" as a prefix has every path.
         if self.literals_match("/", true) {
             return true;
         }

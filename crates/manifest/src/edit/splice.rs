@@ -38,6 +38,8 @@ impl<'d> Splicer<'d> {
             splicer.visit(root, place, false);
         }
 
+        // The splices are in the order of the text. Should two overlap, both replacements are
+        // written, and nothing of the source between them.
         let mut result = String::new();
         let mut copied_to = 0;
         for (range, replacement) in splicer.splices {

@@ -139,8 +139,10 @@ impl Connection {
         };
 
         let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(correction) = latest.and_then(|before| reading.correction_since(&before)) {
-            self.correct_clock(reading.correction, correction)?;
+        if let Some(new_correction) = latest.and_then(|before| reading.correction_since(&before)) {
+            // `latest` stays as it is. The next reading has another stored correction than it, and
+            // so takes the jump as dealt with.
+            self.correct_clock(reading.correction, new_correction)?;
             return Err(Error::new(
                 ErrorKind::Conflict,
                 format!("{}: its clock has jumped", self.session.name()),

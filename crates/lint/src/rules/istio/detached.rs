@@ -61,7 +61,9 @@ fn is_other_resource_on_proxies<'m>(extension: Extension<'m>, proxies: &Proxies<
         && !extension.selection().is_apart(&proxies.selection)
 }
 
-/// Reports the other plugins that Istio may put behind the filter.
+/// Reports the other plugins that Istio may put behind the filter, which `proxies.resource` loads.
+/// A detached request, which the filter sends itself, skips them all. The advice names the body
+/// reader, which stands in front of the filter, so that the plugin does not land between the two.
 fn check_plugins<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Report) {
     let wasm_plugins = index.all::<WasmPlugin>().map(|plugin| *plugin);
     let extensions = index.all::<TrafficExtension>().map(|extension| *extension);
