@@ -19,6 +19,8 @@ pub fn is_dump(document: &Node) -> bool {
         .any(|part| part.text_field("@type").is_some())
 }
 
+/// Removes the members in `NOT_IN_USE` at any depth, which includes the bootstrap's
+/// `static_resources`.
 pub fn keep_what_is_in_use(node: &mut Node) {
     for name in NOT_IN_USE {
         node.remove(name);

@@ -40,7 +40,8 @@ impl File {
         })
     }
 
-    /// The content of a text file, without a byte order mark.
+    /// The content of a text file, without a byte order mark. Fails on UTF-16 and UTF-32, but
+    /// doesn't check that the bytes are UTF-8.
     pub fn text_bytes(&self) -> Result<&[u8], InputError> {
         if syntax::is_utf16_or_utf32(&self.bytes) {
             let message = format!(
@@ -52,7 +53,9 @@ impl File {
         Ok(strip_bom(&self.bytes))
     }
 
-    /// Parses this file and the files that it refers to.
+    /// Parses this file, and the xDS files that it refers to, which `beside` finds on disk. One
+    /// that can't be found, opened or parsed is listed in `unread`. Broken JSON can pass as a
+    /// plugin configuration, for the filter's loader to report.
     pub fn manifest(&self) -> Result<Manifest, InputError> {
         Ok(match self.parse_content()? {
             Content::Plugin(plugin) => Manifest::from_plugin(plugin),

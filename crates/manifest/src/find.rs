@@ -120,7 +120,7 @@ impl Manifest {
             .find(|listener| listener.name() == name)
     }
 
-    /// Returns the listener's filter chain.
+    /// Returns the listener's first chain of HTTP filters, though it may have several.
     pub fn listener_chain(&self, listener: &Placed) -> Option<&Chain> {
         self.chains.iter().find(|chain| {
             chain
@@ -275,7 +275,7 @@ impl Manifest {
         }
     }
 
-    /// Searches a string that contains a whole file.
+    /// Searches a string that contains a whole file. One that can't be parsed is silently skipped.
     fn add_embedded(&mut self, text: &Node, path: &str) {
         for document in text.parse_embedded().unwrap_or_default() {
             self.add_document(&document, path);

@@ -32,7 +32,9 @@ pub struct Listing {
 }
 
 impl Listing {
-    /// Lists the paths in their order, and replaces each folder with its files, sorted by name.
+    /// Lists the paths in their order, and replaces each folder with its YAML and JSON files at any
+    /// depth, sorted by name, except those that `reason_to_skip` names. Fails only if a folder in
+    /// `paths` can't be listed: any other path is kept, even if it doesn't exist.
     pub fn from_paths(paths: &[PathBuf]) -> Result<Self, InputError> {
         let is_folder = |path: &Path| path != Path::new("-") && path.is_dir();
         let named = paths.iter().filter(|path| !is_folder(path));
@@ -71,7 +73,9 @@ impl Listing {
             .insert(path.canonicalize().unwrap_or_else(|_| path.to_owned()))
     }
 
-    /// Lists the YAML and JSON files below a folder, and records why others are skipped.
+    /// Lists the YAML and JSON files below a folder, and records what `reason_to_skip` leaves out.
+    /// Files with other extensions leave no record. Fails only if this folder itself can't be
+    /// listed.
     fn add_folder(&mut self, folder: &Path) -> io::Result<()> {
         let entries = folder.read_dir()?.map(|entry| Ok(entry?.path()));
         let mut entries = entries.collect::<io::Result<Vec<_>>>()?;

@@ -22,7 +22,8 @@ pub fn load(path: &Path, filter: Option<&str>) -> Result<Loaded, InputError> {
 }
 
 impl Loaded {
-    /// Loads a configuration of this file as it is written.
+    /// Validates a configuration with the filter's loader; `file` only names the errors. A string
+    /// of YAML is converted to JSON first, so it can pass here though the filter would refuse it.
     pub fn new(file: &File, plugin: &Plugin) -> Result<Self, InputError> {
         let json = plain_json(plugin);
         let config =

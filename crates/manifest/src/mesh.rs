@@ -115,7 +115,8 @@ pub fn namespace(resource: &Placed) -> &str {
     }
 }
 
-/// Applies the patches of an `EnvoyPatchPolicy` to each filter's settings.
+/// Changes the `settings` of Envoy Gateway's Wasm filters as `patch_settings` does. Native modules,
+/// and each filter's `plugin`, stay as they are.
 pub fn apply_patches(resources: &[Placed], filters: &mut [Filter]) {
     let policies = resources
         .iter()
@@ -134,7 +135,9 @@ pub fn apply_patches(resources: &[Placed], filters: &mut [Filter]) {
     }
 }
 
-/// Applies each operation whose `jsonPath` selects the filter of this name.
+/// Sets a member of `settings` for each operation with a `value` whose `jsonPath` contains
+/// `filter_name`. `op` and the policy's target are ignored, and `path` is taken as one name: `/a/b`
+/// sets the member `a/b`.
 fn patch_settings(settings: &mut Node, filter_name: &str, resources: &[Placed]) {
     let patches = resources
         .iter()

@@ -152,7 +152,9 @@ impl Node {
         Ok(node)
     }
 
-    /// Adds a member, or replaces it.
+    /// Puts a member at the end of a map, and does nothing to other values. Unlike `get`, it
+    /// matches only the exact spelling: a member in camel case stays, and `get` still finds that
+    /// one first.
     pub fn set(&mut self, name: &str, node: Self) {
         let Value::Map(members) = &mut self.value else {
             return;
@@ -161,6 +163,7 @@ impl Node {
         members.push((name.to_owned(), node));
     }
 
+    /// Removes the member of exactly this spelling. Unlike `get`, it doesn't match camel case.
     pub fn remove(&mut self, name: &str) {
         if let Value::Map(members) = &mut self.value {
             members.retain(|(known, _)| known != name);

@@ -12,6 +12,9 @@ use crate::written::{self, Written};
 
 impl Node {
     /// Parses all documents of a YAML stream, or one JSON document, as Envoy or kubectl does.
+    /// Values are respelled by `proto::normalize`, which also drops null members. A document
+    /// embedded in a string fails the whole text if it exceeds a limit or its reader would refuse
+    /// it.
     pub fn parse_all(text: &str) -> Result<Vec<Self>, Error> {
         let mut used = Extent::default();
         let documents = parse_as_deployed(text, 0, &mut used)?;

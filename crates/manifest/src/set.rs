@@ -70,6 +70,10 @@ pub struct Origin<'p> {
 impl Set {
     /// Reads files and folders, and sorts the files into groups that are checked together. With
     /// `separately`, each file is a group of its own.
+    ///
+    /// Fails if a named file can't be read or parsed, if a folder's file seems relevant but can't
+    /// be parsed, or if nothing is left to check. A folder's unrelated YAML and JSON files go to
+    /// `skipped`, and those that can't be read to `unreadable`.
     pub fn read(paths: &[PathBuf], separately: bool) -> Result<Self, InputError> {
         let mut set = Self::default();
         let contents = set.add_files(paths)?;
@@ -129,8 +133,8 @@ impl Set {
         }
     }
 
-    /// Makes a set of one file that need not be on disk. The files that it refers to are looked up
-    /// relative to its name.
+    /// Makes a set of one file that need not be on disk. The files that it refers to are read from
+    /// disk: from the working directory first, then from each folder in its name, innermost first.
     pub fn from_file(file: File) -> Result<Self, InputError> {
         let groups = vec![Group::alone(0, file.manifest()?)];
         Ok(Self {
@@ -189,7 +193,8 @@ impl Set {
     }
 
     /// Reads and parses the files, and records those that are skipped or unreadable. Returns the
-    /// content of each other file with its index.
+    /// content of each other file with its index. Fails as [`Self::read`] describes. An unreadable
+    /// file of a folder is added to `files` too, without bytes.
     fn add_files(&mut self, paths: &[PathBuf]) -> Result<Vec<(usize, Content)>, InputError> {
         let mut listing = Listing::from_paths(paths)?;
         let mut contents = Vec::new();

@@ -76,6 +76,8 @@ impl Document {
 
     /// Applies the changes of the tree to the source text. Fails if the new text does not parse
     /// back to the tree.
+    ///
+    /// The text has no byte order mark, and every line ends in CRLF if any line of the source did.
     pub fn print(&self) -> Result<Printed, EditError> {
         let (text, written_out) = Splicer::apply(&self.text, &self.root, self.is_json);
 

@@ -135,7 +135,8 @@ impl Part {
         }
     }
 
-    /// Copies the value for another place. The copy has no anchors, and none of the source's comments.
+    /// Copies the value for another place. The copy has no anchors, and none of the source's
+    /// comments. Members tagged `!ignore` are left out.
     #[must_use]
     pub fn copy(&self) -> Self {
         let content = match &self.content {
@@ -282,7 +283,7 @@ impl Part {
         }
     }
 
-    /// Gives a member another value, or adds it at the end.
+    /// Gives a member another value, or adds it at the end. Does nothing unless this part is a map.
     pub fn set(&mut self, name: &str, value: Self) {
         self.set_before("", name, value);
     }
@@ -333,6 +334,7 @@ impl Part {
     }
 
     /// Like [`Self::push`], but inserts in front of the item with this index in [`Self::list_mut`].
+    /// A member that is a single value becomes a list first.
     pub fn insert(&mut self, name: &str, index: usize, item: Self) {
         if self.get(name).is_none() {
             self.set(name, Self::new(Content::List(Vec::new())));

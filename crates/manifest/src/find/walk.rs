@@ -188,7 +188,8 @@ fn is_route_patch(apply_to: &str) -> bool {
     )
 }
 
-/// Parses an Envoy filter entry if it loads this module.
+/// Parses an Envoy filter entry, if its configuration or a name in its `settings` suggests this
+/// module. A configuration that is neither a `StringValue` nor a `Struct` counts as empty.
 fn parse_filter(
     filter: &Node,
     settings: Option<&Node>,
