@@ -1,4 +1,7 @@
 //! Puts a response of the service, stored or just received, into the form in which the filter can send it to this client.
+//!
+//! A reply whose `code_details` are `REPLAYED` comes from a record. Any other is the first response,
+//! which goes to the client whose request ran.
 
 use super::grpc_call::{GRPC_DETAILS, GRPC_MESSAGE, GRPC_STATUS, GrpcCall};
 use super::outcome::ClaimEnd;

@@ -3,6 +3,8 @@
 /// The details of an upstream's response.
 pub const VIA_UPSTREAM: &[u8] = b"via_upstream";
 
+/// How the details of an upstream's reset begin, before and after the head of its response. The
+/// reset reason follows.
 pub const EARLY_RESET: &[u8] = b"upstream_reset_before_response_started{";
 pub const LATE_RESET: &[u8] = b"upstream_reset_after_response_started{";
 
@@ -51,6 +53,7 @@ pub const NEVER_ROUTED: [&[u8]; 8] = [
     b"no_cluster_info",
 ];
 
+/// Details of replies made because one of Envoy's timeouts expired.
 pub const TIMEOUTS: [&[u8]; 8] = [
     b"response_timeout",
     b"upstream_per_try_timeout",

@@ -34,6 +34,8 @@ pub(super) const ENVOY_TIMEOUT_TEXTS: [&[u8]; 4] = [
     b"upstream max stream duration reached",
     b"downstream duration timeout",
 ];
+/// The reset reasons of [`NEVER_PROCESSED`] as an error's text spells them, and a connection failure
+/// that names no side.
 const ENVOY_NEVER_PROCESSED: [&[u8]; 6] = [
     b"local connection failure",
     b"remote connection failure",
@@ -177,6 +179,7 @@ pub(super) fn is_passed_on_by_envoy(headers: &HeaderBlock) -> bool {
 }
 
 /// Marks a possible error of an upstream Envoy whose body is encoded and can't be inspected.
+/// It is passed in place of another hop's refusal mark, and is taken for a report of a lost request.
 pub const UNREADABLE: &[u8] = b"unreadable";
 
 /// Whether the headers suggest an Envoy error with an encoded body, such as gzip.

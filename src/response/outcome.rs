@@ -74,6 +74,9 @@ pub fn grpc_outcome(rule: &Rule, code: Code) -> Outcome {
 impl Verdict {
     /// Decides how the execution ended, from this verdict, another hop's `refusal` mark and the
     /// body. `body` is the whole body or at least its first `MAX_ERROR_PREFIX_BYTES`.
+    ///
+    /// `refusal` may also be [`UNREADABLE`]: the body is encoded, and may be the error of a proxy
+    /// that lost the request.
     #[must_use]
     pub fn outcome(&self, refusal: Option<&[u8]>, body: &[u8]) -> Outcome {
         match refusal {

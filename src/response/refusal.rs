@@ -19,6 +19,10 @@ use crate::response::outcome::{ClaimEnd, Outcome, UNREADABLE, claim_end, is_unre
 pub const REFUSED_KEY_HEADER: &str = "x-idempotency-refused-key";
 
 /// Returns another hop's refusal mark for this key, or [`UNREADABLE`].
+///
+/// The latter is no refusal. It says that the head looks like another Envoy's error (408, 503 or
+/// 504, in plain text), but that a `content-encoding` hides whether the request may have run. It
+/// takes the place of a mark because both tell `Verdict::outcome` what the body won't show.
 #[must_use]
 pub fn refusal_mark<'a>(
     headers: &'a HeaderBlock,

@@ -144,7 +144,8 @@ impl RefusalContext {
         Ok(LocalReply { fallback, ..reply })
     }
 
-    /// Adds CORS headers to a response without its own: a resolution, a replay for another origin, or an error of Envoy.
+    /// Adds CORS headers to a response without its own: one that an operator stored to resolve a
+    /// record, a replay for another origin, or an error of Envoy.
     fn add_missing_cors(&self, reply: &mut LocalReply) {
         let (Some(rule), Some(origin)) = (&self.rule, &self.origin) else {
             return;

@@ -4,8 +4,10 @@ use super::outcome::ClaimEnd;
 use super::refusal::Problem;
 use crate::record::Reason;
 
+/// The advice after a failure whose record stays, so that a retry is refused.
 const RETAINED: &str = "It may have taken effect and will not be executed again under this key. Find out what happened \
                         before you use a new key.";
+/// The advice after a failure that has freed the key.
 const RELEASED: &str =
     "It may have taken effect, and a retry with this key will be executed again.";
 

@@ -1,4 +1,7 @@
 //! What the status of a response means for its record: by the rule's status lists, unless the service says otherwise.
+//!
+//! The service does so in the headers that the rule's `control` and `not_processed` name. A
+//! tombstone is stored in place of a response whose body is not kept.
 
 use std::time::Duration;
 
@@ -113,10 +116,11 @@ impl Verdict {
         }
     }
 
-    /// Whether the head alone shows that the claim will not be released, however many attempts
-    /// there were. For a gRPC response, trailers with a status other than OK can still change that.
+    /// Whether the head alone shows a success that the rule replays, so that the claim is kept. The
+    /// caller can then skip reading Envoy's code details and attempt count. For gRPC this assumes
+    /// the status OK, and the caller must check again at the trailers.
     ///
-    /// It is never so under `control` or `mcp`, with which the service may release even a success.
+    /// Returns `false` under `control` or `mcp`, with which the service may release even a success.
     /// `end` says that the head is the whole response.
     #[must_use]
     pub fn is_always_kept(rule: &Rule, status: u16, headers: &HeaderBlock, end: bool) -> bool {

@@ -200,6 +200,8 @@ fn check_against_store_timeout(
     redis: &RedisSettings,
     problems: &mut Problems,
 ) {
+    // The error reads "expected at least …, four times the store.redis.timeout of …", or
+    // "expected at most …, a quarter of the lock_ttl of …" if only the timeout is given.
     refuse_short(
         &rule.lock_ttl,
         &redis.timeout,

@@ -59,6 +59,7 @@ pub struct RequestDigests {
     pub older: Vec<Plain>,
     /// Why comparison by value fell back to bytes.
     pub unfit: Option<CanonicalizeError>,
+    /// The values in the body at the places of `key.from`.
     pub found: Found,
 }
 
@@ -226,7 +227,8 @@ impl FingerprintHasher {
         self.inflated_bytes
     }
 
-    /// Returns the hashes. An absent body equals an empty one.
+    /// Returns the hashes, with what reading the body has shown: why it was `unfit` for comparison
+    /// by value, and the values `found` for the key. An absent body equals an empty one.
     #[must_use]
     pub fn finish(self) -> RequestDigests {
         let current = self.current.finish(&self.rule.fingerprint, self.has_body);

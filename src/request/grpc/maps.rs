@@ -25,7 +25,8 @@ fn sort_levels(message: &mut [u8], levels: usize) -> Result<(), Malformed> {
         field?;
     }
 
-    // A run consists of adjacent fields of one number.
+    // A run consists of adjacent fields of one number. The next field is read at `run.end`. Sorting
+    // moves only bytes before that offset and changes no length, so the offset stays valid.
     let mut run = 0..0;
     let mut run_number = 0;
     let mut run_fields = 0;

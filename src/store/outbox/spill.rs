@@ -74,7 +74,9 @@ impl Spill {
 
 impl Outbox {
     /// Serializes all pending writes, after those of the `earlier` spill. Responses beyond
-    /// `max_bytes` in all, or beyond their caller's share of that, are degraded.
+    /// `max_bytes` in all, or beyond their caller's share of that, are degraded: reduced to a
+    /// tombstone, which has only the status and the headers that lead to the result, or to a failure
+    /// if not even the status fits.
     #[must_use]
     pub fn spill(&self, earlier: &[u8], max_bytes: u64, now: Timestamp) -> Spill {
         // A VM's memory never shrinks, so a buffer that grows by doubling would take three times its size for good.
@@ -105,6 +107,8 @@ impl Outbox {
 
         for entry in self.entries.values() {
             let caller = entry.claim.key.caller();
+            // A tombstone's headers come from the inflated response. A bare tombstone has only the
+            // status, which can be read without inflating.
             let skips_inflating = spill.tombstones >= MAX_INFLATED_RESPONSES
                 && matches!(&entry.write, Write::Complete { response, .. } if is_compressed(response));
             let reduce = if skips_inflating {

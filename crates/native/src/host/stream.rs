@@ -142,6 +142,8 @@ impl Stream {
         };
 
         // Unless this filter holds something, the buffered data belongs to other filters.
+        // `are_same` asks Envoy whether the received part is the buffered one, which would then be
+        // read twice.
         // SAFETY: both callers have an open stream.
         let has_buffered_part =
             self.buffering_flag(direction).get() && !unsafe { (body.are_same)(self.filter) };

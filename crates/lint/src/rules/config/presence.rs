@@ -1,4 +1,6 @@
 //! Checks that a set has a filter and each resource once, and notes what its files don't show.
+//!
+//! A set is all the files that were given. A group is those of them that are checked together.
 
 use std::collections::HashMap;
 
@@ -103,6 +105,7 @@ pub fn check_duplicates(set: &Set, reports: &mut [Report]) {
     for (index, (group, report)) in set.groups.iter().zip(reports).enumerate() {
         for resource in &group.manifest.resources {
             let (name, _) = resource.identity();
+            // A file can be in several groups. Its resources count only in the first, its home.
             let file = group.holder(&resource.path, Span::NONE);
             if name.is_empty() || !set.is_home(index, file) {
                 continue;

@@ -171,10 +171,11 @@ fn report_same_target(
     let unprotected = format!("{both}: requests run unprotected");
 
     match policy.seniority().zip(neighbor.policy.seniority()) {
-        Some((seniority, neighbor_seniority)) if seniority < neighbor_seniority => {
+        Some((created, neighbor_created)) if created < neighbor_created => {
             report.warn(CODE, at, format!("{both}: that one has no effect"), ADVICE)
         }
         Some(_) => error_unless(report, neighbor.uncertainty, CODE, at, unprotected, ADVICE),
+        // Without both creation times, this is always a warning that gives the reason for doubt.
         None => error_unless(
             report,
             Some("these files don't show which is older"),

@@ -1,4 +1,7 @@
 //! Compares a reader and a filter in the plugin resources of Istio and Envoy Gateway.
+//!
+//! A reader is a second instance of the module that reads the request's body for the filter. It
+//! belongs right in front of the filter.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -49,7 +52,7 @@ fn plugins_between(
     let reader_paths: BTreeSet<&str> = manifest
         .readers
         .iter()
-        .filter_map(|reader| Some(manifest.owning_resource(reader)?.path.as_str()))
+        .filter_map(|entry| Some(manifest.owning_resource(entry)?.path.as_str()))
         .collect();
 
     let wasm_plugins = resources::<WasmPlugin>(manifest).map(|plugin| *plugin);
