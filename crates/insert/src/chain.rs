@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use envoy_config::blocks::{Pinning, Tracing};
 use envoy_config::snippet::Entries;
 use idempotency::config::{Config, Rule, Scope, ScopePart, camel_case};
 use idempotency_lint::envoy::{ConnectionManager, HttpFilter};
 use idempotency_manifest::InputError;
 use idempotency_manifest::edit::Part;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::diagnostic::{Diagnostic, Error, require_editable};
 
@@ -57,30 +58,75 @@ fn is_limit(filter: &HttpFilter<'_>) -> bool {
     filter.is_rate_limit() || filter.package() == Some("bandwidth_limit")
 }
 
-/// Inserts the filter's entries at `position`. `cluster` leads to the execution listener of this manager.
+/// What the filter needs for the detached requests of one manager.
+pub struct Detached {
+    /// The cluster that leads to the manager's execution listener.
+    pub cluster: String,
+    /// Whether only the requests of marked routes go there.
+    pub asks_for_mark: bool,
+    /// Whether that listener has pinned routes, which need the request's context.
+    pub needs_context: bool,
+    pub tracing: Option<Tracing>,
+}
+
+/// Inserts the filter's entries at `position`, and around them those that detached requests need.
 pub fn insert(
     manager: &mut Part,
     position: usize,
     filter: Entries<'_>,
-    cluster: Option<&str>,
+    detached: Option<&Detached>,
 ) -> Result<(), Error> {
-    let mut plugin: Map<String, Value> =
-        serde_json::from_str(filter.json).map_err(|error| InputError(error.to_string()))?;
-    if let Some(cluster) = cluster {
-        plugin.remove(&camel_case("execute_cluster"));
-        plugin.insert("execute_cluster".to_owned(), cluster.into());
-    }
-
-    let json = format!("{:#}", Value::Object(plugin));
-    let entries = Entries {
+    let json = plugin_json(filter, detached)?;
+    let own_entries = Entries {
         json: &json,
         ..filter
     };
-    for entry in entries.filters().iter().rev() {
-        manager.insert(FILTERS, position, Part::parse(&entry.to_string())?);
+    let mut entries: Vec<String> = own_entries
+        .filters()
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+
+    if let Some(detached) = detached {
+        if let Some(tracing) = &detached.tracing {
+            entries.insert(0, tracing.to_string());
+            entries.push(Tracing::removing_filter().to_string());
+        }
+        if detached.needs_context {
+            entries.insert(0, Pinning::filter().to_string());
+        }
     }
 
+    for entry in entries.iter().rev() {
+        manager.insert(FILTERS, position, Part::parse(entry)?);
+    }
     Ok(())
+}
+
+/// The plugin configuration, with the settings that lead to this manager's execution listener.
+fn plugin_json(filter: Entries<'_>, detached: Option<&Detached>) -> Result<String, InputError> {
+    let mut plugin: Map<String, Value> =
+        serde_json::from_str(filter.json).map_err(|error| InputError(error.to_string()))?;
+
+    if let Some(detached) = detached {
+        set_setting(&mut plugin, "execute_cluster", json!(detached.cluster));
+
+        let mut conditions = filter.config.execute_if.clone();
+        if detached.asks_for_mark && !conditions.contains(&Pinning::condition()) {
+            conditions.push(Pinning::condition());
+            let written = conditions.iter().map(
+                |condition| json!({ "property": condition.property, "equals": condition.equals }),
+            );
+            set_setting(&mut plugin, "execute_if", written.collect());
+        }
+    }
+
+    Ok(format!("{:#}", Value::Object(plugin)))
+}
+
+fn set_setting(plugin: &mut Map<String, Value>, name: &str, value: Value) {
+    plugin.remove(&camel_case(name));
+    plugin.insert(name.to_owned(), value);
 }
 
 /// Sets `payload_in_metadata` on each `jwt_authn` provider, so that the scopes find their claims.

@@ -1,24 +1,26 @@
 //! Makes the execution listeners, through which the filter sends detached requests to the service.
 //! Connection managers share one only if their `Copies` are equal.
 
-use envoy_config::blocks::{self, Execution, LogFormat};
+use envoy_config::blocks::{self, Execution, LogFormat, Pinning, Tracing};
 use envoy_config::snippet::Entries;
 use idempotency_manifest::edit::{Document, EditError, Part};
+use serde_json::json;
 
+use crate::access_log::LOGS;
 use crate::chain::FILTERS;
-use crate::diagnostic::Error;
+use crate::detachment::Detachment;
+use crate::diagnostic::{Error, require_editable};
 use crate::routes::{Routes, TABLE};
-use crate::{Inserted, guard};
+use crate::{Inserted, guard, metadata, pinning};
 
 /// The settings of a manager that act on the way to the service, or on what comes back from there.
-const COPIED_SETTINGS: [&str; 6] = [
+const COPIED_SETTINGS: [&str; 4] = [
     "scheme_header_transformation",
     "server_header_transformation",
     "local_reply_config",
-    TABLE,
-    "rds",
-    "scoped_routes",
+    LOGS,
 ];
+const ROUTE_SOURCES: [&str; 3] = [TABLE, "rds", "scoped_routes"];
 
 #[derive(Default)]
 pub struct Executions(Vec<ExecutionListener>);
@@ -35,45 +37,41 @@ pub struct ExecutionParts {
     pub clusters: Vec<Part>,
 }
 
-/// The settings and the filters that an execution listener copies from a connection manager.
+/// What an execution listener takes from a connection manager.
 #[derive(PartialEq)]
-struct Copies {
+pub struct Copies {
     settings: Vec<(&'static str, Part)>,
     /// The last one is the router.
     filters: Vec<Part>,
+    is_pinned: bool,
+    is_traced: bool,
+    /// The unknown settings for which the user has vouched, so that `validate` doesn't warn of them.
+    vouched: Vec<String>,
 }
 
 impl Executions {
-    /// Finds or creates the execution listener for a manager, and returns the name of its cluster;
-    /// `None` if no rule needs one. The manager must still be unchanged, and will get the filter at
-    /// `position`.
-    pub fn find_or_add_listener(
-        &mut self,
-        manager: &mut Part,
-        position: usize,
-        routes: &Routes,
-        filter: Entries<'_>,
-        result: &mut Inserted,
-    ) -> Result<Option<String>, Error> {
-        let Some(mut template) = filter.execution(blocks::Routes::Copied, self.0.len() + 1) else {
-            return Ok(None);
-        };
-
-        let copies = Copies::from_manager(manager, position, routes, result)?;
+    /// Finds or creates the execution listener with these copies, and returns the name of its cluster.
+    pub fn find_or_add_listener(&mut self, copies: Copies, filter: Entries<'_>) -> Option<String> {
         if let Some(shared) = self.0.iter().find(|listener| listener.copies == copies) {
-            return Ok(Some(shared.template.cluster_name.clone()));
+            return Some(shared.template.cluster_name.clone());
         }
 
-        // A line for each execution would not fit the user's own access log.
-        template.log_format = LogFormat::Off;
+        let template = Execution {
+            // It gets the user's own access logs.
+            log_format: LogFormat::Off,
+            is_pinned: copies.is_pinned,
+            is_traced: copies.is_traced,
+            ..filter.execution(blocks::Routes::Copied, self.0.len() + 1)?
+        };
 
         let cluster = template.cluster_name.clone();
         self.0.push(ExecutionListener { template, copies });
-        Ok(Some(cluster))
+        Some(cluster)
     }
 
-    /// Renders each execution listener and the cluster that leads to it.
+    /// Renders each execution listener and the cluster that leads to it, and those that echo trace headers.
     pub fn into_parts(self) -> Result<ExecutionParts, EditError> {
+        let is_traced = self.0.iter().any(|listener| listener.copies.is_traced);
         let mut parts = ExecutionParts::default();
 
         for ExecutionListener { template, copies } in self.0 {
@@ -83,46 +81,95 @@ impl Executions {
                 .push(Part::parse(&template.cluster().to_string())?);
         }
 
+        if is_traced {
+            parts
+                .listeners
+                .push(Part::parse(&Tracing::listener().to_string())?);
+            parts
+                .clusters
+                .push(Part::parse(&Tracing::cluster().to_string())?);
+        }
+
         Ok(parts)
     }
 }
 
 impl Copies {
-    /// Copies what an execution listener needs from a manager: the `COPIED_SETTINGS`, with the
-    /// routes adapted, and the filters from `position` on.
-    fn from_manager(
+    /// Copies the `COPIED_SETTINGS`, the detached routes, and the filters behind the idempotency
+    /// filter. The manager's routes must have their marks, and no other change.
+    pub fn from_manager(
         manager: &mut Part,
-        position: usize,
+        detachment: &Detachment<'_>,
         routes: &Routes,
+        is_traced: bool,
         result: &mut Inserted,
     ) -> Result<Self, Error> {
         let mut settings = Vec::new();
-        for name in COPIED_SETTINGS {
-            let Some(setting) = manager.get(name) else {
-                continue;
-            };
-
-            let mut copy = setting.copy();
-            if name == TABLE {
-                routes.adapt_to_execution(&mut copy, result)?;
-            }
-            settings.push((name, copy));
+        if detachment.has_detached_route() {
+            settings.extend(copy_settings(manager, &COPIED_SETTINGS));
         }
+        settings.extend(copy_routes(manager, detachment, routes, result)?);
 
         let filters = manager
             .list_mut(FILTERS)
             .into_iter()
-            .skip(position)
+            .skip(detachment.hop.filters_in_front.len())
             .map(|filter| filter.copy())
             .collect();
 
-        Ok(Self { settings, filters })
+        let mut vouched = detachment.used_vouches.clone();
+        vouched.sort();
+        vouched.dedup();
+
+        Ok(Self {
+            settings,
+            filters,
+            is_pinned: !detachment.is_repeated(),
+            is_traced,
+            vouched,
+        })
     }
+}
+
+fn copy_settings(manager: &Part, names: &[&'static str]) -> Vec<(&'static str, Part)> {
+    names
+        .iter()
+        .filter_map(|name| Some((*name, manager.get(name)?.copy())))
+        .collect()
+}
+
+/// Returns the setting from which the execution listener has its routes.
+fn copy_routes(
+    manager: &Part,
+    detachment: &Detachment<'_>,
+    routes: &Routes,
+    result: &mut Inserted,
+) -> Result<Vec<(&'static str, Part)>, Error> {
+    if detachment.is_repeated() {
+        let mut sources = copy_settings(manager, &ROUTE_SOURCES);
+        if let Some((TABLE, table)) = sources.first_mut() {
+            routes.adapt_to_execution(table, result)?;
+        }
+        return Ok(sources);
+    }
+
+    let table = if detachment.pinned.is_empty() {
+        pinning::empty_table()?
+    } else {
+        let marked = require_editable(manager.get(TABLE), detachment.hop.execution.span())?;
+        pinning::pinned_table(marked, &detachment.pinned, routes, result)?
+    };
+    Ok(vec![(TABLE, table)])
 }
 
 /// Renders the listener's template, and puts the copies into its connection manager.
 fn render_listener(template: &Execution, mut copies: Copies) -> Result<Part, EditError> {
     let mut document = Document::parse(template.to_string().trim_end())?;
+    if !copies.vouched.is_empty() {
+        let vouched = json!({ Pinning::VOUCHED: copies.vouched }).to_string();
+        metadata::set(&mut document.root, Pinning::NAMESPACE, &vouched)?;
+    }
+
     let manager = document
         .root
         .find_mut("filter_chains[0].filters[0].typed_config")

@@ -6,6 +6,7 @@ use idempotency::http::retry_guard::NAMESPACE;
 use idempotency_manifest::edit::{EditError, Part};
 
 use crate::chain::FILTERS;
+use crate::metadata::{self, field_or_empty};
 
 const UPSTREAM_FILTERS: &str = "upstream_http_filters";
 const ROUTER_TYPE: &str = "type.googleapis.com/envoy.extensions.filters.http.router.v3.Router";
@@ -59,19 +60,6 @@ pub fn add_to_router(router: &mut Part) -> Result<(), EditError> {
 
 /// Marks the route's metadata with `only_safe_resets`, so that the guard lets it retry resets.
 pub fn mark_only_safe_resets(route: &mut Part) -> Result<(), EditError> {
-    let namespaces = field_or_empty(field_or_empty(route, "metadata")?, "filter_metadata")?;
-    let settings = Part::parse(&format!("{{ {}: true }}", RetryGuard::ONLY_SAFE_RESETS))?;
-    namespaces.set(NAMESPACE, settings.copy());
-
-    Ok(())
-}
-
-/// Returns a field of `parent`, and first adds it as an empty mapping if it is missing.
-fn field_or_empty<'p>(parent: &'p mut Part, name: &str) -> Result<&'p mut Part, EditError> {
-    let unfit = EditError::Unfit(parent.line().unwrap_or(1));
-    if parent.get(name).is_none() {
-        parent.set(name, Part::parse("{}")?.copy());
-    }
-
-    parent.get_mut(name).ok_or(unfit)
+    let settings = format!("{{ {}: true }}", RetryGuard::ONLY_SAFE_RESETS);
+    metadata::set(route, NAMESPACE, &settings)
 }

@@ -4,9 +4,12 @@
 //! manager of the chosen listeners:
 //!
 //! 1. `chain` puts the filter at its place, and `limits` raises what is too low for it.
-//! 2. `guard` adds the retry guard. `route_plan` finds the retries, hedging and mirrors that it doesn't cover, and `routes` gives
+//! 2. `detachment` decides which routes keep their meaning in an execution listener, and `fallback` reports the others, which
+//!    run inline.
+//! 3. `guard` adds the retry guard. `route_plan` finds the retries, hedging and mirrors that it doesn't cover, and `routes` gives
 //!    covered requests a route without them.
-//! 3. `execution` makes an execution listener with a copy of those routes.
+//! 4. `execution` makes an execution listener, with the copies of routes from `pinning`. `access_log` and `tracing` keep its
+//!    requests in the user's logs and traces.
 //!
 //! `resources` then adds the listeners and clusters. Last, `validation` checks the result: an error there is a refusal, with the
 //! line of the user's file.
@@ -16,30 +19,39 @@
 
 #![forbid(unsafe_code)]
 
+mod access_log;
 mod advice;
 mod chain;
 mod cors;
+mod detachment;
 mod diagnostic;
 mod execution;
+mod fallback;
 mod guard;
 mod limits;
 mod listeners;
+mod metadata;
+mod pinning;
 mod resources;
 mod route_plan;
 mod routes;
 mod source;
+mod tracing;
 mod validation;
 
 use envoy_config::blocks::Store;
 use envoy_config::snippet::Entries;
 use idempotency_lint::envoy::ConnectionManager;
-use idempotency_manifest::edit::Document;
-use idempotency_manifest::{File, Manifest};
+use idempotency_manifest::edit::{Document, Part};
+use idempotency_manifest::{File, Loaded};
 
+use self::chain::Detached;
+use self::detachment::{Detachment, Inputs};
+use self::diagnostic::require_editable;
 pub use self::diagnostic::{Diagnostic, Error};
-use self::execution::Executions;
+use self::execution::{Copies, Executions};
 use self::route_plan::Planner;
-use self::routes::Routes;
+use self::routes::{Routes, TABLE};
 
 /// What to add, and where.
 pub struct Insertion<'a> {
@@ -47,6 +59,8 @@ pub struct Insertion<'a> {
     pub store: Option<Store>,
     /// Each by its name or its port. Without any, the file must have one listener for HTTP.
     pub listeners: &'a [String],
+    /// The names of the unknown settings that the user says keep their meaning.
+    pub vouched: &'a [String],
 }
 
 /// A bootstrap with the filter. The lines of the diagnostics are those of the user's file.
@@ -65,13 +79,33 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
     let mut document = Document::parse(&String::from_utf8_lossy(&source.bytes))?;
     let managers = listeners::choose(&manifest, insertion.listeners)?;
 
+    let inputs = Inputs {
+        manifest: &manifest,
+        config: insertion.filter.config,
+        is_native: insertion.filter.is_native,
+        vouched: insertion.vouched,
+    };
     let mut result = Inserted::default();
+    let inline_rules = report_fallbacks(inputs, &managers, &mut result.warnings)?;
+
+    let changed_plugin: Loaded;
+    let mut filter = insertion.filter;
+    if filter.is_native && !inline_rules.is_empty() {
+        changed_plugin = fallback::with_inline_rules(filter.json, filter.config, &inline_rules)?;
+        filter.json = &changed_plugin.json;
+        filter.config = &changed_plugin.config;
+    }
+
+    let inputs = Inputs {
+        config: filter.config,
+        ..inputs
+    };
     let mut executions = Executions::default();
     for manager in managers {
         protect(
-            &manifest,
+            inputs,
             manager,
-            insertion.filter,
+            filter,
             &mut document,
             &mut executions,
             &mut result,
@@ -104,28 +138,59 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
     })
 }
 
+/// Warns of the requests of detached rules that run inline, and returns the names of their rules.
+fn report_fallbacks(
+    inputs: Inputs<'_>,
+    managers: &[ConnectionManager<'_>],
+    warnings: &mut Vec<Diagnostic>,
+) -> Result<Vec<String>, Error> {
+    let mut fallbacks = Vec::new();
+    let mut used_vouches = Vec::new();
+
+    for manager in managers {
+        let position = chain::position(*manager, inputs.config)?;
+        if let Some(detachment) = Detachment::decide(inputs, *manager, position) {
+            fallbacks.extend(detachment.fallbacks);
+            used_vouches.extend(detachment.used_vouches);
+        }
+    }
+
+    warnings.extend(fallback::report(&fallbacks, inputs)?);
+    warnings.extend(fallback::warn_of_unused_vouches(inputs, &used_vouches));
+    Ok(fallbacks
+        .into_iter()
+        .flat_map(|fallback| fallback.rules)
+        .collect())
+}
+
 /// Adds the filter to one connection manager, and adapts the manager to it.
 fn protect(
-    manifest: &Manifest,
+    inputs: Inputs<'_>,
     manager: ConnectionManager<'_>,
     filter: Entries<'_>,
     document: &mut Document,
     executions: &mut Executions,
     result: &mut Inserted,
 ) -> Result<(), Error> {
-    let config = filter.config;
+    let Inputs {
+        manifest, config, ..
+    } = inputs;
     let position = chain::position(manager, config)?;
 
     limits::raise(manager, config, &mut document.root, &mut result.changes)?;
-    let part =
-        diagnostic::require_editable(document.root.find_mut(manager.path()), manager.span())?;
+    let part = require_editable(document.root.find_mut(manager.path()), manager.span())?;
     cors::allow_keys(config, part, &mut result.changes);
 
-    let planner = Planner::new(manifest, manager, position, config);
+    let detachment = Detachment::decide(inputs, manager, position);
+    let planner = Planner::new(manifest, manager, position, config, detachment.as_ref());
     let routes = Routes::new(&planner, config);
+
     // The order matters: the execution listener copies the manager before its routes and filters
     // change, and the filter goes in last, because it shifts the indexes of the filters behind it.
-    let cluster = executions.find_or_add_listener(part, position, &routes, filter, result)?;
+    let detached = match &detachment {
+        Some(detachment) => detach(part, detachment, &routes, filter, executions, result)?,
+        None => None,
+    };
     routes.adapt_to_clients(part, result)?;
 
     guard::add(part)?;
@@ -139,8 +204,38 @@ fn protect(
 
     chain::provide_claims(manager, config, part, &mut result.changes)?;
     chain::exempt_own_replies(manager, part, &mut result.changes)?;
-    chain::insert(part, position, filter, cluster.as_deref())?;
+    chain::insert(part, position, filter, detached.as_ref())?;
 
     advice::warn_of_listener(manifest, manager, position, config, &mut result.warnings);
     Ok(())
+}
+
+/// Gives a manager its execution listener, and prepares its routes and its logs for that.
+fn detach(
+    manager: &mut Part,
+    detachment: &Detachment<'_>,
+    routes: &Routes,
+    filter: Entries<'_>,
+    executions: &mut Executions,
+    result: &mut Inserted,
+) -> Result<Option<Detached>, Error> {
+    let needs_context = !detachment.pinned.is_empty();
+    if needs_context {
+        let table = require_editable(manager.get_mut(TABLE), detachment.hop.execution.span())?;
+        pinning::mark_routes(table, &detachment.pinned)?;
+    }
+
+    let tracing = tracing::fetching_filter(detachment, filter.config);
+    let copies = Copies::from_manager(manager, detachment, routes, tracing.is_some(), result)?;
+    if detachment.has_detached_route() {
+        access_log::skip_executed(&detachment.hop, filter.config, manager, &mut result.changes)?;
+    }
+
+    let cluster = executions.find_or_add_listener(copies, filter);
+    Ok(cluster.map(|cluster| Detached {
+        cluster,
+        asks_for_mark: !detachment.is_repeated() && !filter.is_native,
+        needs_context,
+        tracing,
+    }))
 }

@@ -12,6 +12,8 @@ use idempotency_lint::overlap::{Overlap, RuleSet};
 use idempotency_lint::route_table::{self, RoutePosition, VisitedRoute};
 use idempotency_manifest::{Manifest, Span};
 
+use crate::detachment::Detachment;
+
 /// The changes of one route.
 pub struct Plan {
     pub position: RoutePosition,
@@ -20,7 +22,7 @@ pub struct Plan {
     /// What covered requests must not have. They get a copy of the route without it.
     pub faults: Vec<Fault>,
     pub resets: Resets,
-    /// The `execute_timeout` of each of the route's detached rules, with its name.
+    /// The `execute_timeout` of each of the route's detached rules, with its name. Empty if the route runs inline.
     pub execute_timeouts: BTreeSet<(Duration, String)>,
     /// The route's own timeout. Zero turns it off.
     pub timeout_seconds: f64,
@@ -76,6 +78,7 @@ pub struct Planner<'m> {
     header_sources: Vec<HttpFilter<'m>>,
     /// Whether a filter behind the idempotency filter can give a request any route.
     is_rerouted: bool,
+    detachment: Option<&'m Detachment<'m>>,
 }
 
 impl<'m> Planner<'m> {
@@ -85,6 +88,7 @@ impl<'m> Planner<'m> {
         manager: ConnectionManager<'m>,
         position: usize,
         config: &'m Config,
+        detachment: Option<&'m Detachment<'m>>,
     ) -> Self {
         Self {
             manifest,
@@ -97,6 +101,7 @@ impl<'m> Planner<'m> {
                 .iter()
                 .skip(position)
                 .any(|filter| filter.may_reroute()),
+            detachment,
         }
     }
 
@@ -266,7 +271,9 @@ impl<'m> Planner<'m> {
         let mut prefixes = BTreeSet::new();
 
         for rule in self.config.enforced_rules() {
-            if rule.execute_timeout().is_some() || self.overlap(visited, rule) == Overlap::No {
+            let is_detached =
+                rule.is_direct || (rule.execute_timeout().is_some() && self.is_detached(visited));
+            if is_detached || self.overlap(visited, rule) == Overlap::No {
                 continue;
             }
 
@@ -282,9 +289,19 @@ impl<'m> Planner<'m> {
         prefixes
     }
 
+    fn is_detached(&self, visited: &VisitedRoute<'_, '_>) -> bool {
+        self.detachment
+            .zip(visited.position)
+            .is_some_and(|(detachment, position)| detachment.is_detached(position))
+    }
+
     /// Collects the `execute_timeout` and the name of each detached rule on this route. Rules that
     /// only may apply count if none is certain to.
     fn execute_timeouts(&self, visited: &VisitedRoute<'_, '_>) -> BTreeSet<(Duration, String)> {
+        if !self.is_detached(visited) {
+            return BTreeSet::new();
+        }
+
         let mut certain = BTreeSet::new();
         let mut possible = BTreeSet::new();
 

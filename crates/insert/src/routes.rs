@@ -10,6 +10,8 @@ use envoy_config::blocks::Seconds;
 use envoy_config::{buffer_limit, route_timeout};
 use idempotency::config::{Config, Mode, SAFE_METHODS, shown};
 use idempotency_lint::envoy::{RouteLevel, SAFE_RETRIES};
+use idempotency_lint::route_table::RoutePosition;
+use idempotency_manifest::Span;
 use idempotency_manifest::edit::Part;
 use serde_json::json;
 
@@ -90,8 +92,7 @@ impl Routes {
         Ok(())
     }
 
-    /// Applies the plans to the execution listener's copy of the route table. Routes of detached
-    /// rules also get a timeout that ends just before the filter would give up.
+    /// Applies the plans to the copy of the whole table by which an execution listener chooses again.
     pub fn adapt_to_execution(&self, table: &mut Part, result: &mut Inserted) -> Result<(), Error> {
         // The listener for clients has already stripped these headers. Any that are present now
         // were set by its filters, and must stay.
@@ -104,20 +105,41 @@ impl Routes {
 
         for plan in &self.plans {
             let host = host_of(plan, table)?;
-
-            if let Some(limit) = set_execution_timeout(plan, host)? {
-                plan.report_timeout(limit, result);
-            }
-            if let Resets::Narrowed { is_by_header, .. } = plan.resets {
-                let narrowed = narrowed_route(plan, host, is_by_header)?;
-                route_of(plan, host)?.replace(narrowed);
-            }
+            adapt_timeouts_and_resets(plan, host, result)?;
 
             // This table must get the same copies of routes as that of the listener for clients.
             self.apply(plan, host)?;
         }
 
         Ok(())
+    }
+
+    /// Returns a route as a pinned execution listener needs it, which gets only covered requests.
+    /// `host` is a copy of its virtual host, in which the route is changed too.
+    pub fn for_execution(
+        &self,
+        position: RoutePosition,
+        host: &mut Part,
+        result: &mut Inserted,
+    ) -> Result<Part, Error> {
+        let is_of_route = |plan: &&Plan| plan.position == position && plan.takes != Takes::Detours;
+
+        if let Some(plan) = self.shadow_plans.iter().find(is_of_route) {
+            set_execution_timeout(plan, host)?;
+        }
+
+        if let Some(plan) = self.plans.iter().find(is_of_route) {
+            adapt_timeouts_and_resets(plan, host, result)?;
+
+            let route = route_of(plan, host)?;
+            if plan.resets == Resets::Marked {
+                guard::mark_only_safe_resets(route)?;
+            }
+            self.override_faults(plan, route)?;
+        }
+
+        let route = host.find_mut(&format!("routes[{}]", position.route));
+        Ok(require_editable(route, Span::NONE)?.copy())
     }
 
     /// Carries out one plan in its virtual host: marks the route for the retry guard, and inserts
@@ -157,11 +179,21 @@ impl Routes {
         Ok(())
     }
 
-    /// Builds a copy of the route that matches only the requests in `plan.takes`, with each fault
-    /// overridden: no retries, hedging or mirrors, and a buffer that is large enough.
+    /// Builds a copy of the route that matches only the requests in `plan.takes`, and has no faults.
     fn without_faults(&self, plan: &Plan, host: &mut Part) -> Result<Part, Error> {
         let mut copy = with_conditions(plan, route_of(plan, host)?, &self.conditions(plan.takes))?;
+        self.override_faults(plan, &mut copy)?;
 
+        let comment = format!(
+            "Added for the idempotency filter: the next route without its {}.",
+            plan.losses()
+        );
+        Ok(copy.with_comment(&comment))
+    }
+
+    /// Gives the copy of a route no retries, hedging or mirrors, and a buffer that is large enough,
+    /// as far as the plan has these faults.
+    fn override_faults(&self, plan: &Plan, copy: &mut Part) -> Result<(), Error> {
         for fault in &plan.faults {
             let (name, value) = match fault {
                 Fault::Retries(_) => (RETRY_POLICY, plan.no_retries()),
@@ -182,11 +214,7 @@ impl Routes {
                 .set(name, Part::parse(value)?.copy());
         }
 
-        let comment = format!(
-            "Added for the idempotency filter: the next route without its {}.",
-            plan.losses()
-        );
-        Ok(copy.with_comment(&comment))
+        Ok(())
     }
 
     /// The header matchers by which a copy takes covered requests.
@@ -348,6 +376,24 @@ fn host_of<'p>(plan: &Plan, table: &'p mut Part) -> Result<&'p mut Part, Error> 
 fn route_of<'p>(plan: &Plan, host: &'p mut Part) -> Result<&'p mut Part, Error> {
     let path = format!("routes[{}]", plan.position.route);
     Ok(require_editable(host.find_mut(&path), plan.span)?)
+}
+
+/// Gives an execution listener's route the time limits and the retries of resets that its plan asks for.
+fn adapt_timeouts_and_resets(
+    plan: &Plan,
+    host: &mut Part,
+    result: &mut Inserted,
+) -> Result<(), Error> {
+    if let Some(limit) = set_execution_timeout(plan, host)? {
+        plan.report_timeout(limit, result);
+    }
+
+    if let Resets::Narrowed { is_by_header, .. } = plan.resets {
+        let narrowed = narrowed_route(plan, host, is_by_header)?;
+        route_of(plan, host)?.replace(narrowed);
+    }
+
+    Ok(())
 }
 
 /// Sets the timeout of an execution listener's route to just below the shortest `execute_timeout`

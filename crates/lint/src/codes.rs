@@ -199,11 +199,12 @@ codes! {
         remedy: "Correct the name, or add the cluster. `idempotency envoy-snippet` prints it.",
     }
     ExecuteContext = "execute-context" {
-        meaning: "A route, a cluster or a filter of a detached request needs [what the execution listener \
-            lacks](reference/execution.md#what-the-execution-listener-lacks): the client's connection, the metadata of \
-            earlier filters, or a header as the client sent it. The request could run as another caller.",
-        remedy: "Let a filter in front of the idempotency filter put the value into a header, as \
-            `claim_to_headers` of `jwt_authn` and `header_mutation` do. Or make the rule inline.",
+        meaning: "A setting that affects a detached request [loses its \
+            meaning](reference/execution.md#what-keeps-its-meaning) in the execution listener, so the request could run as \
+            another caller or reach another host. It is a warning if the setting is not known to keep its meaning.",
+        remedy: "Generate the file with `idempotency envoy-snippet --into`, which lets such a route run inline. Or let \
+            a filter in front put the value into a header, as `claim_to_headers` of `jwt_authn` and `header_mutation` do. \
+            Or make the rule inline.",
     }
     ExecuteFilters = "execute-filters" {
         meaning: "A filter behind the idempotency filter is not in the execution listener, so a detached \
@@ -239,7 +240,8 @@ codes! {
         meaning: "For detached requests, the execution listener has other routes than a listener with the \
             filter, so they can reach what that listener denies. Time limits and retries may differ. It is a \
             warning if the files don't have both tables.",
-        remedy: "Use one table for both, by a YAML alias or by RDS. A listener with other routes needs an \
+        remedy: "Generate the file again with `idempotency envoy-snippet --into`, or use one table for both, by a YAML \
+            alias or by RDS. A listener with other routes needs an \
             execution listener of its own.",
     }
     ExecuteSocket = "execute-socket" {

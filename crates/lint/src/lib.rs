@@ -13,12 +13,13 @@
 //!    of the retries, a message and advice.
 //! 5. `report/` drops the findings that `--allow` names, and writes the others under their files.
 //!
-//! [`envoy`], [`overlap`] and [`route_table`] are public for the crate that changes a bootstrap by the same knowledge.
+//! [`envoy`], [`meaning`], [`overlap`] and [`route_table`] are public for the crate that changes a bootstrap by the same knowledge.
 //!
 //! A new kind of finding needs a row in `codes.rs`, and a rule that reports it. [`explain`] prints such a row.
 
 mod codes;
 mod loader;
+pub mod meaning;
 mod model;
 mod paths;
 mod report;

@@ -57,7 +57,7 @@ pub use filter::{Filter, Host};
 pub use find::{Chain, Manifest};
 pub use load::{Loaded, load, plain_json};
 pub use mesh::{backend_prefix, filter_name, namespace, operations};
-pub use node::Node;
+pub use node::{Node, spells_field};
 pub use placed::Placed;
 pub use plugin::Plugin;
 pub use set::{Group, Set};

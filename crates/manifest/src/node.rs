@@ -291,7 +291,7 @@ impl Node {
 }
 
 /// Whether `spelled` is the proto name `name`, or its JSON spelling in camel case.
-pub(super) fn spells_field(spelled: &str, name: &str) -> bool {
+pub fn spells_field(spelled: &str, name: &str) -> bool {
     // Most calls end here, and there are several for each member of a file.
     if spelled.len() > name.len() || spelled.as_bytes().first() != name.as_bytes().first() {
         return false;

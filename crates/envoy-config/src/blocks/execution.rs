@@ -5,8 +5,10 @@ use std::fmt::Display;
 use askama::Template;
 
 use super::guard::RetryGuard;
+use super::pinning::Pinning;
 use super::routes::{Routes, VirtualHost};
 use super::scalar::{Scalar, Seconds};
+use super::tracing::Tracing;
 
 /// An execution listener. `Display` writes the listener, and [`Self::cluster`] its cluster.
 #[derive(Template)]
@@ -22,6 +24,10 @@ pub struct Execution {
     /// Whether the router has the retry guard. `run` needs none, since the user can't add retries
     /// to its routes.
     pub has_retry_guard: bool,
+    /// Whether all its routes are pinned, so that it may take the client's address from a header.
+    pub is_pinned: bool,
+    /// Whether its requests bring their trace headers in carriers.
+    pub is_traced: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -73,6 +79,8 @@ impl Default for Execution {
             log_format: LogFormat::Text,
             routes: Routes::Repeated(VirtualHost::default()),
             has_retry_guard: true,
+            is_pinned: false,
+            is_traced: false,
         }
     }
 }

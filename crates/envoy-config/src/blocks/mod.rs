@@ -16,12 +16,14 @@ mod filter;
 mod guard;
 mod link;
 mod listener;
+mod pinning;
 mod routes;
 mod scalar;
 mod service;
 mod socket;
 mod store;
 mod tls;
+mod tracing;
 
 pub use bootstrap::{Admin, Bootstrap, INTERNAL_LISTENERS, Node};
 pub use execution::{Execution, ExecutionAddress, LogFormat};
@@ -32,9 +34,11 @@ pub use filter::{
 pub use guard::RetryGuard;
 pub use link::{Link, Login, Password, Platform, Topology, framing};
 pub use listener::{Listener, LongestIdle};
+pub use pinning::Pinning;
 pub use routes::{Retries, RouteAction, Routes, RoutesFile, SlowRoute, Timeout, VirtualHost};
 pub use scalar::{Scalar, Seconds};
 pub use service::{HttpVersion, Limits, Service};
 pub use socket::{Nodes, Socket};
 pub use store::{Endpoints, Store};
 pub use tls::{ClientCertificate, Peer, Tls};
+pub use tracing::Tracing;

@@ -3,8 +3,9 @@
 
 use idempotency_manifest::{Node, Span};
 
-use super::envoy::{enabled_settings, find_all, needs};
+use super::envoy::{enabled_settings, find_all};
 use super::kubernetes::Resource;
+use crate::meaning::lost_in_text;
 
 const SETTINGS: [&str; 5] = [
     "credentialInjection",
@@ -62,10 +63,7 @@ fn needs_of_node(node: &Node) -> Vec<(String, Span)> {
         found.push((name.to_owned(), node.span()));
     }
 
-    // A text may be a format string.
-    if node.text().is_some() {
-        found.extend(needs(node).into_iter().map(|need| (need.name, need.span)));
-    }
+    found.extend(lost_in_text(node));
 
     found
 }

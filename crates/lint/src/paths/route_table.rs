@@ -24,7 +24,7 @@ pub struct VisitedRoute<'w, 'm> {
 }
 
 /// The indexes in `virtual_hosts[host].routes[route]`.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RoutePosition {
     pub host: usize,
     pub route: usize,
@@ -121,13 +121,28 @@ fn walk_with<'m>(
     }
 }
 
-impl<'m> VisitedRoute<'_, 'm> {
+impl<'w, 'm> VisitedRoute<'w, 'm> {
+    /// Returns a copy of this route in another table, which takes the same requests.
+    pub(crate) const fn copied_to(&self, levels: Levels<'m>, path: String) -> VisitedRoute<'w, 'm> {
+        VisitedRoute {
+            levels,
+            path,
+            position: None,
+            requests: self.requests,
+            host: self.host,
+        }
+    }
+
     pub fn route(&self) -> Route<'m> {
         self.levels[0].into()
     }
 
     pub fn host(&self) -> VirtualHost<'m> {
         self.levels[1].into()
+    }
+
+    pub fn table(&self) -> RouteTable<'m> {
+        self.levels[2].into()
     }
 
     /// Whether a request with this method can take the route.

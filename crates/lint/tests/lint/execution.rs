@@ -9,6 +9,7 @@ use crate::read;
 
 const MAIN: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
 const EXECUTION: &str = "/static_resources/listeners/1/filter_chains/0/filters/0/typed_config";
+const UNKNOWN: &str = "warning/execute-context not known to keep its meaning";
 
 /// `envoy/embedded.yaml`, whose rules cover only `/pay` and `/atomic/`.
 #[derive(Clone)]
@@ -157,7 +158,7 @@ fn a_route_that_reads_the_connection_or_earlier_metadata_is_an_error() {
         plain()
             .route(&claim)
             .filter(&[EXECUTION], 1, "set_metadata.v3.Config", writer),
-        &[],
+        &[UNKNOWN],
     );
     let internal = "internal_only_headers: [x-user]";
     cases.add(plain().merge(&[MAIN], "/route_config", internal), &[]);
@@ -179,7 +180,7 @@ fn a_filter_or_a_cluster_that_needs_what_the_execution_listener_lacks_is_an_erro
         )
     };
     for (kind, yaml, findings) in [
-        (LIMIT, "stat_prefix: all".to_owned(), &[][..]),
+        (LIMIT, "stat_prefix: all".to_owned(), &[UNKNOWN][..]),
         (
             LIMIT,
             "rate_limits: [{ actions: [{ remote_address: {} }] }]".to_owned(),
@@ -198,7 +199,7 @@ fn a_filter_or_a_cluster_that_needs_what_the_execution_listener_lacks_is_an_erro
         (
             "lua.v3.Lua",
             lua(":streamInfo():dynamicMetadata():set(\"own\", \"a\", 1)"),
-            &[],
+            &[UNKNOWN],
         ),
     ] {
         cases.add(plain().filter(&[MAIN, EXECUTION], 1, kind, &yaml), findings);
@@ -213,7 +214,7 @@ fn a_filter_or_a_cluster_that_needs_what_the_execution_listener_lacks_is_an_erro
         plain()
             .route(by_address)
             .filter(&[MAIN, EXECUTION], 1, LIMIT, "{}"),
-        &["error/execute-context remote_address"],
+        &["error/execute-context remote_address", UNKNOWN],
     );
     let session = plain().filter(&[MAIN], 0, "stateful_session.v3.StatefulSession", "{}");
     cases.add(session, &["error/execute-context tells the router"]);
@@ -266,7 +267,7 @@ fn a_route_that_the_execution_listener_may_choose_otherwise_is_an_error() {
     );
     cases.add(
         changing().route("route: { weighted_clusters: { header_name: x-tenant } }"),
-        ANOTHER,
+        &[ANOTHER[0], "warning/execute-context anew"],
     );
     cases.add(
         changing().merge(
@@ -274,7 +275,7 @@ fn a_route_that_the_execution_listener_may_choose_otherwise_is_an_error() {
             "/route_config",
             "vhost_header: x-tenant",
         ),
-        ANOTHER,
+        &[ANOTHER[0], UNKNOWN],
     );
     let per_route = "typed_per_filter_config: { own: { mutations: { query_parameter_mutations: [{ remove: a }] } } }";
     cases.add(
@@ -289,12 +290,12 @@ fn a_route_that_the_execution_listener_may_choose_otherwise_is_an_error() {
         "route: { internal_redirect_policy: {} }",
         "match: { runtime_fraction: {} }",
     );
-    cases.add(plain().route(redirect), &[]);
+    cases.add(plain().route(redirect), &[UNKNOWN]);
     cases.add(
         guarded().route(redirect),
         &["error/execute-context internal redirect"],
     );
-    cases.add(guarded().route(chance), &[]);
+    cases.add(guarded().route(chance), &["warning/execute-context anew"]);
     cases.add(
         guarded()
             .route(chance)
@@ -311,6 +312,72 @@ fn a_route_that_the_execution_listener_may_choose_otherwise_is_an_error() {
     cases.add(
         faulty.edit(&[MAIN, EXECUTION], "", scoped),
         &["error/route-retries", "error/execute-context"],
+    );
+    cases.check();
+}
+
+#[test]
+fn a_listener_that_chooses_again_loses_what_depends_on_the_address_or_on_hidden_state() {
+    let mut cases = Cases::default();
+    let plain = Bootstrap::new;
+    let in_front = |kind: &str, yaml: &str| plain().filter(&[MAIN], 0, kind, yaml);
+    let script = |code: &str| {
+        format!(
+            "default_source_code: {{ inline_string: 'function envoy_on_request(h) {code} end' }}"
+        )
+    };
+    let preserve_case =
+        "http_protocol_options: { header_key_format: { stateful_formatter: { name: case } } }";
+
+    cases.add(
+        in_front("ip_tagging.v3.IPTagging", "{}"),
+        &["error/execute-context client's address"],
+    );
+    cases.add(
+        plain().route(&header("%PER_REQUEST_STATE(user)%")),
+        &["error/execute-context earlier filters"],
+    );
+    cases.add(
+        plain().route("route: { hash_policy: [{ cookie: { name: a, ttl: 0s } }] }"),
+        &["error/execute-context ttl"],
+    );
+    cases.add(
+        plain().merge(&[MAIN], "", preserve_case),
+        &["error/execute-context stateful_formatter"],
+    );
+    cases.add(
+        in_front("lua.v3.Lua", &script("h:setUpstreamOverrideHost(\"a\")")),
+        &["error/execute-context setUpstreamOverrideHost"],
+    );
+
+    cases.add(
+        in_front(
+            "lua.v3.Lua",
+            &script("h:headers():add(\"a\", h:connection():ssl())"),
+        ),
+        &[],
+    );
+    cases.add(
+        plain().route("route: { hash_policy: [{ cookie: { name: a } }] }"),
+        &[],
+    );
+
+    cases.add(
+        in_front("lua.v3.Lua", &script("h:newInEnvoy()")),
+        &[UNKNOWN],
+    );
+    cases.add(
+        in_front("lua.v3.Lua", "default_source_code: { filename: a.lua }"),
+        &["warning/execute-context can't be read"],
+    );
+    cases.add(
+        plain().cluster("lb_subset_config: { fallback_policy: ANY_ENDPOINT }"),
+        &[UNKNOWN],
+    );
+    cases.add(plain().route(&header("%NEW_IN_ENVOY%")), &[UNKNOWN]);
+    cases.add(
+        plain().merge(&[MAIN], "", "tracing: { verbose: true }"),
+        &["warning/execute-context no trace headers"],
     );
     cases.check();
 }
@@ -402,7 +469,10 @@ fn routes_that_differ_for_a_detached_request_are_an_error() {
         plain().edit(&[MAIN], "", from_server),
         &["warning/execute-routes elsewhere"],
     );
-    cases.add(plain().edit(&[MAIN, EXECUTION], "", from_server), &[]);
+    cases.add(
+        plain().edit(&[MAIN, EXECUTION], "", from_server),
+        &["warning/execute-context come from elsewhere"],
+    );
     cases.check();
 }
 

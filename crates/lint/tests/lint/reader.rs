@@ -23,7 +23,7 @@ fn wasm(name: &str, configuration: &str) -> String {
     )
 }
 
-/// `envoy/embedded.yaml` with `body_from: reader`, and these entries in front of the filter.
+/// `envoy/embedded.yaml` with inline rules, `body_from: reader`, and these entries in front of the filter.
 fn envoy(entries: &[&str]) -> String {
     let entries: String = entries
         .iter()
@@ -34,8 +34,25 @@ fn envoy(entries: &[&str]) -> String {
         "- name: idempotency\n",
         &format!("{entries}- name: idempotency\n"),
     );
+    let text = without_detached_rules(&text);
     let text = edit(&text, "allow_on_headers_stop_iteration: true", "");
     edit(&text, "\"store\":", "\"body_from\": \"reader\", \"store\":")
+}
+
+/// Under a detached rule, each unknown filter would have a warning of its own.
+fn without_detached_rules(text: &str) -> String {
+    let inline = edit(
+        text,
+        r#""execution": "detached""#,
+        r#""execution": "inline""#,
+    );
+    let is_for_detached =
+        |line: &&str| line.contains("\"execute_") || line.contains("\"respond_timeout");
+
+    inline
+        .split_inclusive('\n')
+        .filter(|line| !is_for_detached(line))
+        .collect()
 }
 
 #[test]

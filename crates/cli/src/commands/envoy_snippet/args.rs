@@ -18,12 +18,17 @@ pub struct Args {
     /// A plugin configuration, or a file that contains one: see `validate`; - is standard input.
     pub file: PathBuf,
     /// Print this bootstrap of Envoy with the filter added; - is standard input. The file is not changed. Exit code 4 says that
-    /// it has the filter already, or that a route would lose its meaning.
+    /// it has the filter already, or that a request could run twice.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["whole", "upstream", "port", "admin_port"])]
     pub into: Option<PathBuf>,
     /// The listener that gets the filter, if the file of --into has several for HTTP. May be repeated.
     #[arg(long, value_name = "NAME|PORT", requires = "into")]
     pub listener: Vec<String>,
+    /// With --into, a route runs inline if a filter, a field, a cluster or a route table is not known to keep its meaning for
+    /// a detached request. This says that the one of this name does. rule:NAME lets a rule with `on_unknown: release` run
+    /// inline. May be repeated.
+    #[arg(long, value_name = "NAME", requires = "into")]
+    pub vouch_for: Vec<String>,
     /// The filter to use, if the file has several.
     #[arg(long, value_name = "NAME")]
     pub filter: Option<String>,

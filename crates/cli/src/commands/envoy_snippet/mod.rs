@@ -42,6 +42,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             filter,
             store,
             listeners: &args.listener,
+            vouched: &args.vouch_for,
         };
         return into::print(path, &insertion, output);
     }

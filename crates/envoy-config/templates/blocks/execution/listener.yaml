@@ -30,6 +30,17 @@ filter_chains:
       http_protocol_options: { enable_trailers: true, allow_custom_methods: true }
       # A truncated response shows when its connection closes.
       delayed_close_timeout: 0s
+      {%- if is_pinned %}
+      # A request has its client's address again. It counts as internal, so that Envoy removes no header a second time.
+      original_ip_detection_extensions:
+      - name: client_address
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.http.original_ip_detection.custom_header.v3.CustomHeaderConfig
+          header_name: {{ Pinning::CLIENT_HEADER }}
+          allow_extension_to_set_address_as_trusted: true
+      internal_address_config:
+        cidr_ranges: [{ address_prefix: 0.0.0.0, prefix_len: 0 }, { address_prefix: "::", prefix_len: 0 }]
+      {%- endif %}
       {%- if !matches!(self.log_format, LogFormat::Off) %}
       access_log:
       - name: envoy.access_loggers.stdout
@@ -53,6 +64,17 @@ filter_chains:
           mutations:
             request_mutations:
             - remove: x-envoy-internal
+            {%- if is_pinned %}
+            - append: { header: { key: x-envoy-internal, value: "%REQ({{ Pinning::INTERNAL_HEADER }})%" } }
+            {%- endif %}
+            {%- if is_traced %}
+            {%- for header in Tracing::HEADERS %}
+            - append:
+                append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                header: { key: {{ header }}, value: "%REQ({{ Tracing::CARRIER_PREFIX }}{{ header }})%" }
+            - remove: {{ Tracing::CARRIER_PREFIX }}{{ header }}
+            {%- endfor %}
+            {%- endif %}
             response_mutations:
             # With a length, HTTP/1.1 can't carry trailers. The client gets the length of the body.
             - remove: content-length

@@ -6,7 +6,6 @@ use idempotency_manifest::{Manifest, Node, Placed, Span};
 
 use super::address::{Address, host_and_port};
 use super::http_filter::HttpFilter;
-use super::needs::{Need, Source, needs};
 use super::redis::{self, DataSource};
 use super::route::{RetryPolicy, RouteLevel};
 use super::{Field, enabled_settings, find_all, members, typed_config};
@@ -43,6 +42,10 @@ impl<'m> Cluster<'m> {
 
     pub fn path(self) -> &'m str {
         &self.0.path
+    }
+
+    pub(crate) const fn node(self) -> &'m Node {
+        &self.0.node
     }
 
     pub const fn span(self) -> Span {
@@ -158,7 +161,7 @@ impl<'m> Cluster<'m> {
     }
 
     /// The cluster's `HttpProtocolOptions`.
-    fn http_options(self) -> Option<&'m Node> {
+    pub(crate) fn http_options(self) -> Option<&'m Node> {
         let options = members(self.0.node.get(PROTOCOL_OPTIONS));
         options
             .iter()
@@ -265,35 +268,11 @@ impl<'m> Cluster<'m> {
         RouteLevel::mirrors_span(&[self.http_options()?.into()])
     }
 
-    /// Lists what the cluster reads besides the request itself, such as the original destination or
-    /// the protocol of the client's connection.
-    pub fn needs(self) -> Vec<Need> {
-        let cluster = &self.0.node;
-        let mut found = needs(cluster);
-
-        let is_by_header = cluster
+    /// Whether an `ORIGINAL_DST` cluster takes the host from a header.
+    pub fn takes_destination_from_header(self) -> bool {
+        self.node()
             .at(&["original_dst_lb_config", "use_http_header"])
-            .is_some_and(Node::is_true);
-        // The destination then comes from a header, which is part of the request.
-        if is_by_header {
-            return found;
-        }
-
-        for (setting, value) in [
-            ("type", "ORIGINAL_DST"),
-            ("protocol_selection", "USE_DOWNSTREAM_PROTOCOL"),
-        ] {
-            let written = cluster.text_field(setting);
-            if written.is_some_and(|written| written.eq_ignore_ascii_case(value)) {
-                found.push(Need {
-                    name: value.to_owned(),
-                    source: Source::Connection,
-                    span: cluster.span_at(&[setting]),
-                });
-            }
-        }
-
-        found
+            .is_some_and(Node::is_true)
     }
 
     /// Whether a retry policy stands on the cluster itself rather than in its `HttpProtocolOptions`.

@@ -45,6 +45,10 @@ impl<'m> ConnectionManager<'m> {
         &self.0.path
     }
 
+    pub(crate) const fn node(self) -> &'m Node {
+        &self.0.manager
+    }
+
     pub const fn span(self) -> Span {
         self.0.manager.span()
     }
@@ -148,6 +152,14 @@ impl<'m> ConnectionManager<'m> {
 
     pub fn uses_rds(self) -> bool {
         self.0.manager.get("rds").is_some()
+    }
+
+    pub fn access_logs(self) -> &'m [Node] {
+        self.0.manager.list("access_log")
+    }
+
+    pub fn tracing(self) -> Option<&'m Node> {
+        self.0.manager.get("tracing")
     }
 
     pub fn accepts_only_http1(self) -> bool {

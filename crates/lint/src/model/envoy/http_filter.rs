@@ -1,6 +1,5 @@
 //! An HTTP filter of a connection manager or a cluster.
 
-use idempotency::http::retry_guard;
 use idempotency_manifest::{Node, Span};
 
 use super::matcher::Matcher;
@@ -20,15 +19,6 @@ const REROUTING: [&str; 9] = [
     ".grpc_http1_reverse_bridge.v3.FilterConfig",
 ];
 const RATE_LIMITS: [&str; 3] = ["RateLimit", "LocalRateLimit", "RateLimitQuotaFilterConfig"];
-/// The packages of the filters that write the metadata or filter state which their settings name.
-const STATE_WRITERS: [&str; 4] = [
-    "header_to_metadata",
-    "json_to_metadata",
-    "set_filter_state",
-    "set_metadata",
-];
-/// The beginnings of the filter state that the router and the clusters read.
-const ROUTER_STATE: [&str; 3] = ["envoy.network.", "envoy.router.", "envoy.upstream."];
 const DISCOVERY: &str = "config_discovery";
 const DISABLED: &str = "disabled";
 const UPSTREAM_FILTERS: &str = "upstream_http_filters";
@@ -99,41 +89,23 @@ impl<'m> HttpFilter<'m> {
         config(self) == config(other)
     }
 
-    /// Whether the filter writes the metadata namespace or the filter state named `key`. For Lua,
-    /// this is a guess from the text of the script.
-    pub fn writes_state(self, key: &str) -> bool {
-        let package = self.package().unwrap_or_default();
-        // A filter is assumed to write the metadata namespace that has its own name.
-        if key.strip_prefix("envoy.filters.http.") == Some(package) {
-            return true;
-        }
-        if key == retry_guard::NAMESPACE && self.is_of_retry_guard() {
-            return true;
-        }
-        if STATE_WRITERS.contains(&package) && self.0.any(&|node| node.text() == Some(key)) {
-            return true;
-        }
-
-        // A Lua script may set it.
-        self.mentions(&format!(":set(\"{key}\"")) || self.mentions(&format!(":set('{key}'"))
-    }
-
     /// Whether it is the filter by which `run` tells its routes, in filter state, that the
     /// idempotency filter has let a request pass.
     pub fn writes_verdict(self) -> bool {
-        self.writes_state(VERDICT)
+        self.filter_state_formats(VERDICT).next().is_some()
     }
 
-    /// Whether the filter influences the upstream host or the connection to it, other than by a
-    /// header.
-    pub fn steers_router(self) -> bool {
-        let is_for_router = |key: &str| ROUTER_STATE.iter().any(|start| key.starts_with(start));
-        self.contains_type(".StatefulSession")
-            || self.contains_type(".OriginalSrc")
-            || self.mentions("envoy.lb")
-            || self
-                .0
-                .any(&|node| node.text_field("object_key").is_some_and(is_for_router))
+    /// Whether a transcoder leaves a request on its route, although it changes the path.
+    pub fn keeps_incoming_route(self) -> bool {
+        self.setting(&["match_incoming_request_route"])
+            .is_some_and(Node::is_true)
+    }
+
+    /// Whether it is a Lua filter whose changes of headers don't make Envoy choose the route again.
+    pub fn is_lua_that_keeps_route(self) -> bool {
+        let clears = self.without_matcher().setting(&["clear_route_cache"]);
+
+        self.contains_type(".Lua") && clears.is_some_and(|clears| !clears.is_true())
     }
 
     pub fn clears_route_cache(self) -> bool {
@@ -187,7 +159,7 @@ impl<'m> HttpFilter<'m> {
     /// Whether the filter may change a request's route. One that is discovered later may be of any kind.
     pub fn may_reroute(self) -> bool {
         // The router's own filters run after the route is final.
-        if self.is_router() || self.is_of_retry_guard() {
+        if self.is_router() || self.is_of_retry_guard() || self.is_of_tracing() {
             return false;
         }
 
@@ -267,6 +239,12 @@ impl<'m> HttpFilter<'m> {
     pub fn removed_request_headers(self) -> impl Iterator<Item = &'m str> {
         self.mutations("request_mutations")
             .filter_map(|mutation| mutation.text_field("remove"))
+    }
+
+    pub fn added_request_headers(self) -> impl Iterator<Item = AddedHeader<'m>> {
+        self.mutations("request_mutations")
+            .filter_map(|mutation| mutation.get("append"))
+            .map(AddedHeader)
     }
 
     pub fn added_response_headers(self) -> impl Iterator<Item = AddedHeader<'m>> {
@@ -357,7 +335,7 @@ impl<'m> HttpFilter<'m> {
     }
 
     /// The fields of its configuration, also from inside a `TypedStruct`.
-    fn config(self) -> Option<&'m Node> {
+    pub(crate) fn config(self) -> Option<&'m Node> {
         typed_config(self.0).map(|(_, config)| config)
     }
 

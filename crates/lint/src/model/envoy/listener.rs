@@ -3,6 +3,7 @@
 use idempotency_manifest::{Manifest, Node, Placed, Span};
 
 use super::address::Address;
+use super::connection_manager::ConnectionManager;
 use super::redis::{self, RedisProxy};
 use super::{BUFFER, Field, find_all, typed_config};
 
@@ -85,12 +86,38 @@ impl<'m> Listener<'m> {
             .span_at(&["typed_config", "@type"])
     }
 
+    /// Whether its clients have IP addresses, unlike those of a Unix socket or an internal listener.
+    pub fn has_ip_clients(self) -> bool {
+        self.0.node.at(&["address", "socket_address"]).is_some()
+    }
+
+    pub(crate) fn listener_filters(self) -> &'m [Node] {
+        self.0.node.list("listener_filters")
+    }
+
+    /// The other network filters in the chain of this connection manager.
+    pub(crate) fn network_filters_before(self, manager: ConnectionManager<'_>) -> Vec<&'m Node> {
+        let is_manager = |filter: &Node| {
+            typed_config(filter).is_some_and(|(_, config)| config == manager.node())
+        };
+
+        self.filter_chains()
+            .map(|chain| chain.list("filters"))
+            .filter(|filters| filters.iter().any(is_manager))
+            .flatten()
+            .filter(|filter| !is_manager(filter))
+            .collect()
+    }
+
     fn network_filters(self) -> impl Iterator<Item = &'m Node> {
+        self.filter_chains().flat_map(|chain| chain.list("filters"))
+    }
+
+    fn filter_chains(self) -> impl Iterator<Item = &'m Node> {
         let listener = &self.0.node;
-        let chains = listener
+        listener
             .list("filter_chains")
             .iter()
-            .chain(listener.get("default_filter_chain"));
-        chains.flat_map(|chain| chain.list("filters"))
+            .chain(listener.get("default_filter_chain"))
     }
 }

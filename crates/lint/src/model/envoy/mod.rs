@@ -50,7 +50,7 @@ mod http_filter;
 mod listener;
 mod matcher;
 mod module;
-mod needs;
+mod pinning;
 mod redis;
 mod request_changes;
 mod retry_guard;
@@ -69,7 +69,6 @@ pub use self::http_filter::HttpFilter;
 pub use self::listener::Listener;
 pub use self::matcher::{ConditionId, MatchInput, Matcher, OnMatch, Predicate, PredicateKind};
 pub use self::module::{ModuleLocation, ModuleSettings};
-pub use self::needs::{Need, Source, needs, routing_needs};
 pub use self::redis::{DataSource, RedisProxy};
 pub use self::request_changes::RequestChanges;
 pub use self::retry_guard::Guard;
@@ -186,7 +185,7 @@ pub fn enabled_settings(node: &Node, names: &[&'static str]) -> Vec<(&'static st
 }
 
 /// Whether a setting is anything but null, `false` or an empty list.
-fn is_on(setting: &Node) -> bool {
+pub(crate) fn is_on(setting: &Node) -> bool {
     let value = setting.to_json();
     !(value.is_null() || value == false || value.as_array().is_some_and(Vec::is_empty))
 }

@@ -7,64 +7,88 @@ use super::find_all;
 use super::http_filter::HttpFilter;
 use super::matcher::StringMatcher;
 use super::route::RouteTable;
+use crate::paths::automaton::Automaton;
 
-pub struct RequestChanges {
+pub struct RequestChanges<'m> {
+    pub filter: HttpFilter<'m>,
     /// Regular expressions for the names, in lower case, of the headers that it sets or removes.
-    pub headers: Vec<String>,
+    header_patterns: Vec<String>,
     pub has_query: bool,
+    /// Whether a server or a script may change other headers too, without a new choice of the route.
+    pub has_hidden_changes: bool,
 }
 
-impl RequestChanges {
-    /// With what the routes of a table tell the filter.
-    pub fn of(filter: HttpFilter<'_>, table: RouteTable<'_>) -> Self {
+impl<'m> RequestChanges<'m> {
+    /// Reads the filter's own settings, and those that any route of the table has for it.
+    pub fn new(filter: HttpFilter<'m>, table: RouteTable<'_>) -> Self {
         let mut settings = find_all([table.node()], |level| {
             level.at(&["typed_per_filter_config", filter.name()?])
         });
         settings.push(filter.node());
-        let members = |name| find_all(settings.iter().copied(), |node| node.get(name));
-        let (mutations, providers) = (
-            members("request_mutations"),
-            filter.jwt_providers().map(|(_, provider)| provider),
-        );
+
+        let mutations = fields(&settings, "request_mutations");
         let mut names = texts(&mutations, &["key", "remove"]);
-        for provider in providers {
-            names.extend(texts(
-                &[provider],
-                &["header_name", "forward_payload_header"],
-            ));
-            match provider.list("from_headers") {
-                _ if provider.flag("forward") => {}
-                [] => names.push("authorization"),
-                sources => names.extend(
-                    sources
-                        .iter()
-                        .filter_map(|source| source.text_field("name")),
-                ),
-            }
+        for (_, provider) in filter.jwt_providers() {
+            names.extend(headers_of_jwt_provider(provider));
         }
-        let mut matchers = find_all(mutations, |node| node.get("key_matcher"));
-        matchers.extend(
-            members("allowed_upstream_headers")
-                .into_iter()
-                .flat_map(|list| list.list("patterns")),
-        );
+
+        let mut matchers = fields(&mutations, "key_matcher");
+        for list in fields(&settings, "allowed_upstream_headers") {
+            matchers.extend(list.list("patterns"));
+        }
+
+        let exact = names.iter().map(|name| escape(&name.to_ascii_lowercase()));
         let patterns = matchers
             .into_iter()
             .filter_map(|matcher| StringMatcher::from(matcher).to_regex());
+
+        let asks_server = !fields(&settings, "grpc_service").is_empty() && !filter.is_rate_limit();
+
         Self {
-            headers: names
-                .into_iter()
-                .map(|name| escape(&name.to_ascii_lowercase()))
-                .chain(patterns)
-                .collect(),
-            has_query: !members("query_parameter_mutations").is_empty(),
+            filter,
+            header_patterns: exact.chain(patterns).collect(),
+            has_query: !fields(&settings, "query_parameter_mutations").is_empty(),
+            has_hidden_changes: asks_server || filter.is_lua_that_keeps_route(),
         }
+    }
+
+    /// Whether the filter may set or remove the header with this name in lower case.
+    pub fn has_header(&self, name: &str) -> bool {
+        self.header_patterns.iter().any(|pattern| {
+            Automaton::from_pattern(pattern)
+                .is_none_or(|automaton| automaton.takes(name.as_bytes()))
+        })
     }
 }
 
-fn texts<'m>(parts: &[&'m Node], fields: &[&str]) -> Vec<&'m str> {
-    fields
+/// The headers that a provider of `jwt_authn` sets, and the one with the token unless it forwards that.
+fn headers_of_jwt_provider(provider: &Node) -> Vec<&str> {
+    let mut names = texts(&[provider], &["header_name", "forward_payload_header"]);
+    if provider.flag("forward") {
+        return names;
+    }
+
+    let sources = provider.list("from_headers");
+    if sources.is_empty() {
+        names.push("authorization");
+    }
+    names.extend(
+        sources
+            .iter()
+            .filter_map(|source| source.text_field("name")),
+    );
+    names
+}
+
+/// The values of the fields with this name, at any depth.
+fn fields<'m>(parts: &[&'m Node], name: &str) -> Vec<&'m Node> {
+    find_all(parts.iter().copied(), |node| node.get(name))
+}
+
+fn texts<'m>(parts: &[&'m Node], names: &[&str]) -> Vec<&'m str> {
+    names
         .iter()
-        .flat_map(|field| find_all(parts.iter().copied(), |node| node.text_field(field)))
+        .flat_map(|name| fields(parts, name))
+        .filter_map(Node::text)
         .collect()
 }

@@ -86,6 +86,14 @@ view! {
     HedgePolicy
 }
 
+/// A choice that Envoy makes by chance.
+pub struct RandomChoice<'m> {
+    pub field: &'static str,
+    pub span: Span,
+    /// The routes or the weighted clusters among which it chooses.
+    pub alternatives: &'m [Node],
+}
+
 /// A route's action or one of its weighted clusters.
 #[derive(Debug, Clone, Copy)]
 pub struct Destination<'m> {
@@ -150,14 +158,6 @@ impl<'m> RouteTable<'m> {
         })
     }
 
-    /// The headers by which its routes choose the cluster of a request.
-    pub fn routing_headers(self) -> Vec<(&'m str, Span)> {
-        let weighted = find_all([self.0], |node| {
-            text_with_span(node.at(&["weighted_clusters", "header_name"])?)
-        });
-        [self.cluster_headers(), weighted].concat()
-    }
-
     /// Whether it is a table, a virtual host or a whole route, not only some settings of one.
     pub fn has_routes(self) -> bool {
         self.0.get(HOSTS).is_some() || self.0.get(ROUTES).is_some() || Route(self.0).has_condition()
@@ -166,10 +166,15 @@ impl<'m> RouteTable<'m> {
     /// Whether it has virtual hosts, and no route comes from VHDS or a matcher.
     pub fn lists_all_routes(self) -> bool {
         self.virtual_hosts().next().is_some()
-            && self.0.get("vhds").is_none()
+            && !self.has_discovered_hosts()
             && self
                 .virtual_hosts()
                 .all(|host| host.matcher_span().is_none())
+    }
+
+    /// Whether virtual hosts come from VHDS.
+    pub fn has_discovered_hosts(self) -> bool {
+        self.0.get("vhds").is_some()
     }
 
     pub fn has_buffer_limits(self) -> bool {
@@ -318,16 +323,23 @@ impl<'m> Route<'m> {
             .any(|state| state.text_field("key") == Some(VERDICT))
     }
 
-    /// Lists the random choices on this route, each with its line and its alternatives: the host's
-    /// routes for a `runtime_fraction`, and the clusters for `weighted_clusters`.
-    pub fn chances(self, host: VirtualHost<'m>) -> Vec<(Span, &'m [Node])> {
+    /// Lists the choices by chance on this route of the host.
+    pub fn random_choices(self, host: VirtualHost<'m>) -> Vec<RandomChoice<'m>> {
         let mut choices = Vec::new();
 
         if let Some(fraction) = self.0.at(&["match", "runtime_fraction"]) {
-            choices.push((fraction.span(), host.0.list(ROUTES)));
+            choices.push(RandomChoice {
+                field: "runtime_fraction",
+                span: fraction.span(),
+                alternatives: host.0.list(ROUTES),
+            });
         }
         if let Some(weighted) = self.action().and_then(RouteAction::weighted) {
-            choices.push((weighted.span(), weighted.list("clusters")));
+            choices.push(RandomChoice {
+                field: "weighted_clusters",
+                span: weighted.span(),
+                alternatives: weighted.list("clusters"),
+            });
         }
 
         choices
@@ -398,6 +410,11 @@ impl<'m> RouteAction<'m> {
             .unwrap_or_default()
     }
 
+    /// The header whose value chooses among the weighted clusters.
+    pub fn weight_header(self) -> Option<(&'m str, Span)> {
+        text_with_span(self.weighted()?.get("header_name")?)
+    }
+
     /// The names of all clusters that it may forward to.
     pub fn clusters(self) -> impl Iterator<Item = &'m str> {
         std::iter::once(self.destination())
@@ -440,7 +457,7 @@ impl<'m> Destination<'m> {
 impl<'m> RouteLevel<'m> {
     pub const BUFFER_LIMIT: &'static str = "request_body_buffer_limit";
 
-    pub(super) const fn node(self) -> &'m Node {
+    pub(crate) const fn node(self) -> &'m Node {
         self.0
     }
 

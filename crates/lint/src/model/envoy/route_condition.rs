@@ -1,6 +1,7 @@
 //! The `match` of a route.
 
 use idempotency::config::camel_case;
+use idempotency_manifest::Node;
 use regex_syntax::escape;
 
 use super::matcher::StringMatcher;
@@ -28,6 +29,25 @@ view! {
 }
 
 impl<'m> RouteCondition<'m> {
+    /// The fields that test the path.
+    pub const PATH_FIELDS: [&'static str; 7] = [
+        "prefix",
+        "path",
+        "path_separated_prefix",
+        "safe_regex",
+        "path_match_policy",
+        "connect_matcher",
+        "case_sensitive",
+    ];
+
+    /// The values of the `PATH_FIELDS`, in a form that can be compared.
+    pub fn path_as_json(self) -> serde_json::Value {
+        Self::PATH_FIELDS
+            .iter()
+            .map(|name| self.0.get(name).map(Node::to_json))
+            .collect()
+    }
+
     pub fn exact_path(self) -> Option<&'m str> {
         self.0.text_field("path")
     }

@@ -10,6 +10,7 @@ use crate::model::istio::PatchContent;
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table::{self, VisitedRoute};
 use crate::report::Report;
+use crate::rules::execution::detour::Detour;
 
 /// Checks the route table of the filter's chain. If the files don't show it, checks every table and
 /// patch that belongs to no other chain.
@@ -49,16 +50,20 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
 }
 
-/// Checks a table of the execution listener, which the requests of these `rules` take.
+/// Checks a table of the execution listener.
 pub fn check_execution_table(
-    manifest: &Manifest,
+    detour: &Detour<'_>,
     filter: &Filter,
-    config: &Config,
-    rules: &RuleSet<'_>,
-    execution: ConnectionManager<'_>,
     table: &Placed,
     report: &mut Report,
 ) {
+    let Detour {
+        manifest,
+        config,
+        ref rules,
+        execution,
+        ..
+    } = *detour;
     let check = Check {
         manifest,
         config,
@@ -68,7 +73,13 @@ pub fn check_execution_table(
     };
 
     let mut found = Report::default();
-    check.check_table((&table.node).into(), &table.path, &mut found);
+    detour.walk_execution(table, |visited| {
+        check.check_route(
+            visited,
+            &format!("{}{}", table.path, visited.path),
+            &mut found,
+        );
+    });
 
     // If both listeners have the same routes, one fix serves both, so don't repeat the findings.
     let main_table =

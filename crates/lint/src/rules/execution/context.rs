@@ -1,154 +1,158 @@
-//! Finds what a detached request needs from the client's listener, and the execution listener lacks.
+//! Reports what a detached request needs from the listener for clients, and the execution listener lacks.
 
-use idempotency_manifest::{Placed, Span};
+use idempotency_manifest::Span;
 
 use super::detour::Detour;
 use crate::codes::Code;
-use crate::model::envoy::{
-    Cluster, HttpFilter, Need, RouteLevel, RouteTable, Source, needs, routing_needs,
-};
-use crate::paths::route_table::VisitedRoute;
+use crate::meaning::{Difference, Routing, Verdict};
+use crate::model::envoy::{ConnectionManager, HttpFilter, RouteTable};
 use crate::report::Report;
 
-const INLINE: &str = "or give the rule \"execution\": \"inline\"";
+const INLINE: &str = "give the rule \"execution\": \"inline\"";
+const GENERATE: &str = "generate the file again with `idempotency envoy-snippet --into`";
 
 pub fn check(detour: &Detour<'_>, report: &mut Report) {
-    let mut check = Check {
-        detour,
-        filters: detour.execution.http_filters(),
-        report,
-    };
-    check.manager();
-    check.filters();
-    for table in &detour.tables {
-        check.table(table);
-        detour.walk(table, |visited| check.route(visited, &table.path));
+    check_forwarding(detour, report);
+    check_context_headers(detour, report);
+
+    let vouched = detour.execution.vouched_names();
+    for difference in differences(detour) {
+        // A mesh's resources show neither its filters nor its clusters, so all would be unknown.
+        let is_hidden_by_mesh = detour.main.is_none() && !difference.is_lost();
+
+        if !is_hidden_by_mesh && !difference.is_vouched_for(&vouched) {
+            add(&difference, report);
+        }
     }
 }
 
-struct Check<'a, 'm> {
-    detour: &'a Detour<'m>,
-    /// Those of the execution listener.
-    filters: Vec<HttpFilter<'m>>,
-    report: &'a mut Report,
+fn differences(detour: &Detour<'_>) -> Vec<Difference> {
+    let hop = detour.hop();
+    let mut found = Vec::new();
+
+    match hop.routing {
+        Routing::Pinned { .. } => {
+            let mut has_detached_route = false;
+            detour.walk_pinned(|visited, table_path| {
+                has_detached_route = true;
+                found.extend(hop.route_differences(visited, table_path));
+            });
+
+            if !has_detached_route {
+                return found;
+            }
+        }
+        Routing::Repeated => {
+            if detour.tables.is_empty() {
+                found.extend(Difference::of_route_source(detour.execution));
+            }
+
+            for table in &detour.tables {
+                let routes = RouteTable::from(&table.node);
+                found.extend(Difference::of_internal_only_headers(routes, &table.path));
+                detour.walk(table, |visited| {
+                    found.extend(hop.route_differences(visited, &table.path))
+                });
+            }
+        }
+    }
+
+    found.extend(hop.listener_differences());
+    found.extend(hop.main.and_then(missing_trace_headers));
+    found
 }
 
-impl Check<'_, '_> {
-    fn manager(&mut self) {
-        let Detour {
-            main, execution, ..
-        } = self.detour;
-        let (forwards, is_edge) = (
-            execution.client_certificate_details(),
-            execution.uses_remote_address(),
+/// Reports a listener that traces, and doesn't give detached requests their trace headers.
+fn missing_trace_headers(main: ConnectionManager<'_>) -> Option<Difference> {
+    let tracing = main.tracing()?;
+    if main
+        .http_filters()
+        .into_iter()
+        .any(HttpFilter::fetches_trace_headers)
+    {
+        return None;
+    }
+
+    let reason = "a detached request gets no trace headers from Envoy, so the service's spans may be in another trace";
+    Some(Difference::unknown(
+        "tracing",
+        (main.path(), tracing.span()),
+        reason.to_owned(),
+    ))
+}
+
+fn add(difference: &Difference, report: &mut Report) {
+    let at = (difference.path.as_str(), difference.span);
+
+    match difference.verdict {
+        Verdict::Lost => {
+            let advice = format!("{}, or {INLINE}", difference.remedy);
+            report.error(Code::ExecuteContext, at, &difference.reason, advice);
+        }
+        Verdict::Unknown => {
+            let advice = format!(
+                "{GENERATE}, which lets a route run inline unless it keeps its meaning; or {INLINE}"
+            );
+            report.warn(Code::ExecuteContext, at, &difference.reason, advice);
+        }
+    }
+}
+
+/// Reports settings of the execution listener that change the forwarding headers.
+fn check_forwarding(detour: &Detour<'_>, report: &mut Report) {
+    let execution = detour.execution;
+
+    let forwarding = execution.client_certificate_details();
+    let has_certificates = detour
+        .main
+        .is_some_and(|(main, _)| main.client_certificate_details().value != "SANITIZE");
+    if has_certificates && forwarding.value != "ALWAYS_FORWARD_ONLY" {
+        report.error(
+            Code::ExecuteContext,
+            (execution.path(), forwarding.span),
+            "the execution listener removes x-forwarded-client-cert, which tells the service who the caller is",
+            "set forward_client_cert_details: ALWAYS_FORWARD_ONLY there",
         );
-        let has_certificates =
-            main.is_some_and(|(main, _)| main.client_certificate_details().value != "SANITIZE");
-        if has_certificates && forwards.value != "ALWAYS_FORWARD_ONLY" {
-            self.error(
-                (execution.path(), forwards.span),
-                "the execution listener removes x-forwarded-client-cert, which tells the service who the caller is",
-                "set forward_client_cert_details: ALWAYS_FORWARD_ONLY there",
-            );
-        }
-        if is_edge.value {
-            self.error(
-                (execution.path(), is_edge.span),
-                "with use_remote_address, the execution listener takes Envoy itself for the caller",
-                "remove it there",
-            );
-        }
     }
 
-    fn filters(&mut self) {
-        for filter in self.filters.clone() {
-            self.needs(needs(filter.node()), self.detour.execution.path());
+    let is_edge = execution.uses_remote_address();
+    if is_edge.value {
+        report.error(
+            Code::ExecuteContext,
+            (execution.path(), is_edge.span),
+            "with use_remote_address, the execution listener takes Envoy itself for the caller",
+            "remove it there",
+        );
+    }
+}
+
+/// Reports an execution listener that trusts the headers of the context, where a client could set them.
+fn check_context_headers(detour: &Detour<'_>, report: &mut Report) {
+    let execution = detour.execution;
+    let mut add_error =
+        |at: (&str, Span), message: &str| report.error(Code::ExecuteContext, at, message, GENERATE);
+
+    if execution.pinned_routes().is_none() {
+        if execution.reads_client_header() {
+            let message = "the execution listener takes every request for internal while it chooses the route again";
+            add_error((execution.path(), execution.span()), message);
         }
-        let Some((main, _)) = self.detour.main else {
-            return;
-        };
-        for earlier in self.detour.earlier_filters() {
-            if earlier.steers_router() && !self.filters.iter().any(|own| own.has_config_of(earlier))
-            {
-                self.error(
-                    (main.path(), earlier.span()),
-                    format!(
-                        "{} tells the router how to reach the service, and the router of the execution listener doesn't learn that",
-                        earlier.kind()
-                    ),
-                    format!("put it right before the router, in both listeners, {INLINE}"),
-                );
-            }
-        }
+        return;
     }
 
-    fn table(&mut self, table: &Placed) {
-        if let Some(span) = RouteTable::from(&table.node).internal_only_headers_span() {
-            self.error(
-                (&table.path, span),
-                "the execution listener removes the internal_only_headers again, after authentication has set them",
-                format!("leave the setting out of the execution listener's table, {INLINE}"),
-            );
-        }
-    }
+    let context_filter = detour
+        .earlier_filters()
+        .into_iter()
+        .rfind(|filter| filter.passes_context());
+    detour.walk_pinned(|visited, table_path| {
+        let is_in_effect = context_filter.is_some_and(|filter| {
+            filter.is_enabled(&visited.levels) && filter.route_setting(&visited.levels).is_none()
+        });
 
-    fn route(&mut self, visited: &VisitedRoute<'_, '_>, table: &str) {
-        let path = format!("{table}{}", visited.path);
-        let action = visited.route().action();
-        for level in visited.levels {
-            self.needs(routing_needs(level), &path);
+        if !is_in_effect {
+            let message = "no filter in front replaces the headers that name this route and the client's address, so a client \
+                           can choose both";
+            add_error((table_path, visited.route().span()), message);
         }
-        let weighted = action
-            .into_iter()
-            .flat_map(|action| action.weighted_clusters())
-            .map(|cluster| cluster.level());
-        let levels: Vec<RouteLevel<'_>> = visited
-            .settings()
-            .into_iter()
-            .chain(action.map(|action| action.level()))
-            .chain(weighted)
-            .collect();
-        for filter in self.filters.clone() {
-            for setting in levels.iter().flat_map(|level| filter.settings_in(*level)) {
-                self.needs(needs(setting), &path);
-            }
-        }
-        let clusters = action.into_iter().flat_map(|action| action.clusters());
-        for cluster in clusters.filter_map(|name| Cluster::named(self.detour.manifest, name)) {
-            self.needs(cluster.needs(), cluster.path());
-        }
-    }
-
-    fn needs(&mut self, needs: Vec<Need>, path: &str) {
-        for Need { name, source, span } in needs {
-            let (lack, remedy) = match source {
-                Source::State(keys)
-                    if keys
-                        .iter()
-                        .any(|key| self.filters.iter().any(|filter| filter.writes_state(key))) =>
-                {
-                    continue;
-                }
-                Source::State(_) => (
-                    "the metadata or state of earlier filters",
-                    "claim_to_headers of jwt_authn",
-                ),
-                Source::Connection => ("the client's connection", "header_mutation"),
-            };
-            self.error(
-                (path, span),
-                format!(
-                    "{name} needs {lack}, which the execution listener lacks: a detached request gets another value or none, and so may run as another caller \
-                     or reach something else"
-                ),
-                format!(
-                    "let a filter in front of the idempotency filter put the value into a header, as {remedy} does, {INLINE}"
-                ),
-            );
-        }
-    }
-
-    fn error(&mut self, at: (&str, Span), message: impl Into<String>, advice: impl Into<String>) {
-        self.report.error(Code::ExecuteContext, at, message, advice);
-    }
+    });
 }

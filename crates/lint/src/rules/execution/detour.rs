@@ -1,10 +1,12 @@
 //! The two listeners of a detached request. Its *detour* leads from the clients' listener, which
 //! has the filter, through the execution listener to the service.
 
+use envoy_config::blocks::Pinning;
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Manifest, Placed};
 
-use crate::model::envoy::{ConnectionManager, HttpFilter};
+use crate::meaning::{Hop, Routing};
+use crate::model::envoy::{ConnectionManager, HttpFilter, Levels, Route};
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table::{self, VisitedRoute};
 
@@ -20,6 +22,13 @@ pub struct Detour<'m> {
     pub execution: ConnectionManager<'m>,
     /// The route tables that the execution listener may have.
     pub tables: Vec<Placed>,
+}
+
+/// A route of a pinned execution listener.
+pub struct RouteCopy<'m> {
+    pub levels: Levels<'m>,
+    /// Its place below the table.
+    pub path: String,
 }
 
 impl<'m> Detour<'m> {
@@ -39,6 +48,79 @@ impl<'m> Detour<'m> {
             execution,
             tables: execution.possible_tables(manifest),
         }
+    }
+
+    pub fn hop(&self) -> Hop<'m> {
+        let main = self.main.map(|(main, _)| main);
+        let routing = match main.filter(|_| self.execution.pinned_routes().is_some()) {
+            Some(main) if self.execution.reads_client_header() => Routing::pinned_behind(main),
+            Some(_) => Routing::Pinned {
+                has_client_address: false,
+            },
+            None => Routing::Repeated,
+        };
+
+        Hop {
+            manifest: self.manifest,
+            main,
+            execution: self.execution,
+            filters_in_front: self.earlier_filters(),
+            filters_behind: self.execution.http_filters(),
+            routing,
+        }
+    }
+
+    /// Visits the detached routes of the listener for clients, each with the path of its table.
+    pub fn walk_pinned(&self, mut visit: impl FnMut(&VisitedRoute<'_, '_>, &str)) {
+        let Some((main, _)) = self.main else {
+            return;
+        };
+
+        for table in main.possible_tables(self.manifest) {
+            self.walk(&table, |visited| {
+                if !visited.route().lacks_detached_mark(self.config) {
+                    visit(visited, &table.path);
+                }
+            });
+        }
+    }
+
+    /// Finds the routes of a pinned execution listener that take the requests of this one.
+    pub fn copies_of(&self, route: Route<'_>) -> Vec<RouteCopy<'m>> {
+        let Some(table) = self.execution.pinned_routes() else {
+            return Vec::new();
+        };
+        let Some(id) = route.pinned_id() else {
+            return Vec::new();
+        };
+
+        let mut copies = Vec::new();
+        for (host_path, host) in table.hosts_with_paths() {
+            for (route_path, copy) in host.routes_with_paths() {
+                if copy.required_value(Pinning::ROUTE_ID_HEADER) == Some(id) {
+                    copies.push(RouteCopy {
+                        levels: [copy.node(), host.node(), table.node()],
+                        path: format!("{host_path}{route_path}"),
+                    });
+                }
+            }
+        }
+
+        copies
+    }
+
+    /// Visits the routes of one of the execution listener's tables. A pinned copy doesn't show which
+    /// requests it takes, so it has those of its original.
+    pub fn walk_execution(&self, table: &Placed, mut visit: impl FnMut(&VisitedRoute<'_, '_>)) {
+        if self.hop().routing == Routing::Repeated {
+            return route_table::walk(&table.node, self.config, visit);
+        }
+
+        self.walk_pinned(|original, _| {
+            for copy in self.copies_of(original.route()) {
+                visit(&original.copied_to(copy.levels, copy.path));
+            }
+        });
     }
 
     pub fn earlier_filters(&self) -> Vec<HttpFilter<'m>> {

@@ -8,10 +8,9 @@ use idempotency::http::retry_guard;
 use idempotency_manifest::{Filter, Host, Manifest, Placed};
 
 use super::detour::Detour;
-use super::{choice, context, routes_and_filters};
+use super::{context, routes_and_filters};
 use crate::codes::Code;
 use crate::model::envoy::{Address, Cluster, ConnectionManager, Field, HttpFilter, Listener};
-use crate::paths::route_table;
 use crate::report::Report;
 use crate::rules::envoy::routes;
 use crate::rules::redis::link;
@@ -86,17 +85,8 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 /// Checks each route table of the execution listener.
 fn check_tables(detour: &Detour<'_>, filter: &Filter, report: &mut Report) {
     for table in &detour.tables {
-        choice::check(detour, table, report);
         check_route_timeouts(table, detour, report);
-        routes::check_execution_table(
-            detour.manifest,
-            filter,
-            detour.config,
-            &detour.rules,
-            detour.execution,
-            table,
-            report,
-        );
+        routes::check_execution_table(detour, filter, table, report);
     }
 }
 
@@ -168,7 +158,7 @@ fn check_route_timeouts(table: &Placed, detour: &Detour<'_>, report: &mut Report
         .map(seconds)
         .fold(f64::INFINITY, f64::min);
 
-    route_table::walk(&table.node, config, |visited| {
+    detour.walk_execution(table, |visited| {
         let Some(action) = visited.route().action() else {
             return;
         };

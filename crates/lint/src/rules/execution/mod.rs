@@ -1,8 +1,8 @@
 //! Checks the path of detached executions.
 
-mod choice;
 mod context;
-mod detour;
+mod copies;
+pub mod detour;
 pub mod direct;
 pub mod listener;
 mod routes_and_filters;

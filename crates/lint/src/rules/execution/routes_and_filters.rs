@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use idempotency::config::camel_case;
-use idempotency::http::header_names::NEEDS_BODY;
 use idempotency_manifest::{Node, Placed, Span};
 use serde_json::{Value, json};
 
+use super::copies;
 use super::detour::Detour;
 use crate::codes::Code;
-use crate::model::envoy::{ConnectionManager, HttpFilter, RouteTable};
+use crate::model::envoy::{ConnectionManager, HttpFilter, Levels, RouteTable};
 use crate::paths::overlap::Overlap;
 use crate::paths::trie::Hosts;
 use crate::report::Report;
@@ -45,6 +45,10 @@ const ADVICE: &str = "give each listener an execution listener with its own rout
 pub fn check(detour: &Detour<'_>, report: &mut Report) {
     let Some((main, _)) = detour.main else { return };
     check_filters(detour, main, report);
+
+    if let Some(table) = detour.execution.pinned_routes() {
+        return copies::check(detour, table, report);
+    }
 
     let main_table = main.routes(detour.manifest);
     let execution_table = detour.execution.routes(detour.manifest);
@@ -119,16 +123,9 @@ fn check_filters(detour: &Detour<'_>, main: ConnectionManager<'_>, report: &mut 
 
     for later in detour.later_filters() {
         let is_plain_router = later.is_router() && later.upstream_filters_of_user().is_empty();
-        // These serve the idempotency filter itself: the Lua filter for gRPC, a body reader, the
-        // retry guard, and the filter by which `idempotency run` tells its routes that a request
-        // may pass.
-        let is_ours = later.mentions(NEEDS_BODY)
-            || later.mentions("body_reader")
-            || later.is_of_retry_guard()
-            || later.writes_verdict();
 
         if !is_plain_router
-            && !is_ours
+            && !later.is_generated()
             && !execution_filters
                 .iter()
                 .any(|filter| has_same_config(*filter, later))
@@ -198,18 +195,10 @@ fn routes_by_host(detour: &Detour<'_>, table: &Placed) -> RoutesByHost {
             .iter()
             .filter(|method| visited.has_method(method))
             .collect();
-        let for_filters = filters
-            .iter()
-            .map(|filter| filter.route_setting(&visited.levels).map(Node::to_json));
 
         let compared_route = ComparedRoute {
             condition: json!([condition.without_methods(), taken]),
-            effect: json!([
-                visited
-                    .levels
-                    .map(|level| comparable_settings(level.to_json())),
-                for_filters.collect::<Vec<_>>()
-            ]),
+            effect: route_effect(&visited.levels, &filters),
             takes_all: condition.takes_every_path() && taken.len() == methods.len(),
             span: route.span(),
         };
@@ -253,6 +242,18 @@ fn add_hosts_without_routes(detour: &Detour<'_>, table: &Placed, by_host: &mut R
                 .or_insert_with(|| vec![placeholder]);
         }
     }
+}
+
+/// What a route does with a request, in a form that can be compared: the settings of its three
+/// levels, and then what these set for each of the filters.
+pub fn route_effect(levels: &Levels<'_>, filters: &[HttpFilter<'_>]) -> Value {
+    let settings = levels.map(|level| comparable_settings(level.to_json()));
+    let for_filters: Vec<_> = filters
+        .iter()
+        .map(|filter| filter.route_setting(levels).map(Node::to_json))
+        .collect();
+
+    json!([settings, for_filters])
 }
 
 /// Removes the `UNCOMPARED` settings from the JSON of a route, its action, a virtual host or a

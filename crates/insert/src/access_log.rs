@@ -1,0 +1,68 @@
+//! Gives a detached request one line in each of the user's access logs, where that loses nothing.
+//!
+//! The execution listener has a copy of each log, since only it knows the upstream host, and how an
+//! execution ends after its client has left. The listener for clients then skips a request only if
+//! it has answered with the execution's own response, which proves that the other line exists.
+
+use envoy_config::snippet::has_direct_rule;
+use idempotency::config::Config;
+use idempotency_lint::meaning::Hop;
+use idempotency_manifest::edit::{EditError, Part};
+
+use crate::diagnostic::Diagnostic;
+
+pub const LOGS: &str = "access_log";
+
+/// Lets each log of the manager skip the requests whose line the execution listener writes in full.
+pub fn skip_executed(
+    hop: &Hop<'_>,
+    config: &Config,
+    manager: &mut Part,
+    changes: &mut Vec<Diagnostic>,
+) -> Result<(), EditError> {
+    for (log, part) in hop
+        .execution
+        .access_logs()
+        .iter()
+        .zip(manager.list_mut(LOGS))
+    {
+        let reason_for_both = if has_direct_rule(config) {
+            Some("a direct execution has none there".to_owned())
+        } else {
+            hop.log_needs(log)
+                .map(|needed| format!("only this listener is known to have {needed}"))
+        };
+
+        let message = if let Some(reason) = reason_for_both {
+            format!(
+                "a detached request has two lines in this log: the execution listener's has the upstream host, and this one stays \
+                 because {reason}"
+            )
+        } else {
+            add_filter(part)?;
+            "the execution listener writes the line of a detached request. This one adds its own if the client has left, or has got \
+             another response"
+                .to_owned()
+        };
+        changes.push(Diagnostic::at(log.line, message));
+    }
+
+    Ok(())
+}
+
+fn add_filter(log: &mut Part) -> Result<(), EditError> {
+    let not_executed = Part::parse(include_str!("../parts/not-executed.yaml"))?;
+    let Some(users_filter) = log.get("filter").map(Part::copy) else {
+        log.set("filter", not_executed);
+        return Ok(());
+    };
+
+    let mut both = Part::parse("{}")?.copy();
+    both.push("filters", users_filter);
+    both.push("filters", not_executed.copy());
+
+    let mut filter = Part::parse("{}")?.copy();
+    filter.set("and_filter", both);
+    log.set("filter", filter);
+    Ok(())
+}

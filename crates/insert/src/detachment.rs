@@ -1,0 +1,254 @@
+//! Decides which routes of a connection manager are detached, and how the execution listener finds them.
+//!
+//! A route is detached only if all that affects it is known to keep its meaning. Any other runs inline.
+
+use envoy_config::snippet::has_direct_rule;
+use idempotency::config::{Config, Rule};
+use idempotency_lint::envoy::{ConnectionManager, HttpFilter, RouteTable};
+use idempotency_lint::meaning::{Difference, Hop, Routing};
+use idempotency_lint::overlap::{Overlap, RuleSet};
+use idempotency_lint::route_table::{self, RoutePosition, VisitedRoute};
+use idempotency_manifest::Manifest;
+
+/// The decision for one connection manager.
+pub struct Detachment<'m> {
+    pub hop: Hop<'m>,
+    /// The routes of which a pinned execution listener has copies.
+    pub pinned: Vec<RoutePosition>,
+    pub fallbacks: Vec<Fallback>,
+    /// The names of `--vouch-for` that made a difference.
+    pub used_vouches: Vec<String>,
+}
+
+/// Requests of detached rules that run inline.
+pub struct Fallback {
+    /// The line of their route; `None` if this concerns every route of the manager.
+    pub route_line: Option<usize>,
+    pub causes: Vec<Difference>,
+    /// The names of the rules.
+    pub rules: Vec<String>,
+}
+
+/// A route that requests of detached rules may take.
+struct CoveredRoute {
+    position: Option<RoutePosition>,
+    line: usize,
+    is_forwarding: bool,
+    rules: Vec<String>,
+    differences: Vec<Difference>,
+}
+
+/// What the decision depends on, besides the manager.
+#[derive(Clone, Copy)]
+pub struct Inputs<'m> {
+    pub manifest: &'m Manifest,
+    pub config: &'m Config,
+    pub is_native: bool,
+    pub vouched: &'m [String],
+}
+
+impl<'m> Detachment<'m> {
+    /// Decides for a manager that will have the filter at `position`. Returns `None` if no rule uses
+    /// an execution listener.
+    pub fn decide(
+        inputs: Inputs<'m>,
+        manager: ConnectionManager<'m>,
+        position: usize,
+    ) -> Option<Self> {
+        inputs.config.rules_through_listener().next()?;
+
+        let mut filters_in_front = manager.http_filters();
+        let filters_behind = filters_in_front.split_off(position);
+        let routing = if can_pin(inputs, manager, &filters_behind) {
+            Routing::pinned_behind(manager)
+        } else {
+            Routing::Repeated
+        };
+
+        let mut detachment = Self {
+            hop: Hop {
+                manifest: inputs.manifest,
+                main: Some(manager),
+                execution: manager,
+                filters_in_front,
+                filters_behind,
+                routing,
+            },
+            pinned: Vec::new(),
+            fallbacks: Vec::new(),
+            used_vouches: Vec::new(),
+        };
+        detachment.sort_routes(inputs);
+        Some(detachment)
+    }
+
+    /// Whether the execution listener has the whole table, and chooses the route again.
+    pub fn is_repeated(&self) -> bool {
+        self.hop.routing == Routing::Repeated
+    }
+
+    pub fn has_detached_route(&self) -> bool {
+        self.is_repeated() || !self.pinned.is_empty()
+    }
+
+    pub fn is_detached(&self, position: RoutePosition) -> bool {
+        self.is_repeated() || self.pinned.contains(&position)
+    }
+
+    /// Gives each covered route to `pinned` or to `fallbacks`.
+    fn sort_routes(&mut self, inputs: Inputs<'_>) {
+        let mut routes = covered_routes(&self.hop, inputs.config);
+        let mut for_all_routes = self.hop.listener_differences();
+        if self.is_repeated() {
+            // A listener that chooses again may take any of them.
+            for_all_routes.extend(routes.drain(..).flat_map(|route| route.differences));
+            for_all_routes.extend(table_source_differences(&self.hop));
+        }
+
+        let causes = self.without_vouched(for_all_routes, inputs.vouched);
+        if !causes.is_empty() {
+            // The execution listener then has no route, and no request meets `execute_if`.
+            self.hop.routing = Routing::pinned_behind(self.hop.execution);
+            self.fallbacks.push(Fallback {
+                route_line: None,
+                causes,
+                rules: inputs
+                    .config
+                    .rules_through_listener()
+                    .map(|rule| rule.name.clone())
+                    .collect(),
+            });
+            return;
+        }
+
+        // Envoy's own answer is the same inline. But the native module sends every request of a rule.
+        routes.retain(|route| route.is_forwarding || inputs.is_native);
+        for route in routes {
+            let causes = self.without_vouched(route.differences, inputs.vouched);
+
+            if causes.is_empty() {
+                self.pinned.extend(route.position);
+            } else {
+                self.fallbacks.push(Fallback {
+                    route_line: Some(route.line),
+                    causes,
+                    rules: route.rules,
+                });
+            }
+        }
+    }
+
+    fn without_vouched(
+        &mut self,
+        differences: Vec<Difference>,
+        vouched: &[String],
+    ) -> Vec<Difference> {
+        let mut causes = Vec::new();
+
+        for difference in differences {
+            if difference.is_vouched_for(vouched) {
+                self.used_vouches.push(difference.name);
+            } else {
+                causes.push(difference);
+            }
+        }
+
+        causes
+    }
+}
+
+/// Whether each covered route can get an ID, and a copy that only this ID selects.
+fn can_pin(
+    inputs: Inputs<'_>,
+    manager: ConnectionManager<'_>,
+    filters_behind: &[HttpFilter<'_>],
+) -> bool {
+    let Some(table) = manager
+        .inline_routes()
+        .filter(|table| !table.has_discovered_hosts())
+    else {
+        return false;
+    };
+
+    let rules = RuleSet::new(inputs.config);
+    let mut lists_covered_routes = true;
+    route_table::walk(table, inputs.config, |visited| {
+        lists_covered_routes &=
+            visited.position.is_some() || visited.overlap(&rules) == Overlap::No;
+    });
+
+    // A direct execution would carry the context to the service. Under a `header_prefix`, a pinned
+    // listener would pass on Envoy's mark of an internal request.
+    lists_covered_routes
+        && !changes_route(filters_behind, manager)
+        && !has_direct_rule(inputs.config)
+        && inputs.manifest.header_prefix.is_none()
+}
+
+/// Whether one of the filters behind the idempotency filter may give a request another route.
+fn changes_route(filters: &[HttpFilter<'_>], manager: ConnectionManager<'_>) -> bool {
+    let keeps_route = |filter: &HttpFilter<'_>| {
+        let may_be_overridden = manager
+            .inline_routes()
+            .is_none_or(|table| filter.has_setting_below(table.node()));
+        filter.keeps_incoming_route() && !may_be_overridden
+    };
+
+    filters
+        .iter()
+        .any(|filter| filter.may_reroute() && !keeps_route(filter))
+}
+
+/// Lists the routes that requests of detached rules may take, with their differences.
+fn covered_routes(hop: &Hop<'_>, config: &Config) -> Vec<CoveredRoute> {
+    let rules = RuleSet::new(config);
+    let is_rerouted = changes_route(&hop.filters_behind, hop.execution);
+    let takes = |visited: &VisitedRoute<'_, '_>, rule: &Rule| {
+        is_rerouted
+            || visited
+                .find(&rules, |candidate| candidate.name == rule.name)
+                .0
+                != Overlap::No
+    };
+
+    let mut routes = Vec::new();
+    for table in hop.execution.possible_tables(hop.manifest) {
+        route_table::walk(&table.node, config, |visited| {
+            let names: Vec<String> = config
+                .rules_through_listener()
+                .filter(|rule| takes(visited, rule))
+                .map(|rule| rule.name.clone())
+                .collect();
+            if names.is_empty() {
+                return;
+            }
+
+            routes.push(CoveredRoute {
+                position: visited.position,
+                line: visited.route().span().line,
+                is_forwarding: visited.route().action().is_some(),
+                rules: names,
+                differences: hop.route_differences(visited, &table.path),
+            });
+        });
+    }
+
+    routes
+}
+
+/// The differences of tables that are not in the manager, and that the execution listener takes as
+/// they are. Such a table can change at any time, so it is unknown even if a file has it.
+fn table_source_differences(hop: &Hop<'_>) -> Vec<Difference> {
+    let Some(source) = Difference::of_route_source(hop.execution) else {
+        return Vec::new();
+    };
+
+    let mut differences = vec![source];
+    for table in hop.execution.possible_tables(hop.manifest) {
+        differences.extend(Difference::of_internal_only_headers(
+            RouteTable::from(&table.node),
+            &table.path,
+        ));
+    }
+    differences
+}

@@ -1,0 +1,21 @@
+//! Writes into the metadata of a route or a listener.
+
+use idempotency_manifest::edit::{EditError, Part};
+
+/// Sets a namespace of the part's `filter_metadata` to this YAML.
+pub fn set(part: &mut Part, namespace: &str, yaml: &str) -> Result<(), EditError> {
+    let namespaces = field_or_empty(field_or_empty(part, "metadata")?, "filter_metadata")?;
+    namespaces.set(namespace, Part::parse(yaml)?.copy());
+
+    Ok(())
+}
+
+/// Returns a field of `parent`, and first adds it as an empty mapping if it is missing.
+pub fn field_or_empty<'p>(parent: &'p mut Part, name: &str) -> Result<&'p mut Part, EditError> {
+    let unfit = EditError::Unfit(parent.line().unwrap_or(1));
+    if parent.get(name).is_none() {
+        parent.set(name, Part::parse("{}")?.copy());
+    }
+
+    parent.get_mut(name).ok_or(unfit)
+}

@@ -1,0 +1,157 @@
+//! Pins the detached routes: gives each an ID, and builds the execution listener's table of their copies.
+
+use envoy_config::blocks::Pinning;
+use idempotency_lint::envoy::RouteCondition;
+use idempotency_lint::route_table::RoutePosition;
+use idempotency_manifest::edit::{EditError, Part};
+use serde_json::json;
+
+use crate::Inserted;
+use crate::diagnostic::Error;
+use crate::metadata;
+use crate::routes::Routes;
+
+const HOSTS: &str = "virtual_hosts";
+const ROUTES: &str = "routes";
+const WEIGHTED: &str = "weighted_clusters";
+
+/// Marks the routes as detached, and lets the table remove the context from the requests that it forwards.
+pub fn mark_routes(table: &mut Part, pinned: &[RoutePosition]) -> Result<(), EditError> {
+    for position in pinned {
+        let path = format!("{HOSTS}[{}].{ROUTES}[{}]", position.host, position.route);
+        metadata::set(
+            child(table, &path)?,
+            Pinning::NAMESPACE,
+            &Pinning::mark(&route_id(*position)),
+        )?;
+    }
+
+    for header in Pinning::private_headers() {
+        table.push("request_headers_to_remove", Part::parse(header)?.copy());
+    }
+    Ok(())
+}
+
+/// The table of an execution listener that no request takes.
+pub fn empty_table() -> Result<Part, EditError> {
+    let table = format!("{{ name: {} }}", Pinning::TABLE_NAME);
+    Ok(Part::parse(&table)?.copy())
+}
+
+/// Builds the execution listener's table from the marked one. Each copy stays in a copy of its
+/// virtual host, whose settings it needs.
+pub fn pinned_table(
+    marked: &Part,
+    pinned: &[RoutePosition],
+    routes: &Routes,
+    result: &mut Inserted,
+) -> Result<Part, Error> {
+    let mut source = marked.copy();
+    let mut table = marked.copy();
+    table.remove(HOSTS);
+    // The listener for clients has enforced this and `require_tls`.
+    table.remove("internal_only_headers");
+    table.set("name", Part::parse(Pinning::TABLE_NAME)?);
+
+    let hosts: Vec<_> = pinned
+        .chunk_by(|left, right| left.host == right.host)
+        .collect();
+    for positions in &hosts {
+        let Some(first) = positions.first() else {
+            continue;
+        };
+
+        let source_host = child(&mut source, &format!("{HOSTS}[{}]", first.host))?;
+        let mut host = source_host.copy();
+        host.remove(ROUTES);
+        host.remove("require_tls");
+        // A filter may have changed the request's host since its route was chosen.
+        if hosts.len() == 1 {
+            host.set("domains", Part::parse("['*']")?.copy());
+        }
+
+        for position in *positions {
+            let id = route_id(*position);
+            let route = routes.for_execution(*position, source_host, result)?;
+
+            for copy in pinned_copies(route, &id)? {
+                host.push(ROUTES, copy);
+            }
+        }
+        table.push(HOSTS, host);
+    }
+
+    Ok(table)
+}
+
+/// The names of the user's routes may repeat, so the ID is the route's position.
+fn route_id(position: RoutePosition) -> String {
+    format!("host{}-route{}", position.host, position.route)
+}
+
+/// Lets the route match by its ID. A route with weighted clusters becomes one route for each of them.
+fn pinned_copies(mut route: Part, id: &str) -> Result<Vec<Part>, EditError> {
+    match_by_id(&mut route, id)?;
+
+    let Some(weighted) = route.at_mut(&["route", WEIGHTED]) else {
+        return Ok(vec![route]);
+    };
+    let clusters: Vec<Part> = weighted
+        .list_mut("clusters")
+        .into_iter()
+        .map(|cluster| cluster.copy())
+        .collect();
+
+    let mut copies = Vec::new();
+    for mut cluster in clusters {
+        let mut copy = route.copy();
+        let name = cluster.get("name").and_then(Part::text).unwrap_or_default();
+        child(&mut copy, "match")?.push("headers", exact_header(Pinning::CLUSTER_HEADER, &name)?);
+
+        // It stays a weighted cluster, since such an entry has settings of its own.
+        cluster.set("weight", Part::parse("1")?);
+        let mut only_cluster = Part::parse("{}")?.copy();
+        only_cluster.push("clusters", cluster);
+        child(&mut copy, "route")?.set(WEIGHTED, only_cluster);
+
+        copies.push(copy);
+    }
+
+    Ok(copies)
+}
+
+/// Replaces the route's conditions by its ID. That on the path stays only if a rewrite depends on it.
+fn match_by_id(route: &mut Part, id: &str) -> Result<(), EditError> {
+    let has_rewrite = Pinning::PATH_REWRITES
+        .iter()
+        .any(|path| route.at_mut(path).is_some());
+    let original = child(route, "match")?;
+
+    let mut condition = Part::parse("{}")?.copy();
+    if has_rewrite {
+        for field in RouteCondition::PATH_FIELDS {
+            if let Some(value) = original.get(field) {
+                condition.set(field, value.copy());
+            }
+        }
+    } else {
+        condition.set("prefix", Part::parse("/")?);
+    }
+    condition.push("headers", exact_header(Pinning::ROUTE_ID_HEADER, id)?);
+
+    route.set("match", condition);
+    Ok(())
+}
+
+fn exact_header(name: &str, value: &str) -> Result<Part, EditError> {
+    let matcher = format!(
+        "{{ name: {name}, string_match: {{ exact: {} }} }}",
+        json!(value)
+    );
+    Ok(Part::parse(&matcher)?.copy())
+}
+
+fn child<'p>(parent: &'p mut Part, path: &str) -> Result<&'p mut Part, EditError> {
+    let unfit = EditError::Unfit(parent.line().unwrap_or(1));
+    parent.find_mut(path).ok_or(unfit)
+}

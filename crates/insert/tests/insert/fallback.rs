@@ -1,0 +1,104 @@
+//! A route that is not known to keep its meaning runs inline.
+
+use idempotency_insert::{Error, Inserted};
+use serde_json::{Value, json};
+
+use crate::harness::{
+    detached, first_route, http1, manager, protect, protect_vouching, routes, shop,
+};
+
+fn with_subsets() -> Value {
+    shop(
+        &json!({}),
+        &json!({"lb_subset_config": {"fallback_policy": "ANY_ENDPOINT"}}),
+    )
+}
+
+fn is_detached(inserted: &Inserted) -> bool {
+    !routes(inserted, 1).is_empty()
+}
+
+fn has_warning(inserted: &Inserted, text: &str) -> bool {
+    inserted
+        .warnings
+        .iter()
+        .any(|warning| warning.message.contains(text))
+}
+
+#[test]
+fn an_unknown_field_makes_its_route_inline_and_the_warning_has_the_cause_and_the_price() {
+    let inserted = protect(&with_subsets(), detached()).unwrap();
+
+    assert!(!is_detached(&inserted));
+    assert!(has_warning(
+        &inserted,
+        "this route runs inline because of `lb_subset_config`. If its client leaves, the request is cancelled, and a retry gets 424"
+    ));
+}
+
+#[test]
+fn a_user_vouches_for_one_unknown_thing_by_its_name() {
+    let mut bootstrap = with_subsets();
+    let filters = manager(&mut bootstrap, 0)["http_filters"]
+        .as_array_mut()
+        .unwrap();
+    filters.insert(
+        0,
+        json!({"name": "audit", "typed_config": {"@type": "example.Audit"}}),
+    );
+
+    for names in [["audit"], ["lb_subset_config"]] {
+        assert!(!is_detached(
+            &protect_vouching(&bootstrap, detached(), &names).unwrap()
+        ));
+    }
+
+    let inserted =
+        protect_vouching(&bootstrap, detached(), &["audit", "lb_subset_config"]).unwrap();
+    assert!(is_detached(&inserted));
+    assert!(
+        !has_warning(&inserted, "[execute-context]"),
+        "{:?}",
+        inserted.warnings
+    );
+}
+
+#[test]
+fn nobody_vouches_for_what_is_lost() {
+    let mut bootstrap = shop(&json!({}), &http1());
+    first_route(&mut bootstrap, 0)["route"]["hash_policy"] =
+        json!([{"cookie": {"name": "host", "ttl": "0s"}}]);
+
+    let inserted = protect_vouching(&bootstrap, detached(), &["ttl", "hash_policy"]).unwrap();
+
+    assert!(!is_detached(&inserted));
+    assert!(has_warning(&inserted, "--vouch-for ttl has no effect"));
+}
+
+#[test]
+fn a_rule_that_releases_an_unknown_outcome_falls_back_only_if_the_user_allows_it() {
+    let mut rule = detached();
+    rule["on_unknown"] = json!("release");
+
+    let Err(Error::Refused(refusals)) = protect(&with_subsets(), rule.clone()) else {
+        panic!("a retry would run a cancelled request again");
+    };
+    assert!(refusals[0].message.contains("--vouch-for 'rule:payments'"));
+
+    let inserted = protect_vouching(&with_subsets(), rule, &["rule:payments"]).unwrap();
+    assert!(!is_detached(&inserted));
+    assert!(has_warning(&inserted, "a retry runs it again"));
+}
+
+#[test]
+fn a_route_that_falls_back_loses_the_retry_of_a_reset_over_http2_as_under_an_inline_rule() {
+    let cluster = json!({"http2_protocol_options": {}, "lb_subset_config": {"fallback_policy": "ANY_ENDPOINT"}});
+    let bootstrap = shop(&json!({"retry_on": "5xx"}), &cluster);
+
+    let fallen_back = protect(&bootstrap, detached()).unwrap();
+
+    assert_eq!(
+        routes(&fallen_back, 0),
+        routes(&protect(&bootstrap, json!({})).unwrap(), 0)
+    );
+}

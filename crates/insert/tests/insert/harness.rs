@@ -1,0 +1,105 @@
+//! A small bootstrap, and a way to protect it.
+
+use envoy_config::snippet::Entries;
+use idempotency_insert::{Error, Inserted, Insertion, insert};
+use idempotency_manifest::File;
+use serde_json::{Value, json};
+
+/// A bootstrap with one route, which has this retry policy, to a cluster with these further fields.
+pub fn shop(retry_policy: &Value, cluster_fields: &Value) -> Value {
+    let route = json!({"match": {"prefix": "/"}, "route": {"cluster": "shop", "retry_policy": retry_policy}});
+    let manager = json!({
+        "@type": "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",
+        "stat_prefix": "shop",
+        "route_config": {"virtual_hosts": [{"name": "shop", "domains": ["*"], "routes": [route]}]},
+        "http_filters": [{"name": "envoy.filters.http.router"}],
+    });
+    let listener = json!({
+        "name": "ingress",
+        "address": {"socket_address": {"address": "127.0.0.1", "port_value": 10000}},
+        "filter_chains": [{"filters": [{"name": "manager", "typed_config": manager}]}],
+    });
+
+    let mut cluster = cluster_fields.clone();
+    cluster["name"] = json!("shop");
+    cluster["load_assignment"] = json!({"cluster_name": "shop", "endpoints": []});
+    json!({"static_resources": {"listeners": [listener], "clusters": [cluster]}})
+}
+
+pub fn http1() -> Value {
+    json!({})
+}
+
+pub fn http2() -> Value {
+    json!({"http2_protocol_options": {}})
+}
+
+/// Adds a rule for `/payments/` with these further settings.
+pub fn protect(bootstrap: &Value, rule: Value) -> Result<Inserted, Error> {
+    protect_vouching(bootstrap, rule, &[])
+}
+
+pub fn protect_vouching(
+    bootstrap: &Value,
+    mut rule: Value,
+    names: &[&str],
+) -> Result<Inserted, Error> {
+    let vouched: Vec<String> = names.iter().map(ToString::to_string).collect();
+
+    rule["name"] = json!("payments");
+    rule["match"] = json!({"path": {"prefix": "/payments/"}});
+    rule["scope"] = json!("shared");
+    let mut plugin = json!({"store": {"shared_data": {}}, "rules": [rule]});
+    if plugin["rules"][0]["execution"] == "detached" {
+        plugin["execute_cluster"] = json!("idempotency-execute");
+    }
+
+    let json = plugin.to_string();
+    let config = idempotency::config::load(json.as_bytes()).unwrap();
+    let filter = Entries {
+        config: &config,
+        json: &json,
+        is_native: false,
+        module: "idempotency.wasm",
+        skips_uncovered: false,
+    };
+    let file = File {
+        name: "envoy.json".to_owned(),
+        bytes: format!("{bootstrap:#}").into_bytes(),
+    };
+
+    insert(
+        &file,
+        &Insertion {
+            filter,
+            store: None,
+            vouched: &vouched,
+            listeners: &[],
+        },
+    )
+}
+
+/// The routes of the listener for clients, which is the first, or of the execution listener.
+pub fn routes(inserted: &Inserted, listener: usize) -> Vec<Value> {
+    let bootstrap: Value = serde_json::from_str(&inserted.text).unwrap();
+    let manager =
+        &bootstrap["static_resources"]["listeners"][listener]["filter_chains"][0]["filters"][0];
+
+    manager["typed_config"]["route_config"]["virtual_hosts"][0]["routes"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default()
+}
+
+pub fn detached() -> Value {
+    json!({"execution": "detached", "execute_timeout": "60s"})
+}
+
+/// The connection manager of the listener for clients, which is the first, or of the execution listener.
+pub fn manager(bootstrap: &mut Value, listener: usize) -> &mut Value {
+    &mut bootstrap["static_resources"]["listeners"][listener]["filter_chains"][0]["filters"][0]["typed_config"]
+}
+
+pub fn first_route(bootstrap: &mut Value, listener: usize) -> &mut Value {
+    &mut manager(bootstrap, listener)["route_config"]["virtual_hosts"][0]["routes"][0]
+}

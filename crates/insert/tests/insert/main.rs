@@ -1,0 +1,13 @@
+//! What `insert` does to the routes of a user's bootstrap. The tests of the CLI run the results in Envoy.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    missing_docs
+)]
+
+mod fallback;
+mod harness;
+mod pinning;
+mod retries;

@@ -1,0 +1,93 @@
+//! The routes that would send a covered request twice.
+
+use idempotency_insert::Error;
+use serde_json::{Value, json};
+
+use crate::harness::{http1, http2, protect, routes, shop};
+
+const SAFE_CONDITIONS: &str = "connect-failure,refused-stream,reset-before-request";
+
+fn has_only_safe_resets(route: &Value) -> bool {
+    route["metadata"]["filter_metadata"]["idempotency_retry_guard"]["only_safe_resets"] == true
+}
+
+#[test]
+fn a_route_whose_retries_the_guard_covers_stays_as_it_is() {
+    let policy = json!({"retry_on": "5xx"});
+
+    let inserted = protect(&shop(&policy, &http1()), json!({})).unwrap();
+
+    let expected =
+        json!({"match": {"prefix": "/"}, "route": {"cluster": "shop", "retry_policy": policy}});
+    assert_eq!(routes(&inserted, 0), [expected]);
+    assert!(inserted.text.contains("upstream_http_filters"));
+}
+
+#[test]
+fn a_limit_for_each_try_splits_the_route_of_an_enforced_rule_only() {
+    let policy = json!({"retry_on": "5xx", "per_try_timeout": "1s"});
+    let bootstrap = shop(&policy, &http1());
+
+    let enforced = routes(&protect(&bootstrap, json!({})).unwrap(), 0);
+    assert_eq!(
+        enforced[0]["route"]["retry_policy"],
+        json!({"num_retries": 0})
+    );
+    assert_eq!(enforced[1]["route"]["retry_policy"], policy);
+
+    let shadow = routes(&protect(&bootstrap, json!({"mode": "shadow"})).unwrap(), 0);
+    assert_eq!(shadow, enforced[1..]);
+}
+
+#[test]
+fn a_route_that_retries_refused_streams_is_marked_only_if_it_has_http2() {
+    let policy = json!({"retry_on": "refused-stream"});
+
+    for (cluster, is_marked) in [(http1(), false), (http2(), true)] {
+        let routes = routes(&protect(&shop(&policy, &cluster), json!({})).unwrap(), 0);
+
+        assert_eq!(
+            (routes.len(), has_only_safe_resets(&routes[0])),
+            (1, is_marked)
+        );
+    }
+}
+
+#[test]
+fn only_covered_requests_lose_the_retry_of_a_reset_over_http2() {
+    let bootstrap = shop(&json!({"retry_on": "5xx", "num_retries": 3}), &http2());
+    let narrowed = json!({"retry_on": SAFE_CONDITIONS, "num_retries": 3});
+
+    let inline = routes(&protect(&bootstrap, json!({})).unwrap(), 0);
+    assert_eq!(inline[0]["route"]["retry_policy"], narrowed);
+    assert_eq!(
+        inline[0]["match"]["headers"][1]["string_match"]["prefix"],
+        "/payments/"
+    );
+    assert!(has_only_safe_resets(&inline[0]) && !has_only_safe_resets(&inline[1]));
+
+    let detached = protect(
+        &bootstrap,
+        json!({"execution": "detached", "execute_timeout": "60s"}),
+    )
+    .unwrap();
+    assert_eq!(routes(&detached, 0).len(), 1);
+    assert_eq!(routes(&detached, 0)[0]["route"], inline[1]["route"]);
+    assert_eq!(routes(&detached, 1)[0]["route"]["retry_policy"], narrowed);
+}
+
+#[test]
+fn a_file_that_has_the_filter_is_refused() {
+    let inserted = protect(&shop(&json!({}), &http1()), json!({})).unwrap();
+
+    let again = protect(&serde_json::from_str(&inserted.text).unwrap(), json!({}));
+
+    let Err(Error::Refused(diagnostics)) = again else {
+        panic!("{again:?}");
+    };
+    assert!(
+        diagnostics[0]
+            .message
+            .contains("has the idempotency filter already")
+    );
+}

@@ -1,0 +1,62 @@
+//! Decides whether the execution listener can write the line of an access log in place of the
+//! listener for clients. A log never makes a route run inline.
+
+use idempotency_manifest::Node;
+
+use super::Hop;
+use super::reader::{Reader, Side};
+use super::table::Place;
+
+/// The loggers whose lines consist of a format string.
+const FORMATTING_LOGGERS: [&str; 3] = ["FileAccessLog", "StdoutAccessLog", "StderrAccessLog"];
+const FORMAT_FIELDS: [&str; 4] = ["log_format", "format", "json_format", "typed_json_format"];
+
+impl Hop<'_> {
+    /// Names what an entry of `access_log` needs that the execution listener lacks, or may lack.
+    /// Returns `None` if that listener's line is complete.
+    pub fn log_needs(&self, log: &Node) -> Option<String> {
+        let typed = log.get("typed_config").and_then(Node::typed);
+        let Some((_, logger)) = typed.filter(|(kind, _)| FORMATTING_LOGGERS.contains(kind)) else {
+            return Some(log.text_field("name").unwrap_or("this logger").to_owned());
+        };
+
+        let format = FORMAT_FIELDS.into_iter().find_map(|name| logger.get(name));
+        let has_command = |node: &Node| node.text().is_some_and(|text| text.contains('%'));
+        let Some(format) = format.filter(|format| format.any(&has_command)) else {
+            return Some("%PROTOCOL% in the default format".to_owned());
+        };
+
+        let mut reader = Reader::new(self, Side::Behind, "");
+        reader.search(format);
+        if let Some(filter) = log.get("filter") {
+            read_log_filter(filter, &mut reader);
+
+            // The two listeners could then disagree on whether to write the line.
+            if self.may_change_status() {
+                return Some("a filter on a status that Lua may change".to_owned());
+            }
+        }
+
+        reader
+            .found
+            .into_iter()
+            .next()
+            .map(|difference| difference.name)
+    }
+
+    fn may_change_status(&self) -> bool {
+        self.filters_in_front
+            .iter()
+            .any(|filter| filter.mentions("envoy_on_response") && filter.mentions(":status"))
+    }
+}
+
+fn read_log_filter(filter: &Node, reader: &mut Reader<'_>) {
+    let Some(group) = filter.get("and_filter").or(filter.get("or_filter")) else {
+        return reader.fields(Place::LogFilter, filter);
+    };
+
+    for inner in group.list("filters") {
+        read_log_filter(inner, reader);
+    }
+}

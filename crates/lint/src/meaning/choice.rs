@@ -1,0 +1,297 @@
+//! Finds where the execution listener may choose another route or cluster than the listener for clients.
+
+use idempotency::http::header_names::{HOP_BY_HOP, NOT_EXECUTED};
+use idempotency_manifest::{Node, Span};
+
+use super::difference::Difference;
+use super::{Hop, Routing};
+use crate::model::envoy::{ConnectionManager, HttpFilter, RequestChanges, RouteAction, RouteTable};
+use crate::paths::route_table::VisitedRoute;
+
+const BY_SOMETHING_ELSE: &str = "choose the route by something else";
+
+impl Hop<'_> {
+    pub(super) fn choice_differences(
+        &self,
+        visited: &VisitedRoute<'_, '_>,
+        path: &str,
+    ) -> Vec<Difference> {
+        let mut choice = Choice::new(self, visited, path);
+
+        choice.check_cluster_headers();
+        choice.check_internal_redirect();
+        choice.check_changed_target();
+        match self.routing {
+            Routing::Pinned { .. } => choice.check_repeated_clusters(),
+            Routing::Repeated => {
+                choice.check_conditions();
+                choice.check_random_choices();
+            }
+        }
+
+        choice.found
+    }
+}
+
+impl Difference {
+    /// Reports that the manager's routes are not written in it. The user vouches for a table from RDS by its name.
+    pub fn of_route_source(manager: ConnectionManager<'_>) -> Option<Self> {
+        if manager.inline_routes().is_some() || manager.is_bare_list() {
+            return None;
+        }
+
+        let table_name = manager
+            .node()
+            .at(&["rds", "route_config_name"])
+            .and_then(Node::text);
+        let name = table_name.unwrap_or("scoped_routes");
+        let reason = format!(
+            "the routes of {name} come from elsewhere, and may have any setting, now or later"
+        );
+        Some(Self::unknown(
+            name,
+            (manager.path(), manager.route_source_span()),
+            reason,
+        ))
+    }
+
+    /// Reports the `internal_only_headers` of a table by which an execution listener chooses again.
+    /// That listener takes every request for external.
+    pub fn of_internal_only_headers(table: RouteTable<'_>, path: &str) -> Option<Self> {
+        let reason = "the execution listener removes the internal_only_headers again, after authentication has set them";
+
+        Some(Self::lost(
+            "internal_only_headers",
+            (path, table.internal_only_headers_span()?),
+            reason.to_owned(),
+            "leave the setting out of the execution listener's table",
+        ))
+    }
+}
+
+/// The checks of one route.
+struct Choice<'a, 'm> {
+    hop: &'a Hop<'m>,
+    visited: &'a VisitedRoute<'a, 'a>,
+    path: &'a str,
+    /// What the filters in front change after Envoy has chosen the route.
+    late_changes: Vec<RequestChanges<'m>>,
+    /// The filters in front that may deny a request.
+    gates: Vec<HttpFilter<'m>>,
+    found: Vec<Difference>,
+}
+
+impl<'a, 'm> Choice<'a, 'm> {
+    fn new(hop: &'a Hop<'m>, visited: &'a VisitedRoute<'a, 'a>, path: &'a str) -> Self {
+        let mut filters = hop.filters_in_front.clone();
+        filters.retain(|filter| !filter.is_generated());
+
+        let late_changes = filters
+            .iter()
+            .rev()
+            .take_while(|filter| !filter.clears_route_cache())
+            .map(|filter| RequestChanges::new(*filter, visited.table()))
+            .collect();
+
+        // CORS decides nothing for the service.
+        filters.retain(|filter| filter.package() != Some("cors"));
+
+        Self {
+            hop,
+            visited,
+            path,
+            late_changes,
+            gates: filters,
+            found: Vec::new(),
+        }
+    }
+
+    fn check_cluster_headers(&mut self) {
+        let route = RouteTable::from(self.visited.route().node());
+
+        for (name, span) in route.cluster_headers() {
+            self.check_header(name, span);
+        }
+    }
+
+    /// Checks the headers, the query and the kind of caller by which Envoy chooses the route.
+    fn check_conditions(&mut self) {
+        let route = self.visited.route();
+        let condition = route.condition();
+
+        let mut headers: Vec<_> = condition
+            .headers()
+            .map(|header| (header.name(), header.span()))
+            .collect();
+        headers.extend(self.visited.table().host_header());
+        headers.extend(route.action().and_then(RouteAction::weight_header));
+        for (name, span) in headers {
+            self.check_header(name, span);
+        }
+
+        if condition.tests_query()
+            && let Some(changes) = self.late_changes.iter().find(|changes| changes.has_query)
+        {
+            self.add_changed("a query parameter", changes.filter, condition.span());
+        }
+
+        if let Some(span) = self.visited.host().tls_for_external_span() {
+            let reason = "require_tls: EXTERNAL_ONLY tells internal callers from others, and for the execution listener none is internal";
+            self.add_lost(
+                "require_tls",
+                span,
+                reason.to_owned(),
+                "use require_tls: ALL on a host of its own",
+            );
+        }
+    }
+
+    /// Reports a header that has another value when the execution listener reads it.
+    fn check_header(&mut self, name: &str, span: Span) {
+        let name = name.to_ascii_lowercase();
+
+        if let Some(changes) = self
+            .late_changes
+            .iter()
+            .find(|changes| changes.has_header(&name))
+        {
+            self.add_changed(&name, changes.filter, span);
+        } else if NOT_EXECUTED.contains(&&*name) || HOP_BY_HOP.contains(&&*name) {
+            let reason = format!(
+                "the route depends on {name}, which doesn't reach the execution listener as it was sent"
+            );
+            self.add_lost(&name, span, reason, BY_SOMETHING_ELSE);
+        } else if !name.starts_with(':')
+            && let Some(changes) = self
+                .late_changes
+                .iter()
+                .find(|changes| changes.has_hidden_changes)
+        {
+            let kind = changes.filter.kind();
+            let reason = format!(
+                "the route depends on {name}, which {kind} may change after Envoy has chosen a route"
+            );
+            let filter_name = changes.filter.name().unwrap_or(kind);
+            self.found
+                .push(Difference::unknown(filter_name, (self.path, span), reason));
+        }
+    }
+
+    /// Reports a script that may change the path or the host, and keeps the route. Even a pinned route
+    /// can depend on both.
+    fn check_changed_target(&mut self) {
+        let is_in_script = |filter: HttpFilter<'_>| {
+            [":path", ":authority", "\"host\"", "'host'"]
+                .iter()
+                .any(|name| filter.mentions(name))
+        };
+
+        for changes in &self.late_changes {
+            let filter = changes.filter;
+            if filter.is_lua_that_keeps_route() && is_in_script(filter) {
+                let reason =
+                    "the script may change the path or the host after Envoy has chosen a route"
+                        .to_owned();
+                let name = filter.name().unwrap_or(filter.kind());
+                self.found.push(Difference::unknown(
+                    name,
+                    (self.path, filter.span()),
+                    reason,
+                ));
+            }
+        }
+    }
+
+    fn check_internal_redirect(&mut self) {
+        let Some(span) = self
+            .visited
+            .route()
+            .action()
+            .and_then(RouteAction::internal_redirect_span)
+        else {
+            return;
+        };
+
+        let reason = if !self.gates.is_empty() {
+            "the execution listener follows an internal redirect without the filters in front, which may deny its target"
+        } else if self.hop.routing != Routing::Repeated {
+            "the execution listener can't choose the route of an internal redirect"
+        } else {
+            return;
+        };
+        self.add_lost(
+            "internal_redirect_policy",
+            span,
+            reason.to_owned(),
+            "remove it from this route",
+        );
+    }
+
+    /// Reports each choice by chance, which the execution listener makes again.
+    fn check_random_choices(&mut self) {
+        for choice in self.visited.route().random_choices(self.visited.host()) {
+            let has_own_settings = |gate: &&HttpFilter<'_>| {
+                choice
+                    .alternatives
+                    .iter()
+                    .any(|alternative| gate.has_setting_below(alternative))
+            };
+
+            let name = choice.field;
+            if let Some(gate) = self.gates.iter().find(has_own_settings) {
+                let reason = format!(
+                    "the execution listener draws this chance anew, and {} has checked the request by the settings of the first draw",
+                    gate.kind()
+                );
+                self.add_lost(
+                    name,
+                    choice.span,
+                    reason,
+                    "give that filter its settings in the virtual host",
+                );
+            } else {
+                let reason = format!(
+                    "the execution listener draws {name} anew, so the filters in front and the access log may see another result"
+                );
+                self.found
+                    .push(Difference::unknown(name, (self.path, choice.span), reason));
+            }
+        }
+    }
+
+    /// Reports a cluster that a route lists twice. A pinned request has only the cluster's name.
+    fn check_repeated_clusters(&mut self) {
+        let Some(action) = self.visited.route().action() else {
+            return;
+        };
+
+        let mut seen = Vec::new();
+        for name in action.clusters() {
+            if seen.contains(&name) {
+                let reason =
+                    format!("the execution listener can't tell the two entries for {name} apart");
+                self.add_lost(
+                    "weighted_clusters",
+                    action.span(),
+                    reason,
+                    "list each cluster once",
+                );
+            }
+            seen.push(name);
+        }
+    }
+
+    fn add_changed(&mut self, what: &str, filter: HttpFilter<'_>, span: Span) {
+        let reason = format!(
+            "the route depends on {what}, which {} changes after Envoy has chosen a route: a detached request may take another one",
+            filter.kind()
+        );
+        let remedy = "choose the route by something else, or set clear_route_cache in that filter";
+        self.add_lost(what, span, reason, remedy);
+    }
+
+    fn add_lost(&mut self, name: &str, span: Span, reason: String, remedy: &'static str) {
+        self.found
+            .push(Difference::lost(name, (self.path, span), reason, remedy));
+    }
+}

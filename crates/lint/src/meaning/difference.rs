@@ -1,0 +1,92 @@
+//! A reason why a detached request may not be treated as an inline one.
+
+use idempotency_manifest::Span;
+
+use super::table::Source;
+
+/// Whether a setting is known to change its meaning.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    Lost,
+    /// The user can vouch for it.
+    Unknown,
+}
+
+/// A setting that changes its meaning for a detached request, or may do so.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Difference {
+    pub verdict: Verdict,
+    /// The filter, field, command, cluster or table. The user vouches for it by this name.
+    pub name: String,
+    pub path: String,
+    pub span: Span,
+    /// A sentence that says what differs.
+    pub reason: String,
+    /// What the user can do about a lost one, besides running its requests inline.
+    pub remedy: &'static str,
+}
+
+impl Difference {
+    pub fn lost(name: &str, at: (&str, Span), reason: String, remedy: &'static str) -> Self {
+        let (path, span) = at;
+        Self {
+            verdict: Verdict::Lost,
+            name: name.to_owned(),
+            path: path.to_owned(),
+            span,
+            reason,
+            remedy,
+        }
+    }
+
+    pub fn unknown(name: &str, at: (&str, Span), reason: String) -> Self {
+        Self {
+            verdict: Verdict::Unknown,
+            ..Self::lost(name, at, reason, "")
+        }
+    }
+
+    /// A setting that the table doesn't have.
+    pub(super) fn unlisted(name: &str, at: (&str, Span)) -> Self {
+        let reason = format!("{name} is not known to keep its meaning for a detached request");
+        Self::unknown(name, at, reason)
+    }
+
+    /// A setting whose listener lacks what it needs.
+    pub(super) fn lacking(name: &str, at: (&str, Span), source: Source) -> Self {
+        const BY_HEADER: &str = "let a filter in front of the idempotency filter put the value into a header, as \
+             header_mutation and claim_to_headers of jwt_authn do";
+
+        let (needed, remedy) = match source {
+            Source::ClientAddress => (
+                "the client's address",
+                "generate the file with `envoy-snippet --into`, which passes the address on",
+            ),
+            Source::Connection => ("the client's connection", BY_HEADER),
+            Source::EarlierState => ("the metadata or state of earlier filters", BY_HEADER),
+            Source::Router => {
+                let reason = format!(
+                    "{name} tells the router how to reach the service, or asks it, but a detached request has the router of \
+                     the execution listener"
+                );
+                let remedy = "put it right before the router, in both listeners";
+                return Self::lost(name, at, reason, remedy);
+            }
+        };
+
+        let reason = format!(
+            "{name} needs {needed}, which the execution listener lacks: a detached request gets another value or none, and so \
+             may run as another caller or reach something else"
+        );
+        Self::lost(name, at, reason, remedy)
+    }
+
+    pub fn is_lost(&self) -> bool {
+        self.verdict == Verdict::Lost
+    }
+
+    /// Whether the user has vouched for it under one of these names. Nobody can for a lost one.
+    pub fn is_vouched_for(&self, names: &[String]) -> bool {
+        self.verdict == Verdict::Unknown && names.contains(&self.name)
+    }
+}

@@ -1,0 +1,158 @@
+//! The differences of HTTP filters.
+
+use idempotency::http::retry_guard;
+use idempotency_manifest::Node;
+
+use super::Hop;
+use super::difference::Difference;
+use super::reader::{Reader, Side};
+use super::table::Place;
+use crate::model::envoy::HttpFilter;
+
+impl Hop<'_> {
+    /// Lists the differences of the filters' own settings, on both sides.
+    pub(super) fn filter_differences(&self) -> Vec<Difference> {
+        let mut found = Vec::new();
+
+        for filter in &self.filters_in_front {
+            // What a filter tells the router arrives if the execution listener has the filter too.
+            let is_also_behind = self
+                .filters_behind
+                .iter()
+                .any(|copy| copy.has_config_of(*filter));
+            if let Some(main) = self.main.filter(|_| !is_also_behind) {
+                found.extend(self.read_filter(*filter, Side::InFront, main.path()));
+            }
+        }
+
+        for filter in &self.filters_behind {
+            found.extend(self.read_filter(*filter, Side::Behind, self.execution.path()));
+        }
+
+        found
+    }
+
+    pub(super) fn read_filter(
+        &self,
+        entry: HttpFilter<'_>,
+        side: Side,
+        path: &str,
+    ) -> Vec<Difference> {
+        if entry.is_generated() {
+            return Vec::new();
+        }
+
+        let filter = entry.without_matcher();
+        let mut reader = Reader::new(self, side, path);
+        if filter.is_router() {
+            reader.fields(
+                Place::RouterSettings,
+                filter.config().unwrap_or(&Node::NULL),
+            );
+            for upstream_filter in filter.upstream_filters() {
+                reader
+                    .found
+                    .extend(self.read_filter(upstream_filter, side, path));
+            }
+            return reader.found;
+        }
+
+        let place = match side {
+            Side::InFront => Place::FilterInFront,
+            Side::Behind => Place::FilterBehind,
+        };
+        match filter.package() {
+            Some(package) if place.look_up(package).is_some() && !filter.is_discovered() => {
+                reader.named(place, package, entry.node());
+            }
+            Some(_) | None => reader.unlisted(entry.name().unwrap_or(entry.kind()), entry.node()),
+        }
+
+        reader
+            .found
+            .extend(response_processing(entry, filter.config(), path));
+        named_after(entry, reader.found)
+    }
+
+    /// Searches what a route, its virtual host or its table sets for a filter.
+    pub(super) fn read_filter_setting(
+        &self,
+        filter: HttpFilter<'_>,
+        side: Side,
+        setting: &Node,
+        path: &str,
+    ) -> Vec<Difference> {
+        let mut reader = Reader::new(self, side, path);
+        reader.search(setting);
+
+        let overrides = setting
+            .get("overrides")
+            .filter(|overrides| overrides.get("processing_mode").is_some());
+        reader
+            .found
+            .extend(response_processing(filter, overrides, path));
+        named_after(filter, reader.found)
+    }
+
+    /// Whether a filter of the execution listener writes the metadata namespace or the filter state `key`.
+    pub(super) fn writes_behind(&self, key: &str) -> bool {
+        self.filters_behind
+            .iter()
+            .any(|filter| writes_state(*filter, key))
+    }
+}
+
+/// Reports an `ext_proc` with these settings that sees responses. The response of a detached request
+/// is a local reply, which Envoy may not send to the processor.
+fn response_processing(
+    filter: HttpFilter<'_>,
+    settings: Option<&Node>,
+    path: &str,
+) -> Option<Difference> {
+    let settings = settings.filter(|_| filter.without_matcher().package() == Some("ext_proc"))?;
+    let mode = |name| settings.at(&["processing_mode", name]).and_then(Node::text);
+
+    let skips_responses = mode("response_header_mode") == Some("SKIP")
+        && matches!(mode("response_body_mode"), None | Some("NONE"))
+        && mode("response_trailer_mode") != Some("SEND")
+        && !settings.flag("allow_mode_override");
+    if skips_responses {
+        return None;
+    }
+
+    let reason =
+        "ext_proc processes responses, and may not get that of a detached request".to_owned();
+    Some(Difference::unknown(
+        "ext_proc",
+        (path, settings.span()),
+        reason,
+    ))
+}
+
+/// Gives the unknown differences the filter's name, so that the user vouches for it as a whole.
+fn named_after(filter: HttpFilter<'_>, mut differences: Vec<Difference>) -> Vec<Difference> {
+    for difference in &mut differences {
+        if !difference.is_lost() {
+            filter
+                .name()
+                .unwrap_or(filter.kind())
+                .clone_into(&mut difference.name);
+        }
+    }
+
+    differences
+}
+
+/// Whether the filter writes the metadata namespace or the filter state `key`. For Lua, this is a
+/// guess from the text of the script.
+fn writes_state(filter: HttpFilter<'_>, key: &str) -> bool {
+    let package = filter.package().unwrap_or_default();
+    let is_own_namespace = key.strip_prefix("envoy.filters.http.") == Some(package)
+        || (key == retry_guard::NAMESPACE && filter.is_of_retry_guard());
+    let is_named_in_settings = Place::StateWriter.look_up(package).is_some()
+        && filter.node().any(&|node| node.text() == Some(key));
+    let is_set_by_script =
+        filter.mentions(&format!(":set(\"{key}\"")) || filter.mentions(&format!(":set('{key}'"));
+
+    is_own_namespace || is_named_in_settings || is_set_by_script
+}

@@ -1,0 +1,356 @@
+//! The table of Envoy's settings, with what each one needs in order to keep its meaning.
+//!
+//! A setting that the table doesn't name is *unknown*. Add a kept one only together with a case in
+//! the differential test, `crates/cli/tests/configuration/into/meaning/`, which checks that.
+
+use idempotency_manifest::spells_field;
+
+use self::Class::{Apart, Inside, Kept, Needs, NeedsBehind, TypeIn, ValueIn};
+use self::Source::{ClientAddress, Connection, EarlierState, Router};
+
+/// What a setting reads or steers, besides the request and the response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Source {
+    /// The client's IP address, and whether Envoy takes the client for internal.
+    ClientAddress,
+    /// Anything else of the client's connection or stream: its port, protocol, certificate or span.
+    Connection,
+    /// The dynamic metadata and the filter state of the filters in front.
+    EarlierState,
+    /// The router that forwards the request, and what it knows of the upstream host.
+    Router,
+}
+
+/// What the table says of a name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Class {
+    /// It keeps its meaning, unless something in its value doesn't.
+    Kept,
+    /// Its value doesn't act on the way to the service, or is checked at a place of its own.
+    Apart,
+    /// It keeps its meaning only if the listener that has it also has this source.
+    Needs(Source),
+    /// It keeps its meaning only if the execution listener has this source.
+    NeedsBehind(Source),
+    /// The fields of its value, or of each of its items, are looked up at this place.
+    Inside(Place),
+    /// Its value is looked up at this place.
+    ValueIn(Place),
+    /// The type of the extension in its value, or in each of its items, is looked up at this place.
+    TypeIn(Place),
+}
+
+/// Where a name stands. Most places are messages of Envoy's API, whose names are fields.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Place {
+    ListenerFilter,
+    NetworkFilter,
+    Manager,
+    Http1Options,
+    HeaderKeyFormat,
+    Upgrade,
+    Tracer,
+    /// The packages of the HTTP filters in front of the idempotency filter.
+    FilterInFront,
+    /// The packages of those behind it, also in the router and in a cluster.
+    FilterBehind,
+    RouterSettings,
+    RouteTable,
+    VirtualHost,
+    Route,
+    DirectResponse,
+    Action,
+    WeightedClusters,
+    WeightedCluster,
+    HashPolicy,
+    HashCookie,
+    Cluster,
+    ClusterType,
+    LbPolicy,
+    TransportSocket,
+    ProtocolOptions,
+    Protocols,
+    /// The fields of an access log's `filter`.
+    LogFilter,
+    /// The commands of format strings.
+    Command,
+    /// The methods that a Lua script calls.
+    LuaMethod,
+    /// The attributes in a CEL expression.
+    Attribute,
+    /// Fields that count at any depth of any setting.
+    AnyField,
+    /// Types of extensions that count at any depth of any setting.
+    AnyType,
+    /// Texts that count in any string: the names of metadata and of filter state.
+    AnyText,
+    /// The packages of the filters that write the metadata or filter state which their settings name.
+    StateWriter,
+}
+
+/// Names at one place that are treated alike. A `*` at either end of a name stands for any text.
+#[derive(Debug)]
+pub struct Row {
+    pub place: Place,
+    pub class: Class,
+    pub names: &'static [&'static str],
+}
+
+const fn row(place: Place, class: Class, names: &'static [&'static str]) -> Row {
+    Row {
+        place,
+        class,
+        names,
+    }
+}
+
+/// Of the rows that have a name, the first one counts.
+#[rustfmt::skip]
+pub const TABLE: &[Row] = &[
+    // The listener for clients
+    row(Place::ListenerFilter, Apart, &["TlsInspector", "ProxyProtocol"]),
+    row(Place::ListenerFilter, Needs(Router), &["OriginalSrc"]),
+    row(Place::NetworkFilter, Apart, &["HttpConnectionManager", "ConnectionLimit", "RBAC"]),
+
+    row(Place::Manager, Apart, &[
+        "stat_prefix", "codec_type", "http2_protocol_options", "common_http_protocol_options",
+        "max_request_headers_kb", "stream_error_on_invalid_http_message",
+        "use_remote_address", "xff_num_trusted_hops", "skip_xff_append", "internal_address_config",
+        "original_ip_detection_extensions", "append_x_forwarded_port",
+        "normalize_path", "merge_slashes", "path_with_escaped_slashes_action",
+        "strip_any_host_port", "strip_matching_host_port", "strip_trailing_host_dot",
+        "generate_request_id", "preserve_external_request_id", "always_set_request_id_in_response",
+        "via", "add_user_agent", "server_name", "server_header_transformation",
+        "scheme_header_transformation",
+        "stream_idle_timeout", "request_timeout", "request_headers_timeout", "drain_timeout",
+        "delayed_close_timeout",
+        "forward_client_cert_details", "set_current_client_cert_details",
+        "access_log", "access_log_options", "tracing", "local_reply_config", "http_filters",
+        "route_config", "rds", "scoped_routes",
+    ]),
+    row(Place::Manager, Inside(Place::Http1Options), &["http_protocol_options"]),
+    row(Place::Manager, Inside(Place::Upgrade), &["upgrade_configs"]),
+    row(Place::Http1Options, Kept, &[
+        "accept_http_10", "default_host_for_http_10", "allow_absolute_url", "enable_trailers",
+    ]),
+    row(Place::Http1Options, Inside(Place::HeaderKeyFormat), &["header_key_format"]),
+    row(Place::HeaderKeyFormat, Kept, &["proper_case_words"]),
+    row(Place::HeaderKeyFormat, NeedsBehind(Connection), &["stateful_formatter"]),
+    row(Place::Upgrade, Kept, &["upgrade_type", "enabled"]),
+    row(Place::Tracer, Apart, &["OpenTelemetryConfig", "ZipkinConfig"]),
+
+    // HTTP filters
+    row(Place::FilterInFront, Kept, &[
+        "basic_auth", "buffer", "compressor", "cors", "csrf", "ext_authz", "ext_proc", "fault",
+        "grpc_web", "header_mutation", "header_to_metadata", "health_check", "jwt_authn",
+        "local_ratelimit", "lua", "ratelimit", "rbac",
+    ]),
+    // The execution listener removes the tags of a request that it takes for external.
+    row(Place::FilterInFront, NeedsBehind(ClientAddress), &["ip_tagging"]),
+    row(Place::FilterInFront, Needs(Router), &["original_src", "stateful_session"]),
+    row(Place::FilterBehind, Kept, &[
+        "grpc_json_transcoder", "header_mutation", "router", "upstream_codec",
+    ]),
+    row(Place::RouterSettings, Apart, &[
+        "dynamic_stats", "suppress_envoy_headers", "upstream_http_filters", "upstream_log",
+    ]),
+
+    // Routes. The filters' settings in them are checked together with each filter.
+    row(Place::RouteTable, Apart, &[
+        "name", "virtual_hosts", "metadata", "typed_per_filter_config", "validate_clusters",
+        "internal_only_headers", "ignore_port_in_host_matching",
+        "most_specific_header_mutations_wins", "request_mirror_policies",
+    ]),
+    row(Place::VirtualHost, Apart, &[
+        "name", "domains", "routes", "metadata", "typed_per_filter_config", "require_tls", "cors",
+        "rate_limits", "virtual_clusters", "include_request_attempt_count", "hedge_policy",
+        "request_mirror_policies", "request_body_buffer_limit",
+    ]),
+    row(Place::VirtualHost, Kept, &["retry_policy"]),
+    row(Place::Route, Apart, &[
+        "name", "match", "metadata", "typed_per_filter_config", "stat_prefix", "decorator",
+        "tracing", "per_request_buffer_limit_bytes", "request_body_buffer_limit",
+    ]),
+    row(Place::Route, Kept, &["redirect"]),
+    row(Place::Route, Inside(Place::DirectResponse), &["direct_response"]),
+    row(Place::Route, Inside(Place::Action), &["route"]),
+    row(Place::DirectResponse, Apart, &["status", "body"]),
+    row(Place::RouteTable, Kept, HEADER_CHANGES),
+    row(Place::VirtualHost, Kept, HEADER_CHANGES),
+    row(Place::Route, Kept, HEADER_CHANGES),
+    row(Place::WeightedCluster, Kept, HEADER_CHANGES),
+
+    row(Place::Action, Apart, &[
+        "cluster", "priority", "timeout", "idle_timeout", "max_stream_duration", "cors",
+        "rate_limits", "upgrade_configs", "hedge_policy", "request_mirror_policies",
+        "prefix_rewrite", "regex_rewrite", "path_rewrite_policy", "host_rewrite_literal",
+        "host_rewrite_header", "host_rewrite_path_regex", "auto_host_rewrite",
+        "append_x_forwarded_host",
+    ]),
+    row(Place::Action, Kept, &["retry_policy"]),
+    row(Place::Action, Inside(Place::WeightedClusters), &["weighted_clusters"]),
+    row(Place::Action, Inside(Place::HashPolicy), &["hash_policy"]),
+    row(Place::WeightedClusters, Apart, &["runtime_key_prefix", "header_name"]),
+    row(Place::WeightedClusters, Inside(Place::WeightedCluster), &["clusters"]),
+    row(Place::WeightedCluster, Apart, &[
+        "name", "weight", "host_rewrite_literal", "typed_per_filter_config",
+    ]),
+    row(Place::HashPolicy, Kept, &["header", "query_parameter", "terminal"]),
+    row(Place::HashPolicy, Inside(Place::HashCookie), &["cookie"]),
+    row(Place::HashCookie, Kept, &["name", "path"]),
+    // Envoy makes the cookie from the addresses of the client's connection.
+    row(Place::HashCookie, Needs(Connection), &["ttl"]),
+
+    // Clusters
+    row(Place::Cluster, Apart, &[
+        "name", "alt_stat_name", "load_assignment", "eds_cluster_config", "dns_lookup_family",
+        "dns_refresh_rate", "respect_dns_ttl", "connect_timeout", "upstream_connection_options",
+        "per_connection_buffer_limit_bytes", "health_checks", "circuit_breakers",
+        "outlier_detection", "common_lb_config", "least_request_lb_config", "ring_hash_lb_config",
+        "http2_protocol_options", "typed_extension_protocol_options",
+    ]),
+    row(Place::Cluster, Inside(Place::Http1Options), &["http_protocol_options"]),
+    row(Place::Cluster, ValueIn(Place::ClusterType), &["type", "protocol_selection"]),
+    row(Place::Cluster, ValueIn(Place::LbPolicy), &["lb_policy"]),
+    row(Place::Cluster, TypeIn(Place::TransportSocket), &["transport_socket"]),
+    row(Place::ClusterType, Kept, &[
+        "STATIC", "STRICT_DNS", "LOGICAL_DNS", "EDS", "USE_CONFIGURED_PROTOCOL",
+    ]),
+    row(Place::ClusterType, Needs(Connection), &["ORIGINAL_DST", "USE_DOWNSTREAM_PROTOCOL"]),
+    row(Place::LbPolicy, Kept, &["ROUND_ROBIN", "LEAST_REQUEST", "RANDOM", "RING_HASH", "MAGLEV"]),
+    row(Place::TransportSocket, Apart, &["UpstreamTlsContext"]),
+    row(Place::ProtocolOptions, Apart, &[
+        "common_http_protocol_options", "upstream_http_protocol_options", "http_filters",
+    ]),
+    row(Place::ProtocolOptions, Inside(Place::Protocols), &["explicit_http_config", "auto_config"]),
+    row(Place::Protocols, Apart, &["http2_protocol_options"]),
+    row(Place::Protocols, Inside(Place::Http1Options), &["http_protocol_options"]),
+
+    // Access logs
+    row(Place::LogFilter, Kept, &[
+        "header_filter", "not_health_check_filter", "response_flag_filter", "status_code_filter",
+    ]),
+
+    // Format strings
+    row(Place::Command, Kept, &[
+        "REQ", "RESP", "PATH", "START_TIME", "DURATION", "BYTES_RECEIVED", "BYTES_SENT",
+        "RESPONSE_CODE", "GRPC_STATUS", "LOCAL_REPLY_BODY", "ROUTE_NAME", "UPSTREAM_CLUSTER",
+        "HOSTNAME", "ENVIRONMENT", "METADATA(ROUTE)",
+    ]),
+    row(Place::Command, Needs(ClientAddress), &["DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT"]),
+    row(Place::Command, Needs(Router), &[
+        "RESPONSE_CODE_DETAILS", "RESPONSE_FLAGS", "UPSTREAM_HOST", "UPSTREAM_REMOTE_ADDRESS",
+        "UPSTREAM_REQUEST_ATTEMPT_COUNT", "UPSTREAM_TRANSPORT_FAILURE_REASON",
+    ]),
+    row(Place::Command, Needs(Connection), &[
+        "DOWNSTREAM_*", "CONNECTION_*", "TLS_JA*", "REQUESTED_SERVER_NAME*", "FILTER_CHAIN_NAME",
+        "LISTENER_*", "METADATA(LISTENER*", "PROTOCOL", "TRACE_ID",
+    ]),
+    row(Place::Command, Needs(EarlierState), &[
+        "DYNAMIC_METADATA", "METADATA(DYNAMIC)", "FILTER_STATE", "PER_REQUEST_STATE",
+    ]),
+
+    // Lua: Envoy's API, and then the methods of strings
+    row(Place::LuaMethod, Kept, &[
+        "headers", "body", "bodyChunks", "trailers", "metadata", "streamInfo", "respond",
+        "httpCall", "clearRouteCache", "get", "getAtIndex", "getNumValues", "add", "replace",
+        "remove", "set", "length", "getBytes", "setBytes", "routeName", "timestamp",
+        "timestampString", "base64Escape", "log*",
+        "byte", "find", "format", "gmatch", "gsub", "len", "lower", "match", "rep", "sub", "upper",
+    ]),
+    row(Place::LuaMethod, Needs(Connection), &[
+        "connection", "connectionStreamInfo", "downstream*", "protocol", "requestedServerName", "ssl",
+    ]),
+    row(Place::LuaMethod, Needs(EarlierState), &[
+        "dynamicMetadata", "dynamicTypedMetadata", "filterState",
+    ]),
+
+    // CEL
+    row(Place::Attribute, Needs(Connection), &[
+        "connection*", "source*", "destination*", "request.protocol*", "xds.listener*",
+        "xds.filter_chain_name*",
+    ]),
+    row(Place::Attribute, Needs(EarlierState), &["metadata*", "filter_state*"]),
+    row(Place::Attribute, Needs(Router), &["response.code_details*", "response.flags*", "upstream*"]),
+    row(Place::Attribute, Kept, &["request*", "response*", "has", "in", "true", "false"]),
+
+    // What counts wherever it stands
+    row(Place::AnyField, Needs(ClientAddress), &[
+        "connection_properties", "masked_remote_address", "remote_address", "remote_ip",
+    ]),
+    row(Place::AnyField, Needs(Connection), &[
+        "authenticated", "connection_pool_per_downstream_connection", "destination_ip",
+        "destination_port", "destination_port_range", "direct_remote_ip",
+        "include_peer_certificate", "local_rate_limit_per_downstream_connection",
+        "requested_server_name", "tls_context", "use_downstream_protocol_config",
+    ]),
+    row(Place::AnyField, Needs(EarlierState), &[
+        "dynamic_metadata", "filter_state", "forwarding_namespaces", "metadata_context_namespaces",
+        "metadata_filter", "metadata_key", "metadata_namespaces", "sourced_metadata",
+        "typed_metadata_context_namespaces",
+    ]),
+    row(Place::AnyType, Needs(EarlierState), &["*.DynamicMetadataInput", "*.FilterStateInput"]),
+    row(Place::AnyType, Needs(Connection), &[
+        "*.common_inputs.network.*", "*.common_inputs.ssl.*", "*.Geoip", "*.OriginalSrc",
+        "*.ProxyProtocolUpstreamTransport",
+    ]),
+    row(Place::AnyType, Needs(ClientAddress), &["*.IPTagging"]),
+    row(Place::AnyType, Needs(Router), &["*.StatefulSession"]),
+    row(Place::AnyText, Needs(Router), &[
+        "*envoy.lb*", "*envoy.network.*", "*envoy.router.*", "*envoy.upstream.*",
+        "*setUpstreamOverrideHost*",
+    ]),
+    row(Place::StateWriter, Kept, &[
+        "header_to_metadata", "json_to_metadata", "set_filter_state", "set_metadata",
+    ]),
+];
+
+const HEADER_CHANGES: &[&str] = &[
+    "request_headers_to_add",
+    "request_headers_to_remove",
+    "response_headers_to_add",
+    "response_headers_to_remove",
+];
+
+/// One name of the table, with its class.
+#[derive(Debug, Clone, Copy)]
+pub struct Entry {
+    pub name: &'static str,
+    pub class: Class,
+}
+
+impl Place {
+    pub fn entries(self) -> impl Iterator<Item = Entry> {
+        let rows = TABLE.iter().filter(move |row| row.place == self);
+
+        rows.flat_map(|row| {
+            row.names.iter().map(|name| Entry {
+                name,
+                class: row.class,
+            })
+        })
+    }
+
+    /// Finds the entry for a name as the user has written it; `None` if the name is unknown.
+    pub fn look_up(self, written: &str) -> Option<Entry> {
+        self.entries().find(|entry| entry.matches(written))
+    }
+}
+
+impl Entry {
+    fn matches(self, written: &str) -> bool {
+        let text = self.name.trim_matches('*');
+        let is_open_at_start = self.name.starts_with('*');
+        let is_open_at_end = self.name.ends_with('*');
+
+        if is_open_at_start && is_open_at_end {
+            written.contains(text)
+        } else if is_open_at_start {
+            written.ends_with(text)
+        } else if is_open_at_end {
+            written.starts_with(text)
+        } else {
+            spells_field(written, text)
+        }
+    }
+}

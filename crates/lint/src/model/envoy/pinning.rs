@@ -1,0 +1,133 @@
+//! Recognises what `envoy-snippet --into` adds to carry a request's context to the execution
+//! listener: the route's ID, the filters that pass it on, and the copies of the routes.
+
+use envoy_config::blocks::{Pinning, Tracing};
+use idempotency::config::Config;
+use idempotency::http::header_names::NEEDS_BODY;
+use idempotency_manifest::Node;
+
+use super::connection_manager::ConnectionManager;
+use super::http_filter::HttpFilter;
+use super::route::{Route, RouteTable};
+
+impl HttpFilter<'_> {
+    /// Whether `envoy-snippet` or `run` has added the filter to serve the idempotency filter. Such a
+    /// filter changes nothing that the service or the client sees.
+    pub fn is_generated(self) -> bool {
+        let is_body_reader = self.mentions("body_reader") && self.contains_type(".Wasm");
+
+        self.is_of_retry_guard()
+            || self.passes_context()
+            || self.is_of_tracing()
+            || self.writes_verdict()
+            || self.mentions(NEEDS_BODY)
+            || is_body_reader
+    }
+
+    /// Whether the filter replaces each header of the context, whatever the client has sent.
+    pub fn passes_context(self) -> bool {
+        Pinning::CONTEXT.iter().all(|header| {
+            let is_removed = self
+                .removed_request_headers()
+                .any(|name| name == header.name);
+            let mut added = self
+                .added_request_headers()
+                .filter(|added| added.name().is_some_and(|(name, _)| name == header.name));
+
+            is_removed
+                && added
+                    .next()
+                    .is_some_and(|added| added.value() == header.format)
+                && added.next().is_none()
+        })
+    }
+
+    /// Whether the filter fetches the trace headers for a detached request.
+    pub fn fetches_trace_headers(self) -> bool {
+        self.setting(&["default_source_code", "inline_string"])
+            .and_then(Node::text)
+            .is_some_and(|script| script.trim_end().ends_with(Tracing::SCRIPT.trim_end()))
+    }
+
+    /// Whether the filter fetches the trace headers, or removes them from an inline request.
+    pub fn is_of_tracing(self) -> bool {
+        let only_removes_them = self
+            .removed_request_headers()
+            .eq(Tracing::carriers().iter().map(String::as_str))
+            && self.added_request_headers().next().is_none();
+
+        self.fetches_trace_headers() || only_removes_them
+    }
+}
+
+impl<'m> ConnectionManager<'m> {
+    /// The manager's table, if that has pinned routes.
+    pub fn pinned_routes(self) -> Option<RouteTable<'m>> {
+        self.inline_routes()
+            .filter(|table| table.node().text_field("name") == Some(Pinning::TABLE_NAME))
+    }
+
+    /// Whether the manager takes the client's address from a header of the context.
+    pub fn reads_client_header(self) -> bool {
+        self.node()
+            .get("original_ip_detection_extensions")
+            .is_some_and(|extensions| {
+                extensions.any(&|node| node.text() == Some(Pinning::CLIENT_HEADER))
+            })
+    }
+
+    /// The names for which the user has vouched, from the metadata of an execution listener.
+    pub fn vouched_names(self) -> Vec<String> {
+        let Some(listener) = self.listener() else {
+            return Vec::new();
+        };
+
+        let path = [
+            "metadata",
+            "filter_metadata",
+            Pinning::NAMESPACE,
+            Pinning::VOUCHED,
+        ];
+        let names = listener.placed().node.list_at(&path);
+        names
+            .iter()
+            .filter_map(Node::text)
+            .map(str::to_owned)
+            .collect()
+    }
+}
+
+impl<'m> Route<'m> {
+    /// The ID by which the execution listener finds its copies of this route.
+    pub fn pinned_id(self) -> Option<&'m str> {
+        self.pinning_setting("route_id")
+    }
+
+    /// Whether the route's requests run inline, because it lacks the mark that `execute_if` asks for.
+    pub fn lacks_detached_mark(self, config: &Config) -> bool {
+        let asks_for_mark = config.execute_if.contains(&Pinning::condition());
+
+        asks_for_mark && self.pinning_setting("execution") != Some("detached")
+    }
+
+    /// Whether the route needs its condition on the path, to know which part of a path it replaces.
+    pub fn rewrites_matched_path(self) -> bool {
+        Pinning::PATH_REWRITES
+            .iter()
+            .any(|path| self.node().at(path).is_some())
+    }
+
+    /// The value that the route requires of a header.
+    pub fn required_value(self, header: &str) -> Option<&'m str> {
+        self.condition()
+            .headers()
+            .find(|condition| condition.name() == header && !condition.is_inverted())?
+            .exact_value()
+    }
+
+    fn pinning_setting(self, name: &str) -> Option<&'m str> {
+        self.node()
+            .at(&["metadata", "filter_metadata", Pinning::NAMESPACE, name])?
+            .text()
+    }
+}
