@@ -4,8 +4,7 @@
 //! execution ends after its client has left. The listener for clients then skips a request only if
 //! it has answered with the execution's own response, which proves that the other line exists.
 
-use envoy_config::snippet::has_direct_rule;
-use idempotency::config::Config;
+use envoy_config::snippet::{Entries, has_direct_rule};
 use idempotency_lint::meaning::Hop;
 use idempotency_manifest::edit::{EditError, Part};
 
@@ -16,7 +15,7 @@ pub const LOGS: &str = "access_log";
 /// Lets each log of the manager skip the requests whose line the execution listener writes in full.
 pub fn skip_executed(
     hop: &Hop<'_>,
-    config: &Config,
+    filter: Entries<'_>,
     manager: &mut Part,
     changes: &mut Vec<Diagnostic>,
 ) -> Result<(), EditError> {
@@ -26,7 +25,9 @@ pub fn skip_executed(
         .iter()
         .zip(manager.list_mut(LOGS))
     {
-        let reason_for_both = if has_direct_rule(config) {
+        let reason_for_both = if filter.is_native {
+            Some("the native module doesn't mark the response of an execution".to_owned())
+        } else if has_direct_rule(filter.config) {
             Some("a direct execution has none there".to_owned())
         } else {
             hop.log_needs(log)

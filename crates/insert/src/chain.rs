@@ -64,8 +64,8 @@ pub struct Detached {
     pub cluster: String,
     /// Whether only the requests of marked routes go there.
     pub asks_for_mark: bool,
-    /// Whether that listener has pinned routes, which need the request's context.
-    pub needs_context: bool,
+    /// The filters that pass on a request's context, if that listener has pinned routes.
+    pub context_filters: Vec<Part>,
     pub tracing: Option<Tracing>,
 }
 
@@ -81,24 +81,23 @@ pub fn insert(
         json: &json,
         ..filter
     };
-    let mut entries: Vec<String> = own_entries
-        .filters()
-        .iter()
-        .map(ToString::to_string)
-        .collect();
+    let tracing = detached.and_then(|detached| detached.tracing.as_ref());
 
-    if let Some(detached) = detached {
-        if let Some(tracing) = &detached.tracing {
-            entries.insert(0, tracing.to_string());
-            entries.push(Tracing::removing_filter().to_string());
-        }
-        if detached.needs_context {
-            entries.insert(0, Pinning::filter().to_string());
-        }
+    let mut entries = detached
+        .map(|detached| detached.context_filters.clone())
+        .unwrap_or_default();
+    if let Some(tracing) = tracing {
+        entries.push(Part::parse(&tracing.to_string())?);
+    }
+    for entry in own_entries.filters() {
+        entries.push(Part::parse(&entry.to_string())?);
+    }
+    if tracing.is_some() {
+        entries.push(Part::parse(&Tracing::removing_filter().to_string())?);
     }
 
-    for entry in entries.iter().rev() {
-        manager.insert(FILTERS, position, Part::parse(entry)?);
+    for entry in entries.into_iter().rev() {
+        manager.insert(FILTERS, position, entry);
     }
     Ok(())
 }

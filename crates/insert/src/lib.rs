@@ -219,23 +219,24 @@ fn detach(
     executions: &mut Executions,
     result: &mut Inserted,
 ) -> Result<Option<Detached>, Error> {
-    let needs_context = !detachment.pinned.is_empty();
-    if needs_context {
+    let mut context_filters = Vec::new();
+    if !detachment.pinned.is_empty() {
         let table = require_editable(manager.get_mut(TABLE), detachment.hop.execution.span())?;
         pinning::mark_routes(table, &detachment.pinned)?;
+        context_filters = pinning::context_filters(&detachment.hop)?;
     }
 
     let tracing = tracing::fetching_filter(detachment, filter.config);
     let copies = Copies::from_manager(manager, detachment, routes, tracing.is_some(), result)?;
     if detachment.has_detached_route() {
-        access_log::skip_executed(&detachment.hop, filter.config, manager, &mut result.changes)?;
+        access_log::skip_executed(&detachment.hop, filter, manager, &mut result.changes)?;
     }
 
     let cluster = executions.find_or_add_listener(copies, filter);
     Ok(cluster.map(|cluster| Detached {
         cluster,
         asks_for_mark: !detachment.is_repeated() && !filter.is_native,
-        needs_context,
+        context_filters,
         tracing,
     }))
 }

@@ -2,6 +2,7 @@
 
 use envoy_config::blocks::Pinning;
 use idempotency_lint::envoy::RouteCondition;
+use idempotency_lint::meaning::Hop;
 use idempotency_lint::route_table::RoutePosition;
 use idempotency_manifest::edit::{EditError, Part};
 use serde_json::json;
@@ -30,6 +31,14 @@ pub fn mark_routes(table: &mut Part, pinned: &[RoutePosition]) -> Result<(), Edi
         table.push("request_headers_to_remove", Part::parse(header)?.copy());
     }
     Ok(())
+}
+
+/// The filters in front of the idempotency filter that write a request's context into its headers.
+pub fn context_filters(hop: &Hop<'_>) -> Result<Vec<Part>, EditError> {
+    let router = hop.filters_behind.last();
+    let suppresses_envoy_headers = router.is_some_and(|router| router.suppresses_envoy_headers());
+
+    Part::parse_items(&Pinning::filters(suppresses_envoy_headers).to_string())
 }
 
 /// The table of an execution listener that no request takes.

@@ -21,8 +21,10 @@ pub struct ContextHeader {
 }
 
 #[derive(Template)]
-#[template(path = "blocks/pinning/filter.yaml", escape = "none")]
-struct ContextFilter;
+#[template(path = "blocks/pinning/filters.yaml", escape = "none")]
+struct ContextFilters {
+    suppresses_envoy_headers: bool,
+}
 
 impl Pinning {
     /// The namespace in the metadata of routes and of the execution listener.
@@ -64,9 +66,11 @@ impl Pinning {
         },
     ];
 
-    /// The filter that writes the context into the request.
-    pub fn filter() -> impl Display {
-        ContextFilter
+    /// The list of filters that write the context into the request. The argument is the router's setting.
+    pub fn filters(suppresses_envoy_headers: bool) -> impl Display {
+        ContextFilters {
+            suppresses_envoy_headers,
+        }
     }
 
     /// The headers that must not reach the service: those of the context, and the one that the

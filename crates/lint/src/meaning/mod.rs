@@ -62,7 +62,7 @@ impl Hop<'_> {
     pub fn listener_differences(&self) -> Vec<Difference> {
         let mut found = self.filter_differences();
 
-        if let Some(main) = self.main {
+        if let Some(main) = self.main.filter(|main| !main.is_bare_list()) {
             let mut reader = Reader::new(self, Side::InFront, main.path());
             read_connection_filters(main, &mut reader);
             reader.fields(Place::Manager, main.node());

@@ -132,6 +132,7 @@ pub const TABLE: &[Row] = &[
     row(Place::Manager, Inside(Place::Upgrade), &["upgrade_configs"]),
     row(Place::Http1Options, Kept, &[
         "accept_http_10", "default_host_for_http_10", "allow_absolute_url", "enable_trailers",
+        "allow_custom_methods",
     ]),
     row(Place::Http1Options, Inside(Place::HeaderKeyFormat), &["header_key_format"]),
     row(Place::HeaderKeyFormat, Kept, &["proper_case_words"]),

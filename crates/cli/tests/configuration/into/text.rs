@@ -364,7 +364,7 @@ fn a_rate_limit_keeps_its_one_count_and_the_transcoder_moves_with_the_execution(
 }
 
 #[test]
-fn what_would_lose_its_meaning_is_refused_with_its_line_and_a_remedy() {
+fn what_would_lose_its_meaning_runs_inline_or_is_refused_with_its_line_and_a_remedy() {
     let route = |more: &str| {
         edit(
             SHOP,
@@ -382,13 +382,17 @@ fn what_would_lose_its_meaning_is_refused_with_its_line_and_a_remedy() {
     let claim = "request_headers_to_add: [{ header: { key: x-user, value: '%DYNAMIC_METADATA(envoy.filters.http.jwt_authn:jwt:sub)%' } }]";
     let retries = "typed_extension_protocol_options: { envoy.extensions.upstreams.http.v3.HttpProtocolOptions: { retry_policy: { retry_on: reset, per_try_timeout: 1s } } }";
     let upgrade = "upgrade_configs: [{ upgrade_type: websocket, filters: [{ name: envoy.filters.http.router }] }]";
+
+    for (text, remedy) in [
+        (route(claim), "claim_to_headers"),
+        (cluster("type: ORIGINAL_DST"), "ORIGINAL_DST"),
+    ] {
+        insert(RULES, &text, &[])
+            .expect(0, "this route runs inline because of")
+            .expect(0, remedy);
+    }
+
     for (text, place, remedy) in [
-        (route(claim), "DYNAMIC_METADATA", "claim_to_headers"),
-        (
-            cluster("type: ORIGINAL_DST"),
-            "ORIGINAL_DST",
-            "\"execution\": \"inline\"",
-        ),
         (cluster(retries), "retry_on: reset", "allow only retry_on"),
         (
             edit(SHOP, "stream_idle_timeout: 10s", upgrade),

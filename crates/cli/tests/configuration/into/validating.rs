@@ -152,10 +152,11 @@ fn a_guard_that_is_incomplete_or_edited_in_either_listener_counts_as_none() {
 
         // The first listener loses the guard's report, and the second its mark of a claim.
         let mut incomplete = protected();
+        let lost = ["idempotency_retry_report", "idempotency_claimed"][listener];
         manager(&mut incomplete, listener)["http_filters"]
             .as_array_mut()
             .unwrap()
-            .remove(1);
+            .retain(|filter| filter["name"] != lost);
         assert_findings(&incomplete, &unguarded);
     }
 }
@@ -205,7 +206,11 @@ fn retries_that_the_guard_does_not_cover_are_reported_with_the_reason() {
     let filters = manager(&mut two_filters, FOR_CLIENTS)["http_filters"]
         .as_array_mut()
         .unwrap();
-    filters.insert(0, filters[0].clone());
+    let position = filters
+        .iter()
+        .position(|filter| filter["name"] == "idempotency")
+        .unwrap();
+    filters.insert(position, filters[position].clone());
     assert_findings(
         &two_filters,
         &["error route-retries: because the chain has a second idempotency filter"],

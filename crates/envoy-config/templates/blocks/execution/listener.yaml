@@ -66,6 +66,8 @@ filter_chains:
             - remove: x-envoy-internal
             {%- if is_pinned %}
             - append: { header: { key: x-envoy-internal, value: "%REQ({{ Pinning::INTERNAL_HEADER }})%" } }
+            # That of the hop. The router sets its own.
+            - remove: x-envoy-expected-rq-timeout-ms
             {%- endif %}
             {%- if is_traced %}
             {%- for header in Tracing::HEADERS %}

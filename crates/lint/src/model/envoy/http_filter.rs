@@ -95,6 +95,12 @@ impl<'m> HttpFilter<'m> {
         self.filter_state_formats(VERDICT).next().is_some()
     }
 
+    /// Whether a router adds no `x-envoy-*` headers.
+    pub fn suppresses_envoy_headers(self) -> bool {
+        self.setting(&["suppress_envoy_headers"])
+            .is_some_and(Node::is_true)
+    }
+
     /// Whether a transcoder leaves a request on its route, although it changes the path.
     pub fn keeps_incoming_route(self) -> bool {
         self.setting(&["match_incoming_request_route"])

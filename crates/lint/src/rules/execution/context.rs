@@ -140,19 +140,28 @@ fn check_context_headers(detour: &Detour<'_>, report: &mut Report) {
         return;
     }
 
-    let context_filter = detour
-        .earlier_filters()
-        .into_iter()
-        .rfind(|filter| filter.passes_context());
+    let context_filters = find_context_filters(&detour.earlier_filters());
     detour.walk_pinned(|visited, table_path| {
-        let is_in_effect = context_filter.is_some_and(|filter| {
+        let applies = |filter: &HttpFilter<'_>| {
             filter.is_enabled(&visited.levels) && filter.route_setting(&visited.levels).is_none()
-        });
+        };
+        let is_in_effect = context_filters.is_some_and(|filters| filters.iter().all(applies));
 
         if !is_in_effect {
-            let message = "no filter in front replaces the headers that name this route and the client's address, so a client \
-                           can choose both";
+            let message = "idempotency_choose_route and idempotency_context are not right in front of the filter, so a detached \
+                           request may take another route, or a client may choose its route and its address";
             add_error((table_path, visited.route().span()), message);
         }
     });
+}
+
+/// Finds the filter that passes on the context, and the one before it that makes Envoy choose the
+/// route. A filter of the user behind them could change the route again.
+fn find_context_filters<'m>(filters_in_front: &[HttpFilter<'m>]) -> Option<[HttpFilter<'m>; 2]> {
+    let mut backwards = filters_in_front.iter().copied().rev();
+
+    let context = backwards
+        .find(|filter| filter.passes_context() || filter.may_reroute() && !filter.is_generated())?;
+    let choice = backwards.next()?;
+    (context.passes_context() && choice.is_header_mutation()).then_some([choice, context])
 }
