@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use serde_json::{Value, json};
 use testkit::files::project;
+use testkit::merge::value_of;
 use testkit::*;
 
 use crate::build::{Build, VERSIONS};
@@ -12,16 +14,19 @@ const H1: Protocol = Protocol::Http1;
 /// The path by which the fixture loads the module.
 const MODULE: &str = "dist/idempotency.wasm";
 
+/// Runs `--into` on the rules and the bootstrap in a release's folder.
+fn generate(build: Build, version: &str) -> String {
+    let folder = project(format!("crates/cli/tests/released/{version}"));
+    let line = format!("envoy-snippet into-rules.yaml --into into-source.yaml --module {MODULE}");
+
+    let output = command(build, &folder, &line);
+    assert_eq!(output.code, 0, "{version}: {line}");
+    output.text
+}
+
 /// What the release printed for the rules and the bootstrap in its folder.
 async fn protected_bootstrap(version: &'static str) -> PathBuf {
-    let record = async |build| {
-        let folder = project(format!("crates/cli/tests/released/{version}"));
-        let line =
-            format!("envoy-snippet into-rules.yaml --into into-source.yaml --module {MODULE}");
-        let output = command(build, &folder, &line);
-        assert_eq!(output.code, 0, "{version}: {line}");
-        output.text.into_bytes()
-    };
+    let record = async |build| generate(build, version).into_bytes();
     fixture_file(version, "into.yaml", record).await
 }
 
@@ -40,8 +45,11 @@ fn assert_valid(file: &Path) {
     assert_eq!((output.code, has_error), (0, false), "{report:#}");
 }
 
-async fn start_with_todays_module(file: &Path, origin: &Origin) -> Envoy {
-    let mut bootstrap = documents_of(file.to_str().unwrap()).remove(0);
+fn read_bootstrap(file: &Path) -> Value {
+    documents_of(file.to_str().unwrap()).remove(0)
+}
+
+async fn start_with_todays_module(mut bootstrap: Value, origin: &Origin) -> Envoy {
     replace_text(
         &mut bootstrap,
         MODULE,
@@ -58,7 +66,7 @@ async fn a_bootstrap_that_a_release_protected_is_valid_and_runs_a_payment_once()
         assert_valid(&file);
 
         let origin = Origin::start().await;
-        let envoy = start_with_todays_module(&file, &origin).await;
+        let envoy = start_with_todays_module(read_bootstrap(&file), &origin).await;
         assert_runs_once(&envoy, &origin, "/payments").await;
 
         // The user's route would try this one three times.
@@ -71,5 +79,67 @@ async fn a_bootstrap_that_a_release_protected_is_valid_and_runs_a_payment_once()
             (500, 424, 1),
             "{version}"
         );
+    }
+}
+
+/// Replaces the embedded store of each plugin configuration with Redis, and leaves the rest as it is.
+fn use_redis_store(part: &mut Value) {
+    match part {
+        Value::String(text) if text.contains("\"shared_data\"") => {
+            let plugin = serde_json::from_str(text).unwrap();
+            *text = on_redis(plugin, Pace::PATIENT).to_string();
+        }
+        Value::Array(items) => items.iter_mut().for_each(use_redis_store),
+        Value::Object(fields) => fields.values_mut().for_each(use_redis_store),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
+}
+
+/// Starts a protected bootstrap with its records in Redis, where another Envoy can read them.
+async fn start_on_redis(mut bootstrap: Value, redis: &Redis, origin: &Origin) -> Envoy {
+    use_redis_store(&mut bootstrap);
+
+    let with_link = shipped("envoy/redis.yaml", &[("redis", &[redis.addr()])]);
+    for list in ["listeners", "clusters"] {
+        let entries = with_link["static_resources"][list].as_array().unwrap();
+        let link_parts = entries
+            .iter()
+            .filter(|entry| entry["name"].as_str().unwrap().contains("redis"));
+
+        let own_entries = bootstrap["static_resources"][list].as_array_mut().unwrap();
+        own_entries.extend(link_parts.cloned());
+    }
+
+    start_with_todays_module(bootstrap, origin).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_regenerated_bootstrap_keeps_the_store_keys_and_fingerprints() {
+    for version in &VERSIONS[4..] {
+        let redis = Redis::start().await;
+        let origin = Origin::start().await;
+
+        let released = read_bootstrap(&protected_bootstrap(version).await);
+        let regenerated = value_of(&generate(Build::Today, version));
+        let (before, after) = tokio::join!(
+            start_on_redis(released, &redis, &origin),
+            start_on_redis(regenerated, &redis, &origin),
+        );
+
+        // The second direction is that of a rolling update, or of a rollback.
+        for (paying, replaying) in [(&before, &after), (&after, &before)] {
+            let key = unique_key();
+            let payment = Request::post("/payments/7?currency=eur")
+                .key(&key)
+                .json(&json!({"amount": 1}));
+
+            let first = ask(paying, H1, &payment).await;
+            assert!(first.ran(), "{version}: {first:?}");
+            assert_replayed(replaying, &origin, H1, &payment, &first).await;
+
+            let other = ask(replaying, H1, &payment.body(r#"{"amount":2}"#)).await;
+            assert_eq!(other.kind(), refusal(422, "mismatch"), "{version}");
+            assert_eq!(origin.executions_of(&key), 1, "{version}");
+        }
     }
 }

@@ -1,8 +1,14 @@
 //! `envoy-snippet --into`, on the file of a shop with `jwt_authn`, CORS and `retry_on: 5xx`.
 
+mod access_log;
+mod fallback;
+mod protected;
 mod retries;
 mod running;
+mod storefront;
 mod text;
+mod tracing;
+mod transcoder;
 mod validating;
 
 use testkit::Wasm;

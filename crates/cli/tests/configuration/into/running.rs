@@ -13,7 +13,7 @@ use testkit::{
 use super::{RULES, SHOP, edit, insert, with_public_listener};
 
 /// Alice's token for the key in `shop.yaml`.
-const ALICE: &str = "Bearer eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9.eyJpc3MiOiJpc3N1ZXIiLCJzdWIiOiJhbGljZSIsImp0aSI6IjEifQ.GNNND2t8bsN6-dLlO5ojtUhcpzIK3XTFG1QmK1HQq1w";
+pub const ALICE: &str = "Bearer eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9.eyJpc3MiOiJpc3N1ZXIiLCJzdWIiOiJhbGljZSIsImp0aSI6IjEifQ.GNNND2t8bsN6-dLlO5ojtUhcpzIK3XTFG1QmK1HQq1w";
 
 fn protected(rules: &str, bootstrap: &str, more: &[&str], service: SocketAddr) -> Value {
     let mut result = value_of(&insert(rules, bootstrap, more).expect(0, "").out);

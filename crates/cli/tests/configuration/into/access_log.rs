@@ -1,0 +1,214 @@
+//! A payment has its line in the user's access log.
+
+use testkit::{
+    Barrier, Behaviour, Envoy, Origin, PATIENCE, Port, Protocol, Reply, Request, ask, new_payment,
+    unique_key,
+};
+
+use super::protected::{
+    DETACHED_RULE, Protected, detached_requests, logged_lines, retry, send, send_and_leave, shop,
+};
+use super::{Scratch, edit};
+
+const TWO_LINES: &str = "a detached request has two lines in this log";
+
+fn protect(source: &str) -> Protected {
+    Protected::new(DETACHED_RULE, source, &[])
+}
+
+/// A new key, and a payment whose lines begin with it.
+fn labelled_payment(path: &str) -> (String, Request) {
+    let (key, payment) = new_payment(path);
+    let payment = payment.header("x-label", &key);
+
+    (key, payment)
+}
+
+/// Sends a request under a new label, and returns its lines.
+async fn lines_of(envoy: &Envoy, request: &Request) -> Vec<String> {
+    let label = unique_key();
+    let request = request.clone().without("x-label").header("x-label", &label);
+    ask(envoy, Protocol::Http2, &request).await;
+
+    logged_lines(envoy, &label).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_payment_has_one_line_with_its_host_and_flags() {
+    let service = Origin::start().await;
+    service.respond("/payments/created", Reply::echo(201));
+    service.respond("/payments/failing", Reply::status(500));
+    service.respond("/payments/reset", Reply::hang_up());
+
+    let closed = Port::new();
+    let mut protected = protect(&shop("logging.yaml"));
+    assert!(!protected.messages.contains(TWO_LINES));
+    protected.redirect("unreachable", closed.addr());
+    let envoy = protected.start(&service).await;
+
+    for (path, outcome, host, runs) in [
+        ("/payments/created", "201 -", service.addr(), 1),
+        ("/payments/failing", "500 -", service.addr(), 1),
+        ("/payments/unreachable", "503 UF", closed.addr(), 0),
+        ("/payments/reset", "503 UC", service.addr(), 1),
+    ] {
+        let (key, payment) = new_payment(path);
+
+        let lines = lines_of(&envoy, &payment).await;
+        assert_eq!(lines, [format!("{outcome} {host}")], "{path}");
+        assert_eq!(service.executions_of(&key), runs, "{path}");
+    }
+    assert_eq!(detached_requests(&envoy).await, 4);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_that_is_not_detached_keeps_its_line() {
+    let service = Origin::start().await;
+    let envoy = protect(&shop("logging.yaml")).start(&service).await;
+    let forwarded = [format!("200 - {}", service.addr())];
+
+    let (key, payment) = new_payment("/payments");
+    assert!(send(&envoy, &payment).await.ran());
+    assert_eq!(lines_of(&envoy, &payment).await, ["200 - -"]);
+    assert_eq!(lines_of(&envoy, &payment.body("other")).await, ["422 - -"]);
+    assert_eq!(service.executions_of(&key), 1);
+
+    let read = Request::get("/payments");
+    assert_eq!(lines_of(&envoy, &read).await, forwarded);
+
+    let (key, on_inline_route) = new_payment("/payments/inline");
+    assert_eq!(lines_of(&envoy, &on_inline_route).await, forwarded);
+    assert_eq!(service.executions_of(&key), 1);
+
+    // The filter can't send trailers itself, so such a request runs inline.
+    let (key, payment) = new_payment("/payments");
+    let with_trailer = payment.trailer("x-sum", "1");
+    assert_eq!(lines_of(&envoy, &with_trailer).await, forwarded);
+    assert_eq!(service.executions_of(&key), 1);
+
+    assert_eq!(detached_requests(&envoy).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_result_has_a_line_after_its_client_has_left() {
+    let service = Origin::start().await;
+    let envoy = protect(&shop("logging.yaml")).start(&service).await;
+
+    let (key, payment) = labelled_payment("/payments");
+    send_and_leave(&envoy, &service, &payment).await;
+
+    let result = format!("201 - {}", service.addr());
+    assert_eq!(logged_lines(&envoy, &key).await, ["0 DC -", &result]);
+    assert!(retry(&envoy, &payment).await.is_replay());
+    assert_eq!(service.executions_of(&key), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_result_has_a_line_after_respond_timeout() {
+    let service = Origin::start().await;
+    let barrier = Barrier::new();
+    service.on(
+        "/payments",
+        Behaviour::Barrier(barrier.clone(), Reply::echo(201)),
+    );
+
+    let rules = format!("{DETACHED_RULE}  respond_timeout: 200ms\n");
+    let protected = Protected::new(&rules, &shop("logging.yaml"), &[]);
+    let envoy = protected.start(&service).await;
+
+    let (key, payment) = labelled_payment("/payments");
+    assert_eq!(send(&envoy, &payment).await.status, 504);
+    barrier.wait_arrived(1, PATIENCE).await;
+    barrier.open();
+
+    let result = format!("201 - {}", service.addr());
+    assert_eq!(logged_lines(&envoy, &key).await, [&result, "504 - -"]);
+    assert!(retry(&envoy, &payment).await.is_replay());
+    assert_eq!(service.executions_of(&key), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_payment_has_a_line_if_the_execution_listener_is_unreachable() {
+    let service = Origin::start().await;
+    let closed = Port::new();
+    let mut protected = protect(&shop("logging.yaml"));
+    protected.redirect("idempotency-execute", closed.addr());
+    let envoy = protected.start(&service).await;
+
+    let (key, payment) = labelled_payment("/payments");
+    let status = send(&envoy, &payment).await.status;
+
+    assert!(status >= 500, "{status}");
+    assert_eq!(logged_lines(&envoy, &key).await, [format!("{status} - -")]);
+    assert_eq!(service.executions_of(&key), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_format_that_needs_the_clients_connection_keeps_both_lines() {
+    let source = edit(&shop("logging.yaml"), "%RESPONSE_FLAGS%", "%PROTOCOL%");
+    let protected = protect(&source);
+    protected.assert_says(TWO_LINES);
+    protected.assert_says("is known to have %PROTOCOL%");
+
+    let service = Origin::start().await;
+    let envoy = protected.start(&service).await;
+    let (key, payment) = new_payment("/payments");
+
+    let execution = format!("200 HTTP/1.1 {}", service.addr());
+    assert_eq!(
+        lines_of(&envoy, &payment).await,
+        [&execution, "200 HTTP/2 -"]
+    );
+    assert_eq!(service.executions_of(&key), 1);
+    assert_eq!(detached_requests(&envoy).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_native_module_keeps_both_lines() {
+    let scratch = Scratch::new();
+    let source = edit(&shop("logging.yaml"), "%PROTOCOL%", "any");
+    let protected = Protected::native(&scratch, DETACHED_RULE, &source);
+    protected.assert_says(TWO_LINES);
+
+    let service = Origin::start().await;
+    let envoy = protected.start(&service).await;
+    let (key, payment) = new_payment("/payments");
+
+    let execution = format!("200 - {}", service.addr());
+    assert_eq!(lines_of(&envoy, &payment).await, ["200 - -", &execution]);
+    assert_eq!(service.executions_of(&key), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_users_filter_applies_on_both_listeners() {
+    const LOGGER: &str = "- name: envoy.access_loggers.stdout";
+    // `logged_lines` needs the line of its own request, which gets 404.
+    const ONLY_ERRORS: &str = "
+            filter:
+              status_code_filter:
+                comparison: { op: GE, value: { default_value: 400, runtime_key: logged_status } }";
+
+    let service = Origin::start().await;
+    service.respond("/", Reply::status(404));
+    service.respond("/payments", Reply::echo(201));
+    service.respond("/payments/failing", Reply::status(500));
+
+    let source = edit(
+        &shop("logging.yaml"),
+        LOGGER,
+        &format!("{LOGGER}{ONLY_ERRORS}"),
+    );
+    let envoy = protect(&source).start(&service).await;
+
+    let (key, payment) = new_payment("/payments");
+    for attempt in ["first", "replay"] {
+        assert_eq!(lines_of(&envoy, &payment).await, [""; 0], "{attempt}");
+    }
+    assert_eq!(service.executions_of(&key), 1);
+
+    let (key, failing) = new_payment("/payments/failing");
+    let failure = format!("500 - {}", service.addr());
+    assert_eq!(lines_of(&envoy, &failing).await, [failure]);
+    assert_eq!(lines_of(&envoy, &failing).await, ["424 - -"]);
+    assert_eq!(service.executions_of(&key), 1);
+}
