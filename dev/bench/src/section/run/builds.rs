@@ -9,6 +9,7 @@ use testkit::files::project;
 use testkit::scratch::Scratch;
 
 use super::database::Database;
+use super::inserted::Coverage;
 use super::instance::{Instance, Rule};
 use super::served::Served;
 use super::{Contender, compare, inserted};
@@ -36,7 +37,8 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     };
     let new_and_old = builds("new", &[("old", "OLD_COMMAND")]);
     let on_sqlite = under_few_connections(bench, &new_and_old)?;
-    let uncovered = inserted::measure(bench, &new_and_old)?;
+    let uncovered = inserted::measure(bench, &new_and_old, Coverage::Uncovered)?;
+    let covered = inserted::measure(bench, &new_and_old, Coverage::Covered)?;
     let served = as_service(
         bench,
         &builds(
@@ -47,7 +49,9 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
             ],
         ),
     )?;
-    Ok(json!({ "settings": [on_sqlite], "uncovered_after_into": uncovered, "served": served }))
+    Ok(
+        json!({ "settings": [on_sqlite], "uncovered_after_into": uncovered, "covered_after_into": covered, "served": served }),
+    )
 }
 
 fn on_file(bench: &Bench, name: &str, command: &Path) -> Fallible<(Instance, Database)> {

@@ -1,4 +1,4 @@
-//! What `envoy-snippet --into` costs a POST that no rule covers, on a route that retries.
+//! What `envoy-snippet --into` costs a POST on a route that retries, with and without a rule that covers it.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,33 +14,59 @@ use crate::turns::take_turns;
 use crate::{Bench, Fallible, upstream, wait};
 
 const SHOP: &str = "crates/cli/tests/released/0.5.0/into-source.yaml";
-const RULES: &str = "rules: [{ name: refunds, match: { path: { prefix: /refunds } }, scope: shared, execution: detached }]";
+
+/// Whether the detached rule covers the measured requests.
+#[derive(Clone, Copy)]
+pub enum Coverage {
+    Covered,
+    Uncovered,
+}
+
+impl Coverage {
+    fn rules(self) -> String {
+        let prefix = match self {
+            Self::Covered => upstream::PAYMENT,
+            Self::Uncovered => "/refunds",
+        };
+
+        format!(
+            "rules: [{{ name: orders, match: {{ path: {{ prefix: {prefix} }} }}, scope: shared, execution: detached }}]"
+        )
+    }
+
+    const fn keys(self) -> Keys {
+        match self {
+            Self::Covered => Keys::New,
+            Self::Uncovered => Keys::Absent,
+        }
+    }
+}
 
 /// Measures the file that each build writes, against the user's own file.
-pub fn measure(bench: &Bench, builds: &[(&str, PathBuf)]) -> Fallible<Value> {
+pub fn measure(bench: &Bench, builds: &[(&str, PathBuf)], coverage: Coverage) -> Fallible<Value> {
     let scratch = Scratch::new();
+    let rules = scratch.put("rules.yaml", &coverage.rules());
     let mut envoys = vec![("plain", start(bench, &read(SHOP)))];
 
     for (name, command) in builds {
         let module = scratch.path().join(format!("{name}.wasm"));
-        envoys.push((name, start(bench, &insert(command, &module, &scratch)?)));
+        envoys.push((name, start(bench, &insert(command, &module, &rules)?)));
     }
 
     let subjects: Vec<Subject> = envoys
         .iter()
-        .map(|(name, envoy)| subject(name, envoy))
+        .map(|(name, envoy)| subject(name, envoy, coverage.keys()))
         .collect();
     Ok(take_turns(&subjects, Setting::USUAL, bench.effort)?.json())
 }
 
 /// Writes the build's own module to `module`, and returns the bootstrap that loads it.
-fn insert(command: &Path, module: &Path, scratch: &Scratch) -> Fallible<String> {
+fn insert(command: &Path, module: &Path, rules: &str) -> Fallible<String> {
     output_of(Command::new(command).arg("module").arg(module))?;
 
-    let rules = scratch.put("rules.yaml", RULES);
     output_of(
         Command::new(command)
-            .args(["envoy-snippet", &rules, "--into"])
+            .args(["envoy-snippet", rules, "--into"])
             .arg(project(SHOP))
             .arg("--module")
             .arg(module),
@@ -63,14 +89,14 @@ fn start(bench: &Bench, bootstrap: &str) -> Envoy {
     wait(Envoy::shipped(bootstrap).native(false).workers(1).start())
 }
 
-fn subject(name: &str, envoy: &Envoy) -> Subject {
+fn subject(name: &str, envoy: &Envoy, keys: Keys) -> Subject {
     Subject {
         name: name.to_owned(),
         against: "plain".to_owned(),
         port: envoy.addr().port(),
         path: upstream::PAYMENT.to_owned(),
         method: "POST",
-        keys: Keys::Absent,
+        keys,
         expected: Expected::Executions,
         counter: Counter::Upstream,
         headers: String::new(),
