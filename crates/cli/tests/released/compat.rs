@@ -17,6 +17,7 @@ mod format;
 mod guard;
 mod hop;
 mod labels;
+mod meaning;
 mod swap;
 mod trailers;
 

@@ -2,6 +2,7 @@
 
 mod access_log;
 mod fallback;
+mod meaning;
 mod protected;
 mod retries;
 mod running;

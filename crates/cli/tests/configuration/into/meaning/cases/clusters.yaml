@@ -1,0 +1,111 @@
+# Clusters.
+- name: a static cluster with health checks
+  claims: [hosts]
+  settings:
+    cluster:
+      type: STATIC
+      lb_policy: LEAST_REQUEST
+      least_request_lb_config: { choice_count: 2 }
+      alt_stat_name: $NAME-stats
+      connect_timeout: 20s
+      per_connection_buffer_limit_bytes: 32768
+      upstream_connection_options: { tcp_keepalive: { keepalive_time: 60 } }
+      common_lb_config: { healthy_panic_threshold: { value: 0 } }
+      outlier_detection: { consecutive_5xx: 1000 }
+      health_checks: [{ timeout: 20s, interval: 600s, unhealthy_threshold: 1, healthy_threshold: 1, tcp_health_check: {} }]
+      load_assignment: { endpoints: [{ locality: { zone: down }, lb_endpoints: [{ endpoint: $ENDPOINT(dead) }] }] }
+  requests:
+  - shows: ["runs on a"]
+
+- name: a random host
+  claims: [hosts]
+  draws_host: true
+  settings:
+    cluster:
+      lb_policy: RANDOM
+      load_assignment: { endpoints!: [{ lb_endpoints: [{ endpoint: $ENDPOINT(a) }, { endpoint: $ENDPOINT(b) }] }] }
+  requests:
+  - shows: ["runs on a", "runs on b"]
+
+- name: a host that is down
+  different_if_detached: ["client: x-envoy-upstream-service-time:"]
+  claims: [all]
+  settings:
+    cluster:
+      load_assignment: { endpoints!: [{ lb_endpoints: [{ endpoint: $ENDPOINT(dead) }] }] }
+  requests:
+  - { runs: 0, shows: ["503 UF"] }
+
+- name: strict DNS
+  claims: [hosts]
+  settings:
+    action: { auto_host_rewrite: true }
+    cluster: { type: STRICT_DNS, lb_policy: ROUND_ROBIN, dns_lookup_family: V4_ONLY, dns_refresh_rate: 600s, respect_dns_ttl: true }
+  requests:
+  - shows: ["POST /payments at 127.0.0.1"]
+
+- name: logical DNS
+  claims: [hosts, protocol]
+  settings:
+    cluster: { type: LOGICAL_DNS, dns_lookup_family: V4_ONLY, protocol_selection: USE_CONFIGURED_PROTOCOL }
+  requests:
+  - shows: ["runs on a"]
+
+- name: endpoints from EDS
+  claims: [hosts]
+  settings:
+    cluster:
+      type: EDS
+      load_assignment: null
+      eds_cluster_config: { eds_config: { path_config_source: { path: $FOLDER/$NAME.json } } }
+    discovered:
+    - "@type": type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment
+      cluster_name: $NAME
+      endpoints: [{ lb_endpoints: [{ endpoint: $ENDPOINT(b) }] }]
+  requests:
+  - shows: ["runs on b"]
+
+- name: TLS to the service
+  claims: [hosts, protocol]
+  settings:
+    cluster:
+      load_assignment: { endpoints!: [{ lb_endpoints: [{ endpoint: $ENDPOINT(tls) }] }] }
+      transport_socket:
+        name: tls
+        typed_config:
+          "@type": $EXT.transport_sockets.tls.v3.UpstreamTlsContext
+          common_tls_context: { validation_context: { trusted_ca: { filename: $CERTIFICATE } } }
+      typed_extension_protocol_options:
+        envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
+          "@type": $EXT.upstreams.http.v3.HttpProtocolOptions
+          upstream_http_protocol_options: { auto_sni: true }
+          auto_config: { http_protocol_options: {}, http2_protocol_options: {} }
+  requests:
+  - shows: ["client: status 201"]
+
+- name: HTTP/2 to the service, and filters of the cluster
+  # These filters lack the retry guard, so payments lose their retries.
+  claims: [protocol, retries]
+  settings:
+    cluster:
+      typed_extension_protocol_options:
+        envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
+          "@type": $EXT.upstreams.http.v3.HttpProtocolOptions
+          common_http_protocol_options: { idle_timeout: 600s }
+          explicit_http_config: { http2_protocol_options: {} }
+          http_filters:
+          - name: last_change
+            typed_config:
+              "@type": $HTTP.header_mutation.v3.HeaderMutation
+              mutations: { request_mutations: [{ append: { header: { key: x-upstream, value: cluster } } }] }
+          - { name: codec, typed_config: { "@type": $HTTP.upstream_codec.v3.UpstreamCodec } }
+  requests:
+  - shows: ["service: x-upstream: cluster"]
+
+- name: trailers of a response
+  claims: [all]
+  settings:
+    manager: { http_protocol_options: { enable_trailers: true } }
+    cluster: { http2_protocol_options: {} }
+  requests:
+  - { protocol: HTTP/2, headers: { x-reply: trailers }, shows: ["client: trailer x-sum: 7"] }

@@ -1,0 +1,186 @@
+//! Each setting that the table keeps occurs in a case that stays detached.
+
+use idempotency_lint::meaning::table::{Class, Place, Row, Source, TABLE};
+use serde_json::Value;
+
+use super::differential::case::{Execution, catalogue};
+use super::differential::scenario::Scenario;
+
+/// `--into` puts the idempotency filter in front of the first of these.
+const FIRST_BEHIND: [&str; 2] = ["grpc_json_transcoder", "router"];
+
+/// The entries of the table that the cases use.
+#[derive(Default)]
+struct Used(Vec<(Place, &'static str)>);
+
+#[test]
+fn each_kept_setting_occurs_in_a_detached_case() {
+    let mut used = Used::default();
+    for case in catalogue() {
+        if case.execution == Execution::Detached {
+            let scenario = Scenario::new(0, vec![case]).unwrap();
+            used.listener(&scenario.listener());
+            for cluster in scenario.clusters() {
+                used.cluster(&cluster);
+            }
+        }
+    }
+
+    let mut missing = Vec::new();
+    for row in TABLE.iter().filter(|row| is_kept(row)) {
+        let entries = row.names.iter().map(|name| (row.place, *name));
+        missing.extend(entries.filter(|entry| !used.0.contains(entry)));
+    }
+
+    assert!(missing.is_empty(), "no detached case has {missing:?}");
+}
+
+fn is_kept(row: &Row) -> bool {
+    // These places list what makes a setting lost, wherever it stands.
+    let counts_anywhere = matches!(
+        row.place,
+        Place::AnyField | Place::AnyType | Place::AnyText | Place::StateWriter | Place::Attribute
+    );
+    let is_lost = match row.class {
+        Class::Needs(Source::Router) => row.place != Place::Command,
+        Class::Needs(source) | Class::NeedsBehind(source) => {
+            matches!(source, Source::Connection | Source::EarlierState)
+        }
+        Class::Kept | Class::Apart | Class::Inside(_) | Class::ValueIn(_) | Class::TypeIn(_) => {
+            false
+        }
+    };
+
+    !counts_anywhere && !is_lost
+}
+
+impl Used {
+    fn listener(&mut self, listener: &Value) {
+        for filter in items(&listener["listener_filters"]) {
+            self.extension(Place::ListenerFilter, filter);
+        }
+
+        let network_filters = items(&listener["filter_chains"][0]["filters"]);
+        for filter in network_filters {
+            self.extension(Place::NetworkFilter, filter);
+        }
+
+        self.manager(&network_filters.last().unwrap()["typed_config"]);
+        self.commands_and_methods(&listener.to_string());
+    }
+
+    fn manager(&mut self, manager: &Value) {
+        self.fields(Place::Manager, manager);
+        self.extension(Place::Tracer, &manager["tracing"]["provider"]);
+        for log in items(&manager["access_log"]) {
+            self.log_filter(&log["filter"]);
+        }
+
+        let filters = items(&manager["http_filters"]);
+        let mut place = Place::FilterInFront;
+        for filter in filters {
+            if FIRST_BEHIND.contains(&package(filter)) {
+                place = Place::FilterBehind;
+            }
+            self.name(place, package(filter));
+        }
+
+        let router = &filters.last().unwrap()["typed_config"];
+        self.fields(Place::RouterSettings, router);
+        for filter in items(&router["upstream_http_filters"]) {
+            self.name(Place::FilterBehind, package(filter));
+        }
+
+        self.fields(Place::RouteTable, &manager["route_config"]);
+        for host in items(&manager["route_config"]["virtual_hosts"]) {
+            self.fields(Place::VirtualHost, host);
+            for route in items(&host["routes"]) {
+                self.fields(Place::Route, route);
+            }
+        }
+    }
+
+    fn log_filter(&mut self, filter: &Value) {
+        self.fields(Place::LogFilter, filter);
+
+        for group in ["and_filter", "or_filter"] {
+            for inner in items(&filter[group]["filters"]) {
+                self.log_filter(inner);
+            }
+        }
+    }
+
+    fn cluster(&mut self, cluster: &Value) {
+        const OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
+
+        self.fields(Place::Cluster, cluster);
+        self.fields(
+            Place::ProtocolOptions,
+            &cluster["typed_extension_protocol_options"][OPTIONS],
+        );
+    }
+
+    fn commands_and_methods(&mut self, text: &str) {
+        for after_sign in text.split('%').skip(1) {
+            self.name(Place::Command, first_word(after_sign));
+        }
+        if text.contains("%METADATA(ROUTE:") {
+            self.name(Place::Command, "METADATA(ROUTE)");
+        }
+
+        for after_colon in text.split(':').skip(1) {
+            let method = first_word(after_colon);
+            if after_colon.starts_with(&format!("{method}(")) {
+                self.name(Place::LuaMethod, method);
+            }
+        }
+    }
+
+    /// Notes the fields of a message, and follows the table into their values.
+    fn fields(&mut self, place: Place, message: &Value) {
+        for (name, value) in message.as_object().into_iter().flatten() {
+            match self.name(place, name) {
+                Some(Class::Inside(inner)) => {
+                    self.fields(inner, value);
+                    for item in items(value) {
+                        self.fields(inner, item);
+                    }
+                }
+                Some(Class::ValueIn(inner)) => {
+                    self.name(inner, value.as_str().unwrap());
+                }
+                Some(Class::TypeIn(inner)) => self.extension(inner, value),
+                Some(_) | None => {}
+            }
+        }
+    }
+
+    fn extension(&mut self, place: Place, extension: &Value) {
+        self.name(place, type_url(extension).rsplit('.').next().unwrap());
+    }
+
+    fn name(&mut self, place: Place, name: &str) -> Option<Class> {
+        let entry = place.look_up(name)?;
+        self.0.push((place, entry.name));
+        Some(entry.class)
+    }
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn type_url(extension: &Value) -> &str {
+    let url = &extension["typed_config"]["@type"];
+    url.as_str().unwrap_or_default()
+}
+
+/// Returns `cors` for a filter of the type `….cors.v3.Cors`.
+fn package(filter: &Value) -> &str {
+    type_url(filter).rsplit('.').nth(2).unwrap()
+}
+
+fn first_word(text: &str) -> &str {
+    let mut words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    words.next().unwrap()
+}

@@ -1,0 +1,11 @@
+//! A protected Envoy treats a payment as it did before `--into`, under each setting in `cases/`.
+
+mod coverage;
+mod differential;
+
+use testkit::Wasm;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_service_the_client_the_log_and_the_tracer_see_the_same_as_before() {
+    differential::assert_same_meaning(&Wasm::Dist.path()).await;
+}
