@@ -10,6 +10,7 @@ use idempotency_manifest::InputError;
 use idempotency_manifest::edit::Part;
 use serde_json::{Map, Value, json};
 
+use crate::detachment::has_room_for_condition;
 use crate::diagnostic::{Diagnostic, Error, require_editable};
 
 pub const FILTERS: &str = "http_filters";
@@ -112,6 +113,10 @@ fn plugin_json(filter: Entries<'_>, detached: Option<&Detached>) -> Result<Strin
 
         let mut conditions = filter.config.execute_if.clone();
         if detached.asks_for_mark && !conditions.contains(&Pinning::condition()) {
+            // No route is pinned then, so this condition alone says that every request runs inline.
+            if !has_room_for_condition(filter.config) {
+                conditions.clear();
+            }
             conditions.push(Pinning::condition());
             let written = conditions.iter().map(
                 |condition| json!({ "property": condition.property, "equals": condition.equals }),

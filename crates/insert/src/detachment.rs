@@ -183,6 +183,14 @@ fn can_pin(
         && !changes_route(filters_behind, manager)
         && !has_direct_rule(inputs.config)
         && inputs.manifest.header_prefix.is_none()
+        && has_room_for_condition(inputs.config)
+}
+
+/// Whether `execute_if` can take the condition that asks for the mark of a route.
+pub fn has_room_for_condition(config: &Config) -> bool {
+    const MAX_CONDITIONS: usize = 4;
+
+    config.execute_if.len() < MAX_CONDITIONS
 }
 
 /// Whether one of the filters behind the idempotency filter may give a request another route.
@@ -202,9 +210,10 @@ fn changes_route(filters: &[HttpFilter<'_>], manager: ConnectionManager<'_>) -> 
 /// Lists the routes that requests of detached rules may take, with their differences.
 fn covered_routes(hop: &Hop<'_>, config: &Config) -> Vec<CoveredRoute> {
     let rules = RuleSet::new(config);
-    let is_rerouted = changes_route(&hop.filters_behind, hop.execution);
+    let takes_any_route =
+        hop.may_change_target() || changes_route(&hop.filters_behind, hop.execution);
     let takes = |visited: &VisitedRoute<'_, '_>, rule: &Rule| {
-        is_rerouted
+        takes_any_route
             || visited
                 .find(&rules, |candidate| candidate.name == rule.name)
                 .0

@@ -76,7 +76,7 @@ pub struct Planner<'m> {
     rules: RuleSet<'m>,
     /// The filters whose headers, such as `x-envoy-retry-on`, reach the router.
     header_sources: Vec<HttpFilter<'m>>,
-    /// Whether a filter behind the idempotency filter can give a request any route.
+    /// Whether a filter can leave a covered request on any route.
     is_rerouted: bool,
     detachment: Option<&'m Detachment<'m>>,
 }
@@ -96,11 +96,12 @@ impl<'m> Planner<'m> {
             config,
             rules: RuleSet::new(config),
             header_sources: manager.retry_header_sources(position, config),
-            is_rerouted: manager
-                .http_filters()
-                .iter()
-                .skip(position)
-                .any(|filter| filter.may_reroute()),
+            is_rerouted: detachment.is_some_and(|detachment| detachment.hop.may_change_target())
+                || manager
+                    .http_filters()
+                    .iter()
+                    .skip(position)
+                    .any(|filter| filter.may_reroute()),
             detachment,
         }
     }
@@ -178,7 +179,7 @@ impl<'m> Planner<'m> {
         (!names_rule && has_methods && visited.takes_detours(self.config)).then_some(Takes::Detours)
     }
 
-    /// Decides whether the route takes requests of the rule. If a later filter can reroute, every
+    /// Decides whether the route takes requests of the rule. If a filter can reroute, every
     /// route does.
     fn overlap(&self, visited: &VisitedRoute<'_, '_>, rule: &Rule) -> Overlap {
         if self.is_rerouted {

@@ -102,3 +102,64 @@ fn a_route_that_falls_back_loses_the_retry_of_a_reset_over_http2_as_under_an_inl
         routes(&protect(&bootstrap, json!({})).unwrap(), 0)
     );
 }
+
+/// A shop whose first route takes only PUT, behind a script that makes a POST of it and keeps the route.
+fn with_method_override() -> Value {
+    let mut bootstrap = shop(&json!({}), &http1());
+    let by_method = json!([{"name": ":method", "string_match": {"exact": "PUT"}}]);
+    first_route(&mut bootstrap, 0)["match"]["headers"] = by_method;
+
+    let script = "function envoy_on_request(h) h:headers():replace(':METHOD', 'POST') end";
+    first_route(&mut bootstrap, 0)["typed_per_filter_config"] = json!({"override": {
+        "@type": "type.googleapis.com/envoy.extensions.filters.http.lua.v3.LuaPerRoute",
+        "source_code": {"inline_string": script},
+    }});
+
+    let lua = json!({"name": "override", "typed_config": {
+        "@type": "type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua",
+        "clear_route_cache": false,
+    }});
+    manager(&mut bootstrap, 0)["http_filters"]
+        .as_array_mut()
+        .unwrap()
+        .insert(0, lua);
+
+    bootstrap
+}
+
+#[test]
+fn no_route_runs_inline_unnoticed_behind_a_script_that_changes_what_a_rule_matches() {
+    let mut rule = detached();
+    rule["on_unknown"] = json!("release");
+
+    let refused = protect(&with_method_override(), rule.clone());
+    assert!(matches!(refused, Err(Error::Refused(_))), "{refused:?}");
+
+    let inserted = protect_vouching(&with_method_override(), rule, &["override"]).unwrap();
+    assert!(is_detached(&inserted));
+}
+
+#[test]
+fn a_log_with_a_filter_keeps_its_own_line_behind_a_fault() {
+    let mut bootstrap = shop(&json!({}), &http1());
+    manager(&mut bootstrap, 0)["access_log"] = json!([{
+        "filter": {"response_flag_filter": {"flags": ["DI"]}},
+        "typed_config": {
+            "@type": "type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StdoutAccessLog",
+            "log_format": {"json_format": {"flags": "%RESPONSE_FLAGS%"}},
+        },
+    }]);
+    let skips_line = |bootstrap: &Value| {
+        protect(bootstrap, detached())
+            .unwrap()
+            .text
+            .contains("idempotency_executed")
+    };
+    assert!(skips_line(&bootstrap));
+
+    let filters = manager(&mut bootstrap, 0)["http_filters"]
+        .as_array_mut()
+        .unwrap();
+    filters.insert(0, json!({"name": "envoy.filters.http.fault"}));
+    assert!(!skips_line(&bootstrap));
+}

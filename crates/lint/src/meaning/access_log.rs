@@ -10,6 +10,8 @@ use super::table::Place;
 /// The loggers whose lines consist of a format string.
 const FORMATTING_LOGGERS: [&str; 3] = ["FileAccessLog", "StdoutAccessLog", "StderrAccessLog"];
 const FORMAT_FIELDS: [&str; 4] = ["log_format", "format", "json_format", "typed_json_format"];
+/// The response headers that only the listener for clients gives their final value.
+const HEADERS_OF_MAIN_LISTENER: [&str; 4] = ["content-length", "server", "via", "x-request-id"];
 
 impl Hop<'_> {
     /// Names what an entry of `access_log` needs that the execution listener lacks, or may lack.
@@ -26,14 +28,20 @@ impl Hop<'_> {
             return Some("%PROTOCOL% in the default format".to_owned());
         };
 
+        let format_text = format.to_json().to_string().to_ascii_lowercase();
+        let is_read = |header: &&str| format_text.contains(&format!("%resp({header})"));
+        if let Some(header) = HEADERS_OF_MAIN_LISTENER.into_iter().find(is_read) {
+            return Some(format!("%RESP({header})%"));
+        }
+
         let mut reader = Reader::new(self, Side::Behind, "");
         reader.search(format);
         if let Some(filter) = log.get("filter") {
             read_log_filter(filter, &mut reader);
 
             // The two listeners could then disagree on whether to write the line.
-            if self.may_change_status() {
-                return Some("a filter on a status that Lua may change".to_owned());
+            if self.may_change_outcome() {
+                return Some("the status and the flags that the log's filter tests".to_owned());
             }
         }
 
@@ -44,10 +52,20 @@ impl Hop<'_> {
             .map(|difference| difference.name)
     }
 
-    fn may_change_status(&self) -> bool {
+    /// Whether a filter in front may change the status of a response, or set a flag on a request that passes.
+    fn may_change_outcome(&self) -> bool {
         self.filters_in_front
             .iter()
-            .any(|filter| filter.mentions("envoy_on_response") && filter.mentions(":status"))
+            .any(|filter| match filter.without_matcher().package() {
+                Some("fault") => true,
+                Some("lua") => {
+                    self.has_text_in_settings(*filter, &["envoy_on_response"])
+                        && self.has_text_in_settings(*filter, &[":status"])
+                }
+                package => {
+                    package.is_none_or(|package| Place::FilterInFront.look_up(package).is_none())
+                }
+            })
     }
 }
 

@@ -4,13 +4,51 @@ use idempotency::http::header_names::{HOP_BY_HOP, NOT_EXECUTED};
 use idempotency_manifest::{Node, Span};
 
 use super::difference::Difference;
+use super::request_changes::RequestChanges;
 use super::{Hop, Routing};
-use crate::model::envoy::{ConnectionManager, HttpFilter, RequestChanges, RouteAction, RouteTable};
+use crate::model::envoy::{ConnectionManager, HttpFilter, RouteAction, RouteTable};
 use crate::paths::route_table::VisitedRoute;
 
 const BY_SOMETHING_ELSE: &str = "choose the route by something else";
 
+/// The names of the headers by which a rule covers a request, or a pinned route is found.
+const TARGET_HEADERS: [&str; 5] = [":method", ":path", ":authority", "\"host\"", "'host'"];
+
 impl Hop<'_> {
+    /// Whether a filter in front may change the method, the path or the host, and leave the request on
+    /// its route. A rule may then cover requests of any route.
+    pub fn may_change_target(&self) -> bool {
+        let is_processor =
+            |filter: &HttpFilter<'_>| filter.without_matcher().package() == Some("ext_proc");
+
+        self.filters_in_front.iter().any(is_processor)
+            || !self.changed_target_differences().is_empty()
+    }
+
+    /// Reports each script that may make such a change, after which a request may find no pinned route.
+    pub(super) fn changed_target_differences(&self) -> Vec<Difference> {
+        let Some(main) = self.main else {
+            return Vec::new();
+        };
+        let mut found = Vec::new();
+
+        for filter in &self.filters_in_front {
+            let keeps_route = filter.is_lua_that_keeps_route() && !filter.is_generated();
+
+            if keeps_route && self.has_text_in_settings(*filter, &TARGET_HEADERS) {
+                let reason = "the script may change the method, the path or the host after Envoy has chosen a route";
+                let name = filter.name().unwrap_or(filter.kind());
+                found.push(Difference::unknown(
+                    name,
+                    (main.path(), filter.span()),
+                    reason.to_owned(),
+                ));
+            }
+        }
+
+        found
+    }
+
     pub(super) fn choice_differences(
         &self,
         visited: &VisitedRoute<'_, '_>,
@@ -20,7 +58,6 @@ impl Hop<'_> {
 
         choice.check_cluster_headers();
         choice.check_internal_redirect();
-        choice.check_changed_target();
         match self.routing {
             Routing::Pinned { .. } => choice.check_repeated_clusters(),
             Routing::Repeated => {
@@ -75,7 +112,7 @@ struct Choice<'a, 'm> {
     visited: &'a VisitedRoute<'a, 'a>,
     path: &'a str,
     /// What the filters in front change after Envoy has chosen the route.
-    late_changes: Vec<RequestChanges<'m>>,
+    late_changes: Vec<RequestChanges<'a>>,
     /// The filters in front that may deny a request.
     gates: Vec<HttpFilter<'m>>,
     found: Vec<Difference>,
@@ -174,31 +211,6 @@ impl<'a, 'm> Choice<'a, 'm> {
             let filter_name = changes.filter.name().unwrap_or(kind);
             self.found
                 .push(Difference::unknown(filter_name, (self.path, span), reason));
-        }
-    }
-
-    /// Reports a script that may change the path or the host, and keeps the route. Even a pinned route
-    /// can depend on both.
-    fn check_changed_target(&mut self) {
-        let is_in_script = |filter: HttpFilter<'_>| {
-            [":path", ":authority", "\"host\"", "'host'"]
-                .iter()
-                .any(|name| filter.mentions(name))
-        };
-
-        for changes in &self.late_changes {
-            let filter = changes.filter;
-            if filter.is_lua_that_keeps_route() && is_in_script(filter) {
-                let reason =
-                    "the script may change the path or the host after Envoy has chosen a route"
-                        .to_owned();
-                let name = filter.name().unwrap_or(filter.kind());
-                self.found.push(Difference::unknown(
-                    name,
-                    (self.path, filter.span()),
-                    reason,
-                ));
-            }
         }
     }
 

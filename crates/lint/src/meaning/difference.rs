@@ -60,7 +60,7 @@ impl Difference {
         let (needed, remedy) = match source {
             Source::ClientAddress => (
                 "the client's address",
-                "generate the file with `envoy-snippet --into`, which passes the address on",
+                "use a listener on an IP address, whose routes `envoy-snippet --into` can pin",
             ),
             Source::Connection => ("the client's connection", BY_HEADER),
             Source::EarlierState => ("the metadata or state of earlier filters", BY_HEADER),
@@ -69,7 +69,8 @@ impl Difference {
                     "{name} tells the router how to reach the service, or asks it, but a detached request has the router of \
                      the execution listener"
                 );
-                let remedy = "put it right before the router, in both listeners";
+                let remedy =
+                    "put it behind the idempotency filter, and into the execution listener too";
                 return Self::lost(name, at, reason, remedy);
             }
         };

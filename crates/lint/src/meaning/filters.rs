@@ -7,7 +7,7 @@ use super::Hop;
 use super::difference::Difference;
 use super::reader::{Reader, Side};
 use super::table::Place;
-use crate::model::envoy::HttpFilter;
+use crate::model::envoy::{HttpFilter, RouteTable};
 
 impl Hop<'_> {
     /// Lists the differences of the filters' own settings, on both sides.
@@ -92,6 +92,19 @@ impl Hop<'_> {
             .found
             .extend(response_processing(filter, overrides, path));
         named_after(filter, reader.found)
+    }
+
+    /// Whether a filter in front has one of these texts, in any case, in its own settings or in those of a route.
+    pub(super) fn has_text_in_settings(&self, filter: HttpFilter<'_>, texts: &[&str]) -> bool {
+        let has_text = |node: &Node| {
+            let written = node.text().unwrap_or_default().to_ascii_lowercase();
+            texts.iter().any(|text| written.contains(text))
+        };
+
+        let table = self.main.and_then(|main| main.routes(self.manifest));
+        let settings =
+            filter.all_settings(table.as_ref().map(|table| RouteTable::from(&table.node)));
+        settings.iter().any(|setting| setting.any(&has_text))
     }
 
     /// Whether a filter of the execution listener writes the metadata namespace or the filter state `key`.

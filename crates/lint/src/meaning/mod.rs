@@ -15,16 +15,18 @@ mod access_log;
 mod choice;
 mod difference;
 mod filters;
+mod mesh;
 mod reader;
+mod request_changes;
 mod routes;
 pub mod table;
 mod texts;
 
-use idempotency_manifest::{Manifest, Node, Span};
+use idempotency_manifest::Manifest;
 
 pub use self::difference::{Difference, Verdict};
 use self::reader::{Reader, Side};
-use self::table::{Class, Place, Source};
+use self::table::{Place, Source};
 use crate::model::envoy::{ConnectionManager, HttpFilter, Listener};
 
 /// How the execution listener finds a request's route.
@@ -61,6 +63,7 @@ impl Hop<'_> {
     /// Lists the differences that affect every route.
     pub fn listener_differences(&self) -> Vec<Difference> {
         let mut found = self.filter_differences();
+        found.extend(self.changed_target_differences());
 
         if let Some(main) = self.main.filter(|main| !main.is_bare_list()) {
             let mut reader = Reader::new(self, Side::InFront, main.path());
@@ -109,17 +112,7 @@ fn read_connection_filters(main: ConnectionManager<'_>, reader: &mut Reader<'_>)
     for filter in listener.listener_filters() {
         reader.extension(Place::ListenerFilter, filter);
     }
-    for filter in listener.network_filters_before(main) {
+    for filter in listener.network_filters_before(main.node()) {
         reader.extension(Place::NetworkFilter, filter);
     }
-}
-
-/// Lists what a string reads that a mesh's execution listener lacks, as a script or a format string.
-pub(crate) fn lost_in_text(node: &Node) -> Vec<(String, Span)> {
-    let uses = texts::uses(node.text().unwrap_or_default());
-
-    uses.into_iter()
-        .filter(|used| matches!(used.class, Some(Class::Needs(source)) if source != Source::Router))
-        .map(|used| (used.name, node.span()))
-        .collect()
 }

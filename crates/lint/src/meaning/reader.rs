@@ -67,10 +67,10 @@ impl<'h> Reader<'h> {
                     self.fields(inner, message);
                 }
             }
-            Class::ValueIn(inner) => {
-                let word = value.text().unwrap_or(name).to_ascii_uppercase();
-                self.named(inner, &word, value);
-            }
+            Class::ValueIn(inner) => match value.text() {
+                Some(word) => self.named(inner, &word.to_ascii_uppercase(), value),
+                None => self.unlisted(name, value),
+            },
             Class::TypeIn(inner) => {
                 for extension in one_or_many(value) {
                     self.extension(inner, extension);

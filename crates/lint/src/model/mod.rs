@@ -3,7 +3,6 @@
 //! A view borrows a node of the located tree. A rule asks a cluster for its addresses, and not a node for
 //! `load_assignment.endpoints[].lb_endpoints[]`, so a misspelt name in a rule doesn't compile.
 
-mod client_needs;
 pub mod envoy;
 pub mod gateway;
 pub mod istio;

@@ -3,6 +3,7 @@
 pub mod change;
 pub mod config;
 pub mod control_planes;
+mod detour;
 pub mod envoy;
 pub mod envoy_gateway;
 pub mod execution;

@@ -7,7 +7,8 @@ use testkit::{
     Envoy, Origin, Port, Protocol, Reply, Request, ask, move_cluster, new_payment, unique_key,
 };
 
-use super::{edit, insert};
+use super::protected::Protected;
+use super::{Scratch, edit, insert};
 
 /// A shop without authentication, whose one route retries.
 const PLAIN_SHOP: &str = include_str!("../../released/0.5.0/into-source.yaml");
@@ -16,13 +17,17 @@ const INLINE_RULE: &str =
 
 async fn assert_shop_is_protected(trusts_retries: bool, is_native: bool) {
     let shop = RetryingShop::start(trusts_retries).await;
-    let protected = insert(&shop.rules(), &shop.bootstrap(), &[])
-        .expect(0, "")
-        .out;
+    let scratch = Scratch::new();
+    let protected = if is_native {
+        Protected::native(&scratch, &shop.rules(), &shop.bootstrap())
+    } else {
+        Protected::new(&shop.rules(), &shop.bootstrap(), &[])
+    };
+    protected.assert_no_fallback();
 
     // With one worker, an ejection applies to the very next attempt.
-    let envoy = Envoy::shipped(value_of(&protected))
-        .native(is_native)
+    let envoy = Envoy::shipped(protected.bootstrap)
+        .native(false)
         .workers(1)
         .start()
         .await;

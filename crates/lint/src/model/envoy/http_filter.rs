@@ -3,8 +3,8 @@
 use idempotency_manifest::{Node, Span};
 
 use super::matcher::Matcher;
-use super::route::{Levels, RouteLevel};
-use super::{Field, VERDICT, enabled_settings, members, text_with_span, typed_config};
+use super::route::{Levels, RouteLevel, RouteTable};
+use super::{Field, VERDICT, enabled_settings, find_all, members, text_with_span, typed_config};
 
 /// The configuration types of filters that can change the route without a setting that says so.
 const REROUTING: [&str; 9] = [
@@ -147,6 +147,16 @@ impl<'m> HttpFilter<'m> {
             settings.extend(level.rate_limits());
         }
 
+        settings
+    }
+
+    /// The filter's entry, and all that any part of the table sets for it.
+    pub fn all_settings(self, table: Option<RouteTable<'m>>) -> Vec<&'m Node> {
+        let mut settings = find_all(table.map(RouteTable::node), |level| {
+            RouteLevel::from(level).filter_setting(self.name()?)
+        });
+
+        settings.push(self.0);
         settings
     }
 

@@ -3,7 +3,6 @@
 use idempotency_manifest::{Manifest, Node, Placed, Span};
 
 use super::address::Address;
-use super::connection_manager::ConnectionManager;
 use super::redis::{self, RedisProxy};
 use super::{BUFFER, Field, find_all, typed_config};
 
@@ -96,10 +95,9 @@ impl<'m> Listener<'m> {
     }
 
     /// The other network filters in the chain of this connection manager.
-    pub(crate) fn network_filters_before(self, manager: ConnectionManager<'_>) -> Vec<&'m Node> {
-        let is_manager = |filter: &Node| {
-            typed_config(filter).is_some_and(|(_, config)| config == manager.node())
-        };
+    pub(crate) fn network_filters_before(self, manager: &Node) -> Vec<&'m Node> {
+        let is_manager =
+            |filter: &Node| typed_config(filter).is_some_and(|(_, config)| config == manager);
 
         self.filter_chains()
             .map(|chain| chain.list("filters"))

@@ -52,7 +52,6 @@ mod matcher;
 mod module;
 mod pinning;
 mod redis;
-mod request_changes;
 mod retry_guard;
 mod route;
 mod route_condition;
@@ -67,10 +66,11 @@ pub(super) use self::connection_manager::stream_window;
 pub use self::grpc_lua::contains_grpc_lua;
 pub use self::http_filter::HttpFilter;
 pub use self::listener::Listener;
-pub use self::matcher::{ConditionId, MatchInput, Matcher, OnMatch, Predicate, PredicateKind};
+pub use self::matcher::{
+    ConditionId, MatchInput, Matcher, OnMatch, Predicate, PredicateKind, StringMatcher,
+};
 pub use self::module::{ModuleLocation, ModuleSettings};
 pub use self::redis::{DataSource, RedisProxy};
-pub use self::request_changes::RequestChanges;
 pub use self::retry_guard::Guard;
 pub use self::route::{
     Destination, Levels, RetryPolicy, Route, RouteAction, RouteLevel, RouteTable, SAFE_RETRIES,

@@ -5,7 +5,6 @@ use std::time::Duration;
 use idempotency_manifest::{Node, Span};
 
 use super::target::{Target, TargetRef};
-use crate::model::client_needs::client_needs;
 use crate::model::kubernetes::{Id, Location, Resource, parse_duration, view};
 
 view!(
@@ -97,9 +96,8 @@ impl<'m> RouteRule<'m> {
             .collect()
     }
 
-    /// Its settings that read more than the request itself, or act behind every plugin.
-    pub fn client_needs(self) -> Vec<(String, Span)> {
-        client_needs(self.0)
+    pub const fn node(self) -> &'m Node {
+        self.0
     }
 
     /// Lists the resources that the rule refers to: its backends, and the `extensionRef`s of its

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use idempotency_manifest::{Node, Span};
 
-use crate::model::client_needs::client_needs;
 use crate::model::envoy::enabled_settings;
 use crate::model::gateway::is_path_only;
 use crate::model::kubernetes::{
@@ -155,9 +154,8 @@ impl<'m> VirtualRoute<'m> {
             .filter_map(|entry| entry.at(&["destination", "host"])?.text())
     }
 
-    /// Its settings that read more than the request itself, or act behind every plugin.
-    pub fn client_needs(self) -> Vec<(String, Span)> {
-        client_needs(self.0)
+    pub const fn node(self) -> &'m Node {
+        self.0
     }
 
     pub fn mirror_spans(self) -> impl Iterator<Item = Span> {

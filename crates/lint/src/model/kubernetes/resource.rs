@@ -191,7 +191,7 @@ impl<'m> Resource<'m> {
         self.node().at(&["metadata", "annotations", name])?.text()
     }
 
-    pub(in crate::model) fn node(self) -> &'m Node {
+    pub fn node(self) -> &'m Node {
         &self.0.node
     }
 

@@ -10,7 +10,7 @@ use crate::model::istio::PatchContent;
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table::{self, VisitedRoute};
 use crate::report::Report;
-use crate::rules::execution::detour::Detour;
+use crate::rules::detour::Detour;
 
 /// Checks the route table of the filter's chain. If the files don't show it, checks every table and
 /// patch that belongs to no other chain.

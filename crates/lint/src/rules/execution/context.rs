@@ -2,11 +2,11 @@
 
 use idempotency_manifest::Span;
 
-use super::detour::Detour;
 use crate::codes::Code;
 use crate::meaning::{Difference, Routing, Verdict};
 use crate::model::envoy::{ConnectionManager, HttpFilter, RouteTable};
 use crate::report::Report;
+use crate::rules::detour::Detour;
 
 const INLINE: &str = "give the rule \"execution\": \"inline\"";
 const GENERATE: &str = "generate the file again with `idempotency envoy-snippet --into`";

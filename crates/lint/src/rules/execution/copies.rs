@@ -3,15 +3,19 @@
 use envoy_config::blocks::Pinning;
 use serde_json::{Value, json};
 
-use super::detour::Detour;
 use super::routes_and_filters::route_effect;
 use crate::codes::Code;
-use crate::model::envoy::{Levels, Route, RouteTable};
+use crate::model::envoy::{Levels, Route};
 use crate::report::Report;
+use crate::rules::detour::Detour;
 
 const ADVICE: &str = "change the file without the filter, and generate this one again with `idempotency envoy-snippet --into`";
 
-pub fn check(detour: &Detour<'_>, table: RouteTable<'_>, report: &mut Report) {
+pub fn check(detour: &Detour<'_>, report: &mut Report) {
+    let Some(table) = detour.execution.pinned_routes() else {
+        return;
+    };
+
     for route in table.virtual_hosts().flat_map(|host| host.routes()) {
         if route.required_value(Pinning::ROUTE_ID_HEADER).is_none() {
             let message = "this route of the execution listener takes requests that the listener for clients gave another route";

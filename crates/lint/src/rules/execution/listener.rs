@@ -7,11 +7,11 @@ use idempotency::config::{Config, InFlight, Rule};
 use idempotency::http::retry_guard;
 use idempotency_manifest::{Filter, Host, Manifest, Placed};
 
-use super::detour::Detour;
-use super::{context, routes_and_filters};
+use super::{context, copies, routes_and_filters};
 use crate::codes::Code;
 use crate::model::envoy::{Address, Cluster, ConnectionManager, Field, HttpFilter, Listener};
 use crate::report::Report;
+use crate::rules::detour::Detour;
 use crate::rules::envoy::routes;
 use crate::rules::redis::link;
 use crate::spelling::did_you_mean;
@@ -79,6 +79,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         report,
     );
     routes_and_filters::check(&detour, report);
+    copies::check(&detour, report);
     context::check(&detour, report);
 }
 

@@ -2,7 +2,6 @@
 
 mod context;
 mod copies;
-pub mod detour;
 pub mod direct;
 pub mod listener;
 mod routes_and_filters;

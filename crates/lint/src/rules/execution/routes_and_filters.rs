@@ -6,13 +6,12 @@ use idempotency::config::camel_case;
 use idempotency_manifest::{Node, Placed, Span};
 use serde_json::{Value, json};
 
-use super::copies;
-use super::detour::Detour;
 use crate::codes::Code;
 use crate::model::envoy::{ConnectionManager, HttpFilter, Levels, RouteTable};
 use crate::paths::overlap::Overlap;
 use crate::paths::trie::Hosts;
 use crate::report::Report;
+use crate::rules::detour::Detour;
 
 /// Settings that decide neither who the caller is nor what they reach, and the lists that are compared by their items.
 const UNCOMPARED: [&str; 21] = [
@@ -46,8 +45,9 @@ pub fn check(detour: &Detour<'_>, report: &mut Report) {
     let Some((main, _)) = detour.main else { return };
     check_filters(detour, main, report);
 
-    if let Some(table) = detour.execution.pinned_routes() {
-        return copies::check(detour, table, report);
+    // `copies` compares those.
+    if detour.execution.pinned_routes().is_some() {
+        return;
     }
 
     let main_table = main.routes(detour.manifest);

@@ -3,10 +3,7 @@
 use idempotency_manifest::Node;
 use regex_syntax::escape;
 
-use super::find_all;
-use super::http_filter::HttpFilter;
-use super::matcher::StringMatcher;
-use super::route::RouteTable;
+use crate::model::envoy::{HttpFilter, RouteTable, StringMatcher, find_all};
 use crate::paths::automaton::Automaton;
 
 pub struct RequestChanges<'m> {
@@ -20,11 +17,8 @@ pub struct RequestChanges<'m> {
 
 impl<'m> RequestChanges<'m> {
     /// Reads the filter's own settings, and those that any route of the table has for it.
-    pub fn new(filter: HttpFilter<'m>, table: RouteTable<'_>) -> Self {
-        let mut settings = find_all([table.node()], |level| {
-            level.at(&["typed_per_filter_config", filter.name()?])
-        });
-        settings.push(filter.node());
+    pub fn new(filter: HttpFilter<'m>, table: RouteTable<'m>) -> Self {
+        let settings = filter.all_settings(Some(table));
 
         let mutations = fields(&settings, "request_mutations");
         let mut names = texts(&mutations, &["key", "remove"]);

@@ -3,9 +3,12 @@
 
 use idempotency_manifest::{Node, Span};
 
-use super::envoy::{enabled_settings, find_all};
-use super::kubernetes::Resource;
-use crate::meaning::lost_in_text;
+use super::table::{Class, Source};
+use super::texts;
+use crate::model::envoy::{enabled_settings, find_all};
+use crate::model::gateway::RouteRule;
+use crate::model::istio::VirtualRoute;
+use crate::model::kubernetes::Resource;
 
 const SETTINGS: [&str; 5] = [
     "credentialInjection",
@@ -28,8 +31,20 @@ impl Resource<'_> {
     }
 }
 
+impl RouteRule<'_> {
+    pub fn client_needs(self) -> Vec<(String, Span)> {
+        client_needs(self.node())
+    }
+}
+
+impl VirtualRoute<'_> {
+    pub fn client_needs(self) -> Vec<(String, Span)> {
+        client_needs(self.node())
+    }
+}
+
 /// The needs at any depth of `part`, each with its name as it is written.
-pub(super) fn client_needs(part: &Node) -> Vec<(String, Span)> {
+fn client_needs(part: &Node) -> Vec<(String, Span)> {
     find_all([part], |node| Some(needs_of_node(node))).concat()
 }
 
@@ -63,7 +78,11 @@ fn needs_of_node(node: &Node) -> Vec<(String, Span)> {
         found.push((name.to_owned(), node.span()));
     }
 
-    found.extend(lost_in_text(node));
+    for used in texts::uses(node.text().unwrap_or_default()) {
+        if matches!(used.class, Some(Class::Needs(source)) if source != Source::Router) {
+            found.push((used.name, node.span()));
+        }
+    }
 
     found
 }
