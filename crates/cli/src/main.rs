@@ -20,7 +20,7 @@ use clap::{Parser, Subcommand};
 
 use crate::commands::{
     completions, console, envoy_snippet, explain, forget, init, inspect, list, man, module,
-    resolve, run, schema, serve_store, settle, validate, verify,
+    resolve, run, schema, serve_store, settle, validate, verify, wait_for_proxies,
 };
 use crate::output::{Color, Output};
 
@@ -71,6 +71,8 @@ enum Command {
     Schema(schema::Args),
     Completions(completions::Args),
     Man(man::Args),
+    #[command(hide = true)]
+    WaitForProxies(wait_for_proxies::Args),
 }
 
 fn main() -> ExitCode {
@@ -95,6 +97,7 @@ fn main() -> ExitCode {
         Command::ServeStore(args) => serve_store::run(args, &output),
         Command::Completions(args) => completions::run(args, &output),
         Command::Man(args) => man::run(args, &output),
+        Command::WaitForProxies(args) => wait_for_proxies::run(args, &output),
     };
 
     result

@@ -21,3 +21,4 @@ mod runbooks;
 mod serve_store;
 mod settle;
 mod verify;
+mod wait_for_proxies;

@@ -120,6 +120,9 @@ verify:
   secret: ""
   # Further flags, such as [ --distinct=/id, --other-caller=@bob ]. Each key of the Secret is a file in the working directory.
   args: []
+  # How long the test first waits until every proxy has the filter on all its connections. Keep it below Helm's --timeout.
+  # 0 skips the wait, for a cluster that blocks the proxies' statistics. A test that passes then doesn't prove that you are protected.
+  waitSeconds: 240
   # The identity of the test's pod, if a policy admits only some callers.
   serviceAccount: ""
   # The pod has a sidecar for istio-sidecar, is in ambient mode for istio-waypoint, and is outside the mesh otherwise.

@@ -30,16 +30,19 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// Copies the command without its hidden options, which `clap_complete` would offer too.
+/// Copies the command without its hidden options and subcommands, which `clap_complete` would offer too.
 fn visible(command: &Command) -> Command {
     // The copy has no argument groups, so the constraints that may name one are reset.
     let args = command
         .get_arguments()
         .filter(|arg| !arg.is_hide_set())
         .map(|arg| arg.clone().conflicts_with(Reset).requires(Reset));
+    let subcommands = command
+        .get_subcommands()
+        .filter(|subcommand| !subcommand.is_hide_set());
     let mut shown = Command::new(command.get_name().to_owned())
         .args(args)
-        .subcommands(command.get_subcommands().map(visible));
+        .subcommands(subcommands.map(visible));
 
     if let Some(version) = command.get_version() {
         shown = shown.version(version.to_owned());

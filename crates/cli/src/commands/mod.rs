@@ -17,3 +17,4 @@ pub mod serve_store;
 pub mod settle;
 pub mod validate;
 pub mod verify;
+pub mod wait_for_proxies;

@@ -1,4 +1,4 @@
-//! The pod of `helm test`: its place in the mesh, and what its container does.
+//! The pods of `helm test`: their place in the mesh, and what their containers do.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -6,11 +6,11 @@ use std::process::{Command, Output};
 
 use serde_json::{Value, json};
 
-use testkit::mesh::Proxy;
+use testkit::mesh::{Proxy, Role};
 use testkit::mesh_site::{HOST, Site};
 
-use crate::dry_run::helm::{TARGETS, resources};
-use crate::release::COMMAND;
+use crate::dry_run::helm::{TARGETS, helm, output, resources};
+use crate::release::{COMMAND, Release};
 
 #[test]
 fn the_pod_calls_as_a_client_does_and_no_policy_or_plugin_selects_it() {
@@ -84,6 +84,91 @@ fn without_a_request_or_without_the_filter_the_test_fails_with_advice() {
     }
 }
 
+#[test]
+fn the_wait_comes_first_and_finds_the_proxies_without_a_token() {
+    for target in TARGETS {
+        // As with `--reuse-values` from a release without `waitSeconds`.
+        let values = json!({"verify": {"secret": "request", "waitSeconds": null, "podLabels": {"sidecar.istio.io/inject": "true"}}});
+        let rendered = resources(target, &values.to_string());
+        let [service, pod, verify] = test_hooks(&rendered)[..] else {
+            panic!("{target}: {rendered:?}");
+        };
+        assert_eq!(verify, test_pod(&rendered));
+
+        let name = service["metadata"]["name"].as_str().unwrap();
+        let (namespace, port) = match target {
+            "envoy-gateway" => ("envoy-gateway-system", 19001),
+            _ => ("default", 15090),
+        };
+        assert_eq!(service["metadata"]["namespace"], namespace);
+        assert_eq!(service["spec"]["clusterIP"], "None");
+        assert_eq!(service["spec"]["ports"], Value::Null);
+        assert_eq!(service["spec"]["publishNotReadyAddresses"], true);
+        if target == "envoy-gateway" {
+            let selector = &service["spec"]["selector"];
+            assert_eq!(selector["gateway.envoyproxy.io/owning-gateway-name"], "eg");
+        }
+
+        let address = format!("{name}.{namespace}.svc.cluster.local.:{port}");
+        assert_eq!(
+            pod["spec"]["containers"][0]["args"],
+            json!(["wait-for-proxies", "--timeout=240s", address])
+        );
+        assert_eq!(pod["metadata"]["name"], name);
+        assert_eq!(
+            pod["metadata"]["labels"]["sidecar.istio.io/inject"],
+            "false"
+        );
+        assert_eq!(pod["spec"]["automountServiceAccountToken"], false);
+    }
+}
+
+#[test]
+fn releases_of_two_namespaces_have_different_services_among_the_proxies() {
+    let names = ["shop", "billing"].map(|namespace| {
+        let mut command = helm("template", "envoy-gateway");
+        command.env("KUBECONFIG", "/dev/null");
+        command.args(["--namespace", namespace, "--show-only=templates/wait.yaml"]);
+        let rendered = output(&mut command, r#"{"verify": {"secret": "request"}}"#).unwrap();
+        let name = rendered.lines().find(|line| line.starts_with("  name: "));
+        name.unwrap().to_owned()
+    });
+    assert_ne!(names[0], names[1]);
+}
+
+#[test]
+fn nothing_waits_if_that_is_switched_off_or_the_test_can_only_fail() {
+    for values in [
+        json!({"verify": {"secret": "request", "waitSeconds": 0}}),
+        json!({"verify": {"secret": "request"}, "enabled": false}),
+        json!({}),
+    ] {
+        let rendered = resources("istio-gateway", &values.to_string());
+        assert_eq!(test_hooks(&rendered), [test_pod(&rendered)], "{values}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_wait_understands_the_statistics_of_a_real_envoy() {
+    for (enabled, code, says) in [(true, 0, "has the filter"), (false, 1, "no metrics")] {
+        let release = Release::install(Role::Gateway, json!({"enabled": enabled})).await;
+        let proxy = release.pod().await;
+
+        let mut command = Command::new(COMMAND);
+        let timeout = if enabled { "60s" } else { "3s" };
+        command.args(["wait-for-proxies", "--interval=50ms", "--timeout", timeout]);
+        command.arg(proxy.admin_addr().to_string());
+        let ended = tokio::task::spawn_blocking(move || command.output().unwrap());
+        let ended = ended.await.unwrap();
+
+        let log = String::from_utf8_lossy(&ended.stderr);
+        assert!(
+            ended.status.code() == Some(code) && log.contains(says),
+            "{ended:?}"
+        );
+    }
+}
+
 /// The test passes through the proxies, and fails if its request goes straight to the service.
 pub async fn assert_passes_only_with_the_filter(site: &Site, pods: [&Proxy; 2]) {
     let also = format!("--also=http://{}", pods[1].addr());
@@ -131,10 +216,23 @@ pub async fn assert_passes_only_with_the_filter(site: &Site, pods: [&Proxy; 2]) 
     assert_eq!((code, repeated), (Some(1), 1), "{report:#}");
 }
 
+/// The resources of `helm test`, in the order in which Helm creates them.
+fn test_hooks(resources: &[Value]) -> Vec<&Value> {
+    let mut hooks: Vec<_> = resources
+        .iter()
+        .filter(|resource| resource["metadata"]["annotations"]["helm.sh/hook"] == "test")
+        .collect();
+    hooks.sort_by_key(|hook| {
+        let weight = hook["metadata"]["annotations"]["helm.sh/hook-weight"].as_str();
+        weight.map_or(0, |weight| weight.parse::<i32>().unwrap())
+    });
+    hooks
+}
+
 fn test_pod(resources: &[Value]) -> &Value {
     resources
         .iter()
-        .find(|resource| resource["metadata"]["annotations"]["helm.sh/hook"] == "test")
+        .find(|resource| resource["metadata"]["name"] == "idempotency-verify")
         .unwrap()
 }
 

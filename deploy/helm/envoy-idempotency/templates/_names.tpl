@@ -67,6 +67,11 @@ envoy-idempotency/namespace: {{ .Release.Namespace | quote }}
 {{- merge $own .Values.verify.podLabels $mesh | toYaml }}
 {{- end }}
 
+{{/* How long `helm test` waits for the proxies. With `--reuse-values`, the value may be absent. */}}
+{{- define "idempotency.waitSeconds" -}}
+{{ ternary 240 .Values.verify.waitSeconds (kindIs "invalid" .Values.verify.waitSeconds) | int }}
+{{- end }}
+
 {{/* The labels of the proxies' pods. */}}
 {{- define "idempotency.proxySelector" -}}
 {{- if eq .Values.target "envoy-gateway" -}}
@@ -77,6 +82,28 @@ gateway.networking.k8s.io/gateway-name: {{ .Values.gateway | quote }}
 {{- else -}}
 {{ toYaml .Values.selector }}
 {{- end }}
+{{- end }}
+
+{{/* The labels of the pods that get this release's filter. On Envoy Gateway, that leaves out the pods of other Gateways. */}}
+{{- define "idempotency.releaseProxySelector" -}}
+{{- $selector := include "idempotency.proxySelector" . | fromYaml }}
+{{- if eq .Values.target "envoy-gateway" }}
+  {{- $namespace := include "idempotency.gatewayNamespace" . }}
+  {{- $owner := dict "gateway.envoyproxy.io/owning-gateway-name" .Values.gateway "gateway.envoyproxy.io/owning-gateway-namespace" $namespace }}
+  {{- /* With `mergeGateways`, the pods belong to the class. */}}
+  {{- if .Values.checkCluster }}
+    {{- with lookup "gateway.networking.k8s.io/v1" "Gateway" $namespace .Values.gateway }}
+      {{- $class := .spec.gatewayClassName }}
+      {{- with dig "spec" "parametersRef" nil (lookup "gateway.networking.k8s.io/v1" "GatewayClass" "" $class) }}
+        {{- if dig "spec" "mergeGateways" false (lookup "gateway.envoyproxy.io/v1alpha1" "EnvoyProxy" (.namespace | default "") .name) }}
+          {{- $owner = dict "gateway.envoyproxy.io/owning-gatewayclass" $class }}
+        {{- end }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+  {{- $selector = merge $selector $owner }}
+{{- end }}
+{{- toYaml $selector }}
 {{- end }}
 
 {{/* The service accounts of Istio's proxies, as JSON. The defaults are the names that Istio gives those of a Gateway. */}}

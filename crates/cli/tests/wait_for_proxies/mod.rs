@@ -1,0 +1,140 @@
+//! `idempotency wait-for-proxies`, against servers that imitate a proxy's statistics.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use crate::records::command::{Ended, run};
+
+const READY: &str = "\
+# TYPE idempotency_detached counter
+idempotency_detached{} 0
+envoy_wasm_envoy_wasm_runtime_null_active{} 4
+envoy_wasm_envoy_wasm_runtime_v8_active{} 3
+envoy_listener_manager_total_listeners_warming{} 0
+envoy_listener_manager_total_listeners_draining{} 0
+envoy_listener_manager_total_filter_chains_draining{} 0
+";
+
+struct Proxy {
+    address: String,
+    polls: Arc<AtomicUsize>,
+}
+
+impl Proxy {
+    /// Answers each poll with the next of `bodies`, and then repeats the last.
+    fn serve(status: u16, bodies: &[&str]) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let bodies: Vec<String> = bodies.iter().map(ToString::to_string).collect();
+        let polls = Arc::new(AtomicUsize::new(0));
+
+        let counter = polls.clone();
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let mut head = BufReader::new(&stream).lines().map_while(Result::ok);
+                head.find(String::is_empty);
+
+                let poll = counter.fetch_add(1, Ordering::SeqCst);
+                let body = &bodies[poll.min(bodies.len() - 1)];
+                let length = body.len();
+                let _ = write!(
+                    stream,
+                    "HTTP/1.1 {status} \r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
+                );
+            }
+        });
+
+        Self { address, polls }
+    }
+}
+
+fn wait(timeout: &str, hosts: &[&str]) -> Ended {
+    let flags = ["wait-for-proxies", "--interval=20ms", "--timeout", timeout];
+    run(&[&flags, hosts].concat())
+}
+
+#[test]
+fn it_ends_once_every_proxy_is_ready_twice_in_a_row() {
+    let draining = READY.replace("chains_draining{} 0", "chains_draining{} 1");
+    let early = Proxy::serve(200, &[READY]);
+    let late = Proxy::serve(200, &["", READY, &draining, READY]);
+
+    wait("60s", &[&early.address, &late.address]).expect(0, &late.address);
+    assert_eq!(late.polls.load(Ordering::SeqCst), 5);
+}
+
+#[test]
+fn at_the_deadline_it_says_what_each_proxy_lacks() {
+    let oversized = format!("{READY}{}", "#\n".repeat(3 << 20));
+    let changes = [
+        ("idempotency_detached{} 0", "", "it has no metrics"),
+        ("v8_active{} 3", "v8_active{} 0", "it runs no Wasm VM"),
+        ("warming{} 0", "warming{} 1", "a listener is still"),
+        (
+            "ners_draining{} 0",
+            "ners_draining{} 1",
+            "an earlier listener",
+        ),
+        (
+            "ains_draining{} 0",
+            "ains_draining{} 2",
+            "an earlier filter chain",
+        ),
+        ("listeners_warming", "other", "it lacks"),
+        ("listeners_draining", "other", "it lacks"),
+        ("chains_draining", "other", "it lacks"),
+        ("warming{} 0", "warming{} NaN", "it lacks"),
+        (
+            READY,
+            &oversized,
+            "its statistics can't be read (more than 4 MiB)",
+        ),
+    ];
+    let mut cases: Vec<_> = changes
+        .iter()
+        .map(|(from, to, reason)| (Proxy::serve(200, &[&READY.replace(from, to)]), *reason))
+        .collect();
+    cases.push((
+        Proxy::serve(503, &[READY]),
+        "its statistics can't be read (status 503)",
+    ));
+
+    // Each alone, so that one case can't fail the wait for another.
+    let ready = Proxy::serve(200, &[READY]);
+    std::thread::scope(|scope| {
+        for (proxy, reason) in &cases {
+            scope.spawn(|| {
+                wait("3s", &[&ready.address, &proxy.address])
+                    .expect(1, &format!("{}: {}", proxy.address, *reason))
+                    .expect(1, &format!("{}: ready", ready.address))
+                    .expect(1, "verify.waitSeconds");
+            });
+        }
+    });
+}
+
+#[test]
+fn no_proxy_is_never_a_pass() {
+    // Without a port, the lookup fails before it asks a server.
+    wait("1s", &["127.0.0.1"]).expect(1, "no proxy was found");
+    wait("1s", &[]).expect(2, "HOST:PORT");
+}
+
+#[test]
+fn a_proxy_that_never_answers_is_never_a_pass() {
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = silent.local_addr().unwrap().to_string();
+
+    wait("100ms", &[&address]).expect(1, "no time for two polls");
+    wait("8s", &[&address]).expect(1, "NetworkPolicy");
+}
+
+#[test]
+fn only_the_chart_knows_the_subcommand() {
+    for arguments in [&["--help"][..], &["completions", "bash"]] {
+        let ended = run(arguments).expect(0, "verify");
+        assert!(!ended.out.contains("wait-for-proxies"), "{arguments:?}");
+    }
+}

@@ -1,0 +1,55 @@
+{{- $seconds := include "idempotency.waitSeconds" . | int }}
+{{- /* Without a request, the test can only fail, and should do so at once. */}}
+{{- if and $seconds .Values.enabled .Values.verify.secret }}
+{{- $isIstio := ne .Values.target "envoy-gateway" }}
+{{- $namespace := ternary .Release.Namespace .Values.envoyGateway.proxyNamespace $isIstio }}
+{{- /*
+Releases of several namespaces can share that of the proxies, hence the hash. The Service has the pod's name, because
+`helm test --logs` of some versions fails unless each hook names a pod.
+*/}}
+{{- $hash := printf "%s/%s" .Release.Namespace .Release.Name | sha256sum | trunc 8 }}
+{{- $name := printf "%s-wait-%s" (trunc 49 .Release.Name) $hash }}
+{{- $own := dict "app.kubernetes.io/name" .Chart.Name "app.kubernetes.io/instance" .Release.Name "app.kubernetes.io/component" "wait" }}
+{{- $outsideMesh := dict "sidecar.istio.io/inject" "false" "istio.io/dataplane-mode" "none" }}
+{{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-weight" "-1" "helm.sh/hook-delete-policy" "before-hook-creation" -}}
+# Lists the proxies' pods in DNS, so that the wait needs no API token. As a hook, it asks no further right of an upgrade.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+  namespace: {{ $namespace | quote }}
+  labels: {{- include "idempotency.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: test
+    helm.sh/hook-weight: "-2"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+spec:
+  # Without ports, it adds nothing to the configuration of a mesh.
+  clusterIP: None
+  # A pod that is stopping, or isn't ready, may still serve its connections.
+  publishNotReadyAddresses: true
+  selector: {{- include "idempotency.releaseProxySelector" . | trim | nindent 4 }}
+---
+# Helm starts the pod that sends requests only if this one succeeds. It is not an init container, whose log Helm would not show.
+apiVersion: v1
+kind: Pod
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- merge $own $outsideMesh .Values.verify.podLabels | toYaml | nindent 4 }}
+  annotations: {{- merge $hook .Values.verify.podAnnotations | toYaml | nindent 4 }}
+spec:
+  {{- include "idempotency.pod" . | nindent 2 }}
+  {{- with .Values.verify.serviceAccount }}
+  serviceAccountName: {{ quote . }}
+  {{- end }}
+  restartPolicy: Never
+  containers:
+  - name: wait
+    {{- include "idempotency.container" . | nindent 4 }}
+    terminationMessagePolicy: FallbackToLogsOnError
+    args:
+    - wait-for-proxies
+    - --timeout={{ $seconds }}s
+    - {{ printf "%s.%s.svc.%s.:%d" $name $namespace .Values.clusterDomain (ternary 15090 19001 $isIstio) | quote }}
+{{- end }}
