@@ -2,12 +2,7 @@
 {{- define "idempotency.checkDetachedOnIstio" -}}
 {{- $root := first . }}
 {{- $pod := last . }}
-{{- $services := list }}
-{{- range (lookup "v1" "Service" $root.Release.Namespace "").items }}
-  {{- if and .spec.selector (include "idempotency.matches" (list .spec.selector $pod.metadata.labels)) }}
-    {{- $services = append $services . }}
-  {{- end }}
-{{- end }}
+{{- $services := include "idempotency.servicesOfPod" . | fromJsonArray }}
 {{- if eq $root.Values.target "istio-sidecar" }}
   {{- include "idempotency.checkDeclaredPorts" $services }}
   {{- include "idempotency.checkInboundProtocol" (list $root $pod $services) }}
@@ -19,6 +14,19 @@
 {{- range list $root.Release.Namespace "istio-system" | uniq }}
   {{- include "idempotency.checkLaterFilters" (list $root $pod .) }}
 {{- end }}
+{{- end }}
+
+{{/* Takes the root and a pod. The Services that select it, as JSON. */}}
+{{- define "idempotency.servicesOfPod" -}}
+{{- $root := first . }}
+{{- $pod := last . }}
+{{- $services := list }}
+{{- range (lookup "v1" "Service" $root.Release.Namespace "").items }}
+  {{- if and .spec.selector (include "idempotency.matches" (list .spec.selector $pod.metadata.labels)) }}
+    {{- $services = append $services . }}
+  {{- end }}
+{{- end }}
+{{- toJson $services }}
 {{- end }}
 
 {{/* Takes Services. */}}
@@ -54,10 +62,9 @@
 {{- if regexMatch "[.*]" $host }}{{ $host }}{{ else }}{{ $host }}.{{ last . }}.svc.{{ (first .).Values.clusterDomain }}{{ end }}
 {{- end }}
 
-{{/* Takes the root, a pod of the gateway, and the Services that select it. */}}
-{{- define "idempotency.checkVirtualServices" -}}
-{{- $root := first . }}
-{{- $pod := index . 1 }}
+{{/* Takes a pod of the gateway, and the Services that select it. The servers of Istio's Gateways on it, as JSON. */}}
+{{- define "idempotency.istioServers" -}}
+{{- $pod := first . }}
 {{- $targetPorts := dict }}
 {{- range last . }}
   {{- range .spec.ports }}
@@ -72,28 +79,54 @@
     {{- end }}
   {{- end }}
 {{- end }}
-{{- $tables := list }}
-{{- $gateways := list }}
+{{- $servers := list }}
 {{- range $gateway := (lookup "networking.istio.io/v1" "Gateway" "" "").items }}
   {{- if include "idempotency.matches" (list (.spec.selector | default dict) $pod.metadata.labels) }}
-    {{- $gateways = append $gateways (printf "%s/%s" .metadata.namespace .metadata.name) }}
     {{- range .spec.servers }}
       {{- $bind := ternary (print "." .bind) "" (hasKey . "bind") }}
+      {{- $table := "" }}
       {{- if eq (upper .port.protocol) "HTTPS" }}
-        {{- $tables = append $tables (printf "https.%d.%s.%s.%s%s" (int .port.number) .port.name $gateway.metadata.name $gateway.metadata.namespace $bind) }}
+        {{- $table = printf "https.%d.%s.%s.%s%s" (int .port.number) .port.name $gateway.metadata.name $gateway.metadata.namespace $bind }}
       {{- else if regexMatch "^(HTTP|GRPC)" (upper .port.protocol) }}
-        {{- $tables = append $tables (printf "http.%d%s" (get $targetPorts (toString .port.number) | default .port.number | int) $bind) }}
+        {{- $table = printf "http.%d%s" (get $targetPorts (toString .port.number) | default .port.number | int) $bind }}
       {{- end }}
+      {{- $hosts := list }}
+      {{- range .hosts }}
+        {{- $hosts = append $hosts (splitList "/" . | last) }}
+      {{- end }}
+      {{- $server := dict "table" $table "hosts" $hosts "redirects" (and (hasPrefix "http." $table) (dig "tls" "httpsRedirect" false .)) }}
+      {{- $_ := set $server "gateway" (dict "kind" "Gateway" "metadata" (pick $gateway.metadata "namespace" "name")) }}
+      {{- $_ := set $server "id" (printf "%s/%s" $gateway.metadata.namespace $gateway.metadata.name) }}
+      {{- $servers = append $servers $server }}
     {{- end }}
   {{- end }}
+{{- end }}
+{{- toJson $servers }}
+{{- end }}
+
+{{/* Takes a VirtualService and one of its `gateways`. That Gateway's NAMESPACE/NAME. */}}
+{{- define "idempotency.gatewayId" -}}
+{{- $namespace := (first .).metadata.namespace }}
+{{- $name := last . }}
+{{- /* Istio also takes NAME.NAMESPACE, and the full name of a host. */}}
+{{- $parts := append (splitList "." $name) $namespace }}
+{{- ternary $name (printf "%s/%s" (index $parts 1) (first $parts)) (contains "/" $name) | replace "./" (print $namespace "/") }}
+{{- end }}
+
+{{/* Takes the root, a pod of the gateway, and the Services that select it. */}}
+{{- define "idempotency.checkVirtualServices" -}}
+{{- $root := first . }}
+{{- $tables := list }}
+{{- $gateways := list }}
+{{- range include "idempotency.istioServers" (rest .) | fromJsonArray }}
+  {{- $tables = append $tables .table | compact }}
+  {{- $gateways = append $gateways .id }}
 {{- end }}
 {{- include "idempotency.checkRouteTable" (list $root $tables) }}
 {{- $backends := dict }}
 {{- range $service := (lookup "networking.istio.io/v1" "VirtualService" "" "").items }}
   {{- range .spec.gateways }}
-    {{- /* Istio also takes NAME.NAMESPACE, and the full name of a host. */}}
-    {{- $parts := append (splitList "." .) $service.metadata.namespace }}
-    {{- $gateway := ternary . (printf "%s/%s" (index $parts 1) (first $parts)) (contains "/" .) | replace "./" (print $service.metadata.namespace "/") }}
+    {{- $gateway := include "idempotency.gatewayId" (list $service .) }}
     {{- if and (has $gateway $gateways) (include "idempotency.mayServe" (list $root $service.spec.hosts)) }}
       {{- include "idempotency.checkVirtualRoutes" (list $root $service $backends) }}
     {{- end }}
@@ -132,18 +165,27 @@
 {{- end }}
 {{- end }}
 
+{{/* Takes the root, and a listener of its Gateway. The names that its route table may have, as JSON. */}}
+{{- define "idempotency.istioTables" -}}
+{{- $root := first . }}
+{{- $listener := last . }}
+{{- $tables := list }}
+{{- if eq $listener.protocol "HTTP" }}
+  {{- $tables = list (printf "http.%d" (int $listener.port)) }}
+{{- else if eq $listener.protocol "HTTPS" }}
+  {{- /* Earlier versions of Istio write a hyphen for each tilde. */}}
+  {{- $table := printf "https.%d.default.%s~istio-autogenerated-k8s-gateway~%s.%s" (int $listener.port) $root.Values.gateway $listener.name $root.Release.Namespace }}
+  {{- $tables = list $table (replace "~" "-" $table) }}
+{{- end }}
+{{- toJson $tables }}
+{{- end }}
+
 {{- define "idempotency.checkHttpRoutes" -}}
 {{- $namespace := .Release.Namespace }}
 {{- $name := .Values.gateway }}
 {{- $tables := list }}
 {{- range dig "spec" "listeners" list (lookup "gateway.networking.k8s.io/v1" "Gateway" $namespace $name) }}
-  {{- if eq .protocol "HTTP" }}
-    {{- $tables = append $tables (printf "http.%d" (int .port)) }}
-  {{- else if eq .protocol "HTTPS" }}
-    {{- /* Earlier versions of Istio write a hyphen for each tilde. */}}
-    {{- $table := printf "https.%d.default.%s~istio-autogenerated-k8s-gateway~%s.%s" (int .port) $name .name $namespace }}
-    {{- $tables = concat $tables (list $table (replace "~" "-" $table)) }}
-  {{- end }}
+  {{- $tables = concat $tables (include "idempotency.istioTables" (list $ .) | fromJsonArray) }}
 {{- end }}
 {{- include "idempotency.checkRouteTable" (list . $tables) }}
 {{- $backends := dict }}

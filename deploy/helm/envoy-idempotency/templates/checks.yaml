@@ -32,4 +32,10 @@
       {{- fail (printf "create the Secret %s with the key %s in the namespace %s" $name (last .) (first .)) }}
     {{- end }}
   {{- end }}
+  {{- /* An upgrade that passed with 0.5.0 must still pass, so it has these in its notes. */}}
+  {{- if .Release.IsInstall }}
+    {{- with (include "idempotency.scanRoutes" . | fromJson).findings }}
+      {{- fail (printf "these routes can run a request twice, or lose its result. Change them, or add what is in brackets to `allowWarnings`:\n- %s" (join "\n- " .)) }}
+    {{- end }}
+  {{- end }}
 {{- end }}

@@ -5,6 +5,7 @@ mod cluster_checks;
 mod detached;
 pub mod helm;
 mod manual;
+mod routes;
 mod values;
 
 use std::io::Write;
