@@ -55,6 +55,11 @@
     {{- fail (printf "the %s %s belongs to the Gateway %s, but only %s gets the store: correct `gateway`, or split the route" $kind $name $parent $gateway) }}
   {{- end }}
 {{- end }}
+{{- range $route.spec.rules }}
+  {{- if hasKey . "retry" }}
+    {{- fail (printf "remove `retry` from the HTTPRoute %s: it resends requests that may have run, behind the filter. A BackendTrafficPolicy with `retryOn: { triggers: [ connect-failure, refused-stream ] }` is safe" $name) }}
+  {{- end }}
+{{- end }}
 {{- range (lookup "gateway.envoyproxy.io/v1alpha1" "EnvoyExtensionPolicy" $namespace "").items }}
   {{- if and (ne .metadata.name $root.Release.Name) (include "idempotency.targets" (list . $route)) }}
     {{- fail (printf "the EnvoyExtensionPolicy %s would win over the chart's on the %s %s: move it to the Gateway, or its Wasm extensions to `envoyGateway.wasmBefore`" .metadata.name $kind $name) }}

@@ -197,9 +197,12 @@ pub fn envoy_gateway(server: &ApiServer) {
     let of_refunds = json!([{"kind": "HTTPRoute", "matchLabels": {"route": "refunds"}}]);
     let waf = json!([{"code": {"type": "Image", "image": {"url": "registry.example/waf:1"}}}]);
     let lua = json!([{"type": "Inline", "inline": "function envoy_on_request(h) end"}]);
+    let mut retrying = route("retrying", "eg");
+    retrying["spec"]["rules"] = json!([{"retry": {"attempts": 2}}]);
 
     server.apply(&[
         gateway(Some("own")),
+        retrying,
         route("payments", "eg"),
         route("refunds", "eg"),
         route("internal", "other"),
@@ -219,6 +222,10 @@ pub fn envoy_gateway(server: &ApiServer) {
     refuses(
         r#"{"routes": ["refunds"]}"#,
         "the EnvoyExtensionPolicy audit would win",
+    );
+    refuses(
+        r#"{"routes": ["retrying"]}"#,
+        "remove `retry` from the HTTPRoute retrying",
     );
     let grpc = r#""filter": {"defaults": {"grpc": "protect"}}"#;
     refuses(
