@@ -1,5 +1,6 @@
 """The cases that several targets share."""
 
+import contextlib
 import json
 import os
 import re
@@ -14,6 +15,9 @@ from shell import expect, until
 
 # The VM of the old module may end before its execution does.
 CUT_OFF = ("424, ran 1", "424, ran 0")
+# The commit of 0.5.0, as in make/test.mk.
+RELEASED = "078e5c95"
+HELD_CONNECTIONS = 20
 STORE = "deployment/idempotency-store"
 WITH_GRPC = "--set filter.defaults.grpc=protect"
 
@@ -27,6 +31,39 @@ class Cases(Namespace):
             self.run("kubectl delete -f -", manifests)
         expect(ended.returncode != 0 and words in ended.stderr, f"expected the refusal {words!r}, got {ended.stderr!r}")
         self.report("the install refuses, and names", words)
+
+    def check_first_install_refuses(self, words, manifests):
+        self.shell.apply(manifests)
+        # This renders as a first install, also while the release exists.
+        ended = self.shell.attempt('helm template idempotency "$CHART" -f values.yaml --set enabled=false --dry-run=server')
+        notes = self.run(self.upgrade("--dry-run=server"))
+        self.run("kubectl delete -f -", manifests)
+        expect(ended.returncode != 0 and words in ended.stderr, f"expected the refusal {words!r}, got {ended.stderr!r}")
+        expect(words in notes, f"the upgrade's notes lack {words!r}")
+        self.report("a first install refuses, and an upgrade warns of", words)
+
+    @contextlib.contextmanager
+    def older_connections(self):
+        """Opens connections, lets the caller enable the filter and pass `helm test`, and pays on each at once."""
+        request = {"url": f"{self.url}/payments?delay=1", "host": self.host, "count": HELD_CONNECTIONS}
+        until("the connections are open", lambda: self.ask("hold", **request) == HELD_CONNECTIONS)
+        yield
+        paid = self.ask("payOnHeld")
+        once = paid["ends"].count("201 and 201, ran 1")
+        self.report("connections from before the install", f"{once} of {HELD_CONNECTIONS} ran once; the client still had {paid['open']} open")
+        expect(once == HELD_CONNECTIONS, f"connections from before the install: {paid}")
+
+    def check_later_retry(self, case, has_try_timeout):
+        """The route has just got two retries. A path that the filter doesn't cover shows when they apply."""
+        query = "delay=2" if has_try_timeout else "status=503"
+        until("the route retries", lambda: all(self.send(f"/uncovered?{query}")["runs"] == 3 for _ in range(4)))
+
+        failed = [self.send("/payments?status=503") for _ in range(4)]
+        expect([(answer["status"], answer["runs"]) for answer in failed] == [(503, 1)] * 4, f"{case}, a payment that fails: {failed}")
+
+        slow = [self.after_a_timeout() for _ in range(4)]
+        expect([answer["runs"] for answer in slow] == [1] * 4, f"{case}, a slow payment: {slow}")
+        self.report(case, f"4 that fail and 4 slow ones ran 1; the retries of the slow ones got {[answer['status'] for answer in slow]}")
 
     def check_the_table(self):
         large = self.after_a_timeout(body=json.dumps({"note": "x" * 100_000}))
@@ -116,10 +153,9 @@ class Cases(Namespace):
         expect(statuses == [201] * 10, f"after the uninstall: {statuses}")
         self.report("requests pass after an uninstall", "10 of 10 pass")
 
-    def check_update(self, settle=lambda: None):
-        """Installs 0.4.0 with the values that it knows, updates it as docs/operate/upgrade.md says, and rolls back."""
-        values = (self.shell.folder / "values.yaml").read_text()
-        self.shell.write("values.yaml", re.sub(r"(?m)^(detached:.*|routeTable:.*|module:\n  url: file.*)\n", "", values))
+    def check_update(self, values, steps=("",), settle=lambda: None):
+        """Installs 0.5.0 with its `values`, upgrades once with the flags of each of the `steps`, and rolls back."""
+        self.shell.write("values.yaml", values + "verify: { secret: test-request, args: [ --distinct=/id ] }\n")
         released = f"--set registry={self.settings.registry}/released"
         self.run(f"helm install idempotency {self.settings.released_chart} -f values.yaml {released} --set enabled=false --wait")
         settle()
@@ -130,14 +166,17 @@ class Cases(Namespace):
 
         def still_replays():
             answer = self.send(key=key)
-            expect((answer["status"], answer["body"], answer["runs"]) == (201, first["body"], 1), f"a record of 0.4.0: {answer}")
+            expect((answer["status"], answer["body"], answer["runs"]) == (201, first["body"], 1), f"a record of 0.5.0: {answer}")
+            answer = self.after_a_timeout()
+            expect((answer["status"], answer["runs"]) == (201, 1), f"a client that timed out: {answer}")
 
-        with self.load("an upgrade from 0.4.0", QUICK, CUT_OFF, after=50):
-            self.run(self.upgrade(f"--set module.repository=released/envoy-idempotency --set module.digest={self.settings.released_module}"))
-            self.run(self.upgrade())
+        with self.load("an upgrade from 0.5.0", QUICK, CUT_OFF, after=50):
+            for flags in steps:
+                self.run(self.upgrade(flags))
             settle()
+        self.run("helm test idempotency --logs")
         still_replays()
-        with self.load("a rollback to 0.4.0", QUICK, CUT_OFF, after=50):
+        with self.load("a rollback to 0.5.0", QUICK, CUT_OFF, after=50):
             self.run("helm rollback idempotency 2 --wait")
             settle()
         still_replays()

@@ -3,7 +3,7 @@
 import shlex
 import uuid
 
-from cases import WITH_GRPC, Cases
+from cases import RELEASED, WITH_GRPC, Cases
 from shell import expect, until
 
 SYSTEM = "envoy-gateway-system"
@@ -17,6 +17,8 @@ spec:
   targetRefs: [ { group: gateway.networking.k8s.io, kind: HTTPRoute, name: payments } ]
 """
 BY_ADDRESS = POLICY + "  loadBalancer: { type: ConsistentHash, consistentHash: { type: SourceIP } }"
+RETRY = POLICY + "  retry: { numRetries: 2 }"
+RETRY_WITH_TIMEOUT = POLICY + "  retry: { numRetries: 2, retryOn: { triggers: [ 5xx ] }, perRetry: { timeout: 1s } }"
 LIMIT = POLICY + "  rateLimit: { local: { rules: [ { clientSelectors: [ { headers: [ { name: x-limited, value: 'yes' } ] } ], limit: { requests: 2, unit: Hour } } ] } }"
 
 
@@ -40,8 +42,10 @@ class EnvoyGateway(Cases):
         self.follow_guide()
         self.check_refusal(f"{self.namespace}/{NAME}/http", "--set routeTable=wrong")
         self.check_refusal(f"BackendTrafficPolicy {self.namespace}/payments", manifests=BY_ADDRESS)
+        self.check_first_install_refuses(f"route-retries@BackendTrafficPolicy/{self.namespace}/payments", RETRY)
         self.check_the_table()
         self.check_routes()
+        self.check_later_retries()
         self.check_rate_limit()
         self.check_changed_route()
         self.check_denied(f"{self.url}:81")
@@ -58,7 +62,8 @@ class EnvoyGateway(Cases):
         self.run(self.upgrade(f"{WITH_GRPC} --set 'grpcRoutes={{payments}}' --set envoyGateway.lua=true"))
         self.check_grpc(self.url, "grpc.example.com")
         self.check_uninstall()
-        self.check_update(lambda: self.settle(self.proxies(), SYSTEM))
+        old_module = f"--set module.repository=released/envoy-idempotency --set module.digest={self.settings.released_module}"
+        self.check_update(self.guide("values", commit=RELEASED) + self.registry_values(), [old_module, ""], lambda: self.settle(self.proxies(), SYSTEM))
 
     def delete(self):
         super().delete()
@@ -67,15 +72,30 @@ class EnvoyGateway(Cases):
     def proxies(self):
         return self.run(f"kubectl -n {SYSTEM} get deployments -l gateway.envoyproxy.io/owning-gateway-name={NAME} -o name").strip()
 
+    def registry_values(self):
+        return "module: { caSecret: registry }\n" if self.settings.registry_ca else ""
+
     def follow_guide(self):
-        values = self.guide("values")
         if self.settings.registry_ca:
             self.run(f"kubectl create secret generic registry --from-file=ca.crt={shlex.quote(self.settings.registry_ca)}")
-            values += "module: { caSecret: registry }\n"
-        self.shell.write("values.yaml", values)
-        printed = self.run("".join(self.guide(name) for name in ["secrets", "install", "policies", "wait", "test"]))
+        self.shell.write("values.yaml", self.guide("values") + self.registry_values())
+
+        # The install replaces the Gateway's pods, and with them all connections. Only its last command enables the filter.
+        *install, enable = self.guide("install").splitlines(keepends=True)
+        printed = self.run(self.guide("secrets") + "".join(install))
+        with self.older_connections():
+            printed += self.run(enable + self.guide("policies") + self.guide("test"))
         expect("WARNING" not in printed and "Overridden" not in printed, printed)
         self.report("the guide protects the service", "helm test passes at the first try")
+
+    def check_later_retries(self):
+        self.shell.apply(RETRY)
+        self.check_later_retry("a policy with numRetries is added", has_try_timeout=False)
+        self.shell.apply(RETRY_WITH_TIMEOUT)
+        self.check_later_retry("a policy with a timeout for each try is added", has_try_timeout=True)
+
+        self.run("kubectl delete -f -", RETRY)
+        until("the route no longer retries", lambda: all(self.send("/uncovered?status=503")["runs"] == 1 for _ in range(8)))
 
     def check_rate_limit(self):
         def statuses(count):

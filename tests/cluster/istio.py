@@ -3,10 +3,11 @@
 import json
 import uuid
 
-from cases import WITH_GRPC, Cases
+from cases import RELEASED, WITH_GRPC, Cases
 from namespace import QUICK
 from shell import expect, until
 
+SHORT_TRIES = '[ { "op": "replace", "path": "/spec/http/0/retries/perTryTimeout", "value": "1s" } ]'
 LATER_FILTER = """
 apiVersion: networking.istio.io/v1alpha3
 kind: EnvoyFilter
@@ -37,6 +38,18 @@ spec:
   - match: [ { uri: { prefix: /payments }, headers: { "@request.auth.claims.group": { exact: admin } } } ]
     route: [ { destination: { host: payments, port: { number: 8081 } } } ]
 """
+RETRYING = """
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: { name: retrying }
+spec:
+  hosts: [ payments.example.com ]
+  gateways: [ ingress ]
+  http:
+  - match: [ { uri: { prefix: /payments/v2 } } ]
+    route: [ { destination: { host: payments, port: { number: 8080 } } } ]
+    retries: { attempts: 3, retryOn: 5xx }
+"""
 
 
 class Istio(Cases):
@@ -44,13 +57,28 @@ class Istio(Cases):
     proxies = ""
 
     def follow_guide(self, values, pods):
+        """`pods` names the blocks that write the patch and set the guide's variables."""
         self.shell.write("values.yaml", values)
         without_secrets = "--set redis.passwordSecret.name= --set postgres.passwordSecret.name="
         notes = self.run(f'helm install idempotency "$CHART" -f values.yaml --set module.url= {without_secrets} --dry-run=server')
         expect(self.has_sidecars or "drains for only 5 seconds" in notes, "the install doesn't warn of Istio's default drain")
-        printed = self.run("".join(self.guide(name) for name in ["pods", pods, "patch", "install", "wait", "test"]))
+
+        prepare = "".join(self.guide(name) for name in pods)
+        self.run(prepare + self.guide("patch"))
+        self.settle(self.proxies)
+        with self.older_connections():
+            printed = self.run(prepare + self.guide("install") + self.guide("test"))
         expect("WARNING" not in printed, printed)
         self.report("the guide", "helm test passes at the first try")
+
+    def check_update_with_old_pods(self, values, pods):
+        """The pods load the module of 0.5.0 from their file throughout. The arguments name blocks of that version's guide."""
+        script = "".join(self.guide(name, commit=RELEASED) for name in ["pods", pods, "patch"])
+        script = script.replace(f"/envoy-idempotency-command@{self.settings.command}", f"/released/envoy-idempotency-command@{self.settings.released_command}")
+        # The patch is merged with today's, whose volume may be an image.
+        self.run(script.replace("emptyDir: {}", "emptyDir: {}, image: null"))
+        self.settle(self.proxies)
+        self.check_update(self.guide(values, commit=RELEASED))
 
     def check_rollout(self):
         with self.without_registry(), self.load("a rollout of the proxies without the registry loses no result"):
@@ -65,7 +93,7 @@ class Sidecar(Istio):
     def check(self):
         self.url = "http://payments:8080"
         self.names["NS=default"] = f"NS={self.namespace}"
-        self.follow_guide(self.guide("sidecar-values"), "sidecar-pods")
+        self.follow_guide(self.guide("sidecar-values"), ["sidecar-pods"])
         self.check_refusal(f"Service {self.namespace}/undeclared", manifests=UNDECLARED_PORT)
         self.check_refusal(f"EnvoyFilter {self.namespace}/audit", manifests=LATER_FILTER)
         self.check_the_table()
@@ -74,13 +102,14 @@ class Sidecar(Istio):
         self.check_closed_port()
         self.check_on_call()
         self.check_retries()
+        self.check_admission()
         self.check_rollout()
         self.check_store()
         self.run(self.upgrade(WITH_GRPC))
         self.check_grpc("http://payments:8082")
         self.check_module_change(WITH_GRPC)
         self.check_uninstall()
-        self.check_update()
+        self.check_update_with_old_pods("sidecar-values", "sidecar-pods")
 
     def check_identity(self):
         forged = {"x-idempotency-inbound-address": "127.0.0.1:8081"}
@@ -101,12 +130,34 @@ class Sidecar(Istio):
     def check_retries(self):
         self.run(self.guide("retry"))
         until("the mesh retries", lambda: self.send("/payments?status=500")["status"] == 424)
+        slow = self.send("/payments?delay=12")
+        expect((slow["status"], slow["runs"]) == (201, 1), f"a payment that outlasts a try: {slow}")
+        self.report("a payment that outlasts a try of the guide's retry", "201, ran 1")
+
+        # With shorter tries, the mesh retries each payment of the load.
+        self.run("kubectl patch virtualservice idempotency-retry --type json --patch-file /dev/stdin", SHORT_TRIES)
+        until("the tries are short", lambda: self.send("/payments?delay=6")["status"] == 504)
         with self.load("a route that retries after 1 s gets one execution", [{"delay": 1.5}], after=90):
             pass
         with self.load("a route that retries in a rollout gets one execution", [{"delay": 1.5}]):
             self.restart(self.proxies)
         self.run(self.guide("no-retry"))
         until("the mesh no longer retries", lambda: self.send("/payments?status=500")["status"] == 500)
+
+    def check_admission(self):
+        policy = self.guide("admission").replace("name: default", f"name: {self.namespace}").replace("idempotency-module", self.namespace)
+        probe = f"kubectl run probe --dry-run=server --labels app=payments --image {self.settings.variables['NODE_IMAGE']}"
+        refusal = "must mount the idempotency module"
+        self.run(policy)
+        try:
+            until("the policy applies", lambda: refusal in self.shell.attempt(probe).stderr)
+            with self.load("a rollout of pods without the module stalls", QUICK):
+                self.run(f"kubectl rollout undo {self.proxies} --to-revision 1")
+                until("a pod is refused", lambda: refusal in self.run(f"kubectl get {self.proxies} -o jsonpath={{.status.conditions}}"))
+            self.run(f"kubectl rollout undo {self.proxies}")
+            self.settle(self.proxies)
+        finally:
+            self.run(f"kubectl delete validatingadmissionpolicybinding,validatingadmissionpolicy {self.namespace}")
 
 
 class Gateway(Istio):
@@ -119,17 +170,18 @@ class Gateway(Istio):
             "istio-system": self.namespace,
             # Istio's Gateway selects pods in all namespaces, so the test's have a label of their own.
             "istio: ingressgateway": "istio: idempotency-test",
-            "istio=ingressgateway": "istio=idempotency-test",
             "secret generic redis": "secret generic postgres",
             r"redis:\n  url: .*\n.*\n": "postgres:\n  url: postgres://idempotency@postgres/postgres?sslmode=disable\n  passwordSecret: { name: postgres }\n",
         }
         self.apply("istio-gateway.yaml")
         self.settle(self.proxies)
-        self.follow_guide(self.guide("values"), "gateway-pods")
+        self.follow_guide(self.guide("values"), ["pods", "gateway-names"])
         self.check_refusal("http.8080", "--set routeTable=http.80")
         self.check_refusal(f"VirtualService {self.namespace}/admins", manifests=BY_CLAIM)
+        self.check_first_install_refuses(f"route-retries@VirtualService/{self.namespace}/retrying", RETRYING)
         self.check_the_table()
         self.check_routes()
+        self.check_later_retries()
         self.check_denied(f"{self.url}:81")
         self.check_inline("https://istio-ingressgateway", "HTTPS, another table")
         self.check_on_call()
@@ -147,7 +199,20 @@ class Gateway(Istio):
         until("requests are detached again", lambda: all(self.after_a_timeout()["status"] == 201 for _ in range(3)))
         self.check_module_change()
         self.check_uninstall()
-        self.check_update()
+        self.check_update_with_old_pods("values", "gateway-pods")
+
+    def check_later_retries(self):
+        self.set_retries(retryOn="5xx")
+        self.check_later_retry("the route gets retryOn: 5xx", has_try_timeout=False)
+        self.set_retries(retryOn="5xx", perTryTimeout="1s")
+        self.check_later_retry("the route gets a timeout for each try", has_try_timeout=True)
+
+        self.set_retries(retryOn="connect-failure,refused-stream")
+        until("the route no longer retries", lambda: all(self.send("/uncovered?status=503")["runs"] == 1 for _ in range(8)))
+
+    def set_retries(self, **retries):
+        patch = [{"op": "replace", "path": "/spec/http/2/retries", "value": {"attempts": 2, **retries}}]
+        self.run("kubectl patch virtualservice payments --type json --patch-file /dev/stdin", json.dumps(patch))
 
 
 class GatewayApi(Istio):
@@ -161,13 +226,12 @@ class GatewayApi(Istio):
             "istio-system": self.namespace,
             r"selector:.*\nserviceAccounts:.*": "gateway: shop",
             "istio-ingressgateway": "shop-istio",
-            "istio=ingressgateway": "gateway.networking.k8s.io/gateway-name=shop",
             r"http\.8080": f"https.443.default.shop~istio-autogenerated-k8s-gateway~https.{self.namespace}",
         }
         self.apply("istio-gateway-api.yaml")
         self.run(f"kubectl wait --for create --timeout 1m {self.proxies}")
         self.settle(self.proxies)
-        self.follow_guide(self.guide("values"), "gateway-pods")
+        self.follow_guide(self.guide("values"), ["pods", "gateway-names"])
         self.check_the_table()
         self.check_routes()
         self.check_inline("http://shop-istio", "HTTP, another table")

@@ -69,8 +69,8 @@ def check(arguments, folder):
     expect(present, "the cluster has neither Istio nor a GatewayClass of Envoy Gateway")
     expect(set(arguments.targets) <= set(present), f"the cluster has only the targets {', '.join(present)}")
     settings.variables = {"GATEWAY_CLASS": envoy_class, **{name: os.environ.get(name, default) for name, default in IMAGES.items()}}
-    settings.chart, settings.version, _, settings.command = push(shell, arguments.images.resolve(), settings.registry)
-    settings.released_chart, _, settings.released_module, _ = push(shell, arguments.released.resolve(), f"{settings.registry}/released")
+    settings.chart, settings.version, settings.module, settings.command = push(shell, arguments.images.resolve(), settings.registry)
+    settings.released_chart, _, settings.released_module, settings.released_command = push(shell, arguments.released.resolve(), f"{settings.registry}/released")
     settings.other_module = push_other_module(shell, settings.registry)
 
     chosen = arguments.targets or present
@@ -87,7 +87,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--context", required=True)
     parser.add_argument("--images", type=pathlib.Path, required=True, help="what `make images` has built")
-    parser.add_argument("--released", type=pathlib.Path, required=True, help="the same of 0.4.0")
+    parser.add_argument("--released", type=pathlib.Path, required=True, help="the same of 0.5.0")
     parser.add_argument("targets", nargs="*", help=f"of {', '.join(TARGETS)}; by default all that the cluster has")
     arguments = parser.parse_args()
     # To kubectl, an empty name means the current context.

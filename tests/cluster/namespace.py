@@ -31,10 +31,11 @@ class Namespace:
         self.names = {r"registry\.example": settings.registry, r"rediss://redis\.example\.com": "redis://redis"}
         # A node may have an earlier build under the same tag.
         self.names[r"-command:\S+"] = f"-command@{settings.command}"
+        self.names[r"/envoy-idempotency:\S+"] = f"/envoy-idempotency@{settings.module}"
         self.url = ""
 
-    def guide(self, name, page=None):
-        text = block(page or self.page, name)
+    def guide(self, name, page=None, commit=None):
+        text = block(page or self.page, name, commit)
         for sample, own in self.names.items():
             text = re.sub(sample, own, text)
         return text

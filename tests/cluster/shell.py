@@ -28,9 +28,17 @@ def until(what, probe, seconds=120):
     return result
 
 
-def block(page, name):
-    """The block of code that follows `<!-- cluster: NAME -->`."""
-    found = re.search(rf"<!-- cluster: {name} -->\n(?:<!--.*-->\n)?```\w+\n((?:.*\n)*?)```", (ROOT / "docs" / page).read_text())
+def read_page(page, commit):
+    if not commit:
+        return (ROOT / "docs" / page).read_text()
+    shown = subprocess.run(["git", "show", f"{commit}:docs/{page}"], cwd=ROOT, capture_output=True, text=True, check=False)
+    expect(shown.returncode == 0, shown.stderr)
+    return shown.stdout
+
+
+def block(page, name, commit=None):
+    """The block of code that follows `<!-- cluster: NAME -->`, today or in `commit`."""
+    found = re.search(rf"<!-- cluster: {name} -->\n(?:<!--.*-->\n)?```\w+\n((?:.*\n)*?)```", read_page(page, commit))
     expect(found, f"docs/{page} has no block {name}")
     return found[1]
 

@@ -11,11 +11,12 @@ const PATIENCE = 90_000;
 const ledger = new Map();
 const runs = (key) => ledger.get(key)?.size ?? 0;
 let load;
+let held;
 
 // The status is 0 without a response.
-function send({ url, host, key, method = "POST", headers = {}, body = "{}", timeout = 40 }) {
+function send({ url, host, key, method = "POST", headers = {}, body = "{}", timeout = 40, agent = false }) {
   const all = { host, "x-account-id": "alice", "idempotency-key": key, "content-type": "application/json", ...headers };
-  const options = { method, headers: all, agent: false, servername: host, rejectUnauthorized: false, signal: AbortSignal.timeout(timeout * 1000) };
+  const options = { method, headers: all, agent, servername: host, rejectUnauthorized: false, signal: AbortSignal.timeout(timeout * 1000) };
   return new Promise((resolve) => {
     const failed = (error) => resolve({ status: 0, headers: {}, body: error.code });
     const answered = (response) => text(response).then((body) => resolve({ status: response.statusCode, headers: response.headers, body }), failed);
@@ -55,10 +56,32 @@ async function pay({ url, host }, { delay, leaves }, refusals) {
   return { key: request.key, end: isSame ? `${first.status}` : `${first.status} and another ${second.status}` };
 }
 
+// A payment and its retry, on the agent's connection unless the proxy has closed that.
+async function payOn(agent, target) {
+  const request = { ...target, agent, key: randomUUID() };
+  const first = await send(request);
+  const second = await send(request);
+  return `${first.status} and ${second.status}, ran ${runs(request.key)}`;
+}
+
 const commands = {
   ran: ({ key, id }) => ledger.set(key, (ledger.get(key) ?? new Set()).add(id)).size,
   send: async (request) => ({ ...(await send(request)), runs: runs(request.key) }),
   call: async (request) => ({ ...(await call(request)), runs: runs(request.key) }),
+  // The requests overlap, so that a sidecar on the way opens as many connections. Answers how many are open.
+  async hold({ count, ...target }) {
+    const { Agent } = target.url.startsWith("https") ? https : http;
+    const agents = Array.from({ length: count }, () => new Agent({ keepAlive: true, maxSockets: 1 }));
+    const answers = await Promise.all(agents.map((agent) => send({ ...target, agent, key: randomUUID() })));
+    held = { agents, target };
+    return answers.filter(({ status, headers }) => status === 201 && headers.connection !== "close").length;
+  },
+  async payOnHeld() {
+    const open = held.agents.filter((agent) => Object.keys(agent.freeSockets).length > 0).length;
+    const ends = await Promise.all(held.agents.map((agent) => payOn(agent, held.target)));
+    held.agents.forEach((agent) => agent.destroy());
+    return { open, ends };
+  },
   start({ rate, kinds, ...target }) {
     clearInterval(load?.timer);
     const [payments, refusals] = [[], {}];
