@@ -1,17 +1,16 @@
 //! Makes the execution listeners, through which the filter sends detached requests to the service.
 //! Connection managers share one only if their `Copies` are equal.
 
-use envoy_config::blocks::{self, Execution, LogFormat, Pinning, Tracing};
+use envoy_config::blocks::{self, Execution, LogFormat, Tracing};
 use envoy_config::snippet::Entries;
 use idempotency_manifest::edit::{Document, EditError, Part};
-use serde_json::json;
 
 use crate::access_log::LOGS;
 use crate::chain::FILTERS;
 use crate::detachment::Detachment;
 use crate::diagnostic::{Error, require_editable};
 use crate::routes::{Routes, TABLE};
-use crate::{Inserted, guard, metadata, pinning};
+use crate::{Inserted, guard, pinning};
 
 /// The settings of a manager that act on the way to the service, or on what comes back from there.
 const COPIED_SETTINGS: [&str; 4] = [
@@ -45,7 +44,7 @@ pub struct Copies {
     filters: Vec<Part>,
     is_pinned: bool,
     is_traced: bool,
-    /// The unknown settings for which the user has vouched, so that `validate` doesn't warn of them.
+    /// The unknown settings for which the user has vouched.
     vouched: Vec<String>,
 }
 
@@ -61,6 +60,7 @@ impl Executions {
             log_format: LogFormat::Off,
             is_pinned: copies.is_pinned,
             is_traced: copies.is_traced,
+            vouched: copies.vouched.clone(),
             ..filter.execution(blocks::Routes::Copied, self.0.len() + 1)?
         };
 
@@ -165,11 +165,6 @@ fn copy_routes(
 /// Renders the listener's template, and puts the copies into its connection manager.
 fn render_listener(template: &Execution, mut copies: Copies) -> Result<Part, EditError> {
     let mut document = Document::parse(template.to_string().trim_end())?;
-    if !copies.vouched.is_empty() {
-        let vouched = json!({ Pinning::VOUCHED: copies.vouched }).to_string();
-        metadata::set(&mut document.root, Pinning::NAMESPACE, &vouched)?;
-    }
-
     let manager = document
         .root
         .find_mut("filter_chains[0].filters[0].typed_config")

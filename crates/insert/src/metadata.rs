@@ -1,4 +1,4 @@
-//! Writes into the metadata of a route or a listener.
+//! Writes into the metadata of a route.
 
 use idempotency_manifest::edit::{EditError, Part};
 

@@ -28,6 +28,8 @@ pub struct Execution {
     pub is_pinned: bool,
     /// Whether its requests bring their trace headers in carriers.
     pub is_traced: bool,
+    /// The unknown settings that keep their meaning here, so that `validate` doesn't warn of them.
+    pub vouched: Vec<String>,
 }
 
 #[derive(Clone, Copy)]
@@ -64,6 +66,10 @@ impl Execution {
         Cluster { execution: self }
     }
 
+    fn vouched_list(&self) -> serde_json::Value {
+        self.vouched.as_slice().into()
+    }
+
     fn endpoint(&self) -> impl Display {
         Endpoint { execution: self }
     }
@@ -81,6 +87,7 @@ impl Default for Execution {
             has_retry_guard: true,
             is_pinned: false,
             is_traced: false,
+            vouched: Vec::new(),
         }
     }
 }

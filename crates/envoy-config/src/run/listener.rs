@@ -95,6 +95,11 @@ pub fn execution(run: &Run) -> Execution {
         log_format: LogFormat::Json,
         routes: routes::from_file(EXECUTION, &run.paths.execution_routes),
         has_retry_guard: false,
+        // These two only change a request's headers, before any filter sees them.
+        vouched: vec![
+            "early_header_mutation_extensions".to_owned(),
+            "ignore_http_11_upgrade".to_owned(),
+        ],
         ..Execution::default()
     }
 }

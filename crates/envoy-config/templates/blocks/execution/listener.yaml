@@ -9,6 +9,9 @@ address:
 # Each running request has a connection here, which must not be refused for the clients' sake.
 ignore_global_conn_limit: true
 {%- endif %}
+{%- if !vouched.is_empty() %}
+metadata: { filter_metadata: { {{ Pinning::NAMESPACE }}: { {{ Pinning::VOUCHED }}: {{ self.vouched_list() }} } } }
+{%- endif %}
 # The filter has limited the size of a body. A retry or a transcoder needs all of it in the buffer.
 per_connection_buffer_limit_bytes: 268435456
 filter_chains:
