@@ -188,6 +188,7 @@ fn can_pin(
 
 /// Whether `execute_if` can take the condition that asks for the mark of a route.
 pub fn has_room_for_condition(config: &Config) -> bool {
+    // The limit of the module of 0.5.0, which a generated file may meet.
     const MAX_CONDITIONS: usize = 4;
 
     config.execute_if.len() < MAX_CONDITIONS

@@ -71,8 +71,10 @@ fn only_covered_requests_lose_the_retry_of_a_reset_over_http2() {
         json!({"execution": "detached", "execute_timeout": "60s"}),
     )
     .unwrap();
-    assert_eq!(routes(&detached, 0).len(), 1);
-    assert_eq!(routes(&detached, 0)[0]["route"], inline[1]["route"]);
+    let mut marked = inline[1].clone();
+    let mark = json!({"execution": "detached", "route_id": "host0-route0"});
+    marked["metadata"] = json!({"filter_metadata": {"idempotency_execution": mark}});
+    assert_eq!(routes(&detached, 0), [marked]);
     assert_eq!(routes(&detached, 1)[0]["route"]["retry_policy"], narrowed);
 }
 
