@@ -59,21 +59,20 @@ impl<'m> Detachment<'m> {
 
         let mut filters_in_front = manager.http_filters();
         let filters_behind = filters_in_front.split_off(position);
-        let routing = if can_pin(inputs, manager, &filters_behind) {
-            Routing::pinned_behind(manager)
-        } else {
-            Routing::Repeated
+        let mut hop = Hop {
+            manifest: inputs.manifest,
+            main: Some(manager),
+            execution: manager,
+            filters_in_front,
+            filters_behind,
+            routing: Routing::pinned_behind(manager),
         };
+        if !can_pin(inputs, &hop) {
+            hop.routing = Routing::Repeated;
+        }
 
         let mut detachment = Self {
-            hop: Hop {
-                manifest: inputs.manifest,
-                main: Some(manager),
-                execution: manager,
-                filters_in_front,
-                filters_behind,
-                routing,
-            },
+            hop,
             pinned: Vec::new(),
             fallbacks: Vec::new(),
             used_vouches: Vec::new(),
@@ -158,11 +157,8 @@ impl<'m> Detachment<'m> {
 }
 
 /// Whether each covered route can get an ID, and a copy that only this ID selects.
-fn can_pin(
-    inputs: Inputs<'_>,
-    manager: ConnectionManager<'_>,
-    filters_behind: &[HttpFilter<'_>],
-) -> bool {
+fn can_pin(inputs: Inputs<'_>, hop: &Hop<'_>) -> bool {
+    let manager = hop.execution;
     let Some(table) = manager
         .inline_routes()
         .filter(|table| !table.has_discovered_hosts())
@@ -171,16 +167,17 @@ fn can_pin(
     };
 
     let rules = RuleSet::new(inputs.config);
+    let takes_any_route = hop.may_change_target();
     let mut lists_covered_routes = true;
     route_table::walk(table, inputs.config, |visited| {
-        lists_covered_routes &=
-            visited.position.is_some() || visited.overlap(&rules) == Overlap::No;
+        let is_covered = takes_any_route || visited.overlap(&rules) != Overlap::No;
+        lists_covered_routes &= visited.position.is_some() || !is_covered;
     });
 
     // A direct execution would carry the context to the service. Under a `header_prefix`, a pinned
     // listener would pass on Envoy's mark of an internal request.
     lists_covered_routes
-        && !changes_route(filters_behind, manager)
+        && !changes_route(&hop.filters_behind, manager)
         && !has_direct_rule(inputs.config)
         && inputs.manifest.header_prefix.is_none()
         && has_room_for_condition(inputs.config)

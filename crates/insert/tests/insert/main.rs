@@ -11,3 +11,4 @@ mod fallback;
 mod harness;
 mod pinning;
 mod retries;
+mod target_changes;

@@ -4,6 +4,7 @@ use idempotency::http::header_names::{HOP_BY_HOP, NOT_EXECUTED};
 use idempotency_manifest::{Node, Span};
 
 use super::difference::Difference;
+use super::reader::unreadable_lua_sources;
 use super::request_changes::RequestChanges;
 use super::{Hop, Routing};
 use crate::model::envoy::{ConnectionManager, HttpFilter, RouteAction, RouteTable};
@@ -18,14 +19,13 @@ impl Hop<'_> {
     /// Whether a filter in front may change the method, the path or the host, and leave the request on
     /// its route. A rule may then cover requests of any route.
     pub fn may_change_target(&self) -> bool {
-        let is_processor =
-            |filter: &HttpFilter<'_>| filter.without_matcher().package() == Some("ext_proc");
-
-        self.filters_in_front.iter().any(is_processor)
-            || !self.changed_target_differences().is_empty()
+        self.filters_in_front.iter().any(|filter| {
+            is_processor(*filter) || self.names_target(*filter) || self.hides_script(*filter)
+        })
     }
 
-    /// Reports each script that may make such a change, after which a request may find no pinned route.
+    /// Reports each filter that may make such a change. After a script's, a request may find no pinned
+    /// route. After a processor's too, a listener that chooses again may take another one.
     pub(super) fn changed_target_differences(&self) -> Vec<Difference> {
         let Some(main) = self.main else {
             return Vec::new();
@@ -33,20 +33,36 @@ impl Hop<'_> {
         let mut found = Vec::new();
 
         for filter in &self.filters_in_front {
-            let keeps_route = filter.is_lua_that_keeps_route() && !filter.is_generated();
+            let reason = if self.names_target(*filter) {
+                "the script may change the method, the path or the host after Envoy has chosen a route"
+            } else if self.routing == Routing::Repeated && is_processor_that_may_keep_route(*filter)
+            {
+                "the processor may change the path after Envoy has chosen a route, and the execution listener chooses again"
+            } else {
+                continue;
+            };
 
-            if keeps_route && self.has_text_in_settings(*filter, &TARGET_HEADERS) {
-                let reason = "the script may change the method, the path or the host after Envoy has chosen a route";
-                let name = filter.name().unwrap_or(filter.kind());
-                found.push(Difference::unknown(
-                    name,
-                    (main.path(), filter.span()),
-                    reason.to_owned(),
-                ));
-            }
+            let name = filter.name().unwrap_or(filter.kind());
+            let at = (main.path(), filter.span());
+            found.push(Difference::unknown(name, at, reason.to_owned()));
         }
 
         found
+    }
+
+    /// Whether this is a script that keeps the route, and mentions the method, the path or the host.
+    fn names_target(&self, filter: HttpFilter<'_>) -> bool {
+        filter.is_lua_that_keeps_route()
+            && !filter.is_generated()
+            && self.has_text_in_settings(filter, &TARGET_HEADERS)
+    }
+
+    /// Whether this is a script that keeps the route, and whose code can't be read here.
+    fn hides_script(&self, filter: HttpFilter<'_>) -> bool {
+        filter.is_lua_that_keeps_route()
+            && self.any_setting(filter, |setting| {
+                !unreadable_lua_sources(setting).is_empty()
+            })
     }
 
     pub(super) fn choice_differences(
@@ -68,6 +84,17 @@ impl Hop<'_> {
 
         choice.found
     }
+}
+
+fn is_processor(filter: HttpFilter<'_>) -> bool {
+    filter.without_matcher().package() == Some("ext_proc")
+}
+
+fn is_processor_that_may_keep_route(filter: HttpFilter<'_>) -> bool {
+    let config = filter.without_matcher().config();
+    let action = config.and_then(|config| config.text_field("route_cache_action"));
+
+    is_processor(filter) && action != Some("CLEAR")
 }
 
 impl Difference {

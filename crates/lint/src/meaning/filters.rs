@@ -101,10 +101,15 @@ impl Hop<'_> {
             texts.iter().any(|text| written.contains(text))
         };
 
+        self.any_setting(filter, |setting| setting.any(&has_text))
+    }
+
+    /// Whether a filter in front passes the test with its own settings or with those of a route.
+    pub(super) fn any_setting(&self, filter: HttpFilter<'_>, test: impl Fn(&Node) -> bool) -> bool {
         let table = self.main.and_then(|main| main.routes(self.manifest));
         let settings =
             filter.all_settings(table.as_ref().map(|table| RouteTable::from(&table.node)));
-        settings.iter().any(|setting| setting.any(&has_text))
+        settings.into_iter().any(test)
     }
 
     /// Whether a filter of the execution listener writes the metadata namespace or the filter state `key`.

@@ -93,15 +93,15 @@ impl<'h> Reader<'h> {
 
     /// Reports a setting as unknown, unless something in it is known to be lost.
     pub fn unlisted(&mut self, name: &str, value: &Node) {
-        let known_before = self.found.len();
-        self.search(value);
+        let mut inside = Self::new(self.hop, self.side, self.path);
+        inside.search(value);
+        inside.found.retain(Difference::is_lost);
 
-        let inner = self.found.split_off(known_before);
-        self.found
-            .extend(inner.into_iter().filter(Difference::is_lost));
-        if self.found.len() == known_before {
+        if inside.found.is_empty() {
             let at = (self.path, value.span());
             self.found.push(Difference::unlisted(name, at));
+        } else {
+            self.found.extend(inside.found);
         }
     }
 
@@ -157,18 +157,7 @@ impl<'h> Reader<'h> {
 
     /// Reports the Lua code that isn't written out in the file.
     fn lua_sources(&mut self, config: &Node) {
-        let unreadable = find_all([config], |source| {
-            let elsewhere = ["filename", "inline_bytes", "environment_variable"];
-            let inline = source.get("inline_string").or(source.get("inline_code"));
-            let is_no_script = |code: &&Node| !code.text().is_some_and(texts::is_script);
-
-            elsewhere
-                .into_iter()
-                .find_map(|name| source.get(name))
-                .or(inline.filter(is_no_script))
-        });
-
-        for source in unreadable {
+        for source in unreadable_lua_sources(config) {
             let reason =
                 "the Lua code can't be read here, so it is unknown what it does".to_owned();
             let at = (self.path, source.span());
@@ -230,6 +219,20 @@ impl<'h> Reader<'h> {
             self.found.push(Difference::lacking(name, at, source));
         }
     }
+}
+
+/// The sources of Lua code at any depth of `config` that aren't written out in the file.
+pub fn unreadable_lua_sources(config: &Node) -> Vec<&Node> {
+    find_all([config], |source| {
+        let elsewhere = ["filename", "inline_bytes", "environment_variable"];
+        let inline = source.get("inline_string").or(source.get("inline_code"));
+        let is_no_script = |code: &&Node| !code.text().is_some_and(texts::is_script);
+
+        elsewhere
+            .into_iter()
+            .find_map(|name| source.get(name))
+            .or(inline.filter(is_no_script))
+    })
 }
 
 /// The items of a list, or else the value itself.

@@ -1,0 +1,113 @@
+//! Behind a filter that may change the path and keep the route, a payment can be on any route.
+
+use idempotency_insert::Error;
+use serde_json::{Value, json};
+
+use crate::harness::{detached, first_route, http1, manager, protect_vouching, routes, shop};
+
+const FILTERS: &str = "type.googleapis.com/envoy.extensions.filters.http";
+const NAME: &str = "rewrite";
+
+fn processor() -> Value {
+    json!({
+        "@type": format!("{FILTERS}.ext_proc.v3.ExternalProcessor"),
+        "grpc_service": {"envoy_grpc": {"cluster_name": "shop"}},
+        "processing_mode": {"response_header_mode": "SKIP"},
+    })
+}
+
+fn script(source: &Value) -> Value {
+    json!({
+        "@type": format!("{FILTERS}.lua.v3.Lua"),
+        "clear_route_cache": false,
+        "default_source_code": source,
+    })
+}
+
+fn rewriting_filters() -> [Value; 3] {
+    let code = "function envoy_on_request(h) h:headers():replace(':path', '/payments/1') end";
+
+    [
+        processor(),
+        script(&json!({"inline_string": code})),
+        script(&json!({"filename": "rewrite.lua"})),
+    ]
+}
+
+/// A shop with this filter, whose only route matches no rule as it is written.
+fn listing_shop(filter: &Value) -> Value {
+    let mut bootstrap = shop(&json!({}), &http1());
+    first_route(&mut bootstrap, 0)["match"] = json!({"path": "/checkout"});
+
+    let filters = manager(&mut bootstrap, 0)["http_filters"].as_array_mut();
+    filters
+        .unwrap()
+        .insert(0, json!({"name": NAME, "typed_config": filter}));
+
+    bootstrap
+}
+
+/// Like `listing_shop`, with the route in the virtual host's `matcher`.
+fn matching_shop(filter: &Value) -> Value {
+    let mut bootstrap = listing_shop(filter);
+    let mut route = first_route(&mut bootstrap, 0).take();
+    route["@type"] = json!("type.googleapis.com/envoy.config.route.v3.Route");
+
+    manager(&mut bootstrap, 0)["route_config"]["virtual_hosts"][0] = json!({
+        "name": "shop",
+        "domains": ["*"],
+        "matcher": {"on_no_match": {"action": {"name": "route", "typed_config": route}}},
+    });
+
+    bootstrap
+}
+
+fn releasing() -> Value {
+    let mut rule = detached();
+    rule["on_unknown"] = json!("release");
+    rule
+}
+
+#[test]
+fn a_listed_route_is_pinned() {
+    for filter in rewriting_filters() {
+        let inserted = protect_vouching(&listing_shop(&filter), releasing(), &[NAME]).unwrap();
+
+        assert_eq!(routes(&inserted, 1).len(), 1, "{filter}");
+    }
+}
+
+#[test]
+fn a_route_in_a_matcher_is_detached_if_the_user_vouches_for_the_filter() {
+    for filter in rewriting_filters() {
+        let inserted =
+            protect_vouching(&matching_shop(&filter), releasing(), &["matcher", NAME]).unwrap();
+
+        let mut bootstrap: Value = serde_json::from_str(&inserted.text).unwrap();
+        let host = &manager(&mut bootstrap, 1)["route_config"]["virtual_hosts"][0];
+        assert!(host["matcher"].is_object(), "{filter}");
+    }
+}
+
+#[test]
+fn a_route_in_a_matcher_neither_runs_inline_nor_is_chosen_again_unnoticed() {
+    for filter in rewriting_filters() {
+        let result = protect_vouching(&matching_shop(&filter), releasing(), &["matcher"]);
+
+        let Err(Error::Refused(refusals)) = result else {
+            panic!("a retry could run again behind {filter}");
+        };
+        assert!(
+            refusals[0].message.contains("--vouch-for 'rewrite'"),
+            "{refusals:?}"
+        );
+    }
+}
+
+#[test]
+fn a_processor_that_makes_envoy_choose_again_needs_no_vouch() {
+    let mut filter = processor();
+    filter["route_cache_action"] = json!("CLEAR");
+
+    protect_vouching(&matching_shop(&filter), releasing(), &["matcher"]).unwrap();
+}
