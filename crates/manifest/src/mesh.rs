@@ -135,9 +135,8 @@ pub fn apply_patches(resources: &[Placed], filters: &mut [Filter]) {
     }
 }
 
-/// Sets a member of `settings` for each operation with a `value` whose `jsonPath` contains
-/// `filter_name`. `op` and the policy's target are ignored, and `path` is taken as one name: `/a/b`
-/// sets the member `a/b`.
+/// Applies each operation whose `jsonPath` contains `filter_name`. The policy's target is ignored,
+/// and `path` is taken as one name: `/a/b` is the member `a/b`.
 fn patch_settings(settings: &mut Node, filter_name: &str, resources: &[Placed]) {
     let patches = resources
         .iter()
@@ -148,8 +147,16 @@ fn patch_settings(settings: &mut Node, filter_name: &str, resources: &[Placed]) 
             && json_path.contains(filter_name)
             && let Some(path) = operation.text_field("path")
             && let Some(field) = path.strip_prefix('/')
-            && let Some(value) = operation.get("value")
         {
+            apply_operation(settings, field, operation);
+        }
+    }
+}
+
+fn apply_operation(settings: &mut Node, field: &str, operation: &Node) {
+    match (operation.text_field("op"), operation.get("value")) {
+        (Some("test"), _) => {}
+        (Some("add" | "replace") | None, Some(value)) => {
             let Span { file, line } = operation.span_at(&["path"]);
             settings.set(
                 field,
@@ -160,6 +167,8 @@ fn patch_settings(settings: &mut Node, filter_name: &str, resources: &[Placed]) 
                 },
             );
         }
+        // The result of `copy` and `move` can't be seen here, so the earlier value counts no more.
+        _ => settings.remove(field),
     }
 }
 

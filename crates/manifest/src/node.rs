@@ -152,21 +152,19 @@ impl Node {
         Ok(node)
     }
 
-    /// Puts a member at the end of a map, and does nothing to other values. Unlike `get`, it
-    /// matches only the exact spelling: a member in camel case stays, and `get` still finds that
-    /// one first.
+    /// Puts a member at the end of a map, in place of any that `get` finds by this name. Does nothing
+    /// to other values.
     pub fn set(&mut self, name: &str, node: Self) {
-        let Value::Map(members) = &mut self.value else {
-            return;
-        };
-        members.retain(|(known, _)| known != name);
-        members.push((name.to_owned(), node));
+        self.remove(name);
+        if let Value::Map(members) = &mut self.value {
+            members.push((name.to_owned(), node));
+        }
     }
 
-    /// Removes the member of exactly this spelling. Unlike `get`, it doesn't match camel case.
+    /// Removes a member, by its proto name or the JSON spelling of it.
     pub fn remove(&mut self, name: &str) {
         if let Value::Map(members) = &mut self.value {
-            members.retain(|(known, _)| known != name);
+            members.retain(|(spelled, _)| !spells_field(spelled, name));
         }
     }
 

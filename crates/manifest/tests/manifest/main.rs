@@ -12,6 +12,7 @@
 )]
 
 mod edit;
+mod in_effect;
 
 use std::fmt::Write as _;
 use std::path::Path;
