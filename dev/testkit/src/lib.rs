@@ -11,6 +11,7 @@
 
 pub mod client;
 mod command;
+pub mod differential;
 pub mod envoy;
 pub mod files;
 pub mod merge;

@@ -1,7 +1,7 @@
-# The parts of a listener, into which the `settings` of a case merge. differential/case.rs has a case's other fields.
+# The parts of a listener, into which the `settings` of a case merge. testkit's differential/case.rs has a case's other fields.
 #
 # $NAME is the listener's name, and $FOLDER a temporary folder. $CERTIFICATE and $KEY are files for shop.test.
-# $ENDPOINT(a), $ADDRESS(a) and $PORT(a) lead to a server of differential/services.rs.
+# $ENDPOINT(a), $ADDRESS(a) and $PORT(a) lead to a server of testkit's differential/services.rs.
 listener: { name: $NAME }
 chain: { filters: [] }
 manager:

@@ -2,9 +2,8 @@
 
 use idempotency_lint::meaning::table::{Class, Place, Row, Source, TABLE};
 use serde_json::Value;
-
-use super::differential::case::{Execution, catalogue};
-use super::differential::scenario::Scenario;
+use testkit::differential::case::{Execution, catalogue};
+use testkit::differential::scenario::Scenario;
 
 /// `--into` puts the idempotency filter in front of the first of these.
 const FIRST_BEHIND: [&str; 2] = ["grpc_json_transcoder", "router"];

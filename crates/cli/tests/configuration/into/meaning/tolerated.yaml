@@ -1,4 +1,4 @@
-# The beginnings of the facts that may differ. differential/facts.rs writes the facts.
+# The beginnings of the facts that may differ. testkit's differential/facts.rs writes the facts.
 
 # Such a fact must exist on both sides, with any value.
 random:

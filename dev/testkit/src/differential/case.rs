@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use testkit::files::{files, read};
-use testkit::merge::value_of;
+
+use crate::files::{files, read};
+use crate::merge::value_of;
 
 pub const FOLDER: &str = "crates/cli/tests/configuration/into/meaning";
 

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use testkit::Origin;
+
+use crate::Origin;
 
 /// `SPAN_KIND_SERVER` of OpenTelemetry.
 const SERVER_KIND: u8 = 2;

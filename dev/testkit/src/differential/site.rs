@@ -6,13 +6,13 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use testkit::merge::value_of;
-use testkit::scratch::Scratch;
-use testkit::{Port, Tls};
 
 use super::case::{FOLDER, load};
 use super::scenario::Scenario;
 use super::services::Services;
+use crate::merge::value_of;
+use crate::scratch::Scratch;
+use crate::{Port, Tls};
 
 const RULES: &str = "rules:
 - name: payments
@@ -79,10 +79,16 @@ impl Site {
     }
 
     /// Returns what `--into` makes of the bootstrap.
-    pub fn protect(&self, bootstrap: &Value, scenarios: &[Scenario], module: &Path) -> Value {
+    pub fn protect(
+        &self,
+        bootstrap: &Value,
+        scenarios: &[Scenario],
+        cli: &Path,
+        module: &Path,
+    ) -> Value {
         self.folder.put("envoy.json", &format!("{bootstrap:#}"));
 
-        let mut command = Command::new(env!("CARGO_BIN_EXE_idempotency"));
+        let mut command = Command::new(cli);
         command
             .current_dir(self.folder.path())
             .args(["envoy-snippet", "rules.yaml", "--into", "envoy.json"])

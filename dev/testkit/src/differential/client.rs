@@ -2,14 +2,13 @@
 
 use std::net::SocketAddr;
 
-use testkit::client::{CLIENT_TIMEOUT, h1};
-use testkit::{H1, Protocol, Request, Response, Server, send_once, unique_key};
-
 use super::case::{ClientProtocol, Probe};
 use super::forgery::forged_headers;
 use super::scenario::Scenario;
 use super::site::Site;
 use super::transport::{Connection, connector};
+use crate::client::{CLIENT_TIMEOUT, h1};
+use crate::{H1, Protocol, Request, Response, Server, send_once, unique_key};
 
 /// Tells a request from its retry in the logs and the spans.
 const ID_HEADER: &str = "x-probe";
@@ -115,7 +114,7 @@ impl<'s> Client<'s> {
             protocol @ (ClientProtocol::Http10 | ClientProtocol::Http11) => {
                 tokio::time::timeout(CLIENT_TIMEOUT, send_http1(address, protocol, request))
                     .await
-                    .unwrap_or(Err(testkit::ClientError::TimedOut))
+                    .unwrap_or(Err(crate::ClientError::TimedOut))
             }
         };
 
@@ -127,7 +126,7 @@ async fn send_http1(
     address: SocketAddr,
     protocol: ClientProtocol,
     request: &Request,
-) -> testkit::client::Result<Response> {
+) -> crate::client::Result<Response> {
     let mut text = String::from_utf8(h1::encode(request)).unwrap();
     if protocol == ClientProtocol::Http10 {
         let start = format!("HTTP/1.1\r\nhost: {}", request.authority);

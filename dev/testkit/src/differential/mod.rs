@@ -1,6 +1,6 @@
 //! Sends the same requests to a bootstrap before and after `--into`, and compares all that they do.
 //!
-//! Each case of `cases/` has a listener of its own, and so has each of some random combinations.
+//! Each case in [`case::FOLDER`] has a listener of its own, and so has each of some random combinations.
 //! `MEANING_SEED=7` draws other combinations, and `MEANING_CASES=lua` takes only the cases with that
 //! text in their name.
 
@@ -21,7 +21,6 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, stream};
 use serde_json::Value;
-use testkit::{Envoy, Protocol, Request, Seen, eventually, send_once, unique_key};
 
 use self::case::catalogue;
 use self::client::{Client, Exchange};
@@ -29,6 +28,7 @@ use self::comparison::Trial;
 use self::facts::Records;
 use self::scenario::scenarios;
 use self::site::Site;
+use crate::{Envoy, Protocol, Request, Seen, eventually, send_once, unique_key};
 
 const DEFAULT_SEED: u64 = 1;
 const CONCURRENT_REQUESTS: usize = 8;
@@ -38,7 +38,8 @@ const MAX_DRAWS: usize = 200;
 /// A span that is missing after this time shows as a difference.
 const SPAN_PATIENCE: Duration = Duration::from_secs(20);
 
-pub async fn assert_same_meaning(module: &Path) {
+/// Runs all cases, with `cli` for `--into` and `module` in the protected Envoy.
+pub async fn assert_same_meaning(cli: &Path, module: &Path) {
     let seed = std::env::var("MEANING_SEED").map_or(DEFAULT_SEED, |seed| seed.parse().unwrap());
     let wanted = std::env::var("MEANING_CASES").unwrap_or_default();
     println!("MEANING_SEED={seed}");
@@ -62,7 +63,7 @@ pub async fn assert_same_meaning(module: &Path) {
     }
 
     run_before(&site, bootstrap.clone(), &mut trials).await;
-    let protected = site.protect(&bootstrap, &scenarios, module);
+    let protected = site.protect(&bootstrap, &scenarios, cli, module);
     run_after(&site, protected, &mut trials).await;
 
     let records = Records::read(&site);

@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 
 use serde_json::json;
-use testkit::grpc::field;
-use testkit::origin::Recorder;
-use testkit::{Behaviour, End, Origin, Port, RawOrigin, RawReply, Reply, Seen, Server, Tls};
 
 use super::transport::terminate_tls;
+use crate::grpc::field;
+use crate::origin::Recorder;
+use crate::{Behaviour, End, Origin, Port, RawOrigin, RawReply, Reply, Seen, Server, Tls};
 
 /// Long enough for the compressor.
 const RECEIPT: &str = "paid, with many thanks for your custom, and see you again";

@@ -7,10 +7,11 @@ use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use testkit::{Port, Server, Tls};
 use tokio::io::{AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use crate::{Port, Server, Tls};
 
 const PROXY_LINE: &[u8] = b"PROXY TCP4 127.0.0.77 127.0.0.1 4000 443\r\n";
 

@@ -4,14 +4,14 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use serde::Deserialize;
-use testkit::Seen;
-use testkit::client::message::HeaderLine;
 
 use super::case::{Execution, FOLDER, load};
 use super::client::Exchange;
 use super::scenario::Scenario;
 use super::site::Site;
 use super::spans::{self, Span};
+use crate::Seen;
+use crate::client::message::HeaderLine;
 
 pub const LOG_PREFIX: &str = "log: ";
 

@@ -3,9 +3,9 @@
 use std::sync::LazyLock;
 
 use serde_json::{Value, json};
-use testkit::Rng;
 
 use super::case::{Case, Execution, FOLDER, Probe, load};
+use crate::Rng;
 
 const COMBINATIONS: usize = 16;
 /// How many cases are drawn for a combination. Those that don't fit the earlier ones are left out.
