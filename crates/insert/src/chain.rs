@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use envoy_config::blocks::{Pinning, Tracing};
 use envoy_config::snippet::Entries;
-use idempotency::config::{Config, Rule, Scope, ScopePart, camel_case};
+use idempotency::config::{Config, Rule, Scope, ScopePart};
 use idempotency_lint::envoy::{ConnectionManager, HttpFilter};
 use idempotency_manifest::InputError;
 use idempotency_manifest::edit::Part;
@@ -12,6 +12,7 @@ use serde_json::{Map, Value, json};
 
 use crate::detachment::has_room_for_condition;
 use crate::diagnostic::{Diagnostic, Error, require_editable};
+use crate::settings;
 
 pub const FILTERS: &str = "http_filters";
 const PAYLOAD: &str = "payload_in_metadata";
@@ -109,7 +110,7 @@ fn plugin_json(filter: Entries<'_>, detached: Option<&Detached>) -> Result<Strin
         serde_json::from_str(filter.json).map_err(|error| InputError(error.to_string()))?;
 
     if let Some(detached) = detached {
-        set_setting(&mut plugin, "execute_cluster", json!(detached.cluster));
+        settings::set(&mut plugin, "execute_cluster", json!(detached.cluster));
 
         let mut conditions = filter.config.execute_if.clone();
         if detached.asks_for_mark && !conditions.contains(&Pinning::condition()) {
@@ -121,16 +122,11 @@ fn plugin_json(filter: Entries<'_>, detached: Option<&Detached>) -> Result<Strin
             let written = conditions.iter().map(
                 |condition| json!({ "property": condition.property, "equals": condition.equals }),
             );
-            set_setting(&mut plugin, "execute_if", written.collect());
+            settings::set(&mut plugin, "execute_if", written.collect());
         }
     }
 
     Ok(format!("{:#}", Value::Object(plugin)))
-}
-
-fn set_setting(plugin: &mut Map<String, Value>, name: &str, value: Value) {
-    plugin.remove(&camel_case(name));
-    plugin.insert(name.to_owned(), value);
 }
 
 /// Sets `payload_in_metadata` on each `jwt_authn` provider, so that the scopes find their claims.

@@ -1,6 +1,6 @@
 //! Tells the user which requests of detached rules run inline, and refuses where that could repeat one.
 
-use idempotency::config::{Config, Mode, OnAbandoned, OnFailure, Rule, camel_case};
+use idempotency::config::{Config, Mode, OnAbandoned, OnFailure, Rule};
 use idempotency_lint::meaning::Difference;
 use idempotency_manifest::{InputError, Loaded};
 use serde_json::{Map, Value};
@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 use crate::detachment::{Fallback, Inputs};
 use crate::diagnostic::{self, Diagnostic, Error};
 use crate::listeners::is_in_bootstrap;
+use crate::settings;
 
 const PRICE: &str = "If its client leaves, the request is cancelled, and a retry gets 424";
 const PRICE_WITH_RELEASE: &str =
@@ -143,17 +144,16 @@ pub fn with_inline_rules(
 
     let written_rules = plugin.get_mut("rules").and_then(Value::as_array_mut);
     for (written, rule) in written_rules.into_iter().flatten().zip(&config.rules) {
-        if let Some(settings) = written
+        if let Some(written) = written
             .as_object_mut()
             .filter(|_| names.contains(&rule.name))
         {
-            remove_settings(settings, &DETACHED_ONLY);
-            settings.insert("execution".to_owned(), "inline".into());
+            settings::remove(written, &DETACHED_ONLY);
+            settings::set(written, "execution", "inline".into());
 
             // Only a detached rule retains by default.
             if rule.on_abandoned == OnAbandoned::Retain {
-                remove_settings(settings, &["on_abandoned"]);
-                settings.insert("on_abandoned".to_owned(), "retain".into());
+                settings::set(written, "on_abandoned", "retain".into());
             }
         }
     }
@@ -161,9 +161,9 @@ pub fn with_inline_rules(
     let stays_detached =
         |rule: &Rule| rule.execute_timeout().is_some() && !names.contains(&rule.name);
     if !config.rules.iter().any(|rule| stays_detached(rule)) {
-        remove_settings(&mut plugin, &["execute_cluster"]);
+        settings::remove(&mut plugin, &["execute_cluster"]);
         if let Some(defaults) = plugin.get_mut("defaults").and_then(Value::as_object_mut) {
-            remove_settings(defaults, &DETACHED_ONLY);
+            settings::remove(defaults, &DETACHED_ONLY);
         }
     }
 
@@ -171,11 +171,4 @@ pub fn with_inline_rules(
     let config = idempotency::config::load(json.as_bytes())
         .map_err(|errors| InputError(errors.to_string()))?;
     Ok(Loaded { json, config })
-}
-
-fn remove_settings(settings: &mut Map<String, Value>, names: &[&str]) {
-    for name in names {
-        settings.remove(*name);
-        settings.remove(&camel_case(name));
-    }
 }

@@ -35,6 +35,7 @@ mod pinning;
 mod resources;
 mod route_plan;
 mod routes;
+mod settings;
 mod source;
 mod tracing;
 mod validation;
@@ -100,21 +101,19 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         config: filter.config,
         ..inputs
     };
-    let mut executions = Executions::default();
+    let mut protector = Protector {
+        inputs,
+        filter,
+        executions: Executions::default(),
+        result: &mut result,
+    };
     for manager in managers {
-        protect(
-            inputs,
-            manager,
-            filter,
-            &mut document,
-            &mut executions,
-            &mut result,
-        )?;
+        protector.protect(manager, &mut document.root)?;
     }
     resources::add(
         &manifest,
         &mut document.root,
-        executions,
+        protector.executions,
         insertion.store.as_ref(),
     )?;
 
@@ -163,80 +162,96 @@ fn report_fallbacks(
         .collect())
 }
 
-/// Adds the filter to one connection manager, and adapts the manager to it.
-fn protect(
-    inputs: Inputs<'_>,
-    manager: ConnectionManager<'_>,
-    filter: Entries<'_>,
-    document: &mut Document,
-    executions: &mut Executions,
-    result: &mut Inserted,
-) -> Result<(), Error> {
-    let Inputs {
-        manifest, config, ..
-    } = inputs;
-    let position = chain::position(manager, config)?;
-
-    limits::raise(manager, config, &mut document.root, &mut result.changes)?;
-    let part = require_editable(document.root.find_mut(manager.path()), manager.span())?;
-    cors::allow_keys(config, part, &mut result.changes);
-
-    let detachment = Detachment::decide(inputs, manager, position);
-    let planner = Planner::new(manifest, manager, position, config, detachment.as_ref());
-    let routes = Routes::new(&planner, config);
-
-    // The order matters: the execution listener copies the manager before its routes and filters
-    // change, and the filter goes in last, because it shifts the indexes of the filters behind it.
-    let detached = match &detachment {
-        Some(detachment) => detach(part, detachment, &routes, filter, executions, result)?,
-        None => None,
-    };
-    routes.adapt_to_clients(part, result)?;
-
-    guard::add(part)?;
-    if let Some(router) = manager.http_filters().last() {
-        let message =
-            "the router has the retry guard, so that no retry sends a covered request twice";
-        result
-            .changes
-            .push(Diagnostic::at(router.span().line, message));
-    }
-
-    chain::provide_claims(manager, config, part, &mut result.changes)?;
-    chain::exempt_own_replies(manager, part, &mut result.changes)?;
-    chain::insert(part, position, filter, detached.as_ref())?;
-
-    advice::warn_of_listener(manifest, manager, position, config, &mut result.warnings);
-    Ok(())
+/// Adds the filter to one connection manager after another, and collects their execution listeners.
+struct Protector<'a> {
+    inputs: Inputs<'a>,
+    filter: Entries<'a>,
+    executions: Executions,
+    result: &'a mut Inserted,
 }
 
-/// Gives a manager its execution listener, and prepares its routes and its logs for that.
-fn detach(
-    manager: &mut Part,
-    detachment: &Detachment<'_>,
-    routes: &Routes,
-    filter: Entries<'_>,
-    executions: &mut Executions,
-    result: &mut Inserted,
-) -> Result<Option<Detached>, Error> {
-    let mut context_filters = Vec::new();
-    if !detachment.pinned.is_empty() {
-        let table = require_editable(manager.get_mut(TABLE), detachment.hop.execution.span())?;
-        pinning::mark_routes(table, &detachment.pinned)?;
-        context_filters = pinning::context_filters(&detachment.hop)?;
+impl Protector<'_> {
+    /// Adds the filter to one connection manager, and adapts the manager to it.
+    fn protect(&mut self, manager: ConnectionManager<'_>, root: &mut Part) -> Result<(), Error> {
+        let manifest = self.inputs.manifest;
+        let config = self.inputs.config;
+
+        let position = chain::position(manager, config)?;
+        let detachment = Detachment::decide(self.inputs, manager, position);
+        let planner = Planner::new(manifest, manager, position, config, detachment.as_ref());
+        let routes = Routes::new(&planner, config);
+
+        limits::raise(manager, config, root, &mut self.result.changes)?;
+        let part = require_editable(root.find_mut(manager.path()), manager.span())?;
+        cors::allow_keys(config, part, &mut self.result.changes);
+
+        // The execution listener copies the manager before its routes and filters change.
+        let detached = match &detachment {
+            Some(detachment) => self.detach(part, detachment, &routes)?,
+            None => None,
+        };
+
+        routes.adapt_to_clients(part, self.result)?;
+        self.add_guard(manager, part)?;
+        chain::provide_claims(manager, config, part, &mut self.result.changes)?;
+        chain::exempt_own_replies(manager, part, &mut self.result.changes)?;
+
+        // The filter goes in last, because it shifts the indexes of the filters behind it.
+        chain::insert(part, position, self.filter, detached.as_ref())?;
+
+        advice::warn_of_listener(
+            manifest,
+            manager,
+            position,
+            config,
+            &mut self.result.warnings,
+        );
+        Ok(())
     }
 
-    let tracing = tracing::fetching_filter(detachment, filter.config);
-    let copies = Copies::from_manager(manager, detachment, routes, tracing.is_some(), result)?;
-    if detachment.has_detached_route() {
-        access_log::skip_executed(&detachment.hop, filter, manager, &mut result.changes)?;
+    /// Gives a manager its execution listener, and prepares its routes and its logs for that.
+    fn detach(
+        &mut self,
+        manager: &mut Part,
+        detachment: &Detachment<'_>,
+        routes: &Routes,
+    ) -> Result<Option<Detached>, Error> {
+        let hop = &detachment.hop;
+
+        let mut context_filters = Vec::new();
+        if !detachment.pinned.is_empty() {
+            let table = require_editable(manager.get_mut(TABLE), hop.execution.span())?;
+            pinning::mark_routes(table, &detachment.pinned)?;
+            context_filters = pinning::context_filters(hop)?;
+        }
+
+        let tracing = tracing::fetching_filter(detachment, self.filter.config);
+        let copies =
+            Copies::from_manager(manager, detachment, routes, tracing.is_some(), self.result)?;
+        if detachment.has_detached_route() {
+            access_log::skip_executed(hop, self.filter, manager, &mut self.result.changes)?;
+        }
+
+        let cluster = self.executions.find_or_add_listener(copies, self.filter);
+        Ok(cluster.map(|cluster| Detached {
+            cluster,
+            asks_for_mark: !detachment.is_repeated() && !self.filter.is_native,
+            context_filters,
+            tracing,
+        }))
     }
 
-    let cluster = executions.find_or_add_listener(copies, filter);
-    Ok(cluster.map(|cluster| Detached {
-        cluster,
-        asks_for_mark: !detachment.is_repeated() && !filter.is_native,
-        context_filters,
-        tracing,
-    }))
+    /// Gives the manager's router the retry guard, and lists that among the changes.
+    fn add_guard(&mut self, manager: ConnectionManager<'_>, part: &mut Part) -> Result<(), Error> {
+        guard::add(part)?;
+
+        if let Some(router) = manager.http_filters().last() {
+            let message =
+                "the router has the retry guard, so that no retry sends a covered request twice";
+            let change = Diagnostic::at(router.span().line, message);
+            self.result.changes.push(change);
+        }
+
+        Ok(())
+    }
 }
