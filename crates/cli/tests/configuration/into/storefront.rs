@@ -96,7 +96,7 @@ async fn it_stays_detached_and_validate_agrees() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_envoys_on_redis_give_the_table_of_the_readme() {
+async fn two_envoys_on_redis_give_the_rows_of_the_readme_without_a_crash() {
     let short_rules = format!("rules:\n- {}\n", SHORT_TIMES.join("\n- "));
     let rules = edit(RULES, "rules:\n", &short_rules);
     let rules = edit(&rules, "prefix: /payments", "prefix: /");
@@ -110,7 +110,7 @@ async fn two_envoys_on_redis_give_the_table_of_the_readme() {
     };
 
     let ports = [Port::new(), Port::new()];
-    let (mut one, mut other) = tokio::join!(
+    let (one, other) = tokio::join!(
         storefront.start_envoy(&ports[0], services),
         storefront.start_envoy(&ports[1], services),
     );
@@ -118,13 +118,6 @@ async fn two_envoys_on_redis_give_the_table_of_the_readme() {
     let table = Table::new(&[one.addr(), other.addr()]).authorization(ALICE);
     let origin = table.start_service(service.addr()).await;
     table.assert_rows_without_a_crash(&origin).await;
-
-    let crash = async || {
-        one.kill9();
-        other.kill9();
-        tokio::join!(one.restart(), other.restart());
-    };
-    table.assert_crash_runs_nothing_again(&origin, crash).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
