@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::control::{Control, NotProcessed};
 use super::event_streams::EventStreams;
-use super::execute_if::Condition;
+use super::execute_if::{Alternative, Condition};
 use super::fingerprint::FingerprintSpec;
 use super::grpc::GrpcCalls;
 use super::key_source::KeySource;
@@ -32,6 +32,8 @@ pub struct Config {
     pub execute_cluster: Option<String>,
     /// The conditions that a request must meet to go to `execute_cluster`.
     pub execute_if: Vec<Condition>,
+    /// The execution listeners for the requests that don't meet `execute_if`, in their order.
+    pub execute_else: Vec<Alternative>,
     /// Where the filter gets the body of a request that it holds.
     pub body_from: BodyFrom,
     /// The HTTP statuses of the filter's own refusals.

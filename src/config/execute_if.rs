@@ -1,4 +1,4 @@
-//! The `execute_if` setting: the requests whose routes the execution listener has.
+//! The settings `execute_if` and `execute_else`: which execution listener has the routes of a request.
 
 use super::reader::field::{Field, Object};
 use super::reader::json::Json;
@@ -14,6 +14,14 @@ pub(super) const CONDITIONS: Items<Condition> = Items {
     max: 4,
     distinct: true,
     expected: "a list such as [{\"property\": [\"xds\", \"filter_chain_name\"], \"equals\": \"public\"}]",
+};
+
+pub(super) const ALTERNATIVES: Items<Alternative> = Items {
+    of: (),
+    min: 1,
+    max: 63,
+    distinct: true,
+    expected: "a list of objects with execute_cluster and execute_if",
 };
 
 /// Holds if an attribute of Envoy is this text.
@@ -50,5 +58,42 @@ impl Value for Condition {
 
     fn kind((): &()) -> Kind {
         ConditionSettings::kind(&())
+    }
+}
+
+/// A further execution listener, and the requests whose routes it has.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Alternative {
+    pub execute_cluster: String,
+    pub execute_if: Vec<Condition>,
+}
+
+settings! {
+    /// One further execution listener.
+    AlternativeSettings: Any "an object with execute_cluster and execute_if" {
+        /// The Envoy cluster of this listener.
+        execute_cluster: String [Text::Cluster] = required;
+        /// A request goes to this listener if all of these hold.
+        execute_if: Vec<Condition> [CONDITIONS] = required;
+    }
+}
+
+impl Value for Alternative {
+    type Allowed = ();
+
+    fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
+        let settings = AlternativeSettings::read(json, &(), path, problems)?;
+        Some(Self {
+            execute_cluster: settings.execute_cluster.value()?,
+            execute_if: settings.execute_if.value()?,
+        })
+    }
+
+    fn expected((): &()) -> String {
+        AlternativeSettings::expected(&())
+    }
+
+    fn kind((): &()) -> Kind {
+        AlternativeSettings::kind(&())
     }
 }

@@ -34,7 +34,7 @@ pub use checked::{
 pub use control::{Control, NotProcessed};
 pub use cors::Cors;
 pub use event_streams::EventStreams;
-pub use execute_if::Condition;
+pub use execute_if::{Alternative, Condition};
 pub use fingerprint::{AuthorityPart, BodyPart, FingerprintSpec};
 pub use grpc::GrpcCalls;
 pub use key_source::{KeyPart, KeySource};

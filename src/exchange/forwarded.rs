@@ -7,6 +7,7 @@ use super::request::Request;
 use super::saving::Delivery;
 use super::{ATTEMPT_HEADER, Effect, State, StepContext, Warning};
 use crate::clock::Timestamp;
+use crate::http::retry_guard::MAX_RETRIES_HEADER;
 use crate::metrics::Counter;
 use crate::quota::budget::Reservation;
 use crate::record::Reason;
@@ -44,6 +45,9 @@ impl Request {
         cx.log_unfinished(&self.rule, &claim, protected);
         cx.arm_retry_guard();
 
+        if self.has_single_attempt {
+            cx.push(Effect::SetRequestHeader(MAX_RETRIES_HEADER, "0".to_owned()));
+        }
         if claim.attempt > 1 {
             cx.push(Effect::SetRequestHeader(
                 ATTEMPT_HEADER,

@@ -8,7 +8,7 @@ use super::call::{OpenCall, check_ended};
 use super::claiming::request_claim;
 use super::identify::{Identity, PartialIdentity, Unclaimed, identify, start_hasher, too_large};
 use super::replying::Rejection;
-use super::request::{HeadersToStrip, Request};
+use super::request::{HeadersToStrip, Request, needs_single_attempt};
 use super::shadow::Shadow;
 use super::{Body, Effect, State, StepContext, Target, Warning};
 use crate::clock::Timestamp;
@@ -225,6 +225,10 @@ impl Request {
             .filter(|origin| origin.len() <= MAX_ORIGIN_BYTES);
         let is_upload = rule.takes_any_size() && !end;
 
+        let config = &cx.env.config;
+        let target = Target::of(&rule, config, head);
+        let has_single_attempt = target.is_none() && needs_single_attempt(&rule, config, head);
+
         Self {
             key: identity.key,
             client_key: identity.client_key,
@@ -236,7 +240,8 @@ impl Request {
             copy: None,
             is_body_open: false,
             upload: is_upload.then(|| head.headers.number("content-length").unwrap_or(u64::MAX)),
-            target: Target::of(&rule, &cx.env.config.execute_if, head),
+            target,
+            has_single_attempt,
             rule,
         }
     }

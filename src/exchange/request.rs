@@ -3,9 +3,10 @@
 use std::rc::Rc;
 
 use super::{Effect, StepContext, Target};
-use crate::config::Rule;
+use crate::config::{Config, Rule};
 use crate::http::header_names::{COPIES, REMOVED};
-use crate::http::headers::HeaderBlock;
+use crate::http::headers::{HeaderBlock, RequestHead};
+use crate::http::retry_guard::SINGLE_ATTEMPT_MARKS;
 use crate::quota::budget::Reservation;
 use crate::record::{Owner, Provenance};
 use crate::request::key::{IdempotencyKey, StoreKey};
@@ -32,6 +33,23 @@ pub(super) struct Request {
     pub upload: Option<u64>,
     /// Where a detached execution goes. `None` if the request runs inline.
     pub target: Option<Target>,
+    /// The request runs inline, and the router must not retry it.
+    pub has_single_attempt: bool,
+}
+
+/// Whether a request that runs inline must forbid the router's retries, because a mark says that
+/// only the execution listeners have the retry guard. Only a mesh sets such a mark, along with
+/// `execute_if`, so other requests are spared the calls to Envoy.
+pub(super) fn needs_single_attempt(rule: &Rule, config: &Config, head: &RequestHead<'_>) -> bool {
+    if rule.trust_route_retries || config.execute_if.is_empty() {
+        return false;
+    }
+
+    SINGLE_ATTEMPT_MARKS.iter().any(|path| {
+        head.attributes
+            .attribute(path)
+            .is_some_and(|value| value == b"true")
+    })
 }
 
 /// Request headers to strip before forwarding.

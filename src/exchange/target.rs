@@ -1,6 +1,6 @@
 //! Where a detached execution goes, and what the response from there says about it.
 
-use crate::config::{Condition, Execution, Rule};
+use crate::config::{Condition, Config, Execution, Rule};
 use crate::http::header_names::{
     ATTEMPTS_HEADER, DETAILS_HEADER, REDIRECTED_HEADER, SERVICE_TIME_HEADER,
 };
@@ -13,19 +13,20 @@ use crate::response::reply::fit_a_reply;
 /// The receiver of a detached execution's callout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
-    /// The execution listener, behind `execute_cluster`. With `execute_if`, it learns the name of the request's route.
-    Listener { route: Option<String> },
+    /// An execution listener.
+    Listener {
+        /// Its cluster from `execute_else`, or `None` for `execute_cluster`.
+        cluster: Option<String>,
+        /// With `execute_if`, the listener learns the name of the request's route.
+        route: Option<String>,
+    },
     /// The cluster that Envoy chose for the request's route.
     Cluster(String),
 }
 
 impl Target {
     /// Chooses where the request's detached execution goes. Returns `None` if it has to run inline.
-    pub(super) fn of(
-        rule: &Rule,
-        conditions: &[Condition],
-        head: &RequestHead<'_>,
-    ) -> Option<Self> {
+    pub(super) fn of(rule: &Rule, config: &Config, head: &RequestHead<'_>) -> Option<Self> {
         if rule.execution == Execution::Inline || !fits_a_callout(head.headers) {
             return None;
         }
@@ -35,7 +36,7 @@ impl Target {
             return None;
         }
         if !rule.is_direct {
-            return Self::listener(conditions, head);
+            return Self::listener(config, head);
         }
 
         // Without a cluster, Envoy answers by itself: with a redirect, a direct response or an error.
@@ -46,26 +47,41 @@ impl Target {
         String::from_utf8(name).ok().map(Self::Cluster)
     }
 
-    /// Returns the execution listener as the target, if it would accept the headers and all
-    /// `conditions` of `execute_if` hold.
-    fn listener(conditions: &[Condition], head: &RequestHead<'_>) -> Option<Self> {
+    /// Returns the first execution listener whose conditions hold, if it would accept the headers.
+    fn listener(config: &Config, head: &RequestHead<'_>) -> Option<Self> {
         if !is_portable(head.headers) {
             return None;
         }
-        if conditions.is_empty() {
-            return Some(Self::Listener { route: None });
+        if config.execute_if.is_empty() {
+            return Some(Self::Listener {
+                cluster: None,
+                route: None,
+            });
         }
-        if !conditions.iter().all(|condition| holds(condition, head)) {
-            return None;
-        }
+
+        let cluster = if all_hold(&config.execute_if, head) {
+            None
+        } else {
+            let mut alternatives = config.execute_else.iter();
+            let chosen =
+                alternatives.find(|alternative| all_hold(&alternative.execute_if, head))?;
+            Some(chosen.execute_cluster.clone())
+        };
 
         let name = head
             .attributes
             .attribute(&["xds", "route_name"])
             .unwrap_or_default();
         let route = String::from_utf8(name).ok()?;
-        Some(Self::Listener { route: Some(route) })
+        Some(Self::Listener {
+            cluster,
+            route: Some(route),
+        })
     }
+}
+
+fn all_hold(conditions: &[Condition], head: &RequestHead<'_>) -> bool {
+    conditions.iter().all(|condition| holds(condition, head))
 }
 
 fn holds(condition: &Condition, head: &RequestHead<'_>) -> bool {

@@ -14,3 +14,22 @@ pub const ATTEMPTS: [&str; 4] = ["metadata", "filter_metadata", NAMESPACE, "atte
 
 /// Replaces `response.code_details` where those of the last attempt would mislead.
 pub const DETAILS: [&str; 4] = ["metadata", "filter_metadata", NAMESPACE, "details"];
+
+/// The field that is `"true"` where the clients' router lacks the guard, because a control plane
+/// owns it. It is metadata and not a setting, so that an earlier module ignores it.
+pub const SINGLE_ATTEMPT: &str = "single_attempt";
+
+/// The places of that field. Istio can mark routes, and Envoy Gateway only the node.
+pub const SINGLE_ATTEMPT_MARKS: [[&str; 5]; 2] = [
+    [
+        "xds",
+        "route_metadata",
+        "filter_metadata",
+        NAMESPACE,
+        SINGLE_ATTEMPT,
+    ],
+    ["xds", "node", "metadata", NAMESPACE, SINGLE_ATTEMPT],
+];
+
+/// The router takes this header over the number of retries in any policy, and removes it.
+pub const MAX_RETRIES_HEADER: &str = "x-envoy-max-retries";

@@ -593,6 +593,70 @@ fn only_a_request_that_meets_all_of_execute_if_goes_to_the_execution_listener() 
     }
 }
 
+fn on_chain(name: &str) -> serde_json::Value {
+    json!([{"property": ["xds", "filter_chain_name"], "equals": name}])
+}
+
+#[test]
+fn a_request_goes_to_the_first_execution_listener_whose_conditions_hold() {
+    let listeners = json!({
+        "execute_if": on_chain("http"),
+        "execute_else": [
+            {"execute_cluster": "second", "execute_if": on_chain("https")},
+            {"execute_cluster": "third", "execute_if": on_chain("https")},
+        ],
+    });
+    let configuration = Kind::Listener.configuration(&listeners, &json!({}));
+
+    for (chain, expected) in [
+        ("http", vec!["execute"]),
+        ("https", vec!["second"]),
+        ("other", vec![]),
+    ] {
+        let mut proxy = Proxy::new(&Memory::default(), &configuration);
+        proxy.send(&Request::post("k", "amount=1").attribute("xds/filter_chain_name", chain));
+
+        let clusters: Vec<String> = proxy
+            .host()
+            .callouts
+            .iter()
+            .map(|callout| callout.cluster.clone())
+            .collect();
+        assert_eq!(clusters, expected, "{chain}");
+        assert_eq!(proxy.executions.len() + clusters.len(), 1, "{chain}");
+    }
+}
+
+#[test]
+fn an_inline_request_forbids_retries_where_a_mark_says_that_the_router_has_no_guard() {
+    const ON_ROUTE: &str =
+        "xds/route_metadata/filter_metadata/idempotency_retry_guard/single_attempt";
+    const ON_NODE: &str = "xds/node/metadata/idempotency_retry_guard/single_attempt";
+
+    for (mark, is_trusted, expected) in [
+        (ON_ROUTE, false, Some("0")),
+        (ON_NODE, false, Some("0")),
+        (ON_NODE, true, Some("5")),
+        ("xds/node/metadata/other", false, None),
+    ] {
+        let top = json!({"execute_if": on_chain("http")});
+        let rule = json!({"trust_route_retries": is_trusted});
+        let mut proxy = Proxy::new(
+            &Memory::default(),
+            &Kind::Listener.configuration(&top, &rule),
+        );
+        let request = Request::post("k", "amount=1").attribute(mark, "true");
+        proxy.send(&request.with("x-envoy-max-retries", "5"));
+
+        assert_eq!(proxy.executions.len(), 1);
+        assert_eq!(
+            proxy.forwarded[&proxy.executions[0]].line("x-envoy-max-retries"),
+            expected,
+            "{mark}"
+        );
+    }
+}
+
 /// An earlier decompressor adds trailers.
 #[test]
 fn trailers_that_envoy_added_to_a_request_change_nothing() {

@@ -6,7 +6,7 @@
 
 use super::conflicts::most_specific;
 use super::rule::key_sources;
-use crate::config::execute_if::Condition;
+use crate::config::execute_if::{Alternative, Condition};
 use crate::config::fingerprint::BodyPart;
 use crate::config::key_source::KeyPart;
 use crate::config::reader::field::Field;
@@ -75,6 +75,21 @@ fn check_listener(
         problems.refuse_missing(
             "execute_cluster",
             "missing, expected the Envoy cluster of the execution listener, since a rule's execution is \"detached\"",
+        );
+    }
+}
+
+/// Refuses `execute_else` without `execute_if`. All requests would then go to the first listener,
+/// which has the routes of only some.
+pub(super) fn check_alternatives(
+    conditions: &Field<Vec<Condition>>,
+    alternatives: &Field<Vec<Alternative>>,
+    problems: &mut Problems,
+) {
+    if conditions.is_absent() && !alternatives.is_absent() {
+        problems.refuse_missing(
+            "execute_if",
+            "missing, expected the conditions for execute_cluster, since execute_else has other listeners",
         );
     }
 }

@@ -15,7 +15,7 @@ use std::collections::btree_map::Entry;
 use std::rc::Rc;
 
 use self::conflicts::check_conflicts;
-use self::execution::{check_detached, check_unlimited_body};
+use self::execution::{check_alternatives, check_detached, check_unlimited_body};
 use self::grpc::check_grpc;
 use self::labels::check_labels;
 use self::rule::build_rule;
@@ -59,6 +59,7 @@ pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> O
     }
     warn_about_keys(&settings.protect, &rules, problems);
     let protect = check_and_build_protect(&settings.protect, problems);
+    check_alternatives(&settings.execute_if, &settings.execute_else, problems);
     check_detached(
         &settings.execute_cluster,
         &settings.execute_if,
@@ -86,6 +87,7 @@ pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> O
         on_store_error: settings.on_store_error.value()?,
         execute_cluster: settings.execute_cluster.value(),
         execute_if: settings.execute_if.value().unwrap_or_default(),
+        execute_else: settings.execute_else.value().unwrap_or_default(),
         body_from: settings.body_from.value()?,
         rules,
         key_headers,

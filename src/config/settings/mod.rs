@@ -14,7 +14,7 @@ pub use self::{policy::*, protect::*, rule::*, store::*};
 
 use std::ops::RangeInclusive;
 
-use crate::config::execute_if::{CONDITIONS, Condition};
+use crate::config::execute_if::{ALTERNATIVES, Alternative, CONDITIONS, Condition};
 use crate::config::reader::field::{Field, Object};
 use crate::config::reader::json::Json;
 use crate::config::reader::problem::Problems;
@@ -78,6 +78,9 @@ settings! {
         /// name of its route in `x-idempotency-execution-route`, which that listener compares with its own choice, and removes.
         /// The native module refuses this setting.
         execute_if: Vec<Condition> [CONDITIONS];
+        /// Further execution listeners, for a proxy with several route tables. A request that doesn't meet `execute_if` goes to
+        /// the first whose own conditions hold, and runs inline if there is none. It needs `execute_if`.
+        execute_else: Vec<Alternative> [ALTERNATIVES];
         body_from: BodyFrom = "envoy";
     }
 }

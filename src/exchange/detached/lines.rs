@@ -47,7 +47,10 @@ pub fn execution_lines<'a>(
     if let Some(attempt) = attempt {
         lines.push((ATTEMPT_HEADER, attempt));
     }
-    if let Target::Listener { route: Some(route) } = target {
+    if let Target::Listener {
+        route: Some(route), ..
+    } = target
+    {
         lines.push((ROUTE_HEADER, route));
     }
     if !protected {
@@ -61,7 +64,10 @@ pub fn execution_lines<'a>(
 mod tests {
     use super::*;
 
-    static LISTENER: Target = Target::Listener { route: None };
+    static LISTENER: Target = Target::Listener {
+        cluster: None,
+        route: None,
+    };
 
     #[test]
     fn what_goes_to_the_execution_listener_is_the_request_without_what_ends_here_or_steers_a_router()

@@ -258,6 +258,7 @@ fn record_cases() -> Vec<Case> {
         [{}, {
             "statuses": statuses, "problem_type_base": "urn:a/", "log_fields": true, "metrics": { "per_rule": true },
             "execute_cluster": "a", "execute_if": [{ "property": ["a"], "equals": "a" }], "body_from": "reader",
+            "execute_else": [{ "execute_cluster": "b", "execute_if": [{ "property": ["a"], "equals": "b" }] }],
             "limits": { "captured_bytes": 1, "detached_bytes": 1, "held_bytes": 9_000_000, "waiters": 1 },
         }, ""],
         [{}, { "refusals": formats() }, ""],
