@@ -55,9 +55,12 @@ codes! {
     }
     Bypassed = "bypassed" {
         meaning: "The requests of a Service don't meet the filter: it has no waypoint, is headless, has only \
-            TCP or TLS ports, or another Service selects its pods.",
+            TCP or TLS ports, or another Service selects its pods. Or a gateway's route leads a covered path to a \
+            protected backend without the filter: the filter's policy doesn't target it, its own policy replaces \
+            that one, or it is on another gateway.",
         remedy: "Label the Service or its namespace with `istio.io/use-waypoint`, give it a cluster IP, serve \
-            plain HTTP with `appProtocol: http`, and target every Service of these pods.",
+            plain HTTP with `appProtocol: http`, and target every Service of these pods. Give a gateway's route \
+            the filter, or narrow its matches.",
     }
     Capabilities = "capabilities" {
         meaning: "`capability_restriction_config` withholds functions that the module calls. `proxy_on_done` \
@@ -195,7 +198,7 @@ codes! {
             bounds what runs.",
     }
     ExecuteCluster = "execute-cluster" {
-        meaning: "The cluster that `execute_cluster` names is missing.",
+        meaning: "A cluster that `execute_cluster` or `execute_else` names is missing.",
         remedy: "Correct the name, or add the cluster. `idempotency envoy-snippet` prints it.",
     }
     ExecuteContext = "execute-context" {
@@ -219,7 +222,7 @@ codes! {
             cluster needs HTTP/1.1 with `max_requests_per_connection: 1`.",
     }
     ExecuteListener = "execute-listener" {
-        meaning: "`execute_cluster` doesn't lead to the execution listener.",
+        meaning: "`execute_cluster`, or a cluster of `execute_else`, doesn't lead to an execution listener.",
         remedy: "Compare the cluster and the listener with `envoy/detached.yaml`, or print both with \
             `idempotency envoy-snippet`.",
     }
@@ -497,7 +500,8 @@ codes! {
         meaning: "Retries of a route, cluster, `VirtualService`, `HTTPRoute` or `BackendTrafficPolicy` may run \
             a request twice, also those after a gRPC status such as `unavailable`, and those that a route asks for \
             by a header such as `x-envoy-retry-on`. Retries that [the retry guard](reference/execution.md#the-retry-guard) \
-            covers are not reported. A mesh's route counts \
+            covers are not reported; on a mesh's gateway, the files must have the chart with `detached`. A timeout \
+            for each try is reported even then. A mesh's route counts \
             only if its gateways, hosts and paths can take covered requests; a Gateway of a \
             `VirtualService` that the set lacks is taken to be the filter's.",
         remedy: "Let `idempotency envoy-snippet --into` add the guard. Or, on covered routes, retry only on `connect-failure`, `refused-stream` and \
@@ -518,7 +522,8 @@ codes! {
     }
     RuleHosts = "rule-hosts" {
         meaning: "In a mesh, another `Host` header takes a request out of its rule: `hosts` on a sidecar or \
-            waypoint, a host with a port, or a route with more hosts than the rules. A route without \
+            waypoint, a host with a port, a route with more hosts than the rules, or one that leads a covered path \
+            of other hosts to a protected backend. A route without \
             `hostnames` has those of its listeners, or any.",
         remedy: "Remove `hosts` from the rule, or the port from its host. Give a route the hosts of the rules \
             as its `hostnames`.",
@@ -542,8 +547,10 @@ codes! {
         remedy: "Put the narrower rule first.",
     }
     RuleUnrouted = "rule-unrouted" {
-        meaning: "No route takes the requests of a rule.",
-        remedy: "Compare its hosts and its path with the domains and matches of the routes.",
+        meaning: "No route takes the requests of a rule. Or none can take the route table of a mesh's execution \
+            listener, because the Gateway lacks that table, or it only redirects or has no covered route.",
+        remedy: "Compare the rule's hosts and its path with the domains and matches of the routes. In the chart, \
+            correct [`routeTable`](reference/chart.md#detached-execution).",
     }
     SamePrefix = "same-prefix" {
         meaning: "Two filters in one chain use the same key prefix in Redis.",

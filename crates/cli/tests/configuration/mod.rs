@@ -6,6 +6,7 @@ mod against;
 mod busy_table;
 mod curl;
 mod direct;
+mod execute_else;
 mod explain;
 mod explain_grpc;
 mod files;

@@ -4,6 +4,7 @@
 //! `load_assignment.endpoints[].lb_endpoints[]`, so a misspelt name in a rule doesn't compile.
 
 pub mod envoy;
+pub mod execution;
 pub mod gateway;
 pub mod istio;
 pub mod kubernetes;

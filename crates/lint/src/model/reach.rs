@@ -38,6 +38,15 @@ impl<'m> Reach<'_, 'm> {
         !matches!(self, Self::Istio(proxies) if proxies.accepts_any_host())
     }
 
+    /// Whether the proxies are known to send requests through their routes in an execution listener.
+    pub fn detaches_routes(&self) -> bool {
+        match self {
+            Self::Istio(proxies) => !proxies.is_waypoint_of_the_chart(),
+            Self::EnvoyGateway(_) => true,
+            Self::Unknown => false,
+        }
+    }
+
     /// Decides whether the proxies use a `VirtualService`. The most certain answer among its
     /// `gateways` counts; without any, it applies inside the mesh.
     pub fn virtual_service_usage(&self, index: &Index<'m>, service: VirtualService<'m>) -> Usage {
@@ -71,6 +80,41 @@ impl<'m> Reach<'_, 'm> {
                 ),
             });
         usages.max().unwrap_or_else(in_mesh)
+    }
+
+    /// Whether a proxy behind the gateway, such as a waypoint, may use the `VirtualService` too.
+    pub fn may_share_virtual_service(
+        &self,
+        index: &Index<'m>,
+        service: VirtualService<'m>,
+    ) -> bool {
+        let Self::Istio(proxies) = self else {
+            return false;
+        };
+
+        let hosts = service.hosts();
+        let is_in_mesh = service.gateways().next().is_none()
+            || service.gateways().any(|(_, name)| name == "mesh");
+        let is_used =
+            |host: &&'m str| host_usage(index, proxies, host, service.namespace()) != Usage::No;
+
+        hosts.is_empty() || (is_in_mesh && hosts.iter().any(is_used))
+    }
+
+    /// Whether a proxy behind the gateway, such as a waypoint, may use the route too.
+    pub fn may_share_route(&self, index: &Index<'m>, route: Route<'m>) -> bool {
+        let Self::Istio(proxies) = self else {
+            return false;
+        };
+
+        route
+            .parents()
+            .any(|parent| !parent.is_gateway() && parent_usage(index, proxies, parent) != Usage::No)
+    }
+
+    /// Whether the proxies use the routes of one of Istio's own Gateways.
+    pub fn uses_istio_gateway(&self, gateway: IstioGateway<'_>) -> bool {
+        matches!(self, Self::Istio(proxies) if gateway_usage(proxies, Some(gateway)) != Usage::No)
     }
 
     /// Decides whether the proxies use a rule of an `HTTPRoute` or a `GRPCRoute`.

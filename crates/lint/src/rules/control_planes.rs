@@ -6,8 +6,11 @@
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Host, Manifest};
 
+use super::mesh::bypass::{self, Protection};
+use super::mesh::route_tables;
 use super::{envoy_gateway, istio, mesh};
-use crate::model::istio::Extension;
+use crate::model::gateway::Attachment;
+use crate::model::istio::{Extension, Proxies};
 use crate::model::kubernetes::Index;
 use crate::model::reach::Reach;
 use crate::report::Report;
@@ -18,16 +21,44 @@ pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Rep
     let index = Index::new(manifest);
     istio::check_instances(&index, report);
 
+    let mut on_istio = Vec::new();
+    let mut on_envoy_gateway = Vec::new();
     for (filter, config) in loaded.iter().filter(|(filter, _)| filter.chain.is_none()) {
         let loader = index.loader(filter);
         if let Some(extension) = loader.and_then(|loader| Extension::from_loader(filter, loader)) {
             istio::check_filter(&index, extension, filter, config, report);
+            on_istio.push((filter, config, Proxies::new(&index, extension)));
         } else if filter.host == Host::EnvoyGateway
             && let Some(policy) = loader
         {
             envoy_gateway::check_filter(&index, policy.into(), filter, config, report);
+            on_envoy_gateway.push((filter, config, Attachment::new(&index, policy.into())));
         } else {
             mesh::routes::check(&index, &Reach::Unknown, config, report);
         }
+    }
+
+    // One filter may protect a route that leads around another, so these checks need them all.
+    let mut protections = Vec::new();
+    for (filter, config, proxies) in &on_istio {
+        let reach = Reach::Istio(proxies);
+        protections.push(Protection {
+            filter,
+            config,
+            reach,
+        });
+    }
+    for (filter, config, attachment) in &on_envoy_gateway {
+        let reach = Reach::EnvoyGateway(attachment);
+        protections.push(Protection {
+            filter,
+            config,
+            reach,
+        });
+    }
+
+    for protection in &protections {
+        bypass::check(&index, protection, &protections, report);
+        route_tables::check(&index, &protection.reach, protection.config, report);
     }
 }

@@ -2,7 +2,7 @@
 //! has the filter, through the execution listener to the service.
 
 use envoy_config::blocks::Pinning;
-use idempotency::config::Config;
+use idempotency::config::{Condition, Config};
 use idempotency_manifest::{Filter, Manifest, Placed};
 
 use crate::meaning::{Hop, Routing};
@@ -20,6 +20,8 @@ pub struct Detour<'m> {
     /// The manager that has the filter, and the filter's position in it.
     pub main: Option<(ConnectionManager<'m>, usize)>,
     pub execution: ConnectionManager<'m>,
+    /// What a request must meet to go to this execution listener.
+    pub conditions: &'m [Condition],
     /// The route tables that the execution listener may have.
     pub tables: Vec<Placed>,
 }
@@ -37,6 +39,7 @@ impl<'m> Detour<'m> {
         filter: &Filter,
         config: &'m Config,
         execution: ConnectionManager<'m>,
+        conditions: &'m [Condition],
     ) -> Self {
         Self {
             manifest,
@@ -46,6 +49,7 @@ impl<'m> Detour<'m> {
             }),
             main: ConnectionManager::containing(manifest, filter),
             execution,
+            conditions,
             tables: execution.possible_tables(manifest),
         }
     }
@@ -78,7 +82,7 @@ impl<'m> Detour<'m> {
 
         for table in main.possible_tables(self.manifest) {
             self.walk(&table, |visited| {
-                if !visited.route().lacks_detached_mark(self.config) {
+                if !visited.route().lacks_detached_mark(self.conditions) {
                     visit(visited, &table.path);
                 }
             });

@@ -13,10 +13,14 @@
 
 mod absent;
 mod against;
+mod bypass;
 mod codes;
+mod detached_gateway;
 mod documents;
+mod execute_else;
 mod execution;
 mod files;
+mod gateway_guard;
 mod harness;
 mod matcher;
 mod mesh_routes;
@@ -24,6 +28,7 @@ mod meshes;
 mod mistakes;
 mod overlap;
 mod reader;
+mod route_tables;
 mod sets;
 mod snapshots;
 mod unprotected;

@@ -78,6 +78,10 @@ impl Provided<'_> {
             config,
             mut warnings,
         } = self.complete(source)?;
+        if !config.execute_else.is_empty() {
+            let why = "`run` makes its one execution listener itself: remove this setting";
+            return Err(vec![invalid("execute_else", why)]);
+        }
         if self.verifies_tokens {
             metadata_key(&config).map_err(|why| vec![invalid("run.jwks", why)])?;
         }

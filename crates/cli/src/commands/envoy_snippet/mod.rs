@@ -24,6 +24,13 @@ use crate::output::Output;
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let Loaded { json, config } = load(args, output)?;
+    if !config.execute_else.is_empty() {
+        return Err(Failure::usage(format!(
+            "{}: execute_else: `envoy-snippet` makes the execution listeners itself: remove this setting",
+            args.file.display()
+        )));
+    }
+
     let is_native = is_native_build(args, &config)?;
     let store = store::from_args(args, &config, is_native, output)?;
     let module = module_path(args, is_native);

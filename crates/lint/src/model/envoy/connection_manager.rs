@@ -63,6 +63,11 @@ impl<'m> ConnectionManager<'m> {
         self.0.listener.as_deref().map(Listener::from)
     }
 
+    /// The name of the filter chain that has the manager.
+    pub fn filter_chain_name(self) -> Option<&'m str> {
+        self.listener()?.chain_name(self.node())
+    }
+
     pub fn http_filters(self) -> Vec<HttpFilter<'m>> {
         HttpFilter::list(&self.0.manager)
     }
@@ -152,6 +157,11 @@ impl<'m> ConnectionManager<'m> {
 
     pub fn uses_rds(self) -> bool {
         self.0.manager.get("rds").is_some()
+    }
+
+    /// The name of the route table that the manager gets by RDS.
+    pub fn rds_table_name(self) -> Option<&'m str> {
+        self.0.manager.at(&["rds", "route_config_name"])?.text()
     }
 
     pub fn access_logs(self) -> &'m [Node] {

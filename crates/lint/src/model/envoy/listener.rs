@@ -107,6 +107,20 @@ impl<'m> Listener<'m> {
             .collect()
     }
 
+    /// The name of the chain that has this connection manager. `None` if several have its settings.
+    pub(super) fn chain_name(self, manager: &Node) -> Option<&'m str> {
+        let mut chains = self.filter_chains().filter(|chain| {
+            let mut filters = chain.list("filters").iter().filter_map(typed_config);
+            filters.any(|(_, config)| config == manager)
+        });
+
+        let chain = chains.next()?;
+        if chains.next().is_some() {
+            return None;
+        }
+        chain.text_field("name")
+    }
+
     fn network_filters(self) -> impl Iterator<Item = &'m Node> {
         self.filter_chains().flat_map(|chain| chain.list("filters"))
     }

@@ -44,6 +44,7 @@ macro_rules! view {
 
 mod address;
 mod cluster;
+mod cluster_patch;
 mod connection_manager;
 mod grpc_lua;
 mod http_filter;
@@ -61,6 +62,7 @@ use idempotency_manifest::{Node, Span};
 
 pub use self::address::Address;
 pub use self::cluster::Cluster;
+pub(crate) use self::cluster_patch::{patched_cluster_gap, patched_path_gap};
 pub use self::connection_manager::ConnectionManager;
 pub(super) use self::connection_manager::stream_window;
 pub use self::grpc_lua::contains_grpc_lua;
@@ -72,13 +74,14 @@ pub use self::matcher::{
 pub use self::module::{ModuleLocation, ModuleSettings};
 pub use self::redis::{DataSource, RedisProxy};
 pub use self::retry_guard::Guard;
+pub(crate) use self::retry_guard::{has_single_attempt_mark, names_retry_header};
 pub use self::route::{
     Destination, Levels, RetryPolicy, Route, RouteAction, RouteLevel, RouteTable, SAFE_RETRIES,
     VirtualHost,
 };
 pub use self::route_condition::{HeaderCondition, RouteCondition};
 pub use self::route_retries::{
-    GuardGap, RefusedStreams, RetryHeader, RetryHeaderKind, RouteRetries,
+    GuardGap, RATE_LIMITED, RefusedStreams, RetryHeader, RetryHeaderKind, RouteRetries,
 };
 
 /// The field of a listener that limits a request over HTTP/1.

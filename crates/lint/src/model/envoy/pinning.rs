@@ -2,7 +2,7 @@
 //! listener: the route's ID, the filters that pass it on, and the copies of the routes.
 
 use envoy_config::blocks::{Pinning, Tracing};
-use idempotency::config::Config;
+use idempotency::config::Condition;
 use idempotency::http::header_names::NEEDS_BODY;
 use idempotency_manifest::Node;
 
@@ -104,8 +104,8 @@ impl<'m> Route<'m> {
     }
 
     /// Whether the route's requests run inline, because it lacks the mark that `execute_if` asks for.
-    pub fn lacks_detached_mark(self, config: &Config) -> bool {
-        let asks_for_mark = config.execute_if.contains(&Pinning::condition());
+    pub fn lacks_detached_mark(self, execute_if: &[Condition]) -> bool {
+        let asks_for_mark = execute_if.contains(&Pinning::condition());
 
         asks_for_mark && self.pinning_setting("execution") != Some("detached")
     }

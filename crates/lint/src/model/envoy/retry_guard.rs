@@ -2,7 +2,7 @@
 //! claimed request twice. Only those that `envoy-snippet` writes count, with the same scripts.
 
 use envoy_config::blocks::RetryGuard;
-use idempotency::http::retry_guard::CLAIMED_STATE;
+use idempotency::http::retry_guard::{CLAIMED_STATE, NAMESPACE, SINGLE_ATTEMPT};
 use idempotency_manifest::Node;
 
 use super::connection_manager::ConnectionManager;
@@ -75,6 +75,27 @@ impl<'m> Guard<'m> {
 /// Whether a cluster's own `http_filters`, which replace those of the router, have the guard.
 pub fn is_guarded(upstream_filters: &[HttpFilter<'_>]) -> bool {
     find_parts(upstream_filters, &IN_ROUTER).is_some()
+}
+
+/// Whether the metadata of a node, or the `filter_metadata` of a route, has the mark by which the
+/// filter forbids the retries of a request that runs inline.
+pub fn has_single_attempt_mark(metadata: &Node) -> bool {
+    let mark = metadata.at(&[NAMESPACE, SINGLE_ATTEMPT]);
+    mark.and_then(Node::text) == Some("true")
+}
+
+/// Whether a route of a mesh names a header that steers the router's retries. Such a name is a key
+/// in Istio's resources, and a value in the Gateway API.
+pub fn names_retry_header(route: &Node) -> bool {
+    route.any(&|node| {
+        let keys = node.members().iter().map(|(key, _)| key.as_str());
+        keys.chain(node.text()).any(is_retry_header)
+    })
+}
+
+fn is_retry_header(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    name.starts_with("x-envoy-") && (name.contains("retr") || name.contains("per-try"))
 }
 
 /// Finds consecutive filters in `chain` that are exactly these parts, in this order.

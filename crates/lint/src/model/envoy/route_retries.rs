@@ -17,7 +17,7 @@ const UNSAFE_RESETS: [&str; 4] = [
     "http3-post-connect-failure",
 ];
 /// The condition under which the router retries each response that the guard has marked.
-const RATE_LIMITED: &str = "envoy-ratelimited";
+pub const RATE_LIMITED: &str = "envoy-ratelimited";
 
 /// The retries of a forwarding route.
 #[derive(Debug)]

@@ -159,6 +159,14 @@ impl<'m> Attachment<'m> {
         self.neighbours_in_effect(index, BackendTrafficPolicy::RETRY)
     }
 
+    /// The policies that may decide on the admission control of the filter's routes.
+    pub fn admission_policies(
+        &self,
+        index: &Index<'m>,
+    ) -> Vec<Neighbour<'m, BackendTrafficPolicy<'m>>> {
+        self.neighbours_in_effect(index, BackendTrafficPolicy::ADMISSION)
+    }
+
     /// Finds the other policies of kind `P` that may share a route with the filter's policy. A
     /// policy is listed once for each such target.
     pub fn neighbours<P>(&self, index: &Index<'m>) -> Vec<Neighbour<'m, P>>

@@ -5,6 +5,7 @@ use std::time::Duration;
 use idempotency_manifest::Node;
 
 use super::gateways::ParametersRef;
+use crate::model::envoy::has_single_attempt_mark;
 use crate::model::kubernetes::{Index, Kind, Location, Resource, Scaling, parse_duration, view};
 
 /// The types of filters in Envoy Gateway's own order.
@@ -46,6 +47,19 @@ impl<'m> EnvoyProxy<'m> {
     pub fn may_set_variable(self, name: &str) -> bool {
         self.node()
             .any(&|node| node.text_field("name") == Some(name) || node.get("envFrom").is_some())
+    }
+
+    /// Whether its bootstrap gives the node the mark `single_attempt`; `None` without a bootstrap.
+    pub fn marks_node_for_single_attempt(self) -> Option<bool> {
+        let documents = match self.spec("bootstrap")?.get("value") {
+            Some(text) => text.parse_embedded().unwrap_or_default(),
+            None => Vec::new(),
+        };
+
+        let mut metadata = documents
+            .iter()
+            .filter_map(|bootstrap| bootstrap.at(&["node", "metadata"]));
+        Some(metadata.any(has_single_attempt_mark))
     }
 
     pub fn provider_location(self) -> Location<'m> {

@@ -27,10 +27,10 @@ pub use self::attachment::{Attachment, Level, Neighbour};
 pub use self::backend::{Backend, backend_service};
 pub use self::envoy_proxy::EnvoyProxy;
 pub use self::gateways::{Gateway, GatewayClass};
-pub use self::listener::{Listener, effective_hostnames};
+pub use self::listener::{Listener, effective_hostnames, hosts_overlap};
 pub use self::patch_policy::{EnvoyPatchPolicy, JsonPatch};
 pub use self::policy::{
-    BackendTrafficPolicy, ClientTrafficPolicy, EnvoyExtensionPolicy, ExtensionList, Gate,
+    BackendTrafficPolicy, ClientTrafficPolicy, EnvoyExtensionPolicy, ExtensionList, Gate, Retry,
     SecurityPolicy,
 };
 pub use self::proxy_settings::{Merging, ProxySettings};

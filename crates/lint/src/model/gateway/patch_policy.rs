@@ -3,6 +3,7 @@
 use idempotency_manifest::{Node, Span, operations};
 
 use super::policy::EnvoyExtensionPolicy;
+use crate::model::envoy::{GuardGap, patched_cluster_gap, patched_path_gap};
 use crate::model::kubernetes::{Location, Resource, view};
 
 view!(EnvoyPatchPolicy(Resource) = "EnvoyPatchPolicy");
@@ -37,6 +38,18 @@ impl<'m> JsonPatch<'m> {
 
     pub fn operation(self) -> Option<PatchOperation<'m>> {
         self.0.get("operation").map(PatchOperation)
+    }
+
+    /// Why the retry guard may not cover the cluster that the patch changes, if there is a reason.
+    pub fn guard_gap(self) -> Option<GuardGap> {
+        if !self.0.text_field("type")?.ends_with(".Cluster") {
+            return None;
+        }
+
+        let operation = self.operation()?;
+        patched_path_gap(operation.path())
+            .or_else(|| patched_path_gap(operation.json_path()?))
+            .or_else(|| patched_cluster_gap(operation.value()?))
     }
 }
 

@@ -3,7 +3,7 @@
 use idempotency_manifest::{Filter, Node, Span};
 
 use super::target::{Target, TargetRef, TargetSelector};
-use crate::model::kubernetes::{Index, Location, Resource, view};
+use crate::model::kubernetes::{Index, Location, Resource, is_time_limit, view};
 
 view!(
     /// A policy of any kind.
@@ -130,6 +130,12 @@ impl<'m> EnvoyExtensionPolicy<'m> {
     pub fn has_list(self, list: ExtensionList) -> bool {
         self.spec(list.field())
             .is_some_and(|entries| !entries.is_null())
+    }
+
+    /// Whether the policy takes the place of a wider one's `list` on its `target`. On a route, one
+    /// that merges and lacks this list doesn't.
+    pub fn displaces(self, list: ExtensionList, target: Target<'_>) -> bool {
+        target.is_gateway() || !self.merges() || self.has_list(list)
     }
 
     pub fn entries(self, list: ExtensionList) -> impl Iterator<Item = ExtensionEntry<'m>> {
@@ -261,6 +267,8 @@ pub struct Retry<'m> {
     /// `None` if `retryOn` is absent, or has neither `triggers` nor `httpStatusCodes`: Envoy
     /// Gateway then drops it.
     pub retry_on: Option<RetryOn<'m>>,
+    /// The line of `perRetry.timeout`.
+    pub per_try_timeout_span: Option<Span>,
 }
 
 #[derive(Clone, Copy)]
@@ -271,6 +279,7 @@ pub struct RetryOn<'m> {
 
 impl<'m> BackendTrafficPolicy<'m> {
     pub(super) const RETRY: &'static str = "retry";
+    pub(super) const ADMISSION: &'static str = "admissionControl";
 
     /// The type of the filter of each of its rate limits.
     pub fn rate_limits(self) -> impl Iterator<Item = (&'static str, Span)> {
@@ -278,6 +287,12 @@ impl<'m> BackendTrafficPolicy<'m> {
         kinds.filter_map(move |(field, filter)| {
             Some((filter, self.spec("rateLimit")?.get(field)?.span()))
         })
+    }
+
+    /// Whether the policy gives the clusters of its routes `http_filters` of their own.
+    pub fn adds_cluster_filters(self) -> bool {
+        self.spec(Self::ADMISSION)
+            .is_some_and(|control| !control.is_null())
     }
 
     /// Reads the policy's `retry`; `None` if it is absent or has `numRetries: 0`.
@@ -291,6 +306,10 @@ impl<'m> BackendTrafficPolicy<'m> {
             path: format!("{}spec.retry", self.path()),
             span: retry.span(),
             retry_on: retry.get("retryOn").and_then(RetryOn::parse),
+            per_try_timeout_span: retry
+                .at(&["perRetry", "timeout"])
+                .filter(|timeout| is_time_limit(timeout))
+                .map(Node::span),
         })
     }
 }

@@ -5,7 +5,9 @@ use std::time::Duration;
 use idempotency_manifest::{Node, Span};
 
 use super::target::{Target, TargetRef};
-use crate::model::kubernetes::{Id, Location, Resource, parse_duration, view};
+use crate::model::kubernetes::{
+    Id, Index, Location, Resource, is_time_limit, parse_duration, view,
+};
 
 view!(
     /// A route of either kind.
@@ -78,6 +80,27 @@ impl<'m> RouteRule<'m> {
         (retry.get("attempts").and_then(Node::integer) != Some(0)).then(|| retry.span())
     }
 
+    /// The line of `backendRequest`, which limits each try if the rule has a `retry`.
+    pub fn per_try_timeout_span(self) -> Option<Span> {
+        let timeout = self.0.at(&["timeouts", "backendRequest"])?;
+        (self.retry_span().is_some() && is_time_limit(timeout)).then(|| timeout.span())
+    }
+
+    /// Whether Envoy Gateway may put a credential injector into the cluster of a backend. A filter
+    /// that the files lack may be one.
+    pub fn may_inject_in_cluster(self, index: &Index<'m>, namespace: &'m str) -> bool {
+        let backends = self.0.list("backendRefs").iter();
+        let mut references = backends
+            .flat_map(|backend| backend.list("filters"))
+            .filter_map(|filter| resolve(filter.get("extensionRef")?, namespace));
+
+        references.any(|id| {
+            index
+                .find(id)
+                .is_none_or(|filter| filter.spec("credentialInjection").is_some())
+        })
+    }
+
     /// The types of the filters by which the rule or one of its backends changes a request or a response.
     pub fn changes(self) -> Vec<(&'m str, Span)> {
         const CHANGING: [&str; 4] = [
@@ -103,16 +126,17 @@ impl<'m> RouteRule<'m> {
     /// Lists the resources that the rule refers to: its backends, and the `extensionRef`s of its
     /// filters. `namespace` is the route's, and the default for a reference.
     pub fn references(self, namespace: &'m str) -> impl Iterator<Item = Id<'m>> {
-        let backends = self.0.list("backendRefs").iter();
         let filters = self.0.list("filters").iter();
-        let extensions = filters.filter_map(|filter| filter.get("extensionRef"));
+        let extensions =
+            filters.filter_map(move |filter| resolve(filter.get("extensionRef")?, namespace));
 
-        backends.chain(extensions).filter_map(move |reference| {
-            let kind = reference.text_field("kind").unwrap_or("Service");
-            let name = reference.text_field("name")?;
-            let namespace = reference.text_field("namespace").unwrap_or(namespace);
-            Some((kind, name, namespace))
-        })
+        self.backends(namespace).chain(extensions)
+    }
+
+    /// Lists the rule's backends. `namespace` is the route's, and the default.
+    pub fn backends(self, namespace: &'m str) -> impl Iterator<Item = Id<'m>> {
+        let backends = self.0.list("backendRefs").iter();
+        backends.filter_map(move |backend| resolve(backend, namespace))
     }
 
     fn filter(self, kind: &str) -> Option<&'m Node> {
@@ -121,6 +145,14 @@ impl<'m> RouteRule<'m> {
             .iter()
             .find(|filter| filter.text_field("type") == Some(kind))
     }
+}
+
+/// The resource that a backend or an `extensionRef` names.
+fn resolve<'m>(reference: &'m Node, namespace: &'m str) -> Option<Id<'m>> {
+    let kind = reference.text_field("kind").unwrap_or("Service");
+    let name = reference.text_field("name")?;
+    let namespace = reference.text_field("namespace").unwrap_or(namespace);
+    Some((kind, name, namespace))
 }
 
 /// An entry of `matches`.

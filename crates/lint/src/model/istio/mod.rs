@@ -21,6 +21,7 @@ mod patch_content;
 mod pod;
 mod proxies;
 mod selection;
+mod server;
 mod waypoint;
 
 pub use self::extension::{
@@ -28,11 +29,12 @@ pub use self::extension::{
 };
 pub use self::networking::{
     DestinationRule, IstioGateway, VirtualMatch, VirtualRoute, VirtualService,
-    parse_outbound_cluster,
+    parse_outbound_cluster, service_of_host,
 };
 pub use self::patch::{ConfigPatch, Context, Operation};
 pub use self::patch_content::PatchContent;
 pub use self::pod::NoSidecar;
 pub use self::proxies::{Proxies, Proxy, gateway_name};
 pub use self::selection::{Mode, Selection, reaches};
+pub use self::server::Server;
 pub use self::waypoint::{REFERENCED_SERVICES, WAYPOINT_FOR, ingress_uses_waypoint};

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use idempotency_manifest::{Node, Span};
 
-use crate::model::envoy::enabled_settings;
+use crate::model::envoy::{enabled_settings, find_all};
 use crate::model::gateway::is_path_only;
 use crate::model::kubernetes::{
-    ISTIO_GATEWAY, Id, Kind, Location, Resource, may_be_same_namespace, parse_duration, view,
+    ISTIO_GATEWAY, Id, Kind, Location, Resource, Service, is_time_limit, may_be_same_namespace,
+    parse_duration, view,
 };
 
 view!(VirtualService(Resource) = "VirtualService");
@@ -22,6 +23,12 @@ impl DestinationRule<'_> {
     pub fn has_consistent_hash(self) -> bool {
         self.node()
             .any(&|node| node.get("consistentHash").is_some())
+    }
+
+    pub fn consistent_hash_spans(self) -> Vec<Span> {
+        find_all([self.node()], |node| {
+            Some(node.get("consistentHash")?.span())
+        })
     }
 
     /// Whether the rule may apply to a host. `namespace` completes a short host, and an empty
@@ -53,6 +60,12 @@ fn split_host<'a>(host: &'a str, namespace: &'a str) -> (&'a str, &'a str) {
     (name, namespace)
 }
 
+/// The Service that a host stands for. A short host is in `namespace`.
+pub fn service_of_host<'a>(host: &'a str, namespace: &'a str) -> Id<'a> {
+    let (name, namespace) = split_host(host, namespace);
+    (Service::KIND, name, namespace)
+}
+
 impl<'m> VirtualService<'m> {
     /// Empty for a delegate.
     pub fn hosts(self) -> Vec<&'m str> {
@@ -73,6 +86,14 @@ impl<'m> VirtualService<'m> {
         })
     }
 
+    /// The Gateways among `gateways`.
+    pub fn gateway_ids(self) -> impl Iterator<Item = Id<'m>> {
+        let gateways = self.gateways().filter(|(_, name)| *name != "mesh");
+        gateways.map(move |(namespace, name)| {
+            (ISTIO_GATEWAY, name, namespace.unwrap_or(self.namespace()))
+        })
+    }
+
     pub fn routes(self) -> impl Iterator<Item = VirtualRoute<'m>> {
         self.spec_list("http").iter().map(VirtualRoute)
     }
@@ -83,11 +104,8 @@ impl<'m> VirtualService<'m> {
 
     /// The other `VirtualService`s to which its routes hand requests.
     pub fn delegates(self) -> impl Iterator<Item = Id<'m>> {
-        self.routes().filter_map(move |route| {
-            let delegate = route.0.get("delegate")?;
-            let namespace = delegate.text_field("namespace").unwrap_or(self.namespace());
-            Some((Self::KIND, delegate.text_field("name")?, namespace))
-        })
+        self.routes()
+            .filter_map(move |route| route.delegate(self.namespace()))
     }
 }
 
@@ -103,6 +121,17 @@ impl<'m> VirtualRoute<'m> {
     /// Whether it sends requests to a service, and doesn't answer or delegate them.
     pub fn forwards(self) -> bool {
         self.0.get("route").is_some()
+    }
+
+    /// The `VirtualService` to which it hands requests. `namespace` is the route's, and the default.
+    pub fn delegate(self, namespace: &'m str) -> Option<Id<'m>> {
+        let delegate = self.0.get("delegate")?;
+        let namespace = delegate.text_field("namespace").unwrap_or(namespace);
+        Some((
+            VirtualService::KIND,
+            delegate.text_field("name")?,
+            namespace,
+        ))
     }
 
     pub fn timeout(self) -> Option<Duration> {
@@ -139,6 +168,12 @@ impl<'m> VirtualRoute<'m> {
         self.0.span_at(&["retries", "retryOn"])
     }
 
+    /// The line of the timeout for each try, if the route retries.
+    pub fn per_try_timeout_span(self) -> Option<Span> {
+        let timeout = self.0.at(&["retries", "perTryTimeout"])?;
+        (self.retries() && is_time_limit(timeout)).then(|| timeout.span())
+    }
+
     /// The settings by which it or one of its destinations changes a request or a response.
     pub fn changes(self) -> Vec<(&'static str, Span)> {
         let places = self.0.list("route").iter().chain([self.0]);
@@ -152,6 +187,12 @@ impl<'m> VirtualRoute<'m> {
             .list("route")
             .iter()
             .filter_map(|entry| entry.at(&["destination", "host"])?.text())
+    }
+
+    /// The Services of its destinations. `namespace` is the route's, and completes a short host.
+    pub fn backends(self, namespace: &'m str) -> impl Iterator<Item = Id<'m>> {
+        self.destinations()
+            .map(move |host| service_of_host(host, namespace))
     }
 
     pub const fn node(self) -> &'m Node {

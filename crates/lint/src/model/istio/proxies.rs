@@ -81,6 +81,12 @@ impl<'i, 'm> Proxies<'i, 'm> {
         is_server && matches!(self.kind, Proxy::Sidecar | Proxy::Unknown)
     }
 
+    /// Whether the Helm chart has put the filter into a waypoint. It detaches only the requests of
+    /// Services without routes.
+    pub fn is_waypoint_of_the_chart(&self) -> bool {
+        self.kind == Proxy::Waypoint && self.resource.is_of_the_chart()
+    }
+
     /// Whether a request reaches the service whatever its `Host` header says.
     pub fn accepts_any_host(&self) -> bool {
         let is_inbound_sidecar =

@@ -237,7 +237,18 @@ pub fn may_be_same_namespace(left: &str, right: &str) -> bool {
     left == right || left.is_empty() || right.is_empty()
 }
 
+/// Whether two references may name the same resource.
+pub fn is_same_id((kind, name, namespace): Id<'_>, other: Id<'_>) -> bool {
+    let (other_kind, other_name, other_namespace) = other;
+    kind == other_kind && name == other_name && may_be_same_namespace(namespace, other_namespace)
+}
+
 /// Such as `1m30s`.
 pub fn parse_duration(node: &Node) -> Option<Duration> {
     humantime::parse_duration(node.text()?).ok()
+}
+
+/// Whether a timeout is set. To Envoy, one of zero means none.
+pub fn is_time_limit(timeout: &Node) -> bool {
+    !timeout.is_null() && parse_duration(timeout) != Some(Duration::ZERO)
 }

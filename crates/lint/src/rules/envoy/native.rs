@@ -8,6 +8,7 @@ use idempotency_manifest::{Filter, Manifest};
 
 use crate::codes::Code;
 use crate::model::envoy::{Cluster, ConnectionManager, ModuleSettings};
+use crate::model::execution::ExecutionTarget;
 use crate::report::Report;
 
 /// The message and the advice that `validate` and `envoy-snippet` share.
@@ -49,11 +50,14 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 
     check_claims(manifest, filter, config, report);
 
-    if config.rules_through_listener().next().is_some()
-        && let Some(name) = &config.execute_cluster
-        && let Some(cluster) = Cluster::named(manifest, name)
-        && let Some((_, span)) = cluster.internal_target()
-    {
+    for target in ExecutionTarget::all(config) {
+        let Some(cluster) = Cluster::named(manifest, target.cluster) else {
+            continue;
+        };
+        let Some((_, span)) = cluster.internal_target() else {
+            continue;
+        };
+
         report.error(
             Code::ExecuteSocket,
             (cluster.path(), span),

@@ -50,8 +50,7 @@ fn check_narrower<'m>(
     list: ExtensionList,
     report: &mut Report,
 ) {
-    let merges = !neighbor.target.is_gateway() && neighbor.policy.merges();
-    if index.has_filter(**neighbor.policy) || (merges && !neighbor.policy.has_list(list)) {
+    if index.has_filter(**neighbor.policy) || !neighbor.policy.displaces(list, neighbor.target) {
         return;
     }
 

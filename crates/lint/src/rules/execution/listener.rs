@@ -10,6 +10,7 @@ use idempotency_manifest::{Filter, Host, Manifest, Placed};
 use super::{context, copies, routes_and_filters};
 use crate::codes::Code;
 use crate::model::envoy::{Address, Cluster, ConnectionManager, Field, HttpFilter, Listener};
+use crate::model::execution::ExecutionTarget;
 use crate::report::Report;
 use crate::rules::detour::Detour;
 use crate::rules::envoy::routes;
@@ -23,8 +24,8 @@ const REPORT_HEADERS: [&str; 3] = [
     "x-idempotency-execution-redirected",
 ];
 
-/// Checks the timeouts of the clients' listener. Then follows `execute_cluster` to the execution
-/// listener, and checks the cluster, the listener and its routes.
+/// Checks the timeouts of the clients' listener. Then checks the execution listener of
+/// `execute_cluster`, and those of `execute_else`.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     if filter.host == Host::None {
         return;
@@ -34,22 +35,27 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         check_client_timeouts(main, config, report);
     }
 
-    let longest = config
-        .rules_through_listener()
-        .filter_map(Rule::execute_timeout)
-        .max();
-    let (Some(longest), Some(name)) = (longest, &config.execute_cluster) else {
-        return;
-    };
+    for target in ExecutionTarget::all(config) {
+        check_target(manifest, filter, config, &target, report);
+    }
+}
 
-    let here = (
-        filter.path.as_str(),
-        filter.plugin.span_at("execute_cluster"),
-    );
+/// Follows a cluster to its execution listener, and checks the cluster, the listener and its routes.
+fn check_target(
+    manifest: &Manifest,
+    filter: &Filter,
+    config: &Config,
+    target: &ExecutionTarget<'_>,
+    report: &mut Report,
+) {
+    let name = target.cluster;
+    let setting = &target.setting;
+
+    let here = (filter.path.as_str(), filter.plugin.span_at(setting));
     let Some(cluster) = Cluster::named(manifest, name) else {
         let meant = did_you_mean(name, Cluster::all(manifest).map(Cluster::name));
         let message =
-            format!("execute_cluster names {name}, and there is no cluster of that name{meant}");
+            format!("{setting} names {name}, and there is no cluster of that name{meant}");
         report.add_missing(manifest, Code::ExecuteCluster, here, message, SEE);
         return;
     };
@@ -68,9 +74,18 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     check_loop(manifest, manager, report);
     check_report_headers(manager, report);
 
-    let detour = Detour::new(manifest, filter, config, manager);
+    // One configuration may serve several chains, each with an execution listener for its routes.
+    let detour = Detour::new(manifest, filter, config, manager, target.conditions);
+    if detour.main.is_some_and(|(main, _)| target.excludes(main)) {
+        return;
+    }
     check_tables(&detour, filter, report);
 
+    let longest = config
+        .rules_through_listener()
+        .filter_map(Rule::execute_timeout)
+        .max()
+        .unwrap_or_default();
     check_stream_idle_timeout(
         manager,
         "execute_timeout",
@@ -174,7 +189,7 @@ fn check_route_timeouts(table: &Placed, detour: &Detour<'_>, report: &mut Report
         // An execution listener in a mesh may copy Istio's routes, which have no timeout and serve
         // all rules. That is not reported.
         let is_copied_from_istio =
-            timeout == 0.0 && detour.main.is_none() && !config.execute_if.is_empty();
+            timeout == 0.0 && detour.main.is_none() && !detour.conditions.is_empty();
         if !outlasts(shortest) || is_copied_from_istio {
             return;
         }

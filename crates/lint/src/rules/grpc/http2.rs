@@ -5,6 +5,7 @@ use idempotency_manifest::Manifest;
 
 use crate::codes::Code;
 use crate::model::envoy::{Cluster, ConnectionManager};
+use crate::model::execution::ExecutionTarget;
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table;
 use crate::report::Report;
@@ -81,13 +82,17 @@ pub fn check_routes(
 
 /// Reports an execution cluster that drops the trailers of detached gRPC calls.
 pub fn check_execution(manifest: &Manifest, config: &Config, report: &mut Report) {
-    if let Some(name) = &config.execute_cluster
-        && let Some(cluster) = Cluster::named(manifest, name)
-        && !cluster.keeps_trailers()
-        && config
-            .rules_through_listener()
-            .any(|rule| rule.grpc_calls.is_some())
-    {
+    let detaches_calls = config
+        .rules_through_listener()
+        .any(|rule| rule.grpc_calls.is_some());
+    if !detaches_calls {
+        return;
+    }
+
+    let clusters = ExecutionTarget::all(config)
+        .into_iter()
+        .filter_map(|target| Cluster::named(manifest, target.cluster));
+    for cluster in clusters.filter(|cluster| !cluster.keeps_trailers()) {
         report.error(
             CODE,
             (cluster.path(), cluster.protocol_span()),

@@ -89,7 +89,7 @@ fn has_all_hosts(rule: &Rule) -> bool {
 }
 
 /// Whether `wide` is known to match all methods and paths of `narrow`.
-fn covers_paths(wide: &Rule, narrow: &Rule) -> bool {
+pub fn covers_paths(wide: &Rule, narrow: &Rule) -> bool {
     let has_methods = narrow
         .matcher
         .methods

@@ -5,6 +5,7 @@ use crate::model::istio::{VirtualMatch, VirtualRoute};
 use crate::model::kubernetes::{Index, Resource};
 use crate::model::reach::Usage;
 use crate::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
+use crate::rules::grpc::refused::ANY_METHOD;
 
 impl From<Usage> for Overlap {
     fn from(usage: Usage) -> Self {
@@ -63,6 +64,30 @@ pub fn matches<'m>(
         .map(|route_match| RouteMatch {
             hosts: hosts.to_vec(),
             ..route_match
+        })
+        .collect()
+}
+
+/// Lists the path prefix of each condition of a `GRPCRoute`'s rule. `None` stands for any method.
+pub fn call_prefixes(rule: RouteRule<'_>) -> Vec<Option<String>> {
+    let mut prefixes: Vec<_> = rule.conditions().map(RuleMatch::call_prefix).collect();
+    if prefixes.is_empty() {
+        prefixes.push(None);
+    }
+
+    prefixes
+}
+
+/// Turns each of [`call_prefixes`] into the set of requests that it takes on `hosts`.
+pub fn call_matches<'a>(prefixes: &'a [Option<String>], hosts: &[&'a str]) -> Vec<RouteMatch<'a>> {
+    prefixes
+        .iter()
+        .map(|prefix| RouteMatch {
+            path: prefix
+                .as_deref()
+                .map_or(RoutePath::Regex(ANY_METHOD), RoutePath::Prefix),
+            hosts: hosts.to_vec(),
+            ..RouteMatch::default()
         })
         .collect()
 }

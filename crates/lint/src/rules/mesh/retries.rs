@@ -3,8 +3,8 @@
 use idempotency_manifest::Span;
 
 use crate::codes::Code;
-use crate::model::envoy::SAFE_RETRIES;
-use crate::model::gateway::{BackendTrafficPolicy, RouteRule};
+use crate::model::envoy::{GuardGap, RATE_LIMITED, SAFE_RETRIES};
+use crate::model::gateway::{BackendTrafficPolicy, Retry, RouteRule};
 use crate::model::istio::VirtualRoute;
 use crate::rules::resending::{MIRROR_ADVICE, MIRRORED};
 
@@ -13,7 +13,28 @@ const MAY_HAVE_RUN: &str = "these retries may send a request again that the serv
 const ON_GRPC_STATUS: &str = "resend a request if its response has the header grpc-status: 1 or 14, though the service may have executed it";
 const TRIGGERS: &str = "set retry.retryOn.triggers: [connect-failure, refused-stream] in a BackendTrafficPolicy, and trust_route_retries: true";
 
-/// What is wrong with a route, if it takes covered requests.
+/// What is wrong with a route or a policy, if it takes covered requests.
+#[derive(Default)]
+pub struct Faults {
+    /// Retries that may resend an executed request, unless the retry guard stops them.
+    pub retries: Option<Fault>,
+    /// Why the guard doesn't cover them.
+    pub gap: Option<GuardGap>,
+    /// The faults that remain with the guard.
+    pub others: Vec<Fault>,
+}
+
+impl Faults {
+    fn add_per_try_timeout(&mut self, setting: &str, at: (&str, Span)) {
+        let message =
+            format!("{setting} gives up a try that may be executing, so its outcome is unknown");
+        let advice = "take the timeout for each try out of covered routes";
+
+        self.others.push(Fault::warning(at, message, advice));
+        self.gap = Some(GuardGap::PerTryTimeout);
+    }
+}
+
 pub struct Fault {
     pub is_error: bool,
     pub code: Code,
@@ -42,6 +63,16 @@ impl Fault {
         }
     }
 
+    /// Adds to the message why the retry guard doesn't cover the fault.
+    pub fn despite_guard(self, gap: GuardGap) -> Self {
+        let message = format!(
+            "{}. The retry guard doesn't cover it, because {}",
+            self.message,
+            gap.reason()
+        );
+        Self { message, ..self }
+    }
+
     fn mirror(path: &str, span: Span) -> Self {
         Self {
             code: Code::Mirroring,
@@ -51,9 +82,25 @@ impl Fault {
 }
 
 /// Finds the unsafe retries and the mirrors in an entry of a `VirtualService`'s `http`.
-pub fn virtual_route_faults(route: VirtualRoute<'_>, path: &str) -> Vec<Fault> {
-    let mut faults = Vec::from_iter(virtual_route_retries(route, path));
-    faults.extend(route.mirror_spans().map(|span| Fault::mirror(path, span)));
+pub fn virtual_route_faults(route: VirtualRoute<'_>, path: &str) -> Faults {
+    let mut faults = Faults {
+        retries: virtual_route_retries(route, path),
+        ..Faults::default()
+    };
+
+    if route
+        .retry_on()
+        .is_some_and(|list| list.contains(RATE_LIMITED))
+    {
+        faults.gap = Some(GuardGap::RateLimitedCondition);
+    }
+    if let Some(span) = route.per_try_timeout_span() {
+        faults.add_per_try_timeout("perTryTimeout", (path, span));
+    }
+    for span in route.mirror_spans() {
+        faults.others.push(Fault::mirror(path, span));
+    }
+
     faults
 }
 
@@ -81,34 +128,44 @@ fn virtual_route_retries(route: VirtualRoute<'_>, path: &str) -> Option<Fault> {
 }
 
 /// Finds the retries and the mirror in a rule of an `HTTPRoute`.
-pub fn http_rule_faults(rule: RouteRule<'_>, path: &str) -> Vec<Fault> {
+pub fn http_rule_faults(rule: RouteRule<'_>, path: &str) -> Faults {
     const ADVICE: &str = "remove retry, which can't be limited to connect-failure and refused-stream: a BackendTrafficPolicy or a VirtualService can";
 
-    let mut faults = Vec::new();
+    let mut faults = Faults::default();
     if let Some(span) = rule.mirror_span() {
-        faults.push(Fault::mirror(path, span));
+        faults.others.push(Fault::mirror(path, span));
     }
     if let Some(span) = rule.retry_span() {
-        faults.push(Fault::error(
-            (&format!("{path}.retry"), span),
-            MAY_HAVE_RUN,
-            ADVICE,
-        ));
+        let at = (&*format!("{path}.retry"), span);
+        faults.retries = Some(Fault::error(at, MAY_HAVE_RUN, ADVICE));
+    }
+    if let Some(span) = rule.per_try_timeout_span() {
+        faults.add_per_try_timeout("with retry, timeouts.backendRequest", (path, span));
     }
 
     faults
 }
 
 /// Finds the retry settings of a policy that may resend an executed request.
-pub fn traffic_policy_faults(policy: BackendTrafficPolicy<'_>) -> Vec<Fault> {
+pub fn traffic_policy_faults(policy: BackendTrafficPolicy<'_>) -> Faults {
+    let mut faults = Faults::default();
     let Some(retry) = policy.retry() else {
-        return Vec::new();
+        return faults;
     };
 
+    faults.retries = traffic_policy_retries(&retry);
+    if let Some(span) = retry.per_try_timeout_span {
+        faults.add_per_try_timeout("perRetry.timeout", (&retry.path, span));
+    }
+
+    faults
+}
+
+fn traffic_policy_retries(retry: &Retry<'_>) -> Option<Fault> {
     let at = (retry.path.as_str(), retry.span);
     let Some(retry_on) = retry.retry_on else {
         let message = "without triggers in retryOn, Envoy Gateway also retries after a 503, which may come from an execution";
-        return vec![Fault::error(at, message, TRIGGERS)];
+        return Some(Fault::error(at, message, TRIGGERS));
     };
 
     let are_triggers_safe = retry_on
@@ -118,13 +175,10 @@ pub fn traffic_policy_faults(policy: BackendTrafficPolicy<'_>) -> Vec<Fault> {
     // Status codes count only with the trigger retriable-status-codes, which is among the default ones.
     match are_triggers_safe {
         None if !retry_on.has_status_codes() => {
-            vec![Fault::warning(
-                at,
-                format!("Envoy Gateway's default triggers {ON_GRPC_STATUS}"),
-                TRIGGERS,
-            )]
+            let message = format!("Envoy Gateway's default triggers {ON_GRPC_STATUS}");
+            Some(Fault::warning(at, message, TRIGGERS))
         }
-        Some(true) => Vec::new(),
-        Some(false) | None => vec![Fault::error(at, MAY_HAVE_RUN, TRIGGERS)],
+        Some(true) => None,
+        Some(false) | None => Some(Fault::error(at, MAY_HAVE_RUN, TRIGGERS)),
     }
 }

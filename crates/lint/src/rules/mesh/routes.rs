@@ -3,20 +3,23 @@
 use std::cell::LazyCell;
 use std::time::Duration;
 
-use idempotency::config::{Config, PathMatcher};
+use idempotency::config::Config;
 
-use super::matches::{matches, overlap, target_overlap};
-use super::retries::{self, Fault};
+use super::guard::GatewayGuard;
+use super::matches::{call_matches, call_prefixes, matches, overlap, target_overlap};
+use super::retries::{self, Fault, Faults};
 use super::severity::error_unless;
+use super::shadowing::{RulePaths, prefix};
 use super::{detached, hosts};
 use crate::codes::Code;
+use crate::model::envoy::{GuardGap, names_retry_header};
 use crate::model::gateway::{
     BackendTrafficPolicy, GrpcRoute, HttpRoute, Route, RuleMatch, effective_hostnames,
 };
 use crate::model::istio::{VirtualMatch, VirtualService};
-use crate::model::kubernetes::{ById, Index, Location, Resource};
+use crate::model::kubernetes::{ById, Id, Index, Location, Resource};
 use crate::model::reach::{Reach, Usage};
-use crate::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
+use crate::paths::overlap::{Overlap, RouteMatch, RuleSet};
 use crate::report::Report;
 use crate::rules::grpc::refused;
 
@@ -31,10 +34,8 @@ struct Walk<'a, 'm> {
     rules: RuleSet<'a>,
     /// The rules whose requests take the routes in an execution listener of the mesh's proxies.
     detached: RuleSet<'a>,
-    /// The prefix that the paths of all active rules share.
-    rule_prefix: &'a str,
-    /// Whether a path segment ends after that prefix in every rule.
-    ends_segment: bool,
+    rule_paths: RulePaths<'a>,
+    guard: Option<GatewayGuard<'a>>,
     /// The longest timeout of a route that takes covered requests. `None` until there is such a
     /// route.
     longest_timeout: Option<Duration>,
@@ -42,6 +43,17 @@ struct Walk<'a, 'm> {
     compares_hosts: bool,
     /// Whether the walk has met a route that takes covered requests and names its hosts.
     has_seen_hosts: bool,
+}
+
+/// The circumstances in which requests meet the faults of a route or a policy.
+struct Exposure<'a> {
+    /// Whether requests of these rules meet them.
+    overlap: &'a dyn Fn(&RuleSet<'_>) -> Overlap,
+    is_shadowed: bool,
+    /// Whether the gateway's retry guard is irrelevant, because a later proxy makes the retries, or
+    /// the route sets headers for them.
+    is_beyond_guard: bool,
+    backends: Vec<Id<'a>>,
 }
 
 /// Where a resource names its hosts.
@@ -93,18 +105,16 @@ pub fn check<'m>(
     }
 
     let rules = RuleSet::new(config);
-    let rule_prefix = common_rule_prefix(config);
-    let ends_segment = ends_segment(config, rule_prefix.len());
     let mut walk = Walk {
         index,
         reach,
         config,
         rules,
         detached: RuleSet::filtered(config, |rule| {
-            rule.execute_timeout().is_some() && !rule.is_direct && !matches!(reach, Reach::Unknown)
+            rule.execute_timeout().is_some() && !rule.is_direct && reach.detaches_routes()
         }),
-        rule_prefix,
-        ends_segment,
+        rule_paths: RulePaths::new(config),
+        guard: GatewayGuard::find(index, reach, config),
         longest_timeout: None,
         compares_hosts,
         has_seen_hosts: false,
@@ -170,6 +180,7 @@ impl<'m> Walk<'_, 'm> {
             Vec::new()
         };
         let list = HostList::from_virtual_service(root);
+        let is_shared = self.reach.may_share_virtual_service(self.index, root);
         let mut is_shadowed = false;
 
         for (number, route) in service.routes().enumerate() {
@@ -178,15 +189,16 @@ impl<'m> Walk<'_, 'm> {
                 detached::check_virtual_route(self.index, service, route, report);
             }
 
-            let overlap = overlap(&self.rules, &matches).min(is_used.clone());
-            if overlap != Overlap::No {
-                let path = service.route_path(number);
-                report_faults(
-                    retries::virtual_route_faults(route, &path),
-                    &overlap,
+            if overlap(&self.rules, &matches) != Overlap::No {
+                let exposure = Exposure {
+                    overlap: &|rules| overlap(rules, &matches).min(is_used.clone()),
                     is_shadowed,
-                    report,
-                );
+                    is_beyond_guard: is_shared || names_retry_header(route.node()),
+                    backends: route.backends(service.namespace()).collect(),
+                };
+                let faults = retries::virtual_route_faults(route, &service.route_path(number));
+                self.report_faults(faults, &exposure, report);
+
                 if !is_shadowed && route.forwards() {
                     self.record_covered_route(&list, &matches, route.timeout(), report);
                 }
@@ -194,6 +206,7 @@ impl<'m> Walk<'_, 'm> {
 
             let are_path_only = route.conditions().map(VirtualMatch::is_path_only);
             is_shadowed |= self
+                .rule_paths
                 .longest_covering_prefix_len(are_path_only, &matches)
                 .is_some();
         }
@@ -209,7 +222,7 @@ impl<'m> Walk<'_, 'm> {
             .map(|rule| (rule, matches(rule.conditions(), &hosts)))
             .collect();
         let covers = rules.iter().filter_map(|(rule, matches)| {
-            self.longest_covering_prefix_len(
+            self.rule_paths.longest_covering_prefix_len(
                 rule.conditions().map(RuleMatch::is_path_only),
                 matches,
             )
@@ -218,11 +231,7 @@ impl<'m> Walk<'_, 'm> {
 
         for (number, (rule, matches)) in rules.iter().enumerate() {
             let is_used = Overlap::from(self.reach.rule_usage(self.index, route, *rule));
-            if is_used == Overlap::No {
-                continue;
-            }
-            let overlap = overlap(&self.rules, matches).min(is_used);
-            if overlap == Overlap::No {
+            if is_used == Overlap::No || overlap(&self.rules, matches) == Overlap::No {
                 continue;
             }
 
@@ -233,13 +242,16 @@ impl<'m> Walk<'_, 'm> {
             let is_shadowed = matches.iter().all(|route_match| {
                 prefix(route_match).is_some_and(|prefix| Some(prefix.len()) < covering_len)
             });
-            let path = route.rule_path(number);
-            report_faults(
-                retries::http_rule_faults(*rule, &path),
-                &overlap,
+            let exposure = Exposure {
+                overlap: &|rules| overlap(rules, matches).min(is_used.clone()),
                 is_shadowed,
-                report,
-            );
+                is_beyond_guard: self.reach.may_share_route(self.index, route)
+                    || names_retry_header(rule.node()),
+                backends: rule.backends(route.namespace()).collect(),
+            };
+            let faults = retries::http_rule_faults(*rule, &route.rule_path(number));
+            self.report_faults(faults, &exposure, report);
+
             if !is_shadowed && !rule.redirects() {
                 self.record_covered_route(&list, matches, rule.timeout(), report);
             }
@@ -257,18 +269,8 @@ impl<'m> Walk<'_, 'm> {
                 continue;
             }
 
-            let mut paths: Vec<_> = rule.conditions().map(RuleMatch::call_prefix).collect();
-            if paths.is_empty() {
-                paths.push(None);
-            }
-            let matches = paths.iter().map(|path| RouteMatch {
-                path: path
-                    .as_deref()
-                    .map_or(RoutePath::Regex(refused::ANY_METHOD), RoutePath::Prefix),
-                hosts: hosts.clone(),
-                ..RouteMatch::default()
-            });
-            let matches: Vec<_> = matches.collect();
+            let prefixes = call_prefixes(rule);
+            let matches = call_matches(&prefixes, &hosts);
 
             self.check_hosts(&list, &matches, report);
             if self.may_detach(&matches) {
@@ -302,8 +304,7 @@ impl<'m> Walk<'_, 'm> {
 
         for policy in self.index.all::<BackendTrafficPolicy>() {
             if matches!(self.reach, Reach::Unknown) || policy.lacks_target() {
-                let faults = retries::traffic_policy_faults(policy);
-                report_faults(faults, &Overlap::Yes, false, report);
+                self.check_traffic_policy(policy, &|_| Overlap::Yes, report);
             }
         }
 
@@ -315,9 +316,57 @@ impl<'m> Walk<'_, 'm> {
                 Some(why) => Overlap::Maybe(why.to_owned()),
                 None => Overlap::Yes,
             };
-            let overlap = target_overlap(self.index, &self.rules, neighbor.target).min(is_used);
-            let faults = retries::traffic_policy_faults(neighbor.policy);
-            report_faults(faults, &overlap, false, report);
+            self.check_traffic_policy(
+                neighbor.policy,
+                &|rules| target_overlap(self.index, rules, neighbor.target).min(is_used.clone()),
+                report,
+            );
+        }
+    }
+
+    fn check_traffic_policy(
+        &self,
+        policy: BackendTrafficPolicy<'m>,
+        overlap: &dyn Fn(&RuleSet<'_>) -> Overlap,
+        report: &mut Report,
+    ) {
+        let exposure = Exposure {
+            overlap,
+            is_shadowed: false,
+            is_beyond_guard: false,
+            backends: Vec::new(),
+        };
+        self.report_faults(retries::traffic_policy_faults(policy), &exposure, report);
+    }
+
+    /// Reports the faults of a route or a policy, apart from the retries that the guard stops.
+    fn report_faults(&self, faults: Faults, exposure: &Exposure<'_>, report: &mut Report) {
+        if let Some(fault) = faults.retries {
+            self.report_retries(fault, faults.gap, exposure, report);
+        }
+
+        for fault in faults.others {
+            exposure.report(fault, &self.rules, report);
+        }
+    }
+
+    /// Reports unsafe retries for the rules that the guard leaves out: all if there is a `gap`, and
+    /// otherwise those that trust the retries.
+    fn report_retries(
+        &self,
+        fault: Fault,
+        gap: Option<GuardGap>,
+        exposure: &Exposure<'_>,
+        report: &mut Report,
+    ) {
+        let Some(guard) = self.guard.as_ref().filter(|_| !exposure.is_beyond_guard) else {
+            return exposure.report(fault, &self.rules, report);
+        };
+
+        if let Some(gap) = gap.or_else(|| guard.gap(&exposure.backends)) {
+            exposure.report(fault.despite_guard(gap), &self.rules, report);
+        } else if let Some(rules) = &guard.trusting_rules {
+            exposure.report(fault.despite_guard(GuardGap::TrustedRetries), rules, report);
         }
     }
 
@@ -335,36 +384,6 @@ impl<'m> Walk<'_, 'm> {
         } else {
             Vec::new()
         }
-    }
-
-    /// Finds the longest prefix among `matches` that takes the paths of all rules and has no other
-    /// condition, and returns its length.
-    fn longest_covering_prefix_len(
-        &self,
-        are_path_only: impl Iterator<Item = bool>,
-        matches: &[RouteMatch<'_>],
-    ) -> Option<usize> {
-        let plain = are_path_only
-            .zip(matches)
-            .filter(|(is_path_only, _)| *is_path_only);
-        plain
-            .filter(|(_, route_match)| self.covers_all_rule_paths(route_match))
-            .filter_map(|(_, route_match)| prefix(route_match))
-            .map(str::len)
-            .max()
-    }
-
-    /// Whether a route's prefix has the paths of all rules.
-    fn covers_all_rule_paths(&self, route: &RouteMatch<'_>) -> bool {
-        let RoutePath::Segments(path) = route.path else {
-            return prefix(route).is_some_and(|prefix| self.rule_prefix.starts_with(prefix));
-        };
-        if path == "/" {
-            return true;
-        }
-
-        let rest = self.rule_prefix.strip_prefix(path.trim_end_matches('/'));
-        rest.is_some_and(|rest| rest.starts_with('/') || (rest.is_empty() && self.ends_segment))
     }
 
     /// Updates `longest_timeout` with a route that takes covered requests, and checks its hosts.
@@ -437,17 +456,18 @@ impl<'m> Walk<'_, 'm> {
     }
 }
 
-/// Reports the faults of a route. Errors become warnings if the overlap is uncertain or another
-/// route shadows this one, and a shadowed route's warnings are dropped.
-fn report_faults(faults: Vec<Fault>, overlap: &Overlap, is_shadowed: bool, report: &mut Report) {
-    let uncertainty = match overlap {
-        Overlap::No => return,
-        _ if is_shadowed => Some(SHADOWED),
-        Overlap::Maybe(why) => Some(why.as_str()),
-        Overlap::Yes => None,
-    };
+impl Exposure<'_> {
+    /// Reports a fault if requests of `rules` meet it. An error becomes a warning if that is
+    /// uncertain or another route shadows this one, and a shadowed route's warning is dropped.
+    fn report(&self, fault: Fault, rules: &RuleSet<'_>, report: &mut Report) {
+        let overlap = (self.overlap)(rules);
+        let uncertainty = match &overlap {
+            Overlap::No => return,
+            _ if self.is_shadowed => Some(SHADOWED),
+            Overlap::Maybe(why) => Some(why.as_str()),
+            Overlap::Yes => None,
+        };
 
-    for fault in faults {
         let at = (fault.path.as_str(), fault.span);
         if fault.is_error {
             error_unless(
@@ -458,47 +478,8 @@ fn report_faults(faults: Vec<Fault>, overlap: &Overlap, is_shadowed: bool, repor
                 fault.message,
                 fault.advice,
             );
-        } else if !is_shadowed {
+        } else if !self.is_shadowed {
             report.warn(fault.code, at, fault.message, fault.advice);
         }
     }
-}
-
-fn prefix<'m>(route: &RouteMatch<'m>) -> Option<&'m str> {
-    match route.path {
-        RoutePath::Any => Some("/"),
-        RoutePath::Prefix(prefix) | RoutePath::Segments(prefix) => Some(prefix),
-        RoutePath::Exact(_) | RoutePath::Regex(_) | RoutePath::Unknown(_) => None,
-    }
-}
-
-/// Whether a segment ends at this offset in the paths of all rules.
-fn ends_segment(config: &Config, offset: usize) -> bool {
-    config.active_rules().all(|rule| match &rule.matcher.path {
-        PathMatcher::Exact(path) | PathMatcher::Prefix(path) => {
-            path.as_bytes().get(offset).is_none_or(|byte| *byte == b'/')
-        }
-        matcher @ (PathMatcher::Any | PathMatcher::Regex(_)) => {
-            matcher.beginning().as_bytes().get(offset) == Some(&b'/')
-        }
-    })
-}
-
-/// The text with which the paths of all rules begin.
-fn common_rule_prefix(config: &Config) -> &str {
-    let beginnings = config.active_rules().map(|rule| match &rule.matcher.path {
-        PathMatcher::Exact(path) | PathMatcher::Prefix(path) => path.as_str(),
-        matcher @ (PathMatcher::Any | PathMatcher::Regex(_)) => matcher.beginning(),
-    });
-
-    beginnings.reduce(common_prefix).unwrap_or_default()
-}
-
-fn common_prefix<'a>(left: &'a str, right: &'a str) -> &'a str {
-    let length = left
-        .bytes()
-        .zip(right.bytes())
-        .take_while(|(left, right)| left == right)
-        .count();
-    left.get(..length).unwrap_or_default()
 }

@@ -1,0 +1,41 @@
+//! The commands that make the execution listener themselves refuse `execute_else`.
+
+use serde_json::json;
+
+use super::{Scratch, read};
+use crate::records::command::run;
+
+#[test]
+fn only_the_commands_that_make_the_listener_refuse_further_ones() {
+    let conditions =
+        |chain: &str| json!([{"property": ["xds", "filter_chain_name"], "equals": chain}]);
+    let plugin = json!({
+        "store": {"shared_data": {}},
+        "execute_cluster": "first",
+        "execute_if": conditions("a"),
+        "execute_else": [{"execute_cluster": "second", "execute_if": conditions("b")}],
+        "rules": [{"name": "p", "scope": [{"header": "a"}], "execution": "detached", "execute_timeout": "30s"}],
+    });
+    let scratch = Scratch::new();
+    let file = &scratch.put("plugin.json", &plugin.to_string());
+    let bootstrap = &scratch.put("envoy.yaml", &read("envoy/embedded.yaml"));
+
+    let refusal = "execute_else: `envoy-snippet` makes the execution listeners itself";
+    run(&["envoy-snippet", file]).expect(2, refusal);
+    run(&["envoy-snippet", file, "--into", bootstrap]).expect(2, refusal);
+    run(&["run", "--config", file, "--upstream", "http://127.0.0.1:1"])
+        .expect(2, "`run` makes its one execution listener itself");
+
+    run(&["validate", file]).expect(0, "");
+    run(&[
+        "explain",
+        file,
+        "--path",
+        "/",
+        "-H",
+        "a: 1",
+        "-H",
+        "Idempotency-Key: 0123456789abcdef",
+    ])
+    .expect(0, "detached");
+}

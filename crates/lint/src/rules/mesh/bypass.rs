@@ -1,0 +1,166 @@
+//! Finds the routes of a gateway on which a covered path reaches a protected backend without the filter.
+//!
+//! A backend is *protected* if a route for which the filter is meant leads covered requests to it.
+
+use idempotency::config::{Config, Mode, Rule};
+use idempotency_manifest::Filter;
+
+use super::entries::{Entry, Source};
+use super::hosts;
+use crate::codes::Code;
+use crate::model::gateway::{EnvoyExtensionPolicy, ExtensionList, Level, Neighbour};
+use crate::model::kubernetes::{ById, Id, Index, is_same_id};
+use crate::model::reach::Reach;
+use crate::paths::overlap::RuleSet;
+use crate::report::Report;
+
+/// A filter, and the proxies that have it.
+pub struct Protection<'a, 'm> {
+    pub filter: &'a Filter,
+    pub config: &'a Config,
+    pub reach: Reach<'a, 'm>,
+}
+
+/// A policy of Envoy Gateway that replaces the filter's on a route.
+type Displacing<'m> = Neighbour<'m, EnvoyExtensionPolicy<'m>>;
+
+/// Why the requests of a route run unprotected.
+enum Cause<'m> {
+    OtherProxies,
+    Displaced(EnvoyExtensionPolicy<'m>),
+    OtherHosts,
+}
+
+/// Warns of each route that leads around `own`, unless one of `all` filters protects it.
+pub fn check<'m>(
+    index: &Index<'m>,
+    own: &Protection<'_, 'm>,
+    all: &[Protection<'_, 'm>],
+    report: &mut Report,
+) {
+    // A sidecar or a waypoint stands in front of its service, whichever route leads there.
+    if !own.reach.routes_by_host() {
+        return;
+    }
+
+    let rules = RuleSet::filtered(own.config, |rule| rule.mode == Mode::Enforce);
+    let displacing = displacing_policies(index, own);
+    let mut protected = Vec::new();
+    let mut unprotected = Vec::new();
+
+    for entry in Entry::all(index, own.config, &rules) {
+        if !entry.may_be_in(index, &own.reach) {
+            unprotected.push((entry, Cause::OtherProxies));
+            continue;
+        }
+        if !entry.may_take(&rules) {
+            unprotected.push((entry, Cause::OtherHosts));
+            continue;
+        }
+
+        protected.extend_from_slice(&entry.backends);
+        if let Some(policy) = find_displacing(&displacing, &entry) {
+            unprotected.push((entry, Cause::Displaced(policy)));
+        }
+    }
+
+    let protected: ById<'m, ()> = protected.into_iter().map(|id| (id, ())).collect();
+    for (entry, cause) in unprotected {
+        let Some(backend) = entry.backends.iter().find(|id| protected.contains(**id)) else {
+            continue;
+        };
+
+        let mut others = all.iter().filter(|other| !std::ptr::eq(*other, own));
+        if entry.is_on_gateway() && !others.any(|other| other.protects(index, &entry, &rules)) {
+            warn(&entry, *backend, &cause, &own.reach, report);
+        }
+    }
+}
+
+impl<'m> Protection<'_, 'm> {
+    /// Whether this filter covers all the paths of another's `rules` that the entry takes.
+    fn protects(&self, index: &Index<'m>, entry: &Entry<'m>, rules: &RuleSet<'_>) -> bool {
+        // A route that is not on a sidecar or a waypoint says nothing about those.
+        if !self.reach.routes_by_host() || !entry.may_be_in(index, &self.reach) {
+            return false;
+        }
+
+        // The check of this filter's own routes reports the hosts that its rules lack.
+        let is_covered = |rule: &Rule| {
+            let mut own_rules = self.config.enforced_rules();
+            own_rules.any(|own| hosts::covers_paths(own, rule))
+        };
+        let own_rules = RuleSet::filtered(self.config, |rule| rule.mode == Mode::Enforce);
+
+        entry.may_take(&own_rules) && !entry.source.takes_any(rules, |rule| !is_covered(rule))
+    }
+}
+
+/// Lists the more specific policies that replace the filter's.
+fn displacing_policies<'m>(index: &Index<'m>, own: &Protection<'_, 'm>) -> Vec<Displacing<'m>> {
+    let Reach::EnvoyGateway(attachment) = own.reach else {
+        return Vec::new();
+    };
+
+    let list = ExtensionList::from_filter(own.filter);
+    let mut policies = attachment.neighbours::<EnvoyExtensionPolicy>(index);
+    policies.retain(|neighbour| {
+        neighbour.level == Level::Narrower && neighbour.policy.displaces(list, neighbour.target)
+    });
+
+    policies
+}
+
+/// Finds the policy that replaces the filter's on this entry.
+fn find_displacing<'m>(
+    policies: &[Displacing<'m>],
+    entry: &Entry<'m>,
+) -> Option<EnvoyExtensionPolicy<'m>> {
+    let Source::GatewayApi { route, rule } = entry.source else {
+        return None;
+    };
+
+    let neighbour = policies.iter().find(|neighbour| {
+        let target = neighbour.target;
+        is_same_id(target.id, route.id())
+            && (target.section.is_none() || target.section == rule.name())
+    })?;
+    Some(neighbour.policy)
+}
+
+fn warn(
+    entry: &Entry<'_>,
+    (kind, name, _): Id<'_>,
+    cause: &Cause<'_>,
+    reach: &Reach<'_, '_>,
+    report: &mut Report,
+) {
+    let (code, reason, advice) = match cause {
+        Cause::OtherProxies if matches!(reach, Reach::EnvoyGateway(_)) => (
+            Code::Bypassed,
+            "the filter's policy doesn't target it".to_owned(),
+            "add the route or its Gateway to the policy's targets, or narrow the route's matches",
+        ),
+        Cause::OtherProxies => (
+            Code::Bypassed,
+            "its gateway lacks the filter".to_owned(),
+            "give that gateway the filter too, or narrow the route's matches",
+        ),
+        Cause::Displaced(policy) => (
+            Code::Bypassed,
+            format!("{} replaces the filter's", policy.title()),
+            "add the filter's entries to that policy, or narrow the route's matches",
+        ),
+        Cause::OtherHosts => (
+            hosts::CODE,
+            format!("the rules' hosts lack {}", entry.hosts.join(" and ")),
+            "add the route's hosts to those of the rules, or narrow its matches",
+        ),
+    };
+
+    let message = format!(
+        "{} leads a covered path to the {kind} {name} unprotected: {reason}",
+        entry.resource.title()
+    );
+    report.warn(code, entry.location(), message, advice);
+}

@@ -1,0 +1,161 @@
+//! Finds out whether a gateway's own retries can't send a claimed request twice.
+//!
+//! That takes two things, both of which the Helm chart sets up. Each execution listener has the
+//! retry guard. And the mark `single_attempt` lets the filter forbid the retries of a request that
+//! runs inline, since the control plane's router has no guard.
+
+use idempotency::config::{Config, Mode, Rule};
+
+use super::matches::{http_rule_may_take, target_overlap};
+use crate::model::envoy::{Guard, GuardGap};
+use crate::model::execution::ExecutionTarget;
+use crate::model::gateway::{
+    Attachment, EnvoyPatchPolicy, EnvoyProxy, GrpcRoute, HttpRoute, JsonPatch, ProxySettings,
+};
+use crate::model::istio::{ConfigPatch, Context, EnvoyFilter, Proxies, service_of_host};
+use crate::model::kubernetes::{Id, Index, is_same_id};
+use crate::model::reach::Reach;
+use crate::paths::overlap::{Overlap, RuleSet};
+
+/// The retry guard of a gateway.
+pub struct GatewayGuard<'a> {
+    /// The rules that it leaves out, because they have `trust_route_retries`. `None` if no rule has.
+    pub trusting_rules: Option<RuleSet<'a>>,
+    cluster_gaps: Vec<ClusterGap<'a>>,
+}
+
+/// A setting of clusters that the guard doesn't cover.
+struct ClusterGap<'a> {
+    /// The backend of these clusters. `None` if it may be any.
+    backend: Option<Id<'a>>,
+    gap: GuardGap,
+}
+
+impl<'a> GatewayGuard<'a> {
+    /// Finds the guard; `None` unless the files show all of it.
+    pub fn find<'m: 'a>(
+        index: &Index<'m>,
+        reach: &Reach<'_, 'm>,
+        config: &'a Config,
+    ) -> Option<Self> {
+        // The filter looks for the mark only if it has `execute_if`.
+        if config.execute_if.is_empty() || !guards_all_listeners(index, config) {
+            return None;
+        }
+
+        let cluster_gaps = match reach {
+            Reach::Istio(proxies) if marks_routes(index, proxies) => gaps_on_istio(index, proxies),
+            Reach::EnvoyGateway(attachment) if marks_node(index, attachment) => {
+                let gap = gap_on_envoy_gateway(index, attachment, config);
+                Vec::from_iter(gap.map(|gap| ClusterGap { backend: None, gap }))
+            }
+            Reach::Istio(_) | Reach::EnvoyGateway(_) | Reach::Unknown => return None,
+        };
+
+        let is_trusting = |rule: &Rule| rule.mode == Mode::Enforce && rule.trust_route_retries;
+        let has_trusting_rule = config.active_rules().any(is_trusting);
+
+        Some(Self {
+            trusting_rules: has_trusting_rule.then(|| RuleSet::filtered(config, is_trusting)),
+            cluster_gaps,
+        })
+    }
+
+    /// Returns why the guard doesn't cover a route to these backends, if there is a reason.
+    pub fn gap(&self, backends: &[Id<'_>]) -> Option<GuardGap> {
+        let found = self.cluster_gaps.iter().find(|cluster| {
+            cluster
+                .backend
+                .is_none_or(|own| backends.iter().any(|backend| is_same_id(own, *backend)))
+        })?;
+
+        Some(found.gap)
+    }
+}
+
+fn guards_all_listeners(index: &Index<'_>, config: &Config) -> bool {
+    let targets = ExecutionTarget::all(config);
+
+    !targets.is_empty()
+        && targets.iter().all(|target| {
+            let manager = target.internal_manager(index.manifest);
+            manager.and_then(Guard::of_execution).is_some()
+        })
+}
+
+/// Whether an `EnvoyFilter` marks all routes of all the filter's proxies.
+fn marks_routes<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>) -> bool {
+    !proxies.accepts_any_host()
+        && index
+            .all::<EnvoyFilter>()
+            .filter(|filter| filter.selection().covers(&proxies.selection))
+            .flat_map(|filter| filter.patches())
+            .any(ConfigPatch::marks_all_routes_for_single_attempt)
+}
+
+/// Whether the proxies of each of the filter's Gateways have the mark in their bootstrap.
+fn marks_node<'m>(index: &Index<'m>, attachment: &Attachment<'m>) -> bool {
+    ProxySettings::from_attachment(index, attachment)
+        .iter()
+        .all(|settings| settings.find(EnvoyProxy::marks_node_for_single_attempt) == Some(true))
+}
+
+/// Finds the patches of Istio's gateway that take clusters out of the guard's reach.
+fn gaps_on_istio<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>) -> Vec<ClusterGap<'m>> {
+    index
+        .all::<EnvoyFilter>()
+        .filter(|filter| !filter.selection().is_apart(&proxies.selection))
+        .flat_map(|filter| filter.patches())
+        .filter(|patch| matches!(patch.context(), None | Some(Context::Gateway)))
+        .filter_map(|patch| {
+            Some(ClusterGap {
+                backend: patch
+                    .cluster_service()
+                    .map(|host| service_of_host(host, "")),
+                gap: patch.guard_gap()?,
+            })
+        })
+        .collect()
+}
+
+/// Finds a reason why the guard may not cover one of Envoy Gateway's clusters.
+fn gap_on_envoy_gateway<'m>(
+    index: &Index<'m>,
+    attachment: &Attachment<'m>,
+    config: &Config,
+) -> Option<GuardGap> {
+    if adds_cluster_filters(index, attachment, &RuleSet::new(config)) {
+        return Some(GuardGap::ClusterFilters);
+    }
+
+    index
+        .all::<EnvoyPatchPolicy>()
+        .flat_map(EnvoyPatchPolicy::patches)
+        .find_map(JsonPatch::guard_gap)
+}
+
+/// Whether Envoy Gateway adds filters to the cluster of any covered route. It does so for admission
+/// control, and for a credential of one backend.
+fn adds_cluster_filters<'m>(
+    index: &Index<'m>,
+    attachment: &Attachment<'m>,
+    rules: &RuleSet<'_>,
+) -> bool {
+    let policies = attachment.admission_policies(index);
+    let has_admission_control = policies.iter().any(|neighbour| {
+        neighbour.policy.adds_cluster_filters()
+            && target_overlap(index, rules, neighbour.target) != Overlap::No
+    });
+
+    let http_routes = index.all::<HttpRoute>().map(|route| *route);
+    let grpc_routes = index.all::<GrpcRoute>().map(|route| *route);
+    let has_credential = http_routes.chain(grpc_routes).any(|route| {
+        route.rules().any(|rule| {
+            rule.may_inject_in_cluster(index, route.namespace())
+                && attachment.has_rule(route, rule)
+                && (route.is::<GrpcRoute>() || http_rule_may_take(rules, rule))
+        })
+    });
+
+    has_admission_control || has_credential
+}

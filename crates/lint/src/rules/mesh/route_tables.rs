@@ -1,0 +1,214 @@
+//! Finds the route tables of execution listeners that no covered request can take.
+//!
+//! Nothing fails with such a table. The requests take another one, and run inline.
+
+use idempotency::config::Config;
+
+use super::entries::{Entry, Source};
+use crate::codes::Code;
+use crate::model::execution::ExecutionTarget;
+use crate::model::gateway::{Gateway, Listener, Merging};
+use crate::model::istio::{IstioGateway, Server, VirtualService};
+use crate::model::kubernetes::{Index, Location, Resource, is_same_id};
+use crate::model::reach::Reach;
+use crate::paths::overlap::RuleSet;
+use crate::report::Report;
+
+const ADVICE: &str = "name the route table that clients reach, in the chart as routeTable: docs/reference/chart.md lists the names";
+
+/// Where clients connect to the filter's proxies.
+#[derive(Clone, Copy)]
+enum Entrance<'m> {
+    Listener(Listener<'m>),
+    Server(Server<'m>),
+}
+
+/// The Gateways of one filter, and their routes for detached requests.
+struct Check<'a, 'm> {
+    index: &'a Index<'m>,
+    reach: &'a Reach<'a, 'm>,
+    rules: RuleSet<'a>,
+    entrances: Vec<Entrance<'m>>,
+    entries: Vec<Entry<'m>>,
+}
+
+/// Warns of each route table of an execution listener that the filter's Gateways lack, or that
+/// forwards no covered request. It is silent unless the files have such a Gateway.
+pub fn check<'m>(index: &Index<'m>, reach: &Reach<'_, 'm>, config: &Config, report: &mut Report) {
+    let tables: Vec<&str> = ExecutionTarget::all(config)
+        .iter()
+        .filter_map(|target| target.internal_manager(index.manifest)?.rds_table_name())
+        .collect();
+    if tables.is_empty() {
+        return;
+    }
+
+    let rules = RuleSet::filtered(config, |rule| {
+        rule.execute_timeout().is_some() && !rule.is_direct
+    });
+    let mut entries = Entry::all(index, config, &rules);
+    entries.retain(|entry| entry.may_be_in(index, reach) && entry.may_take(&rules));
+
+    let check = Check {
+        index,
+        reach,
+        rules,
+        entrances: entrances(index, reach),
+        entries,
+    };
+    for table in tables {
+        check.check_table(table, report);
+    }
+}
+
+/// Lists the listeners and the servers of the filter's Gateways that the files have.
+fn entrances<'m>(index: &Index<'m>, reach: &Reach<'_, 'm>) -> Vec<Entrance<'m>> {
+    let gateways: Vec<Gateway<'m>> = match reach {
+        // Merged Gateways share their tables, and the files may lack some of them.
+        Reach::EnvoyGateway(attachment)
+            if Merging::from_attachment(index, attachment).is_none() =>
+        {
+            attachment.known_gateways(index)
+        }
+        Reach::Istio(proxies) => proxies
+            .gateways
+            .iter()
+            .filter_map(|name| index.get(name, proxies.selection.namespace))
+            .collect(),
+        Reach::EnvoyGateway(_) | Reach::Unknown => Vec::new(),
+    };
+    let listeners = gateways.into_iter().flat_map(Listener::from_gateway);
+
+    let servers = index
+        .all::<IstioGateway>()
+        .filter(|gateway| reach.uses_istio_gateway(*gateway))
+        .flat_map(Server::from_gateway);
+
+    listeners
+        .map(Entrance::Listener)
+        .chain(servers.map(Entrance::Server))
+        .collect()
+}
+
+impl<'m> Check<'_, 'm> {
+    fn check_table(&self, table: &str, report: &mut Report) {
+        let entrances = self.entrances_of(table);
+        if !entrances.is_empty() && entrances.iter().all(|entrance| entrance.redirects()) {
+            let fault = "only redirects to HTTPS, unless a load balancer in front ends TLS";
+            return warn(&entrances, table, fault, report);
+        }
+
+        // Another Gateway may have the table, or add routes to it.
+        if self
+            .entries
+            .iter()
+            .any(|entry| self.lacks_gateway_of(entry))
+        {
+            return;
+        }
+        if entrances.is_empty() {
+            return warn(&self.entrances, table, "doesn't exist", report);
+        }
+
+        let is_taken = self.entries.iter().any(|entry| {
+            !entry.backends.is_empty()
+                && entrances
+                    .iter()
+                    .any(|entrance| self.leads_to(*entrance, entry))
+        });
+        if !is_taken && !self.entries.is_empty() {
+            warn(&entrances, table, "forwards no covered request", report);
+        }
+    }
+
+    /// Lists the entrances whose routes may be in the table.
+    fn entrances_of(&self, table: &str) -> Vec<Entrance<'m>> {
+        let mut found = self.entrances.clone();
+        found.retain(|entrance| match (entrance, self.reach) {
+            (Entrance::Listener(listener), Reach::Istio(_)) => listener.has_istio_table(table),
+            (Entrance::Listener(listener), _) => listener.has_envoy_gateway_table(table),
+            (Entrance::Server(server), _) => server.has_table(table),
+        });
+        if !found.is_empty() || !table.starts_with("http.") {
+            return found;
+        }
+
+        // The name has the pod's port, to which the gateway's Service may lead that of any server.
+        let mut servers = self.entrances.clone();
+        servers.retain(
+            |entrance| matches!(entrance, Entrance::Server(server) if server.is_plain_http()),
+        );
+        servers
+    }
+
+    /// Whether the entry is attached to something that the files don't have.
+    fn lacks_gateway_of(&self, entry: &Entry<'m>) -> bool {
+        match entry.source {
+            Source::Virtual { root, .. } => {
+                root.gateway_ids().any(|id| self.index.find(id).is_none())
+            }
+            Source::GatewayApi { route, .. } => route
+                .parents()
+                .any(|parent| !parent.is_gateway() || self.index.find(parent.id).is_none()),
+        }
+    }
+
+    /// Whether covered requests that come in at the entrance may take the entry.
+    fn leads_to(&self, entrance: Entrance<'m>, entry: &Entry<'m>) -> bool {
+        match (entrance, entry.source) {
+            (Entrance::Listener(listener), Source::GatewayApi { route, .. }) => {
+                let attached = Listener::from_route(self.index, route);
+                attached.iter().any(|other| other.is_same(listener))
+                    && entry.source.takes(&self.rules, &[listener.hostname()])
+            }
+            (Entrance::Server(server), Source::Virtual { root, .. }) => {
+                let hosts = server.shared_hosts(&entry.hosts);
+                is_bound(root, server)
+                    && !server.redirects()
+                    && !hosts.is_empty()
+                    && entry.source.takes(&self.rules, &hosts)
+            }
+            (Entrance::Listener(_), Source::Virtual { .. })
+            | (Entrance::Server(_), Source::GatewayApi { .. }) => false,
+        }
+    }
+}
+
+impl<'m> Entrance<'m> {
+    fn redirects(self) -> bool {
+        matches!(self, Self::Server(server) if server.redirects())
+    }
+
+    fn gateway(self) -> Resource<'m> {
+        match self {
+            Self::Listener(listener) => *listener.gateway,
+            Self::Server(server) => *server.gateway,
+        }
+    }
+
+    fn location(self) -> Location<'m> {
+        match self {
+            Self::Listener(listener) => listener.location(),
+            Self::Server(server) => server.location(),
+        }
+    }
+}
+
+fn is_bound(service: VirtualService<'_>, server: Server<'_>) -> bool {
+    service
+        .gateway_ids()
+        .any(|id| is_same_id(id, server.gateway.id()))
+}
+
+/// Warns at the first of `entrances`, if there is one.
+fn warn(entrances: &[Entrance<'_>], table: &str, fault: &str, report: &mut Report) {
+    let Some(entrance) = entrances.first() else {
+        return;
+    };
+
+    let message = format!(
+        "in {}, the route table {table} {fault}: its execution listener detaches nothing",
+        entrance.gateway().title()
+    );
+    report.warn(Code::RuleUnrouted, entrance.location(), message, ADVICE);
+}

@@ -1,0 +1,165 @@
+//! A route on which a covered path reaches a protected backend without the filter is named.
+
+use testkit::manifests::{buffer, edit, resource};
+
+use crate::Scratch;
+use crate::harness::{Cases, Check};
+use crate::unprotected::{
+    INGRESS, ON_GATEWAY, ON_ROUTE, SIDECAR, envoy_gateway, istio, route, with_hosts,
+};
+
+const TO_PAY: &str = "backendRefs: [{ name: pay }]";
+const UNTARGETED: &[&str] =
+    &["warning/bypassed the HTTPRoute other leads a covered path to the Service pay"];
+
+/// The filter's policy, on a route that leads `/pay` to the Service `pay`.
+fn protected_route() -> String {
+    edit(
+        &envoy_gateway(),
+        "/pay } }], ",
+        &format!("/pay }} }}], {TO_PAY}"),
+    )
+}
+
+fn virtual_service(name: &str, host: &str, gateway: &str, routes: &str) -> String {
+    let spec = format!("hosts: [{host}]\ngateways: [{gateway}]\nhttp: [{routes}]");
+    resource("VirtualService", name, &spec)
+}
+
+fn forward(prefix: &str, host: &str) -> String {
+    format!(
+        "{{ match: [{{ uri: {{ prefix: {prefix} }} }}], route: [{{ destination: {{ host: {host} }} }}], retries: {{ attempts: 0 }} }}"
+    )
+}
+
+#[test]
+fn a_route_outside_the_policys_targets_is_named() {
+    let mut cases = Cases::default();
+
+    for (gateway, prefix, backends, findings) in [
+        ("eg", "/pay/v2", TO_PAY, UNTARGETED),
+        ("eg", "/", TO_PAY, UNTARGETED),
+        ("internal", "/pay", TO_PAY, UNTARGETED),
+        ("eg", "/cart", TO_PAY, &[]),
+        ("eg", "/", "backendRefs: [{ name: web }]", &[]),
+        (
+            "eg",
+            "/",
+            "backendRefs: [{ name: pay, namespace: other }]",
+            &[],
+        ),
+        ("eg", "/", "filters: [{ type: RequestRedirect }]", &[]),
+    ] {
+        let other = route("other", gateway, prefix, backends);
+        cases.add(protected_route() + &other, findings);
+    }
+
+    let catch_all = route("other", "eg", "/", TO_PAY);
+    let only_reads = edit(&catch_all, "{ path:", "{ method: GET, path:");
+    cases.add(protected_route() + &only_reads, &[]);
+    cases.add(
+        edit(&protected_route(), ON_ROUTE, ON_GATEWAY) + &catch_all,
+        &[],
+    );
+
+    let calls = format!("parentRefs: [{{ name: eg }}]\nrules: [{{ {TO_PAY} }}]");
+    cases.add(
+        protected_route() + &resource("GRPCRoute", "calls", &calls),
+        &["warning/bypassed the GRPCRoute calls"],
+    );
+
+    cases.check();
+}
+
+#[test]
+fn a_route_that_another_filter_protects_is_not() {
+    let first = envoy_gateway();
+    let (policy, _) = first.split_once(&buffer()).unwrap();
+    let second = edit(policy, "name: p, namespace", "name: q, namespace");
+    let second = edit(&second, "name: pay", "name: other");
+    let files = protected_route() + &route("other", "eg", "/", TO_PAY);
+
+    let mut cases = Cases::default();
+    cases.add(files.clone() + &second, &[]);
+    cases.add(files + &edit(&second, "/pay", "/cart"), UNTARGETED);
+    cases.check();
+}
+
+#[test]
+fn a_route_whose_own_policy_displaces_the_gateways_is_named() {
+    let files = edit(&protected_route(), ON_ROUTE, ON_GATEWAY);
+    let own = |settings: &str| {
+        resource(
+            "EnvoyExtensionPolicy",
+            "own",
+            &format!("{ON_ROUTE}\nlua: []\n{settings}"),
+        )
+    };
+
+    let mut cases = Cases::default();
+    cases.add(
+        files.clone() + &own(""),
+        &[
+            "error/policy-conflict",
+            "warning/bypassed the EnvoyExtensionPolicy own replaces the filter's",
+        ],
+    );
+    cases.add(files + &own("mergeType: JSONMerge"), &[]);
+    cases.check();
+}
+
+#[test]
+fn on_istio_another_host_or_gateway_is_named() {
+    const OTHER_HOST: &[&str] = &["warning/rule-hosts the rules' hosts lack www.example"];
+    let pay = virtual_service("pay", "pay.example", "public", &forward("/pay", "pay"));
+    let files = with_hosts(&istio(INGRESS), "pay.example") + &pay;
+    let www = |routes: &str| virtual_service("www", "www.example", "public", routes);
+    let catch_all = forward("/", "pay.shop.svc.cluster.local");
+    let denied = "{ match: [{ uri: { prefix: /pay } }], directResponse: { status: 403 } }";
+    let delegating = |prefix: &str| {
+        www(&format!(
+            "{{ match: [{{ uri: {{ prefix: {prefix} }} }}], delegate: {{ name: d }} }}"
+        )) + &resource("VirtualService", "d", &format!("http: [{catch_all}]"))
+    };
+    let internal = resource(
+        "Gateway",
+        "internal",
+        "selector: { istio: internalgateway }",
+    );
+
+    let mut cases = Cases::default();
+    for (others, findings) in [
+        (www(&catch_all), OTHER_HOST),
+        (www(&forward("/", "web")), &[]),
+        (www(&forward("/cart", "pay")), &[]),
+        (www(&format!("{denied}, {catch_all}")), &[]),
+        (delegating("/pay"), OTHER_HOST),
+        (delegating("/cart"), &[]),
+        (virtual_service("mesh", "pay", "mesh", &catch_all), &[]),
+        (
+            internal + &virtual_service("in", "pay.example", "internal", &catch_all),
+            &["warning/bypassed its gateway lacks the filter"],
+        ),
+    ] {
+        cases.add(files.clone() + &others, findings);
+    }
+    cases.add(istio(SIDECAR) + &pay + &www(&catch_all), &[]);
+    cases.check();
+}
+
+#[test]
+fn the_charts_entry_of_allow_warnings_allows_it() {
+    let scratch = Scratch::new();
+    let files = protected_route() + &route("other", "eg", "/", TO_PAY);
+    let check = || {
+        Check::new([scratch.put("a.yaml", &files)])
+            .strict()
+            .allow("on_failure")
+    };
+
+    check().run().expect(1, "[bypassed]");
+    check()
+        .allow("bypassed@HTTPRoute/shop/other")
+        .run()
+        .expect(0, "");
+}

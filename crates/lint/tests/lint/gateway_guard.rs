@@ -1,0 +1,249 @@
+//! A gateway's retries are no finding where the files show that they can't resend a claimed request.
+
+use testkit::manifests::{edit, resource};
+
+use crate::detached_gateway::{MARK, envoy_gateway, istio};
+use crate::harness::Cases;
+use crate::unprotected::{ON_GATEWAY, ON_ROUTE, route};
+
+const RETRIES: &[&str] = &["error/route-retries"];
+const CLUSTER_FILTERS: &[&str] = &["error/route-retries the route's cluster has http_filters"];
+const PER_TRY: &[&str] = &[
+    "error/route-retries each try has a time limit",
+    "warning/route-retries gives up a try",
+];
+const UNSAFE: &str = "retries: { attempts: 2, retryOn: 5xx }";
+const TABLES: &[&str] = &["a", "b"];
+
+fn virtual_service(settings: &str) -> String {
+    let route = format!("{{ route: [{{ destination: {{ host: pay }} }}], {settings} }}");
+    let spec = format!("hosts: [pay.example]\ngateways: [public]\nhttp: [{route}]");
+    resource("VirtualService", "v", &spec)
+}
+
+fn traffic_policy(settings: &str) -> String {
+    resource(
+        "BackendTrafficPolicy",
+        "b",
+        &format!("{ON_GATEWAY}\n{settings}"),
+    )
+}
+
+/// Breaks the guard of the last execution listener.
+fn with_edited_guard(files: &str) -> String {
+    let (before, after) = files.rsplit_once("first_send").unwrap();
+    format!("{before}edited{after}")
+}
+
+#[test]
+fn on_istio_it_takes_the_guard_in_every_listener_and_the_mark_on_every_route() {
+    let gateway = istio(TABLES);
+    let retrying = virtual_service(UNSAFE);
+    let mut cases = Cases::default();
+
+    cases.add(gateway.clone() + &retrying, &[]);
+    cases.add(gateway.clone() + &virtual_service(""), &[]);
+
+    let on_gateway = r#""match":{"context":"GATEWAY""#;
+    let on_one_table = format!(r#"{on_gateway},"routeConfiguration":{{"name":"a"}}"#);
+    for incomplete in [
+        with_edited_guard(&gateway),
+        edit(&gateway, MARK, r#""single_attempt":"false""#),
+        edit(&gateway, MARK, r#""single_attempt":true"#),
+        edit(&gateway, on_gateway, &on_one_table),
+        edit(&gateway, "GATEWAY", "SIDECAR_OUTBOUND"),
+        edit(
+            &gateway,
+            "{ labels: { istio",
+            "{ labels: { canary: a, istio",
+        ),
+    ] {
+        cases.add(incomplete + &retrying, RETRIES);
+    }
+
+    cases.check();
+}
+
+#[test]
+fn on_envoy_gateway_it_takes_the_guard_in_every_listener_and_the_mark_on_the_node() {
+    let gateway = envoy_gateway(TABLES);
+    let mut cases = Cases::default();
+
+    for retrying in [
+        route("pay", "eg", "/pay", "retry: { codes: [503] }"),
+        traffic_policy("retry: { numRetries: 2 }"),
+    ] {
+        cases.add(gateway.clone() + &retrying, &[]);
+        cases.add(with_edited_guard(&gateway) + &retrying, RETRIES);
+        cases.add(
+            edit(&gateway, MARK, r#""other":"true""#) + &retrying,
+            RETRIES,
+        );
+    }
+
+    cases.check();
+}
+
+#[test]
+fn a_rule_that_trusts_the_retries_is_left_out() {
+    let trusting = r#""rules":[{"name":"refund","match":{"path":{"prefix":"/refund"}},"trust_route_retries":true},"#;
+    let gateway = edit(&istio(TABLES), r#""rules":["#, trusting);
+    let retrying = |prefix: &str| {
+        virtual_service(&format!(
+            "match: [{{ uri: {{ prefix: {prefix} }} }}], {UNSAFE}"
+        ))
+    };
+
+    let mut cases = Cases::default();
+    cases.add(gateway.clone() + &retrying("/pay"), &[]);
+    cases.add(
+        gateway + &retrying("/refund"),
+        &["error/route-retries a rule has trust_route_retries"],
+    );
+    cases.check();
+}
+
+#[test]
+fn what_the_guard_cannot_cover_on_istio_remains() {
+    let gateway = istio(TABLES);
+    let mut cases = Cases::default();
+
+    for (settings, findings) in [
+        (
+            "retries: { attempts: 2, retryOn: 5xx, perTryTimeout: 1s }",
+            PER_TRY,
+        ),
+        (
+            "retries: { attempts: 2, retryOn: connect-failure, perTryTimeout: 1s }",
+            &PER_TRY[1..],
+        ),
+        (
+            "retries: { attempts: 2, retryOn: 5xx, perTryTimeout: 0s }",
+            &[],
+        ),
+        (
+            "retries: { attempts: 2, retryOn: envoy-ratelimited }",
+            &["error/route-retries retries every response that the guard has seen"],
+        ),
+        ("mirror: { host: copy }", &["warning/mirroring"]),
+        (
+            &format!("{UNSAFE}, headers: {{ request: {{ set: {{ x-envoy-max-retries: '3' }} }} }}"),
+            RETRIES,
+        ),
+    ] {
+        cases.add(gateway.clone() + &virtual_service(settings), findings);
+    }
+
+    for (selected, findings) in [
+        ("service: pay.shop.svc.cluster.local", CLUSTER_FILTERS),
+        ("portNumber: 80", CLUSTER_FILTERS),
+        ("service: cart.shop.svc.cluster.local", &[]),
+    ] {
+        let value = "{ typed_extension_protocol_options: { HttpProtocolOptions: { http_filters: [{ name: own }] } } }";
+        let patch = format!(
+            "configPatches: [{{ applyTo: CLUSTER, match: {{ cluster: {{ {selected} }} }}, patch: {{ operation: MERGE, value: {value} }} }}]"
+        );
+        let files = gateway.clone() + &virtual_service(UNSAFE);
+        cases.add(files + &resource("EnvoyFilter", "own", &patch), findings);
+    }
+
+    cases.check();
+}
+
+#[test]
+fn the_retries_of_a_waypoint_behind_the_gateway_remain() {
+    let labels = "labels: { istio.io/use-waypoint: w, istio.io/ingress-use-waypoint: 'true' }";
+    let service =
+        format!("---\nkind: Service\nmetadata: {{ name: pay, namespace: shop, {labels} }}\n");
+    let in_mesh = edit(
+        &virtual_service(UNSAFE),
+        "[pay.example]\n  gateways: [public]",
+        "[pay]",
+    );
+
+    let mut cases = Cases::default();
+    cases.add(
+        istio(TABLES) + &service + &in_mesh,
+        &["warning/route-retries this Service's waypoint"],
+    );
+    cases.check();
+}
+
+#[test]
+fn what_the_guard_cannot_cover_on_envoy_gateway_remains() {
+    let gateway = envoy_gateway(TABLES);
+    let pay = |settings: &str| route("pay", "eg", "/pay", settings);
+    let admission = resource(
+        "BackendTrafficPolicy",
+        "a",
+        &format!("{ON_ROUTE}\nadmissionControl: {{}}"),
+    );
+    let filtered = pay(
+        "retry: {}, backendRefs: [{ name: pay, filters: [{ type: ExtensionRef, extensionRef: { kind: HTTPRouteFilter, name: f } }] }]",
+    );
+
+    let mut cases = Cases::default();
+    for (routes, findings) in [
+        (pay("retry: {}, timeouts: { backendRequest: 1s }"), PER_TRY),
+        (pay("timeouts: { backendRequest: 1s }"), &[]),
+        (
+            traffic_policy("retry: { perRetry: { timeout: 1s } }"),
+            PER_TRY,
+        ),
+        (
+            traffic_policy("retry: {}\nadmissionControl: {}"),
+            CLUSTER_FILTERS,
+        ),
+        (pay("retry: {}") + &admission, CLUSTER_FILTERS),
+        (pay("") + &admission, &[]),
+        (filtered.clone(), CLUSTER_FILTERS),
+        (
+            filtered.clone() + &resource("HTTPRouteFilter", "f", "credentialInjection: {}"),
+            CLUSTER_FILTERS,
+        ),
+        (
+            filtered + &resource("HTTPRouteFilter", "f", "urlRewrite: {}"),
+            &[],
+        ),
+    ] {
+        cases.add(gateway.clone() + &routes, findings);
+    }
+
+    // The route's own policy replaces that of the Gateway.
+    let own_policy = resource(
+        "BackendTrafficPolicy",
+        "own",
+        &format!("{ON_ROUTE}\nretry: {{}}"),
+    );
+    let on_route = edit(&gateway, ON_GATEWAY, ON_ROUTE) + &pay("");
+    cases.add(
+        on_route + &own_policy + &traffic_policy("admissionControl: {}"),
+        &[],
+    );
+
+    for (path, findings) in [
+        (
+            "/typed_extension_protocol_options/o/http_filters/0",
+            CLUSTER_FILTERS,
+        ),
+        (
+            "/upstream_config",
+            &["error/route-retries how the route's cluster sends requests"],
+        ),
+        ("/connect_timeout", &[]),
+    ] {
+        let patch = format!(
+            "jsonPatches: [{{ type: envoy.config.cluster.v3.Cluster, name: c, operation: {{ op: add, path: {path} }} }}]"
+        );
+        let files = gateway.clone() + &pay("retry: {}");
+
+        // Where patches are in use, one is expected to set the failure policy of both plugins.
+        let findings = [findings, &["warning/failure-policy"; 2]].concat();
+        cases.add(
+            files + &resource("EnvoyPatchPolicy", "own", &patch),
+            &findings,
+        );
+    }
+
+    cases.check();
+}
