@@ -224,10 +224,7 @@ impl Request {
             .first("origin")
             .filter(|origin| origin.len() <= MAX_ORIGIN_BYTES);
         let is_upload = rule.takes_any_size() && !end;
-
         let config = &cx.env.config;
-        let target = Target::of(&rule, config, head);
-        let has_single_attempt = target.is_none() && needs_single_attempt(&rule, config, head);
 
         Self {
             key: identity.key,
@@ -240,8 +237,8 @@ impl Request {
             copy: None,
             is_body_open: false,
             upload: is_upload.then(|| head.headers.number("content-length").unwrap_or(u64::MAX)),
-            target,
-            has_single_attempt,
+            target: Target::of(&rule, config, head),
+            has_single_attempt: needs_single_attempt(&rule, config, head),
             rule,
         }
     }

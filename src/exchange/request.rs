@@ -33,7 +33,7 @@ pub(super) struct Request {
     pub upload: Option<u64>,
     /// Where a detached execution goes. `None` if the request runs inline.
     pub target: Option<Target>,
-    /// The request runs inline, and the router must not retry it.
+    /// If the request runs inline, as trailers can still make it, the router must not retry it.
     pub has_single_attempt: bool,
 }
 

@@ -657,6 +657,28 @@ fn an_inline_request_forbids_retries_where_a_mark_says_that_the_router_has_no_gu
     }
 }
 
+#[test]
+fn a_request_that_turns_inline_by_its_trailers_forbids_retries_too() {
+    let top = json!({"execute_if": on_chain("http")});
+    let mut proxy = Proxy::new(
+        &Memory::default(),
+        &Kind::Listener.configuration(&top, &json!({})),
+    );
+    let request = Request::post("k", "")
+        .attribute("xds/filter_chain_name", "http")
+        .attribute(
+            "xds/node/metadata/idempotency_retry_guard/single_attempt",
+            "true",
+        );
+
+    let id = proxy.begin(&request);
+    proxy.request_body(id, "amount=1", false);
+    proxy.request_trailers(id, &[("x-checksum", "1")]);
+
+    assert_eq!(proxy.executions, [id]);
+    assert_eq!(proxy.forwarded[&id].line("x-envoy-max-retries"), Some("0"));
+}
+
 /// An earlier decompressor adds trailers.
 #[test]
 fn trailers_that_envoy_added_to_a_request_change_nothing() {
