@@ -241,7 +241,8 @@ fn gateway_limits(resource: &Placed) -> Vec<MeshLimit<'_>> {
 
     if let Some(policy) = resource.cast::<EnvoyPatchPolicy>() {
         for operation in policy.operations() {
-            if let Some(name) = operation.path().strip_prefix('/')
+            if operation.adds_or_replaces()
+                && let Some(name) = operation.path().strip_prefix('/')
                 && [BUFFER, WINDOW].contains(&name)
                 && let Some(value) = operation.value()
             {
