@@ -1,13 +1,16 @@
 """The cases under Envoy Gateway."""
 
+import contextlib
+import json
 import shlex
 import uuid
 
-from cases import RELEASED, WITH_GRPC, Cases
+from cases import NOT_PORTABLE, RELEASED, WITH_GRPC, Cases
 from shell import expect, until
 
 SYSTEM = "envoy-gateway-system"
 NAME = "idempotency-test"
+TEAM_HOST = "team.example.com"
 
 POLICY = """
 apiVersion: gateway.envoyproxy.io/v1alpha1
@@ -21,35 +24,28 @@ RETRY = POLICY + "  retry: { numRetries: 2 }"
 RETRY_WITH_TIMEOUT = POLICY + "  retry: { numRetries: 2, retryOn: { triggers: [ 5xx ] }, perRetry: { timeout: 1s } }"
 LIMIT = POLICY + "  rateLimit: { local: { rules: [ { clientSelectors: [ { headers: [ { name: x-limited, value: 'yes' } ] } ], limit: { requests: 2, unit: Hour } } ] } }"
 
+MARKING_LUA = {"type": "Inline", "inline": 'function envoy_on_response(handle) handle:headers():add("x-policy", "applies") end'}
+
 
 class EnvoyGateway(Cases):
     page = "deploy/envoy-gateway.md"
 
     def check(self):
-        config = self.run(f"kubectl -n {SYSTEM} get configmap envoy-gateway-config -o yaml")
-        expect("enableLua: true" in config, "gRPC needs Envoy Gateway with config.envoyGateway.extensionApis.enableLua=true")
-        self.names |= {
-            "default/eg": f"{self.namespace}/{NAME}",
-            # The Gateway's pods and the token are in a namespace that the cluster's own Gateways share.
-            r"\beg\b": NAME,
-            r"(name:|generic) idempotency-store": rf"\1 {NAME}",
-            r"routes: \[ payments": "routes: [ payments, denying",
-        }
-        self.apply("envoy-gateway.yaml")
-        self.run(f"kubectl wait --for condition=Programmed --timeout 5m gateway {NAME}")
-        address = self.run(f"kubectl get gateway {NAME} -o jsonpath={{.status.addresses[0].value}}")
-        self.url = f"http://{address}"
+        self.create_gateway()
         self.follow_guide()
-        self.check_refusal(f"{self.namespace}/{NAME}/http", "--set routeTable=wrong")
+        self.check_refusal(self.table("http"), "--set routeTable=wrong")
         self.check_refusal(f"BackendTrafficPolicy {self.namespace}/payments", manifests=BY_ADDRESS)
-        self.check_first_install_refuses(f"route-retries@BackendTrafficPolicy/{self.namespace}/payments", RETRY)
+        self.check_first_install_refuses(f"route-retries@BackendTrafficPolicy/{self.namespace}/payments", RETRY_WITH_TIMEOUT)
+        self.check_teams()
+        self.check_later_routes()
+        self.check_extension_policies()
         self.check_the_table()
         self.check_routes()
         self.check_later_retries()
         self.check_rate_limit()
         self.check_changed_route()
         self.check_denied(f"{self.url}:81")
-        self.check_inline(f"https://{address}", "HTTPS, another table")
+        self.check_inline(f"{self.url}:82", "a table that is not listed")
         self.check_on_call()
         with self.without_registry(), self.load("a rollout of the proxies without the registry loses no result"):
             self.restart(self.proxies(), SYSTEM)
@@ -59,15 +55,51 @@ class EnvoyGateway(Cases):
         self.check_outage()
         self.check_store()
         self.check_module_change()
-        self.run(self.upgrade(f"{WITH_GRPC} --set 'grpcRoutes={{payments}}' --set envoyGateway.lua=true"))
-        self.check_grpc(self.url, "grpc.example.com")
+        self.check_grpc_and_named_routes()
         self.check_uninstall()
-        old_module = f"--set module.repository=released/envoy-idempotency --set module.digest={self.settings.released_module}"
-        self.check_update(self.guide("values", commit=RELEASED) + self.registry_values(), [old_module, ""], lambda: self.settle(self.proxies(), SYSTEM))
+        self.check_update_to_whole_gateway()
+
+    def create_gateway(self):
+        config = self.run(f"kubectl -n {SYSTEM} get configmap envoy-gateway-config -o yaml")
+        expect("enableLua: true" in config, "gRPC needs Envoy Gateway with config.envoyGateway.extensionApis.enableLua=true")
+
+        self.settings.variables |= {"GATEWAY_NAMESPACE": self.namespace, "TEAM_NAMESPACE": self.team}
+        self.run(f"""
+            kubectl create namespace {self.team}
+            openssl req -x509 -newkey rsa:2048 -nodes -subj /CN={TEAM_HOST} -addext subjectAltName=DNS:{TEAM_HOST} -keyout team.key -out team.crt
+            kubectl create secret tls team --key team.key --cert team.crt""")
+        self.apply("envoy-gateway.yaml")
+        self.run(f"kubectl wait --for condition=Programmed --timeout 5m gateway {NAME}")
+        address = self.run(f"kubectl get gateway {NAME} -o jsonpath={{.status.addresses[0].value}}")
+        self.url = f"http://{address}"
+
+        self.names |= {
+            "- default/eg/https": "- default/eg/https\n- default/eg/team",
+            "default/eg": f"{self.namespace}/{NAME}",
+            # The Gateway's pods and the token are in a namespace that the cluster's own Gateways share.
+            r"\beg\b": NAME,
+            r"(name:|generic) idempotency-store": rf"\1 {NAME}",
+            f"https://{self.host}/payments": f"{self.url}/payments -H 'host: {self.host}'",
+        }
 
     def delete(self):
         super().delete()
-        self.run(f"kubectl -n {SYSTEM} delete secret {NAME}")
+        self.run(f"kubectl delete namespace {self.team} --wait=false; kubectl -n {SYSTEM} delete secret {NAME}")
+
+    @property
+    def team(self):
+        return f"{self.namespace}-team"
+
+    def table(self, listener):
+        return f"{self.namespace}/{NAME}/{listener}"
+
+    @contextlib.contextmanager
+    def on_host(self, host):
+        usual, self.host = self.host, host
+        try:
+            yield
+        finally:
+            self.host = usual
 
     def proxies(self):
         return self.run(f"kubectl -n {SYSTEM} get deployments -l gateway.envoyproxy.io/owning-gateway-name={NAME} -o name").strip()
@@ -84,13 +116,74 @@ class EnvoyGateway(Cases):
         *install, enable = self.guide("install").splitlines(keepends=True)
         printed = self.run(self.guide("secrets") + "".join(install))
         with self.older_connections():
-            printed += self.run(enable + self.guide("policies") + self.guide("test"))
-        expect("WARNING" not in printed and "Overridden" not in printed, printed)
+            printed += self.run(enable + self.guide("test"))
+        expect("WARNING" not in printed, printed)
+        expect(f"- {self.table('unlisted')}\n" in printed, f"the notes don't name the table that runs inline: {printed}")
         self.report("the guide protects the service", "helm test passes at the first try")
+
+    def check_teams(self):
+        for host in [self.host, TEAM_HOST]:
+            for scheme in ["http", "https"]:
+                with self.on_host(host):
+                    self.check_detached(self.url.replace("http", scheme), f"{scheme}://{host}")
+
+    def route_of(self, path):
+        answer = self.send(path, method="GET")
+        return answer["status"] == 200 and json.loads(answer["body"])["headers"].get("x-route")
+
+    def check_later_route(self, name, path):
+        until(f"the route {name} applies", lambda: all(self.route_of(path) == name for _ in range(8)))
+        self.check_detached(self.url, f"the later route {name}", path=f"{path}?delay=3")
+
+    def check_later_routes(self):
+        self.apply("later-routes.yaml")
+        self.check_later_route("version-2", "/payments/v2")
+        with self.on_host("other.example.com"):
+            self.check_later_route("catch-all", "/payments")
+        self.run(f"kubectl -n {self.team} delete httproute version-2 catch-all")
+
+    def check_extension_policies(self):
+        """The install refuses exactly those policies that displace the filter."""
+        route = {"kind": "HTTPRoute", "name": "team"}
+        listener = {"kind": "Gateway", "name": NAME, "sectionName": "http"}
+        # Envoy Gateway leaves this one out, but it still replaces the Gateway's list.
+        missing = {"failOpen": True, "code": {"type": "Image", "image": {"url": f"{self.settings.registry}/missing:1"}}}
+        with self.on_host(TEAM_HOST):
+            self.check_extension_policy("a route's policy", route, {}, runs=2)
+            self.check_extension_policy("a listener's policy", listener, {}, runs=2)
+            for merge in ["JSONMerge", "StrategicMerge"]:
+                self.check_extension_policy(f"a route's policy with {merge}", route, {"mergeType": merge}, runs=1)
+                self.check_extension_policy(f"a route's policy with {merge} and Wasm", route, {"mergeType": merge, "wasm": [missing]}, runs=2)
+
+    def check_extension_policy(self, case, target, spec, runs):
+        def applies():
+            return {"x-policy" in self.send(method="GET")["headers"] for _ in range(8)}
+
+        metadata = {"name": "own", "namespace": self.namespace if target["kind"] == "Gateway" else self.team}
+        spec = {"targetRefs": [{"group": "gateway.networking.k8s.io", **target}], "lua": [MARKING_LUA], **spec}
+        policy = json.dumps({"apiVersion": "gateway.envoyproxy.io/v1alpha1", "kind": "EnvoyExtensionPolicy", "metadata": metadata, "spec": spec})
+        self.shell.apply(policy)
+        until("the policy applies", lambda: applies() == {True})
+
+        key = uuid.uuid4().hex
+        answers = [self.send(key=key) for _ in range(2)]
+        checked = self.shell.attempt('helm template idempotency "$CHART" -f values.yaml --dry-run=server')
+        self.run("kubectl delete -f -", policy)
+        until("the policy is gone", lambda: applies() == {False})
+
+        is_named = f"bypassed@HTTPRoute/{self.team}/team" in checked.stderr
+        expect(answers[1]["runs"] == runs, f"{case}: {answers}")
+        expect(is_named if runs > 1 else checked.returncode == 0, f"{case}, the install: {checked.stderr}")
+        self.report(case, f"ran {runs}; the install {'names the route' if is_named else 'passes'}")
 
     def check_later_retries(self):
         self.shell.apply(RETRY)
         self.check_later_retry("a policy with numRetries is added", has_try_timeout=False)
+        self.run('helm template idempotency "$CHART" -f values.yaml --dry-run=server')
+        self.check_inline_retry("with that policy, a table that is not listed", f"{self.url}:82")
+        # Only without a body does Node send the header in Latin-1.
+        self.check_inline_retry("with that policy, a header that isn't UTF-8", headers=NOT_PORTABLE, body="")
+
         self.shell.apply(RETRY_WITH_TIMEOUT)
         self.check_later_retry("a policy with a timeout for each try is added", has_try_timeout=True)
 
@@ -119,6 +212,25 @@ class EnvoyGateway(Cases):
         self.report("a header of authentication leads to another route", "403, ran 0")
         self.run("kubectl delete securitypolicy,httproute,secret gold")
         until("the policy is gone", lambda: all(self.send()["status"] == 201 for _ in range(8)))
+
+    def check_grpc_and_named_routes(self):
+        with_lua = f"{WITH_GRPC} --set envoyGateway.lua=true"
+        self.run(self.upgrade(with_lua))
+        self.check_grpc(self.url, "grpc.example.com")
+
+        self.run(self.upgrade(f"{with_lua} --set 'routes={{payments}}' --set 'grpcRoutes={{payments}}'"))
+        with self.on_host(TEAM_HOST):
+            self.await_filter(is_there=False)
+        self.check_detached(self.url, "a route in `routes`")
+        self.check_grpc(self.url, "grpc.example.com")
+
+    def check_update_to_whole_gateway(self):
+        """The guide of 0.5.0 has `routes` and one table, and another Secret for the password."""
+        self.run("kubectl create secret generic redis --from-file=password")
+        old_module = f"--set module.repository=released/envoy-idempotency --set module.digest={self.settings.released_module}"
+        tables = ",".join(self.table(listener) for listener in ["http", "https", "team"])
+        steps = [old_module, "", f"--set 'routes=null,routeTable={{{tables}}}'"]
+        self.check_update(self.guide("values", commit=RELEASED) + self.registry_values(), steps, lambda: self.settle(self.proxies(), SYSTEM))
 
     def check_outage(self):
         """A controller without the registry fails the routes. This shows that nothing runs, that the guide's alert fires, and that its command heals."""

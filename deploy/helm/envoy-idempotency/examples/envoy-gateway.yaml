@@ -1,8 +1,7 @@
-# Install it in the namespace of the routes.
+# Install it in the namespace of the Gateway. It protects all routes.
 target: envoy-gateway
 registry: registry.example
 gateway: eg
-routes: [ payments ]
 paths: [ /payments ]
 scope: [ { header: x-account-id } ]
 redis:

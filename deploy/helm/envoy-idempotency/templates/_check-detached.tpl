@@ -38,8 +38,10 @@
 
 {{/* Takes the root, and the names of the gateway's route tables. */}}
 {{- define "idempotency.checkRouteTable" -}}
-{{- if not (has (first .).Values.routeTable (last .)) }}
-  {{- fail (printf "the gateway has no route table %s, so nothing would be detached: set `routeTable` to one of %s" (first .).Values.routeTable (last . | uniq | toJson)) }}
+{{- range include "idempotency.routeTables" (first .) | fromJsonArray }}
+  {{- if not (has . (last $)) }}
+    {{- fail (printf "the gateway has no route table %s, so nothing would be detached there: choose `routeTable` from %s" . (last $ | uniq | toJson)) }}
+  {{- end }}
 {{- end }}
 {{- end }}
 
@@ -121,48 +123,67 @@
 {{- $root := first . }}
 {{- $gateway := last . }}
 {{- $tables := list }}
-{{- $ports := list }}
-{{- range $gateway.spec.listeners }}
-  {{- $name := printf "%s/%s/%s" $gateway.metadata.namespace $gateway.metadata.name .name }}
-  {{- if eq .protocol "HTTPS" }}
-    {{- $tables = append $tables $name }}
-  {{- else if and (eq .protocol "HTTP") (not (has .port $ports)) }}
-    {{- /* The listeners of a port share a table. Its second name is that of XDSNameSchemeV2. */}}
-    {{- $ports = append $ports .port }}
-    {{- $tables = append $tables $name }}
-    {{- $settings := lookup "v1" "ConfigMap" $root.Values.envoyGateway.proxyNamespace "envoy-gateway-config" }}
-    {{- if or (not $settings) (contains "XDSNameSchemeV2" (toJson $settings.data)) }}
-      {{- $tables = append $tables (printf "http-%d" (int .port)) }}
-    {{- end }}
-  {{- end }}
+{{- range include "idempotency.envoyGatewayTables" . | fromJsonArray }}
+  {{- $tables = concat $tables .names }}
 {{- end }}
 {{- include "idempotency.checkRouteTable" (list $root $tables) }}
+
+{{- $isWhole := include "idempotency.isWholeGateway" $root }}
+{{- $scan := dict "rules" (include "idempotency.enforcedRules" $root | fromJsonArray) }}
 {{- $targets := list $gateway }}
-{{- range $kind, $names := dict "HTTPRoute" $root.Values.routes "GRPCRoute" $root.Values.grpcRoutes }}
-  {{- range $names }}
-    {{- $route := lookup "gateway.networking.k8s.io/v1" $kind $root.Release.Namespace . }}
+{{- range $route := include "idempotency.routesWithFilter" . | fromJsonArray }}
+  {{- $hosts := (include "idempotency.attachment" (list $route $gateway) | fromJson).hosts }}
+  {{- $matches := list }}
+  {{- range .spec.rules }}
+    {{- $matches = concat $matches (include "idempotency.httpMatches" . | fromJsonArray) }}
+  {{- end }}
+  {{- /* Most routes of a whole Gateway take no covered request, and may have any policy. */}}
+  {{- if or (not $isWhole) (include "idempotency.mayTake" (list $scan $hosts $matches)) }}
     {{- include "idempotency.checkDetachedRoute" (list $root $route) }}
     {{- $targets = append $targets $route }}
   {{- end }}
 {{- end }}
-{{- range $target := $targets }}
-  {{- range (lookup "gateway.envoyproxy.io/v1alpha1" "SecurityPolicy" $target.metadata.namespace "").items }}
-    {{- if include "idempotency.targets" (list . $target) }}
+
+{{- $namespaces := list "" }}
+{{- if not $isWhole }}
+  {{- $namespaces = list $gateway.metadata.namespace $root.Release.Namespace | uniq }}
+{{- end }}
+{{- range $namespace := $namespaces }}
+  {{- range (lookup "gateway.envoyproxy.io/v1alpha1" "SecurityPolicy" $namespace "").items }}
+    {{- if include "idempotency.targetsAny" (list . $targets $isWhole) }}
       {{- include "idempotency.checkLateHeaders" (list $root .) }}
     {{- end }}
   {{- end }}
-  {{- range (lookup "gateway.envoyproxy.io/v1alpha1" "BackendTrafficPolicy" $target.metadata.namespace "").items }}
-    {{- $fromClient := dict
-      "consistentHash by SourceIP" (eq (dig "loadBalancer" "consistentHash" "type" "" .spec) "SourceIP")
-      "endpointOverride" (contains "metadata" (toJson (dig "loadBalancer" "endpointOverride" nil .spec)))
-      "proxyProtocol" (hasKey .spec "proxyProtocol")
-      "useClientProtocol" (.spec.useClientProtocol | default false) }}
-    {{- $policy := . }}
-    {{- range $setting, $isSet := $fromClient }}
-      {{- if and $isSet (include "idempotency.targets" (list $policy $target)) }}
-        {{- include "idempotency.refuseDetached" (list $policy (printf "its %s needs the client's connection, which the execution listener lacks" $setting)) }}
-      {{- end }}
+  {{- range (lookup "gateway.envoyproxy.io/v1alpha1" "BackendTrafficPolicy" $namespace "").items }}
+    {{- if include "idempotency.targetsAny" (list . $targets $isWhole) }}
+      {{- include "idempotency.checkDetachedTraffic" . }}
     {{- end }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes a policy, resources, and whether a selector counts beyond its namespace. Not empty if the policy targets one of them. */}}
+{{- define "idempotency.targetsAny" -}}
+{{- $policy := first . }}
+{{- range index . 1 }}
+  {{- if eq .metadata.namespace $policy.metadata.namespace }}
+    {{- include "idempotency.targets" (list $policy .) }}
+  {{- else if last $ }}
+    {{- include "idempotency.targetsSection" (list $policy . list) }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes a BackendTrafficPolicy. */}}
+{{- define "idempotency.checkDetachedTraffic" -}}
+{{- $fromClient := dict
+  "consistentHash by SourceIP" (eq (dig "loadBalancer" "consistentHash" "type" "" .spec) "SourceIP")
+  "endpointOverride" (contains "metadata" (toJson (dig "loadBalancer" "endpointOverride" nil .spec)))
+  "proxyProtocol" (hasKey .spec "proxyProtocol")
+  "useClientProtocol" (.spec.useClientProtocol | default false) }}
+{{- range $setting, $isSet := $fromClient }}
+  {{- if $isSet }}
+    {{- include "idempotency.refuseDetached" (list $ (printf "its %s needs the client's connection, which the execution listener lacks" $setting)) }}
   {{- end }}
 {{- end }}
 {{- end }}

@@ -14,12 +14,7 @@
 {{- if include "idempotency.lua" . }}
   {{- include "idempotency.checkLua" . }}
 {{- end }}
-{{- range (lookup "gateway.envoyproxy.io/v1alpha1" "EnvoyExtensionPolicy" $namespace "").items }}
-  {{- $isReplaced := gt (len (.spec.wasm | default list)) (len $.Values.envoyGateway.wasmBefore) }}
-  {{- if and $isReplaced (include "idempotency.targets" (list . $gateway)) }}
-    {{- fail (printf "the chart would switch off the Wasm extensions of the EnvoyExtensionPolicy %s on its routes: copy them into `envoyGateway.wasmBefore`" .metadata.name) }}
-  {{- end }}
-{{- end }}
+{{- include "idempotency.checkGatewayExtensions" (list . $gateway) }}
 {{- if .Values.detached }}
   {{- include "idempotency.checkDetachedOnEnvoyGateway" (list . $gateway) }}
 {{- end }}
@@ -27,9 +22,89 @@
 {{- include "idempotency.checkEnvoyProxy" (list . $gateway) }}
 {{- end }}
 
+{{/* Not empty if the chart's policy targets the Gateway, and with it all routes. */}}
+{{- define "idempotency.isWholeGateway" -}}
+{{ if and (eq .Values.target "envoy-gateway") (not .Values.routes) (not .Values.grpcRoutes) }}true{{ end }}
+{{- end }}
+
+{{/* Takes the root and the Gateway. The HTTPRoutes and GRPCRoutes to which the chart's policy applies, as JSON. */}}
+{{- define "idempotency.routesWithFilter" -}}
+{{- $root := first . }}
+{{- $gateway := last . }}
+{{- $api := "gateway.networking.k8s.io/v1" }}
+{{- $routes := list }}
+{{- range $kind, $names := dict "HTTPRoute" $root.Values.routes "GRPCRoute" $root.Values.grpcRoutes }}
+  {{- range $names }}
+    {{- $routes = append $routes (lookup $api $kind $root.Release.Namespace .) }}
+  {{- end }}
+  {{- if include "idempotency.isWholeGateway" $root }}
+    {{- range (lookup $api $kind "" "").items }}
+      {{- if (include "idempotency.attachment" (list . $gateway) | fromJson).listeners }}
+        {{- $routes = append $routes . }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- compact $routes | toJson }}
+{{- end }}
+
+{{/* Takes the root and the Gateway. Its route tables for `scanListeners`, as JSON. */}}
+{{- define "idempotency.envoyGatewayTables" -}}
+{{- $root := first . }}
+{{- $gateway := last . }}
+{{- $tables := list }}
+{{- $byPort := dict }}
+{{- range $gateway.spec.listeners }}
+  {{- $table := dict "names" (list (printf "%s/%s/%s" $gateway.metadata.namespace $gateway.metadata.name .name)) "listeners" (list .name) }}
+  {{- $portName := printf "http-%d" (int .port) }}
+  {{- if eq .protocol "HTTPS" }}
+    {{- $tables = append $tables $table }}
+  {{- else if hasKey $byPort $portName }}
+    {{- /* The listeners of a port share a table. */}}
+    {{- $shared := get $byPort $portName }}
+    {{- $_ := set $shared "listeners" (append $shared.listeners .name) }}
+  {{- else if eq .protocol "HTTP" }}
+    {{- /* XDSNameSchemeV2 names it after the port. */}}
+    {{- $settings := and $root.Values.detached (lookup "v1" "ConfigMap" $root.Values.envoyGateway.proxyNamespace "envoy-gateway-config") }}
+    {{- if not $settings }}
+      {{- $_ := set $table "names" (append $table.names $portName) }}
+    {{- else if contains "XDSNameSchemeV2" (toJson $settings.data) }}
+      {{- $_ := set $table "names" (prepend $table.names $portName) }}
+    {{- end }}
+    {{- $_ := set $byPort $portName $table }}
+    {{- $tables = append $tables $table }}
+  {{- end }}
+{{- end }}
+{{- toJson $tables }}
+{{- end }}
+
+{{/* Takes the root and the Gateway. Of two policies for the whole Gateway, the older one wins. */}}
+{{- define "idempotency.checkGatewayExtensions" -}}
+{{- $root := first . }}
+{{- $gateway := last . }}
+{{- $isWhole := include "idempotency.isWholeGateway" $root }}
+{{- range (lookup "gateway.envoyproxy.io/v1alpha1" "EnvoyExtensionPolicy" (ternary "" $gateway.metadata.namespace (not (empty $isWhole))) "").items }}
+  {{- $isOwn := and (eq .metadata.name $root.Release.Name) (eq .metadata.namespace $root.Release.Namespace) }}
+  {{- $isReplaced := gt (len (.spec.wasm | default list)) (len $root.Values.envoyGateway.wasmBefore) }}
+  {{- if and (not $isOwn) $isWhole (include "idempotency.targetsSection" (list . $gateway list)) }}
+    {{- fail (printf "the Gateway has the EnvoyExtensionPolicy %s/%s, and takes only one: move its Wasm extensions to `envoyGateway.wasmBefore` and delete it, or name your routes in `routes`" .metadata.namespace .metadata.name) }}
+  {{- else if and (not $isOwn) (not $isWhole) $isReplaced (include "idempotency.targets" (list . $gateway)) }}
+    {{- fail (printf "the chart would switch off the Wasm extensions of the EnvoyExtensionPolicy %s on its routes: copy them into `envoyGateway.wasmBefore`" .metadata.name) }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
 {{/* `filterOrder` moves all Lua filters, and one that authenticates must stay in front of the replays. */}}
 {{- define "idempotency.checkLua" -}}
-{{- range list .Release.Namespace (include "idempotency.gatewayNamespace" .) | uniq }}
+{{- $namespaces := list .Release.Namespace (include "idempotency.gatewayNamespace" .) | uniq }}
+{{- if include "idempotency.isWholeGateway" . }}
+  {{- with lookup "gateway.networking.k8s.io/v1" "Gateway" .Release.Namespace .Values.gateway }}
+    {{- range include "idempotency.routesWithFilter" (list $ .) | fromJsonArray }}
+      {{- $namespaces = append $namespaces .metadata.namespace | uniq }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- range $namespaces }}
   {{- range (lookup "gateway.envoyproxy.io/v1alpha1" "EnvoyExtensionPolicy" . "").items }}
     {{- if and .spec.lua (not (contains "x-idempotency-needs-body" (toJson .spec.lua))) }}
       {{- fail (printf "the chart would switch off the Lua of the EnvoyExtensionPolicy %s on its routes, or move it behind the filter: set `envoyGateway.lua` to false" .metadata.name) }}
@@ -56,7 +131,7 @@
   {{- end }}
 {{- end }}
 {{- range $route.spec.rules }}
-  {{- if hasKey . "retry" }}
+  {{- if and (hasKey . "retry") (include "idempotency.hasUnguardedRule" $root) }}
     {{- fail (printf "remove `retry` from the HTTPRoute %s: it resends requests that may have run, behind the filter. A BackendTrafficPolicy with `retryOn: { triggers: [ connect-failure, refused-stream ] }` is safe" $name) }}
   {{- end }}
 {{- end }}
@@ -90,14 +165,31 @@
 {{- end }}
 {{- end }}
 
+{{/* Takes a Gateway. The spec of the EnvoyProxy of its class, as JSON. */}}
+{{- define "idempotency.envoyProxyOfClass" -}}
+{{- $spec := dict }}
+{{- with dig "spec" "parametersRef" nil (lookup "gateway.networking.k8s.io/v1" "GatewayClass" "" .spec.gatewayClassName) }}
+  {{- $spec = (lookup "gateway.envoyproxy.io/v1alpha1" "EnvoyProxy" (.namespace | default "") .name).spec | default dict }}
+{{- end }}
+{{- toJson $spec }}
+{{- end }}
+
+{{/* Takes a Gateway. The spec of the EnvoyProxy that its pods get, as JSON. */}}
+{{- define "idempotency.envoyProxyOf" -}}
+{{- $spec := include "idempotency.envoyProxyOfClass" . | fromJson }}
+{{- $name := dig "infrastructure" "parametersRef" "name" "" .spec }}
+{{- if and $name (not $spec.mergeGateways) }}
+  {{- $own := (lookup "gateway.envoyproxy.io/v1alpha1" "EnvoyProxy" .metadata.namespace $name).spec | default dict }}
+  {{- $spec = ternary $own (merge (deepCopy $own) $spec) (eq ($own.mergeType | default "Replace") "Replace") }}
+{{- end }}
+{{- toJson $spec }}
+{{- end }}
+
 {{/* Takes the root and the Gateway. */}}
 {{- define "idempotency.checkEnvoyProxy" -}}
 {{- $root := first . }}
 {{- $gateway := last . }}
-{{- $ofClass := dict }}
-{{- with dig "spec" "parametersRef" nil (lookup "gateway.networking.k8s.io/v1" "GatewayClass" "" $gateway.spec.gatewayClassName) }}
-  {{- $ofClass = (lookup "gateway.envoyproxy.io/v1alpha1" "EnvoyProxy" (.namespace | default "") .name).spec | default dict }}
-{{- end }}
+{{- $ofClass := include "idempotency.envoyProxyOfClass" $gateway | fromJson }}
 {{- $name := dig "infrastructure" "parametersRef" "name" "" $gateway.spec }}
 {{- $command := printf "helm template %s CHART -n %s -f values.yaml --set envoyGateway.createEnvoyProxy=true --show-only templates/envoy-proxy.yaml" $root.Release.Name $root.Release.Namespace }}
 {{- $advice := printf "copy the fields of `%s` into it, and set `envoyGateway.createEnvoyProxy` to false" $command }}
@@ -112,19 +204,17 @@
     {{- fail "the Gateway's pods lack the store's cluster and token: install with `--set enabled=false` first, and follow the notes" }}
   {{- end }}
 {{- else }}
-  {{- $spec := $ofClass }}
-  {{- if and $name (not $ofClass.mergeGateways) }}
-    {{- $own := (lookup "gateway.envoyproxy.io/v1alpha1" "EnvoyProxy" $gateway.metadata.namespace $name).spec | default dict }}
-    {{- $spec = ternary $own (merge (deepCopy $own) $ofClass) (eq ($own.mergeType | default "Replace") "Replace") }}
-  {{- end }}
+  {{- $spec := include "idempotency.envoyProxyOf" $gateway | fromJson }}
   {{- $wanted := dict "bootstrap" (include "idempotency.storeCluster" $root) "provider" "IDEMPOTENCY_STORE_TOKEN" }}
   {{- range $field, $text := $wanted }}
     {{- if not (contains $text (toJson (get $spec $field))) }}
       {{- fail (printf "the Gateway's EnvoyProxy lacks %s in `%s`: %s" $text $field $advice) }}
     {{- end }}
   {{- end }}
-  {{- if and $root.Values.detached (not (contains (include "idempotency.execution" $root) (toJson $spec.bootstrap))) }}
-    {{- fail (printf "the Gateway's EnvoyProxy lacks the execution listener in `bootstrap`: %s" $advice) }}
+  {{- range include "idempotency.executions" $root | fromJsonArray }}
+    {{- if and $root.Values.detached (not (contains .name (toJson $spec.bootstrap))) }}
+      {{- fail (printf "the Gateway's EnvoyProxy lacks the execution listener of %s in `bootstrap`: %s" .table $advice) }}
+    {{- end }}
   {{- end }}
   {{- $entries := list }}
   {{- range $spec.filterOrder }}

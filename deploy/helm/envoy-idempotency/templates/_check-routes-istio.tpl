@@ -3,15 +3,20 @@
 {{- $root := .root }}
 {{- $isGateway := eq $root.Values.target "istio-gateway" }}
 {{- $isDetachedGateway := and $isGateway $root.Values.detached }}
+{{- /* 0.5.0 refused `detached` on a waypoint. */}}
+{{- $readsAll := or $root.Release.IsInstall (and $root.Values.detached (not $isGateway)) }}
+{{- if $isDetachedGateway }}
+  {{- include "idempotency.scanEnvoyFilters" . }}
+{{- end }}
 {{- if $root.Capabilities.APIVersions.Has "networking.istio.io/v1/VirtualService" }}
-  {{- if or $root.Release.IsInstall (and $isDetachedGateway (not $root.Values.gateway)) }}
+  {{- if or $readsAll (and $isDetachedGateway (not $root.Values.gateway)) }}
     {{- include (ternary "idempotency.scanGatewayServices" "idempotency.scanWaypointServices" $isGateway) . }}
   {{- else }}
     {{- $_ := set . "unread" (append .unread "VirtualServices") }}
   {{- end }}
 {{- end }}
 {{- if and $root.Values.gateway ($root.Capabilities.APIVersions.Has "gateway.networking.k8s.io/v1/HTTPRoute") }}
-  {{- if or $root.Release.IsInstall $isDetachedGateway }}
+  {{- if or $readsAll $isDetachedGateway }}
     {{- include (ternary "idempotency.scanGatewayRoutes" "idempotency.scanWaypointRoutes" $isGateway) . }}
   {{- else }}
     {{- $_ := set . "unread" (append .unread "HTTPRoutes") }}
@@ -22,58 +27,91 @@
 {{- end }}
 {{- end }}
 
-{{/* Takes the scan. */}}
-{{- define "idempotency.scanGatewayServices" -}}
-{{- $root := .root }}
-{{- $selector := include "idempotency.proxySelector" $root | fromYaml }}
+{{/* A pod for each set of labels among the gateway's, as JSON. */}}
+{{- define "idempotency.gatewayPods" -}}
+{{- $selector := include "idempotency.proxySelector" . | fromYaml }}
 {{- $podsByLabels := dict }}
-{{- range (lookup "v1" "Pod" $root.Release.Namespace "").items }}
+{{- range (lookup "v1" "Pod" .Release.Namespace "").items }}
   {{- if include "idempotency.matches" (list $selector .metadata.labels) }}
     {{- $_ := set $podsByLabels (toJson .metadata.labels) . }}
   {{- end }}
 {{- end }}
+{{- toJson $podsByLabels }}
+{{- end }}
+
+{{/* Takes the scan. Istio's own clusters keep the retry guard, but a patched one may not. */}}
+{{- define "idempotency.scanEnvoyFilters" -}}
+{{- $root := .root }}
+{{- $pods := include "idempotency.gatewayPods" $root | fromJson }}
+{{- range list $root.Release.Namespace "istio-system" | uniq }}
+  {{- range $filter := (lookup "networking.istio.io/v1alpha3" "EnvoyFilter" . "").items }}
+    {{- $applies := false }}
+    {{- range $pods }}
+      {{- $applies = or $applies (include "idempotency.isForeignExtension" (list $root . $filter)) }}
+    {{- end }}
+    {{- range .spec.configPatches }}
+      {{- if and $applies (eq .applyTo "CLUSTER") (has (dig "match" "context" "ANY" .) (list "ANY" "GATEWAY")) }}
+        {{- include "idempotency.scanClusterPatch" (list $ $filter .patch) }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the scan. */}}
+{{- define "idempotency.scanGatewayServices" -}}
+{{- $root := .root }}
 {{- $servers := list }}
-{{- range $pod := $podsByLabels }}
+{{- range $pod := include "idempotency.gatewayPods" $root | fromJson }}
   {{- $services := include "idempotency.servicesOfPod" (list $root $pod) | fromJsonArray }}
   {{- $servers = concat $servers (include "idempotency.istioServers" (list $pod $services) | fromJsonArray) }}
 {{- end }}
 
 {{- $all := (lookup "networking.istio.io/v1" "VirtualService" "" "").items }}
+{{- $anyPath := list (dict "path" "" "isPrefix" true) }}
+{{- $taken := list }}
 {{- range $service := $all }}
   {{- $hosts := list }}
+  {{- $tables := list }}
   {{- range .spec.gateways }}
     {{- $id := include "idempotency.gatewayId" (list $service .) }}
     {{- range $servers }}
       {{- if and .table (eq .id $id) }}
-        {{- $hosts = concat $hosts (include "idempotency.sharedHosts" (list $service.spec.hosts .hosts) | fromJsonArray) }}
+        {{- $shared := include "idempotency.sharedHosts" (list $service.spec.hosts .hosts) | fromJsonArray }}
+        {{- $hosts = concat $hosts $shared }}
+        {{- if and $shared (not .redirects) (include "idempotency.mayTake" (list $ $shared $anyPath)) }}
+          {{- $tables = append $tables .table }}
+        {{- end }}
       {{- end }}
     {{- end }}
   {{- end }}
   {{- if and .spec.hosts $hosts }}
+    {{- $before := len $.routes }}
     {{- include "idempotency.scanVirtualService" (list $ $service (uniq $hosts) $all) }}
-  {{- end }}
-{{- end }}
-{{- include "idempotency.scanRedirects" (list . $servers) }}
-{{- end }}
-
-{{/* Takes the scan, and the servers of the gateway. */}}
-{{- define "idempotency.scanRedirects" -}}
-{{- $scan := first . }}
-{{- $values := $scan.root.Values }}
-{{- $redirecting := dict }}
-{{- $forwarding := list }}
-{{- range last . }}
-  {{- if and .table (include "idempotency.sharedHosts" (list $values.hosts .hosts) | fromJsonArray) }}
-    {{- if not .redirects }}
-      {{- $forwarding = append $forwarding .table }}
-    {{- else if eq .table ($values.routeTable | default "") }}
-      {{- $redirecting = .gateway }}
+    {{- if gt (len $.routes) $before }}
+      {{- $taken = concat $taken $tables }}
     {{- end }}
   {{- end }}
 {{- end }}
-{{- if and $redirecting (not (has $values.routeTable $forwarding)) }}
-  {{- $fault := printf "has httpsRedirect on the route table %s, so nothing is detached, unless a load balancer in front ends TLS: set `routeTable` to one of %s" $values.routeTable (uniq $forwarding | toJson) }}
-  {{- include "idempotency.addFinding" (list $scan "rule-unrouted" $redirecting $fault) }}
+{{- include "idempotency.scanServers" (list . $servers (uniq $taken)) }}
+{{- end }}
+
+{{/* Takes the scan, the servers of the gateway, and the route tables that covered requests take. */}}
+{{- define "idempotency.scanServers" -}}
+{{- $scan := first . }}
+{{- $taken := last . }}
+{{- include "idempotency.addInlineTables" (list $scan $taken) }}
+{{- range $table := include "idempotency.routeTables" $scan.root | fromJsonArray }}
+  {{- range index $ 1 }}
+    {{- if and (eq .table $table) (not (has $table $taken)) }}
+      {{- if and .redirects (include "idempotency.sharedHosts" (list $scan.root.Values.hosts .hosts) | fromJsonArray) }}
+        {{- $fault := printf "has httpsRedirect on the route table %s, so nothing is detached there, unless a load balancer in front ends TLS: set `routeTable` to %s" $table (toJson $taken) }}
+        {{- include "idempotency.addFinding" (list $scan "rule-unrouted" .gateway $fault) }}
+      {{- else if $taken }}
+        {{- include "idempotency.addIdleTable" (list $scan .gateway $table $taken) }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
 {{- end }}
 {{- end }}
 
@@ -116,7 +154,8 @@
   {{- if and (or .route .delegate) (include "idempotency.mayTake" (list $scan list $matches)) }}
     {{- $isCovered := include "idempotency.mayTake" (list $scan $hosts $matches) }}
     {{- if $isCovered }}
-      {{- include "idempotency.scanVirtualRoute" (list $scan $service $number $isShadowed) }}
+      {{- $gap := include "idempotency.routeGap" (list $scan $hosts $matches) }}
+      {{- include "idempotency.scanVirtualRoute" (list $scan $service $number $gap $isShadowed) }}
     {{- end }}
     {{- $backends := list }}
     {{- range .route }}
@@ -137,18 +176,28 @@
 {{- end }}
 {{- end }}
 
-{{/* Takes the scan, a VirtualService, the number of one of its routes, and whether an earlier one takes all paths of the rules. */}}
+{{/*
+Takes the scan, a VirtualService, the number of one of its routes, why that lacks the retry guard, and whether an earlier one takes
+all paths of the rules.
+*/}}
 {{- define "idempotency.scanVirtualRoute" -}}
 {{- $scan := first . }}
 {{- $service := index . 1 }}
 {{- $route := index $service.spec.http (index . 2) }}
 {{- $place := printf "spec.http[%d]" (index . 2) }}
+{{- $gap := index . 3 }}
 {{- $isShadowed := last . }}
+{{- $changes := list $route.headers }}
+{{- range $route.route }}
+  {{- $changes = append $changes .headers }}
+{{- end }}
+{{- include "idempotency.scanRetryHeaders" (list $scan $service $place $changes) }}
+
 {{- $retries := $route.retries | default dict }}
 {{- if gt (int $retries.attempts) 0 }}
   {{- $why := ternary ". An earlier route has the covered paths, but this one gets their other spellings" "" $isShadowed }}
-  {{- with include "idempotency.unsafeRetries" ($retries.retryOn | default "" | toString | nospace | splitList ",") }}
-    {{- $fault := printf "has %s in %s.retries.retryOn, which resends requests that may have run: set it to \"connect-failure,refused-stream\"%s" . $place $why }}
+  {{- with include "idempotency.unsafeRetries" (list ($retries.retryOn | default "" | toString | nospace | splitList ",") $gap) }}
+    {{- $fault := printf "has %s in %s.retries.retryOn, %s: set it to \"connect-failure,refused-stream\"%s" . $place (include "idempotency.resends" $gap) $why }}
     {{- include "idempotency.addFinding" (list $scan "route-retries" $service $fault) }}
   {{- end }}
   {{- if $retries.perTryTimeout }}
@@ -171,16 +220,19 @@
       {{- include "idempotency.scanHttpRoute" (list $ . $attachment true) }}
     {{- end }}
   {{- end }}
-  {{- $listeners := list }}
+  {{- $tables := dict }}
   {{- range .spec.listeners }}
-    {{- if has $root.Values.routeTable (include "idempotency.istioTables" (list $root .) | fromJsonArray) }}
-      {{- $listeners = append $listeners .name }}
+    {{- $listener := .name }}
+    {{- with include "idempotency.istioTables" (list $root .) | fromJsonArray }}
+      {{- $_ := set $tables (first .) (dict "names" . "listeners" (append (dig (first .) "listeners" list $tables) $listener)) }}
     {{- end }}
   {{- end }}
-  {{- /* The calls of a GRPCRoute may take the table. */}}
-  {{- if not (include "idempotency.grpc" $root) }}
-    {{- include "idempotency.scanListeners" (list $ $gateway $listeners) }}
+  {{- $sorted := list }}
+  {{- range $tables }}
+    {{- $sorted = append $sorted . }}
   {{- end }}
+  {{- /* The calls of a GRPCRoute may take a table. */}}
+  {{- include "idempotency.scanListeners" (list $ $gateway $sorted (not (include "idempotency.grpc" $root))) }}
 {{- end }}
 {{- end }}
 
@@ -192,24 +244,6 @@
     {{- $names := ternary $root.Values.services (list $root.Values.gateway) (eq (.kind | default "") "Service") }}
     {{- if and (has .name $names) (eq (.namespace | default $route.metadata.namespace) $root.Release.Namespace) }}
       {{- include "idempotency.scanHttpRoute" (list $ $route dict true) }}
-    {{- end }}
-  {{- end }}
-{{- end }}
-{{- end }}
-
-{{/* Takes the scan. Finds the hosts outside `hosts` on which a covered path reaches a protected backend. */}}
-{{- define "idempotency.scanHosts" -}}
-{{- range $route := .routes }}
-  {{- with $backend := include "idempotency.sharedBackend" (list $ $route) }}
-    {{- range $host := $route.hosts }}
-      {{- $isWithin := false }}
-      {{- range $.rules }}
-        {{- $isWithin = or $isWithin (has $host (include "idempotency.sharedHosts" (list .hosts (list $host)) | fromJsonArray)) }}
-      {{- end }}
-      {{- if not $isWithin }}
-        {{- $fault := printf "leads a covered path of the host %s to %s unprotected: add that host to `hosts`, or take it from the route" $host $backend }}
-        {{- include "idempotency.addFinding" (list $ "rule-hosts" $route.resource $fault) }}
-      {{- end }}
     {{- end }}
   {{- end }}
 {{- end }}

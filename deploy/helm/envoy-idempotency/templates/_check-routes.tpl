@@ -2,21 +2,25 @@
 Finds the routes of a gateway or a waypoint on which a covered request can run twice. A first install refuses them, and an
 upgrade names them in its notes. The templates share a `scan`, a dict of:
   root      the root
-  rules     the enforced rules, each a dict of hosts, methods, path and isPrefix
+  rules     the enforced rules, each a dict of hosts, methods, path, isPrefix and trustsRetries
+  gap       why no route has the retry guard, if so
   routes    the entries of routes that may take a covered path on any host, each a dict of resource, hosts, backends and
-            isCovered, and for the Gateway API of section, listeners and redirects
+            isCovered, and for the Gateway API of rule, place, gap, listeners and redirects
   findings  a sentence for each fault
+  inline    the route tables that covered requests take, and that `routeTable` lacks
   unread    what an upgrade may not look up
 */}}
 
-{{/* The findings and what is unread, as JSON. */}}
+{{/* The scan's findings, inline and unread, as JSON. */}}
 {{- define "idempotency.scanRoutes" -}}
 {{- $rules := include "idempotency.enforcedRules" . | fromJsonArray }}
-{{- $scan := dict "root" . "rules" $rules "routes" list "findings" list "unread" list }}
+{{- $scan := dict "root" . "rules" $rules "routes" list "findings" list "inline" list "unread" list }}
 {{- if and $rules (ne .Values.target "istio-sidecar") }}
+  {{- $_ := set $scan "gap" (include "idempotency.guardGap" .) }}
   {{- include (ternary "idempotency.scanEnvoyGateway" "idempotency.scanIstio" (eq .Values.target "envoy-gateway")) $scan }}
+  {{- include "idempotency.scanHttpRetries" $scan }}
 {{- end }}
-{{- dict "findings" (uniq $scan.findings) "unread" $scan.unread | toJson }}
+{{- dict "findings" (uniq $scan.findings) "inline" (uniq $scan.inline) "unread" $scan.unread | toJson }}
 {{- end }}
 
 {{/* The `rules` of a scan, as JSON. */}}
@@ -28,6 +32,7 @@ upgrade names them in its notes. The templates share a `scan`, a dict of:
   {{- if not (has (toString $rule.mode) (list "off" "shadow")) }}
     {{- $match := $rule.match | default dict }}
     {{- $own := include "idempotency.pathMatch" ($match.path | default dict) | fromJson }}
+    {{- $_ := set $own "trustsRetries" (dig "trust_route_retries" $config.defaults.trust_route_retries .) }}
     {{- $rules = append $rules (merge $own (dict "hosts" $match.hosts "methods" ($match.methods | default (list "POST" "PATCH")))) }}
   {{- end }}
 {{- end }}
@@ -106,9 +111,19 @@ upgrade names them in its notes. The templates share a `scan`, a dict of:
 {{- include "idempotency.addFinding" (list (first .) "mirroring" (index . 1) $fault) }}
 {{- end }}
 
-{{/* Takes conditions for a retry. Those that can resend a request that has reached the service. */}}
+{{/* Takes conditions for a retry, and why their route lacks the guard. Those that can resend a request that has reached the service. */}}
 {{- define "idempotency.unsafeRetries" -}}
-{{ without . "connect-failure" "refused-stream" "reset-before-request" | join "," }}
+{{- if last . }}
+  {{- without (first .) "connect-failure" "refused-stream" "reset-before-request" | join "," }}
+{{- else if has "envoy-ratelimited" (first .) }}
+  {{- /* The guard gives each response the header for which this one retries. */ -}}
+  envoy-ratelimited
+{{- end }}
+{{- end }}
+
+{{/* Takes why a route lacks the guard. What its unsafe retry does. */}}
+{{- define "idempotency.resends" -}}
+which resends requests that may have run{{ with . }} ({{ . }}){{ end }}
 {{- end }}
 
 {{/* Takes a rule of an HTTPRoute or a GRPCRoute. Its matches for `mayTake`, as JSON. */}}
@@ -123,6 +138,9 @@ upgrade names them in its notes. The templates share a `scan`, a dict of:
   {{- else if eq $type "PathPrefix" }}
     {{- /* It matches whole segments. */}}
     {{- $paths = list (dict "exact" $value) (dict "prefix" (print (trimSuffix "/" $value) "/")) }}
+  {{- end }}
+  {{- if and (kindIs "map" .method) .method.service (eq (.method.type | default "Exact") "Exact") }}
+    {{- $paths = list (dict "prefix" (printf "/%s/" .method.service)) }}
   {{- end }}
   {{- $method := ternary .method "" (kindIs "string" .method) }}
   {{- range $paths }}
@@ -143,7 +161,8 @@ upgrade names them in its notes. The templates share a `scan`, a dict of:
   {{- if and (eq (.kind | default "Gateway") "Gateway") (eq .name $gateway.metadata.name) (eq $namespace $gateway.metadata.namespace) }}
     {{- range $gateway.spec.listeners }}
       {{- $shared := include "idempotency.sharedHosts" (list $route.spec.hostnames (list (.hostname | default "*"))) | fromJsonArray }}
-      {{- if and $shared (eq ($parent.sectionName | default .name) .name) (eq (int ($parent.port | default .port)) (int .port)) }}
+      {{- $isAllowed := or (eq $route.metadata.namespace $namespace) (ne (dig "allowedRoutes" "namespaces" "from" "Same" .) "Same") }}
+      {{- if and $shared $isAllowed (eq ($parent.sectionName | default .name) .name) (eq (int ($parent.port | default .port)) (int .port)) }}
         {{- $listeners = append $listeners .name }}
         {{- $hosts = concat $hosts $shared }}
       {{- end }}
@@ -173,33 +192,55 @@ upgrade names them in its notes. The templates share a `scan`, a dict of:
 {{- range $number, $rule := $route.spec.rules }}
   {{- $matches := include "idempotency.httpMatches" . | fromJsonArray }}
   {{- $isCovered := and $hasFilter (include "idempotency.mayTake" (list $scan $attachment.hosts $matches)) }}
+  {{- $place := printf "spec.rules[%d]" $number }}
   {{- $filters := list }}
   {{- range .filters }}
     {{- $filters = append $filters .type }}
   {{- end }}
 
   {{- if $isCovered }}
-    {{- if and (hasKey . "retry") (ne (toString (dig "retry" "attempts" 1 .)) "0") }}
-      {{- $fault := printf "has spec.rules[%d].retry, which resends requests that may have run: remove it, since it can't be limited to connect-failure and refused-stream" $number }}
-      {{- include "idempotency.addFinding" (list $scan "route-retries" $route $fault) }}
+    {{- $changes := list .filters }}
+    {{- range .backendRefs }}
+      {{- $changes = append $changes .filters }}
     {{- end }}
+    {{- include "idempotency.scanRetryHeaders" (list $scan $route $place $changes) }}
     {{- /* `validate` accepts a mirror if a longer prefix takes all paths of the rules. */}}
     {{- $isShadowed := true }}
     {{- range .matches | default (list dict) }}
       {{- $isShadowed = and $isShadowed (eq (dig "path" "type" "PathPrefix" .) "PathPrefix") (lt (len (dig "path" "value" "/" .)) $longestCover) }}
     {{- end }}
     {{- if and (has "RequestMirror" $filters) (not $isShadowed) }}
-      {{- include "idempotency.addMirror" (list $scan $route (printf "spec.rules[%d]" $number)) }}
+      {{- include "idempotency.addMirror" (list $scan $route $place) }}
     {{- end }}
   {{- end }}
 
   {{- if include "idempotency.mayTake" (list $scan list $matches) }}
     {{- $backends := list }}
+    {{- $gap := include "idempotency.routeGap" (list $scan $attachment.hosts $matches) }}
     {{- range .backendRefs }}
       {{- $backends = append $backends (include "idempotency.fullHost" (list $scan.root .name (.namespace | default $route.metadata.namespace))) }}
+      {{- if contains "HTTPRouteFilter" (toJson .filters) }}
+        {{- $gap = $gap | default "the retry guard doesn't cover a backendRef with an HTTPRouteFilter" }}
+      {{- end }}
     {{- end }}
-    {{- $part := dict "resource" $route "section" .name "backends" $backends "isCovered" $isCovered "redirects" (has "RequestRedirect" $filters) }}
+    {{- $part := dict "resource" $route "rule" $rule "place" $place "gap" $gap "backends" $backends "isCovered" $isCovered "redirects" (has "RequestRedirect" $filters) }}
     {{- $_ := set $scan "routes" (append $scan.routes (merge $part $attachment)) }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the scan. It comes last, because a policy can take the guard from a route. */}}
+{{- define "idempotency.scanHttpRetries" -}}
+{{- range .routes }}
+  {{- $rule := .rule | default dict }}
+  {{- if and .isCovered (hasKey $rule "retry") (ne (toString (dig "retry" "attempts" 1 $rule)) "0") }}
+    {{- if .gap }}
+      {{- $fault := printf "has %s.retry, %s: remove it, since it can't be limited to connect-failure and refused-stream" .place (include "idempotency.resends" .gap) }}
+      {{- include "idempotency.addFinding" (list $ "route-retries" .resource $fault) }}
+    {{- else if regexMatch "[1-9]" (dig "timeouts" "backendRequest" "" $rule) }}
+      {{- $fault := printf "has %s.timeouts.backendRequest beside `retry`, which gives up a try that may be running: use timeouts.request" .place }}
+      {{- include "idempotency.addFinding" (list $ "route-retries" .resource $fault) }}
+    {{- end }}
   {{- end }}
 {{- end }}
 {{- end }}
@@ -219,7 +260,10 @@ upgrade names them in its notes. The templates share a `scan`, a dict of:
 {{- first $shared | default "" }}
 {{- end }}
 
-{{/* Takes the scan, a Gateway of the Gateway API, and the names of the listeners of `routeTable`. */}}
+{{/*
+Takes the scan, a Gateway of the Gateway API, its route tables, and whether the scan has all its routes. A table is a dict of its
+possible names, and of its listeners.
+*/}}
 {{- define "idempotency.scanListeners" -}}
 {{- $scan := first . }}
 {{- $forwarding := list }}
@@ -228,12 +272,65 @@ upgrade names them in its notes. The templates share a `scan`, a dict of:
     {{- $forwarding = concat $forwarding .listeners }}
   {{- end }}
 {{- end }}
-{{- $isTaken := false }}
-{{- range last . }}
-  {{- $isTaken = or $isTaken (has . $forwarding) }}
+
+{{- $listed := include "idempotency.routeTables" $scan.root | fromJsonArray }}
+{{- $taken := list }}
+{{- $idle := list }}
+{{- range index . 2 }}
+  {{- $name := first .names }}
+  {{- range .names }}
+    {{- $name = ternary . $name (has . $listed) }}
+  {{- end }}
+  {{- $isTaken := false }}
+  {{- range .listeners }}
+    {{- $isTaken = or $isTaken (has . $forwarding) }}
+  {{- end }}
+  {{- if $isTaken }}
+    {{- $taken = append $taken $name }}
+  {{- else if has $name $listed }}
+    {{- $idle = append $idle $name }}
+  {{- end }}
 {{- end }}
-{{- if and (last .) $forwarding (not $isTaken) }}
-  {{- $fault := printf "forwards no covered request by the route table %s, so nothing is detached: set `routeTable` to that of the listener %s" $scan.root.Values.routeTable (uniq $forwarding | join " or ") }}
-  {{- include "idempotency.addFinding" (list $scan "rule-unrouted" (index . 1) $fault) }}
+
+{{- include "idempotency.addInlineTables" (list $scan $taken) }}
+{{- if and $taken (last .) }}
+  {{- range $idle }}
+    {{- include "idempotency.addIdleTable" (list $scan (index $ 1) . $taken) }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the scan, and the route tables that covered requests take. */}}
+{{- define "idempotency.addInlineTables" -}}
+{{- $scan := first . }}
+{{- $listed := include "idempotency.routeTables" $scan.root | fromJsonArray }}
+{{- range last . }}
+  {{- if and $scan.root.Values.detached (not (has . $listed)) }}
+    {{- $_ := set $scan "inline" (append $scan.inline .) }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the scan, a Gateway, one of `routeTable` that no covered request takes, and the tables that they do take. */}}
+{{- define "idempotency.addIdleTable" -}}
+{{- $fault := printf "forwards no covered request by the route table %s, so nothing is detached there: set `routeTable` to %s" (index . 2) (last . | uniq | toJson) }}
+{{- include "idempotency.addFinding" (list (first .) "rule-unrouted" (index . 1) $fault) }}
+{{- end }}
+
+{{/* Takes the scan. Finds the hosts outside `hosts` on which a covered path reaches a protected backend. */}}
+{{- define "idempotency.scanHosts" -}}
+{{- range $route := .routes }}
+  {{- with $backend := include "idempotency.sharedBackend" (list $ $route) }}
+    {{- range $host := $route.hosts }}
+      {{- $isWithin := false }}
+      {{- range $.rules }}
+        {{- $isWithin = or $isWithin (has $host (include "idempotency.sharedHosts" (list .hosts (list $host)) | fromJsonArray)) }}
+      {{- end }}
+      {{- if not $isWithin }}
+        {{- $fault := printf "leads a covered path of the host %s to %s unprotected: add that host to `hosts`, or take it from the route" $host $backend }}
+        {{- include "idempotency.addFinding" (list $ "rule-hosts" $route.resource $fault) }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
 {{- end }}
 {{- end }}

@@ -13,21 +13,20 @@
   "istio-gateway" (ternary (list "gateway" "hosts") (list "selector" "serviceAccounts" "hosts") (not (empty $values.gateway)))
   "istio-sidecar" (list "selector" "serviceAccounts")
   "istio-waypoint" (list "gateway" "services")
-  "envoy-gateway" (list "gateway" "routes")) $target }}
+  "envoy-gateway" (list "gateway")) $target }}
 {{- $meanings := dict
   "gateway" "the name of the Gateway"
   "hosts" "the hosts to protect, or to [\"*\"] for all hosts of the gateway"
   "selector" "the labels of the proxies' pods"
   "serviceAccounts" "the service accounts of the proxies' pods, which alone may call the store"
-  "services" "the names of the Services to protect"
-  "routes" "the names of the HTTPRoutes to protect" }}
+  "services" "the names of the Services to protect" }}
 {{- range $needed }}
-  {{- if not (or (get $values .) (and (eq . "routes") $values.grpcRoutes)) }}
+  {{- if not (get $values .) }}
     {{- fail (printf "for %s, set `%s` to %s" $target . (get $meanings .)) }}
   {{- end }}
 {{- end }}
 {{- range list "selector" "gateway" "services" "routes" }}
-  {{- if and (get $values .) (not (has . $needed)) }}
+  {{- if and (get $values .) (not (has . $needed)) (not (and (eq . "routes") (eq $target "envoy-gateway"))) }}
     {{- fail (printf "remove `%s`: it has no effect here, where %s uses %s" . $target (join " and " $needed)) }}
   {{- end }}
 {{- end }}
@@ -48,6 +47,10 @@
   {{- if and $values.filter.protect $values.envoyGateway.createEnvoyProxy }}
     {{- $_ := required "set `envoyGateway.protectSecret` to the Secret with the keys of `filter.protect`" $values.envoyGateway.protectSecret }}
   {{- end }}
+  {{- $namespace := include "idempotency.gatewayNamespace" . }}
+  {{- if and (include "idempotency.isWholeGateway" .) (ne $namespace .Release.Namespace) }}
+    {{- fail (printf "install the chart in the namespace %s to protect all routes of the Gateway, or set `routes` to those of this namespace" $namespace) }}
+  {{- end }}
   {{- if $values.serviceAccounts }}
     {{- fail "remove `serviceAccounts`: only Istio can check them" }}
   {{- end }}
@@ -56,25 +59,24 @@
 {{- if and $values.detachedDirect (ne $target "istio-gateway") }}
   {{- $reasons := dict
     "istio-sidecar" "a sidecar's inbound cluster has no host without the client's connection"
-    "istio-waypoint" "a waypoint's clusters need the state of the client's connection"
+    "istio-waypoint" "a waypoint has `detached`"
     "envoy-gateway" "no policy except a patch removes x-envoy-internal from the filter's requests" }}
   {{- fail (printf "remove `detachedDirect`, which only istio-gateway supports: %s" (get $reasons $target)) }}
 {{- end }}
 {{- include "idempotency.checkDetached" . }}
 {{- include "idempotency.checkFilter" . }}
 {{- include "idempotency.checkGrpc" . }}
+{{- include "idempotency.checkModuleTakesTables" . }}
 {{- end }}
 
 {{- define "idempotency.checkDetached" -}}
 {{- $values := .Values }}
 {{- $needsTable := and $values.detached (hasSuffix "-gateway" $values.target) }}
-{{- if and $values.detached (eq $values.target "istio-waypoint") }}
-  {{- fail "remove `detached`: a waypoint's clusters need the state of the client's connection" }}
-{{- else if and $values.detached $values.detachedDirect }}
+{{- if and $values.detached $values.detachedDirect }}
   {{- fail "remove `detachedDirect`: `detached` replaces it" }}
-{{- else if and $needsTable (not $values.routeTable) }}
+{{- else if and $needsTable (not (include "idempotency.routeTables" . | fromJsonArray)) }}
   {{- $example := ternary "http.8080" (printf "%s/%s/http" (include "idempotency.gatewayNamespace" .) $values.gateway) (eq $values.target "istio-gateway") }}
-  {{- fail (printf "set `routeTable` to the route table of the port that your clients call, such as %s" $example) }}
+  {{- fail (printf "set `routeTable` to the route tables of the ports that your clients call, such as %s" $example) }}
 {{- else if and $values.routeTable (not (hasSuffix "-gateway" $values.target)) }}
   {{- fail "remove `routeTable`, which only a gateway has" }}
 {{- end }}
@@ -150,7 +152,7 @@
 {{- if and $values.grpcRoutes (not $executions) }}
   {{- fail "set `filter.defaults.grpc` to protect: without it, the covered calls of `grpcRoutes` are refused" }}
 {{- end }}
-{{- if and $executions (has $values.target (list "istio-gateway" "istio-waypoint")) (not $values.istio.hasSafeRetries) }}
+{{- if and $executions (has $values.target (list "istio-gateway" "istio-waypoint")) (not $values.istio.hasSafeRetries) (include "idempotency.hasUnguardedRule" .) }}
   {{- fail "by default Istio sends a gRPC call again after UNAVAILABLE or CANCELLED, though it may have run: give its routes `retries: { attempts: 2, retryOn: \"connect-failure,refused-stream\" }`, and set `istio.hasSafeRetries` to true" }}
 {{- end }}
 {{- if and (eq $values.target "envoy-gateway") (contains "detached" $executions) (not $values.envoyGateway.lua) }}
@@ -168,7 +170,7 @@
 
 {{- define "idempotency.checkFilter" -}}
 {{- $filter := .Values.filter }}
-{{- range list "role" "body_from" "execute_cluster" "execute_if" }}
+{{- range list "role" "body_from" "execute_cluster" "execute_if" "execute_else" }}
   {{- if hasKey $filter . }}
     {{- fail (printf "remove `filter.%s`: the chart decides it" .) }}
   {{- end }}

@@ -25,6 +25,9 @@ metadata:
   labels: {{- include "idempotency.labels" . | nindent 4 }}
 spec:
   targetRefs:
+  {{- if include "idempotency.isWholeGateway" . }}
+  - { group: gateway.networking.k8s.io, kind: Gateway, name: {{ quote .Values.gateway }} }
+  {{- else }}
   {{- range .Values.routes }}
   - { group: gateway.networking.k8s.io, kind: HTTPRoute, name: {{ quote . }} }
   {{- end }}
@@ -33,6 +36,7 @@ spec:
   {{- end }}
   # Keeps the ext_proc, Lua and dynamic modules of the Gateway's policy on these routes.
   mergeType: JSONMerge
+  {{- end }}
   {{- with include "idempotency.lua" . }}
   lua:
   - { type: Inline, inline: {{ . }} }

@@ -1,6 +1,7 @@
 //! The chart refuses an install that would protect nothing in the cluster at hand, and says what to change.
 
 use serde_json::{Value, json};
+use testkit::deep_merge;
 
 use super::api_server::ApiServer;
 use super::detached::the_install_refuses;
@@ -134,7 +135,7 @@ pub fn istio(server: &ApiServer) {
         "takes no requests to Services",
     );
     server.apply(&[waypoint_for("all")]);
-    for target in ["istio-gateway", "istio-sidecar"] {
+    for target in ["istio-gateway", "istio-sidecar", "istio-waypoint"] {
         server.render(target, "{}").unwrap();
         the_install_refuses(server, target);
     }
@@ -170,8 +171,9 @@ fn a_selector_of_the_root_namespace_reaches_all_others(server: &ApiServer) {
 }
 
 pub fn envoy_gateway(server: &ApiServer) {
-    let refuses =
-        |values: &str, advice: &str| assert_refused(server.render("envoy-gateway", values), advice);
+    let refuses = |values: &str, advice: &str| {
+        assert_refused(server.render("envoy-gateway", &with_routes(values)), advice);
+    };
     let api = format!("{GATEWAY_API}/v1");
     let route = |name: &str, gateway: &str| {
         let parent = json!({"kind": "Gateway", "name": gateway});
@@ -250,7 +252,9 @@ pub fn envoy_gateway(server: &ApiServer) {
         r#"{"enabled": false, "module": {"caSecret": "ca"}}"#,
         "Secret ca with the key ca.crt",
     );
-    let notes = server.install("envoy-gateway", disabled).unwrap();
+    let notes = server
+        .install("envoy-gateway", &with_routes(disabled))
+        .unwrap();
     assert!(
         notes.contains("NOTHING IS PROTECTED") && notes.contains("patch gateway eg"),
         "{notes}"
@@ -271,14 +275,14 @@ pub fn envoy_gateway(server: &ApiServer) {
             "",
         )
         .unwrap();
-    server.install("envoy-gateway", "{}").unwrap();
+    server.install("envoy-gateway", &with_routes("{}")).unwrap();
     the_install_refuses(server, "envoy-gateway");
     only_the_charts_own_proxy_gets_a_new_key_by_an_upgrade(server);
     // The release's own policies are no rivals, and its EnvoyProxy has all that the chart asks of another.
     server
         .render(
             "envoy-gateway",
-            r#"{"envoyGateway": {"createEnvoyProxy": false}}"#,
+            &with_routes(r#"{"envoyGateway": {"createEnvoyProxy": false}}"#),
         )
         .unwrap();
 
@@ -309,7 +313,9 @@ pub fn envoy_gateway(server: &ApiServer) {
         .to_string();
     refuses(&values, "the Gateway has the ClientTrafficPolicy own");
     server.apply(&[buffers("2Mi")]);
-    let rendered = server.render("envoy-gateway", &values).unwrap();
+    let rendered = server
+        .render("envoy-gateway", &with_routes(&values))
+        .unwrap();
     assert!(
         rendered.find("waf:1").unwrap() < rendered.find("body_reader").unwrap(),
         "{rendered}"
@@ -331,12 +337,19 @@ pub fn envoy_gateway(server: &ApiServer) {
     );
 }
 
+/// These values, for one route unless they name others. routes.rs has the cases of the whole Gateway.
+fn with_routes(values: &str) -> String {
+    let mut all = json!({"routes": ["payments"]});
+    deep_merge(&mut all, &serde_json::from_str(values).unwrap());
+    all.to_string()
+}
+
 fn only_the_charts_own_proxy_gets_a_new_key_by_an_upgrade(server: &ApiServer) {
     server.apply(&[secret("envoy-gateway-system", "keys", "KEY")]);
     let render = |creates: bool| {
         let filter = json!({"protect": {"keys": [{"id": "a", "env": "KEY"}]}});
         let values = json!({"filter": filter, "envoyGateway": {"protectSecret": "keys", "createEnvoyProxy": creates}});
-        server.render("envoy-gateway", &values.to_string())
+        server.render("envoy-gateway", &with_routes(&values.to_string()))
     };
     render(true).unwrap();
     assert_refused(render(false), "the pod new lacks the variable KEY");

@@ -10,7 +10,12 @@ use super::helm::{assert_refused, output, render, resources};
 use super::values::validated;
 use crate::release::COMMAND;
 
-const TARGETS: [&str; 3] = ["istio-sidecar", "istio-gateway", "envoy-gateway"];
+const TARGETS: [&str; 4] = [
+    "istio-sidecar",
+    "istio-gateway",
+    "istio-waypoint",
+    "envoy-gateway",
+];
 
 fn values(target: &str) -> Value {
     match target {
@@ -18,6 +23,7 @@ fn values(target: &str) -> Value {
         "envoy-gateway" => {
             json!({"detached": true, "routeTable": "default/eg/http", "routes": ["shop"]})
         }
+        "istio-waypoint" => json!({"detached": true, "services": ["own"]}),
         _ => json!({"detached": true}),
     }
 }
@@ -121,10 +127,10 @@ fn the_job_accepts_a_filter_that_detaches_only_where_the_listener_is() {
             ],
             ["detached", "wait"]
         );
+        let cluster = filter["execute_cluster"].as_str().unwrap();
+        let listener = cluster.trim_end_matches(".http1");
         assert!(
-            filter["execute_if"]
-                .to_string()
-                .contains(filter["execute_cluster"].as_str().unwrap()),
+            filter["execute_if"].to_string().contains(listener),
             "{filter}"
         );
     }
@@ -136,8 +142,8 @@ fn values_that_would_detach_nothing_or_load_no_module_are_refused() {
     for (target, values, advice) in [
         (
             "istio-waypoint",
-            r#"{"detached": true}"#,
-            "remove `detached`",
+            r#"{"detached": true, "routeTable": "http.80"}"#,
+            "remove `routeTable`",
         ),
         ("istio-gateway", r#"{"detached": true}"#, "set `routeTable`"),
         (

@@ -3,12 +3,15 @@
 use std::process::Command;
 
 use serde_json::{Value, json};
+use testkit::deep_merge;
 
 use super::api_server::ApiServer;
 use super::helm::{assert_refused, output, render};
 use crate::release::COMMAND;
 
 const CASES: &str = include_str!("routes.txt");
+const CREATE: [&str; 4] = ["create", "--validate=false", "-f", "-"];
+const POLICIES: &str = "gateway.envoyproxy.io/v1alpha1";
 
 struct Case {
     target: &'static str,
@@ -16,6 +19,8 @@ struct Case {
     /// The entry of `allowWarnings` that the chart names.
     finding: Option<&'static str>,
     validate_agrees: bool,
+    /// A route table that covered requests take, and that the values don't list.
+    inline_table: Option<&'static str>,
     manifests: &'static str,
 }
 
@@ -23,7 +28,8 @@ impl Case {
     fn parse(text: &'static str) -> Case {
         let (title, manifests) = text.split_once('\n').unwrap();
         let words: Vec<_> = title.split(' ').collect();
-        let (target, values) = match words[0] {
+        let mut setup = words[0].split('+');
+        let (target, mut values) = match setup.next().unwrap() {
             "istio" => (
                 "istio-gateway",
                 json!({"detached": true, "routeTable": "http.8080"}),
@@ -35,7 +41,7 @@ impl Case {
             "waypoint" => ("istio-waypoint", json!({})),
             "envoy" => (
                 "envoy-gateway",
-                json!({"detached": true, "routeTable": "default/eg/http"}),
+                json!({"detached": true, "routeTable": "default/eg/http", "routes": ["payments"]}),
             ),
             "envoy-grpc" => (
                 "envoy-gateway",
@@ -47,12 +53,16 @@ impl Case {
             ),
             other => panic!("unknown setup {other}"),
         };
+        for name in setup {
+            deep_merge(&mut values, &change(name, target));
+        }
 
         Case {
             target,
             values,
             finding: Some(words[1]).filter(|word| *word != "passes"),
             validate_agrees: words[2] == "both",
+            inline_table: words.get(3).copied(),
             manifests,
         }
     }
@@ -63,9 +73,35 @@ impl Case {
         values.to_string()
     }
 
-    /// Whether 0.5.0 looked up the resource of the finding, so that an upgrade may.
+    /// Whether 0.5.0 looked up the resource of the finding or refused the values, so that an upgrade may look it up.
     fn is_read_by_an_upgrade(&self) -> bool {
-        self.target != "istio-waypoint" && !self.finding.unwrap().starts_with("bypassed@")
+        let is_whole_gateway =
+            self.values["routes"] == json!([]) && self.values["grpcRoutes"].is_null();
+        let is_detached = self.values["detached"] == true;
+
+        is_whole_gateway || (is_detached && !self.finding.unwrap().starts_with("bypassed@"))
+    }
+}
+
+/// The values that a name after `+` lays over a case's setup.
+fn change(name: &str, target: &str) -> Value {
+    match name {
+        "detached" => json!({"detached": true}),
+        "inline" => json!({"detached": false, "routeTable": ""}),
+        "whole" => json!({"routes": []}),
+        "one-host" => json!({"hosts": ["payments.example.com"]}),
+        "https" if target == "envoy-gateway" => {
+            json!({"routeTable": ["default/eg/http", "default/eg/https"]})
+        }
+        "https" => json!({"routeTable": ["http.8080", "https.443.https.ingress.default"]}),
+        "trusting" => json!({"filter": {"defaults": {"trust_route_retries": true}}}),
+        "trusting-elsewhere" => {
+            let rule = json!({"name": "orders", "match": {"path": {"prefix": "/orders"}}, "trust_route_retries": true});
+            json!({"filter": {"rules": [rule]}})
+        }
+        "older-tag" => json!({"module": {"tag": "0.4.0"}}),
+        "file" => json!({"module": {"url": "file:///module/idempotency.wasm"}}),
+        other => panic!("unknown change {other}"),
     }
 }
 
@@ -74,33 +110,68 @@ fn cases() -> impl Iterator<Item = Case> {
 }
 
 #[test]
-fn a_first_install_refuses_a_route_that_runs_twice_and_an_upgrade_warns() {
-    let server = ApiServer::start();
-    let create = ["create", "--validate=false", "-f", "-"];
-    let cluster = CASES.split("=== ").nth(1).unwrap();
-    server
-        .kubectl(&create, cluster.strip_prefix("cluster").unwrap())
-        .unwrap();
-    server.install("istio-gateway", "{}").unwrap();
-
-    for case in cases() {
-        server.kubectl(&create, case.manifests).unwrap();
-        let installed = server.render(case.target, &case.values_with("enabled", json!(false)));
-        match case.finding {
-            Some(finding) => {
-                assert_refused(installed, &format!("[{finding}]"));
-                let allowed = case.values_with("allowWarnings", json!([finding]));
-                server.render(case.target, &allowed).unwrap();
-                an_upgrade_warns(&server, &case, finding);
-            }
-            None => _ = installed.unwrap(),
-        }
-        server
-            .kubectl(&["delete", "--wait=false", "-f", "-"], case.manifests)
-            .unwrap();
+fn on_istio_a_first_install_refuses_a_route_that_runs_twice_and_an_upgrade_warns() {
+    let server = server_with_release();
+    for case in cases().filter(|case| case.target != "envoy-gateway") {
+        check(&server, &case);
     }
 
     a_missing_definition_is_no_error(&server);
+}
+
+#[test]
+fn on_envoy_gateway_a_first_install_refuses_a_route_that_runs_twice_and_an_upgrade_warns() {
+    let server = server_with_release();
+    for case in cases().filter(|case| case.target == "envoy-gateway") {
+        check(&server, &case);
+    }
+
+    the_whole_gateway_refuses_a_rival_and_what_a_detached_request_would_lose(&server);
+    an_own_envoy_proxy_needs_the_guard_and_each_listener(&server);
+}
+
+fn server_with_release() -> ApiServer {
+    let server = ApiServer::start();
+    let cluster = CASES.split("=== ").nth(1).unwrap();
+    server
+        .kubectl(&CREATE, cluster.strip_prefix("cluster").unwrap())
+        .unwrap();
+    server.install("istio-gateway", "{}").unwrap();
+    server
+}
+
+fn check(server: &ApiServer, case: &Case) {
+    server.kubectl(&CREATE, case.manifests).unwrap();
+
+    let installed = server.render(case.target, &case.values_with("enabled", json!(false)));
+    assert_eq!(
+        installed.is_ok(),
+        case.finding.is_none(),
+        "{:?}\n{}\n{}",
+        installed.as_ref().err(),
+        case.values,
+        case.manifests
+    );
+    if let Some(finding) = case.finding {
+        assert_refused(installed, &format!("[{finding}]"));
+        let allowed = case.values_with("allowWarnings", json!([finding]));
+        server.render(case.target, &allowed).unwrap();
+        an_upgrade_warns(server, case, finding);
+    }
+
+    if let Some(table) = case.inline_table {
+        let notes = server
+            .install(case.target, &case.values.to_string())
+            .unwrap();
+        assert!(
+            notes.contains(&format!("add to `routeTable`:\n- {table}\n")),
+            "{notes}"
+        );
+    }
+
+    server
+        .kubectl(&["delete", "--wait=false", "-f", "-"], case.manifests)
+        .unwrap();
 }
 
 fn an_upgrade_warns(server: &ApiServer, case: &Case, finding: &str) {
@@ -115,6 +186,125 @@ fn an_upgrade_warns(server: &ApiServer, case: &Case, finding: &str) {
             "{notes}"
         );
     }
+}
+
+fn in_team(api: &str, kind: &str, spec: Value) -> Value {
+    json!({"apiVersion": api, "kind": kind, "metadata": {"name": "refunds", "namespace": "team"}, "spec": spec})
+}
+
+fn apply_team_route(server: &ApiServer, rule: Value) {
+    let spec = json!({"parentRefs": [{"name": "eg", "namespace": "default"}], "rules": [rule]});
+    server.apply(&[in_team("gateway.networking.k8s.io/v1", "HTTPRoute", spec)]);
+}
+
+fn the_whole_gateway_refuses_a_rival_and_what_a_detached_request_would_lose(server: &ApiServer) {
+    let values = r#"{"detached": true, "routeTable": ["default/eg/http"]}"#;
+    let refuses = |advice| assert_refused(server.render("envoy-gateway", values), advice);
+    let delete = |resource, namespace| {
+        server
+            .kubectl(&["delete", resource, "--namespace", namespace], "")
+            .unwrap()
+    };
+
+    apply_team_route(server, json!({"sessionPersistence": {}}));
+    refuses("`detached` doesn't work with the HTTPRoute team/refunds");
+
+    apply_team_route(server, json!({}));
+    let route =
+        json!({"group": "gateway.networking.k8s.io", "kind": "HTTPRoute", "name": "refunds"});
+    let spec = json!({"targetRefs": [route], "useClientProtocol": true});
+    server.apply(&[in_team(POLICIES, "BackendTrafficPolicy", spec)]);
+    refuses("`detached` doesn't work with the BackendTrafficPolicy team/refunds");
+    delete("backendtrafficpolicy/refunds", "team");
+
+    let all_routes = json!({"kind": "HTTPRoute", "namespaces": {"from": "All"}});
+    let spec = json!({"targetSelectors": [all_routes], "useClientProtocol": true});
+    let mut from_outside = in_team(POLICIES, "BackendTrafficPolicy", spec);
+    from_outside["metadata"]["namespace"] = json!("istio-system");
+    server.apply(&[from_outside]);
+    refuses("`detached` doesn't work with the BackendTrafficPolicy istio-system/refunds");
+    delete("backendtrafficpolicy/refunds", "istio-system");
+
+    let gateway = json!({"group": "gateway.networking.k8s.io", "kind": "Gateway", "name": "eg"});
+    let mut rival = in_team(
+        POLICIES,
+        "EnvoyExtensionPolicy",
+        json!({"targetRefs": [gateway]}),
+    );
+    rival["metadata"]["namespace"] = json!("default");
+    server.apply(&[rival]);
+    refuses("the Gateway has the EnvoyExtensionPolicy default/refunds, and takes only one");
+    delete("envoyextensionpolicy/refunds", "default");
+
+    // The release's own policy is no rival.
+    server.install("envoy-gateway", values).unwrap();
+    let notes = server.install("envoy-gateway", values).unwrap();
+    assert!(
+        !notes.contains("WARNING") && !notes.contains("add to `routeTable`"),
+        "{notes}"
+    );
+}
+
+/// The chart's EnvoyProxy, which the step before has installed, stands in for a copy of it.
+fn an_own_envoy_proxy_needs_the_guard_and_each_listener(server: &ApiServer) {
+    let values = |tables: &[&str]| {
+        json!({"detached": true, "routeTable": tables, "envoyGateway": {"createEnvoyProxy": false}})
+            .to_string()
+    };
+    let one_table = values(&["default/eg/http"]);
+    apply_team_route(server, json!({"retry": {"attempts": 2}}));
+    server.render("envoy-gateway", &one_table).unwrap();
+
+    let both_tables = values(&["default/eg/http", "default/eg/https"]);
+    assert_refused(
+        server.render("envoy-gateway", &both_tables),
+        "lacks the execution listener of default/eg/https",
+    );
+
+    let proxy = server
+        .kubectl(&["get", "envoyproxy", "idempotency", "--output=json"], "")
+        .unwrap();
+    server
+        .kubectl(
+            &["replace", "-f", "-"],
+            &proxy.replace("single_attempt", "other"),
+        )
+        .unwrap();
+    let finding = "EnvoyProxy lacks the retry guard";
+    assert_refused(server.render("envoy-gateway", &one_table), finding);
+    let notes = server.install("envoy-gateway", &one_table).unwrap();
+    assert!(notes.contains(finding), "{notes}");
+}
+
+#[test]
+fn values_that_need_the_guard_or_todays_module_are_refused_without_it() {
+    let mut grpc = json!({"detached": true, "routeTable": "http.8080", "filter": {"defaults": {"grpc": "protect"}}});
+    render("istio-gateway", &grpc.to_string()).unwrap();
+    deep_merge(&mut grpc, &change("trusting", "istio-gateway"));
+    assert_refused(
+        render("istio-gateway", &grpc.to_string()),
+        "istio.hasSafeRetries",
+    );
+
+    let address =
+        json!({"url": "https://files.example/0.4.0/idempotency.wasm", "sha256": "0".repeat(64)});
+    for module in [json!({"tag": "0.4.0"}), address] {
+        let values =
+            json!({"detached": true, "routeTable": ["http.8080", "http.8081"], "module": module});
+        assert_refused(
+            render("istio-gateway", &values.to_string()),
+            "keep one name in `routeTable`",
+        );
+    }
+}
+
+#[test]
+fn the_whole_gateway_is_protected_only_from_its_namespace() {
+    let values = r#"{"envoyGateway": {"gatewayNamespace": "edge"}}"#;
+    assert_refused(
+        render("envoy-gateway", values),
+        "install the chart in the namespace edge",
+    );
 }
 
 fn a_missing_definition_is_no_error(server: &ApiServer) {

@@ -1,0 +1,117 @@
+{{/* Finds where _guard.tpl doesn't keep a route's retries from running a request twice. */}}
+
+{{/* Why no route of the release has the guard. Empty if they have it. */}}
+{{- define "idempotency.guardGap" -}}
+{{- $values := .Values }}
+{{- $ownProxy := and (eq $values.target "envoy-gateway") (not $values.envoyGateway.createEnvoyProxy) }}
+{{- if not $values.detached -}}
+  only `detached` has a retry guard
+{{- else if eq $values.target "istio-waypoint" }}
+  {{- /* Its guard is a Lua filter, which works with any module. */}}
+{{- else if include "idempotency.olderModule" . -}}
+  {{ include "idempotency.olderModule" . }} is too old for the retry guard
+{{- else if and $ownProxy $values.checkCluster (not (include "idempotency.ownProxyHasGuard" .)) -}}
+  the Gateway's EnvoyProxy lacks the retry guard of the chart's `bootstrap`
+{{- end }}
+{{- end }}
+
+{{/* Not empty if an enforced rule has no guard on any route. */}}
+{{- define "idempotency.hasUnguardedRule" -}}
+{{- include "idempotency.guardGap" . }}
+{{- range include "idempotency.enforcedRules" . | fromJsonArray }}
+  {{- if .trustsRetries }}true{{ end }}
+{{- end }}
+{{- end }}
+
+{{- define "idempotency.ownProxyHasGuard" -}}
+{{- with lookup "gateway.networking.k8s.io/v1" "Gateway" (include "idempotency.gatewayNamespace" .) .Values.gateway }}
+  {{- $bootstrap := (include "idempotency.envoyProxyOf" . | fromJson).bootstrap | toJson }}
+  {{- if and (contains "single_attempt" $bootstrap) (contains "idempotency_bytes_sent" $bootstrap) }}true{{ end }}
+{{- end }}
+{{- end }}
+
+{{/* The tag, the address or the image that shows the module to be of 0.5.0 or earlier. A digest shows nothing. */}}
+{{- define "idempotency.olderModule" -}}
+{{- $module := .Values.module }}
+{{- $sources := list }}
+{{- if hasPrefix "file://" ($module.url | default "") }}
+  {{- $sources = include "idempotency.imagesWithModule" . | fromJsonArray }}
+{{- else if $module.url }}
+  {{- $sources = list (regexReplaceAll "^https://[^/]*|[?].*" $module.url "") }}
+{{- else if $module.tag }}
+  {{- $sources = list (print $module.repository ":" $module.tag) }}
+{{- end }}
+{{- $older := list }}
+{{- range $sources }}
+  {{- $version := regexFind "[:/-]v?0[.][0-5][.][0-9]+" . | regexFind "0.*" }}
+  {{- if and $version (ne $version $.Chart.AppVersion) }}
+    {{- $older = append $older (print "the module of " .) }}
+  {{- end }}
+{{- end }}
+{{- first $older | default "" }}
+{{- end }}
+
+{{/* The project's images in the init containers and the volumes of Istio's proxies, as JSON. */}}
+{{- define "idempotency.imagesWithModule" -}}
+{{- $images := list }}
+{{- if and .Values.checkCluster (or .Values.enabled .Release.IsInstall) }}
+  {{- $selector := include "idempotency.proxySelector" . | fromYaml }}
+  {{- range (lookup "v1" "Pod" .Release.Namespace "").items }}
+    {{- $hasEnded := or .metadata.deletionTimestamp (has .status.phase (list "Succeeded" "Failed")) }}
+    {{- if and (not $hasEnded) (include "idempotency.matches" (list $selector .metadata.labels)) }}
+      {{- range .spec.initContainers }}
+        {{- $images = append $images .image }}
+      {{- end }}
+      {{- range .spec.volumes }}
+        {{- $images = append $images (dig "image" "reference" "" .) }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- $own := list }}
+{{- range $images }}
+  {{- if or (contains (print (base $.Values.module.repository) ":") .) (contains (print (base $.Values.store.repository) ":") .) }}
+    {{- $own = append $own . }}
+  {{- end }}
+{{- end }}
+{{- toJson $own }}
+{{- end }}
+
+{{/* An older module refuses `execute_else`, and the proxies would answer 500. */}}
+{{- define "idempotency.checkModuleTakesTables" -}}
+{{- if and .Values.enabled .Values.detached (gt (include "idempotency.routeTables" . | fromJsonArray | len) 1) }}
+  {{- with include "idempotency.olderModule" . }}
+    {{- fail (printf "keep one name in `routeTable` until the proxies have the chart's module: %s takes only one" .) }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the scan, a route's hosts, and its matches. Why a covered request on it may lack the guard. */}}
+{{- define "idempotency.routeGap" -}}
+{{- $scan := first . }}
+{{- $gap := $scan.gap }}
+{{- range $scan.rules }}
+  {{- if and (not $gap) .trustsRetries (include "idempotency.mayTake" (prepend (rest $) (dict "rules" (list .)))) }}
+    {{- $gap = "a rule with trust_route_retries has no retry guard" }}
+  {{- end }}
+{{- end }}
+{{- $gap }}
+{{- end }}
+
+{{/* Takes the scan, a patching resource, and one of its patches of a cluster. A cluster's own filters replace the guard. */}}
+{{- define "idempotency.scanClusterPatch" -}}
+{{- $scan := first . }}
+{{- $resource := index . 1 }}
+{{- with regexFind "(?i)http_?filters|http3_?protocol_?options|upstream_?config" (toJson (last .)) }}
+  {{- $gap := printf "the retry guard doesn't cover a cluster with the %s of the %s %s/%s" . $resource.kind $resource.metadata.namespace $resource.metadata.name }}
+  {{- $_ := set $scan "gap" ($scan.gap | default $gap) }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the scan, a route, the place of one of its rules, and what changes the headers there. They would undo the guard. */}}
+{{- define "idempotency.scanRetryHeaders" -}}
+{{- with regexFind "x-envoy-(max-retries|retry-on|retry-grpc-on|upstream-rq-per-try-timeout-ms|hedge-on-per-try-timeout)" (last . | toJson | lower) }}
+  {{- $fault := printf "changes the header %s in %s, which can resend requests that may have run: remove that" . (index $ 2) }}
+  {{- include "idempotency.addFinding" (list (first $) "route-retries" (index $ 1) $fault) }}
+{{- end }}
+{{- end }}
