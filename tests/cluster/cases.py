@@ -18,6 +18,8 @@ CUT_OFF = ("424, ran 1", "424, ran 0")
 # The commit of 0.5.0, as in make/test.mk.
 RELEASED = "078e5c95"
 HELD_CONNECTIONS = 20
+# A callout can't carry a header value that isn't UTF-8, so this request runs inline.
+NOT_PORTABLE = {"x-note": "caf\xe9"}
 STORE = "deployment/idempotency-store"
 WITH_GRPC = "--set filter.defaults.grpc=protect"
 
@@ -43,15 +45,15 @@ class Cases(Namespace):
         self.report("a first install refuses, and an upgrade warns of", words)
 
     @contextlib.contextmanager
-    def older_connections(self):
+    def older_connections(self, case="connections from before the install"):
         """Opens connections, lets the caller enable the filter and pass `helm test`, and pays on each at once."""
         request = {"url": f"{self.url}/payments?delay=1", "host": self.host, "count": HELD_CONNECTIONS}
         until("the connections are open", lambda: self.ask("hold", **request) == HELD_CONNECTIONS)
         yield
         paid = self.ask("payOnHeld")
         once = paid["ends"].count("201 and 201, ran 1")
-        self.report("connections from before the install", f"{once} of {HELD_CONNECTIONS} ran once; the client still had {paid['open']} open")
-        expect(once == HELD_CONNECTIONS, f"connections from before the install: {paid}")
+        self.report(case, f"{once} of {HELD_CONNECTIONS} ran once; the client still had {paid['open']} open")
+        expect(once == HELD_CONNECTIONS, f"{case}: {paid}")
 
     def check_later_retry(self, case, has_try_timeout):
         """The route has just got two retries. A path that the filter doesn't cover shows when they apply."""
@@ -65,6 +67,18 @@ class Cases(Namespace):
         expect([answer["runs"] for answer in slow] == [1] * 4, f"{case}, a slow payment: {slow}")
         self.report(case, f"4 that fail and 4 slow ones ran 1; the retries of the slow ones got {[answer['status'] for answer in slow]}")
 
+    def check_inline_retry(self, case, url=None, **more):
+        """The route retries a 503, and these payments run inline, where the router has no guard."""
+        self.check_inline(url, case, **more)
+        failed = [self.send("/payments?status=503", url, **more) for _ in range(4)]
+        expect([(answer["status"], answer["runs"]) for answer in failed] == [(503, 1)] * 4, f"{case}, a payment that fails: {failed}")
+        self.report(case, "with retries on the route, 4 that fail ran 1")
+
+    def check_detached(self, url, where, **more):
+        answers = [self.after_a_timeout(url, **more) for _ in range(3)]
+        expect([(answer["status"], answer["runs"]) for answer in answers] == [(201, 1)] * 3, f"{where} must be detached: {answers}")
+        self.report(where, "3 clients that time out get 201, ran 1")
+
     def check_the_table(self):
         large = self.after_a_timeout(body=json.dumps({"note": "x" * 100_000}))
         expect((large["status"], large["runs"]) == (201, 1), f"a client that timed out: {large}")
@@ -74,8 +88,8 @@ class Cases(Namespace):
         with self.load("clients that time out get one execution", [{"delay": 1.5, "leaves": True}]):
             pass
 
-    def check_inline(self, url, where):
-        answer = self.after_a_timeout(url)
+    def check_inline(self, url, where, **more):
+        answer = self.after_a_timeout(url, **more)
         expect((answer["status"], answer["runs"]) == (424, 1), f"{where} must run inline: {answer}")
         self.report(where, "inline, ran 1")
 
@@ -153,8 +167,10 @@ class Cases(Namespace):
         expect(statuses == [201] * 10, f"after the uninstall: {statuses}")
         self.report("requests pass after an uninstall", "10 of 10 pass")
 
-    def check_update(self, values, steps=("",), settle=lambda: None):
+    def check_update(self, values, steps=("",), settle=lambda: None, before_rollback=None):
         """Installs 0.5.0 with its `values`, upgrades once with the flags of each of the `steps`, and rolls back."""
+        # A new module in running proxies may cut off executions. Pods that keep theirs must lose none.
+        also = () if before_rollback else CUT_OFF
         self.shell.write("values.yaml", values + "verify: { secret: test-request, args: [ --distinct=/id ] }\n")
         released = f"--set registry={self.settings.registry}/released"
         self.run(f"helm install idempotency {self.settings.released_chart} -f values.yaml {released} --set enabled=false --wait")
@@ -170,13 +186,15 @@ class Cases(Namespace):
             answer = self.after_a_timeout()
             expect((answer["status"], answer["runs"]) == (201, 1), f"a client that timed out: {answer}")
 
-        with self.load("an upgrade from 0.5.0", QUICK, CUT_OFF, after=50):
+        with self.load("an upgrade from 0.5.0", QUICK, also, after=50):
             for flags in steps:
                 self.run(self.upgrade(flags))
             settle()
         self.run("helm test idempotency --logs")
         still_replays()
-        with self.load("a rollback to 0.5.0", QUICK, CUT_OFF, after=50):
+        with self.load("a rollback to 0.5.0", QUICK, also, after=50):
+            if before_rollback:
+                before_rollback()
             self.run("helm rollback idempotency 2 --wait")
             settle()
         still_replays()

@@ -3,7 +3,7 @@
 import json
 import uuid
 
-from cases import RELEASED, WITH_GRPC, Cases
+from cases import NOT_PORTABLE, RELEASED, WITH_GRPC, Cases
 from namespace import QUICK
 from shell import expect, until
 
@@ -48,7 +48,33 @@ spec:
   http:
   - match: [ { uri: { prefix: /payments/v2 } } ]
     route: [ { destination: { host: payments, port: { number: 8080 } } } ]
-    retries: { attempts: 3, retryOn: 5xx }
+    retries: { attempts: 3, retryOn: 5xx, perTryTimeout: 1s }
+"""
+SECOND_TEAM = """
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: { name: orders }
+spec:
+  selector: { istio: idempotency-test }
+  servers:
+  - { hosts: [ orders.example.com ], port: { name: https, number: 443, protocol: HTTPS }, tls: { mode: SIMPLE, credentialName: payments } }
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: { name: orders }
+spec:
+  hosts: [ orders.example.com ]
+  gateways: [ orders ]
+  http:
+  - route: [ { destination: { host: payments, port: { number: 8080 } } } ]
+    retries: { attempts: 2, retryOn: 5xx }
+"""
+TELEMETRY = """
+apiVersion: telemetry.istio.io/v1
+kind: Telemetry
+metadata: { name: tracing }
+spec:
+  tracing: [ { providers: [ { name: idempotency-test } ], randomSamplingPercentage: 100 } ]
 """
 
 
@@ -78,7 +104,26 @@ class Istio(Cases):
         # The patch is merged with today's, whose volume may be an image.
         self.run(script.replace("emptyDir: {}", "emptyDir: {}, image: null"))
         self.settle(self.proxies)
-        self.check_update(self.guide(values, commit=RELEASED))
+        self.check_update(self.guide(values, commit=RELEASED), before_rollback=self.use_former_cluster)
+
+    def use_former_cluster(self):
+        self.run(self.guide("former-cluster", "operate/upgrade.md"))
+        # Executions take less than a second, so those that began before the change have ended by then.
+        self.ask("more", count=50)
+
+    def check_log(self, answer):
+        request_id = json.loads(answer["body"])["headers"]["x-request-id"]
+        selector = self.run(f"kubectl get {self.proxies} -o jsonpath={{.spec.selector.matchLabels}}")
+        labels = ",".join(f"{name}={value}" for name, value in json.loads(selector).items())
+
+        def lines():
+            log = self.run(f"kubectl logs -l {labels} -c istio-proxy --tail 200")
+            return [json.loads(line) for line in log.splitlines() if request_id in line and "idempotency_execute" in line]
+
+        [line] = until("the execution is logged", lines)
+        addresses = self.run("kubectl get pods -l app=payments -o jsonpath={..podIP}").split()
+        expect(line["upstream_host"] in [f"{address}:8080" for address in addresses], f"the upstream host: {line}")
+        self.report("the log of a detached payment", "has the upstream host")
 
     def check_rollout(self):
         with self.without_registry(), self.load("a rollout of the proxies without the registry loses no result"):
@@ -98,6 +143,7 @@ class Sidecar(Istio):
         self.check_refusal(f"EnvoyFilter {self.namespace}/audit", manifests=LATER_FILTER)
         self.check_the_table()
         self.check_identity()
+        self.check_trace_and_log()
         self.check_denied("http://payments:8081", headers={"x-idempotency-inbound-cluster": "inbound|8080||"})
         self.check_closed_port()
         self.check_on_call()
@@ -120,6 +166,14 @@ class Sidecar(Istio):
             expect(not [name for name in seen["headers"] if name.startswith("x-idempotency")], f"the headers: {seen}")
         expect(detached["peer"] == plain["peer"], f"the peer: {detached} and {plain}")
         self.report("the caller's certificate and address", "kept")
+
+    def check_trace_and_log(self):
+        self.run(self.upgrade("--set detachedLog=true"))
+        until("the proxies log", lambda: self.send() and "idempotency_execute" in self.run("kubectl logs -l app=payments -c istio-proxy"))
+        parent = f"00-{uuid.uuid4().hex}-00f067aa0ba902b7-01"
+        answers = [self.after_a_timeout(headers={"traceparent": parent}) for _ in range(2)]
+        expect(all(json.loads(answer["body"])["headers"]["traceparent"] == parent for answer in answers), f"the trace: {answers}")
+        self.check_log(answers[-1])
 
     def check_closed_port(self):
         key = uuid.uuid4().hex
@@ -183,14 +237,15 @@ class Gateway(Istio):
         self.check_routes()
         self.check_later_retries()
         self.check_denied(f"{self.url}:81")
-        self.check_inline("https://istio-ingressgateway", "HTTPS, another table")
+        self.check_tables()
+        self.check_trace_and_log()
         self.check_on_call()
         self.check_rollout()
         with self.load("a rollout of the service and of istiod"):
             self.restart("deployment/payments")
             self.restart("deployment/istiod", "istio-system")
         self.check_store()
-        self.run(self.upgrade(f"{WITH_GRPC} --set istio.hasSafeRetries=true"))
+        self.run(self.upgrade(WITH_GRPC))
         self.check_grpc(self.url)
         with self.load("a change to a table that doesn't exist", QUICK, after=50):
             self.run(self.upgrade("--set routeTable=http.1 --set checkCluster=false"))
@@ -204,11 +259,47 @@ class Gateway(Istio):
     def check_later_retries(self):
         self.set_retries(retryOn="5xx")
         self.check_later_retry("the route gets retryOn: 5xx", has_try_timeout=False)
+        self.check_inline_retry("a header that a callout can't carry", headers=NOT_PORTABLE)
+        self.check_inline_retry("HTTPS, a table that isn't listed", "https://istio-ingressgateway")
         self.set_retries(retryOn="5xx", perTryTimeout="1s")
         self.check_later_retry("the route gets a timeout for each try", has_try_timeout=True)
 
         self.set_retries(retryOn="connect-failure,refused-stream")
         until("the route no longer retries", lambda: all(self.send("/uncovered?status=503")["runs"] == 1 for _ in range(8)))
+
+    def check_tables(self):
+        """One release for HTTP and for two hosts with HTTPS, of which another team routes the second."""
+        self.shell.apply(SECOND_TEAM)
+        hosts = [self.host, "orders.example.com"]
+        tables = ["http.8080", f"https.443.https.ingress.{self.namespace}", f"https.443.https.orders.{self.namespace}"]
+        self.run(self.upgrade(f"--set-json 'routeTable={json.dumps(tables)}' --set-json 'hosts={json.dumps(hosts)}'"))
+        self.run("helm test idempotency")
+        secure = "https://istio-ingressgateway"
+        until("the second host is detached", lambda: all(self.after_a_timeout(secure, host=hosts[1])["status"] == 201 for _ in range(2)))
+
+        self.check_detached(self.url, "one release, HTTP")
+        for host in hosts:
+            self.check_detached(secure, f"one release, HTTPS for {host}", host=host)
+        self.run("kubectl delete -f -", SECOND_TEAM)
+
+    def check_trace_and_log(self):
+        self.shell.apply(TELEMETRY)
+        self.shell.write("observing.yaml", self.guide("observing"))
+        self.run(self.upgrade("-f observing.yaml"))
+
+        def trace_of(answer):
+            return json.loads(answer["body"])["headers"].get("x-b3-traceid")
+
+        until("the mesh's provider idempotency-test traces", lambda: all(trace_of(self.send()) for _ in range(8)))
+        answer = self.after_a_timeout()
+        expect((answer["status"], answer["runs"]) == (201, 1), f"a traced payment: {answer}")
+        until("the gateway reports its span in that trace", lambda: any("/payments" in url for url in self.ask("urlsOfTrace", id=trace_of(answer))))
+        self.report("the trace of a client that times out", "the service and the gateway share it")
+        self.check_log(answer)
+
+        inline = json.loads(self.send(headers=NOT_PORTABLE)["body"])["headers"]
+        expect(not [name for name in inline if name.startswith("x-idempotency")], f"the headers of an inline payment: {inline}")
+        self.run("kubectl delete -f -", TELEMETRY)
 
     def set_retries(self, **retries):
         patch = [{"op": "replace", "path": "/spec/http/2/retries", "value": {"attempts": 2, **retries}}]
@@ -216,8 +307,6 @@ class Gateway(Istio):
 
 
 class GatewayApi(Istio):
-    """The guide's test goes over HTTP. The detached table is that of HTTPS."""
-
     proxies = "deployment/shop-istio"
 
     def check(self):
@@ -226,7 +315,7 @@ class GatewayApi(Istio):
             "istio-system": self.namespace,
             r"selector:.*\nserviceAccounts:.*": "gateway: shop",
             "istio-ingressgateway": "shop-istio",
-            r"http\.8080": f"https.443.default.shop~istio-autogenerated-k8s-gateway~https.{self.namespace}",
+            r"http\.8080": f"http.80, https.443.default.shop~istio-autogenerated-k8s-gateway~https.{self.namespace}",
         }
         self.apply("istio-gateway-api.yaml")
         self.run(f"kubectl wait --for create --timeout 1m {self.proxies}")
@@ -234,6 +323,6 @@ class GatewayApi(Istio):
         self.follow_guide(self.guide("values"), ["pods", "gateway-names"])
         self.check_the_table()
         self.check_routes()
-        self.check_inline("http://shop-istio", "HTTP, another table")
+        self.check_detached("http://shop-istio", "HTTP, beside HTTPS")
         self.check_rollout()
         self.check_uninstall()

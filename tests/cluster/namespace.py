@@ -64,8 +64,8 @@ class Namespace:
     def ask(self, command, **arguments):
         return json.loads(self.run(f"kubectl exec deployment/client -c client -- node /shop/client.js {command} {shlex.quote(json.dumps(arguments))}"))
 
-    def send(self, path="/payments", url=None, key=None, **more):
-        return self.ask("send", url=(url or self.url) + path, host=self.host, key=key or uuid.uuid4().hex, **more)
+    def send(self, path="/payments", url=None, key=None, host=None, **more):
+        return self.ask("send", url=(url or self.url) + path, host=host or self.host, key=key or uuid.uuid4().hex, **more)
 
     def after_a_timeout(self, url=None, **more):
         """The answer to the retry of a client that has given up."""

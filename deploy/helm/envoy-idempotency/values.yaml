@@ -1,4 +1,4 @@
-# Install the chart in the namespace of what it protects: the gateway, the workload, the services or the routes.
+# Install the chart in the namespace of what it protects: the gateway, the workload, the services, or with `routes` the routes.
 # examples/ has a working file for each target.
 
 # istio-gateway, istio-sidecar, istio-waypoint or envoy-gateway.
@@ -17,7 +17,7 @@ gateway: ""
 serviceAccounts: []
 # istio-waypoint: the Services to protect.
 services: []
-# envoy-gateway: the HTTPRoutes to protect.
+# envoy-gateway: the HTTPRoutes to protect. Without these and `grpcRoutes`, all routes of the Gateway are protected, also later ones.
 routes: []
 # envoy-gateway: the GRPCRoutes to protect. They need `filter.defaults.grpc: protect`.
 grpcRoutes: []
@@ -62,11 +62,14 @@ redis:
 # `body_from`. `rules` come before those of `paths`. It also sets `store.redis.format: compact`: choose `hash` while a filter
 # of version 0.2.0 or earlier uses the same records. `store.redis` also applies to PostgreSQL, for which its `timeout` is 1s.
 filter: {}
-# true finishes a request whose client has left, and lets a retry wait for the response. Not for istio-waypoint.
+# true finishes a request whose client has left, and lets a retry wait for the response.
 detached: false
-# With `detached` on a gateway: Envoy's name of the route table that your clients reach, such as http.8080 on Istio, or
-# NAMESPACE/GATEWAY/LISTENER on Envoy Gateway. If it is wrong, the install lists the names. Requests of other tables run inline.
+# With `detached` on a gateway: Envoy's names of the route tables that your clients reach, such as [ http.8080 ] on Istio, or
+# [ NAMESPACE/GATEWAY/LISTENER ] on Envoy Gateway. If one is wrong, the install lists the names. Requests of other tables run inline.
+# More than one table needs the module of 0.6.0 or newer.
 routeTable: ""
+# true prints a line with the upstream host for each detached request, which the proxy's own access log lacks.
+detachedLog: false
 # istio-gateway, in place of `detached`: the full host names of all services behind the protected paths, such as
 # payments.default.svc.cluster.local. The filter then sends requests to them itself, and they skip their route.
 # Read "Direct execution" in the chart's reference first.
@@ -133,20 +136,22 @@ istio:
   # The filter's priority among the plugins. The body reader has the next higher one.
   priority: 10
   # istio-gateway and istio-waypoint with `grpc: protect`: true once the routes of those calls retry only on connect-failure and
-  # refused-stream. Istio's default sends a call again that may have run.
+  # refused-stream. Istio's default sends a call again that may have run. Not needed with `detached`.
   hasSafeRetries: false
+  # istio-gateway with `detached`: true if the gateway traces, so that a detached request stays in its trace.
+  tracing: false
   # Those of `detachedDirect` that speak gRPC, and so HTTP/2.
   grpcServices: []
 
 envoyGateway:
-  # The namespace of the Gateway, if it isn't that of the routes.
+  # With `routes`: the namespace of the Gateway, if it isn't theirs.
   gatewayNamespace: ""
   # The namespace of the proxies' pods.
   proxyNamespace: envoy-gateway-system
   # false if the Gateway has its own. Copy the fields of the chart's resource into that one.
   createEnvoyProxy: true
   createClientTrafficPolicy: true
-  # The `wasm` entries of the Gateway's EnvoyExtensionPolicy, which the chart's policy replaces on its routes.
+  # Your own `wasm` entries for the Gateway, which run before the filter. The chart's policy replaces any other list.
   # Don't shorten the list under traffic: open connections would lose the filter. Replace the entry with one that does nothing.
   wasmBefore: []
   # true adds the Lua filter without which the retry of a gRPC call gets ALREADY_EXISTS. It needs `extensionApis.enableLua`, and moves

@@ -10,6 +10,7 @@ const RETRIED = [0, 409, 500, 502, 503, 504];
 const PATIENCE = 90_000;
 const ledger = new Map();
 const runs = (key) => ledger.get(key)?.size ?? 0;
+const spans = [];
 let load;
 let held;
 
@@ -20,7 +21,7 @@ function send({ url, host, key, method = "POST", headers = {}, body = "{}", time
   return new Promise((resolve) => {
     const failed = (error) => resolve({ status: 0, headers: {}, body: error.code });
     const answered = (response) => text(response).then((body) => resolve({ status: response.statusCode, headers: response.headers, body }), failed);
-    (url.startsWith("https") ? https : http).request(url, options, answered).on("error", failed).end(method === "POST" ? body : undefined);
+    (url.startsWith("https") ? https : http).request(url, options, answered).on("error", failed).end(method === "POST" ? Buffer.from(body) : undefined);
   });
 }
 
@@ -66,6 +67,9 @@ async function payOn(agent, target) {
 
 const commands = {
   ran: ({ key, id }) => ledger.set(key, (ledger.get(key) ?? new Set()).add(id)).size,
+  // Zipkin's collector, for the gateway's tracer.
+  "api/v2/spans": (batch) => spans.push(...batch),
+  urlsOfTrace: ({ id }) => spans.filter((span) => span.traceId === id).map((span) => span.tags?.["http.url"] ?? ""),
   send: async (request) => ({ ...(await send(request)), runs: runs(request.key) }),
   call: async (request) => ({ ...(await call(request)), runs: runs(request.key) }),
   // The requests overlap, so that a sidecar on the way opens as many connections. Answers how many are open.

@@ -17,7 +17,7 @@ mod plugins;
 
 use std::fmt::Display;
 
-use crate::blocks::{RetryGuard, lua_source};
+use crate::blocks::{RetryGuard, Tracing, lua_source};
 
 /// The path and the text of each shipped file.
 ///
@@ -68,6 +68,22 @@ pub fn shipped() -> Result<Vec<(&'static str, String)>, saphyr::ScanError> {
         file(
             "deploy/helm/envoy-idempotency/files/retry-report.yaml",
             RetryGuard::report_filters(),
+        ),
+        file(
+            "deploy/helm/envoy-idempotency/files/trace.lua",
+            Tracing::SCRIPT.trim_end(),
+        ),
+        file(
+            "deploy/helm/envoy-idempotency/files/trace-cluster.yaml",
+            Tracing::cluster(),
+        ),
+        file(
+            "deploy/helm/envoy-idempotency/files/trace-listener.yaml",
+            Tracing::listener(),
+        ),
+        file(
+            "deploy/helm/envoy-idempotency/files/trace-headers.yaml",
+            format!("[{}]", Tracing::HEADERS.join(", ")),
         ),
         file("deploy/envoy.yaml", bootstraps::compose()),
         file("envoy/recipes/webhooks.yaml", bootstraps::webhooks()?),

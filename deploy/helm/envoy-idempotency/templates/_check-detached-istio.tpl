@@ -6,6 +6,8 @@
 {{- if eq $root.Values.target "istio-sidecar" }}
   {{- include "idempotency.checkDeclaredPorts" $services }}
   {{- include "idempotency.checkInboundProtocol" (list $root $pod $services) }}
+{{- else if eq $root.Values.target "istio-waypoint" }}
+  {{- include "idempotency.checkDetachedOnWaypoint" $root }}
 {{- else if $root.Values.gateway }}
   {{- include "idempotency.checkHttpRoutes" $root }}
 {{- else }}
@@ -246,7 +248,7 @@
         {{- $isLater := or
           (and (eq $operation "ADD") (not (has (.patch.filterClass | default "") (list "AUTHN" "AUTHZ"))))
           (and (eq $operation "INSERT_AFTER") (not $beside))
-          (and (has $operation (list "INSERT_BEFORE" "INSERT_AFTER")) (regexMatch "[.](router|cors|fault|grpc_stats|grpc_web|stats|alpn)$" $beside)) }}
+          (and (has $operation (list "INSERT_BEFORE" "INSERT_AFTER")) (regexMatch "[.](router|cors|fault|grpc_stats|grpc_web|stats|alpn)$|^waypoint_upstream_peer_metadata$" $beside)) }}
         {{- if and (eq .applyTo "HTTP_FILTER") $isLater }}
           {{- include "idempotency.refuseDetached" (list $filter (printf "%s. Insert it with INSERT_FIRST, or next to a filter of authorization" $skipped)) }}
         {{- else if has .applyTo (list "HTTP_ROUTE" "VIRTUAL_HOST" "ROUTE_CONFIGURATION") }}
@@ -268,7 +270,9 @@
 {{- $extension := last . }}
 {{- $spec := $extension.spec }}
 {{- if ne (dig "metadata" "labels" "app.kubernetes.io/name" "" $extension) $root.Chart.Name }}
-  {{- if or $spec.targetRefs $spec.targetRef }}
+  {{- if eq $root.Values.target "istio-waypoint" }}
+    {{- include "idempotency.targetsWaypoint" (list $root $extension) }}
+  {{- else if or $spec.targetRefs $spec.targetRef }}
     {{- include "idempotency.targets" (list $extension (dict "kind" "Gateway" "metadata" (dict "name" $root.Values.gateway))) }}
   {{- else }}
     {{- $selector := dig "workloadSelector" "labels" (dig "selector" "matchLabels" dict $spec) $spec }}

@@ -1,27 +1,48 @@
 {{/* The execution listener of `detached`, and what leads a request to it. */}}
 
-{{/* The name of the listener and of its cluster. Several releases may share a proxy. */}}
+{{/* The name of the first listener and of its cluster. Several releases may share a proxy. */}}
 {{- define "idempotency.execution" -}}
 idempotency-execute.{{ .Release.Namespace }}.{{ .Release.Name }}
 {{- end }}
 
+{{/* The names in `routeTable`, which is one name or a list, as JSON. */}}
+{{- define "idempotency.routeTables" -}}
+{{- $tables := .Values.routeTable }}
+{{- ternary $tables (list $tables) (kindIs "slice" $tables) | compact | toJson }}
+{{- end }}
+
 {{/*
-The filter's `execute_if`. Each mark comes with the listener, in the same resource, so a proxy without the listener runs requests inline.
-Envoy Gateway gives a filter chain the name of its route table.
+The execution listeners, as JSON: the name, the cluster and the table of each. Only a gateway's have a table. Where the chart of
+0.5.0 had a cluster that changes in running proxies, today's has another name: see idempotency.formerCluster.
+*/}}
+{{- define "idempotency.executions" -}}
+{{- $first := include "idempotency.execution" . }}
+{{- $suffix := ternary ".http1" "" (has .Values.target (list "istio-gateway" "istio-sidecar")) }}
+{{- $executions := list }}
+{{- range $index, $table := include "idempotency.routeTables" . | fromJsonArray | default (list "") }}
+  {{- $name := ternary $first (print $first "." (sha256sum $table | trunc 8)) (eq $index 0) }}
+  {{- $executions = append $executions (dict "name" $name "cluster" (print $name $suffix) "table" $table) }}
+{{- end }}
+{{- toJson $executions }}
+{{- end }}
+
+{{/*
+Takes the root and one of the executions. Its `execute_if`. Each mark comes with the listener, in the same resource, so a proxy
+without the listener runs requests inline. Envoy Gateway gives a filter chain the name of its route table.
 */}}
 {{- define "idempotency.executeIf" -}}
-{{- $name := include "idempotency.execution" . }}
-{{- if eq .Values.target "envoy-gateway" }}
-- { property: [ xds, filter_chain_name ], equals: {{ quote .Values.routeTable }} }
-- { property: [ xds, node, metadata, {{ $name }} ], equals: {{ quote .Values.routeTable }} }
+{{- $execution := last . }}
+{{- if eq (first .).Values.target "envoy-gateway" }}
+- { property: [ xds, filter_chain_name ], equals: {{ quote $execution.table }} }
+- { property: [ xds, node, metadata, {{ $execution.name }} ], equals: {{ quote $execution.table }} }
 {{- else }}
-- { property: [ xds, route_metadata, filter_metadata, {{ $name }}, execution ], equals: detached }
+- { property: [ xds, route_metadata, filter_metadata, {{ $execution.name }}, execution ], equals: detached }
 {{- end }}
 {{- end }}
 
+{{/* Takes one of the executions. A change or the removal of a cluster ends the executions that run through it. */}}
 {{- define "idempotency.executionCluster" -}}
-{{- $name := include "idempotency.execution" . -}}
-name: {{ $name }}
+name: {{ .cluster }}
 connect_timeout: 1s
 # The filter's limits.detached_bytes limits the executions.
 circuit_breakers:
@@ -35,36 +56,32 @@ typed_extension_protocol_options:
     common_http_protocol_options: { max_requests_per_connection: 1, max_headers_count: 10000, max_response_headers_kb: 8192, idle_timeout: 5s }
     explicit_http_config: { http_protocol_options: { enable_trailers: true } }
 load_assignment:
-  cluster_name: {{ $name }}
+  cluster_name: {{ .cluster }}
   endpoints:
   - lb_endpoints:
     - endpoint:
         address:
-          envoy_internal_address: { server_listener_name: {{ $name }} }
+          envoy_internal_address: { server_listener_name: {{ .name }} }
 {{- end }}
 
-{{/*
-The router's part of the retry guard. It can't tell a refused HTTP/2 stream from a request that ran. So where every rule vouches for
-the routes' retries, it counts no bytes, and stops only the retry of a response.
-*/}}
-{{- define "idempotency.retryGuard" -}}
-{{- $config := include "idempotency.filter" . | fromJson }}
-{{- $isTrusted := true }}
-{{- range $config.rules }}
-  {{- $isTrusted = and $isTrusted (dig "trust_route_retries" $config.defaults.trust_route_retries .) }}
-{{- end }}
-{{- $filters := .Files.Get "files/retry-guard.yaml" | trim }}
-{{- if $isTrusted }}
-  {{- $filters = replace "%UPSTREAM_WIRE_BYTES_SENT%" "0" $filters }}
-{{- end }}
-{{- $filters }}
+{{/* The cluster of the chart of 0.5.0. It must stay exactly as it was, so that its executions outlive an upgrade. */}}
+{{- define "idempotency.formerCluster" -}}
+{{- $name := include "idempotency.execution" . }}
+{{- $cluster := include "idempotency.executionCluster" (dict "name" $name "cluster" $name) | fromYaml }}
+{{- $options := get $cluster.typed_extension_protocol_options "envoy.extensions.upstreams.http.v3.HttpProtocolOptions" }}
+{{- $_ := set $options "common_http_protocol_options" (dict "max_headers_count" 1000 "idle_timeout" "5s") }}
+{{- $_ := set $options "explicit_http_config" (dict "http2_protocol_options" dict) }}
+{{- toYaml $cluster }}
 {{- end }}
 
+{{/* Takes the root and one of the executions. */}}
 {{- define "idempotency.executionListener" -}}
-{{- $target := .Values.target -}}
-{{- /* A sidecar's route is the chart's own, and has no retries. */ -}}
-{{- $hasRetryGuard := ne $target "istio-sidecar" -}}
-name: {{ include "idempotency.execution" . }}
+{{- $root := first . -}}
+{{- $execution := last . -}}
+{{- $target := $root.Values.target -}}
+{{- /* The route of a sidecar or a waypoint is the chart's own, and has no retries. */ -}}
+{{- $hasRetryGuard := hasSuffix "-gateway" $target -}}
+name: {{ $execution.name }}
 internal_listener: {}
 # The filter has limited the size of a body. A retry needs all of it in the buffer.
 per_connection_buffer_limit_bytes: 268435456
@@ -88,6 +105,9 @@ filter_chains:
       {{- if eq $target "envoy-gateway" }}
       server_header_transformation: PASS_THROUGH
       {{- end }}
+      {{- if $root.Values.detachedLog }}
+      {{- include "idempotency.executionLog" $root | nindent 6 }}
+      {{- end }}
       http_filters:
       - name: execution_report
         typed_config:
@@ -95,6 +115,9 @@ filter_chains:
           mutations:
             request_mutations:
             - remove: x-envoy-internal
+            {{- if include "idempotency.isTraced" $root }}
+            {{- include "idempotency.restoreTraceHeaders" $root | trim | nindent 12 }}
+            {{- end }}
             response_mutations:
             # With a length, HTTP/1.1 can't carry trailers. The client gets the length of the body.
             - remove: content-length
@@ -120,7 +143,7 @@ filter_chains:
           on_request_headers:
           - object_key: envoy.network.transport_socket.original_dst_address
             format_string: { text_format_source: { inline_string: "%REQ(x-idempotency-inbound-address)%" } }
-      {{- else }}
+      {{- else if ne $target "istio-waypoint" }}
       # A header that authentication has set could lead to another route than the one whose policies the request has passed.
       - name: same_route
         typed_config:
@@ -154,8 +177,8 @@ filter_chains:
         typed_config: { "@type": type.googleapis.com/envoy.extensions.filters.http.cors.v3.Cors }
       {{- end }}
       {{- if $hasRetryGuard }}
-      {{- .Files.Get "files/retry-claimed.yaml" | trim | nindent 6 }}
-      {{- .Files.Get "files/retry-report.yaml" | trim | nindent 6 }}
+      {{- $root.Files.Get "files/retry-claimed.yaml" | trim | nindent 6 }}
+      {{- $root.Files.Get "files/retry-report.yaml" | trim | nindent 6 }}
       {{- end }}
       - name: envoy.filters.http.router
         typed_config:
@@ -163,11 +186,11 @@ filter_chains:
           suppress_envoy_headers: {{ eq $target "envoy-gateway" }}
           {{- if $hasRetryGuard }}
           upstream_http_filters:
-          {{- include "idempotency.retryGuard" . | nindent 10 }}
+          {{- include "idempotency.retryGuard" $root | nindent 10 }}
           - name: envoy.filters.http.upstream_codec
             typed_config: { "@type": type.googleapis.com/envoy.extensions.filters.http.upstream_codec.v3.UpstreamCodec }
           {{- end }}
-      {{- if eq $target "istio-sidecar" }}
+      {{- if has $target (list "istio-sidecar" "istio-waypoint") }}
       # Istio's inbound route, for the port that the request came to.
       route_config:
         virtual_hosts:
@@ -180,9 +203,28 @@ filter_chains:
             route: { cluster_header: x-idempotency-inbound-cluster, timeout: 0s }
       {{- else }}
       rds:
-        route_config_name: {{ quote .Values.routeTable }}
+        route_config_name: {{ quote $execution.table }}
         config_source: { ads: {}, resource_api_version: V3 }
       {{- end }}
+{{- end }}
+
+{{/* The access log of an execution listener. The proxy's own lacks the upstream host of a detached request. */}}
+{{- define "idempotency.executionLog" -}}
+access_log:
+- name: envoy.access_loggers.stdout
+  typed_config:
+    "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StdoutAccessLog
+    log_format:
+      json_format:
+        listener: idempotency_execute
+        start_time: "%START_TIME%"
+        request_id: "%REQ(x-request-id)%"
+        response_code: "%RESPONSE_CODE%"
+        response_flags: "%RESPONSE_FLAGS%"
+        response_code_details: "%RESPONSE_CODE_DETAILS%"
+        duration: "%DURATION%"
+        upstream_cluster: "%UPSTREAM_CLUSTER%"
+        upstream_host: "%UPSTREAM_HOST%"
 {{- end }}
 
 {{/* The patches of the EnvoyFilter. */}}
@@ -190,20 +232,25 @@ filter_chains:
 {{- $name := include "idempotency.execution" . }}
 {{- $isGateway := eq .Values.target "istio-gateway" }}
 {{- /* A sidecar drains only its inbound listeners, so this one is outbound. */}}
-{{- range $kind, $template := dict "CLUSTER" "idempotency.executionCluster" "LISTENER" "idempotency.executionListener" }}
-- applyTo: {{ $kind }}
-  match: { context: {{ ternary "GATEWAY" "SIDECAR_OUTBOUND" $isGateway }} }
+{{- $context := ternary "GATEWAY" "SIDECAR_OUTBOUND" $isGateway }}
+{{- range include "idempotency.executions" . | fromJsonArray }}
+- applyTo: CLUSTER
+  match: { context: {{ $context }} }
   patch:
     operation: ADD
-    value: {{- include $template $ | nindent 6 }}
-{{- end }}
+    value: {{- include "idempotency.executionCluster" . | nindent 6 }}
+- applyTo: LISTENER
+  match: { context: {{ $context }} }
+  patch:
+    operation: ADD
+    value: {{- include "idempotency.executionListener" (list $ .) | nindent 6 }}
 # Marks the routes that the execution listener has. Requests on any other run inline.
 - applyTo: HTTP_ROUTE
   match:
     {{- if $isGateway }}
     context: GATEWAY
     routeConfiguration:
-      name: {{ quote .Values.routeTable }}
+      name: {{ quote .table }}
       vhost: { route: { action: ROUTE } }
     {{- else }}
     context: SIDECAR_INBOUND
@@ -213,7 +260,19 @@ filter_chains:
   patch:
     operation: MERGE
     value:
-      metadata: { filter_metadata: { {{ $name }}: { execution: detached } } }
+      metadata: { filter_metadata: { {{ .name }}: { execution: detached } } }
+{{- end }}
+- applyTo: CLUSTER
+  match: { context: {{ $context }} }
+  patch:
+    operation: ADD
+    value: {{- include "idempotency.formerCluster" . | nindent 6 }}
+{{- if $isGateway }}
+{{ include "idempotency.singleAttemptPatch" "GATEWAY" }}
+{{- end }}
+{{- if include "idempotency.isTraced" . }}
+{{ include "idempotency.tracingPatches" . }}
+{{- end }}
 {{- if not $isGateway }}
 # No Service declares the protocol of these ports, so Istio would pass on the HTTP/1.1 of the execution listener.
 - applyTo: HTTP_ROUTE

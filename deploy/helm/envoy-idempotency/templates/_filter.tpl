@@ -12,8 +12,15 @@
 {{- $config := dict "body_from" "reader" "defaults" $defaults }}
 {{- if .Values.detached }}
   {{- $_ := merge $defaults (dict "execution" "detached" "execute_timeout" "30s" "in_flight" "wait" "wait_timeout" "30s") }}
-  {{- $_ := set $config "execute_cluster" (include "idempotency.execution" .) }}
-  {{- $_ := set $config "execute_if" (include "idempotency.executeIf" . | fromYamlArray) }}
+  {{- $listeners := list }}
+  {{- range include "idempotency.executions" . | fromJsonArray }}
+    {{- $conditions := include "idempotency.executeIf" (list $ .) | fromYamlArray }}
+    {{- $listeners = append $listeners (dict "execute_cluster" .cluster "execute_if" $conditions) }}
+  {{- end }}
+  {{- $_ := merge $config (first $listeners) }}
+  {{- with rest $listeners }}
+    {{- $_ := set $config "execute_else" . }}
+  {{- end }}
 {{- end }}
 {{- $service := dict }}
 {{- if .Values.store.tokenSecret.name }}

@@ -15,9 +15,14 @@ spec:
   bootstrap:
     type: Merge
     value: |
+      {{- $executions := include "idempotency.executions" . | fromJsonArray }}
       {{- if .Values.detached }}
       node:
-        metadata: { {{ include "idempotency.execution" . }}: {{ quote .Values.routeTable }} }
+        metadata:
+          {{ include "idempotency.singleAttempt" . }}
+          {{- range $executions }}
+          {{ .name }}: {{ quote .table }}
+          {{- end }}
       bootstrap_extensions:
       - name: envoy.bootstrap.internal_listener
         typed_config: { "@type": type.googleapis.com/envoy.extensions.bootstrap.internal_listener.v3.InternalListener }
@@ -25,11 +30,15 @@ spec:
       static_resources:
         {{- if .Values.detached }}
         listeners:
-        - {{ include "idempotency.executionListener" . | indent 10 | trim }}
+        {{- range $executions }}
+        - {{ include "idempotency.executionListener" (list $ .) | indent 10 | trim }}
+        {{- end }}
         {{- end }}
         clusters:
         {{- if .Values.detached }}
+        {{- range $executions }}
         - {{ include "idempotency.executionCluster" . | indent 10 | trim }}
+        {{- end }}
         {{- end }}
         - name: {{ include "idempotency.storeCluster" . }}
           type: STRICT_DNS

@@ -62,7 +62,7 @@ spec:
   {{- end }}
   {{- end }}
   {{- if .Values.detached }}
-  {{- include "idempotency.executionPatches" . | trim | nindent 2 }}
+  {{- include (ternary "idempotency.waypointPatches" "idempotency.executionPatches" (eq .Values.target "istio-waypoint")) . | trim | nindent 2 }}
   {{- end }}
   {{- range .Values.detachedDirect }}
   # Envoy marks the filter's requests as internal. Istio replaces the cluster's HTTP options as a whole with these.

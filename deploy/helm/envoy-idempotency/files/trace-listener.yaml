@@ -1,0 +1,28 @@
+name: idempotency-trace
+# Answers with the trace headers that it gets.
+internal_listener: {}
+filter_chains:
+- filters:
+  - name: envoy.filters.network.http_connection_manager
+    typed_config:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
+      stat_prefix: idempotency_trace
+      generate_request_id: false
+      http_filters:
+      - name: envoy.filters.http.router
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
+      route_config:
+        virtual_hosts:
+        - name: echo
+          domains: ["*"]
+          routes:
+          - match: { prefix: / }
+            direct_response: { status: 200 }
+            response_headers_to_add:
+            - header: { key: traceparent, value: "%REQ(traceparent)%" }
+            - header: { key: tracestate, value: "%REQ(tracestate)%" }
+            - header: { key: x-b3-traceid, value: "%REQ(x-b3-traceid)%" }
+            - header: { key: x-b3-spanid, value: "%REQ(x-b3-spanid)%" }
+            - header: { key: x-b3-parentspanid, value: "%REQ(x-b3-parentspanid)%" }
+            - header: { key: x-b3-sampled, value: "%REQ(x-b3-sampled)%" }
