@@ -88,7 +88,7 @@ impl<'m> Reach<'_, 'm> {
         index: &Index<'m>,
         service: VirtualService<'m>,
     ) -> bool {
-        let Self::Istio(proxies) = self else {
+        let Some(proxies) = self.in_front_of_waypoints() else {
             return false;
         };
 
@@ -103,13 +103,21 @@ impl<'m> Reach<'_, 'm> {
 
     /// Whether a proxy behind the gateway, such as a waypoint, may use the route too.
     pub fn may_share_route(&self, index: &Index<'m>, route: Route<'m>) -> bool {
-        let Self::Istio(proxies) = self else {
+        let Some(proxies) = self.in_front_of_waypoints() else {
             return false;
         };
 
         route
             .parents()
             .any(|parent| !parent.is_gateway() && parent_usage(index, proxies, parent) != Usage::No)
+    }
+
+    /// Istio's proxies, unless they are waypoints, which apply the routes of the mesh themselves.
+    fn in_front_of_waypoints(&self) -> Option<&Proxies<'_, 'm>> {
+        match self {
+            Self::Istio(proxies) if proxies.kind != Proxy::Waypoint => Some(proxies),
+            Self::Istio(_) | Self::EnvoyGateway(_) | Self::Unknown => None,
+        }
     }
 
     /// Whether the proxies use the routes of one of Istio's own Gateways.

@@ -3,16 +3,17 @@
 use idempotency::config::Config;
 
 use crate::codes::Code;
+use crate::model::gateway::{Gateway, GatewayClass};
 use crate::model::istio::{
     ConfigPatch, Context, DestinationRule, EnvoyFilter, Extension, Operation, Proxies, Proxy,
     TrafficExtension, WasmPlugin,
 };
-use crate::model::kubernetes::{Index, Location, Resource, Service, may_be_same_namespace};
+use crate::model::kubernetes::{Index, Kind, Location, Resource, Service, may_be_same_namespace};
 use crate::report::Report;
 use crate::rules::mesh::detached::{INLINE, report_needs};
 
 /// The ends of the names of the filters that Istio puts behind all plugins.
-const LAST_FILTERS: [&str; 7] = [
+const LAST_FILTERS: [&str; 8] = [
     ".router",
     ".cors",
     ".fault",
@@ -20,6 +21,7 @@ const LAST_FILTERS: [&str; 7] = [
     ".grpc_web",
     ".stats",
     ".alpn",
+    "waypoint_upstream_peer_metadata",
 ];
 
 /// Reports the plugins, patches and port settings that a detached request would miss.
@@ -37,10 +39,15 @@ pub fn check<'m>(
     check_plugins(index, proxies, report);
 
     let is_sidecar = proxies.is_only_in_server_sidecars() || proxies.kind == Proxy::Sidecar;
+    let is_waypoint = proxies.is_waypoint_of_the_chart();
     for filter in index.all::<EnvoyFilter>() {
         if is_other_resource_on_proxies(*filter, proxies) {
-            check_patches(*filter, is_sidecar, report);
+            check_patches(*filter, is_sidecar || is_waypoint, report);
         }
+    }
+
+    if is_waypoint {
+        check_waypoint_services(index, proxies, report);
     }
 
     if is_sidecar {
@@ -56,9 +63,22 @@ pub fn check<'m>(
 /// Whether a resource may apply to the filter's proxies, and belongs neither to the filter nor
 /// to this project's Helm chart.
 fn is_other_resource_on_proxies<'m>(extension: Extension<'m>, proxies: &Proxies<'_, 'm>) -> bool {
-    !extension.is_same(*proxies.resource)
-        && !extension.is_of_the_chart()
-        && !extension.selection().is_apart(&proxies.selection)
+    if extension.is_same(*proxies.resource) || extension.is_of_the_chart() {
+        return false;
+    }
+
+    let selection = extension.selection();
+    if !proxies.is_waypoint_of_the_chart() {
+        return !selection.is_apart(&proxies.selection);
+    }
+
+    // A waypoint ignores selectors. From the root namespace, its class reaches it.
+    let may_be_its_gateway = |name| proxies.gateways.is_empty() || proxies.gateways.contains(&name);
+    selection.targets.iter().any(|&(kind, name)| match kind {
+        GatewayClass::KIND => name == "istio-waypoint",
+        Gateway::KIND => may_be_its_gateway(name) && !selection.is_apart(&proxies.selection),
+        _ => !selection.is_apart(&proxies.selection),
+    })
 }
 
 /// Reports the other plugins that Istio may put behind the filter, which `proxies.resource` loads.
@@ -83,9 +103,9 @@ fn check_plugins<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut 
 }
 
 /// Reports the patches of an `EnvoyFilter` that add a filter behind the plugins, or change an
-/// inbound route of a sidecar.
-fn check_patches(filter: Extension<'_>, is_sidecar: bool, report: &mut Report) {
-    let context = if is_sidecar {
+/// inbound route of a sidecar or a waypoint.
+fn check_patches(filter: Extension<'_>, is_inbound: bool, report: &mut Report) {
+    let context = if is_inbound {
         Context::SidecarInbound
     } else {
         Context::Gateway
@@ -103,7 +123,7 @@ fn check_patches(filter: Extension<'_>, is_sidecar: bool, report: &mut Report) {
                 "insert it with INSERT_FIRST",
                 report,
             );
-        } else if is_sidecar && patch.changes_what_a_route_sends() {
+        } else if is_inbound && patch.changes_what_a_route_sends() {
             report.error(
                 Code::ExecuteRoutes,
                 patch.operation_location(),
@@ -173,8 +193,40 @@ fn check_ports<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Re
             check_inbound_protocol(*rule, report);
         }
 
-        if service.ports().any(|port| !port.declares_protocol()) {
-            report.error(
+        check_declared_ports(service, report);
+    }
+}
+
+/// Reports the settings of a waypoint's Services that the execution listener's own route lacks.
+fn check_waypoint_services<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Report) {
+    let namespace = proxies.selection.namespace;
+
+    for &(kind, name) in &proxies.selection.targets {
+        if kind != Service::KIND {
+            continue;
+        }
+
+        if let Some(service) = index.get(name, namespace) {
+            check_declared_ports(service, report);
+        }
+
+        for rule in index.all::<DestinationRule>() {
+            if rule.may_apply_to(name, namespace) {
+                // Istio puts a hash of any kind into the route.
+                let mut needs = rule.client_needs();
+                needs.retain(|(name, _)| name != "useSourceIp");
+                for span in rule.consistent_hash_spans() {
+                    needs.push(("consistentHash".to_owned(), span));
+                }
+                report_needs(*rule, needs, report);
+            }
+        }
+    }
+}
+
+fn check_declared_ports(service: Service<'_>, report: &mut Report) {
+    if service.ports().any(|port| !port.declares_protocol()) {
+        report.error(
                 Code::ExecuteContext,
                 service.ports_location(),
                 format!(
@@ -183,6 +235,5 @@ fn check_ports<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Re
                 ),
                 format!("give each port an appProtocol that Istio knows, such as http, {INLINE}"),
             );
-        }
     }
 }

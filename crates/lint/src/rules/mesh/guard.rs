@@ -39,11 +39,13 @@ impl<'a> GatewayGuard<'a> {
         config: &'a Config,
     ) -> Option<Self> {
         // The filter looks for the mark only if it has `execute_if`.
-        if config.execute_if.is_empty() || !guards_all_listeners(index, config) {
+        if config.execute_if.is_empty() {
             return None;
         }
 
         let cluster_gaps = match reach {
+            Reach::Istio(proxies) if guards_waypoint(index, proxies, config) => Vec::new(),
+            _ if !guards_all_listeners(index, config) => return None,
             Reach::Istio(proxies) if marks_routes(index, proxies) => gaps_on_istio(index, proxies),
             Reach::EnvoyGateway(attachment) if marks_node(index, attachment) => {
                 let gap = gap_on_envoy_gateway(index, attachment, config);
@@ -81,6 +83,22 @@ fn guards_all_listeners(index: &Index<'_>, config: &Config) -> bool {
             let manager = target.internal_manager(index.manifest);
             manager.and_then(Guard::of_execution).is_some()
         })
+}
+
+/// Whether the chart's Lua filter forbids the retries of a waypoint's claimed requests. Those on
+/// its routes all run inline, and its execution listener has no retries.
+fn guards_waypoint(index: &Index<'_>, proxies: &Proxies<'_, '_>, config: &Config) -> bool {
+    let Some(cluster) = &config.execute_cluster else {
+        return false;
+    };
+
+    let name = format!("{cluster}.inline");
+    proxies.is_waypoint_of_the_chart()
+        && index
+            .all::<EnvoyFilter>()
+            .filter(|filter| filter.is_of_the_chart())
+            .flat_map(|filter| filter.patches())
+            .any(|patch| patch.filter_name() == Some(&name))
 }
 
 /// Whether an `EnvoyFilter` marks all routes of all the filter's proxies.
