@@ -170,6 +170,10 @@
 
 {{- define "idempotency.checkFilter" -}}
 {{- $filter := .Values.filter }}
+{{- /* Before a rollback, the operator moves the executions to idempotency.formerCluster. */}}
+{{- if and .Values.detached (eq (toString $filter.execute_cluster) (include "idempotency.execution" .)) }}
+  {{- $filter = omit $filter "execute_cluster" }}
+{{- end }}
 {{- range list "role" "body_from" "execute_cluster" "execute_if" "execute_else" }}
   {{- if hasKey $filter . }}
     {{- fail (printf "remove `filter.%s`: the chart decides it" .) }}
