@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Prepares the kind cluster `test` for `make cluster-test`: a registry, and the official Envoy Gateway and Istio.
+# Prepares the kind cluster `test` for `make cluster-test`: a registry, and the official Envoy Gateway and Istio, with ambient mode.
 #
 # It is for a machine that is thrown away afterwards, since it changes /etc/hosts. REGISTRY is the registry's host name, and REGISTRY_CA
 # the file to write its certificate to.
@@ -35,5 +35,9 @@ kubectl apply -f tests/cluster/manifests/gateway-class.yaml
 istio=(--repo https://istio-release.storage.googleapis.com/charts --version "$ISTIO" -n istio-system --create-namespace --wait)
 helm install base base "${istio[@]}"
 # Without CLOUD_PLATFORM, each proxy asks the clouds' metadata servers.
-helm install istiod istiod "${istio[@]}" --set meshConfig.defaultConfig.proxyMetadata.CLOUD_PLATFORM=none \
-    --set "meshConfig.defaultConfig.proxyMetadata.WASM_INSECURE_REGISTRIES=$REGISTRY"
+helm install istiod istiod "${istio[@]}" --set profile=ambient --set meshConfig.defaultConfig.proxyMetadata.CLOUD_PLATFORM=none \
+    --set "meshConfig.defaultConfig.proxyMetadata.WASM_INSECURE_REGISTRIES=$REGISTRY" \
+    --set-json 'meshConfig.extensionProviders=[{"name": "idempotency-test",
+        "zipkin": {"service": "client.idempotency-test-gateway.svc.cluster.local", "port": 9090}}]'
+helm install istio-cni cni "${istio[@]}" --set profile=ambient
+helm install ztunnel ztunnel "${istio[@]}"

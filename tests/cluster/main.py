@@ -15,8 +15,9 @@ import types
 from envoy_gateway import EnvoyGateway
 from istio import Gateway, GatewayApi, Sidecar
 from shell import ROOT, Failure, Shell, block, expect
+from waypoint import Waypoint
 
-TARGETS = {"sidecar": Sidecar, "gateway": Gateway, "gateway-api": GatewayApi, "envoy-gateway": EnvoyGateway}
+TARGETS = {"sidecar": Sidecar, "gateway": Gateway, "gateway-api": GatewayApi, "waypoint": Waypoint, "envoy-gateway": EnvoyGateway}
 IMAGES = {"NODE_IMAGE": "node:22-alpine", "REDIS_IMAGE": "redis:7-alpine", "POSTGRES_IMAGE": "postgres:17-alpine"}
 
 
@@ -58,6 +59,7 @@ def installed(shell):
     controllers = {item["spec"]["controllerName"]: item["metadata"]["name"] for item in classes}
     envoy_class = controllers.get("gateway.envoyproxy.io/gatewayclass-controller")
     has = {"sidecar": has_istio, "gateway": has_istio, "gateway-api": "istio.io/gateway-controller" in controllers, "envoy-gateway": envoy_class}
+    has["waypoint"] = "istio.io/mesh-controller" in controllers and shell.run("kubectl get daemonsets -A -l app.kubernetes.io/name=ztunnel -o name")
     return [name for name in TARGETS if has[name]], envoy_class
 
 

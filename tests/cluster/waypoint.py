@@ -1,0 +1,176 @@
+"""The cases of a waypoint in Istio's ambient mode."""
+
+import json
+import uuid
+
+from cases import WITH_GRPC
+from istio import Istio
+from namespace import QUICK
+from shell import expect, until
+
+USE_WAYPOINT = "kubectl label service payments istio.io/use-waypoint=waypoint"
+LATER_PLUGIN = """
+apiVersion: extensions.istio.io/v1alpha1
+kind: WasmPlugin
+metadata: { name: audit }
+spec:
+  targetRefs: [ { group: "", kind: Service, name: payments } ]
+  url: file:///module/audit.wasm
+  failStrategy: FAIL_OPEN
+"""
+STICKY = """
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: { name: sticky }
+spec: { host: payments, trafficPolicy: { loadBalancer: { consistentHash: { httpHeaderName: x-account-id } } } }
+"""
+REVOKED = """
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: revoked }
+spec:
+  targetRefs: [ { group: "", kind: Service, name: payments } ]
+  action: DENY
+  rules: [ { from: [ { source: { principals: [ "*/sa/client" ] } } ], to: [ { operation: { paths: [ "/payments*" ] } } ] } ]
+"""
+HTTP_ROUTE = """
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: { name: payments }
+spec:
+  parentRefs: [ { group: "", kind: Service, name: payments, port: 8080 } ]
+  rules:
+  - backendRefs: [ { name: payments, port: 8080 } ]
+    filters: [ { type: RequestHeaderModifier, requestHeaderModifier: { set: [ { name: x-route, value: payments } ] } } ]
+"""
+# The route has the name of the one that Istio gives a Service without routes.
+RETRYING = """
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: { name: retrying }
+spec:
+  hosts: [ payments ]
+  http:
+  - name: default
+    route: [ { destination: { host: payments } } ]
+    headers: { request: { set: { x-route: payments } } }
+    retries: { attempts: 2, retryOn: 5xx }
+"""
+
+
+class Waypoint(Istio):
+    proxies = "deployment/waypoint"
+    host = "payments"
+
+    def check(self):
+        self.url = "http://payments:8080"
+        self.names |= {"NS=default": f"NS={self.namespace}", "-n default": f"-n {self.namespace}", "/ns/default/": f"/ns/{self.namespace}/"}
+        self.apply("waypoint.yaml")
+        self.run(f"""
+            kubectl label namespace {self.namespace} istio.io/dataplane-mode=ambient
+            kubectl wait --for condition=Programmed --timeout 5m gateways.gateway.networking.k8s.io/waypoint
+            {USE_WAYPOINT}""")
+        self.settle(self.proxies)
+        self.admit_only_the_waypoint()
+        self.follow_guide(self.guide("waypoint-values"), ["pods", "waypoint-names"])
+        self.check_ways_around()
+        self.check_refusal(f"DestinationRule {self.namespace}/sticky", manifests=STICKY)
+        self.check_the_table()
+        self.check_headers()
+        self.check_denied("http://payments:8081", headers={"x-idempotency-inbound-cluster": self.cluster(8080)})
+        self.check_authorization()
+        self.check_closed_port()
+        self.check_on_call()
+        self.check_later_routes()
+        self.check_rollout()
+        with self.load("a rollout of the service"):
+            self.restart("deployment/payments")
+        self.check_store()
+        self.run(self.upgrade(WITH_GRPC))
+        self.check_grpc("http://payments:8082")
+        self.check_refusal(f"WasmPlugin {self.namespace}/audit", manifests=LATER_PLUGIN)
+        self.check_uninstall()
+
+    def cluster(self, port):
+        return f"inbound-vip|{port}|http|payments.{self.namespace}.svc.cluster.local"
+
+    def admit_only_the_waypoint(self):
+        self.run(self.guide("only-waypoint"))
+        self.settle("deployment/payments")
+
+    def check_ways_around(self):
+        """The wait can't see connections that don't pass the waypoint. The guide's restart ends them."""
+        self.run("kubectl delete authorizationpolicy only-waypoint; kubectl label service payments istio.io/use-waypoint-")
+        self.await_filter(is_there=False)
+        with self.older_connections("connections from before the label"):
+            self.run(USE_WAYPOINT)
+            self.admit_only_the_waypoint()
+            self.run("helm test idempotency")
+
+        address = self.run("kubectl get pods -l app=payments -o jsonpath={.items[0].status.podIP}")
+        answer = self.send(url=f"http://{address}:8080")
+        expect((answer["status"], answer["runs"]) == (0, 0), f"a request to a pod's address: {answer}")
+        self.report("a request to a pod's address", "refused, ran 0")
+
+    def check_headers(self):
+        forged = {"x-idempotency-inbound-cluster": self.cluster(8081)}
+        detached = json.loads(self.after_a_timeout(headers=forged)["body"])
+        plain = json.loads(self.send("/uncovered", headers=forged)["body"])
+        expect(set(detached["headers"]) == set(plain["headers"]), f"the headers: {detached} and {plain}")
+        expect(not [name for name in plain["headers"] if name.startswith("x-idempotency")], f"the headers: {plain}")
+        expect(detached["peer"] == plain["peer"], f"the peer: {detached} and {plain}")
+        self.report("the headers and the peer", "as without the filter")
+
+        answer = self.send("/payments?status=503", headers={"x-envoy-retry-on": "5xx", "x-envoy-max-retries": "2"})
+        expect((answer["status"], answer["runs"]) == (503, 1), f"a client that asks for retries: {answer}")
+        self.report("a client that asks for retries", "503, ran 1")
+
+    def check_authorization(self):
+        key = uuid.uuid4().hex
+        expect(self.send(key=key)["status"] == 201, "the payment failed")
+        self.shell.apply(REVOKED)
+        until("the policy applies", lambda: self.send(method="GET")["status"] == 403)
+        answers = [self.send(), self.send(key=key)]
+        expect([(it["status"], it["runs"]) for it in answers] == [(403, 0), (403, 1)], f"a revoked caller: {answers}")
+        self.report("an AuthorizationPolicy", "403 for a new payment, ran 0; 403 for a replay")
+
+        self.run("kubectl delete -f -", REVOKED)
+        until("the policy is gone", lambda: self.send(method="GET")["status"] == 200)
+
+    def check_closed_port(self):
+        """The waypoint sends a request into its tunnel before it learns that the pod refuses the connection."""
+        key = uuid.uuid4().hex
+        answers = [self.send(url="http://payments:8084", key=key) for _ in range(2)]
+        expect([(it["status"], it["runs"]) for it in answers] == [(503, 0), (424, 0)], f"a service that is down: {answers}")
+        self.report("a service that is down", "503, and the key is blocked")
+
+    def await_route(self, is_there=True):
+        until("the route has changed", lambda: ("x-route" in self.send(method="GET")["body"]) == is_there)
+
+    def check_route(self, case):
+        seen = json.loads(self.send()["body"])["headers"]
+        own = [name for name in seen if name.startswith("x-idempotency")]
+        expect(seen.get("x-route") == "payments" and not own, f"{case}: {seen}")
+        self.check_inline(self.url, case)
+
+    def check_later_routes(self):
+        with self.load("an HTTPRoute is added", QUICK):
+            self.shell.apply(HTTP_ROUTE)
+            self.await_route()
+        self.check_route("a Service with an HTTPRoute")
+        self.run("kubectl delete -f -", HTTP_ROUTE)
+        self.await_route(is_there=False)
+
+        self.shell.apply(RETRYING)
+        self.await_route()
+        self.check_route("a Service with a VirtualService")
+        self.check_later_retry("the Service gets a route with retryOn: 5xx", has_try_timeout=False)
+        self.run('helm template idempotency "$CHART" -f values.yaml --dry-run=server')
+        self.shell.apply(RETRYING.replace("retryOn: 5xx", "retryOn: 5xx, perTryTimeout: 1s"))
+        self.check_later_retry("the route gets a timeout for each try", has_try_timeout=True)
+        self.run("kubectl delete -f -", RETRYING)
+        self.await_route(is_there=False)
+
+        answer = self.after_a_timeout()
+        expect((answer["status"], answer["runs"]) == (201, 1), f"without routes again: {answer}")
+        self.report("without routes again", "detached, ran 1")
