@@ -163,8 +163,8 @@ class Cases(Namespace):
     def check_uninstall(self):
         self.run("helm uninstall idempotency --wait")
         self.await_filter(is_there=False)
-        statuses = [self.send()["status"] for _ in range(10)]
-        expect(statuses == [201] * 10, f"after the uninstall: {statuses}")
+        # A connection from before keeps the filter while it drains, and gets 503 without the store.
+        until("requests pass", lambda: all(self.send()["status"] == 201 for _ in range(10)))
         self.report("requests pass after an uninstall", "10 of 10 pass")
 
     def check_update(self, values, steps=("",), settle=lambda: None, before_rollback=None):
