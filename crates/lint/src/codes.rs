@@ -57,10 +57,10 @@ codes! {
         meaning: "The requests of a Service don't meet the filter: it has no waypoint, is headless, has only \
             TCP or TLS ports, or another Service selects its pods. Or a gateway's route leads a covered path to a \
             protected backend without the filter: the filter's policy doesn't target it, its own policy replaces \
-            that one, or it is on another gateway.",
+            that one, or it is on another gateway. Or a route may rewrite a path that no rule covers into a covered one.",
         remedy: "Label the Service or its namespace with `istio.io/use-waypoint`, give it a cluster IP, serve \
             plain HTTP with `appProtocol: http`, and target every Service of these pods. Give a gateway's route \
-            the filter, or narrow its matches.",
+            the filter, or narrow its matches. For a rewrite, cover the client's path with a rule.",
     }
     Capabilities = "capabilities" {
         meaning: "`capability_restriction_config` withholds functions that the module calls. `proxy_on_done` \

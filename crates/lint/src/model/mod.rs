@@ -9,3 +9,4 @@ pub mod gateway;
 pub mod istio;
 pub mod kubernetes;
 pub mod reach;
+pub mod rewrite;

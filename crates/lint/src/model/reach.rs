@@ -38,6 +38,10 @@ impl<'m> Reach<'_, 'm> {
         !matches!(self, Self::Istio(proxies) if proxies.accepts_any_host())
     }
 
+    pub fn is_waypoint(&self) -> bool {
+        matches!(self, Self::Istio(proxies) if proxies.kind == Proxy::Waypoint || proxies.is_waypoint_of_the_chart())
+    }
+
     /// Whether the proxies are known to send requests through their routes in an execution listener.
     pub fn detaches_routes(&self) -> bool {
         match self {

@@ -7,7 +7,7 @@ use idempotency::config::Config;
 use idempotency_manifest::{Filter, Host, Manifest};
 
 use super::mesh::bypass::{self, Protection};
-use super::mesh::route_tables;
+use super::mesh::{rewrites, route_tables};
 use super::{envoy_gateway, istio, mesh};
 use crate::model::gateway::Attachment;
 use crate::model::istio::{Extension, Proxies};
@@ -59,6 +59,7 @@ pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Rep
 
     for protection in &protections {
         bypass::check(&index, protection, &protections, report);
+        rewrites::check(&index, protection, &protections, report);
         route_tables::check(&index, &protection.reach, protection.config, report);
     }
 }

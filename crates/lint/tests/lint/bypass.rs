@@ -163,3 +163,91 @@ fn the_charts_entry_of_allow_warnings_allows_it() {
         .run()
         .expect(0, "");
 }
+
+#[test]
+fn a_rewrite_into_a_covered_path_is_named() {
+    const API: &[&str] = &["warning/bypassed may rewrite /api to a covered path"];
+    const API_PAY: &[&str] = &["warning/bypassed may rewrite /api/pay to a covered path"];
+    let files = edit(&protected_route(), ON_ROUTE, ON_GATEWAY);
+    let filters = |path: &str| {
+        format!("filters: [{{ type: URLRewrite, urlRewrite: {{ path: {{ {path} }} }} }}]")
+    };
+    let mut cases = Cases::default();
+
+    for (prefix, path, findings) in [
+        ("/api", "replacePrefixMatch: /pay", API),
+        ("/api", "replaceFullPath: /pay/now", API),
+        ("/api/", "replacePrefixMatch: /", API_PAY),
+        ("/api", "replacePrefixMatch: /p", &[]),
+        ("/api", "replaceFullPath: /", &[]),
+        ("/pay/v1", "replacePrefixMatch: /pay", &[]),
+        ("/pay", "replacePrefixMatch: /", &[]),
+    ] {
+        let settings = format!("{TO_PAY}, {}", filters(path));
+        cases.add(
+            files.clone() + &route("api", "eg", prefix, &settings),
+            findings,
+        );
+    }
+
+    let to_pay = filters("replacePrefixMatch: /pay");
+    let on_backend = route(
+        "api",
+        "eg",
+        "/api",
+        &format!("backendRefs: [{{ name: pay, {to_pay} }}]"),
+    );
+    cases.add(files.clone() + &on_backend, API);
+    cases.add(
+        files.clone() + &edit(&on_backend, "name: pay", "name: web"),
+        &[],
+    );
+    cases.add(
+        files.clone()
+            + &edit(
+                &on_backend,
+                "{ path: { value",
+                "{ method: GET, path: { value",
+            ),
+        &[],
+    );
+
+    let extension = format!(
+        "{TO_PAY}, filters: [{{ type: ExtensionRef, extensionRef: {{ kind: HTTPRouteFilter, name: f }} }}]"
+    );
+    for (substitution, findings) in [(r"/\1", API), (r"/cart/\1", &[])] {
+        let regex = format!(
+            "urlRewrite: {{ path: {{ replaceRegexMatch: {{ pattern: '^/api/(.*)', substitution: '{substitution}' }} }} }}"
+        );
+        cases.add(
+            files.clone()
+                + &route("api", "eg", "/api", &extension)
+                + &resource("HTTPRouteFilter", "f", &regex),
+            findings,
+        );
+    }
+
+    for (rewrite, findings) in [
+        ("uri: /pay", API),
+        ("uri: /", API_PAY),
+        ("uriRegexRewrite: { match: api, rewrite: pay }", API),
+        ("uri: /cart", &[]),
+        ("authority: pay", &[]),
+    ] {
+        let api = edit(
+            &forward("/api", "pay"),
+            "retries",
+            &format!("rewrite: {{ {rewrite} }}, retries"),
+        );
+        let service = virtual_service(
+            "pay",
+            "pay.example",
+            "public",
+            &format!("{api}, {}", forward("/pay", "pay")),
+        );
+        cases.add(istio(INGRESS) + &service, findings);
+        cases.add(istio(SIDECAR) + &service, &[]);
+    }
+
+    cases.check();
+}

@@ -4,7 +4,7 @@ use testkit::manifests::{edit, resource};
 
 use crate::detached_gateway::{MARK, envoy_gateway, istio};
 use crate::harness::Cases;
-use crate::unprotected::{ON_GATEWAY, ON_ROUTE, route};
+use crate::unprotected::{self, ON_GATEWAY, ON_ROUTE, route};
 
 const RETRIES: &[&str] = &["error/route-retries"];
 const CLUSTER_FILTERS: &[&str] = &["error/route-retries the route's cluster has http_filters"];
@@ -128,7 +128,7 @@ fn what_the_guard_cannot_cover_on_istio_remains() {
         ("mirror: { host: copy }", &["warning/mirroring"]),
         (
             &format!("{UNSAFE}, headers: {{ request: {{ set: {{ x-envoy-max-retries: '3' }} }} }}"),
-            RETRIES,
+            &["error/route-retries"; 2],
         ),
     ] {
         cases.add(gateway.clone() + &virtual_service(settings), findings);
@@ -242,6 +242,92 @@ fn what_the_guard_cannot_cover_on_envoy_gateway_remains() {
         cases.add(
             files + &resource("EnvoyPatchPolicy", "own", &patch),
             &findings,
+        );
+    }
+
+    cases.check();
+}
+
+#[test]
+fn a_header_for_retries_is_reported_with_and_without_the_guard() {
+    const SETS: &[&str] = &["error/route-retries sets an x-envoy-* header"];
+    let modifier = |change: &str| {
+        format!(
+            "filters: [{{ type: RequestHeaderModifier, requestHeaderModifier: {{ {change} }} }}]"
+        )
+    };
+    let set = modifier("set: [{ name: X-Envoy-Retry-On, value: 5xx }]");
+    let add = modifier("add: [{ name: x-envoy-max-retries, value: '3' }]");
+    let mut cases = Cases::default();
+
+    let inline = edit(&unprotected::envoy_gateway(), ON_ROUTE, ON_GATEWAY);
+    for gateway in [envoy_gateway(TABLES), inline] {
+        for (prefix, settings, findings) in [
+            ("/pay", set.clone(), SETS),
+            (
+                "/pay",
+                format!("backendRefs: [{{ name: pay, {add} }}]"),
+                SETS,
+            ),
+            (
+                "/pay",
+                modifier("remove: [x-envoy-max-retries]"),
+                &["warning/route-retries removes"],
+            ),
+            ("/pay", modifier("set: [{ name: x-team, value: a }]"), &[]),
+            ("/cart", set.clone(), &[]),
+        ] {
+            cases.add(
+                gateway.clone() + &route("other", "eg", prefix, &settings),
+                findings,
+            );
+        }
+    }
+
+    let headers = "headers: { request: { set: { x-envoy-retry-on: 5xx } } }";
+    let on_route = virtual_service(&format!("retries: {{ attempts: 0 }}, {headers}"));
+    let on_destination = edit(
+        &virtual_service("retries: { attempts: 0 }"),
+        "host: pay }",
+        &format!("host: pay }}, {headers}"),
+    );
+    for gateway in [istio(TABLES), unprotected::istio(unprotected::INGRESS)] {
+        cases.add(gateway.clone() + &on_route, SETS);
+        cases.add(gateway + &on_destination, SETS);
+    }
+
+    cases.check();
+}
+
+#[test]
+fn a_policy_on_a_route_that_no_covered_request_takes_is_no_finding() {
+    let on_route = format!("{ON_ROUTE}\nuseClientProtocol: true");
+    let with_policy = envoy_gateway(TABLES) + &resource("BackendTrafficPolicy", "b", &on_route);
+
+    let mut cases = Cases::default();
+    cases.add(with_policy.clone() + &route("pay", "eg", "/blog", ""), &[]);
+    cases.add(
+        with_policy + &route("pay", "eg", "/pay", ""),
+        &["error/execute-context"],
+    );
+
+    let of_team = route("pay", "eg, namespace: SHOP", "/pay", "")
+        + &resource(
+            "EnvoyExtensionPolicy",
+            "own",
+            &format!("{ON_ROUTE}\nlua: []"),
+        );
+    let of_team = of_team
+        .replace("namespace: shop", "namespace: team")
+        .replace("SHOP", "shop");
+    let inline = edit(&unprotected::envoy_gateway(), ON_ROUTE, ON_GATEWAY) + &of_team;
+    for (from, findings) in [("Same", &[][..]), ("All", &["error/policy-conflict"])] {
+        let listeners = format!(
+            "listeners: [{{ name: http, port: 80, allowedRoutes: {{ namespaces: {{ from: {from} }} }} }}]"
+        );
+        cases.add(
+            inline.clone() + &resource("Gateway", "eg", &listeners),
+            findings,
         );
     }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::ops::Deref;
 
 use super::gateways::Gateway;
+use super::listener::Listener;
 use super::patch_policy::EnvoyPatchPolicy;
 use super::policy::{BackendTrafficPolicy, EnvoyExtensionPolicy, Gate, Policy, SecurityPolicy};
 use super::route::{Route, RouteRule};
@@ -267,9 +268,8 @@ impl<'m> Attachment<'m> {
                 .then_some(Relation::uncertain(Level::Wider, reason));
         }
 
-        if let Some(route) = index.find(target.id) {
-            return self
-                .targets_parent(route.into())
+        if let Some(route) = index.find(target.id).map(Route::from) {
+            return (self.targets_parent(route) && !is_refused(index, route))
                 .then_some(Relation::certain(Level::Narrower));
         }
 
@@ -281,6 +281,14 @@ impl<'m> Attachment<'m> {
             .any(|id| self.target_sections.contains(*id));
         targets_gateway.then_some(Relation::uncertain(Level::Narrower, reason))
     }
+}
+
+/// Whether the files show that no listener accepts the route.
+fn is_refused<'m>(index: &Index<'m>, route: Route<'m>) -> bool {
+    route.parents().all(|parent| {
+        let mut listeners = Listener::from_target(index, parent).peekable();
+        listeners.peek().is_some() && listeners.all(|listener| listener.refuses(route))
+    })
 }
 
 /// Compares the neighbour's section of a resource with the filter's, where `None` stands for the

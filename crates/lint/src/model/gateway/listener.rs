@@ -76,6 +76,14 @@ impl<'m> Listener<'m> {
         })
     }
 
+    /// Whether the listener takes only routes of its own namespace, and this route is in another.
+    pub fn refuses(self, route: Route<'_>) -> bool {
+        let from = self.node.at(&["allowedRoutes", "namespaces", "from"]);
+
+        matches!(from.and_then(Node::text), None | Some("Same"))
+            && !may_be_same_namespace(route.namespace(), self.gateway.namespace())
+    }
+
     /// Returns the two names that Envoy's listener for this one may have. A Gateway's listeners on
     /// one port share one Envoy listener, which is named after the first of them or after the port.
     pub fn envoy_names(self) -> [String; 2] {

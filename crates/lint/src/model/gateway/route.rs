@@ -8,6 +8,7 @@ use super::target::{Target, TargetRef};
 use crate::model::kubernetes::{
     Id, Index, Location, Resource, is_time_limit, parse_duration, view,
 };
+use crate::model::rewrite::Rewrite;
 
 view!(
     /// A route of either kind.
@@ -110,13 +111,53 @@ impl<'m> RouteRule<'m> {
             "ExtensionRef",
         ];
 
-        let backends = self.0.list("backendRefs").iter();
-        backends
-            .chain([self.0])
-            .flat_map(|node| node.list("filters"))
+        self.all_filters()
             .filter_map(|filter| Some((filter.text_field("type")?, filter.span())))
             .filter(|(kind, _)| CHANGING.contains(kind))
             .collect()
+    }
+
+    /// The `set`, `add` and `remove` by which the rule or one of its backends changes a request's headers.
+    pub fn header_changes(self) -> impl Iterator<Item = &'m Node> {
+        self.all_filters()
+            .filter_map(|filter| filter.get("requestHeaderModifier"))
+    }
+
+    /// Lists the rewrites of the rule and its backends. `None` stands for an `HTTPRouteFilter` that
+    /// the files lack.
+    pub fn rewrites(self, index: &Index<'m>, namespace: &'m str) -> Vec<Option<Rewrite<'m>>> {
+        let mut rewrites = Vec::new();
+
+        for filter in self.all_filters() {
+            if let Some(path) = filter.at(&["urlRewrite", "path"]) {
+                rewrites.push(Some(match path.text_field("replaceFullPath") {
+                    Some(full) => Rewrite::Full(full),
+                    None => {
+                        Rewrite::Prefix(path.text_field("replacePrefixMatch").unwrap_or_default())
+                    }
+                }));
+            }
+
+            let reference = filter
+                .get("extensionRef")
+                .and_then(|node| resolve(node, namespace));
+            let Some(id @ ("HTTPRouteFilter", ..)) = reference else {
+                continue;
+            };
+            let Some(extension) = index.find(id) else {
+                rewrites.push(None);
+                continue;
+            };
+            if let Some(regex) =
+                extension
+                    .node()
+                    .at(&["spec", "urlRewrite", "path", "replaceRegexMatch"])
+            {
+                rewrites.push(Some(Rewrite::from_regex(regex, "pattern", "substitution")));
+            }
+        }
+
+        rewrites
     }
 
     pub const fn node(self) -> &'m Node {
@@ -137,6 +178,14 @@ impl<'m> RouteRule<'m> {
     pub fn backends(self, namespace: &'m str) -> impl Iterator<Item = Id<'m>> {
         let backends = self.0.list("backendRefs").iter();
         backends.filter_map(move |backend| resolve(backend, namespace))
+    }
+
+    /// The filters of the rule's backends, and its own.
+    fn all_filters(self) -> impl Iterator<Item = &'m Node> {
+        let backends = self.0.list("backendRefs").iter();
+        backends
+            .chain([self.0])
+            .flat_map(|node| node.list("filters"))
     }
 
     fn filter(self, kind: &str) -> Option<&'m Node> {

@@ -11,6 +11,7 @@ use crate::model::kubernetes::{
     ISTIO_GATEWAY, Id, Kind, Location, Resource, Service, is_time_limit, may_be_same_namespace,
     parse_duration, view,
 };
+use crate::model::rewrite::Rewrite;
 
 view!(VirtualService(Resource) = "VirtualService");
 view!(DestinationRule(Resource) = "DestinationRule");
@@ -180,6 +181,24 @@ impl<'m> VirtualRoute<'m> {
         places
             .flat_map(|node| enabled_settings(node, &["rewrite", "headers"]))
             .collect()
+    }
+
+    /// The `set`, `add` and `remove` by which it or one of its destinations changes a request's headers.
+    pub fn header_changes(self) -> impl Iterator<Item = &'m Node> {
+        let places = self.0.list("route").iter().chain([self.0]);
+        places.filter_map(|node| node.at(&["headers", "request"]))
+    }
+
+    pub fn rewrite(self) -> Option<Rewrite<'m>> {
+        let rewrite = self.0.get("rewrite")?;
+        if let Some(regex) = rewrite.get("uriRegexRewrite") {
+            return Some(Rewrite::from_regex(regex, "match", "rewrite"));
+        }
+
+        rewrite
+            .text_field("uri")
+            .filter(|uri| !uri.is_empty())
+            .map(Rewrite::Prefix)
     }
 
     pub fn destinations(self) -> impl Iterator<Item = &'m str> {

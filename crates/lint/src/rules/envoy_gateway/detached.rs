@@ -7,10 +7,10 @@ use crate::model::gateway::{
     Attachment, BackendTrafficPolicy, HttpRoute, ProxySettings, SecurityPolicy,
 };
 use crate::model::kubernetes::Index;
-use crate::paths::overlap::RuleSet;
+use crate::paths::overlap::{Overlap, RuleSet};
 use crate::report::Report;
 use crate::rules::mesh::detached::{INLINE, check_resource};
-use crate::rules::mesh::matches::http_rule_may_take;
+use crate::rules::mesh::matches::{http_rule_may_take, target_overlap};
 
 /// Reports the policies on the filter's routes that a detached request would skip or be misrouted
 /// by.
@@ -25,9 +25,14 @@ pub fn check<'m>(
         return;
     }
 
-    check_headers_set_after_routing(index, attachment, &RuleSet::new(config), report);
+    let rules = RuleSet::new(config);
+    check_headers_set_after_routing(index, attachment, &rules, report);
 
     for neighbor in attachment.neighbours::<BackendTrafficPolicy>(index) {
+        if target_overlap(index, &rules, neighbor.target) == Overlap::No {
+            continue;
+        }
+
         check_resource(**neighbor.policy, report);
         for (limit, span) in neighbor.policy.rate_limits() {
             if settings
@@ -61,6 +66,10 @@ fn check_headers_set_after_routing<'m>(
     report: &mut Report,
 ) {
     for neighbor in attachment.neighbours::<SecurityPolicy>(index) {
+        if target_overlap(index, rules, neighbor.target) == Overlap::No {
+            continue;
+        }
+
         for (header, span) in neighbor.policy.late_headers() {
             let reads_header = |route: &HttpRoute<'m>| {
                 route.rules().any(|rule| {

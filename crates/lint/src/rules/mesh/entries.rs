@@ -66,12 +66,7 @@ impl<'m> Entry<'m> {
             for rule in route.rules() {
                 let source = Source::GatewayApi { route, rule };
                 if source.takes(rules, &[]) {
-                    entries.push(Self {
-                        resource: *route,
-                        source,
-                        hosts: effective_hostnames(index, route),
-                        backends: rule.backends(route.namespace()).collect(),
-                    });
+                    entries.push(Self::from_rule(index, route, rule));
                 }
             }
         }
@@ -79,7 +74,16 @@ impl<'m> Entry<'m> {
         entries
     }
 
-    fn from_virtual_route(
+    pub fn from_rule(index: &Index<'m>, route: Route<'m>, rule: RouteRule<'m>) -> Self {
+        Self {
+            resource: *route,
+            source: Source::GatewayApi { route, rule },
+            hosts: effective_hostnames(index, route),
+            backends: rule.backends(route.namespace()).collect(),
+        }
+    }
+
+    pub fn from_virtual_route(
         root: VirtualService<'m>,
         service: VirtualService<'m>,
         route: VirtualRoute<'m>,

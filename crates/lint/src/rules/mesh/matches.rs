@@ -1,8 +1,8 @@
 //! Turns the conditions of a mesh's routes into sets of requests, and compares those with the filter's rules.
 
-use crate::model::gateway::{HttpRoute, PathType, RouteRule, RuleMatch, Target};
+use crate::model::gateway::{GrpcRoute, HttpRoute, PathType, Route, RouteRule, RuleMatch, Target};
 use crate::model::istio::{VirtualMatch, VirtualRoute};
-use crate::model::kubernetes::{Index, Resource};
+use crate::model::kubernetes::Index;
 use crate::model::reach::Usage;
 use crate::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
 use crate::rules::grpc::refused::ANY_METHOD;
@@ -100,9 +100,12 @@ pub fn overlap(rules: &RuleSet<'_>, matches: &[RouteMatch<'_>]) -> Overlap {
         .unwrap_or(Overlap::No)
 }
 
-/// Whether the target of a policy of Envoy Gateway takes covered requests. One that isn't a known `HTTPRoute` may take any.
+/// Whether the target of a policy of Envoy Gateway takes covered requests. One that isn't a known route may take any.
 pub fn target_overlap<'m>(index: &Index<'m>, rules: &RuleSet<'_>, target: Target<'m>) -> Overlap {
-    let route = index.find(target.id).and_then(Resource::cast::<HttpRoute>);
+    let route = index
+        .find(target.id)
+        .filter(|found| found.is::<HttpRoute>() || found.is::<GrpcRoute>())
+        .map(Route::from);
     let Some(route) = route.filter(|route| route.rules().next().is_some()) else {
         return Overlap::Yes;
     };
@@ -112,7 +115,13 @@ pub fn target_overlap<'m>(index: &Index<'m>, rules: &RuleSet<'_>, target: Target
         .rules()
         .filter(|rule| target.section.is_none() || target.section == rule.name());
     named
-        .map(|rule| overlap(rules, &matches(rule.conditions(), &hosts)))
+        .map(|rule| {
+            if route.is::<GrpcRoute>() {
+                overlap(rules, &call_matches(&call_prefixes(rule), &hosts))
+            } else {
+                overlap(rules, &matches(rule.conditions(), &hosts))
+            }
+        })
         .max()
         .unwrap_or(Overlap::No)
 }

@@ -14,6 +14,7 @@ pub mod matches;
 pub mod names;
 pub mod replicas;
 pub mod retries;
+pub mod rewrites;
 pub mod route_tables;
 pub mod routes;
 pub mod severity;

@@ -1,9 +1,9 @@
 //! Checks the retries and mirrors in the route resources of Istio and Envoy Gateway.
 
-use idempotency_manifest::Span;
+use idempotency_manifest::{Node, Span};
 
 use crate::codes::Code;
-use crate::model::envoy::{GuardGap, RATE_LIMITED, SAFE_RETRIES};
+use crate::model::envoy::{GuardGap, RATE_LIMITED, SAFE_RETRIES, names_retry_header};
 use crate::model::gateway::{BackendTrafficPolicy, Retry, RouteRule};
 use crate::model::istio::VirtualRoute;
 use crate::rules::resending::{MIRROR_ADVICE, MIRRORED};
@@ -32,6 +32,27 @@ impl Faults {
 
         self.others.push(Fault::warning(at, message, advice));
         self.gap = Some(GuardGap::PerTryTimeout);
+    }
+
+    /// Adds each change of a header that steers the router's retries. A route changes headers behind
+    /// the filter, so it can ask for retries without a policy, or undo the filter's ban on them.
+    fn add_retry_headers<'m>(&mut self, changes: impl Iterator<Item = &'m Node>, path: &str) {
+        const ADVICE: &str = "leave the x-envoy-* headers for retries alone on covered routes";
+        const SETS: &str = "the route sets an x-envoy-* header for retries, which may send a request again that the service has executed";
+        const REMOVES: &str = "the route removes an x-envoy-* header for retries, by which the filter may have forbidden them";
+
+        for (operation, headers) in changes.flat_map(Node::members) {
+            if !names_retry_header(headers) {
+                continue;
+            }
+
+            let at = (path, headers.span());
+            self.others.push(if operation == "remove" {
+                Fault::warning(at, REMOVES, ADVICE)
+            } else {
+                Fault::error(at, SETS, ADVICE)
+            });
+        }
     }
 }
 
@@ -97,6 +118,7 @@ pub fn virtual_route_faults(route: VirtualRoute<'_>, path: &str) -> Faults {
     if let Some(span) = route.per_try_timeout_span() {
         faults.add_per_try_timeout("perTryTimeout", (path, span));
     }
+    faults.add_retry_headers(route.header_changes(), path);
     for span in route.mirror_spans() {
         faults.others.push(Fault::mirror(path, span));
     }
@@ -127,7 +149,7 @@ fn virtual_route_retries(route: VirtualRoute<'_>, path: &str) -> Option<Fault> {
     Some(Fault::error(at, message, ADVICE))
 }
 
-/// Finds the retries and the mirror in a rule of an `HTTPRoute`.
+/// Finds the retries and the mirror in a rule of an `HTTPRoute` or a `GRPCRoute`.
 pub fn http_rule_faults(rule: RouteRule<'_>, path: &str) -> Faults {
     const ADVICE: &str = "remove retry, which can't be limited to connect-failure and refused-stream: a BackendTrafficPolicy or a VirtualService can";
 
@@ -142,6 +164,7 @@ pub fn http_rule_faults(rule: RouteRule<'_>, path: &str) -> Faults {
     if let Some(span) = rule.per_try_timeout_span() {
         faults.add_per_try_timeout("with retry, timeouts.backendRequest", (path, span));
     }
+    faults.add_retry_headers(rule.header_changes(), path);
 
     faults
 }

@@ -18,7 +18,7 @@ use crate::model::gateway::{
 };
 use crate::model::istio::{VirtualMatch, VirtualService};
 use crate::model::kubernetes::{ById, Id, Index, Location, Resource};
-use crate::model::reach::{Reach, Usage};
+use crate::model::reach::Reach;
 use crate::paths::overlap::{Overlap, RouteMatch, RuleSet};
 use crate::report::Report;
 use crate::rules::grpc::refused;
@@ -258,19 +258,28 @@ impl<'m> Walk<'_, 'm> {
         }
     }
 
-    /// Checks the hosts and backends of a `GRPCRoute`, and warns if a rule of `refusing` gets its
+    /// Checks the filters, hosts and backends of a `GRPCRoute`, and warns if a rule of `refusing` gets its
     /// calls.
     fn check_grpc_route(&mut self, route: Route<'m>, refusing: &RuleSet<'_>, report: &mut Report) {
         let hosts = self.hostnames(route);
         let list = HostList::from_route(route);
 
-        for rule in route.rules() {
-            if self.reach.rule_usage(self.index, route, rule) != Usage::Yes {
-                continue;
-            }
-
+        for (number, rule) in route.rules().enumerate() {
+            let is_used = Overlap::from(self.reach.rule_usage(self.index, route, rule));
             let prefixes = call_prefixes(rule);
             let matches = call_matches(&prefixes, &hosts);
+
+            let exposure = Exposure {
+                overlap: &|rules| overlap(rules, &matches).min(is_used.clone()),
+                is_shadowed: false,
+                is_beyond_guard: false,
+                backends: rule.backends(route.namespace()).collect(),
+            };
+            let faults = retries::http_rule_faults(rule, &route.rule_path(number));
+            self.report_faults(faults, &exposure, report);
+            if is_used != Overlap::Yes {
+                continue;
+            }
 
             self.check_hosts(&list, &matches, report);
             if self.may_detach(&matches) {

@@ -1,0 +1,389 @@
+//! Finds the routes that rewrite a path which no rule covers into a covered one.
+//!
+//! The filter sees the client's path. With a rule for `/payments`, a route that rewrites `/api` to
+//! `/payments` therefore runs payments unprotected. The chart's `_check-rewrites.tpl` does the same.
+
+use idempotency::config::{Mode, PathMatcher, Rule};
+
+use super::bypass::Protection;
+use super::entries::{Entry, Source};
+use super::matches::matches;
+use crate::codes::Code;
+use crate::model::gateway::{HttpRoute, RuleMatch};
+use crate::model::istio::{VirtualMatch, VirtualRoute, VirtualService};
+use crate::model::kubernetes::{ById, Id, Index, is_same_id};
+use crate::model::rewrite::Rewrite;
+use crate::paths::overlap::{RouteMatch, RoutePath, RuleSet};
+use crate::report::Report;
+
+/// One path in lower case, or all that begin with it.
+#[derive(Clone)]
+struct Paths {
+    text: String,
+    is_prefix: bool,
+}
+
+/// What a rewrite makes of the requests of one condition of a route.
+struct Mapping<'m> {
+    entry: Entry<'m>,
+    from: Paths,
+    /// The beginning of each rewritten path, in lower case.
+    to: String,
+    rewrite: Rewrite<'m>,
+    is_by_segments: bool,
+    is_path_only: bool,
+    /// Empty for all.
+    methods: Vec<&'m str>,
+}
+
+/// Warns of each route that rewrites its way around `own`, unless one of `all` filters covers the
+/// client's path.
+pub fn check<'m>(
+    index: &Index<'m>,
+    own: &Protection<'_, 'm>,
+    all: &[Protection<'_, 'm>],
+    report: &mut Report,
+) {
+    // A sidecar gets the path that its caller has already rewritten.
+    let is_waypoint = own.reach.is_waypoint();
+    if !own.reach.routes_by_host() && !is_waypoint {
+        return;
+    }
+
+    let mut mappings = virtual_mappings(index);
+    mappings.extend(http_mappings(index, report));
+    mappings.retain(|mapping| {
+        if is_waypoint {
+            mapping.entry.may_be_in(index, &own.reach)
+        } else {
+            mapping.entry.is_on_gateway()
+        }
+    });
+    if mappings.is_empty() {
+        return;
+    }
+
+    let protected = protected_backends(index, own);
+    let is_any_known = !protected.is_empty();
+    let protected: ById<'m, ()> = protected.into_iter().map(|id| (id, ())).collect();
+
+    for mapping in &mappings {
+        let mut backends = mapping.entry.backends.iter();
+        let has_protected_backend = backends.any(|id| is_waypoint || protected.contains(*id));
+
+        let bypassed_path = own.config.enforced_rules().find_map(|rule| {
+            // Without any covered route, only a rewrite that names a rule's path shows its backend.
+            let is_named = !is_any_known && Paths::from_rule(rule).has(&mapping.to);
+            if !has_protected_backend && !is_named {
+                return None;
+            }
+
+            let client = mapping.client_paths(rule, &mappings);
+            client
+                .into_iter()
+                .find(|paths| !is_covered(index, own, all, mapping, rule, paths))
+        });
+        if let Some(paths) = bypassed_path {
+            warn(&mapping.entry, &paths, report);
+        }
+    }
+}
+
+fn protected_backends<'m>(index: &Index<'m>, own: &Protection<'_, 'm>) -> Vec<Id<'m>> {
+    let rules = RuleSet::filtered(own.config, |rule| rule.mode == Mode::Enforce);
+
+    Entry::all(index, own.config, &rules)
+        .into_iter()
+        .filter(|entry| entry.may_be_in(index, &own.reach) && entry.may_take(&rules))
+        .flat_map(|entry| entry.backends)
+        .collect()
+}
+
+/// Whether a rule covers the client's `paths`, with each method of `target` that the route takes.
+/// `bypass` then reports the route if it lacks the filter, or has another host.
+fn is_covered<'m>(
+    index: &Index<'m>,
+    own: &Protection<'_, 'm>,
+    all: &[Protection<'_, 'm>],
+    mapping: &Mapping<'m>,
+    target: &Rule,
+    paths: &Paths,
+) -> bool {
+    let covering: Vec<&Rule> = all
+        .iter()
+        .filter(|other| {
+            std::ptr::eq(*other, own)
+                || (other.reach.routes_by_host() && mapping.entry.may_be_in(index, &other.reach))
+        })
+        .flat_map(|protection| protection.config.enforced_rules())
+        .filter(|rule| {
+            !matches!(rule.matcher.path, PathMatcher::Regex(_))
+                && Paths::from_rule(rule).includes(paths)
+        })
+        .collect();
+
+    target
+        .matcher
+        .methods
+        .iter()
+        .filter(|method| mapping.methods.is_empty() || mapping.methods.contains(&method.as_str()))
+        .all(|method| {
+            covering
+                .iter()
+                .any(|rule| rule.matcher.methods.contains(method))
+        })
+}
+
+fn warn(entry: &Entry<'_>, client: &Paths, report: &mut Report) {
+    let path = if client.text.is_empty() {
+        "/"
+    } else {
+        &client.text
+    };
+
+    report.warn(
+        Code::Bypassed,
+        entry.location(),
+        format!("{} may rewrite {path} to a covered path, which then runs unprotected: the filter sees the client's path", entry.resource.title()),
+        format!("cover {path} with a rule, in the chart by adding it to paths"),
+    );
+}
+
+fn virtual_mappings<'m>(index: &Index<'m>) -> Vec<Mapping<'m>> {
+    let mut mappings = Vec::new();
+
+    for root in index
+        .all::<VirtualService>()
+        .filter(|root| !root.hosts().is_empty())
+    {
+        for outer in root.routes() {
+            mappings.extend(virtual_route_mappings(root, root, outer, outer));
+
+            let delegate = outer
+                .delegate(root.namespace())
+                .and_then(|id| index.find(id));
+            let Some(delegate) = delegate.map(VirtualService::from) else {
+                continue;
+            };
+            for route in delegate.routes() {
+                mappings.extend(virtual_route_mappings(root, delegate, outer, route));
+            }
+        }
+    }
+
+    mappings
+}
+
+/// `outer` is the route of `root` that leads to `route`, which inherits its conditions if it has none.
+fn virtual_route_mappings<'m>(
+    root: VirtualService<'m>,
+    service: VirtualService<'m>,
+    outer: VirtualRoute<'m>,
+    route: VirtualRoute<'m>,
+) -> Vec<Mapping<'m>> {
+    let Some(rewrite) = route.rewrite() else {
+        return Vec::new();
+    };
+
+    let matching = if route.conditions().next().is_some() {
+        route
+    } else {
+        outer
+    };
+    let is_path_only = matching.conditions().all(VirtualMatch::is_path_only);
+
+    matches(matching.conditions(), &[])
+        .into_iter()
+        .map(|condition| {
+            Mapping::new(
+                Entry::from_virtual_route(root, service, route),
+                condition,
+                rewrite,
+                is_path_only,
+            )
+        })
+        .collect()
+}
+
+fn http_mappings<'m>(index: &Index<'m>, report: &mut Report) -> Vec<Mapping<'m>> {
+    let mut mappings = Vec::new();
+
+    for route in index.all::<HttpRoute>() {
+        for rule in route.rules() {
+            let is_path_only = rule.conditions().all(RuleMatch::is_path_only);
+
+            for rewrite in rule.rewrites(index, route.namespace()) {
+                let Some(rewrite) = rewrite else {
+                    report.add_unchecked("the rewrites of an HTTPRouteFilter that the files lack");
+                    continue;
+                };
+
+                for condition in matches(rule.conditions(), &[]) {
+                    let entry = Entry::from_rule(index, *route, rule);
+                    mappings.push(Mapping::new(entry, condition, rewrite, is_path_only));
+                }
+            }
+        }
+    }
+
+    mappings
+}
+
+impl<'m> Mapping<'m> {
+    fn new(
+        entry: Entry<'m>,
+        condition: RouteMatch<'m>,
+        rewrite: Rewrite<'m>,
+        is_path_only: bool,
+    ) -> Self {
+        let rewrite = match (rewrite, condition.path) {
+            (Rewrite::Prefix(path), RoutePath::Exact(_) | RoutePath::Regex(_)) => {
+                Rewrite::Full(path)
+            }
+            _ => rewrite,
+        };
+        let mut from = Paths::from_route(condition.path);
+        let mut to = rewrite.beginning().to_lowercase();
+
+        // The Gateway API replaces whole segments, so a last slash means nothing there.
+        let is_by_segments = matches!(
+            (entry.source, rewrite),
+            (Source::GatewayApi { .. }, Rewrite::Prefix(_))
+        );
+        if is_by_segments {
+            from.text = from.text.trim_end_matches('/').to_owned();
+            to = to.trim_end_matches('/').to_owned();
+        }
+
+        Self {
+            entry,
+            from,
+            to,
+            rewrite,
+            is_by_segments,
+            is_path_only,
+            methods: condition.methods,
+        }
+    }
+
+    /// Lists the clients' paths that may become those of the rule.
+    fn client_paths(&self, rule: &Rule, all: &[Self]) -> Vec<Paths> {
+        let target = Paths::from_rule(rule);
+        let keeps_rest = matches!(self.rewrite, Rewrite::Prefix(_));
+
+        if target.has(&self.to) {
+            let is_prefix = self.from.is_prefix && (target.is_prefix || !keeps_rest);
+            return vec![Paths {
+                is_prefix,
+                ..self.from.clone()
+            }];
+        }
+
+        let Some(rest) = target.text.strip_prefix(&self.to) else {
+            return Vec::new();
+        };
+        if matches!(self.rewrite, Rewrite::Full(_))
+            || (self.is_by_segments && !rest.starts_with('/'))
+            || self.is_only_for_clients(&target, all)
+        {
+            return Vec::new();
+        }
+        if !keeps_rest {
+            return vec![self.from.clone()];
+        }
+
+        let joined = |separator: &str| Paths {
+            text: format!("{}{separator}{rest}", self.from.text),
+            is_prefix: target.is_prefix,
+        };
+        // Istio joins the texts as they are, and a service may take two slashes for one.
+        if self.to.ends_with('/') && !self.from.text.ends_with('/') {
+            return vec![joined("/"), joined("")];
+        }
+
+        vec![joined("")]
+    }
+
+    /// Whether a route takes a rule's path away before it reaches this one's backend. If `/api` is
+    /// stripped, a rule for `/api/payments` doesn't call for one for `/api/api/payments`.
+    fn is_only_for_clients(&self, target: &Paths, all: &[Self]) -> bool {
+        all.iter().any(|other| {
+            let prefix = other.from.text.trim_end_matches('/');
+            let is_stripped = !prefix.is_empty()
+                && other.from.is_prefix
+                && format!("{}/", target.text).starts_with(&format!("{prefix}/"))
+                && !other.to.starts_with(prefix);
+
+            is_stripped
+                && (std::ptr::eq(other, self) || (other.is_path_only && self.shares_backend(other)))
+        })
+    }
+
+    fn shares_backend(&self, other: &Self) -> bool {
+        let mut own = self.entry.backends.iter();
+        own.any(|id| {
+            other
+                .entry
+                .backends
+                .iter()
+                .any(|backend| is_same_id(*id, *backend))
+        })
+    }
+}
+
+impl Paths {
+    /// A regex counts as the prefix with which it begins.
+    fn from_rule(rule: &Rule) -> Self {
+        let matcher = &rule.matcher.path;
+        let text = match matcher {
+            PathMatcher::Exact(path) | PathMatcher::Prefix(path) => path.as_str(),
+            PathMatcher::Any | PathMatcher::Regex(_) => matcher.beginning(),
+        };
+
+        Self {
+            text: text.to_lowercase(),
+            is_prefix: !matches!(matcher, PathMatcher::Exact(_)),
+        }
+    }
+
+    fn from_route(path: RoutePath<'_>) -> Self {
+        let text = match path {
+            RoutePath::Exact(text) | RoutePath::Prefix(text) | RoutePath::Segments(text) => text,
+            RoutePath::Regex(pattern) => regex_beginning(pattern),
+            RoutePath::Any | RoutePath::Unknown(_) => "/",
+        };
+
+        Self {
+            text: text.to_lowercase(),
+            is_prefix: !matches!(path, RoutePath::Exact(_)),
+        }
+    }
+
+    /// Whether the path is among these, with or without a last slash.
+    fn has(&self, path: &str) -> bool {
+        if self.is_prefix {
+            format!("{path}/").starts_with(&self.text)
+        } else {
+            path.trim_end_matches('/') == self.text.trim_end_matches('/')
+        }
+    }
+
+    fn includes(&self, other: &Self) -> bool {
+        self.has(&other.text) && (self.is_prefix || !other.is_prefix)
+    }
+}
+
+/// A text with which all matches of a route's regex begin.
+fn regex_beginning(pattern: &str) -> &str {
+    if pattern.contains('|') {
+        return "";
+    }
+
+    let pattern = pattern.trim_start_matches('^');
+    let rest = pattern
+        .trim_start_matches(|next: char| next.is_ascii_alphanumeric() || "/_-".contains(next));
+    let is_last_optional = rest.starts_with(['?', '*', '{']);
+    let length = (pattern.len() - rest.len()).saturating_sub(usize::from(is_last_optional));
+
+    pattern.get(..length).unwrap_or_default()
+}
