@@ -66,9 +66,10 @@ filter: {}
 detached: false
 # With `detached` on a gateway: Envoy's names of the route tables that your clients reach, such as [ http.8080 ] on Istio, or
 # [ NAMESPACE/GATEWAY/LISTENER ] on Envoy Gateway. If one is wrong, the install lists the names. Requests of other tables run inline.
-# More than one table needs the module of 0.6.0 or newer.
+# More than one table needs the module of 0.6.0 or newer. Keep the first entry first: moving it, or removing a table, ends
+# that table's running executions with 424.
 routeTable: ""
-# true prints a line with the upstream host for each detached request, which the proxy's own access log lacks.
+# With `detached`: true prints a line with the upstream host for each detached request, which the proxy's own access log lacks.
 detachedLog: false
 # istio-gateway, in place of `detached`: the full host names of all services behind the protected paths, such as
 # payments.default.svc.cluster.local. The filter then sends requests to them itself, and they skip their route.

@@ -40,7 +40,9 @@
 {{- define "idempotency.checkRouteTable" -}}
 {{- range include "idempotency.routeTables" (first .) | fromJsonArray }}
   {{- if not (has . (last $)) }}
-    {{- fail (printf "the gateway has no route table %s, so nothing would be detached there: choose `routeTable` from %s" . (last $ | uniq | toJson)) }}
+    {{- $names := last $ | uniq | toJson }}
+    {{- $advice := ternary ". An HTTPS listener has one name with ~ and one with -, and Istio's version decides which counts: list both" "" (contains "~" $names) }}
+    {{- fail (printf "the gateway has no route table %s, so nothing would be detached there: choose `routeTable` from %s%s" . $names $advice) }}
   {{- end }}
 {{- end }}
 {{- end }}

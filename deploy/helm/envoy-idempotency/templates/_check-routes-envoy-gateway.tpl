@@ -83,13 +83,14 @@ extensions only if the route's policy has none, because it replaces lists.
 {{- define "idempotency.scanOtherRoutes" -}}
 {{- $scan := first . }}
 {{- $root := $scan.root }}
-{{- $others := dict "root" $root "rules" $scan.rules "gap" "" "routes" list }}
+{{- $others := dict "root" $root "rules" $scan.rules "gap" "" "routes" list "rewrites" list "unread" list }}
 {{- range (lookup "gateway.networking.k8s.io/v1" "HTTPRoute" "" "").items }}
   {{- $attachment := include "idempotency.attachment" (list . (last $)) | fromJson }}
   {{- if and $attachment.listeners (not (and (eq .metadata.namespace $root.Release.Namespace) (has .metadata.name $root.Values.routes))) }}
     {{- include "idempotency.scanHttpRoute" (list $others . $attachment false) }}
   {{- end }}
 {{- end }}
+{{- $_ := set $scan "rewrites" (concat $scan.rewrites $others.rewrites) }}
 {{- range $route := $others.routes }}
   {{- with include "idempotency.sharedBackend" (list $scan $route) }}
     {{- $remedy := ternary "add it to `routes`" "move it to the release's namespace and add it to `routes`" (eq $route.resource.metadata.namespace $root.Release.Namespace) }}

@@ -88,6 +88,7 @@
   {{- if and .spec.hosts $hosts }}
     {{- $before := len $.routes }}
     {{- include "idempotency.scanVirtualService" (list $ $service (uniq $hosts) $all) }}
+    {{- include "idempotency.collectVirtualRewrites" (list $ $service list $all) }}
     {{- if gt (len $.routes) $before }}
       {{- $taken = concat $taken $tables }}
     {{- end }}
@@ -131,6 +132,7 @@
   {{- end }}
   {{- if and $hosts (has "mesh" (.spec.gateways | default (list "mesh"))) (include "idempotency.sharedHosts" (list $own $hosts) | fromJsonArray) }}
     {{- include "idempotency.scanVirtualService" (list $ $service list $all) }}
+    {{- include "idempotency.collectVirtualRewrites" (list $ $service list $all) }}
   {{- end }}
 {{- end }}
 {{- end }}
@@ -210,11 +212,20 @@ all paths of the rules.
 {{- end }}
 {{- end }}
 
+{{/* The cluster's HTTPRoutes, and its GRPCRoutes if a rule protects calls, as JSON. */}}
+{{- define "idempotency.gatewayApiRoutes" -}}
+{{- $routes := (lookup "gateway.networking.k8s.io/v1" "HTTPRoute" "" "").items | default list }}
+{{- if and (include "idempotency.grpc" .) (.Capabilities.APIVersions.Has "gateway.networking.k8s.io/v1/GRPCRoute") }}
+  {{- $routes = concat $routes ((lookup "gateway.networking.k8s.io/v1" "GRPCRoute" "" "").items | default list) }}
+{{- end }}
+{{- toJson ($routes | default list) }}
+{{- end }}
+
 {{/* Takes the scan. */}}
 {{- define "idempotency.scanGatewayRoutes" -}}
 {{- $root := .root }}
 {{- with $gateway := lookup "gateway.networking.k8s.io/v1" "Gateway" $root.Release.Namespace $root.Values.gateway }}
-  {{- range (lookup "gateway.networking.k8s.io/v1" "HTTPRoute" "" "").items }}
+  {{- range include "idempotency.gatewayApiRoutes" $root | fromJsonArray }}
     {{- $attachment := include "idempotency.attachment" (list . $gateway) | fromJson }}
     {{- if $attachment.listeners }}
       {{- include "idempotency.scanHttpRoute" (list $ . $attachment true) }}
@@ -239,7 +250,7 @@ all paths of the rules.
 {{/* Takes the scan. */}}
 {{- define "idempotency.scanWaypointRoutes" -}}
 {{- $root := .root }}
-{{- range $route := (lookup "gateway.networking.k8s.io/v1" "HTTPRoute" "" "").items }}
+{{- range $route := include "idempotency.gatewayApiRoutes" $root | fromJsonArray }}
   {{- range .spec.parentRefs }}
     {{- $names := ternary $root.Values.services (list $root.Values.gateway) (eq (.kind | default "") "Service") }}
     {{- if and (has .name $names) (eq (.namespace | default $route.metadata.namespace) $root.Release.Namespace) }}

@@ -2,10 +2,11 @@
 Finds the routes of a gateway or a waypoint on which a covered request can run twice. A first install refuses them, and an
 upgrade names them in its notes. The templates share a `scan`, a dict of:
   root      the root
-  rules     the enforced rules, each a dict of hosts, methods, path, isPrefix and trustsRetries
+  rules     the enforced rules, each a dict of hosts, methods, path, isPrefix, isRegex and trustsRetries
   gap       why no route has the retry guard, if so
   routes    the entries of routes that may take a covered path on any host, each a dict of resource, hosts, backends and
             isCovered, and for the Gateway API of rule, place, gap, listeners and redirects
+  rewrites  see _check-rewrites.tpl
   findings  a sentence for each fault
   inline    the route tables that covered requests take, and that `routeTable` lacks
   unread    what an upgrade may not look up
@@ -14,11 +15,12 @@ upgrade names them in its notes. The templates share a `scan`, a dict of:
 {{/* The scan's findings, inline and unread, as JSON. */}}
 {{- define "idempotency.scanRoutes" -}}
 {{- $rules := include "idempotency.enforcedRules" . | fromJsonArray }}
-{{- $scan := dict "root" . "rules" $rules "routes" list "findings" list "inline" list "unread" list }}
+{{- $scan := dict "root" . "rules" $rules "routes" list "rewrites" list "findings" list "inline" list "unread" list }}
 {{- if and $rules (ne .Values.target "istio-sidecar") }}
   {{- $_ := set $scan "gap" (include "idempotency.guardGap" .) }}
   {{- include (ternary "idempotency.scanEnvoyGateway" "idempotency.scanIstio" (eq .Values.target "envoy-gateway")) $scan }}
   {{- include "idempotency.scanHttpRetries" $scan }}
+  {{- include "idempotency.scanRewrites" $scan }}
 {{- end }}
 {{- dict "findings" (uniq $scan.findings) "inline" (uniq $scan.inline) "unread" $scan.unread | toJson }}
 {{- end }}
@@ -32,6 +34,7 @@ upgrade names them in its notes. The templates share a `scan`, a dict of:
   {{- if not (has (toString $rule.mode) (list "off" "shadow")) }}
     {{- $match := $rule.match | default dict }}
     {{- $own := include "idempotency.pathMatch" ($match.path | default dict) | fromJson }}
+    {{- $_ := set $own "isRegex" (hasKey ($match.path | default dict) "regex") }}
     {{- $_ := set $own "trustsRetries" (dig "trust_route_retries" $config.defaults.trust_route_retries .) }}
     {{- $rules = append $rules (merge $own (dict "hosts" $match.hosts "methods" ($match.methods | default (list "POST" "PATCH")))) }}
   {{- end }}
@@ -197,6 +200,9 @@ which resends requests that may have run{{ with . }} ({{ . }}){{ end }}
   {{- range .filters }}
     {{- $filters = append $filters .type }}
   {{- end }}
+  {{- if eq $route.kind "HTTPRoute" }}
+    {{- include "idempotency.collectHttpRewrites" (list $scan $route $rule) }}
+  {{- end }}
 
   {{- if $isCovered }}
     {{- $changes := list .filters }}
@@ -306,14 +312,14 @@ possible names, and of its listeners.
 {{- $listed := include "idempotency.routeTables" $scan.root | fromJsonArray }}
 {{- range last . }}
   {{- if and $scan.root.Values.detached (not (has . $listed)) }}
-    {{- $_ := set $scan "inline" (append $scan.inline .) }}
+    {{- $_ := set $scan "inline" (concat $scan.inline (include "idempotency.tableSpellings" (list .) | fromJsonArray)) }}
   {{- end }}
 {{- end }}
 {{- end }}
 
 {{/* Takes the scan, a Gateway, one of `routeTable` that no covered request takes, and the tables that they do take. */}}
 {{- define "idempotency.addIdleTable" -}}
-{{- $fault := printf "forwards no covered request by the route table %s, so nothing is detached there: set `routeTable` to %s" (index . 2) (last . | uniq | toJson) }}
+{{- $fault := printf "forwards no covered request by the route table %s, so nothing is detached there: set `routeTable` to %s" (index . 2) (include "idempotency.tableSpellings" (last .)) }}
 {{- include "idempotency.addFinding" (list (first .) "rule-unrouted" (index . 1) $fault) }}
 {{- end }}
 

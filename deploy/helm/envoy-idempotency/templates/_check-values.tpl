@@ -80,6 +80,12 @@
 {{- else if and $values.routeTable (not (hasSuffix "-gateway" $values.target)) }}
   {{- fail "remove `routeTable`, which only a gateway has" }}
 {{- end }}
+{{- if and $values.detachedLog (not $values.detached) }}
+  {{- fail "remove `detachedLog`, or set it to false: it has no effect without `detached`" }}
+{{- end }}
+{{- if and $values.istio.tracing (not (include "idempotency.isTraced" .)) }}
+  {{- fail "remove `istio.tracing`, or set it to false: it has an effect only on istio-gateway with `detached`" }}
+{{- end }}
 {{- end }}
 
 {{/* The URLs are not checked in the schema, whose message would show a password. */}}

@@ -1,0 +1,192 @@
+{{/*
+Finds the routes that rewrite a path which no rule covers into a covered one, as crates/lint/src/rules/mesh/rewrites.rs does.
+The scan's `rewrites` has a mapping for each match of such a route, a dict of:
+  resource, backends, method, isPathOnly
+  path, isPrefix  the clients' paths
+  to              the beginning of each rewritten path
+  kind            what is replaced: full, prefix, segments or regex
+*/}}
+
+{{/* Takes a regex and its substitution. The kind and the `to` of a mapping, as JSON. The part of a path in front of the match stays. */}}
+{{- define "idempotency.regexRewrite" -}}
+{{- $pattern := first . | default "" }}
+{{- $isAnchored := and (hasPrefix "^" $pattern) (not (contains "|" $pattern)) }}
+{{- dict "kind" "regex" "to" (ternary (last . | default "" | splitList "\\" | first) "" $isAnchored) | toJson }}
+{{- end }}
+
+{{/* Takes the scan, the resource, backends, isPathOnly, kind and to of a mapping, a dict with exact, prefix or regex, and a method. */}}
+{{- define "idempotency.addRewrite" -}}
+{{- $scan := first . }}
+{{- $match := index . 2 }}
+{{- $mapping := include "idempotency.pathMatch" $match | fromJson }}
+{{- range $name, $value := index . 1 }}
+  {{- $_ := set $mapping $name $value }}
+{{- end }}
+{{- $_ := set $mapping "method" (last .) }}
+{{- $_ := set $mapping "to" (lower $mapping.to) }}
+{{- if and (ne $mapping.kind "regex") (not $match.prefix) }}
+  {{- $_ := set $mapping "kind" "full" }}
+{{- else if eq $mapping.kind "segments" }}
+  {{- $_ := set $mapping "path" (trimSuffix "/" $mapping.path) }}
+  {{- $_ := set $mapping "to" (trimSuffix "/" $mapping.to) }}
+{{- end }}
+{{- $_ := set $scan "rewrites" (append $scan.rewrites $mapping) }}
+{{- end }}
+
+{{/* Takes the scan, a VirtualService, the matches that a route without any inherits, and the VirtualServices to which it may delegate. */}}
+{{- define "idempotency.collectVirtualRewrites" -}}
+{{- $scan := first . }}
+{{- $service := index . 1 }}
+{{- range $service.spec.http }}
+  {{- $matches := .match | default (index $ 2) | default (list dict) }}
+  {{- $rewrite := dict }}
+  {{- with dig "rewrite" "uriRegexRewrite" nil . }}
+    {{- $rewrite = include "idempotency.regexRewrite" (list .match .rewrite) | fromJson }}
+  {{- end }}
+  {{- with dig "rewrite" "uri" "" . }}
+    {{- $rewrite = dict "kind" "prefix" "to" . }}
+  {{- end }}
+
+  {{- if $rewrite }}
+    {{- $backends := list }}
+    {{- range .route }}
+      {{- $backends = append $backends (include "idempotency.fullHost" (list $scan.root .destination.host $service.metadata.namespace)) }}
+    {{- end }}
+    {{- $_ := set $rewrite "resource" $service }}
+    {{- $_ := set $rewrite "backends" $backends }}
+    {{- range $matches }}
+      {{- $_ := set $rewrite "isPathOnly" (not (omit . "uri" "name" "ignoreUriCase")) }}
+      {{- include "idempotency.addRewrite" (list $scan $rewrite (.uri | default (dict "prefix" "/")) (dig "method" "exact" "" .)) }}
+    {{- end }}
+  {{- end }}
+
+  {{- with $delegate := .delegate }}
+    {{- range last $ }}
+      {{- if and (eq .metadata.name $delegate.name) (eq .metadata.namespace ($delegate.namespace | default $service.metadata.namespace)) }}
+        {{- include "idempotency.collectVirtualRewrites" (list $scan . $matches list) }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the scan, an HTTPRoute, and one of its rules. */}}
+{{- define "idempotency.collectHttpRewrites" -}}
+{{- $scan := first . }}
+{{- $root := $scan.root }}
+{{- $route := index . 1 }}
+{{- $rule := last . }}
+{{- $filters := $rule.filters | default list }}
+{{- $backends := list }}
+{{- range $rule.backendRefs }}
+  {{- $filters = concat $filters (.filters | default list) }}
+  {{- $backends = append $backends (include "idempotency.fullHost" (list $root .name (.namespace | default $route.metadata.namespace))) }}
+{{- end }}
+
+{{- range $filters }}
+  {{- $rewrite := dict }}
+  {{- with dig "urlRewrite" "path" nil . }}
+    {{- $rewrite = dict "kind" (ternary "full" "segments" (hasKey . "replaceFullPath")) "to" (.replaceFullPath | default .replacePrefixMatch | default "") }}
+  {{- end }}
+  {{- if and (eq $root.Values.target "envoy-gateway") (eq (dig "extensionRef" "kind" "" .) "HTTPRouteFilter") }}
+    {{- if or $root.Release.IsInstall (include "idempotency.isWholeGateway" $root) }}
+      {{- $filter := lookup "gateway.envoyproxy.io/v1alpha1" "HTTPRouteFilter" $route.metadata.namespace .extensionRef.name }}
+      {{- with dig "spec" "urlRewrite" "path" "replaceRegexMatch" nil $filter }}
+        {{- $rewrite = include "idempotency.regexRewrite" (list .pattern .substitution) | fromJson }}
+      {{- end }}
+    {{- else }}
+      {{- $_ := set $scan "unread" (append $scan.unread "HTTPRouteFilters" | uniq) }}
+    {{- end }}
+  {{- end }}
+
+  {{- if $rewrite }}
+    {{- $_ := set $rewrite "resource" $route }}
+    {{- $_ := set $rewrite "backends" $backends }}
+    {{- range $rule.matches | default (list dict) }}
+      {{- $type := get (dict "PathPrefix" "prefix" "Exact" "exact") (dig "path" "type" "PathPrefix" .) | default "regex" }}
+      {{- $_ := set $rewrite "isPathOnly" (not (omit . "path")) }}
+      {{- include "idempotency.addRewrite" (list $scan $rewrite (dict $type (dig "path" "value" "/" .)) (.method | default "")) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes a rule of the scan and a path. Not empty if the rule has that path, with or without a last slash. */}}
+{{- define "idempotency.hasPath" -}}
+{{- $rule := first . }}
+{{- if ternary (hasPrefix $rule.path (print (last .) "/")) (eq (trimSuffix "/" $rule.path) (trimSuffix "/" (last .))) $rule.isPrefix }}true{{ end }}
+{{- end }}
+
+{{/*
+Takes the scan, a mapping and a rule. Not empty if a route takes the rule's path away before it reaches the mapping's backend. If
+/api is stripped, a rule for /api/payments doesn't call for one for /api/api/payments.
+*/}}
+{{- define "idempotency.isOnlyForClients" -}}
+{{- $mapping := index . 1 }}
+{{- range $other := (first .).rewrites }}
+  {{- $prefix := trimSuffix "/" .path }}
+  {{- if and $prefix .isPrefix (hasPrefix (print $prefix "/") (print (last $).path "/")) (not (hasPrefix $prefix .to)) }}
+    {{- range .backends }}
+      {{- if and (has . $mapping.backends) (or $other.isPathOnly (deepEqual $other $mapping)) }}true{{ end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the scan, a mapping and a rule. The clients' paths that may become the rule's, each a dict of path and isPrefix, as JSON. */}}
+{{- define "idempotency.clientPaths" -}}
+{{- $mapping := index . 1 }}
+{{- $rule := last . }}
+{{- $keepsRest := has $mapping.kind (list "prefix" "segments") }}
+{{- $rest := trimPrefix $mapping.to $rule.path }}
+{{- $mayContinue := and (ne $mapping.kind "full") (hasPrefix $mapping.to $rule.path) (or (ne $mapping.kind "segments") (hasPrefix "/" $rest)) }}
+{{- $paths := list }}
+{{- if include "idempotency.hasPath" (list $rule $mapping.to) }}
+  {{- $paths = list (dict "path" $mapping.path "isPrefix" (and $mapping.isPrefix (or $rule.isPrefix (not $keepsRest)))) }}
+{{- else if and $mayContinue (not (include "idempotency.isOnlyForClients" .)) }}
+  {{- $paths = list (ternary (dict "path" (print $mapping.path $rest) "isPrefix" $rule.isPrefix) (pick $mapping "path" "isPrefix") $keepsRest) }}
+  {{- /* Istio joins the texts as they are, and a service may take two slashes for one. */}}
+  {{- if and $keepsRest (hasSuffix "/" $mapping.to) (not (hasSuffix "/" $mapping.path)) }}
+    {{- $paths = prepend $paths (dict "path" (print $mapping.path "/" $rest) "isPrefix" $rule.isPrefix) }}
+  {{- end }}
+{{- end }}
+{{- toJson $paths }}
+{{- end }}
+
+{{/* Takes the scan, a mapping, a rule, and one of `clientPaths`. Not empty if no rule covers that with one of this rule's methods. */}}
+{{- define "idempotency.isUncovered" -}}
+{{- $mapping := index . 1 }}
+{{- $client := last . }}
+{{- $covered := list }}
+{{- range (first .).rules }}
+  {{- if and (not .isRegex) (or .isPrefix (not $client.isPrefix)) (include "idempotency.hasPath" (list . $client.path)) }}
+    {{- $covered = concat $covered .methods }}
+  {{- end }}
+{{- end }}
+{{- range (index . 2).methods }}
+  {{- if and (eq . ($mapping.method | default .)) (not (has . $covered)) }}true{{ end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the scan. It comes after all routes, which show the protected backends. */}}
+{{- define "idempotency.scanRewrites" -}}
+{{- $isAnyKnown := false }}
+{{- range .routes }}
+  {{- $isAnyKnown = or $isAnyKnown (and .isCovered .backends) }}
+{{- end }}
+{{- range $mapping := .rewrites }}
+  {{- $isProtected := or (eq $.root.Values.target "istio-waypoint") (include "idempotency.sharedBackend" (list $ $mapping)) }}
+  {{- range $rule := $.rules }}
+    {{- /* Without any covered route, only a rewrite that names a rule's path shows its backend. */}}
+    {{- if or $isProtected (and (not $isAnyKnown) (include "idempotency.hasPath" (list $rule $mapping.to))) }}
+      {{- range include "idempotency.clientPaths" (list $ $mapping $rule) | fromJsonArray }}
+        {{- if include "idempotency.isUncovered" (list $ $mapping $rule .) }}
+          {{- $path := .path | default "/" }}
+          {{- $fault := printf "may rewrite %s to a covered path, which then runs unprotected, because the filter sees the client's path: add %s to `paths`" $path $path }}
+          {{- include "idempotency.addFinding" (list $ "bypassed" $mapping.resource $fault) }}
+        {{- end }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- end }}
