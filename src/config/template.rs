@@ -24,6 +24,7 @@ pub struct RefusalValues<'a> {
     /// In seconds.
     pub retry_after: Option<u64>,
     pub instance: Option<&'a str>,
+    pub record: Option<&'a str>,
 }
 
 /// JSON text, cut at its placeholders.
@@ -48,10 +49,11 @@ enum Placeholder {
     Reason,
     RetryAfter,
     Instance,
+    Record,
     JsonRpcId,
 }
 
-const PLACEHOLDERS: [(&str, Placeholder); 8] = [
+const PLACEHOLDERS: [(&str, Placeholder); 9] = [
     ("status", Placeholder::Status),
     ("refusal", Placeholder::Refusal),
     ("title", Placeholder::Title),
@@ -59,6 +61,7 @@ const PLACEHOLDERS: [(&str, Placeholder); 8] = [
     ("reason", Placeholder::Reason),
     ("retry_after", Placeholder::RetryAfter),
     ("instance", Placeholder::Instance),
+    ("record", Placeholder::Record),
     ("jsonrpc_id", Placeholder::JsonRpcId),
 ];
 
@@ -113,6 +116,7 @@ impl Placeholder {
             Self::Reason => values.reason?.into(),
             Self::RetryAfter => values.retry_after?.to_string().into(),
             Self::Instance => values.instance?.into(),
+            Self::Record => values.record?.into(),
             Self::JsonRpcId => jsonrpc_id?.into(),
         })
     }

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 use super::grpc_call::{GRPC_DETAILS, GRPC_MESSAGE, GRPC_STATUS};
 use super::outcome::ClaimEnd;
-use super::refusal::Problem;
+use super::refusal::{Problem, RecordNames};
 use crate::http::grpc::{Code, encode_message};
 
 /// The `domain` of every refusal's `ErrorInfo`.
@@ -62,19 +62,20 @@ impl Problem {
         seconds.map(|seconds| seconds.saturating_mul(1000))
     }
 
-    /// Returns the `grpc-*` headers of the refusal. `instance` names the record.
+    /// Returns the `grpc-*` headers of the refusal.
     pub(super) fn grpc_headers(
         &self,
         should_retry: bool,
         type_uri: &str,
-        instance: Option<&str>,
+        names: Option<&RecordNames>,
         request_id: Option<&str>,
     ) -> Vec<(&'static [u8], String)> {
         let code = self.grpc_code();
         let message = format!("{}. {}", self.title(), self.grpc_detail(should_retry));
         let metadata = [
             ("type", Some(type_uri)),
-            ("instance", instance),
+            ("instance", names.map(|names| names.instance.as_str())),
+            ("record", names.map(|names| names.record.as_str())),
             ("request_id", request_id),
             ("reason", self.reason()),
             ("original_status", self.original_code().map(Code::name)),

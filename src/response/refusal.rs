@@ -11,6 +11,7 @@ use crate::http::headers::HeaderBlock;
 use crate::http::protocol::is_grpc;
 use crate::record::Reason;
 use crate::request::key::IdempotencyKey;
+use crate::request::key::StoreKey;
 use crate::response::grpc_call::GRPC_STATUS;
 use crate::response::grpc_status::code_of;
 use crate::response::outcome::{ClaimEnd, Outcome, UNREADABLE, claim_end, is_unreadable_text};
@@ -130,6 +131,23 @@ pub enum Problem {
     NoAnswer { reason: Reason },
     /// The route names an unknown rule.
     Misconfigured,
+}
+
+/// The names by which a refusal tells operators its record.
+pub(super) struct RecordNames {
+    /// A URI with the first digits, as the logs have them.
+    pub instance: String,
+    /// All 64 digits.
+    pub record: String,
+}
+
+impl RecordNames {
+    pub fn of(key: &StoreKey) -> Self {
+        Self {
+            instance: format!("urn:envoy-idempotency:records/{}", key.short_hex().as_str()),
+            record: key.hex(),
+        }
+    }
 }
 
 impl Problem {

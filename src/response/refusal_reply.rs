@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::answer::adapt;
 use super::grpc_call::{GRPC_STATUS, GrpcCall};
 use super::outcome::ClaimEnd;
-use super::refusal::{Problem, REFUSAL_HEADER, REFUSED_KEY_HEADER};
+use super::refusal::{Problem, REFUSAL_HEADER, REFUSED_KEY_HEADER, RecordNames};
 use super::reply::LocalReply;
 use crate::config::{Config, Cors, RefusalValues, Refusals, Rule};
 use crate::http::headers::{HeaderBlock, serialize_pairs};
@@ -46,6 +46,9 @@ struct ProblemDetails<'a> {
     /// Identifies the record for operators.
     #[serde(skip_serializing_if = "Option::is_none")]
     instance: Option<&'a str>,
+    /// All digits of the record, by which it opens without a scan.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    record: Option<&'a str>,
     /// The `x-request-id` of the request that ran.
     #[serde(skip_serializing_if = "Option::is_none")]
     request_id: Option<&'a str>,
@@ -207,19 +210,14 @@ impl RefusalContext {
         let refusals = rule.map_or(&config.refusals, |rule| &rule.refusals);
         let should_retry = problem.should_retry(rule);
 
-        let instance = key.map(|(_, record)| instance_uri(record));
+        let names = key.map(|(_, record)| RecordNames::of(record));
         let type_uri = format!("{}{}", config.problem_type_base, problem.kind());
 
         let parts = match &self.call {
             Some(call) => RefusalParts {
                 status: 200,
                 content_type: call.content_type(),
-                headers: problem.grpc_headers(
-                    should_retry,
-                    &type_uri,
-                    instance.as_deref(),
-                    request_id,
-                ),
+                headers: problem.grpc_headers(should_retry, &type_uri, names.as_ref(), request_id),
                 content: Vec::new(),
                 exposed: EXPOSED_OF_GRPC,
             },
@@ -230,7 +228,7 @@ impl RefusalContext {
                     refusals,
                     should_retry,
                     &type_uri,
-                    instance.as_deref(),
+                    names.as_ref(),
                     request_id,
                     id,
                 )
@@ -287,7 +285,7 @@ impl<'a> RefusalParts<'a> {
         refusals: &'a Refusals,
         should_retry: bool,
         type_uri: &str,
-        instance: Option<&str>,
+        names: Option<&RecordNames>,
         request_id: Option<&str>,
         jsonrpc_id: Option<&str>,
     ) -> Self {
@@ -298,7 +296,8 @@ impl<'a> RefusalParts<'a> {
             detail: &problem.detail(should_retry),
             reason: problem.reason(),
             retry_after: problem.retry_after(),
-            instance,
+            instance: names.map(|names| names.instance.as_str()),
+            record: names.map(|names| names.record.as_str()),
         };
 
         let (content_type, content) = match refusals.format(values.refusal) {
@@ -331,14 +330,6 @@ impl<'a> RefusalParts<'a> {
     }
 }
 
-/// Returns the URI by which a refusal names its record.
-fn instance_uri(record: &StoreKey) -> String {
-    format!(
-        "urn:envoy-idempotency:records/{}",
-        record.short_hex().as_str()
-    )
-}
-
 /// Serializes a refusal as `application/problem+json` (RFC 9457).
 fn problem_details(
     problem: &Problem,
@@ -353,6 +344,7 @@ fn problem_details(
         detail,
         reason,
         instance,
+        record,
         ..
     } = *values;
 
@@ -368,6 +360,7 @@ fn problem_details(
         status,
         detail,
         instance,
+        record,
         request_id,
         reason,
         original_status,

@@ -16,6 +16,7 @@ const VALUES: RefusalValues<'static> = RefusalValues {
     reason: None,
     retry_after: Some(2),
     instance: Some("urn:i"),
+    record: None,
 };
 
 fn with_body(body: &str) -> String {

@@ -64,6 +64,26 @@ fn assert_own_form(message: &Message, status: u16, kind: &str) {
 }
 
 #[test]
+fn a_424_names_its_whole_record_beside_the_short_instance() {
+    let own_format = json!({"refusals": {"default": {"body": {"instance": "${instance}", "record": "${record}"}}}});
+
+    for mut proxy in [proxy(), with_rule(own_format)] {
+        let first = proxy.send(&from_shop("b"));
+        proxy.respond(first, 500, "");
+        let refusal = answer(&mut proxy, &from_shop("b"));
+        assert_eq!((refusal.status, proxy.executions.len()), (424, 1));
+
+        let body = body(&refusal);
+        let record = body["record"].as_str().unwrap();
+        assert_eq!(record.len(), 64);
+        assert_eq!(
+            body["instance"],
+            format!("urn:envoy-idempotency:records/{}", &record[..8])
+        );
+    }
+}
+
+#[test]
 fn problem_details_have_an_error_and_say_whether_to_retry() {
     let mut proxy = proxy();
     let first = proxy.send(&from_shop("b"));

@@ -163,6 +163,7 @@ fn the_statuses_and_formats_of_a_rule_are_for_http_and_its_cors_is_for_both() {
         );
         let details = details(&refusal.lines);
         assert!(details.1.metadata["instance"].starts_with("urn:envoy-idempotency:records/"));
+        assert_eq!(details.1.metadata["record"].len(), 64);
         assert!(!format!("{details:?}").contains("the-key"));
     }
     proxy.post("k", "b");
