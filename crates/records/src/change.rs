@@ -63,13 +63,19 @@ impl Change<'_> {
     }
 
     /// What has happened to the record afterwards, as a message.
-    pub const fn result(&self) -> &'static str {
+    pub const fn result(&self, found: &Found) -> &'static str {
         match self {
             Self::Resolve {
                 replaces: false, ..
             } => "Resolved. Retries with this key get this answer.",
             Self::Resolve { replaces: true, .. } => {
                 "Replaced. Retries with this key get this answer from now on."
+            }
+            Self::Release if found.state.is_forgotten() => {
+                "Released. This key is too old to run, so the client needs a new key."
+            }
+            Self::Forget { .. } if found.state.is_forgotten() => {
+                "Removed. This key is too old to run, so the client needs a new key."
             }
             Self::Release => "Released. The next request with this key runs.",
             Self::Forget { .. } => "Removed. The next request with this key runs.",

@@ -31,3 +31,4 @@ pub mod store;
 pub mod time;
 
 pub use self::error::{Error, ErrorKind};
+pub use self::redis_store::ring;

@@ -72,6 +72,16 @@ impl State {
         )
     }
 
+    /// Whether the key is older than the store's memory, so that it is refused even without a record.
+    pub const fn is_forgotten(&self) -> bool {
+        matches!(
+            self,
+            Self::Failed {
+                reason: Reason::Forgotten
+            }
+        )
+    }
+
     /// The service's status, if that is why it has failed and the record has it.
     pub const fn status(&self) -> Option<u16> {
         if let Self::Failed {

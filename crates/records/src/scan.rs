@@ -56,6 +56,14 @@ impl<'a> Selection<'a> {
             only_open: false,
         }
     }
+
+    pub fn contains(&self, key: &str) -> bool {
+        key.strip_prefix(self.prefix).is_some_and(|digits| {
+            self.beginnings
+                .iter()
+                .any(|beginning| digits.starts_with(beginning))
+        })
+    }
 }
 
 /// Whether a text has only hexadecimal digits, in lower case.
@@ -69,6 +77,15 @@ pub fn is_hexadecimal(text: &str) -> bool {
 pub fn pasted(text: &str) -> &str {
     let urn = text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | ',' | '<' | '>'));
     urn.strip_prefix(INSTANCE).unwrap_or(text)
+}
+
+/// If `text` is the `record` of a refusal, pasted with or without its quotes, returns its digits in
+/// lower case.
+pub fn bare_digits(text: &str) -> Option<String> {
+    let digits = text
+        .trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | ','))
+        .to_ascii_lowercase();
+    (digits.len() == DIGITS && is_hexadecimal(&digits)).then_some(digits)
 }
 
 /// If `key` is a shortened store key, as in the access log, returns how the record's name begins:

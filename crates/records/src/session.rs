@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use idempotency::store::redis::slot::slot_of;
 use idempotency_redis_client::blocking::{Client, Connection};
 use idempotency_redis_client::endpoint::{SLOTS, Shard, parse_shards};
 use idempotency_redis_client::{Access, Role};
@@ -175,22 +176,38 @@ impl Session {
 
     /// Returns the connection to the server that owns `key`, and opens it at its first use.
     pub fn node_of(&mut self, key: &str) -> Result<&mut Node, Error> {
-        let Some(primaries) = &mut self.primaries else {
+        if self.primaries.is_none() {
             return Ok(&mut self.seed);
-        };
+        }
 
         let slot: u16 = self
             .seed
             .query(redis::cmd("CLUSTER").arg("KEYSLOT").arg(key))?;
-        let owner = primaries.iter_mut().find(|primary| {
-            primary
-                .shard
-                .slots
-                .iter()
-                .any(|slots| slots.contains(&slot))
-        });
-        let owner =
-            owner.ok_or_else(|| Error::store("no primary of the cluster owns the key's slot"))?;
+        let owner = self.owner_of_slot(slot)?;
+        self.node_at(owner)
+    }
+
+    /// The number of the server that owns `key`, for `node_at`. It takes no round trip, but knows no
+    /// hash tags: the server redirects a key that has one.
+    pub fn owner_of(&self, key: &str) -> Result<usize, Error> {
+        if self.primaries.is_none() {
+            return Ok(0);
+        }
+        self.owner_of_slot(slot_of(key.as_bytes()))
+    }
+
+    fn owner_of_slot(&self, slot: u16) -> Result<usize, Error> {
+        self.shards()
+            .position(|shard| shard.slots.iter().any(|slots| slots.contains(&slot)))
+            .ok_or_else(|| Error::store("no primary of the cluster owns the key's slot"))
+    }
+
+    /// Returns the connection to the server with this number, and opens it at its first use.
+    pub fn node_at(&mut self, owner: usize) -> Result<&mut Node, Error> {
+        let primaries = self.primaries.as_mut();
+        let Some(owner) = primaries.and_then(|primaries| primaries.get_mut(owner)) else {
+            return Ok(&mut self.seed);
+        };
 
         let node = match owner.node.take() {
             Some(node) => node,

@@ -4,7 +4,7 @@
 //! attempt and state. A caller is the client whose request made the record. A pass is one scan of
 //! the whole store.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use crate::question::Subject;
@@ -18,6 +18,8 @@ const MAX_ASKED_OF_CALLER: usize = 4;
 const MAX_RECORDS: usize = 100_000;
 const MAX_RECORDS_OF_CALLER: usize = 10_000;
 const EVICTIONS_PER_PASS: usize = 64;
+/// Recent failures that wait to overtake the backlog.
+const MAX_RECENT: usize = 32;
 /// The wait after a record's first question. Each further one is half as long again.
 const FIRST_WAIT: Duration = Duration::from_secs(2);
 const MAX_WAIT: Duration = Duration::from_secs(300);
@@ -37,6 +39,9 @@ pub struct Agenda {
     queues: HashMap<Caller, Queue>,
     /// When each caller that may get a question is next.
     turns: BTreeSet<(Instant, Caller)>,
+    /// Oldest first. They get at most every other question, so that the others go on.
+    recent: VecDeque<Subject>,
+    was_last_recent: bool,
     asked: usize,
     next_question: Instant,
     /// How many records had no room in this pass, and in the one before.
@@ -66,6 +71,8 @@ impl Agenda {
             entries: HashMap::new(),
             queues: HashMap::new(),
             turns: BTreeSet::new(),
+            recent: VecDeque::new(),
+            was_last_recent: false,
             asked: 0,
             next_question: now,
             surplus: 0,
@@ -94,6 +101,18 @@ impl Agenda {
         self.update_queue(item.caller, |queue| {
             queue.waiting.insert((now, item.subject))
         });
+    }
+
+    /// Like `note_found`, for a record that has just failed. Its first question overtakes the backlog.
+    pub fn note_recent(&mut self, item: Item, now: Instant) {
+        self.note_found(item, now);
+
+        if self.awaits_first_question(&item.subject) {
+            if self.recent.len() == MAX_RECENT {
+                self.recent.pop_front();
+            }
+            self.recent.push_back(item.subject);
+        }
     }
 
     /// Forgets the records that a whole pass has not found, except those whose question still waits
@@ -131,18 +150,52 @@ impl Agenda {
             return None;
         }
 
-        let (_, caller) = *self.turns.first()?;
-        let (_, subject) = self.update_queue(caller, |queue| {
+        let recent = if self.was_last_recent {
+            None
+        } else {
+            self.take_recent()
+        };
+        self.was_last_recent = recent.is_some();
+
+        let subject = recent.or_else(|| self.next_in_turn())?;
+        let entry = self.entries.get_mut(&subject)?;
+        let due = entry.due.take()?;
+        let item = entry.item;
+
+        self.update_queue(item.caller, |queue| {
             queue.asked += 1;
             queue.last_asked_at = Some(now);
-            queue.waiting.pop_first()
-        })?;
+            queue.waiting.remove(&(due, subject))
+        });
         self.asked += 1;
         self.next_question = now + INTERVAL;
+        Some(item)
+    }
 
-        let entry = self.entries.get_mut(&subject)?;
-        entry.due = None;
-        Some(entry.item)
+    fn next_in_turn(&self) -> Option<Subject> {
+        let (_, caller) = self.turns.first()?;
+        let (_, subject) = self.queues.get(caller)?.waiting.first()?;
+        Some(*subject)
+    }
+
+    /// Removes and returns the newest of the recent records whose caller may get a question.
+    fn take_recent(&mut self) -> Option<Subject> {
+        let mut recent = std::mem::take(&mut self.recent);
+        recent.retain(|subject| self.awaits_first_question(subject));
+        self.recent = recent;
+
+        let index = self.recent.iter().rposition(|subject| {
+            let entry = self.entries.get(subject);
+            let queue = entry.and_then(|entry| self.queues.get(&entry.item.caller));
+            queue.is_some_and(|queue| queue.asked < MAX_ASKED_OF_CALLER)
+        })?;
+        self.recent.remove(index)
+    }
+
+    fn awaits_first_question(&self, subject: &Subject) -> bool {
+        self.entries
+            .get(subject)
+            .is_some_and(|entry| entry.due.is_some() && entry.wait == FIRST_WAIT)
     }
 
     /// Ends a record's open question and schedules the next one, after a wait that grows each time.
@@ -324,6 +377,25 @@ mod tests {
             see(&mut agenda, 2, 1, now);
             assert!((0..2).any(|_| next(&mut agenda, &mut now) == Some(item(2, 0))));
         }
+    }
+
+    #[test]
+    fn recent_failures_overtake_the_backlog_with_every_other_question() {
+        let mut now = clock::now();
+        let mut agenda = Agenda::new(now);
+        (0..100).for_each(|caller| see(&mut agenda, caller, 5, now));
+
+        now += INTERVAL;
+        let recent = [item(1, 7), item(200, 7), item(2, 7)];
+        for item in recent {
+            agenda.note_recent(item, now);
+        }
+
+        let asked: Vec<_> = (0..6).filter_map(|_| next(&mut agenda, &mut now)).collect();
+        assert_eq!([asked[4], asked[2], asked[0]], recent);
+        agenda.postpone(&recent[0].subject, now);
+        agenda.note_recent(recent[0], now);
+        assert!(agenda.recent.is_empty());
     }
 
     #[test]

@@ -13,6 +13,7 @@ use std::time::Instant;
 use idempotency_records::answer::Answer;
 use idempotency_records::clock;
 use idempotency_records::record::{DENIED, Found};
+use idempotency_records::ring::Ring;
 use idempotency_records::{Error, ErrorKind, seal};
 use tokio::runtime::Handle;
 
@@ -54,6 +55,8 @@ pub struct Worker {
     agenda: Agenda,
     pass: Option<Pass>,
     next_pass: Instant,
+    /// `None` for a database.
+    ring: Option<Ring>,
     caller_hasher: RandomState,
     has_warned_of_foreign: bool,
 }
@@ -66,6 +69,7 @@ impl Worker {
 
         let now = clock::now();
         Self {
+            ring: Ring::of(&ledger.store, &rules.key_prefix),
             links,
             rules,
             ledger,
@@ -83,10 +87,11 @@ impl Worker {
     pub fn run(mut self, inbox: &Receiver<Message>) {
         while !self.links.is_stopping.load(Ordering::Relaxed) {
             let step_at = self.next_step_at();
-            let due = self
-                .agenda
-                .next_due()
-                .map_or(step_at, |question| question.min(step_at));
+            let ring_at = self.next_ring_step_at();
+            let due = [self.agenda.next_due(), ring_at]
+                .into_iter()
+                .flatten()
+                .fold(step_at, Instant::min);
 
             match inbox.recv_timeout(due.saturating_duration_since(clock::now())) {
                 Ok(Message::Replied(replied)) => {
@@ -95,13 +100,13 @@ impl Worker {
                 }
                 Ok(Message::Configured(json)) => self.configure(&json),
                 Ok(Message::Stop) => break,
-                Err(_) => self.do_due_work(step_at),
+                Err(_) => self.do_due_work(step_at, ring_at),
             }
         }
     }
 
-    /// Asks the next question and takes the next step of the pass, each if it is due.
-    fn do_due_work(&mut self, step_at: Instant) {
+    /// Asks the next question and takes the next steps of the pass and the ring, each if it is due.
+    fn do_due_work(&mut self, step_at: Instant, ring_at: Option<Instant>) {
         if let Some(item) = self.agenda.take(clock::now()) {
             self.ask(item);
         }
@@ -113,6 +118,36 @@ impl Worker {
             self.next_pass = clock::now() + PAUSE;
             self.links.metrics.end_pass(None);
             self.warnings.warn_throttled(&error.message, None);
+        } else if ring_at.is_some_and(|at| at <= clock::now()) {
+            self.read_ring();
+        }
+    }
+
+    fn next_ring_step_at(&self) -> Option<Instant> {
+        let wait = self.ring.as_ref()?.time_to_next_step(&self.ledger.pace);
+        Some(clock::now() + wait)
+    }
+
+    /// Puts the records that the ring's next entries name on the agenda. An error is ignored: the
+    /// pass finds these records too, and reports a store that is down.
+    fn read_ring(&mut self) {
+        let Some(ring) = &mut self.ring else {
+            return;
+        };
+        let hints = ring.step(&|_| true).unwrap_or_default();
+        ring.charge(&mut self.ledger.pace);
+
+        for mut found in hints.found.into_iter().rev() {
+            seal::reveal_labels(&mut found, &self.rules.keys);
+            if !self.rules.is_open(&found) || self.rules.is_foreign(&found) {
+                continue;
+            }
+
+            match self.item(&found) {
+                Some(item) if hints.is_newest => self.agenda.note_recent(item, clock::now()),
+                Some(item) => self.agenda.note_found(item, clock::now()),
+                None => {}
+            }
         }
     }
 

@@ -36,7 +36,8 @@ pub use self::envoy::{
 pub use self::mesh::mesh_site;
 pub use self::net::{port, relay, tls, wire};
 pub use self::stores::{
-    gateway, postgres, record, redis, redis_cluster, replicated, service_stream, store_service,
+    gateway, hints, postgres, record, redis, redis_cluster, replicated, service_stream,
+    store_service,
 };
 pub use self::upstream::{frames, origin, raw_origin};
 

@@ -28,7 +28,7 @@ use crate::records::source::{self, Source};
     idempotency list --find ORD-42              (a label, a key, a caller or a request id)\n  \
     idempotency list --summary")]
 pub struct Args {
-    /// A record's short ID, as shown in the access log, or the `instance` of a refusal.
+    /// A record's short ID, as shown in the access log, or the `record` or `instance` of a refusal.
     #[arg(value_name = "SHORT_ID", conflicts_with = "find")]
     digits: Option<String>,
     #[command(flatten)]
@@ -122,7 +122,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let label_keys = source.label_keys();
     let mut listing = Listing::default();
     let mut denied = 0_usize;
-    let scanned = scan::scan(source.open()?, selection, |mut record| {
+    let is_early_match = |found: &Found| !args.summary && args.wants(found);
+    let scanned = scan::read_or_scan(&source, selection, is_early_match, |mut record| {
         denied += usize::from(record.is_denied());
         listing.unreadable += usize::from(matches!(record.state, State::Unreadable { .. }));
         if args.wants(&record) {

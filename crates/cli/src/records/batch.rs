@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use idempotency_records::scan::{DIGITS, is_hexadecimal, pasted, shortened};
+use idempotency_records::scan::{DIGITS, bare_digits, is_hexadecimal, pasted, shortened};
 
 use super::scan;
 use super::source::Source;
@@ -28,6 +28,8 @@ struct Name {
     word: String,
     /// The beginning of a record's key, if the word stands for one.
     beginning: Option<String>,
+    /// Whether the word is known to be a store key, to which no prefix may be added.
+    is_key: bool,
 }
 
 impl Name {
@@ -39,7 +41,10 @@ impl Name {
         if let Some(record) = &json
             && let Some(key) = record.get("redis_key").and_then(serde_json::Value::as_str)
         {
-            return Ok(vec![Self::new(key, key_prefix, false)]);
+            return Ok(vec![Self {
+                is_key: true,
+                ..Self::new(key, key_prefix, false)
+            }]);
         }
 
         let words: Vec<_> = line.split_whitespace().collect();
@@ -75,6 +80,7 @@ impl Name {
         Self {
             word: word.to_owned(),
             beginning: if may_be_short_id { beginning } else { None },
+            is_key: false,
         }
     }
 }
@@ -101,12 +107,22 @@ pub fn keys(lines: &str, source: &Source, output: &Output) -> Result<Keys, Failu
 
     let mut keys = Vec::new();
     let mut ambiguous = 0;
-    for Name { word, beginning } in &names {
+    for Name {
+        word,
+        beginning,
+        is_key,
+    } in &names
+    {
         let matches = beginning
             .as_deref()
             .and_then(|beginning| completions.get(beginning));
         match matches.map(Vec::as_slice) {
-            None => keys.push(word.clone()),
+            None if *is_key => keys.push(word.clone()),
+            None => keys.push(
+                source
+                    .key_of_bare_digits(word)?
+                    .unwrap_or_else(|| word.clone()),
+            ),
             Some([key]) => keys.push(key.clone()),
             Some(all) => {
                 output.warn(&format!(
@@ -132,8 +148,10 @@ pub fn keys(lines: &str, source: &Source, output: &Output) -> Result<Keys, Failu
 }
 
 fn is_whole_key(word: &str, key_prefix: &str) -> bool {
-    word.strip_prefix(key_prefix)
-        .is_some_and(|digits| digits.len() == DIGITS && is_hexadecimal(digits))
+    let has_prefix = word
+        .strip_prefix(key_prefix)
+        .is_some_and(|digits| digits.len() == DIGITS && is_hexadecimal(digits));
+    has_prefix || bare_digits(word).is_some()
 }
 
 /// Whether a word looks like a record's name: a whole key, a refusal's `instance`, or a short ID,

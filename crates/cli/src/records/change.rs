@@ -87,6 +87,9 @@ pub fn run(
     }
 
     show_for_review(&wanted, is_batch, output)?;
+    if !matches!(job.change, Change::Resolve { .. }) {
+        warn_of_forgotten_keys(&wanted, output);
+    }
     if args.dry_run {
         eprintln!("--dry-run: nothing was changed");
         return Ok(Exit::Ok);
@@ -202,6 +205,16 @@ fn warn_of_foreign_records(records: &[Found], rules: &Rules, output: &Output) {
     }
 }
 
+/// Warns of each record whose deletion lets no retry run.
+fn warn_of_forgotten_keys(records: &[Found], output: &Output) {
+    for found in records.iter().filter(|found| found.state.is_forgotten()) {
+        output.warn(&format!(
+            "{}: its key is too old to run, so a retry is refused again: the client needs a new key",
+            found.redis_key
+        ));
+    }
+}
+
 /// Reads a record and checks that it can be changed.
 fn read_and_check(
     args: &Args,
@@ -242,6 +255,6 @@ fn print_changed(args: &Args, job: &Job<'_>, found: &Found, is_batch: bool, outp
         }
         show::print_json_line(output, &line);
     } else if !is_batch {
-        output.print(&format!("{}\n", job.change.result()));
+        output.print(&format!("{}\n", job.change.result(found)));
     }
 }

@@ -11,8 +11,8 @@ use idempotency_records::search::{Clue, Search};
 use serde_json::{Value, json};
 
 use super::scan::{self, Scanned};
-use super::show;
 use super::source::Source;
+use super::{early, show};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -61,6 +61,14 @@ impl Args {
         let needs_scan = search.needs_scan();
         let label_keys = source.label_keys();
 
+        let mut records = source.open()?;
+        if needs_scan {
+            // The search counts what it can't judge, and will see these records again.
+            early::show(source, selection, |found| {
+                is_wanted(found) && search.clone().take(found)
+            });
+        }
+
         let mut unreadable = 0;
         let mut take_if_fits = |mut found: Found| {
             reveal_labels(&mut found, &label_keys);
@@ -73,7 +81,6 @@ impl Args {
             }
         };
 
-        let mut records = source.open()?;
         let mut read = 0;
         for key in &computed_keys {
             if let Some(found) = records.read(key)? {

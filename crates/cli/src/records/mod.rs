@@ -3,6 +3,7 @@
 pub mod answer;
 pub mod batch;
 pub mod change;
+pub mod early;
 pub mod find;
 pub mod scan;
 pub mod show;

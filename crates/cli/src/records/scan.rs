@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use idempotency_records::record::Found;
-use idempotency_records::scan::Selection;
-use idempotency_records::store::Records;
+use idempotency_records::scan::{DIGITS, Selection};
+use idempotency_records::store::{Kind, Records};
 
+use super::early;
+use super::source::Source;
 use crate::exit::Failure;
 use crate::progress::Progress;
 
@@ -25,6 +27,37 @@ pub fn scan(
     take: impl FnMut(Found),
 ) -> Result<Scanned, Failure> {
     scan_where(records, selection, |_| true, take)
+}
+
+/// Like [`scan`], but shows the [early matches](early) first. If the selection has all digits of a
+/// record in Redis, it reads only that.
+pub fn read_or_scan(
+    source: &Source,
+    selection: Selection<'_>,
+    is_early_match: impl Fn(&Found) -> bool,
+    mut take: impl FnMut(Found),
+) -> Result<Scanned, Failure> {
+    let mut records = source.open()?;
+    if let [digits] = selection.beginnings
+        && digits.len() == DIGITS
+        && source.store.kind() == Kind::Redis
+        && let Ok(found) = records.read(&[selection.prefix, digits].concat())
+    {
+        let records = usize::from(found.is_some());
+        if let Some(found) = found {
+            take(Found {
+                response: None,
+                ..found
+            });
+        }
+        return Ok(Scanned {
+            records,
+            ..Scanned::default()
+        });
+    }
+
+    early::show(source, selection, is_early_match);
+    scan(records, selection, take)
 }
 
 /// Finds, in one pass, the keys of the records that begin with each of `beginnings`. These all begin with `prefix`.

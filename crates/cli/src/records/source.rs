@@ -9,6 +9,7 @@ use idempotency::record::encryption::Protection;
 use idempotency_options::{
     Client, ConfigFile, Given, Settings, StoreArgs, for_reading, parse_duration,
 };
+use idempotency_records::scan::bare_digits;
 use idempotency_records::seal;
 use idempotency_records::store::{Records, Store};
 
@@ -126,6 +127,19 @@ impl Source {
                 .as_ref()
                 .and_then(|rules| rules.config.protect.as_ref()),
         )
+    }
+
+    /// Adds the `key_prefix` to the 64 digits of a record. Returns `None` for any other text.
+    pub fn key_of_bare_digits(&self, text: &str) -> Result<Option<String>, Failure> {
+        let Some(digits) = bare_digits(text) else {
+            return Ok(None);
+        };
+
+        // Without a configuration, the digits may be a whole key under an empty `key_prefix`.
+        if self.rules.is_none() && self.open()?.read(&digits)?.is_some() {
+            return Ok(Some(digits));
+        }
+        Ok(Some([self.key_prefix(), &digits].concat()))
     }
 
     pub fn key_prefix(&self) -> &str {

@@ -24,7 +24,7 @@ use crate::output::Output;
 #[command(next_help_heading = "Which record")]
 #[group(skip)]
 pub struct Args {
-    /// The `instance` of a refusal (urn:envoy-idempotency:records/…), or anything else that --redis-key takes.
+    /// The `record` of a refusal (64 digits), its `instance` (urn:envoy-idempotency:records/…), or anything else that --redis-key takes.
     #[arg(value_name = "RECORD", conflicts_with_all = ["redis_key", "key", "scope", "scope_file"])]
     record: Option<String>,
     /// A plugin configuration, or a file that contains one: see `validate` [default: idempotency.yaml, if one is needed].
@@ -133,12 +133,16 @@ impl Args {
         })
     }
 
-    /// Returns the key of the selected record. This queries the store only to complete a shortened
-    /// key.
+    /// Returns the key of the selected record. This queries the store only to complete a name.
     pub fn key(&self, source: &Source) -> Result<String, Failure> {
         let settings = self.settings(source)?;
         if let Some(key) = self.redis_key()
             && let Some(whole) = scan_for_whole_key(key, source)?
+        {
+            return Ok(whole);
+        }
+        if let Some(key) = self.redis_key()
+            && let Some(whole) = source.key_of_bare_digits(key)?
         {
             return Ok(whole);
         }

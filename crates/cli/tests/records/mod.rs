@@ -10,6 +10,8 @@ mod grpc;
 mod inspect;
 mod list;
 mod races;
+mod recommended;
+mod ring;
 pub mod seal;
 mod search;
 pub mod ways;

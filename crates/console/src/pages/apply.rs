@@ -78,11 +78,11 @@ pub fn change_and_audit(
     }
 
     match audit_failure {
-        None => Outcome::Done(Notice::new(StatusCode::OK, "Done", change.result())),
+        None => Outcome::Done(Notice::new(StatusCode::OK, "Done", change.result(found))),
         Some(audit_failure) => Outcome::Unaudited(Notice::new(
             StatusCode::INTERNAL_SERVER_ERROR,
             "Done, but without an audit line",
-            format!("{} {audit_failure}", change.result()),
+            format!("{} {audit_failure}", change.result(found)),
         )),
     }
 }

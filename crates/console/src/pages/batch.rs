@@ -51,6 +51,7 @@ struct Preview<'a> {
     ready: Vec<Entry<'a>>,
     others: Vec<Entry<'a>>,
     has_earlier_attempts: bool,
+    has_forgotten_keys: bool,
     store: &'a Store,
     fields: &'a Fields,
     csrf_token: &'a str,
@@ -104,6 +105,11 @@ pub fn apply(console: &Console, batch: &Batch) -> Page {
         .partition(|entry| entry.state == EntryState::Released);
     let notice = match failure {
         Some(notice) => notice,
+        None if others.is_empty() && has_forgotten_keys(&released) => Notice::new(
+            StatusCode::OK,
+            "Done",
+            "Where the reason was forgotten, the client needs a new key. The next request with each other key runs.",
+        ),
         None if others.is_empty() => Notice::new(
             StatusCode::OK,
             "Done",
@@ -153,6 +159,7 @@ fn render_preview(console: &Console, batch: &Batch, notice: Option<Notice>) -> P
     };
     let page = Preview {
         notice,
+        has_forgotten_keys: has_forgotten_keys(&ready),
         ready,
         others,
         has_earlier_attempts,
@@ -161,6 +168,13 @@ fn render_preview(console: &Console, batch: &Batch, notice: Option<Notice>) -> P
         csrf_token: &console.csrf_token,
     };
     Ok(render(status, &page))
+}
+
+fn has_forgotten_keys(entries: &[Entry<'_>]) -> bool {
+    entries
+        .iter()
+        .flat_map(|entry| &entry.row)
+        .any(|row| row.state.is_forgotten())
 }
 
 impl Batch {

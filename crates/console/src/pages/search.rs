@@ -12,7 +12,7 @@ use super::lists::{Choices, Params, Status};
 use super::{Notice, Page, render, words};
 use crate::console::Console;
 use crate::survey::filter::Filter;
-use crate::survey::{Findings, Query, Reach};
+use crate::survey::{Findings, Query, Reach, Visit};
 
 #[derive(Template)]
 #[template(path = "search.html")]
@@ -40,8 +40,8 @@ pub fn show(console: &Console, params: &Params) -> Page {
         )
     })?;
     if let Some(digits) = &query.digits
-        && query.is_only_digits()
         && digits.len() == DIGITS
+        && (query.is_only_digits() || (params.visit() != Visit::Poll && exists(console, digits)))
     {
         return Ok(Redirect::to(&format!("/records/{digits}")).into_response());
     }
@@ -73,6 +73,17 @@ pub fn show(console: &Console, params: &Params) -> Page {
         findings,
     };
     Ok(render(page.survey.code(), &page))
+}
+
+/// Whether a record has these digits. If none has, they may be the value of a label, and the search
+/// also reports a store that is down.
+fn exists(console: &Console, digits: &str) -> bool {
+    let key = [&console.key_prefix, digits].concat();
+    let found = console
+        .store
+        .open()
+        .and_then(|mut records| records.read(&key));
+    matches!(found, Ok(Some(_)))
 }
 
 fn parse_query(params: &Params, key_prefix: &str) -> Result<Query, &'static str> {

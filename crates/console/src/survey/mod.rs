@@ -3,6 +3,7 @@
 //! progress, and its *tally* of counts and listed rows.
 
 pub mod filter;
+mod head_start;
 mod query;
 mod row;
 mod tally;

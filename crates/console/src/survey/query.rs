@@ -156,7 +156,16 @@ fn named_record(text: &str) -> Result<Option<String>, &'static str> {
     // Some encoders of JSON escape the slash.
     let markers = [INSTANCE, &INSTANCE.replace('/', "\\/"), "\"record\":\""];
     if let Some(rest) = after_marker(text, &markers) {
-        return leading_digits(rest).map(Some).ok_or(NO_RECORD);
+        let digits = leading_digits(rest).ok_or(NO_RECORD)?;
+        return Ok(Some(whole_digits(text, &digits).unwrap_or(digits)));
+    }
+
+    // A part of a formatted refusal, whose first quote may have been trimmed.
+    if let Some(digits) =
+        after_marker(text, &["record\": \"", "record\":\""]).and_then(leading_digits)
+        && digits.len() == DIGITS
+    {
+        return Ok(Some(digits));
     }
 
     let is_log_line = text
@@ -167,6 +176,14 @@ fn named_record(text: &str) -> Result<Option<String>, &'static str> {
     }
 
     Ok(text.strip_prefix("record=").and_then(as_digits))
+}
+
+/// Finds all digits of the record that a refusal's `instance` names. The field that has them is
+/// `record`, unless a template calls it otherwise.
+fn whole_digits(text: &str, beginning: &str) -> Option<String> {
+    text.split(|c: char| !c.is_ascii_hexdigit())
+        .filter_map(as_digits)
+        .find(|digits| digits.len() == DIGITS && digits.starts_with(beginning))
 }
 
 /// What follows the last occurrence of the first of `markers` that `text` contains.
@@ -231,6 +248,27 @@ mod tests {
             assert_eq!(
                 parse(pasted),
                 Some((Some("eb19260d".into()), None)),
+                "{pasted}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_refusal_gives_all_digits_of_its_record() {
+        let digits = "eb19260d".repeat(8);
+        let other = "0".repeat(DIGITS);
+        for pasted in [
+            format!(r#"{{"instance":"{INSTANCE}eb19260d","record":"{digits}"}}"#),
+            format!(
+                r#"{{ "trace": "{other}", "id": "{digits}", "instance": "{INSTANCE}eb19260d" }}"#
+            ),
+            format!(r#"{{ "status": 424, "record": "{digits}" }}"#),
+            format!(r#"  "record": "{digits}","#),
+            format!(r#""record":"{digits}""#),
+        ] {
+            assert_eq!(
+                parse(&pasted),
+                Some((Some(digits.clone()), None)),
                 "{pasted}"
             );
         }

@@ -11,12 +11,15 @@ use idempotency::record::encryption::Protection;
 use idempotency_records::clock;
 use idempotency_records::pace::{Pace, Priority};
 use idempotency_records::record::Found;
+use idempotency_records::ring::Ring;
 use idempotency_records::scan::{DIGITS, Scan, Selection};
 use idempotency_records::search::Search;
 use idempotency_records::store::{Kind, Records, Store};
 use idempotency_records::{Error, seal};
 
+use super::head_start::HeadStart;
 use super::query::Query;
+use super::row::digits_of;
 use super::tally::Tally;
 
 /// A survey pauses when no page has asked for it for this long.
@@ -238,6 +241,7 @@ impl Survey {
         self.run_scans(
             shared,
             scans,
+            selection,
             Priority::Urgent,
             Self::list_early,
             |percent| percent / passes,
@@ -272,17 +276,20 @@ impl Survey {
     /// the progress of this step into that of the survey.
     fn read_all(&self, shared: &Shared, percent: fn(u64) -> u64) -> Result<(), Error> {
         let all = Selection::all(&shared.key_prefix);
-        let scans = shared.store.open()?.scans(Selection {
+        let open = Selection {
             only_open: true,
             ..all
-        })?;
+        };
+        let scans = shared.store.open()?.scans(open)?;
         if !scans.iter().any(|scan| scan.is_only_open()) {
-            return self.run_scans(shared, scans, Priority::Usual, Self::add, percent);
+            return self.run_scans(shared, scans, open, Priority::Usual, Self::add, percent);
         }
 
         // The index gives the open records at once. A search reads the others only if it asks for
         // them.
-        self.run_scans(shared, scans, Priority::Usual, Self::add, |_| percent(0))?;
+        self.run_scans(shared, scans, open, Priority::Usual, Self::add, |_| {
+            percent(0)
+        })?;
         match &self.query {
             Some(query) if query.filter.admits_only_open() => Ok(()),
             Some(query) if !query.is_thorough && !query.filter.admits_no_open() => {
@@ -294,6 +301,7 @@ impl Survey {
                 self.run_scans(
                     shared,
                     scans,
+                    all,
                     Priority::Usual,
                     Self::add_unless_open,
                     percent,
@@ -304,11 +312,12 @@ impl Survey {
 
     /// Runs the scans to their end at the shared pace, and gives each record to `take`. Each step
     /// goes to the server that is free first. `percent` turns the progress of this pass into that
-    /// of the survey.
+    /// of the survey. On Redis, the records that the ring names come first.
     fn run_scans(
         &self,
         shared: &Shared,
         mut scans: Vec<Box<dyn Scan>>,
+        selection: Selection<'_>,
         priority: Priority,
         take: fn(&Self, &mut Tally, &Found),
         percent: impl Fn(u64) -> u64,
@@ -318,6 +327,14 @@ impl Survey {
                 .pace()
                 .wait_for(scan.server(), priority, clock::now())
         };
+        let mut head_start = HeadStart::new(Ring::of(&shared.store, &shared.key_prefix));
+        let began = clock::now();
+        self.read_ring(shared, &mut head_start, take);
+        // Redis may have closed the idle connections meanwhile.
+        if began.elapsed() > MIN_IDLE_TIMEOUT / 2 {
+            scans = shared.store.open()?.scans(selection)?;
+        }
+
         while let Some(scan) = scans
             .iter_mut()
             .filter(|scan| !scan.is_done())
@@ -329,7 +346,9 @@ impl Survey {
             };
 
             // Longer keys belong to another prefix that begins like this one.
-            let step = scan.step(&mut |key| key.len() == shared.key_prefix.len() + DIGITS);
+            let step = scan.step(&mut |key| {
+                key.len() == shared.key_prefix.len() + DIGITS && !head_start.has_taken(key)
+            });
             if step.is_err() && pause > MIN_IDLE_TIMEOUT {
                 // The server may be well, and have closed an idle connection.
                 self.end(Progress::Dropped);
@@ -352,8 +371,56 @@ impl Survey {
                     percent: percent(pass_percent).min(99),
                 };
             }
+            drop(findings);
+
+            self.read_ring(shared, &mut head_start, take);
         }
         Ok(())
+    }
+
+    /// Takes the ring's steps until it is the scan's turn, and gives each record to `take`.
+    fn read_ring(
+        &self,
+        shared: &Shared,
+        head_start: &mut HeadStart,
+        take: fn(&Self, &mut Tally, &Found),
+    ) {
+        let only_digits = self.query.as_ref().filter(|query| query.is_only_digits());
+        let is_wanted = |key: &str| {
+            let digits = key.strip_prefix(&shared.key_prefix).unwrap_or(key);
+            only_digits.is_none_or(|query| query.has_digits_of(digits))
+        };
+
+        loop {
+            let turn = head_start.next_turn(&shared.pace());
+            let Some(delay) = turn else {
+                return;
+            };
+            thread::sleep(delay);
+            if self.wait_until_wanted().is_none() {
+                return;
+            }
+
+            let mut records = head_start.step(is_wanted);
+            head_start.charge(&mut shared.pace());
+            for found in &mut records {
+                seal::reveal_labels(found, &self.keys);
+            }
+
+            let mut findings = self.findings();
+            for found in &records {
+                // The scan may have counted it already, perhaps as running.
+                if self.query.is_none() {
+                    findings.tally.replace(digits_of(found), None, None);
+                }
+                take(self, &mut findings.tally, found);
+            }
+            drop(findings);
+
+            if !head_start.is_ahead() {
+                return;
+            }
+        }
     }
 
     /// Waits while no page asks. Returns for how long, or `None` once the survey is dropped.

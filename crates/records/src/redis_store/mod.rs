@@ -2,6 +2,7 @@
 
 mod change;
 mod fetch;
+pub mod ring;
 mod scan;
 
 use self::scan::KeyScan;

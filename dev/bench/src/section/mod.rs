@@ -36,6 +36,7 @@ pub const ALL: &[(&str, Measure)] = &[
     ("builds", run::builds::measure),
     ("scale", scale::measure),
     ("console", console::measure),
+    ("failure", console::failure::measure),
     ("mesh", mesh::measure),
     ("grpc", grpc::measure),
     ("body", body::measure),

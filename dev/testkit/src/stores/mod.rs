@@ -1,6 +1,7 @@
 //! Real servers that keep records, and the ways to them.
 
 pub mod gateway;
+pub mod hints;
 pub mod postgres;
 pub mod record;
 pub mod redis;

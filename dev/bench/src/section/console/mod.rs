@@ -1,6 +1,7 @@
 //! The console on a million records: how long an operator waits, and what that costs Redis. The three stores are measured side by
 //! side, since their consoles mostly wait.
 
+pub mod failure;
 mod share;
 mod stock;
 mod tab;

@@ -89,6 +89,11 @@ impl Stock {
         Ok(Self { servers, records })
     }
 
+    pub fn failed_keys(&self) -> Vec<String> {
+        let failed = (0..self.records).filter(|number| state_of(*number) == 0);
+        failed.map(key).collect()
+    }
+
     /// How many records have each state.
     pub fn counts(&self) -> [(&'static str, u64); MIX.len()] {
         let mut counts = MIX.map(|(state, _)| (state, 0));

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use testkit::operator::{Operator, Page, encoded};
 
-use crate::wait;
+use crate::{Fallible, wait};
 
 /// As in `console.js`.
 const WHILE_BUSY: Duration = Duration::from_millis(300);
@@ -31,10 +31,25 @@ impl<'a> Tab<'a> {
     /// Polls until the page is complete or `is_enough`, and returns for how long it has been open.
     pub fn fill_in(&mut self, is_enough: impl Fn() -> bool) -> Duration {
         while self.page.html.contains("data-busy") && !is_enough() {
-            thread::sleep(WHILE_BUSY);
-            self.page = load(self.operator, &format!("{}&poll=", self.path));
+            self.poll();
         }
         self.opened.elapsed()
+    }
+
+    /// Polls until the search lists `key`, or has been open for `limit`.
+    pub fn fill_in_until_listed(&mut self, key: &String, limit: Duration) -> Fallible<()> {
+        while !self.page.records("matches").contains(key) && self.opened.elapsed() < limit {
+            if !self.page.html.contains("data-busy") {
+                return Err(format!("the search does not find {key}").into());
+            }
+            self.poll();
+        }
+        Ok(())
+    }
+
+    fn poll(&mut self) {
+        thread::sleep(WHILE_BUSY);
+        self.page = load(self.operator, &format!("{}&poll=", self.path));
     }
 
     fn open(operator: &'a Operator, path: String) -> Self {

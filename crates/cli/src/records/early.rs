@@ -1,0 +1,57 @@
+//! Shows the matches that the ring of open records names, while the scan is still to come.
+//!
+//! They go to standard error, and change no result. That is often a log, so they have no labels.
+
+use std::collections::BTreeSet;
+
+use idempotency_records::record::Found;
+use idempotency_records::ring::{MAX_STEPS, Ring};
+use idempotency_records::scan::Selection;
+use idempotency_records::seal::reveal_labels;
+
+use super::show;
+use super::source::Source;
+
+/// A smaller store is scanned in a moment, and would only show each match twice.
+const MIN_KEYS: u64 = 10_000;
+const MAX_SHOWN: usize = 20;
+
+/// Prints the newest records of the selection that are a match. A ring that can't be read is
+/// ignored: if the store is at fault, the scan reports that.
+pub fn show(source: &Source, selection: Selection<'_>, is_match: impl Fn(&Found) -> bool) {
+    let Some(mut ring) = Ring::of(&source.store, selection.prefix) else {
+        return;
+    };
+    if ring.estimate_keys().unwrap_or_default() < MIN_KEYS {
+        return;
+    }
+
+    let label_keys = source.label_keys();
+    let mut shown = BTreeSet::new();
+    for _ in 0..MAX_STEPS {
+        let Ok(hints) = ring.step(&|key| selection.contains(key)) else {
+            return;
+        };
+
+        for mut found in hints.found {
+            reveal_labels(&mut found, &label_keys);
+            if !is_match(&found) || !shown.insert(found.redis_key.clone()) {
+                continue;
+            }
+
+            eprintln!(
+                "so far: {}  {}, claimed {} ago",
+                found.redis_key,
+                found.state.words(),
+                show::coarse(found.age)
+            );
+            if shown.len() == MAX_SHOWN {
+                return;
+            }
+        }
+
+        if !ring.has_backlog() {
+            return;
+        }
+    }
+}

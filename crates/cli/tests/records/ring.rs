@@ -1,0 +1,346 @@
+//! The readers of the ring of open records: `list`, the console and `settle`. The tests write the
+//! ring themselves. Where SCAN is denied, only the ring or a direct read can have found a record.
+
+use idempotency::store::redis::ring::CAPACITY;
+use serde_json::{Value, json};
+use testkit::hints::{append, owner_of, ring_name};
+use testkit::operator::{encoded, path_of};
+use testkit::record::{PREFIX, claim_ref, name};
+use testkit::{RedisServer, eventually};
+
+use super::command::{Config, Ended, run, run_with};
+use super::ways::cluster;
+use crate::console::on_call::{OnCall, RELEASE};
+use crate::settle::service::{Service, noticed, paid};
+use crate::settle::settling::Settling;
+use crate::settle::stock::Record;
+
+/// Enough keys for early matches in the CLI.
+const LARGE: u32 = 12_000;
+
+/// One Redis, or the primaries of a cluster.
+struct Servers(Vec<RedisServer>);
+
+impl Servers {
+    fn one_and_cluster() -> impl Iterator<Item = Self> {
+        let one = || vec![RedisServer::start()];
+        [one, cluster].into_iter().map(|start| Self(start()))
+    }
+
+    fn all(&self) -> Vec<&RedisServer> {
+        self.0.iter().collect()
+    }
+
+    fn url(&self) -> String {
+        self.0[0].url()
+    }
+
+    fn flags(&self) -> &'static [&'static str] {
+        if self.0.len() > 1 {
+            &["--cluster"]
+        } else {
+            &[]
+        }
+    }
+
+    fn on_each(&self, command: &[&str]) {
+        for redis in &self.0 {
+            redis.command(command);
+        }
+    }
+
+    fn deny_scans(&self) {
+        self.on_each(&["ACL", "SETUSER", "default", "-scan"]);
+    }
+
+    /// Gives each server this many keys that are no records.
+    fn fill(&self, keys: u32) {
+        let script = "for n = 1, ARGV[1] do redis.call('SET', KEYS[1] .. n, '') end";
+        for redis in &self.0 {
+            let tag = (0..)
+                .map(|number| format!("other{number}"))
+                .find(|tag| std::ptr::eq(owner_of(&self.all(), tag), redis))
+                .unwrap();
+            redis.command(&[
+                "EVAL",
+                script,
+                "1",
+                &format!("{{{tag}}}"),
+                &keys.to_string(),
+            ]);
+        }
+    }
+
+    /// Stores a failed record without noting it, and returns its key.
+    fn fail(&self, number: u64) -> String {
+        let record = Record::new(number);
+        record.put(owner_of(&self.all(), &record.name()));
+        record.name()
+    }
+
+    fn fail_and_note(&self, number: u64) -> String {
+        let key = self.fail(number);
+        append(&self.all(), std::slice::from_ref(&key));
+        key
+    }
+
+    fn on_ring(&self, command: &str, arguments: &[&str]) {
+        let ring = ring_name();
+        owner_of(&self.all(), &ring).command(&[&[command, &ring], arguments].concat());
+    }
+
+    fn run(&self, arguments: &[&str]) -> Ended {
+        run(&[arguments, &["--redis", &self.url()], self.flags()].concat())
+    }
+
+    async fn settle(&self, config: &Config, service: &Service) -> Settling {
+        Settling::start_with(&self.url(), config, service, |command| {
+            command.args(self.flags());
+        })
+        .await
+    }
+}
+
+fn digits(key: &str) -> &str {
+    &key[PREFIX.len()..]
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn settle_asks_about_what_only_the_ring_names() {
+    for servers in Servers::one_and_cluster() {
+        servers.deny_scans();
+        servers.fail_and_note(1);
+        servers.fail(2);
+        let config = Config::payments(json!({}));
+        let service = Service::start(|_, _| paid()).await;
+        let settling = servers.settle(&config, &service).await;
+        service.wait_asked(1, 1).await;
+
+        for number in 3..9 {
+            servers.fail_and_note(number);
+        }
+        for number in 3..9 {
+            service.wait_asked(number, 1).await;
+        }
+
+        servers.on_ring("DEL", &[]);
+        servers.on_each(&["CLIENT", "KILL", "TYPE", "normal"]);
+        servers.fail_and_note(9);
+        eventually("all are completed", async || {
+            settling.events("audit").len() == 8
+        })
+        .await;
+        assert!(service.about(2).is_empty());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failure_is_found_while_the_scans_are_under_way() {
+    let servers = Servers(vec![RedisServer::start()]);
+    servers.fill(600_000);
+    let config = Config::payments(json!({}));
+    let service = Service::start(|_, _| noticed()).await;
+    let settling = servers.settle(&config, &service).await;
+    let operator = OnCall::start(&servers.url(), &[]).await;
+    let search = format!("/search?q={}&poll", encoded("req-7"));
+    operator.get(&search).await.expect(200, "Nothing so far");
+
+    for number in 0..20 {
+        servers.fail_and_note(number);
+    }
+    eventually("the search lists all", async || {
+        operator.get(&search).await.records("matches").len() == 20
+    })
+    .await;
+    operator
+        .get(&search)
+        .await
+        .expect(200, "The matches so far");
+
+    for number in 0..20 {
+        service.wait_asked(number, 1).await;
+    }
+    assert_eq!(settling.metric("open_records").await, None);
+}
+
+#[tokio::test]
+async fn the_console_and_the_cli_show_what_only_the_ring_names() {
+    for servers in Servers::one_and_cluster() {
+        servers.fill(LARGE);
+        servers.deny_scans();
+        let keys: Vec<String> = (0..6).map(|number| servers.fail_and_note(number)).collect();
+        let operator = OnCall::start(&servers.url(), servers.flags()).await;
+
+        for (number, key) in keys.iter().enumerate() {
+            let label = format!("secret-key-{number}");
+            assert_eq!(operator.find(&label).await, *key);
+
+            // The exit code is the scan's.
+            for command in ["list", "inspect"] {
+                let ended = servers.run(&[command, "--find", &label]);
+                let ended = ended.expect(3, &format!("so far: {key}"));
+                assert_eq!(ended.err.matches("so far").count(), 1);
+                assert!(ended.out.is_empty() && !ended.err.contains("secret"));
+            }
+        }
+
+        for (state, shown) in [("failed", keys.len()), ("completed", 0)] {
+            let ended = servers.run(&["list", "--state", state]);
+            assert_eq!(ended.err.matches("so far").count(), shown);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn results_are_the_same_whatever_the_ring_is() {
+    for servers in Servers::one_and_cluster() {
+        servers.fill(LARGE);
+        let mut entries: Vec<String> = (0..5).map(|number| servers.fail(number)).collect();
+        let completed = name(&claim_ref(50, 1));
+        owner_of(&servers.all(), &completed).completed(50, b"paid");
+        let expected = results(&servers).await;
+        assert_eq!(expected["overview"].as_array().unwrap().len(), 5);
+
+        // It lacks one failure, and has the others twice, between entries that name nothing.
+        entries[0] = completed;
+        entries.extend(["", "open", "\u{e9}", &"0".repeat(64), &"z".repeat(64)].map(str::to_owned));
+        let mut full = vec!["x".to_owned(); CAPACITY as usize];
+        full.splice(100..100, entries.clone());
+        full.extend(entries);
+        append(&servers.all(), &full);
+        assert_eq!(results(&servers).await, expected, "full");
+
+        servers.on_ring("HSET", &["n", "many"]);
+        assert_eq!(results(&servers).await, expected, "without a count");
+
+        servers.on_ring("SET", &["text"]);
+        assert_eq!(results(&servers).await, expected, "of another type");
+
+        servers.on_each(&["ACL", "SETUSER", "default", "resetkeys", "~idem:[0-9a-f]*"]);
+        assert_eq!(results(&servers).await, expected, "denied");
+    }
+}
+
+/// What each reader makes of the five failed records.
+async fn results(servers: &Servers) -> Value {
+    let config = Config::payments(json!({}));
+    let service = Service::start(|_, _| noticed()).await;
+    let settling = servers.settle(&config, &service).await;
+    let operator = OnCall::start(&servers.url(), servers.flags()).await;
+
+    let mut lists = Vec::new();
+    for filter in [
+        ["--state", "failed"],
+        ["--find", "req-7"],
+        ["--find", "none"],
+    ] {
+        let ended = servers.run(&[&["list"], &filter[..]].concat());
+        let words = ended.out.split_whitespace();
+        let keys: Vec<&str> = words.filter(|word| word.starts_with(PREFIX)).collect();
+        let totals: Vec<&str> = ended
+            .err
+            .lines()
+            .filter(|line| line.contains(" records") && !line.contains("about"))
+            .collect();
+        lists.push(json!([ended.code, keys, totals]));
+    }
+
+    let overview = operator.overview().await;
+    let overview = overview.expect(200, "5 failed 0 abandoned 0 running 1 completed");
+    let found = operator.search("req-7").await;
+    let missing = operator.search("order=none").await;
+
+    settling.wait_metric("open_records", 5).await;
+    for number in 0..5 {
+        service.wait_asked(number, 1).await;
+    }
+
+    json!({
+        "lists": lists,
+        "overview": overview.records("unknown"),
+        "found": found.records("matches"),
+        "missing": missing.part("matches"),
+    })
+}
+
+#[tokio::test]
+async fn all_digits_of_a_record_need_no_scan() {
+    for servers in Servers::one_and_cluster() {
+        servers.deny_scans();
+        let keys: Vec<String> = (0..3).map(|number| servers.fail(number)).collect();
+        let (key, bare) = (&keys[0], digits(&keys[0]));
+        let config = Config::payments(json!({}));
+
+        let operator = OnCall::start(&servers.url(), servers.flags()).await;
+        let instance = format!("urn:envoy-idempotency:records/{}", &bare[..8]);
+        let refusal = json!({"status": 424, "instance": instance, "record": bare});
+        for pasted in [refusal.to_string(), format!("{refusal:#}"), bare.to_owned()] {
+            let page = operator
+                .get(&format!("/search?q={}", encoded(&pasted)))
+                .await;
+            assert_eq!(page.response.header("location"), Some(&*path_of(key)));
+        }
+
+        servers.run(&["list", bare]).expect(0, key);
+        servers
+            .run(&["list", &"0".repeat(64)])
+            .expect(1, "no record");
+        servers
+            .run(&["inspect", &format!("\"{bare}\",")])
+            .expect(0, key);
+        servers
+            .run(&[
+                "resolve",
+                bare,
+                "--release",
+                "--yes",
+                "--config",
+                &config.file(),
+            ])
+            .expect(0, "Released");
+
+        let lines = format!("{} {}\n", digits(&keys[1]), digits(&keys[2]));
+        let url = servers.url();
+        let forget = [&["forget", "-", "--yes", "--redis", &url], servers.flags()].concat();
+        run_with(&forget, lines.as_bytes(), |_| {}).expect(0, "2 of 2 records changed");
+    }
+}
+
+#[test]
+fn all_digits_still_name_a_record_under_an_empty_prefix() {
+    let redis = RedisServer::start();
+    let key = redis.failed(1);
+    redis.command(&["COPY", &key, digits(&key)]);
+
+    let ended = run(&["inspect", "--json", "--redis", &redis.url(), digits(&key)]);
+    assert_eq!(ended.json()["redis_key"], digits(&key));
+}
+
+#[tokio::test]
+async fn the_release_of_a_forgotten_key_asks_for_a_new_one() {
+    const ADVICE: &str = "the client needs a new key";
+    let redis = RedisServer::start();
+    let [in_cli, in_console, usual] = [1, 2, 3].map(|number| redis.failed(number));
+    for key in [&in_cli, &in_console] {
+        redis.set_fields(key, &[("reason", "forgotten")]);
+    }
+
+    let release = |key| {
+        run(&[
+            "resolve",
+            "--release",
+            "--yes",
+            "--redis",
+            &redis.url(),
+            key,
+        ])
+    };
+    let ended = release(&in_cli);
+    assert!(ended.out.contains(ADVICE) && ended.err.contains(ADVICE));
+    assert!(!release(&usual).expect(0, "runs").err.contains(ADVICE));
+
+    let operator = OnCall::start(&redis.url(), &[]).await;
+    let form = operator.form(&in_console, &RELEASE).await;
+    let preview = operator.submit(&form).await.expect(200, ADVICE);
+    operator.submit(&preview.form()).await.expect(200, ADVICE);
+}
