@@ -1,8 +1,11 @@
 # Prometheus alert rules for the filter. The names are Envoy's, of /stats/prometheus; docs/operate/monitor.md says what each
 # metric counts. `runbook_url` is a path in this repository: `make dist RUNBOOKS=https://…` puts an address before it.
 #
-# `critical` says that a request may have run twice, or that requests are refused: look now. `warning`: look today.
-# The plugin is taken to be named `idempotency`, as in all examples: its name is part of `envoy_wasm_idempotency_…`.
+# `critical` says that a request may have run twice, or that requests are refused: look now. `warning`: open a
+# ticket, and look today.
+#
+# Envoy's own metrics have the plugin's name, which must contain `idempotency`. Istio makes it NAMESPACE.NAME. Several
+# plugins can match, and Prometheus can't take the rate of several names, so `sum without ()` adds them up first.
 groups:
 - name: idempotency
   rules:
@@ -126,6 +129,25 @@ groups:
       description: '{{ $value | printf "%.0f" }} writes in 15 minutes came after another claim had taken the key over: both may have run.'
       runbook_url: docs/runbooks/claims-lost.md
 
+  - alert: IdempotencyRecordNeedsDecision
+    # A failure counts when it happens, and an abandoned record with its first 424. `increase` misses what was counted
+    # before the first scrape, so any count also fires if its series is new, or if its Envoy has just started.
+    expr: |
+      increase(sum without () ({__name__=~"idempotency_retained_.+|idempotency_failed_replies"})[15m:10s]) > 0
+      or (
+        sum without () ({__name__=~"idempotency_retained_.+|idempotency_failed_replies"}) > 0
+        unless sum without () ({__name__=~"idempotency_retained_.+|idempotency_failed_replies"} offset 15m)
+      )
+      or (
+        sum without () ({__name__=~"idempotency_retained_.+|idempotency_failed_replies"}) > 0
+        and on (job, instance) envoy_server_uptime < 900
+      )
+    labels: { severity: warning }
+    annotations:
+      summary: 'A request behind {{ $labels.instance }} has an unknown outcome, and its key is blocked'
+      description: 'A record has failed, or a retry got 424. Open a ticket: somebody must find out whether the request took effect, and resolve the record. When it expires, a retry runs again. This alert ends by itself, also if the record stays open.'
+      runbook_url: docs/runbooks/record-needs-decision.md
+
   - alert: IdempotencyFailedRecordsRising
     # Every reason by name: Prometheus can't take the rate of several names at once.
     expr: |
@@ -232,9 +254,9 @@ groups:
 
   - alert: IdempotencyVmFailed
     expr: |
-      increase(envoy_wasm_idempotency_vm_reload_success[10m]) > 0
-      or increase(envoy_wasm_idempotency_vm_reload_failure[10m]) > 0
-      or increase(envoy_wasm_idempotency_vm_reload_backoff[10m]) > 0
+      increase(sum without () ({__name__=~"envoy_wasm_.*idempotency.*_vm_reload_success"})[10m:10s]) > 0
+      or increase(sum without () ({__name__=~"envoy_wasm_.*idempotency.*_vm_reload_failure"})[10m:10s]) > 0
+      or increase(sum without () ({__name__=~"envoy_wasm_.*idempotency.*_vm_reload_backoff"})[10m:10s]) > 0
       or increase(idempotency_panics[10m]) > 0
     labels: { severity: critical }
     annotations:
@@ -244,7 +266,9 @@ groups:
 
   - alert: IdempotencyFilterAbsent
     # The filter defines its metrics as it loads; Envoy defines those of the plugin also where its VM failed.
-    expr: envoy_wasm_idempotency_vm_reload unless on (job, instance) idempotency_executed
+    expr: |
+      sum without () ({__name__=~"envoy_wasm_.*idempotency.*_vm_reload"})
+      unless on (job, instance) idempotency_executed
     for: 2m
     labels: { severity: critical }
     annotations:

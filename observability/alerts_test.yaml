@@ -256,6 +256,81 @@ tests:
   - expr: count(ALERTS{alertname="IdempotencyClaimsLost",alertstate="firing"}) or vector(0)
     eval_time: 22m
     exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyRecordNeedsDecision fires
+  # One failure, which nobody has retried.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_retained_status{job="envoy",instance="a"}', values: '0x40' }
+  - { series: 'idempotency_retained_timeout{job="envoy",instance="a"}', values: '0x20 1x20' }
+  - { series: 'idempotency_failed_replies{job="envoy",instance="a"}', values: '0x40' }
+  - { series: 'envoy_server_uptime{job="envoy",instance="a"}', values: '9000+60x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyRecordNeedsDecision",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyRecordNeedsDecision fires
+  # One 424 for an abandoned record.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_retained_status{job="envoy",instance="a"}', values: '2x40' }
+  - { series: 'idempotency_failed_replies{job="envoy",instance="a"}', values: '5x20 6x20' }
+  - { series: 'envoy_server_uptime{job="envoy",instance="a"}', values: '9000+60x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyRecordNeedsDecision",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyRecordNeedsDecision fires
+  # The failure came before the first scrape.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_retained_status{job="envoy",instance="a"}', values: '_x21 1x19' }
+  - { series: 'idempotency_failed_replies{job="envoy",instance="a"}', values: '_x21 0x19' }
+  - { series: 'envoy_server_uptime{job="envoy",instance="a"}', values: '_x21 9000+60x19' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyRecordNeedsDecision",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyRecordNeedsDecision fires
+  # After a restart, the counter is back at its old value before the next scrape.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_retained_status{job="envoy",instance="a"}', values: '1x40' }
+  - { series: 'envoy_server_uptime{job="envoy",instance="a"}', values: '9000+60x20 30+60x19' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyRecordNeedsDecision",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyRecordNeedsDecision fires
+  # The proxy has stopped since.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_retained_status{job="envoy",instance="a"}', values: '0x17 1 stale' }
+  - { series: 'envoy_server_uptime{job="envoy",instance="a"}', values: '9000+60x18 stale' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyRecordNeedsDecision",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyRecordNeedsDecision stays quiet
+  # The failures are old.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_retained_status{job="envoy",instance="a"}', values: '3x40' }
+  - { series: 'idempotency_failed_replies{job="envoy",instance="a"}', values: '7x40' }
+  - { series: 'envoy_server_uptime{job="envoy",instance="a"}', values: '9000+60x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyRecordNeedsDecision",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyRecordNeedsDecision stays quiet
+  # A restart without a new failure.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_retained_status{job="envoy",instance="a"}', values: '3x20 0x19' }
+  - { series: 'envoy_server_uptime{job="envoy",instance="a"}', values: '9000+60x20 30+60x19' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyRecordNeedsDecision",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 0 } ]
 - name: IdempotencyFailedRecordsRising fires
   interval: 1m
   input_series:
@@ -462,6 +537,54 @@ tests:
   - { series: 'idempotency_panics{job="envoy",instance="a"}', values: '1x40' }
   promql_expr_test:
   - expr: count(ALERTS{alertname="IdempotencyVmFailed",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyVmFailed fires
+  # Istio's names, with a body reader.
+  interval: 1m
+  input_series:
+  - { series: 'envoy_wasm_shop_idempotency_istio_translated_wasmplugin_vm_reload_success{job="envoy",instance="a"}', values: '0x20 1x20' }
+  - { series: 'envoy_wasm_shop_idempotency_body_reader_istio_translated_wasmplugin_vm_reload_success{job="envoy",instance="a"}', values: '0x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyVmFailed",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyVmFailed fires
+  # Envoy Gateway's name for a plugin without one.
+  interval: 1m
+  input_series:
+  - { series: 'envoy_wasm_envoyextensionpolicy_shop_idempotency_wasm_0_vm_reload_backoff{job="envoy",instance="a"}', values: '0x20 1x20' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyVmFailed",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyVmFailed stays quiet
+  # Another plugin has crashed.
+  interval: 1m
+  input_series:
+  - { series: 'envoy_wasm_shop_idempotency_istio_translated_wasmplugin_vm_reload_success{job="envoy",instance="a"}', values: '0x40' }
+  - { series: 'envoy_wasm_shop_firewall_vm_reload_success{job="envoy",instance="a"}', values: '0x20 1x20' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyVmFailed",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyFilterAbsent fires
+  # Istio's names, with a body reader.
+  interval: 1m
+  input_series:
+  - { series: 'envoy_wasm_shop_idempotency_istio_translated_wasmplugin_vm_reload{job="envoy",instance="a"}', values: '0x40' }
+  - { series: 'envoy_wasm_shop_idempotency_body_reader_istio_translated_wasmplugin_vm_reload{job="envoy",instance="a"}', values: '0x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyFilterAbsent",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyFilterAbsent stays quiet
+  # This proxy has only another plugin.
+  interval: 1m
+  input_series:
+  - { series: 'envoy_wasm_shop_firewall_vm_reload{job="envoy",instance="a"}', values: '0x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyFilterAbsent",alertstate="firing"}) or vector(0)
     eval_time: 22m
     exp_samples: [ { labels: '{}', value: 0 } ]
 - name: IdempotencyFilterAbsent fires

@@ -37,6 +37,7 @@ fn series() -> BTreeSet<String> {
         .map(|end| format!("envoy_wasm_idempotency_vm_reload_{end}"))
         .into();
     names.insert("envoy_wasm_idempotency_vm_reload".to_owned());
+    names.insert("envoy_server_uptime".to_owned());
     // Only the native module has this metric.
     names.insert(in_prometheus("panics"));
     // `idempotency settle` serves these. The command's tests play their alerts.
@@ -59,7 +60,10 @@ fn series() -> BTreeSet<String> {
 }
 
 fn names_in(expr: &str) -> BTreeSet<String> {
-    expr.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+    // One name stands for each pattern.
+    expr.replace(".*idempotency.*", "idempotency")
+        .replace("retained_.+", "retained_status")
+        .split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
         .filter(|word| word.starts_with("idempotency_") || word.starts_with("envoy_"))
         .map(str::to_owned)
         .collect()
@@ -165,7 +169,8 @@ fn the_alert_on_failed_records_adds_up_every_reason() {
         .unwrap();
     for (name, _) in metrics()
         .into_iter()
-        .filter(|(name, _)| name.starts_with("retained."))
+        // The alert is about executions, and a forgotten key has none.
+        .filter(|(name, _)| name.starts_with("retained.") && *name != "retained.forgotten")
     {
         let term = format!("increase({}[10m])", in_prometheus(name));
         assert_eq!(

@@ -103,9 +103,11 @@ codes! {
     }
     ChangedPolicy = "changed-policy" {
         meaning: "With `--against`: `on_abandoned: takeover`, `when_full: evict_completed` or `on_store_error: \
-            allow` is new. In that event, retries of earlier requests run again.",
+            allow` is new. In that event, retries of earlier requests run again. Or a rule with `key.format: uuid7` \
+            admits older keys: it has a longer TTL, or has lost that format or its `key.not_before`.",
         remedy: "Keep the old setting, or accept the risk. For `on_abandoned`, \
-            [reconcile](operate/resolve.md) the abandoned records first.",
+            [reconcile](operate/resolve.md) the abandoned records first. With a longer TTL, set `key.not_before` to \
+            the time of the change.",
     }
     ChangedProtect = "changed-protect" {
         meaning: "With `--against`: `protect` is removed or has another hash key, so retries of earlier \
@@ -306,6 +308,11 @@ codes! {
     Hedging = "hedging" {
         meaning: "The route sends more than one request per claim: a second one while the first still runs.",
         remedy: "Take `hedge_policy` out of covered routes.",
+    }
+    HiddenMetrics = "hidden-metrics" {
+        meaning: "Envoy's `stats_matcher`, or `telemetry.metrics.matches` of an `EnvoyProxy`, drops metrics \
+            that the alerts or the dashboard need. Those alerts never fire.",
+        remedy: "Keep the [metrics that they need](operate/monitor.md#scrape-the-metrics).",
     }
     IdleConnections = "idle-connections" {
         meaning: "The cluster of the service has no `idle_timeout`, so [the service closes idle connections \
@@ -531,6 +538,10 @@ codes! {
     RuleMethod = "rule-method" {
         meaning: "A method of a rule looks like a typing error or a pattern, such as `PSOT` or `*`.",
         remedy: "List each method by its name, such as `[\"POST\", \"PATCH\"]`.",
+    }
+    RuleNotBefore = "rule-not-before" {
+        meaning: "`key.not_before` is in the future. Until then, every new key gets 424.",
+        remedy: "Write the moment at which the last lost record was written, in UTC.",
     }
     RulePath = "rule-path" {
         meaning: "The path of a rule matches no request, or contains a placeholder that is compared as text.",

@@ -36,7 +36,9 @@ use crate::report::outcome::Outcome;
 use crate::report::print::{to_json, to_text};
 use crate::rules::change::against;
 use crate::rules::config::{module_path, presence, rules as config_rules};
-use crate::rules::envoy::{client_choices, host_settings, matcher, native, order, reroute, routes};
+use crate::rules::envoy::{
+    client_choices, hidden_metrics, host_settings, matcher, native, order, reroute, routes,
+};
 use crate::rules::execution::{direct, listener};
 use crate::rules::redis::{link, password, service};
 use crate::rules::{control_planes, envoy_gateway, grpc, istio, reader};
@@ -195,6 +197,7 @@ fn check_group(set: &Set, group: &Group, completed: Option<&LoadedConfig>) -> Re
         direct::check(manifest, filter, &config, &mut report);
         grpc::check(manifest, filter, &config, &mut report);
         native::check(manifest, filter, &config, &mut report);
+        hidden_metrics::check(manifest, filter, &mut report);
         presence::note_gaps(manifest, filter, &mut report);
 
         loaded.push((filter, config));

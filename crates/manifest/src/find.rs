@@ -37,6 +37,8 @@ pub struct Manifest {
     pub extensions: Option<Placed>,
     /// The bootstrap's replacement for `x-envoy` in the names of headers.
     pub header_prefix: Option<Placed>,
+    /// The `stats_matcher` of each bootstrap that has one.
+    pub stats_matchers: Vec<Placed>,
     /// The files are bootstraps that refer to no xDS server and no unreadable file, so a resource
     /// that they lack does not exist.
     pub is_closed: bool,
@@ -194,6 +196,12 @@ impl Manifest {
         }
 
         self.record_header_prefix(document, path);
+        if let Some(matcher) = document.at(&["stats_config", "stats_matcher"]) {
+            self.stats_matchers.push(Placed {
+                path: join(path, "stats_config.stats_matcher"),
+                node: matcher.clone(),
+            });
+        }
         if kind.is_some() {
             self.resources.push(placed());
         }

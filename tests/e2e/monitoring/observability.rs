@@ -46,7 +46,10 @@ fn filled_in(expr: &str, window: &str) -> String {
 
 /// Extracts the filter's metric names from an expression.
 fn names_in(expr: &str) -> BTreeSet<String> {
-    expr.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+    // One name stands for each pattern.
+    expr.replace(".*idempotency.*", "idempotency")
+        .replace("retained_.+", "retained_status")
+        .split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
         .filter(|word| word.starts_with("idempotency_") || word.starts_with("envoy_"))
         .map(str::to_owned)
         .collect()
@@ -96,7 +99,7 @@ fn value_of(scrape: &str, series: &str) -> Option<f64> {
 /// Ends a lease in Redis before its time, as if its worker had died long ago.
 async fn abandon(redis: &Redis, in_flight: usize, known: &BTreeSet<String>) -> BTreeSet<String> {
     let keys = poll_until(PATIENCE, "the claims in Redis", async || {
-        let reply = redis.command("KEYS idem:*").await;
+        let reply = redis.command("KEYS idem:[0-9a-f]*").await;
         let keys: BTreeSet<String> = reply
             .lines()
             .filter(|line| line.starts_with("idem:"))
@@ -294,7 +297,7 @@ mod wasm_only {
 
         let barrier = Barrier::new();
         origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
-        let reply = redis.command("KEYS idem:*").await;
+        let reply = redis.command("KEYS idem:[0-9a-f]*").await;
         let known: BTreeSet<String> = reply
             .lines()
             .filter(|line| line.starts_with("idem:"))

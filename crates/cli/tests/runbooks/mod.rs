@@ -1,6 +1,8 @@
 //! Exercises the runbooks. Each test injects a fault, waits for its alert in a real Prometheus, checks the runbook's first
 //! command, fixes the fault, and expects the alert to clear under continued traffic.
 
+mod decision;
+mod mesh_names;
 mod settle;
 
 use std::collections::BTreeSet;
@@ -21,7 +23,8 @@ type Played = (&'static str, &'static str, i32, &'static str);
 /// The alerts' lookback window in these tests.
 const WINDOW: Duration = Duration::from_secs(6);
 
-const REQUESTS: [Played; 8] = [
+const REQUESTS: [Played; 9] = [
+    decision::ALERT,
     ("IdempotencyAbandonedRecords", "abandoned-records", 0, ""),
     ("IdempotencyClaimsLost", "claims-lost", 0, "ATTEMPT"),
     (
@@ -187,8 +190,12 @@ fn each_alert_is_played() {
 fn hasty_rules(directory: &std::path::Path) -> std::path::PathBuf {
     let mut rules = read("observability/alerts.yaml");
     for window in ["5m", "10m", "15m"] {
-        rules = rules.replace(&format!("[{window}]"), &format!("[{WINDOW:?}]"));
+        rules = rules
+            .replace(&format!("[{window}]"), &format!("[{WINDOW:?}]"))
+            .replace(&format!("[{window}:10s]"), &format!("[{WINDOW:?}:250ms]"))
+            .replace(&format!("offset {window}"), &format!("offset {WINDOW:?}"));
     }
+    rules = rules.replace("uptime < 900", &format!("uptime < {}", WINDOW.as_secs()));
     let lines: Vec<&str> = rules
         .lines()
         .filter(|line| !line.trim_start().starts_with("for: "))
@@ -374,7 +381,7 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
     };
     let mut running = vec![start(&lost)];
     barrier.wait_arrived(1, PATIENCE).await;
-    let record = redis.ask(&["KEYS", "idem:*"]).await;
+    let record = redis.ask(&["KEYS", "idem:[0-9a-f]*"]).await;
     let record = record
         .lines()
         .find(|line| line.starts_with("idem:"))

@@ -9,6 +9,7 @@
 
 mod fallback;
 mod harness;
+mod metrics;
 mod pinning;
 mod retries;
 mod target_changes;

@@ -22,6 +22,7 @@ mod execution;
 mod files;
 mod gateway_guard;
 mod harness;
+mod hidden_metrics;
 mod matcher;
 mod mesh_routes;
 mod meshes;

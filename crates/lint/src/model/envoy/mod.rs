@@ -57,6 +57,7 @@ mod retry_guard;
 mod route;
 mod route_condition;
 mod route_retries;
+mod stats_matcher;
 
 use idempotency_manifest::{Node, Span};
 
@@ -83,6 +84,7 @@ pub use self::route_condition::{HeaderCondition, RouteCondition};
 pub use self::route_retries::{
     GuardGap, RATE_LIMITED, RefusedStreams, RetryHeader, RetryHeaderKind, RouteRetries,
 };
+pub use self::stats_matcher::{KeptStats, StatsMatcher};
 
 /// The field of a listener that limits a request over HTTP/1.
 pub const BUFFER: &str = "per_connection_buffer_limit_bytes";

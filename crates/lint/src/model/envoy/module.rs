@@ -69,6 +69,11 @@ impl<'m> ModuleSettings<'m> {
         self.node.text_field("filter_name")
     }
 
+    /// What a native module's metrics begin with, if it is not Envoy's default.
+    pub fn native_metrics_namespace(self) -> Option<&'m str> {
+        self.native()?.text_field("metrics_namespace")
+    }
+
     /// The line of an Istio phase that puts the filter in front of authentication or authorization.
     pub fn phase_before_auth(self) -> Option<Span> {
         let (phase, span) = text_with_span(self.node.get("phase")?)?;

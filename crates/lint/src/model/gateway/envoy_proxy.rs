@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use idempotency_manifest::Node;
+use regex_syntax::escape;
 
 use super::gateways::ParametersRef;
-use crate::model::envoy::has_single_attempt_mark;
+use crate::model::envoy::{KeptStats, has_single_attempt_mark};
 use crate::model::kubernetes::{Index, Kind, Location, Resource, Scaling, parse_duration, view};
 
 /// The types of filters in Envoy Gateway's own order.
@@ -60,6 +61,24 @@ impl<'m> EnvoyProxy<'m> {
             .iter()
             .filter_map(|bootstrap| bootstrap.at(&["node", "metadata"]));
         Some(metadata.any(has_single_attempt_mark))
+    }
+
+    /// The statistics that `telemetry.metrics.matches` keeps, if it is set.
+    pub fn kept_stats(self) -> Option<(KeptStats, Location<'m>)> {
+        let matches = self.spec("telemetry")?.at(&["metrics", "matches"])?;
+        let to_regex = |entry: &Node| {
+            let value = entry.text_field("value")?;
+            match entry.text_field("type").unwrap_or("Exact") {
+                "Exact" => Some(escape(value)),
+                "Prefix" => Some(format!("{}.*", escape(value))),
+                "Suffix" => Some(format!(".*{}", escape(value))),
+                "RegularExpression" => Some(value.to_owned()),
+                _ => None,
+            }
+        };
+
+        let patterns: Vec<_> = matches.items().iter().map(to_regex).collect();
+        (!patterns.is_empty()).then(|| (KeptStats::Only(patterns), (self.path(), matches.span())))
     }
 
     pub fn provider_location(self) -> Location<'m> {

@@ -2,6 +2,7 @@
 
 pub mod buffers;
 pub mod client_choices;
+pub mod hidden_metrics;
 pub mod host_settings;
 pub mod matcher;
 pub mod native;

@@ -18,6 +18,7 @@ mod unread;
 use idempotency::config::Config;
 use idempotency_manifest::Filter;
 
+use super::envoy::hidden_metrics;
 use super::grpc;
 use super::mesh::{drain, hosts, routes};
 use crate::model::gateway::{Attachment, EnvoyExtensionPolicy, ProxySettings};
@@ -52,6 +53,10 @@ pub fn check_filter<'m>(
     detached::check(index, &attachment, &settings, config, report);
     for settings in &settings {
         grpc::check_envoy_gateway(index.manifest, policy, settings, filter, config, report);
+
+        if let Some((kept, at)) = settings.proxies.iter().find_map(|proxy| proxy.kept_stats()) {
+            hidden_metrics::check_setting("telemetry.metrics.matches", at, &kept, filter, report);
+        }
     }
     replicas::check(index, &attachment, &settings, filter, config, report);
 

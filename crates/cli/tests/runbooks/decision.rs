@@ -1,0 +1,111 @@
+//! One record that needs a decision is enough for an alert.
+
+use serde_json::json;
+use testkit::prometheus::{History, Prometheus};
+use testkit::*;
+
+use super::{Played, all_fire, pay, run_first_command, watch};
+use crate::run::running::{Running, url};
+
+pub const ALERT: Played = (
+    "IdempotencyRecordNeedsDecision",
+    "record-needs-decision",
+    0,
+    "failed",
+);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_failure_before_the_first_scrape_fires() {
+    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    origin.respond("/fails", Reply::status(500));
+    let builder = |plugin| {
+        Envoy::builder()
+            .workers(1)
+            .plugin(plugin)
+            .origin_addr(origin.addr())
+    };
+    let shared = builder(on_redis(default_plugin(), Pace::STEADY));
+    let (embedded, shared) = tokio::join!(
+        builder(default_plugin()).start(),
+        linked(shared, redis.addr(), Pace::STEADY).start()
+    );
+
+    for envoy in [&embedded, &shared] {
+        let key = unique_key();
+        let answer = ask(envoy, Protocol::Http1, &pay("/fails", &key)).await;
+        assert_eq!((answer.status, origin.executions_of(&key)), (500, 1));
+
+        let prometheus = Prometheus::start(&History::default(), &[envoy.admin_addr()]).await;
+        all_fire(&prometheus, &[ALERT]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_abandoned_record_fires_with_its_first_424() {
+    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let barrier = Barrier::new();
+    origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
+    let plugin = on_redis(plugin_with(json!({"on_abandoned": "retain"})), Pace::STEADY);
+    let builder = Envoy::builder()
+        .workers(1)
+        .plugin(plugin)
+        .origin_addr(origin.addr());
+    let envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
+    let prometheus = watch(&[&envoy]).await;
+
+    let key = unique_key();
+    let request = pay("/held", &key);
+    let running = tokio::spawn(burst(envoy.addr(), Protocol::Http1, vec![request.clone()]));
+    barrier.wait_arrived(1, PATIENCE).await;
+    let records = redis.ask(&["KEYS", "idem:*"]).await;
+    let record = records
+        .lines()
+        .find(|line| line.starts_with("idem:"))
+        .unwrap();
+    assert!(!prometheus.firing().await.contains(ALERT.0));
+
+    // An Envoy that has just started answers 409 at first, and the worker renews its lease.
+    poll_until(PATIENCE, "a 424", async || {
+        redis.blocking().end_lease(record);
+        (ask(&envoy, Protocol::Http1, &request).await.status == 424).then_some(())
+    })
+    .await;
+    run_first_command(ALERT.1, &envoy, &redis, 0, "abandoned");
+    all_fire(&prometheus, &[ALERT]).await;
+
+    barrier.open();
+    running.await.unwrap();
+    assert_eq!(origin.executions_of(&key), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_failure_fires_under_run_on_sqlite() {
+    let (origin, folder) = (Origin::start().await, tempfile::tempdir().unwrap());
+    origin.respond("/fails", Reply::status(500));
+    let store = folder.path().join("records.db").display().to_string();
+    let running = Running::start(
+        &url(&origin),
+        &[
+            "--store",
+            &store,
+            "--scope",
+            "shared",
+            "--json",
+            "--admin-listen",
+            "127.0.0.1:0",
+        ],
+    )
+    .await;
+
+    let key = unique_key();
+    let answer = running.ask(&pay("/fails", &key)).await;
+    assert_eq!((answer.status, origin.executions_of(&key)), (500, 1));
+
+    // This Prometheus scrapes Envoy's path, so it gets a copy of the page.
+    let metrics = running.probe("/metrics").await.text();
+    assert!(metrics.contains("\nenvoy_server_uptime{"));
+    let text = [("content-type", idempotency_settle::PROMETHEUS.as_bytes())];
+    let copy = RawOrigin::start(RawReply::whole(200, &text, metrics.as_bytes())).await;
+    let prometheus = Prometheus::start(&History::default(), &[copy.addr()]).await;
+    all_fire(&prometheus, &[ALERT]).await;
+}

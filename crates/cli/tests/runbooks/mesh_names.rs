@@ -1,0 +1,78 @@
+//! The alerts on Envoy's own metrics, with the names and the statistics that a mesh gives its proxies.
+
+use serde_json::{Value, json};
+use testkit::*;
+
+use super::{PROCESS, all_fire, decision, faulty, pay, watch};
+
+/// The `stats_matcher` of Istio's default bootstrap, and those of its tags that apply to any name.
+fn istio_stats() -> Value {
+    let prefixes =
+        "reporter= cluster_manager listener_manager server cluster.xds-grpc wasm component istio";
+    let patterns: Vec<Value> = prefixes
+        .split(' ')
+        .map(|prefix| json!({"prefix": prefix}))
+        .collect();
+    json!({
+        "use_all_default_tags": false,
+        "stats_tags": [
+            {"tag_name": "cache", "regex": r"(cache\.(.+?)\.)"},
+            {"tag_name": "component", "regex": r"(component\.(.+?)\.)"},
+            {"tag_name": "tag", "regex": r"(tag\.(.+?);\.)"},
+            {"tag_name": "wasm_filter", "regex": r"(wasm_filter\.(.+?)\.)"},
+        ],
+        "stats_matcher": {"inclusion_list": {"patterns": patterns}},
+    })
+}
+
+/// Fails a payment and crashes the VM in one Envoy, and withholds the module from another.
+async fn alerts_fire(plugin_name: &str, stats: Value) {
+    let origin = Origin::start().await;
+    origin.respond("/fails", Reply::status(500));
+    let named = || {
+        faulty(&origin, default_plugin())
+            .native(false)
+            .bootstrap_patch(json!({"stats_config": stats}))
+            .main(|main| main.filter_mut().plugin_name = Some(plugin_name.to_owned()))
+    };
+    let nowhere = json!({"code": {"local": null, "remote": {
+        "http_uri": {"uri": "http://modules.example/idempotency.wasm", "cluster": "origin", "timeout": "1s"},
+        "sha256": "00", "retry_policy": {"num_retries": 0}}}});
+    let absent = named().main(|main| main.filter_mut().patch = json!({"vm_config": nowhere}));
+    let (crashing, absent) = tokio::join!(named().start(), absent.start());
+    let prometheus = watch(&[&crashing, &absent]).await;
+
+    let key = unique_key();
+    let answer = ask(&crashing, Protocol::Http1, &pay("/fails", &key)).await;
+    assert_eq!((answer.status, origin.executions_of(&key)), (500, 1));
+    all_fire(&prometheus, &[decision::ALERT]).await;
+
+    let trap = pay("/pay", &unique_key()).header("x-test-fault", "trap");
+    let _ = send_once(crashing.addr(), Protocol::Http1, &trap).await;
+    // The next request triggers the VM reload.
+    let _ = send_once(
+        crashing.addr(),
+        Protocol::Http1,
+        &pay("/pay", &unique_key()),
+    )
+    .await;
+
+    let mut alerts = PROCESS.to_vec();
+    alerts.retain(|alert| alert.1 == "vm-failed");
+    all_fire(&prometheus, &alerts).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_alerts_fire_with_the_names_of_istio() {
+    alerts_fire(
+        "shop.idempotency~istio-translated-wasmplugin",
+        istio_stats(),
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_alerts_fire_with_the_names_of_envoy_gateway() {
+    let stats = json!({"use_all_default_tags": true});
+    alerts_fire("envoyextensionpolicy/shop/idempotency/wasm/0", stats).await;
+}

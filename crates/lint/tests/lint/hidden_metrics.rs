@@ -1,0 +1,102 @@
+//! The finding `hidden-metrics`.
+
+use crate::harness::Check;
+use crate::{Scratch, read};
+
+/// The message of the finding for this file, or nothing.
+fn warning(text: &str) -> String {
+    let scratch = Scratch::new();
+    let output = Check::new([scratch.put("a.yaml", text)]).run_json().json();
+    let findings = output["files"][0]["findings"].as_array().unwrap();
+    findings
+        .iter()
+        .filter(|finding| finding["code"] == "hidden-metrics")
+        .map(|finding| finding["message"].as_str().unwrap())
+        .collect()
+}
+
+#[track_caller]
+fn assert_hides(text: &str, hidden: Option<&str>, case: &str) {
+    let message = warning(text);
+    let is_right = hidden.map_or(message.is_empty(), |name| message.contains(name));
+    assert!(is_right, "{case}: {message:?}");
+}
+
+#[test]
+fn a_stats_matcher_must_keep_what_the_alerts_need() {
+    const ALL: Option<&str> = Some("wasmcustom.idempotency.executed and ");
+    // What matters of Istio's default.
+    const ISTIO: &str = "inclusion_list: { patterns: [{ prefix: server }, { prefix: wasm }] }";
+    let cases = [
+        ("minimal", "reject_all: true", ALL),
+        ("minimal", "reject_all: false", None),
+        ("minimal", ISTIO, None),
+        ("native", ISTIO, Some("dynamicmodulescustom.idempotency.")),
+        (
+            "minimal",
+            "inclusion_list: { patterns: [{ prefix: http. }] }",
+            ALL,
+        ),
+        (
+            "minimal",
+            "inclusion_list: { patterns: [{ prefix: wasmcustom. }] }",
+            Some("wasm.idempotency.vm_reload and 4"),
+        ),
+        (
+            "minimal",
+            "inclusionList: { patterns: [{ contains: idempotency }] }",
+            Some("server.uptime:"),
+        ),
+        (
+            "minimal",
+            "exclusion_list: { patterns: [{ prefix: cluster. }] }",
+            None,
+        ),
+        (
+            "minimal",
+            "exclusion_list: { patterns: [{ prefix: WASM, ignore_case: true }] }",
+            ALL,
+        ),
+        (
+            "minimal",
+            "exclusion_list: { patterns: [{ safe_regex: { regex: '.*y.failed_replies' } }] }",
+            Some("failed_replies:"),
+        ),
+    ];
+
+    for (file, matcher, hidden) in cases {
+        let bootstrap = read(format!("envoy/{file}.yaml"));
+        let text = format!("{bootstrap}\nstats_config: {{ stats_matcher: {{ {matcher} }} }}\n");
+        assert_hides(&text, hidden, matcher);
+    }
+}
+
+#[test]
+fn the_matches_of_an_envoy_proxy_must_keep_it_too() {
+    let cases = [
+        (
+            "{ type: Prefix, value: http. }",
+            Some("wasmcustom.idempotency.executed"),
+        ),
+        (
+            "{ type: Prefix, value: wasm }, { value: server. }",
+            Some("server.uptime:"),
+        ),
+        (
+            "{ type: RegularExpression, value: 'wasm.*' }, { value: server.uptime }",
+            None,
+        ),
+    ];
+
+    let policy = testkit::manifests::policy(
+        "idempotency",
+        &["{ store: { shared_data: {} }, rules: [{ name: a, scope: shared }] }"],
+    );
+    for (matches, hidden) in cases {
+        let text = format!(
+            "{policy}\n---\napiVersion: gateway.envoyproxy.io/v1alpha1\nkind: EnvoyProxy\nmetadata: {{ name: proxy }}\n\
+             spec: {{ telemetry: {{ metrics: {{ matches: [{matches}] }} }} }}\n"
+        );
+        assert_hides(&text, hidden, matches);
+    }
+}
