@@ -98,6 +98,7 @@ static_resources:
                         "in_flight": "wait",
                         "wait_timeout": "30s",
                         "on_abandoned": "retain",
+                        "labels": ["method", "path", "key"],
                         "lock_ttl": "60s",
                         "record_ttl": "24h",
                         "trust_route_retries": true
@@ -117,6 +118,7 @@ static_resources:
                     }
                   # execution: a request runs to its end even if its client gives up, so that the retry gets the response.
                   # on_abandoned: a request that was running at a crash doesn't run again, if the store still has its record.
+                  # labels: stored until a request has completed, so that you can tell which one has failed.
                   # The first matching rule applies. `atomic`: handlers that roll back when they fail, so a failed request may
                   # run again. `payments`: all others; after an error the outcome is unknown, so they don't run again.
                   # trust_route_retries is true because the retry_policy below is safe. Change them together.

@@ -59,6 +59,8 @@ spec:
         redis: { url: "rediss://idempotency@redis.idempotency.svc.cluster.local:6379", password_env: REDIS_PASSWORD, key_prefix: "idem:", format: compact }
       defaults:
         scope: [ { header: x-account-id } ]
+        # Stored until a request has completed, so that you can tell which one has failed.
+        labels: [ method, path, key ]
         lock_ttl: 60s
         # The retry of a request that a stopping pod cut off gets 424, and doesn't run again.
         on_abandoned: retain

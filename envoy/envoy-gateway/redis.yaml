@@ -66,6 +66,8 @@ spec:
         redis: { cluster: idempotency-redis-link, timeout: 250ms, key_prefix: "idem:", format: compact }
       defaults:
         scope: [ { header: x-account-id } ]
+        # Stored until a request has completed, so that you can tell which one has failed.
+        labels: [ method, path, key ]
         lock_ttl: 60s
         # The retry of a request that a stopping pod cut off gets 424, and doesn't run again.
         on_abandoned: retain

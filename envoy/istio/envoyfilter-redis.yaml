@@ -56,6 +56,7 @@ spec:
                   },
                   "defaults": {
                     "scope": [ { "header": "x-account-id" } ],
+                    "labels": ["method", "path", "key"],
                     "lock_ttl": "60s",
                     "on_abandoned": "retain",
                     "record_ttl": "24h",

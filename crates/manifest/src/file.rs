@@ -109,7 +109,7 @@ impl File {
     }
 
     /// Finds the plugin configuration in this file, without validating it. `filter` selects one by
-    /// name if there are several.
+    /// name if there are several. Of one filter's copies in several listeners, it takes the first.
     pub fn plugin(&self, filter: Option<&str>) -> Result<Plugin, InputError> {
         let Manifest {
             mut filters,
@@ -123,6 +123,10 @@ impl File {
         if filters.iter().any(|found| found.host != Host::None) {
             filters.retain(|found| found.host != Host::None);
         }
+
+        filters.dedup_by(|next, first| {
+            next.name == first.name && next.plugin.is_copy_of(&first.plugin)
+        });
 
         if filters.len() > 1 {
             let names: Vec<&str> = filters.iter().map(|filter| filter.name.as_str()).collect();

@@ -28,6 +28,8 @@ pub struct Plugin {
 }
 
 const RUN: &str = "run";
+/// The settings that `envoy-snippet --into` writes for each listener. No record depends on them.
+const PER_LISTENER: [&str; 2] = ["execute_cluster", "execute_if"];
 /// The path of an error about the configuration as a whole.
 const ROOT_PATH: &str = "configuration";
 /// A map with more members is searched through `wide_maps`.
@@ -61,6 +63,21 @@ impl Plugin {
     pub fn from_yaml(mut document: Node) -> Self {
         yaml::retype_as_settings(&mut document);
         Self::from_tree(Some(&document), document.span())
+    }
+
+    /// Whether the two differ at most in their way to an execution listener.
+    pub(super) fn is_copy_of(&self, other: &Self) -> bool {
+        let shared_settings = |plugin: &Self| {
+            let mut members: serde_json::Map<String, serde_json::Value> =
+                serde_json::from_slice(&plugin.json).ok()?;
+            for name in PER_LISTENER {
+                members.remove(name);
+                members.remove(&camel_case(name));
+            }
+            Some(members)
+        };
+
+        shared_settings(self).is_some_and(|own| Some(own) == shared_settings(other))
     }
 
     /// Marks the configuration as a whole file, and removes the field `run` from its JSON, because

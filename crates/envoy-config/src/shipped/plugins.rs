@@ -25,6 +25,10 @@ impl JsonStore {
         max_bytes: 128 << 20,
     });
 
+    pub const fn keeps_labels(&self) -> bool {
+        !matches!(self, Self::Embedded(_))
+    }
+
     /// The embedded store of `init`.
     pub fn for_payments() -> Self {
         Self::Embedded(Size::sustaining(RATE, RECORD_TTL))
@@ -156,6 +160,10 @@ pub enum MeshStore {
 }
 
 impl MeshStore {
+    pub const fn keeps_labels(&self) -> bool {
+        !matches!(self, Self::Embedded)
+    }
+
     /// Whether Envoy Gateway has what this store needs before its version 1.9.
     pub const fn works_before_1_9(&self) -> bool {
         matches!(self, Self::Embedded | Self::Link(_))

@@ -16,6 +16,10 @@ store:
   {%- endmatch %}
 defaults:
   scope: [ { header: x-account-id } ]
+  {%- if store.keeps_labels() %}
+  # Stored until a request has completed, so that you can tell which one has failed.
+  labels: [ method, path, key ]
+  {%- endif %}
   lock_ttl: 60s
   # The retry of a request that a stopping pod cut off gets 424, and doesn't run again.
   on_abandoned: retain

@@ -1,6 +1,8 @@
 {% include "shipped/plugin/for-payments-notes.yaml" %}
 {%- if is_embedded %}
 # max_records / record_ttl is 10 new keys per second. The store grows up to max_bytes.
+{%- else %}
+# labels: stored until a request has completed, so that you can tell which one has failed.
 {%- endif %}
 # The first matching rule applies. `atomic`: handlers that roll back when they fail, so a failed request may
 # run again. `payments`: all others; after an error the outcome is unknown, so they don't run again.

@@ -1,0 +1,106 @@
+//! The record commands with the files that the guide for your own Envoy generates, and with those of `envoy/`.
+
+use serde_json::Value;
+use testkit::files::{files, read};
+use testkit::scratch::Scratch;
+use testkit::*;
+
+use super::command::{run, run_in};
+
+const GUIDE: &str = "docs/deploy/envoy.md";
+
+/// The file that the guide tells its reader to save under this name.
+fn saved(name: &str) -> String {
+    let guide = read(GUIDE);
+    let mark = format!("<!-- test: save {name} -->\n```yaml\n");
+    let (_, rest) = guide.split_once(&mark).unwrap();
+    rest.split("```").next().unwrap().to_owned()
+}
+
+/// The output of `--into` for the guide's listener and a copy of it with this retry policy.
+fn with_two_listeners(retries: &str) -> String {
+    let source = saved("envoy.yaml");
+    let first =
+        &source[source.find("  - name: ingress").unwrap()..source.find("  clusters:").unwrap()];
+    let second = first
+        .replace("ingress", "second")
+        .replace("10000", "10001")
+        .replace("retry_on: 5xx", retries);
+    let scratch = Scratch::with_files(&[
+        (
+            "envoy.yaml",
+            &source.replace(first, &format!("{first}{second}")),
+        ),
+        ("idempotency.yaml", &saved("idempotency.yaml")),
+    ]);
+
+    let line = "envoy-snippet idempotency.yaml --json --into envoy.yaml --module a.wasm --redis 127.0.0.1:6390 \
+        --listener ingress --listener second";
+    let arguments: Vec<&str> = line.split_whitespace().collect();
+    let output = run_in(scratch.path(), &arguments).expect(0, "").json();
+    output["yaml"].as_str().unwrap().to_owned()
+}
+
+#[tokio::test]
+async fn a_generated_file_with_two_listeners_is_one_configuration() {
+    let redis = Redis::start().await;
+    let url = format!("redis://{}", redis.addr());
+    let inspect = |text: &str| {
+        let scratch = Scratch::new();
+        let file = scratch.put("protected.yaml", text);
+        let request = ["--scope", "x-account-id=alice", "--key", "order-1"];
+        run(&[
+            &["inspect", "--redis", &url, "--config", &file],
+            &request[..],
+        ]
+        .concat())
+    };
+
+    let alike = with_two_listeners("retry_on: 5xx");
+    inspect(&alike).expect(1, "no record");
+
+    let apart = with_two_listeners("retry_on: connect-failure");
+    assert!(apart.contains("idempotency-execute-2"), "{apart}");
+    inspect(&apart).expect(1, "no record");
+
+    // These two have other records, so neither may stand for both.
+    inspect(&alike.replacen("\"x-account-id\"", "\"x-user\"", 1)).expect(2, "several filters");
+}
+
+/// The store key and the fingerprint of a payment under this configuration.
+fn claim(text: &str) -> Value {
+    let scratch = Scratch::new();
+    let file = scratch.put("file.yaml", text);
+    let curl = "curl http://payments.example.com/payments -H 'Idempotency-Key: order-1' -H 'x-account-id: alice' -d amount=1";
+    let explained = run(&["explain", "--json", &file, "--curl", curl]);
+    explained.expect(0, "").json()["claim"].clone()
+}
+
+#[test]
+fn the_labels_of_the_payment_rules_change_no_store_key_and_no_fingerprint() {
+    let mut labelled = vec![(GUIDE.to_owned(), saved("idempotency.yaml"))];
+    for path in ["envoy", "deploy/envoy.yaml"]
+        .map(|path| files(path, "yaml"))
+        .concat()
+    {
+        let text = read(&path);
+        let has_redis = text.contains("\"redis\": {") || text.contains("format: compact");
+        if has_redis && !path.starts_with("envoy/recipes") {
+            labelled.push((path.display().to_string(), text));
+        }
+    }
+    assert!(labelled.len() >= 10, "{}", labelled.len());
+
+    for (name, text) in labelled {
+        let is_labels = |line: &&str| {
+            let bare = line.replace([' ', '"'], "");
+            bare.starts_with("labels:[method,path,key]")
+        };
+        let (labels, others): (Vec<&str>, Vec<&str>) = text.lines().partition(is_labels);
+        assert_eq!(labels.len(), 1, "{name}");
+
+        let with_labels = claim(&text);
+        assert!(with_labels["fingerprint"].is_string(), "{name}");
+        assert_eq!(with_labels, claim(&others.join("\n")), "{name}");
+    }
+}
