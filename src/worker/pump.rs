@@ -77,6 +77,9 @@ impl<H: Host> Worker<H> {
         while let Some(request) = remote.next_request() {
             link.submit(&self.shared.host, request);
         }
+        if may_open {
+            link.submit_note(&self.shared.host, &mut remote.notes, now);
+        }
         if !link.send(&mut self.shared.host, now, may_open) {
             self.shared.host.wake();
         }

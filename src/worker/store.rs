@@ -14,6 +14,7 @@ use rustc_hash::FxHashMap;
 use super::ExchangeId;
 use super::health::{GRACE, Health, Sign};
 use super::lost_records::{LostRecords, Sample};
+use super::notes::Notes;
 use crate::clock::Timestamp;
 use crate::config::{Config, OnAbandoned, StoreConfig};
 use crate::exchange::{StoreAnswer, StoreOp};
@@ -67,6 +68,7 @@ pub struct Waiting {
     owner: Owner,
     /// A full Redis still deletes, so a release doesn't prove that it accepts writes.
     is_release: bool,
+    is_fail: bool,
     /// For a completion, a time before which its record can't expire.
     kept_until: Option<Timestamp>,
     pub since: Timestamp,
@@ -114,6 +116,7 @@ pub struct Remote {
     /// records that they stand for.
     pub lost_witnesses: Vec<Owner>,
     pub lost_records: LostRecords,
+    pub notes: Notes,
     timeout: Duration,
     last_ticket: u64,
     requests: VecDeque<Request>,
@@ -136,6 +139,7 @@ impl Remote {
             health: Health::of(config, store_name),
             lost_witnesses: Vec::new(),
             lost_records: LostRecords::default(),
+            notes: Notes::new(config),
             timeout,
             last_ticket: 0,
             requests: VecDeque::new(),
@@ -247,6 +251,7 @@ impl Remote {
             key: *operation.store_key(),
             owner,
             is_release: matches!(operation, Operation::Write(_, Write::Release)),
+            is_fail: matches!(operation, Operation::Write(_, Write::Fail { .. })),
             kept_until,
             since: now,
             requester,
@@ -300,9 +305,33 @@ impl Remote {
         }
         self.health
             .on_answer(&waiting.key, waiting.health_sign(answer), now);
+        self.note_if_open(&waiting, answer);
 
         self.unblock_next(&waiting.owner);
         Some(waiting)
+    }
+
+    /// Queues a note if `answer` shows that the record has failed or is abandoned.
+    fn note_if_open(&mut self, waiting: &Waiting, answer: &Answer) {
+        let is_patient = matches!(
+            waiting.requester,
+            Requester::Exchange {
+                asked: Asked::PatientClaim,
+                ..
+            }
+        );
+
+        match answer {
+            // A failure is news even for a key that was just noted: it has been released since.
+            Answer::Write(Ok(WriteReply::Applied)) if waiting.is_fail => {
+                self.notes.add(waiting.key);
+            }
+            Answer::Claim(Ok(ClaimReply::Abandoned { .. })) if is_patient => {}
+            Answer::Claim(Ok(ClaimReply::Failed { .. } | ClaimReply::Abandoned { .. })) => {
+                self.notes.add_once(waiting.key);
+            }
+            Answer::Claim(_) | Answer::Write(_) | Answer::NotSent | Answer::UploadInterrupted => {}
+        }
     }
 
     /// Lets the owner's next operation go, or removes its empty queue.

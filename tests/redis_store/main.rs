@@ -15,6 +15,7 @@ mod compact;
 mod forms;
 mod grace;
 mod labels;
+mod ring;
 mod scripts;
 mod strays;
 mod transfers;

@@ -12,7 +12,7 @@ use idempotency::request::key::{StoreKey, hex};
 use idempotency::store::redis::resp::{Value, decode, push_bulk, push_length};
 use idempotency::store::redis::script::COMPACT_SCRIPTS;
 use idempotency::store::redis::script::{Script, Scripts};
-use idempotency::store::redis::{Operation, SCRIPTS};
+use idempotency::store::redis::{Operation, SCRIPTS, ring};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store as _, Write, WriteReply};
 use idempotency::worker::host::PipeId;
 use serde_json::{Value as Json, json};
@@ -49,6 +49,10 @@ pub struct Redis {
     /// The script cache.
     known: BTreeSet<&'static str>,
     uploads: BTreeMap<StoreKey, Upload>,
+    /// The entries of each note that it has received. Notes don't count as commands.
+    pub notes: Vec<Vec<String>>,
+    /// The word or the error with which it answers a note.
+    pub note_reply: Result<&'static str, &'static str>,
     /// How many commands it has received.
     pub commands: usize,
 }
@@ -75,6 +79,8 @@ impl Default for Redis {
             policy: "noeviction",
             known: BTreeSet::new(),
             uploads: BTreeMap::new(),
+            notes: Vec::new(),
+            note_reply: Ok("noted"),
             commands: 0,
         }
     }
@@ -151,10 +157,16 @@ impl Redis {
             else {
                 panic!("{words:?}")
             };
-            self.commands += 1;
+            let is_note = *script == ring::SCRIPT.as_bytes();
+            self.commands += usize::from(!is_note);
             let not_after: u64 = std::str::from_utf8(not_after).unwrap().parse().unwrap();
             let answer = if self.is_down {
                 Err(TIMED_OUT)
+            } else if is_note {
+                let digits = |entry: &[u8]| entry.escape_ascii().to_string();
+                self.notes
+                    .push(arguments[1].chunks(64).map(digits).collect());
+                self.note_reply.map(|word| vec![text(word)])
             } else if key.ends_with(b"eviction-check") {
                 Ok(["memory", "1048576", self.policy].map(text).to_vec())
             } else {

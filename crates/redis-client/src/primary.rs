@@ -27,7 +27,7 @@ use crate::{KEY_WORD, RETRY_INTERVAL, SCRIPT_WORD, shortage};
 /// that its write is stored. An error in their place would hide the record, and
 /// `on_store_error: allow` would run its request again. An upload must go on too, so that the
 /// primary can replay its response; the last part waits for all.
-const UNAWAITED_REPLIES: [&[u8]; 13] = [
+const UNAWAITED_REPLIES: [&[u8]; 15] = [
     b"in_flight",
     b"completed",
     b"large",
@@ -41,6 +41,8 @@ const UNAWAITED_REPLIES: [&[u8]; 13] = [
     b"unknown",
     b"received",
     b"no_outcome",
+    b"noted",
+    b"not_noted",
 ];
 
 // The cluster client passes no state to the connections that it opens. Each context that uses it has a thread of its own.

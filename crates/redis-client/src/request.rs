@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use idempotency::store::redis::{Cause, Fault};
+use idempotency::store::redis::{Cause, Fault, ring};
 use redis::{Cmd, RedisError, RedisResult, Value};
 use tokio::time::{Instant, timeout_at};
 
+use crate::SCRIPT_WORD;
 use crate::connection::Connection;
 use crate::connection_slot::{ConnectionSlot, DisconnectReason};
+use crate::node::word_of;
 use crate::reply::encode;
 
 /// The result of a command.
@@ -58,6 +60,8 @@ pub async fn execute(mut request: Request, mut connection_slot: ConnectionSlot) 
         Ok(Some(Err(error))) if error.is_timeout() => {
             Some(DisconnectReason::TimedOut(request.size))
         }
+        // An ACL may deny the ring alone, and a new connection would hold up the claims.
+        Ok(Some(Err(error))) if is_note(&request.command) && refusal_of(error).is_some() => None,
         Ok(Some(Err(error))) => disconnect_reason(error),
         Ok(_) => None,
     };
@@ -106,6 +110,10 @@ async fn send(
         request.outcome = Outcome::Unsent;
         connection_slot.ask_to_replace(number, DisconnectReason::Cluster);
     }
+}
+
+fn is_note(command: &Cmd) -> bool {
+    word_of(command, SCRIPT_WORD) == Some(ring::SCRIPT.as_bytes())
 }
 
 /// Returns why this error calls for a new connection, if it does.

@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use idempotency::config::ServerConfig;
+use idempotency::store::redis::ring;
 use idempotency::store::redis::script::{COMPACT_SCRIPTS, SCRIPTS, Script};
 use idempotency_redis_client::{Access, Certificates, Outcome, Redis, Role};
 use redis::IntoConnectionInfo as _;
@@ -108,6 +109,25 @@ async fn calls(server: &testkit::Redis, command: &str) -> usize {
         .nth(1)
         .and_then(|rest| rest.split(',').next());
     count.map_or(0, |count| count.parse().unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_note_waits_for_no_replica() {
+    let alone = testkit::Redis::start().await;
+    let client = open(alone.blocking().url(), None, 1);
+    let script = Script {
+        source: ring::SCRIPT,
+        sha1: "",
+    };
+    alone.ask(&["SET", "text", "text"]).await;
+
+    for (key, word) in [("open", "noted"), ("text", "not_noted")] {
+        assert_eq!(
+            call(&client, script, key, &["60000", "ab"], PATIENCE).await,
+            word
+        );
+    }
+    assert_eq!(calls(&alone, "wait").await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

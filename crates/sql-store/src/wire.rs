@@ -23,7 +23,7 @@ pub struct Call {
     /// The number with which the reply begins.
     pub nonce: u64,
     /// The work on one record. `None` for the filter's eviction check, which asks whether the store
-    /// may drop records.
+    /// may drop records, and for a note.
     pub job: Option<Job>,
 }
 
@@ -37,6 +37,8 @@ impl Call {
 
         let job = match operation {
             "eviction" => None,
+            // A database has an index of its open records. It answers as to an eviction check, so the filter pauses its notes.
+            "note" if arguments.len() == 2 => None,
             _ => Some(Job {
                 key: Key::parse(key)?,
                 request: parse_request(operation, arguments)?,

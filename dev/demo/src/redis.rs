@@ -66,7 +66,7 @@ async fn kill_an_envoy(story: &mut Story, envoy_a: &mut Envoy, redis: &Redis) {
         "Envoy A is killed during a request: Envoy B waits for the end of the lease, and does not charge again",
     );
     let slow = pay("/payments/slow?ms=1500", "order-3", 300);
-    let before = redis.ask(&["KEYS", "idem:*"]).await;
+    let before = redis.ask(&["KEYS", "idem:[0-9a-f]*"]).await;
     story.show_request(A, &slow);
     let pending = story.envoys[A].begin(&slow).await;
     story
@@ -80,7 +80,7 @@ async fn kill_an_envoy(story: &mut Story, envoy_a: &mut Envoy, redis: &Redis) {
         .page
         .event("SIGKILL for Envoy A; the service had charged the card, and its response was lost");
     story.count(&slow, 1, Vec::new());
-    let keys = redis.ask(&["KEYS", "idem:*"]).await;
+    let keys = redis.ask(&["KEYS", "idem:[0-9a-f]*"]).await;
     let record = keys
         .lines()
         .find(|key| !before.contains(key))

@@ -142,7 +142,10 @@ pub fn redis_reply(data: &[u8]) {
                             "{ticket} was answered twice"
                         );
                     }
-                    Settled::Eviction(_) | Settled::Again(_) | Settled::Strayed(_) => {
+                    Settled::Eviction(_)
+                    | Settled::Noted(_)
+                    | Settled::Again(_)
+                    | Settled::Strayed(_) => {
                         panic!("{settled:?}")
                     }
                 }

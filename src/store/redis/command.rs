@@ -23,6 +23,7 @@ use super::eviction::{self, Report};
 use super::fault::{Cause, Fault};
 use super::operation::{Operation, decimal, millis, read_claim, read_write, text};
 use super::resp::{Value, encode_command};
+use super::ring::{self, Note};
 use super::script::{Call, Script, Scripts};
 use super::service::NOT_WRITTEN;
 use super::slot::{range_of_slot, slot_of};
@@ -66,6 +67,8 @@ pub enum Command {
     Operation { ticket: u64, operation: Operation },
     /// A check of the server that has this range of slots.
     Eviction(usize),
+    /// Hints for the ring of open records. They get one attempt, whose failure says nothing about Redis.
+    Note(Note),
 }
 
 /// A job: a command in progress, through all its steps and attempts.
@@ -111,6 +114,8 @@ pub enum Settled {
     Answered(u64, Answer, Timestamp),
     /// What a server says about itself, if it has answered.
     Eviction(Option<Report>),
+    /// Whether the ring has taken a note.
+    Noted(bool),
     /// The job must be sent again, or its next step.
     Again(PendingCommand),
     /// The reply has another nonce or shape, so it is not this job's, and later replies on its
@@ -124,6 +129,7 @@ impl PendingCommand {
         let key = match &command {
             Command::Operation { operation, .. } => operation.key(&context.key_prefix),
             Command::Eviction(range) => eviction::key(&context.key_prefix, *range),
+            Command::Note(_) => ring::key(&context.key_prefix),
         };
         let deadline = now.after(context.timeout);
 
@@ -165,6 +171,11 @@ impl PendingCommand {
     #[must_use]
     pub const fn slot(&self) -> u16 {
         self.slot
+    }
+
+    #[must_use]
+    pub const fn is_note(&self) -> bool {
+        matches!(self.command, Command::Note(_))
     }
 
     pub(super) fn caller(&self) -> Caller {
@@ -235,6 +246,10 @@ impl PendingCommand {
     /// Limits the next attempt to `room_bytes` of a response, and splits a completion that is
     /// longer. Returns the attempt's estimated size in bytes, and how many bytes its reply may add.
     pub(super) fn fit(&mut self, room_bytes: usize, context: &Context) -> (usize, usize) {
+        if let Command::Note(note) = &self.command {
+            return (COMMAND_BYTES + note.bytes(), 0);
+        }
+
         self.room_bytes = room_bytes;
         self.split_if_longer_than(room_bytes);
 
@@ -367,6 +382,7 @@ impl PendingCommand {
         let operation = match &self.command {
             Command::Operation { operation, .. } => operation,
             Command::Eviction(range) => return eviction::argv(key_prefix, *range, self.nonce),
+            Command::Note(note) => return note.argv(key_prefix, self.nonce),
         };
         let script = self.script(scripts).unwrap_or(operation.script(scripts));
 
@@ -427,6 +443,7 @@ impl PendingCommand {
     pub fn settle(mut self, reply: &Value<'_>, context: &mut Context, now: Timestamp) -> Settled {
         let values = match reply {
             Value::Array(values) => values.as_slice(),
+            Value::Error(_) if self.is_note() => return Settled::Noted(false),
             Value::Error(error) if *error == NOT_WRITTEN.as_bytes() => {
                 return self.fail_unsent(Cause::NoReplicas, context, now);
             }
@@ -441,6 +458,9 @@ impl PendingCommand {
         };
         if nonce.number() != Some(self.nonce) {
             return Settled::Strayed(self);
+        }
+        if self.is_note() {
+            return Settled::Noted(matches!(words, [Value::Bulk(b"noted")]));
         }
 
         if let Some(time) = time.number() {
@@ -602,6 +622,7 @@ impl PendingCommand {
             Command::Operation { .. } | Command::Eviction(_) => {
                 self.answer_error(StoreError::Unavailable)
             }
+            Command::Note(_) => Settled::Noted(false),
         }
     }
 

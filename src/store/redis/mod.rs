@@ -26,6 +26,8 @@
 //!
 //! While a hash's response of over 512 KiB is read, `download.lua` keeps a copy in blocks under `<key>:{<key>}`, which is in the same slot.
 //!
+//! `<key_prefix>open` is no record, but the [`ring`].
+//!
 //! A record expires with its key. The scripts use TIME, HMGET, HGET, EXISTS, HSET, HDEL, DEL and PEXPIRE on that key: with EVAL and
 //! EVALSHA, that is all an ACL has to allow for hashes. Compact records add SET, GETRANGE, SETRANGE and STRLEN.
 //! [`eviction`] and a claim that finds an expired lease also use INFO, which is optional.
@@ -41,6 +43,7 @@ pub mod operation;
 pub mod pipeline;
 mod queue;
 pub mod resp;
+pub mod ring;
 pub mod scheduler;
 pub mod script;
 pub mod service;

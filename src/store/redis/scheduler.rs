@@ -235,6 +235,11 @@ impl Scheduler {
         let slot = job.slot();
         let settled = match job.settle(reply, context, now) {
             Settled::Strayed(job) => return Err(Attempt { job, charge }),
+            // A note that is refused must not make the operations of its range suspect.
+            noted @ Settled::Noted(_) => {
+                self.window.refund(&charge);
+                return Ok(Some(noted));
+            }
             settled @ (Settled::Answered(..) | Settled::Eviction(_) | Settled::Again(_)) => settled,
         };
 
@@ -264,6 +269,10 @@ impl Scheduler {
         context: &mut Context,
         now: Timestamp,
     ) -> Option<Settled> {
+        if attempt.job.is_note() {
+            return Some(self.on_refused(attempt));
+        }
+
         self.is_failing = true;
         self.is_connected = false;
         self.failing_ranges.set(attempt.job.slot(), true);
@@ -279,6 +288,10 @@ impl Scheduler {
         context: &mut Context,
         now: Timestamp,
     ) -> Option<Settled> {
+        if attempt.job.is_note() {
+            return Some(self.on_refused(attempt));
+        }
+
         self.is_failing = true;
         self.is_connected = false;
         self.window.refund(&attempt.charge);

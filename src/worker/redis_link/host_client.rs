@@ -84,7 +84,7 @@ impl Client {
             return;
         };
 
-        session.is_answered = false;
+        session.is_answered &= attempt.job.is_note();
         session
             .settled
             .extend(waiting.on_unsent(attempt, &mut session.context, now));

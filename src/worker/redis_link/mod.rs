@@ -18,6 +18,7 @@ use self::host_client::Client;
 use self::streams::Streams;
 use super::effort::MAX_BYTES;
 use super::host::{AnswerSize, CalloutId, Host, PipeId};
+use super::notes::Notes;
 use super::store::{Request, Ticket};
 use crate::clock::Timestamp;
 use crate::config::{RecordFormat, RedisConfig};
@@ -60,6 +61,8 @@ pub struct Link {
     answers: VecDeque<(Ticket, Answer)>,
     /// Answers that wait until no earlier attempt of their operation can reach Redis.
     held_back: BTreeMap<(Timestamp, Ticket), Answer>,
+    /// Whether the ring has taken the latest note, and when that ended.
+    note_answer: Option<(bool, Timestamp)>,
 }
 
 #[derive(Debug)]
@@ -122,6 +125,7 @@ impl Link {
             eviction: EvictionWatch::new(EVICTION_CHECK_PAUSE),
             answers: VecDeque::new(),
             held_back: BTreeMap::new(),
+            note_answer: None,
         })
     }
 
@@ -169,6 +173,18 @@ impl Link {
         }
 
         self.transport.submit(host, job);
+    }
+
+    /// Tells `notes` what became of their latest note, and queues the next one if it is due.
+    pub fn submit_note<H: Host>(&mut self, host: &H, notes: &mut Notes, now: Timestamp) {
+        if let Some((is_noted, answered_at)) = self.note_answer.take() {
+            notes.on_answer(is_noted, answered_at);
+        }
+
+        if let Some(note) = notes.take_due(now) {
+            let job = PendingCommand::new(Command::Note(note), now, &self.session.context);
+            self.transport.submit(host, job);
+        }
     }
 
     /// Sends queued operations. `may_open` allows new streams and callouts, and must be `false` in stream callbacks. Returns `false`
@@ -291,6 +307,7 @@ impl Link {
                     }
                     self.queue_eviction_query(host, now);
                 }
+                Settled::Noted(is_noted) => self.note_answer = Some((is_noted, now)),
                 Settled::Again(job) | Settled::Strayed(job) => self.transport.submit(host, job),
             }
         }
@@ -400,7 +417,12 @@ impl Session {
         now: Timestamp,
     ) {
         let reply = reply.and_then(|reply| decode(reply).ok());
-        self.is_answered = reply.is_some();
+        if !attempt.job.is_note() {
+            self.is_answered = reply.is_some();
+            if reply.is_none() {
+                self.report(fault);
+            }
+        }
 
         let context = &mut self.context;
         let settled = match reply {
@@ -408,10 +430,7 @@ impl Session {
                 Ok(settled) => settled,
                 Err(attempt) => scheduler.on_lost(attempt, Cause::StrayReply, context, now),
             },
-            None => {
-                self.report(fault);
-                scheduler.on_lost(attempt, Cause::NoAnswer, &mut self.context, now)
-            }
+            None => scheduler.on_lost(attempt, Cause::NoAnswer, context, now),
         };
         self.settled.extend(settled);
     }

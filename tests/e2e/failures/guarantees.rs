@@ -340,6 +340,8 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
         .leave();
     assert_failed(&envoy, Protocol::Http1, &gone, "client_gone").await;
 
+    // The fourth key is the ring of open records.
+    redis.wait_reply("DBSIZE", ":4").await;
     let names = redis.command("KEYS *").await;
     let names: Vec<&str> = names
         .lines()
@@ -347,12 +349,12 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
         .collect();
     assert_eq!(
         (names.len(), redis.command("DBSIZE").await.lines().next()),
-        (3, Some(":3"))
+        (4, Some(":4"))
     );
     for name in names {
         let hash = name.trim().strip_prefix("idem:").unwrap();
         assert!(
-            hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()),
+            hash == "open" || hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()),
             "{name}"
         );
         let life: u64 = redis
@@ -364,7 +366,7 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
             .parse()
             .unwrap();
         assert!(
-            (86_340_000..=86_400_000).contains(&life),
+            (86_340_000..=86_400_000).contains(&life) || hash == "open" && life > 86_400_000,
             "{name}: {life} ms"
         );
     }

@@ -80,7 +80,7 @@ impl Pair {
 
 /// Every record and its state.
 async fn states(redis: &Redis) -> String {
-    let script = "local all = {} for _, k in ipairs(redis.call('KEYS', '*')) do \
+    let script = "local all = {} for _, k in ipairs(redis.call('KEYS', 'idem:[0-9a-f]*')) do \
         all[#all + 1] = k .. '=' .. (redis.call('HGET', k, 'state') or '?') end table.sort(all) \
         return table.concat(all, ' ')";
     redis.command(&format!("EVAL \"{script}\" 0")).await

@@ -107,6 +107,7 @@ async fn runs_each_key_once(dialect: &str) {
             .await
             .starts_with(&format!(":{KEYS}\r"))
     );
+    super::ring::assert_first_failure_is_noted(&one, &origin, &redis).await;
     tokio::join!(one.assert_sound(), two.assert_sound());
 }
 

@@ -10,4 +10,5 @@ pub mod redis_faults;
 pub mod redis_pair;
 pub mod redis_requests;
 pub mod replicas;
+pub mod ring;
 pub mod transports;

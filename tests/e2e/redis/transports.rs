@@ -151,7 +151,9 @@ impl Way {
             match job.settle(&value, &mut self.context, self.now) {
                 Settled::Again(again) => job = again,
                 Settled::Answered(_, answer, _) => return answer,
-                other @ (Settled::Eviction(_) | Settled::Strayed(_)) => panic!("{other:?}"),
+                other @ (Settled::Eviction(_) | Settled::Noted(_) | Settled::Strayed(_)) => {
+                    panic!("{other:?}")
+                }
             }
         }
     }

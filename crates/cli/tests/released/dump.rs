@@ -3,7 +3,7 @@
 use testkit::Redis;
 
 const DUMP: &str = "local lines = {}
-    for _, key in ipairs(redis.call('KEYS', '*')) do
+    for _, key in ipairs(redis.call('KEYS', 'idem:[0-9a-f]*')) do
         local is_hash = redis.call('TYPE', key).ok == 'hash'
         local fields = is_hash and redis.call('HGETALL', key) or { '-', redis.call('GET', key) }
         for at = 1, #fields, 2 do

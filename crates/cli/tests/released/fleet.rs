@@ -37,7 +37,7 @@ impl Fleet {
 
     /// Sets fields of the only record.
     async fn set(&self, fields: &[&str]) {
-        let key = self.redis.ask(&["KEYS", "*"]).await;
+        let key = self.redis.ask(&["KEYS", "idem:[0-9a-f]*"]).await;
         assert_eq!(key.lines().count(), 1, "{key}");
         self.redis
             .ask(&[&["HSET", key.trim()], fields].concat())

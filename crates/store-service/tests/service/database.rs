@@ -39,6 +39,7 @@ async fn each_digest_since_0_3_0_has_a_decoder_and_older_ones_are_refused() {
             ),
             "download" => ("OWNER 100000 0 512", "changed"),
             "eviction" => ("", "noeviction"),
+            "note" => ("60000 PRINT", "noeviction"),
             _ => panic!(
                 "{line}: give it a decoder in crates/sql-store/src/wire.rs, and its arguments here"
             ),

@@ -5,7 +5,7 @@ use std::path::Path;
 use idempotency::clock::Timestamp;
 use idempotency::store::redis::script::{COMPACT_SCRIPTS, Scripts};
 use idempotency::store::redis::service::PATH;
-use idempotency::store::redis::{Command, Context, PendingCommand, SCRIPTS};
+use idempotency::store::redis::{Command, Context, PendingCommand, SCRIPTS, ring};
 use testkit::{PATIENCE, Redis, ServiceStream};
 
 use crate::instance::{Instance, assert_claimed, claim, patient};
@@ -55,6 +55,7 @@ fn scripts() -> Vec<(String, String)> {
     scripts.extend(
         compact.map(|(name, script)| (format!("next compact-{name}"), script.source.to_owned())),
     );
+    scripts.push(("next note".to_owned(), ring::SCRIPT.to_owned()));
 
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let releases = root
@@ -125,6 +126,8 @@ async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_dig
                 .await;
             let expected = if name.ends_with("eviction") {
                 "noeviction"
+            } else if name.ends_with("note") {
+                "not_noted"
             } else {
                 "unreadable"
             };

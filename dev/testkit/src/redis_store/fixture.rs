@@ -117,7 +117,10 @@ impl<'a> Worker<'a> {
 pub fn answers(settled: Vec<Settled>) -> Vec<(u64, Answer)> {
     let answer = |settled| match settled {
         Settled::Answered(ticket, answer, _) => (ticket, answer),
-        other @ (Settled::Eviction(_) | Settled::Again(_) | Settled::Strayed(_)) => {
+        other @ (Settled::Eviction(_)
+        | Settled::Noted(_)
+        | Settled::Again(_)
+        | Settled::Strayed(_)) => {
             panic!("{other:?}")
         }
     };

@@ -70,7 +70,10 @@ async fn assert_cut_off_payment_runs_once(site: &Site, redis: &Redis, old: Proxy
     let running = site.running(&old).await;
     old.drain().await;
     old.kill();
-    let (keys, server) = (redis.ask(&["KEYS", "idem:*"]).await, redis.blocking());
+    let (keys, server) = (
+        redis.ask(&["KEYS", "idem:[0-9a-f]*"]).await,
+        redis.blocking(),
+    );
     let in_flight: Vec<_> = keys
         .lines()
         .filter(|key| server.field(key, "state") == "in_flight")

@@ -1,0 +1,66 @@
+//! A failure reaches the ring of open records on each way to Redis, and a ring that takes no notes harms no request.
+
+use serde_json::json;
+
+use testkit::*;
+
+const RING: &str = "idem:open";
+
+/// Lets a new key fail, and checks that its retry is refused. Returns the record's digits.
+async fn fail_once(envoy: &Envoy, origin: &Origin) -> String {
+    origin.respond("/fails", Reply::status(500));
+    let (key, request) = new_payment("/fails");
+    assert_eq!(ask(envoy, Protocol::Http1, &request).await.status, 500);
+
+    let (retry, _) = ask_until_decided(envoy, Protocol::Http1, &request).await;
+    assert_eq!((retry.status, origin.executions_of(&key)), (424, 1));
+    retry.json()["record"].as_str().unwrap().to_owned()
+}
+
+/// Waits until the first entry of the ring is a new failure.
+pub async fn assert_first_failure_is_noted(envoy: &Envoy, origin: &Origin, redis: &Redis) {
+    let digits = fail_once(envoy, origin).await;
+    redis.wait_reply(&format!("HGET {RING} 0"), &digits).await;
+}
+
+fn builder(origin: &Origin) -> envoy::Builder {
+    Envoy::builder()
+        .workers(1)
+        .plugin(on_redis(plugin_with(json!({})), Pace::PATIENT))
+        .origin_addr(origin.addr())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failure_is_noted_and_a_ring_of_another_type_harms_no_request() {
+    let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
+    let envoy = linked(builder(&origin), redis.addr(), Pace::PATIENT);
+    let envoy = envoy.start().await;
+    assert_runs_once(&envoy, &origin, "/pay").await;
+    assert_eq!(redis.ask(&["EXISTS", RING]).await, "0");
+    assert_first_failure_is_noted(&envoy, &origin, &redis).await;
+
+    redis.ask(&["SET", RING, "text"]).await;
+    redis.ask(&["CONFIG", "RESETSTAT"]).await;
+    fail_once(&envoy, &origin).await;
+    redis.wait_reply("INFO errorstats", "WRONGTYPE").await;
+    assert_runs_once(&envoy, &origin, "/pay").await;
+    assert_eq!(envoy.metric("store_errors").await, 0);
+    envoy.assert_sound().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failure_is_noted_on_a_cluster() {
+    let (cluster, origin) = tokio::join!(RedisCluster::start(&[]), Origin::start());
+    let envoy = linked_to_cluster(builder(&origin), &cluster.addrs(), Pace::PATIENT);
+    let envoy = envoy.start().await;
+    eventually("Envoy knows the cluster", async || {
+        let (_, request) = new_payment("/pay");
+        ask(&envoy, Protocol::Http1, &request).await.ran()
+    })
+    .await;
+
+    let owner = cluster
+        .owner_of(redis_cluster::slot_of(RING.as_bytes()))
+        .await;
+    assert_first_failure_is_noted(&envoy, &origin, &cluster.nodes[owner]).await;
+}

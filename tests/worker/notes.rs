@@ -1,0 +1,141 @@
+//! What a worker notes in the ring of open records, and that a failed note harms nothing.
+
+use idempotency::metrics::{Counter, Gauge};
+use serde_json::json;
+use simulation::proxy::{Memory, Proxy};
+
+use crate::redis::{Redis, on_redis};
+use crate::{SECOND, configuration};
+
+/// Runs a request that the service answers with `status`.
+fn run(proxy: &mut Proxy, redis: &mut Redis, key: &str, status: u16) {
+    let id = proxy.post(key, "b");
+    redis.serve(proxy);
+    proxy.respond(id, status, "answer");
+    redis.serve(proxy);
+}
+
+fn digits_of_records(redis: &Redis) -> Vec<String> {
+    redis.store.0.keys().map(|key| key.hex()).collect()
+}
+
+#[test]
+fn a_success_is_not_noted_and_a_failure_once_for_all_its_retries() {
+    let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
+    run(&mut proxy, &mut redis, "k", 500);
+    let failed = digits_of_records(&redis);
+    run(&mut proxy, &mut redis, "paid", 201);
+
+    for _ in 0..3 {
+        assert!(redis.retry(&mut proxy, "b").starts_with("424 failed"));
+        redis.pass(&mut proxy, SECOND);
+    }
+    assert_eq!((&redis.notes, proxy.executions.len()), (&vec![failed], 2));
+
+    // An operator releases the key, and it fails again.
+    redis.store.0.clear();
+    run(&mut proxy, &mut redis, "k", 500);
+    assert_eq!((redis.notes.len(), proxy.executions.len()), (2, 3));
+}
+
+#[test]
+fn a_failure_from_the_outbox_is_noted() {
+    let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
+    let id = proxy.post("k", "b");
+    redis.serve(&mut proxy);
+    redis.is_down = true;
+    proxy.respond(id, 500, "broken");
+    redis.pass(&mut proxy, SECOND);
+    assert_eq!(proxy.gauge(Gauge::Outbox), 1);
+
+    redis.is_down = false;
+    redis.pass(&mut proxy, SECOND * 3);
+    assert_eq!(redis.notes, [digits_of_records(&redis)]);
+    assert_eq!(proxy.executions.len(), 1);
+}
+
+#[test]
+fn a_424_for_the_record_of_another_worker_is_noted() {
+    for (status, refusal) in [(Some(500), "424 failed"), (None, "424 abandoned")] {
+        let store = json!({"store": {"redis": {"cluster": "redis-link"}}});
+        let rule = json!({"on_abandoned": "retain", "lock_ttl": "3s"});
+        let (memory, mut redis) = (Memory::default(), Redis::default());
+        let worker = || Proxy::new(&memory, &configuration(&store, &rule));
+
+        let mut owner = worker();
+        let id = owner.post("k", "b");
+        redis.serve(&mut owner);
+        if let Some(status) = status {
+            owner.respond(id, status, "broken");
+            redis.serve(&mut owner);
+        }
+        redis.notes.clear();
+
+        let mut other = worker();
+        for _ in 0..20 {
+            redis.retry(&mut other, "b");
+            redis.pass(&mut other, SECOND);
+        }
+        let outcome = redis.retry(&mut other, "b");
+        assert!(outcome.starts_with(refusal), "{outcome}");
+        assert_eq!(redis.notes, [digits_of_records(&redis)]);
+        assert_eq!((owner.executions.len(), other.executions.len()), (1, 0));
+    }
+}
+
+#[test]
+fn a_flood_of_failures_is_noted_in_paced_batches_from_a_bounded_queue() {
+    let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
+    for number in 0..1_500 {
+        run(&mut proxy, &mut redis, &format!("k{number}"), 500);
+    }
+    assert_eq!(redis.notes.len(), 1, "no time has passed");
+
+    redis.pass(&mut proxy, SECOND);
+    assert!(redis.notes.len() <= 11, "{}", redis.notes.len());
+
+    redis.pass(&mut proxy, SECOND * 3);
+    let sizes: Vec<_> = redis.notes.iter().skip(1).map(Vec::len).collect();
+    assert_eq!((sizes, proxy.executions.len()), (vec![64; 16], 1_500));
+}
+
+#[test]
+fn a_note_that_is_refused_only_pauses_the_notes() {
+    for reply in [
+        Ok("not_noted"),
+        Err("-WRONGTYPE Operation against a key holding the wrong kind of value\r\n"),
+        Err("-NOPERM No permissions to access a key\r\n"),
+        Err("-UNKNOWNSCRIPT - text\r\n"),
+        Err("-upstream failure\r\n"),
+    ] {
+        let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
+        redis.note_reply = reply;
+        let failing = proxy.post("k", "b");
+        redis.serve(&mut proxy);
+        proxy.respond(failing, 500, "broken");
+        while let Some((pipe, commands)) = redis.take(&mut proxy) {
+            let replies = redis.answer(&commands, proxy.memory.now());
+            if redis.notes.is_empty() {
+                proxy.receive_from(pipe, &replies);
+                continue;
+            }
+
+            // This claim follows the note on its stream.
+            let behind = proxy.post("behind", "b");
+            proxy.receive_from(pipe, &replies);
+            redis.serve(&mut proxy);
+            assert_eq!(proxy.outcome(behind), "forwarded", "{reply:?}");
+        }
+
+        assert!(redis.retry(&mut proxy, "b").starts_with("424 failed"));
+        redis.pass(&mut proxy, SECOND * 9);
+        assert_eq!(redis.notes.len(), 1, "{reply:?}");
+        redis.pass(&mut proxy, SECOND * 30);
+        assert_eq!(redis.notes, [&redis.notes[0]; 2].map(Vec::clone));
+
+        assert_eq!((proxy.executions.len(), redis.reconnects), (2, 0));
+        assert_eq!(proxy.host().warnings, [""; 0]);
+        assert_eq!(proxy.count(Counter::StoreErrors), 0);
+        assert_eq!(proxy.count(Counter::OutboxQueued), 0);
+    }
+}
