@@ -39,3 +39,26 @@ impl Timestamp {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
 }
+
+/// A time of day, in milliseconds since 1970. Unlike a [`Timestamp`], it can be compared with the
+/// clocks of other machines, and it can jump.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct UnixTime(u64);
+
+impl UnixTime {
+    #[must_use]
+    pub const fn from_millis(millis: u64) -> Self {
+        Self(millis)
+    }
+
+    #[must_use]
+    pub const fn from_seconds(seconds: u64) -> Self {
+        Self(seconds.saturating_mul(1_000))
+    }
+
+    /// Adds `duration`, saturating at the latest time.
+    #[must_use]
+    pub fn after(self, duration: Duration) -> Self {
+        Self(Timestamp(self.0).after(duration).0)
+    }
+}

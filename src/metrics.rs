@@ -106,6 +106,8 @@ metrics! {
         RetainedReplaced = "retained.replaced",
         /// Failed records: the request was lost in an internal redirect.
         RetainedRedirected = "retained.redirected",
+        /// Failed records: the key is older than the store's memory, under `key.format: uuid7`.
+        RetainedForgotten = "retained.forgotten",
         /// Control headers that were ignored, because they are malformed.
         ControlMalformed = "control.malformed",
         /// Control headers that asked for a release or a `ttl` that the rule doesn't allow.
@@ -343,6 +345,7 @@ impl Counter {
             Reason::Intermediary => Self::RetainedIntermediary,
             Reason::Replaced => Self::RetainedReplaced,
             Reason::Redirected => Self::RetainedRedirected,
+            Reason::Forgotten => Self::RetainedForgotten,
         }
     }
 

@@ -18,6 +18,7 @@ use super::settings::{
     OnFailure, OnStoreError, RecordFormat, SealKey, Unprotectable, WhenFull,
 };
 use super::statuses::StatusRules;
+use crate::clock::UnixTime;
 use crate::encoding::json_pointer::Pointer;
 
 /// The filter's whole configuration, which passed every check.
@@ -153,6 +154,8 @@ pub struct Rule {
     /// In lower case.
     pub header: String,
     pub key: KeyPolicy,
+    /// `key.not_before`; `None` unless the format is `uuid7`.
+    pub key_not_before: Option<UnixTime>,
     /// `key.from`; without it, the key is in `header`.
     pub key_from: Vec<KeySource>,
     /// The body pointers of `key_from`, in order.

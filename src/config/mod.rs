@@ -19,6 +19,7 @@ mod key_source;
 mod labels;
 mod load;
 mod matcher;
+mod moment;
 mod queries;
 mod refusals;
 mod scope;

@@ -178,7 +178,7 @@ impl Claiming {
     }
 
     /// Handles the store's answer to the claim. With `on_store_error: allow`, the request runs
-    /// unprotected if the store is unavailable and has not answered it before.
+    /// unprotected if the store is unavailable and has not answered it before, unless its key is too old.
     pub fn on_answered(
         self,
         answer: Result<ClaimReply, StoreError>,
@@ -209,7 +209,9 @@ impl Claiming {
         match answer {
             Ok(reply) => self.on_reply(reply, fingerprint, cx),
             Err(StoreError::Unavailable)
-                if cx.env.config.on_store_error == OnStoreError::Allow && !is_store_reached =>
+                if cx.env.config.on_store_error == OnStoreError::Allow
+                    && !is_store_reached
+                    && !self.request.may_be_forgotten(cx) =>
             {
                 cx.count(Counter::StoreErrors);
                 cx.count(Counter::Unprotected);
@@ -309,7 +311,7 @@ impl Claiming {
         look_for_redirect(self.request, self.digests, self.fingerprint, cx)
     }
 
-    /// Executes the request, unless its record exceeds a quota.
+    /// Executes the request, unless its record exceeds a quota or its key is too old.
     fn on_granted(self, claim: ClaimRef, cx: &mut StepContext<'_>) -> State {
         let request = self.request;
         let label_bytes = request.provenance.labels.len();
@@ -324,6 +326,10 @@ impl Claiming {
             request.release(claim, cx);
             cx.count(Counter::ReleasedNotSent);
             return request.refuse_over_quota(why, cx);
+        }
+
+        if request.may_be_forgotten(cx) {
+            return request.refuse_forgotten(claim, cx);
         }
 
         request.execute(claim, true, self.asked_at, cx)

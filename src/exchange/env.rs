@@ -7,6 +7,7 @@ use super::Effect;
 use super::records::Records;
 use super::reservation::reserve_for;
 use super::shadow::ShadowTable;
+use crate::clock::{Timestamp, UnixTime};
 use crate::config::{BodyFrom, Config, Execution, RecordFormat, Rule, StoreConfig};
 use crate::http::headers::HeaderBlock;
 use crate::quota::budget::Budget;
@@ -48,8 +49,10 @@ pub struct ExchangeEnv {
     pub(super) has_seen_body: bool,
     /// Bytes that were compressed or inflated, until the worker has counted them as effort.
     work_bytes: usize,
-    /// The time of day at the last tick, for logs only.
-    pub unix_seconds: u64,
+    /// The time of day at the last tick.
+    pub(super) unix_seconds: u64,
+    /// The monotonic clock at that tick.
+    unix_seconds_at: Timestamp,
     /// Mean execution time per rule, in milliseconds.
     usual_millis: Vec<u64>,
     no_provenance: Rc<Provenance>,
@@ -80,6 +83,7 @@ impl ExchangeEnv {
             has_seen_body: false,
             work_bytes: 0,
             unix_seconds: 0,
+            unix_seconds_at: Timestamp::default(),
             protection,
             records: Records::default(),
             usual_millis: vec![FIRST_USUAL_MILLIS; config.rules.len()],
@@ -176,6 +180,17 @@ impl ExchangeEnv {
             .rules
             .iter()
             .position(|candidate| std::ptr::eq(&**candidate, rule))
+    }
+
+    /// Notes what the host's time of day is at the moment `now`.
+    pub const fn set_time_of_day(&mut self, unix_seconds: u64, now: Timestamp) {
+        self.unix_seconds = unix_seconds;
+        self.unix_seconds_at = now;
+    }
+
+    /// The time of day at the moment `now`, also in a worker whose tick is overdue.
+    pub(super) fn time_of_day(&self, now: Timestamp) -> UnixTime {
+        UnixTime::from_seconds(self.unix_seconds).after(now.since(self.unix_seconds_at))
     }
 
     /// The time to store with a response, if the access log shows the age of replays.

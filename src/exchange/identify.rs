@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use super::replying::Rejection;
 use super::{Effect, StepContext, Warning};
+use crate::clock::UnixTime;
 use crate::config::{HostPattern, MissingKey, Rule, Unprotectable};
 use crate::http::headers::RequestHead;
 use crate::metrics::Counter;
@@ -48,13 +49,18 @@ pub(super) struct PartialIdentity {
 
 impl PartialIdentity {
     /// Resolves the key, given the values `found` in the body.
-    pub fn identify(&self, rule: &Rule, found: &Found) -> Result<Identity, Unclaimed> {
+    pub fn identify(
+        &self,
+        rule: &Rule,
+        found: &Found,
+        now: UnixTime,
+    ) -> Result<Identity, Unclaimed> {
         let key = self.head.key_with(rule, found);
         if key.is_err() && *found == Err(CanonicalizeError::InflatedTooLarge) {
             return Err(Unclaimed::Refused(too_large(rule)));
         }
 
-        let client_key = require_key(rule, key)?;
+        let client_key = require_key(rule, key, now)?;
         Ok(Identity {
             key: StoreKey::under(rule, &self.scope, &client_key),
             client_key,
@@ -88,9 +94,14 @@ pub(super) fn identify(
     };
     check_protocol(rule, head, is_call, cx)?;
 
+    let now = cx.time_of_day();
     let mut head_values = None;
     let client_key = if rule.key_from.is_empty() {
-        require_key(rule, parse_key(head.headers.lines(&rule.header), &rule.key))?
+        require_key(
+            rule,
+            parse_key(head.headers.lines(&rule.header), &rule.key),
+            now,
+        )?
     } else {
         let values =
             HeadValues::read(rule, head, is_call).map_err(|error| invalid_key(rule, error))?;
@@ -98,7 +109,7 @@ pub(super) fn identify(
             head_values = Some(Rc::new(values));
             IdempotencyKey::empty()
         } else {
-            require_key(rule, values.key(rule, &[]))?
+            require_key(rule, values.key(rule, &[]), now)?
         }
     };
 
@@ -179,9 +190,13 @@ fn scope_warning(error: &ScopeError, rule: &Rule) -> Option<Warning> {
 fn require_key(
     rule: &Rule,
     key: Result<Option<IdempotencyKey>, KeyError>,
+    now: UnixTime,
 ) -> Result<IdempotencyKey, Unclaimed> {
     match key {
-        Ok(Some(key)) => Ok(key),
+        Ok(Some(key)) => match key.check_lead(rule, now) {
+            Ok(()) => Ok(key),
+            Err(error) => Err(invalid_key(rule, error)),
+        },
         Ok(None) if rule.missing_key == MissingKey::Pass => Err(Unclaimed::Passed(Bypass::NoKey)),
         Ok(None) => {
             let problem = Problem::MissingKey {

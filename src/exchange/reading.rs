@@ -170,7 +170,7 @@ fn finish_and_claim(
     }
 
     if let Some(unread) = unread {
-        match unread.identify(&request.rule, &digests.found) {
+        match unread.identify(&request.rule, &digests.found, cx.time_of_day()) {
             Ok(identity) => {
                 request.client_key = identity.client_key;
                 request.key = identity.key;

@@ -25,7 +25,7 @@ use crate::http::headers::{HeaderBlock, RequestHead};
 use crate::metrics::Counter;
 use crate::quota::budget::Reservation;
 use crate::record::codec::{ResponseEncoder, StoredResponse};
-use crate::record::{ClaimTerms, Owner, Provenance};
+use crate::record::{ClaimTerms, Owner, Provenance, Reason};
 use crate::request::fingerprint::{FingerprintHasher, Plain, RequestDigests};
 use crate::request::grpc::is_call;
 use crate::request::key::{IdempotencyKey, StoreKey};
@@ -269,7 +269,7 @@ impl Shadow {
         }
 
         if let Some(unread) = self.unread.take() {
-            match unread.identify(&self.rule, &digests.found) {
+            match unread.identify(&self.rule, &digests.found, cx.time_of_day()) {
                 Ok(identity) => {
                     self.client_key = identity.client_key;
                     self.key = identity.key;
@@ -398,7 +398,6 @@ impl Shadow {
             return cx.count(Counter::ShadowRejected);
         }
 
-        cx.count(Counter::ShadowExecuted);
         self.phase = Phase::Holding(Lease::new(
             self.client_key.clone(),
             claim,
@@ -407,6 +406,15 @@ impl Shadow {
             cx.now,
         ));
 
+        if self
+            .client_key
+            .may_be_forgotten(&self.rule, cx.time_of_day())
+        {
+            cx.count(Counter::ShadowFailedReplies);
+            return self.end_claim(Outcome::Failed(Reason::Forgotten), Kept::Nothing, cx);
+        }
+
+        cx.count(Counter::ShadowExecuted);
         if let Some((outcome, kept)) = ended {
             self.end_claim(outcome, kept, cx);
         }

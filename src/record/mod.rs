@@ -83,6 +83,8 @@ pub enum Reason {
     Replaced,
     /// No pass adopted the claim after an internal redirect.
     Redirected,
+    /// The key is older than the store's memory, so its request may have run without leaving a record.
+    Forgotten,
 }
 
 impl Reason {
@@ -91,7 +93,7 @@ impl Reason {
     pub(crate) const FAILURE_WITHOUT_STATUS: Self = Self::Status(0);
 
     /// One reason of each kind.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::FAILURE_WITHOUT_STATUS,
         Self::Timeout,
         Self::Reset,
@@ -100,6 +102,7 @@ impl Reason {
         Self::Intermediary,
         Self::Replaced,
         Self::Redirected,
+        Self::Forgotten,
     ];
 
     /// The word used in answers, logs and metrics.
@@ -114,6 +117,7 @@ impl Reason {
             Self::Intermediary => "intermediary",
             Self::Replaced => "replaced",
             Self::Redirected => "redirected",
+            Self::Forgotten => "forgotten",
         }
     }
 
@@ -129,6 +133,7 @@ impl Reason {
             Self::Intermediary => 6,
             Self::Replaced => 7,
             Self::Redirected => 8,
+            Self::Forgotten => 9,
         }
     }
 

@@ -145,6 +145,8 @@ pub fn claim_end(rule: &Rule, outcome: Outcome) -> ClaimEnd {
                 | Reason::Intermediary
                 | Reason::Replaced
                 | Reason::Redirected => rule.on_unknown,
+                // A release would gain nothing: the retry is refused again, and no operator sees it.
+                Reason::Forgotten => OnFailure::Retain,
             };
             match policy {
                 OnFailure::Retain => ClaimEnd::Fail(reason),
@@ -258,6 +260,8 @@ mod tests {
             for reason in Reason::ALL.into_iter().chain([Reason::Status(500)]) {
                 let policy = if matches!(reason, Reason::Status(_)) {
                     on_failure
+                } else if reason == Reason::Forgotten {
+                    Retain
                 } else {
                     on_unknown
                 };

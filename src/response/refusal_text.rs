@@ -159,6 +159,7 @@ const fn describe_outcome(reason: Reason) -> &'static str {
         Reason::Intermediary => "unknown: a proxy in front of the service lost it",
         Reason::Replaced => "unknown: the service's response was replaced on its way",
         Reason::Redirected => "unknown: it was redirected inside the proxy",
+        Reason::Forgotten => "unknown: the key is older than the records that are kept",
     }
 }
 

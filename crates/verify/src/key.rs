@@ -1,10 +1,15 @@
 //! Fresh keys in the format of the user's own.
 
+use std::time::UNIX_EPOCH;
+
 use idempotency::config::{KeyFormat, KeyPolicy, KeySyntax};
 
 /// Longer than any limit that a server is known to have.
 const MALFORMED_LENGTH: usize = 1100;
 const UUID: &str = "xxxxxxxx-xxxx-4xxx-axxx-xxxxxxxxxxxx";
+/// Stands for the current time in a pattern.
+const TIME: &str = "tttttttt-tttt";
+const UUID_7: &str = "tttttttt-tttt-7xxx-axxx-xxxxxxxxxxxx";
 
 /// A key's form: fixed text around a random part.
 #[derive(Debug)]
@@ -29,7 +34,9 @@ impl Format {
         let uuid = find_uuid(bare);
         let (before, pattern, after) =
             if let Some((before, after)) = uuid.and_then(|uuid| bare.split_once(uuid)) {
-                (before, UUID.to_owned(), after)
+                let is_version_7 = uuid.and_then(|uuid| uuid.get(14..15)) == Some("7");
+                let pattern = if is_version_7 { UUID_7 } else { UUID };
+                (before, pattern.to_owned(), after)
             } else if bare.is_empty() {
                 ("", UUID.to_owned(), "")
             } else if bare.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -49,10 +56,10 @@ impl Format {
     /// Derives a format like `new`, and adapts it to the format, length and syntax that `policy`
     /// accepts.
     pub fn for_policy(user_key: &str, policy: &KeyPolicy, is_in_header: bool) -> Self {
-        let mut format = Self::new(if policy.format == KeyFormat::Uuid {
-            ""
-        } else {
-            user_key
+        let mut format = Self::new(match policy.format {
+            KeyFormat::Any => user_key,
+            KeyFormat::Uuid => "",
+            KeyFormat::Uuid7 => "00000000-0000-7000-a000-000000000000",
         });
         if format.before.len() + format.pattern.len() + format.after.len() > policy.max_length {
             // The shortest hexadecimal format: 20 digits and no prefix.
@@ -76,8 +83,12 @@ impl Format {
         self.fill(&format!("{:1<MALFORMED_LENGTH$}", self.pattern))
     }
 
-    /// Makes a key by replacing each `x` and `n` of `pattern` with a random digit.
+    /// Makes a key by replacing each `x` and `n` of `pattern` with a random digit, and `TIME` with the time.
     fn fill(&self, pattern: &str) -> Result<String, String> {
+        let millis = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+        let time = format!("{:08x}-{:04x}", millis >> 16, millis & 0xffff);
+        let pattern = pattern.replace(TIME, &time);
+
         let mut random = vec![0; pattern.len()];
         let source = idempotency_transport::tls::provider().secure_random;
         source
@@ -124,4 +135,23 @@ fn word_prefix(key: &str) -> &str {
     let is_prefix =
         word.len() < key.len() && !word.contains(|letter: char| letter.is_ascii_digit());
     if is_prefix { word } else { "" }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_uuid_of_version_7_gives_keys_with_the_current_time() {
+        let now = || UNIX_EPOCH.elapsed().unwrap().as_millis();
+        let before = now();
+        let key = Format::new("017f22e2-79b0-7cc3-98c4-dc0c0c07398f")
+            .fresh()
+            .unwrap();
+
+        let digits = key.replace('-', "");
+        let (time, rest) = digits.split_at(12);
+        assert!((before..=now()).contains(&u128::from_str_radix(time, 16).unwrap()));
+        assert!(is_uuid(&key) && rest.starts_with('7'), "{key}");
+    }
 }

@@ -3,6 +3,7 @@
 mod conflicts;
 mod execution;
 mod grpc;
+mod key_age;
 mod labels;
 mod rule;
 mod store;
@@ -17,6 +18,7 @@ use std::rc::Rc;
 use self::conflicts::check_conflicts;
 use self::execution::{check_alternatives, check_detached, check_unlimited_body};
 use self::grpc::check_grpc;
+use self::key_age::check_key_age;
 use self::labels::check_labels;
 use self::rule::build_rule;
 use self::store::{build_store, check_store};
@@ -221,6 +223,7 @@ fn check_rule(RuleSettings { path, shared, .. }: &RuleSettings, problems: &mut P
     }
 
     check_conflicts(shared, problems);
+    check_key_age(shared, problems);
     check_unlimited_body(path, shared, problems);
     warn_about_rule(shared, problems);
 }

@@ -10,8 +10,8 @@ use crate::config::reader::field::Field;
 use crate::config::reader::value::SizeLimit;
 use crate::config::refusals::Refusals;
 use crate::config::settings::{
-    ExecutionKind, KeyPolicy, MatchSettings, Mode, OnAbandoned, PathSettings, RuleSettings,
-    SharedSettings, Unprotectable, in_rule,
+    ExecutionKind, KeyFormat, KeyPolicy, MatchSettings, Mode, OnAbandoned, PathSettings,
+    RuleSettings, SharedSettings, Unprotectable, in_rule,
 };
 use crate::config::statuses::StatusRules;
 use crate::encoding::json_pointer::Pointer;
@@ -46,6 +46,11 @@ pub(super) fn build_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
 
     let grpc = shared.grpc.value()?;
     let key = shared.key.get()?;
+    let format = key.format.value()?;
+    let key_not_before = key
+        .not_before
+        .value()
+        .filter(|_| format == KeyFormat::Uuid7);
     let key_from = key_sources(shared).to_vec();
     let key_pointers = body_pointers(&key_from);
     let (fingerprint, older_recipes) = shared.fingerprint.get()?.checked()?;
@@ -63,9 +68,10 @@ pub(super) fn build_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
         header: shared.header.value()?,
         key: KeyPolicy {
             max_length: key.max_length.value()?,
-            format: key.format.value()?,
+            format,
             syntax: key.syntax.value()?,
         },
+        key_not_before,
         key_from,
         key_pointers,
         missing_key: shared.missing_key.value()?,

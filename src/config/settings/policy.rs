@@ -21,6 +21,10 @@ words! {
         Any = "any",
         /// A UUID in its form of 36 characters (RFC 9562 section 4), in either case.
         Uuid = "uuid",
+        /// A UUID of version 7, which contains its time. A key that is [older than the store's
+        /// memory](reference/guarantees.md#a-key-that-is-older-than-the-stores-memory) gets 424, and doesn't run. `record_ttl` and
+        /// `failed_ttl` must be at least an hour.
+        Uuid7 = "uuid7",
     }
 
     /// How the key's header is read.

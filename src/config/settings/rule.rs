@@ -9,6 +9,7 @@ use super::policy::{
     Commit, ExecutionKind, InFlight, KeyFormat, KeySyntax, MissingKey, Mode, OnAbandoned,
     OnFailure, Unprotectable,
 };
+use crate::clock::UnixTime;
 use crate::config::control::{ControlSettings, NotProcessedSettings};
 use crate::config::cors::CorsSettings;
 use crate::config::event_streams::EventStreamSettings;
@@ -213,10 +214,13 @@ settings! {
 
 settings! {
     /// What a key may look like.
-    KeySettings: Any "an object with any of: max_length, format, syntax, from" {
+    KeySettings: Any "an object with any of: max_length, format, not_before, syntax, from" {
         /// The longest key, decoded, in bytes.
         max_length: usize [1..=1024] = 255;
         format: KeyFormat = "any";
+        /// With `format: uuid7`: a key from before this time gets 424 unless it has a record. After a loss of records, set it to
+        /// the moment at which the last of them was written.
+        not_before: UnixTime;
         syntax: KeySyntax = "lenient";
         /// Where the key is, in place of `header`, see [the guide](guides/keys.md). The first of these that the request
         /// has is the key. If it has several, they must be the same, except for a fallback: a later source with just some parts

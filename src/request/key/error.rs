@@ -69,6 +69,12 @@ pub enum KeyError {
     /// The rule requires a UUID, and the key isn't one.
     #[error("the key is not a UUID of 36 characters")]
     NotAUuid,
+    /// The rule requires a UUID of version 7, and the key is another UUID.
+    #[error("the key is not a UUID of version 7")]
+    NotAUuid7,
+    /// The time in a UUID of version 7 is too far ahead of the proxy's clock.
+    #[error("the time in the key is more than 5 minutes ahead of the server's clock")]
+    FromTheFuture,
     /// The value at the key's place is neither a string nor an integer.
     #[error("the key is neither a string nor an integer")]
     NotAText,
@@ -100,6 +106,8 @@ impl KeyError {
             KeyError::TrailingCharacters { .. } => "trailing_characters",
             KeyError::TooLong { .. } => "too_long",
             KeyError::NotAUuid => "not_a_uuid",
+            KeyError::NotAUuid7 => "not_a_uuid7",
+            KeyError::FromTheFuture => "from_the_future",
             KeyError::NotAText => "not_a_text",
             KeyError::SeveralKeys => "several_keys",
             KeyError::UnreadableBody { .. } => "unreadable_body",

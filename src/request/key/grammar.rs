@@ -4,6 +4,7 @@ use std::fmt;
 
 use sha2::{Digest, Sha256};
 
+use super::age::uuid7_time;
 use super::error::KeyError;
 use crate::config::{KeyFormat, KeyPolicy, KeySyntax};
 use crate::encoding::hex_text::{ShortHex, decode_byte, is_lower_hex_digit};
@@ -38,8 +39,11 @@ impl IdempotencyKey {
         if key.is_empty() {
             return Err(KeyError::Empty);
         }
-        if policy.format == KeyFormat::Uuid && !is_uuid(&key) {
+        if policy.format != KeyFormat::Any && !is_uuid(&key) {
             return Err(KeyError::NotAUuid);
+        }
+        if policy.format == KeyFormat::Uuid7 && uuid7_time(&key).is_none() {
+            return Err(KeyError::NotAUuid7);
         }
         Ok(Self(key))
     }

@@ -4,6 +4,7 @@
 //! section 2.1 has it) or, leniently, a bare token that means the same. It is opaque: compared byte for byte,
 //! no case folded, nothing normalized. No error and no `Debug` output holds a byte of it.
 
+mod age;
 mod error;
 mod grammar;
 mod store_key;

@@ -8,6 +8,7 @@ mod file;
 mod forwarding;
 mod grpc;
 mod init;
+mod key_age;
 mod late;
 mod mistakes;
 mod on_call;

@@ -46,6 +46,9 @@ pub const fn cause(reason: Reason) -> &'static str {
         Reason::Intermediary => "Another proxy in front of the service lost the request.",
         Reason::Replaced => "Another filter replaced the response of the service.",
         Reason::Redirected => "The request was lost in an internal redirect.",
+        Reason::Forgotten => {
+            "The key is older than the store's memory, so the request may have run before."
+        }
     }
 }
 

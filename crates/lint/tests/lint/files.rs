@@ -47,6 +47,16 @@ fn yaml_for_the_filter_itself_is_judged_as_envoy_and_kubectl_send_it() {
 }
 
 #[test]
+fn a_not_before_in_the_future_is_reported() {
+    for (year, is_reported) in [(2020, false), (2999, true)] {
+        let key = format!("    key: {{ format: uuid7, not_before: {year}-01-10T09:00:00Z }}\n");
+        let ended = validate("plugin.yaml", format!("{YAML}{key}")).expect(0, "");
+        let has_warning = ended.out.contains("warning[rule-not-before] line 10");
+        assert_eq!(has_warning, is_reported, "{ended:?}");
+    }
+}
+
+#[test]
 fn a_method_that_no_client_sends_is_reported() {
     for (method, is_reported) in [
         ("post", false),

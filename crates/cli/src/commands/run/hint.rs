@@ -1,6 +1,7 @@
 //! The command line that `run` suggests for a first try: a request that a rule covers, with its key where the rule reads it.
 
 use std::net::SocketAddr;
+use std::time::UNIX_EPOCH;
 
 use idempotency::config::{KeyFormat, KeyPart, KeySource, KeySyntax, Rule, Scope, ScopePart};
 use serde_json::{Value, json};
@@ -112,12 +113,7 @@ impl Sample {
     /// Puts an example key into each part of this source, and adds the headers for the scope.
     /// Returns `None` if a client can't fill a part.
     fn new(rule: &Rule, KeySource(parts): &KeySource) -> Option<Self> {
-        let is_uuid = rule.key.format == KeyFormat::Uuid;
-        let key = if is_uuid {
-            "8e03978e-40d5-43e8-bc93-6894a57f9324"
-        } else {
-            "order-1"
-        };
+        let key = example_key(rule.key.format);
         let quote = if rule.key.syntax == KeySyntax::Strict {
             "\""
         } else {
@@ -186,4 +182,19 @@ fn caller_header(part: &ScopePart) -> Option<String> {
 /// The fixed beginning of the paths that the rule matches, without its first slash.
 fn path(rule: &Rule) -> &str {
     rule.matcher.path.beginning().trim_start_matches('/')
+}
+
+fn example_key(format: KeyFormat) -> String {
+    match format {
+        KeyFormat::Any => "order-1".to_owned(),
+        KeyFormat::Uuid => "8e03978e-40d5-43e8-bc93-6894a57f9324".to_owned(),
+        KeyFormat::Uuid7 => {
+            let millis = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+            format!(
+                "{:08x}-{:04x}-73e8-bc93-6894a57f9324",
+                millis >> 16,
+                millis & 0xffff
+            )
+        }
+    }
 }

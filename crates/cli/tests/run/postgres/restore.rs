@@ -1,12 +1,15 @@
 //! A restore beside a running instance.
 
 use std::path::Path;
+use std::time::{Duration, SystemTime};
 
+use serde_json::json;
 use testkit::postgres::program;
-use testkit::{Postgres, eventually, process};
+use testkit::{Origin, Postgres, eventually, process};
 
 use super::shop::Shop;
 use crate::configuration::{Scratch, read};
+use crate::run::key_age::{Payment, start};
 
 /// The command of the manual that begins so, for this server.
 fn of_manual(name: &str, postgres: &Postgres, dump: &str) -> std::process::Command {
@@ -26,16 +29,21 @@ fn of_manual(name: &str, postgres: &Postgres, dump: &str) -> std::process::Comma
     command
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_restored_key_runs_again_at_any_step_of_a_restore() {
-    let (postgres, scratch) = (Postgres::start(), Scratch::new());
+/// Returns the path for a backup.
+fn dump_in(scratch: &Scratch) -> String {
     // PostgreSQL's programs may run as another user.
     process::run(
         std::process::Command::new("chmod")
             .arg("777")
             .arg(scratch.path()),
     );
-    let dump = scratch.path().join("backup.dump").display().to_string();
+    scratch.path().join("backup.dump").display().to_string()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_restored_key_runs_again_at_any_step_of_a_restore() {
+    let (postgres, scratch) = (Postgres::start(), Scratch::new());
+    let dump = dump_in(&scratch);
     let mut shop = Shop::open(&postgres.url()).await;
     let (request, first) = shop.first_payment().clone();
     process::run(&mut of_manual("pg_dump", &postgres, &dump));
@@ -76,4 +84,40 @@ async fn no_restored_key_runs_again_at_any_step_of_a_restore() {
     })
     .await;
     shop.assert_replayed(&request, &first).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_not_before_a_key_that_the_backup_lacks_does_not_run_again() {
+    let (postgres, scratch, origin) = (Postgres::start(), Scratch::new(), Origin::start().await);
+    let dump = dump_in(&scratch);
+    let now = SystemTime::now();
+    let payments = [40, 30, 20, 0].map(|age| Payment::at(now - Duration::from_secs(age)));
+    let [saved, lost, unguarded, fresh] = &payments;
+
+    let running = start(
+        &origin,
+        &scratch,
+        &postgres.url(),
+        json!({"format": "uuid7"}),
+    )
+    .await;
+    let first = saved.send(&running).await;
+    assert!(saved.send(&running).await.replays(&first));
+    process::run(&mut of_manual("pg_dump", &postgres, &dump));
+    for payment in [lost, unguarded] {
+        let first = payment.send(&running).await;
+        assert!(payment.send(&running).await.replays(&first));
+    }
+
+    process::run(&mut of_manual("pg_restore", &postgres, &dump));
+    assert!(unguarded.send(&running).await.ran());
+    drop(running);
+
+    let not_before = humantime::format_rfc3339_seconds(now).to_string();
+    let key = json!({"format": "uuid7", "not_before": not_before});
+    let running = start(&origin, &scratch, &postgres.url(), key).await;
+    assert!(saved.send(&running).await.replays(&first));
+    lost.assert_forgotten(&running).await;
+    assert!(fresh.send(&running).await.ran());
+    assert_eq!(payments.map(|it| it.executions(&origin)), [1, 1, 2, 1]);
 }

@@ -2,6 +2,7 @@
 
 pub mod against;
 mod deployment;
+mod key_age;
 mod protect;
 mod rule;
 mod store;

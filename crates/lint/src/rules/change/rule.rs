@@ -8,7 +8,7 @@ use idempotency::config::{
 };
 use idempotency::request::key_sources::places;
 
-use super::{Change, Kind, describe_life, pause_advice};
+use super::{Change, Kind, describe_life, key_age, pause_advice};
 
 const UUID_LENGTH: usize = 36;
 
@@ -39,6 +39,7 @@ pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
     changes.extend(added_source_change(old, new));
     changes.extend(grpc_change(old, new));
     changes.extend(mcp_change(old, new));
+    changes.extend(key_age::compare(old, new));
 
     if (old.on_abandoned, new.on_abandoned) == (OnAbandoned::Retain, OnAbandoned::Takeover) {
         changes.push(Change::possible(
@@ -259,7 +260,7 @@ fn mcp_change(old: &Rule, new: &Rule) -> Option<Change> {
 
 /// Finds the limits that `new` tightens. They refuse a retry before its record is looked up.
 fn limit_changes(old: &Rule, new: &Rule) -> Vec<Change> {
-    let is_uuid = old.key.format == KeyFormat::Uuid;
+    let is_uuid = old.key.format != KeyFormat::Any;
     let longest_key = if is_uuid {
         old.key.max_length.min(UUID_LENGTH)
     } else {
@@ -281,6 +282,13 @@ fn limit_changes(old: &Rule, new: &Rule) -> Vec<Change> {
             old,
             "key.format",
             "a key that is no UUID get 400",
+        ));
+    }
+    if old.key.format != KeyFormat::Uuid7 && new.key.format == KeyFormat::Uuid7 {
+        changes.push(narrower_limit(
+            old,
+            "key.format",
+            "a key that is no UUID of version 7 get 400",
         ));
     }
     if new.key.max_length < longest_key {

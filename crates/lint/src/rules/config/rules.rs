@@ -1,7 +1,9 @@
 //! Finds rules that match nothing, or less than they seem to.
 
 use std::collections::BTreeSet;
+use std::time::UNIX_EPOCH;
 
+use idempotency::clock::UnixTime;
 use idempotency::config::{Config, HostPattern, Matcher, PathMatcher, Rule};
 use idempotency_manifest::{Filter, Manifest};
 
@@ -37,6 +39,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             report,
         };
         check_methods(rule, &mut warnings);
+        check_not_before(rule, &mut warnings);
         let is_path_usable = check_path(rule, rule_paths, &mut warnings);
         if !is_path_usable {
             continue;
@@ -158,6 +161,19 @@ fn check_methods(rule: &Rule, warnings: &mut RuleWarnings<'_>) {
                 "list each method by its name, such as [\"POST\", \"PATCH\"]",
             );
         }
+    }
+}
+
+/// Warns of a `key.not_before` in the future.
+fn check_not_before(rule: &Rule, warnings: &mut RuleWarnings<'_>) {
+    let now = UnixTime::default().after(UNIX_EPOCH.elapsed().unwrap_or_default());
+    if rule.key_not_before.is_some_and(|first| first > now) {
+        let message = format!(
+            "not_before is in the future: until then, every new key of rule {} gets 424",
+            rule.name
+        );
+        let advice = "write the moment at which the last lost record was written, in UTC";
+        warnings.add(Code::RuleNotBefore, ".key.not_before", message, advice);
     }
 }
 

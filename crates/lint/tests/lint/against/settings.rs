@@ -294,6 +294,23 @@ fn call_and_stream_cases() -> Vec<Case> {
     cases(table, with_rule)
 }
 
+/// The changes of what `key.format: uuid7` refuses.
+fn key_age_cases() -> Vec<Case> {
+    let timed = |ttl: &str, year: u32| {
+        let key = json!({ "format": "uuid7", "not_before": format!("{year}-01-01T00:00:00Z") });
+        json!({ "key": key, "record_ttl": ttl })
+    };
+    let table = json!([
+        [{ "key": { "format": "uuid" } }, timed("2h", 2020), "warning changed-limit"],
+        [timed("2h", 2020), { "key": { "format": "uuid" } }, "warning changed-policy"],
+        [timed("2h", 2020), timed("3h", 2020), "warning changed-policy"],
+        [timed("2h", 2020), timed("2h", 2019), "warning changed-policy"],
+        [timed("2h", 2020), timed("3h", 2021), ""],
+        [timed("2h", 2020), timed("1h", 2020), ""],
+    ]);
+    cases(table, with_rule)
+}
+
 fn assert_findings(cases: &[Case]) {
     let pairs: Vec<_> = cases
         .iter()
@@ -330,6 +347,11 @@ fn changes_that_cost_calls_their_records_are_named() {
 }
 
 #[test]
+fn changes_that_admit_older_keys_are_named() {
+    assert_findings(&key_age_cases());
+}
+
+#[test]
 fn the_advice_waits_for_the_longest_life_that_the_service_can_give() {
     let old = with_rule(&json!({ "control": { "max_ttl": "7d" } }));
     let reports = compare_each(&[(old, with_rule(&json!({ "namespace": "new" })))]);
@@ -356,7 +378,13 @@ fn values<'a>(value: &'a Value, path: &[&str]) -> Vec<&'a Value> {
 
 #[test]
 fn every_setting_is_changed_by_a_case() {
-    let cases = [request_cases(), record_cases(), call_and_stream_cases()].concat();
+    let cases = [
+        request_cases(),
+        record_cases(),
+        call_and_stream_cases(),
+        key_age_cases(),
+    ]
+    .concat();
     // `defaults` has the settings of a rule.
     let top = settings()
         .into_iter()

@@ -85,6 +85,8 @@ pub struct FakeHost {
     pub(super) arrived: Vec<u8>,
     pub(super) delivers: Option<PipeId>,
     pub refused: Vec<Call>,
+    /// The time of day at the zero of the monotonic clock, in seconds.
+    pub unix_offset: u64,
     /// The number of stream reads.
     pub reads: Cell<u32>,
     pub counters: BTreeMap<Counter, u64>,
@@ -185,7 +187,7 @@ impl Host for FakeHost {
     }
 
     fn unix_seconds(&self) -> u64 {
-        self.now().as_millis() / 1000
+        self.unix_offset + self.now().as_millis() / 1000
     }
 
     fn now(&self) -> Timestamp {

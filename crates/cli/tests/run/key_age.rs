@@ -1,0 +1,74 @@
+//! `key.format: uuid7` with real clocks and stores.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use serde_json::{Value, json};
+use testkit::{Origin, PATIENCE, Redis, Request, Response, poll_until};
+
+use super::running::{Running, url};
+use crate::configuration::Scratch;
+
+pub struct Payment {
+    key: String,
+    request: Request,
+}
+
+impl Payment {
+    /// Its key has this time.
+    pub fn at(time: SystemTime) -> Self {
+        let millis = time.duration_since(UNIX_EPOCH).unwrap().as_millis();
+        let (high, low) = (millis >> 16, millis & 0xffff);
+        let key = format!("{high:08x}-{low:04x}-7abc-9def-0123456789ab");
+        let request = Request::post("/pay").key(key.clone()).body("amount=1");
+        Self { key, request }
+    }
+
+    /// Retries until the answer is neither 503 nor 409.
+    pub async fn send(&self, running: &Running) -> Response {
+        poll_until(PATIENCE, "a final answer", async || {
+            Some(running.ask(&self.request).await)
+                .filter(|answer| ![409, 503].contains(&answer.status))
+        })
+        .await
+    }
+
+    pub fn executions(&self, origin: &Origin) -> usize {
+        origin.executions_of(&self.key)
+    }
+
+    /// The second answer comes from the record.
+    pub async fn assert_forgotten(&self, running: &Running) {
+        for _ in 0..2 {
+            let answer = self.send(running).await;
+            assert_eq!(answer.status, 424, "{answer:?}");
+            assert_eq!(answer.json()["reason"], "forgotten");
+        }
+    }
+}
+
+/// Starts `run` with these settings of `key`.
+pub async fn start(origin: &Origin, scratch: &Scratch, store: &str, key: Value) -> Running {
+    let config = json!({"rules": [{"name": "all", "scope": "shared", "key": key}]});
+    let config = scratch.put("idempotency.json", &config.to_string());
+    Running::start(&url(origin), &["--store", store, "--config", &config]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_key_of_the_present_runs() {
+    const DAY: Duration = Duration::from_secs(86_400);
+    let (redis, scratch) = (Redis::start().await, Scratch::new());
+    let file = scratch.path().join("records.db").display().to_string();
+
+    for store in [file, format!("redis://{}", redis.addr())] {
+        let origin = Origin::start().await;
+        let running = start(&origin, &scratch, &store, json!({"format": "uuid7"})).await;
+        let now = SystemTime::now();
+        let payments = [now - DAY, now, now + DAY].map(Payment::at);
+        let [old, fresh, future] = &payments;
+
+        old.assert_forgotten(&running).await;
+        assert!(fresh.send(&running).await.ran());
+        assert_eq!(future.send(&running).await.status, 400);
+        assert_eq!(payments.map(|it| it.executions(&origin)), [0, 1, 0]);
+    }
+}

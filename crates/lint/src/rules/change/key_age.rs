@@ -1,0 +1,49 @@
+//! Finds the changes after which `key.format: uuid7` no longer refuses a key whose record is gone.
+
+use idempotency::config::{KeyFormat, Rule, shown};
+
+use super::{Change, Kind};
+
+pub fn compare(old: &Rule, new: &Rule) -> Option<Change> {
+    if old.key.format != KeyFormat::Uuid7 {
+        return None;
+    }
+
+    if new.key.format != KeyFormat::Uuid7 {
+        let advice = format!("keep key.format: uuid7 in rule {}", new.name);
+        return Some(admits_old_keys(old, "key.format", "without uuid7", advice));
+    }
+
+    if new.shortest_ttl() > old.shortest_ttl() && new.key_not_before <= old.key_not_before {
+        let setting = if old.record_ttl <= old.failed_ttl {
+            "record_ttl"
+        } else {
+            "failed_ttl"
+        };
+        let advice = format!(
+            "set key.not_before in rule {} to the time of this change",
+            new.name
+        );
+        return Some(admits_old_keys(old, setting, "with a longer TTL", advice));
+    }
+
+    if new.key_not_before < old.key_not_before {
+        let advice = format!(
+            "keep it in rule {} until it is {} old",
+            new.name,
+            shown(new.shortest_ttl())
+        );
+        let cause = "without its key.not_before";
+        return Some(admits_old_keys(old, "key.not_before", cause, advice));
+    }
+
+    None
+}
+
+fn admits_old_keys(old: &Rule, setting: &'static str, cause: &str, advice: String) -> Change {
+    let message = format!(
+        "rule {}: {cause}, retries whose records are gone can run again, and no longer get 424",
+        old.name
+    );
+    Change::possible(Kind::Policy, setting, message, advice)
+}

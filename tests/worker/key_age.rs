@@ -1,0 +1,336 @@
+//! `key.format: uuid7`: a key that is older than the store's memory doesn't run.
+
+use std::time::Duration;
+
+use idempotency::metrics::{Counter, Gauge};
+use idempotency::worker::host::StreamId;
+use serde_json::{Value, json};
+use simulation::proxy::{Memory, Proxy, Request};
+use simulation::reference::ReferenceStore;
+
+use crate::redis::Redis;
+use crate::{SECOND, configuration};
+
+/// 2026-01-10T09:00:00Z. Times are in seconds here.
+const START: u64 = 1_768_035_600;
+const MINUTE: u64 = 60;
+const TTL: u64 = 60 * MINUTE;
+
+#[derive(Debug, Clone, Copy)]
+enum Store {
+    Embedded,
+    Redis,
+    /// A store behind the native module's own client.
+    Remote,
+}
+
+const STORES: [Store; 3] = [Store::Embedded, Store::Redis, Store::Remote];
+
+fn key_of(born: u64) -> String {
+    let millis = born * 1000;
+    let (high, low) = (millis >> 16, millis & 0xffff);
+    format!("{high:08x}-{low:04x}-7abc-9def-0123456789ab")
+}
+
+struct Shop {
+    memory: Memory,
+    proxy: Proxy,
+    store: Store,
+    redis: Redis,
+    remote: ReferenceStore,
+}
+
+impl Shop {
+    fn open(store: Store, rule: &Value) -> Self {
+        Self::open_with(store, json!({}), rule)
+    }
+
+    fn open_with(store: Store, mut top: Value, rule: &Value) -> Self {
+        top["defaults"] =
+            json!({"key": {"format": "uuid7"}, "record_ttl": "1h", "failed_ttl": "2h"});
+        if let Store::Redis = store {
+            top["store"] = json!({"redis": {"cluster": "redis-link"}});
+        }
+
+        let (memory, whole) = (Memory::default(), configuration(&top, rule));
+        let proxy = match store {
+            Store::Embedded | Store::Redis => Proxy::new(&memory, &whole),
+            Store::Remote => Proxy::with_remote_store(&memory, &whole),
+        };
+        let mut shop = Self {
+            memory,
+            proxy,
+            store,
+            redis: Redis::default(),
+            remote: ReferenceStore::default(),
+        };
+        shop.set_clock(START);
+        shop
+    }
+
+    /// Sets the proxy's time of day, which it reads at a tick. A second passes for the store.
+    fn set_clock(&mut self, time: u64) {
+        self.proxy.host().unix_offset = time - self.memory.now().as_millis() / 1000 - 1;
+        for _ in 0..20 {
+            self.proxy.pass(SECOND / 20);
+            self.serve();
+        }
+    }
+
+    /// Lets time pass without a tick.
+    fn pass(&mut self, seconds: u64) {
+        self.memory.pass(Duration::from_secs(seconds));
+    }
+
+    fn serve(&mut self) {
+        match self.store {
+            Store::Embedded => {}
+            Store::Redis => self.redis.serve(&mut self.proxy),
+            Store::Remote => self.proxy.serve_from(&mut self.remote),
+        }
+    }
+
+    fn send(&mut self, request: &Request) -> StreamId {
+        let id = self.proxy.send(request);
+        self.serve();
+        id
+    }
+
+    /// Returns what a payment with this key gets. The service answers at once.
+    fn pay(&mut self, key: &str) -> String {
+        let id = self.send(&Request::post(key, "b"));
+        if self.proxy.outcome(id) == "forwarded" {
+            self.proxy.respond(id, 201, "paid");
+            self.serve();
+        }
+        self.answer(id)
+    }
+
+    /// The outcome, with the reason of a failure.
+    fn answer(&self, id: StreamId) -> String {
+        let outcome = self.proxy.outcome(id);
+        if outcome != "424 failed" {
+            return outcome;
+        }
+
+        let problem: Value = serde_json::from_slice(&self.proxy.received[&id].body).unwrap();
+        format!("424 {}", problem["reason"].as_str().unwrap())
+    }
+
+    fn executions(&self) -> usize {
+        self.proxy.executions.len()
+    }
+}
+
+#[test]
+fn a_retry_after_the_ttl_runs_again_only_without_uuid7() {
+    for store in STORES {
+        for (format, late, executions) in [("uuid", "201 paid", 2), ("uuid7", "424 forgotten", 1)] {
+            let mut shop = Shop::open(store, &json!({"key": {"format": format}}));
+            let key = key_of(START);
+            assert_eq!(shop.pay(&key), "201 paid");
+
+            shop.pass(TTL - MINUTE);
+            assert_eq!(shop.pay(&key), "replayed 201 paid", "{store:?}");
+
+            shop.pass(2 * MINUTE);
+            assert_eq!(shop.pay(&key), late, "{store:?}");
+            assert_eq!(shop.executions(), executions, "{store:?}");
+        }
+    }
+}
+
+#[test]
+fn the_failure_is_stored_whatever_the_rule_releases_and_however_it_executes() {
+    let releasing = json!({"on_failure": "release", "on_unknown": "release"});
+    let detached = json!({"execution": "detached", "execute_timeout": "5s"});
+    for store in STORES {
+        for rule in [&releasing, &detached] {
+            let mut shop = Shop::open_with(store, json!({"execute_cluster": "executions"}), rule);
+            for _ in 0..2 {
+                assert_eq!(shop.pay(&key_of(START - TTL)), "424 forgotten", "{store:?}");
+            }
+
+            assert_eq!(shop.executions(), 0);
+            assert!(shop.proxy.host().callouts.is_empty());
+            assert_eq!(shop.proxy.count(Counter::RetainedForgotten), 1);
+            assert_eq!(shop.proxy.count(Counter::FailedReplies), 2);
+            assert_eq!(shop.proxy.gauge(Gauge::InFlight), 0);
+        }
+    }
+}
+
+#[test]
+fn each_limit_holds_to_the_second() {
+    let since_start = json!({"key": {"not_before": "2026-01-10T09:00:00Z"}});
+    for (rule, born, expected) in [
+        (json!({}), START + 5 * MINUTE + 1, "400 invalid-key"),
+        (json!({}), START + 5 * MINUTE, "201 paid"),
+        (json!({}), START - 50 * MINUTE + 1, "201 paid"),
+        (json!({}), START - 50 * MINUTE, "424 forgotten"),
+        (
+            json!({"record_ttl": "9h"}),
+            START - 110 * MINUTE + 1,
+            "201 paid",
+        ),
+        (
+            json!({"record_ttl": "9h"}),
+            START - 110 * MINUTE,
+            "424 forgotten",
+        ),
+        (since_start.clone(), START, "201 paid"),
+        (since_start, START - 1, "424 forgotten"),
+    ] {
+        let mut shop = Shop::open(Store::Embedded, &rule);
+        assert_eq!(shop.pay(&key_of(born)), expected, "{rule} {born}");
+        assert_eq!(shop.executions(), usize::from(expected == "201 paid"));
+    }
+}
+
+#[test]
+fn the_margin_covers_a_fast_client_together_with_a_slow_proxy() {
+    for store in STORES {
+        for (lag, executions) in [(5 * MINUTE, 1), (5 * MINUTE + 5, 2)] {
+            let mut shop = Shop::open(store, &json!({}));
+            let key = key_of(START + 5 * MINUTE);
+            assert_eq!(shop.pay(&key), "201 paid");
+
+            shop.pass(TTL);
+            shop.set_clock(START + TTL + 1 - lag);
+            shop.pay(&key);
+            assert_eq!(shop.executions(), executions, "{store:?} {lag}");
+        }
+    }
+}
+
+#[test]
+fn only_version_7_is_a_key_in_either_case() {
+    let mut shop = Shop::open(Store::Embedded, &json!({}));
+    let key = key_of(START);
+    for other in [
+        key.replace("-7abc", "-4abc"),
+        key.replace("-9def", "-cdef"),
+        key.replace('-', ""),
+    ] {
+        assert_eq!(shop.pay(&other), "400 invalid-key", "{other}");
+    }
+
+    assert_eq!(shop.pay(&key.to_uppercase()), "201 paid");
+    assert_eq!(shop.executions(), 1);
+}
+
+#[test]
+fn a_record_of_the_format_uuid_answers_under_uuid7_even_before_not_before() {
+    let mut shop = Shop::open(Store::Embedded, &json!({"key": {"format": "uuid"}}));
+    let key = key_of(START - TTL);
+    assert_eq!(shop.pay(&key), "201 paid");
+
+    let rule = json!({"key": {"format": "uuid7", "not_before": "2026-01-10T09:00:00Z"}});
+    shop.proxy = Proxy::new(&shop.memory, &configuration(&json!({}), &rule));
+    shop.set_clock(START);
+    assert_eq!(shop.pay(&key), "replayed 201 paid");
+    assert_eq!(shop.executions(), 0);
+}
+
+#[test]
+fn a_key_that_has_grown_old_is_not_taken_over() {
+    let mut shop = Shop::open(Store::Embedded, &json!({"on_abandoned": "takeover"}));
+    let key = key_of(START);
+    shop.send(&Request::post(&key, "b"));
+    assert_eq!(shop.executions(), 1);
+
+    shop.proxy = shop.proxy.another();
+    shop.pass(55 * MINUTE);
+    shop.set_clock(START + 55 * MINUTE);
+    assert_eq!(shop.pay(&key), "424 forgotten");
+    assert_eq!(shop.executions(), 0);
+}
+
+#[test]
+fn a_waiter_or_a_redirected_request_is_judged_at_its_own_claim() {
+    for store in STORES {
+        for (in_flight, status) in [("wait", 503), ("reject", 307)] {
+            let mut shop = Shop::open(store, &json!({"in_flight": in_flight}));
+            let request = Request::post(&key_of(START), "b");
+            let first = shop.send(&request);
+            let waiter = (in_flight == "wait").then(|| shop.send(&request));
+
+            shop.set_clock(START + 55 * MINUTE);
+            shop.proxy.respond(first, status, "");
+            shop.set_clock(START + 56 * MINUTE);
+            let second = waiter.unwrap_or_else(|| shop.send(&request.with(":path", "/pay/")));
+            assert_eq!(shop.answer(second), "424 forgotten", "{store:?} {status}");
+            assert_eq!(shop.executions(), 1);
+        }
+    }
+}
+
+#[test]
+fn an_old_key_does_not_run_unprotected() {
+    let top = json!({"on_store_error": "allow"});
+    let mut shop = Shop::open_with(Store::Redis, top, &json!({}));
+    shop.redis.is_down = true;
+
+    let ids = [START - TTL, START].map(|born| shop.send(&Request::post(&key_of(born), "b")));
+    shop.set_clock(START + 1);
+    assert_eq!(
+        ids.map(|id| shop.answer(id)),
+        ["503 store-unavailable", "forwarded"]
+    );
+    assert_eq!(shop.executions(), 1);
+}
+
+#[test]
+fn a_body_that_arrives_while_the_failure_is_written_is_not_forwarded() {
+    let mut shop = Shop::open(Store::Remote, &json!({"fingerprint": {"body": false}}));
+    let id = shop.proxy.begin(&Request::post(&key_of(START - TTL), ""));
+    shop.proxy.answer_from(&mut shop.remote);
+    shop.proxy.request_body(id, "b", false);
+    shop.proxy.request_trailers(id, &[("x-sum", "1")]);
+    assert_eq!(shop.answer(id), "held");
+
+    shop.serve();
+    assert_eq!(shop.answer(id), "424 forgotten");
+    assert_eq!(shop.executions(), 0);
+}
+
+#[test]
+fn of_a_key_in_several_parts_the_latest_time_counts() {
+    let rule =
+        json!({"key": {"from": [{"all": [{"header": "idempotency-key"}, {"body": "/id"}]}]}});
+    let (old, future) = (START - TTL, START + TTL);
+    for (in_header, in_body, expected) in [
+        (old, START, "forwarded"),
+        (START, old, "forwarded"),
+        (old, old, "424 forgotten"),
+        (START, future, "400 invalid-key"),
+    ] {
+        let mut shop = Shop::open(Store::Embedded, &rule);
+        let body = json!({"id": key_of(in_body)}).to_string();
+        let request = Request::post(&key_of(in_header), body);
+        let id = shop.send(&request.with("content-type", "application/json"));
+        assert_eq!(shop.answer(id), expected);
+        assert_eq!(shop.executions(), usize::from(expected == "forwarded"));
+    }
+}
+
+#[test]
+fn shadow_mode_only_counts() {
+    for store in STORES {
+        let mut shop = Shop::open(store, &json!({"mode": "shadow"}));
+        for born in [START - TTL, START - TTL, START, START + TTL] {
+            assert_eq!(shop.pay(&key_of(born)), "201 paid");
+        }
+
+        let counters = [
+            Counter::ShadowFailedReplies,
+            Counter::ShadowExecuted,
+            Counter::ShadowRejected,
+        ];
+        assert_eq!(
+            counters.map(|it| shop.proxy.count(it)),
+            [2, 1, 1],
+            "{store:?}"
+        );
+    }
+}
