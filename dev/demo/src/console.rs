@@ -125,7 +125,7 @@ impl Case {
             .collect();
         format!(
             "1. Open the console:\n\n  {url}\n\n\
-             2. Paste this client's 424 into the search field, and open its record:\n\n  {refusal}\n\n\
+             2. Paste this client's 424 into the search field, which opens its record:\n\n  {refusal}\n\n\
              3. The service's ledger has the charge, so resolve the record with:\n\n  \
              Status   201\n  Headers  content-type: application/json\n  Body     {payment}\n\n\
              4. Retry as the client. It gets 424 before the resolution, and 201 after it:\n\n  \

@@ -44,9 +44,6 @@ async fn a_pasted_424_becomes_a_201_within_five_clicks(
     browser.paste(&failure.refusal).await;
     assert_eq!(browser.text("#q").await, failure.refusal.trim_end());
     browser.click("header button").await;
-    browser.wait_for_final("#matches a").await;
-    looks::check(browser, "search").await;
-    browser.click("#matches a").await;
     browser.assert_shows("#next-retry", "424").await;
     looks::check(browser, "failed").await;
     browser.click("#by").await;
@@ -100,8 +97,12 @@ async fn the_keyboard_is_enough(shop: &Shop, console: &Console, browser: &Browse
     );
     browser.open(&page(console, "/")).await;
     browser.wait_for("#q:focus").await;
-    browser.paste(&failure.refusal).await;
+    // Unlike a whole refusal, its `instance` leads to a list.
+    let instance = format!("urn:envoy-idempotency:records/{}", &failure.digits[..8]);
+    browser.paste(&instance).await;
     browser.enter().await;
+    browser.wait_for_final("#matches a").await;
+    looks::check(browser, "search").await;
     browser.tab_to("#matches a").await;
     browser.enter().await;
     describe_response(browser, "Kim", RECEIPT).await;

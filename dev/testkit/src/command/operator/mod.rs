@@ -105,14 +105,14 @@ impl Operator {
         self.filled_in(&format!("{path}&poll")).await
     }
 
-    /// The key of the only record that a search finds.
+    /// The key of the only record that a search finds, or leads to.
     pub async fn find(&self, text: &str) -> String {
-        let [key] = self
-            .search(text)
-            .await
-            .records("matches")
-            .try_into()
-            .expect("one match");
+        let page = self.search(text).await;
+        if let Some(location) = page.response.header("location") {
+            return location.replace("/records/", crate::record::PREFIX);
+        }
+
+        let [key] = page.records("matches").try_into().expect("one match");
         key
     }
 
