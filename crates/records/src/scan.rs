@@ -72,11 +72,23 @@ pub fn is_hexadecimal(text: &str) -> bool {
         .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// Extracts the record's digits from the `instance` of an error response, pasted with or without
-/// its quotes. Any other text is returned as it is.
+/// Extracts the record's digits from the body of a refusal, or from its `instance`, pasted with or
+/// without its quotes. Any other text is returned as it is.
 pub fn pasted(text: &str) -> &str {
+    if let Some(digits) = record_field(text) {
+        return digits;
+    }
+
     let urn = text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | ',' | '<' | '>'));
     urn.strip_prefix(INSTANCE).unwrap_or(text)
+}
+
+/// The digits of the field `record` in a text that has the JSON of a refusal.
+fn record_field(text: &str) -> Option<&str> {
+    let (_, rest) = text.split_once("\"record\":")?;
+    let (digits, _) = rest.trim_start().strip_prefix('"')?.split_once('"')?;
+
+    (digits.len() == DIGITS && is_hexadecimal(digits)).then_some(digits)
 }
 
 /// If `text` is the `record` of a refusal, pasted with or without its quotes, returns its digits in

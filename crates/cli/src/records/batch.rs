@@ -74,7 +74,7 @@ impl Name {
     /// a count in the first column of a table looks the same.
     fn new(text: &str, key_prefix: &str, in_list: bool) -> Self {
         let word = pasted(text);
-        // `pasted` changes only a refusal's `instance`, whose digits always name a record.
+        // `pasted` changes only a refusal or its `instance`, whose digits always name a record.
         let may_be_short_id = word != text || (in_list && word.len() >= LOGGED_DIGITS);
         let beginning = shortened(&[key_prefix, word].concat(), key_prefix);
         Self {

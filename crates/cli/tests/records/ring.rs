@@ -281,6 +281,9 @@ async fn all_digits_of_a_record_need_no_scan() {
             assert_eq!(page.response.header("location"), Some(&*path_of(key)));
         }
 
+        for pasted in [refusal.to_string(), format!("{refusal:#}")] {
+            servers.run(&["inspect", &pasted]).expect(0, key);
+        }
         servers.run(&["list", bare]).expect(0, key);
         servers
             .run(&["list", &"0".repeat(64)])
@@ -340,6 +343,9 @@ async fn the_release_of_a_forgotten_key_asks_for_a_new_one() {
     assert!(!release(&usual).expect(0, "runs").err.contains(ADVICE));
 
     let operator = OnCall::start(&redis.url(), &[]).await;
+    let page = operator.get(&path_of(&in_console)).await;
+    page.expect(200, "by its key")
+        .expect(200, "is refused again");
     let form = operator.form(&in_console, &RELEASE).await;
     let preview = operator.submit(&form).await.expect(200, ADVICE);
     operator.submit(&preview.form()).await.expect(200, ADVICE);

@@ -69,8 +69,13 @@ pub fn events(found: &Found) -> Vec<Event> {
 
     if let Some(left) = found.expires_in {
         let expiry = now_ms.saturating_add(millis(left));
+        let then = if found.state.is_forgotten() {
+            "is refused again, because the key is too old"
+        } else {
+            "runs"
+        };
         let text = format!(
-            "In {}. After that, a request with this key runs.",
+            "In {}. After that, a request with this key {then}.",
             duration(&left)
         );
         events.push(Event::at(expiry, now_ms, "Expires", &text));
