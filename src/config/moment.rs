@@ -44,9 +44,14 @@ fn parse_utc(text: &[u8]) -> Option<UnixTime> {
         return None;
     }
 
-    let number = |start: usize, end: usize| -> Option<u64> { parse_decimal(text.get(start..end)?) };
-    let days = days_since_1970(number(0, 4)?, number(5, 7)?, number(8, 10)?)?;
-    let (hour, minute, second) = (number(11, 13)?, number(14, 16)?, number(17, 19)?);
+    let year = parse_decimal(text.get(0..4)?)?;
+    let month = parse_decimal(text.get(5..7)?)?;
+    let day = parse_decimal(text.get(8..10)?)?;
+    let days = days_since_1970(year, month, day)?;
+
+    let hour: u64 = parse_decimal(text.get(11..13)?)?;
+    let minute: u64 = parse_decimal(text.get(14..16)?)?;
+    let second: u64 = parse_decimal(text.get(17..19)?)?;
     if hour > 23 || minute > 59 || second > 59 {
         return None;
     }

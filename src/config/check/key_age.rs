@@ -32,7 +32,8 @@ fn refuse_short_ttls(rule: &SharedSettings, format_at: Option<&str>, problems: &
             && *ttl < MIN_TTL
             && let Some(at) = most_specific(ttl_at, format_at)
         {
-            let (ttl, min_ttl) = (shown(*ttl), shown(MIN_TTL));
+            let ttl = shown(*ttl);
+            let min_ttl = shown(MIN_TTL);
             problems.refuse(
                 at,
                 format!("got the key.format \"uuid7\" with a {name} of \"{ttl}\", expected at least \"{min_ttl}\""),
