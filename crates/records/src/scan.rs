@@ -72,6 +72,11 @@ pub fn is_hexadecimal(text: &str) -> bool {
         .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
+/// Whether a text is all digits of a store key, in lower case.
+pub fn is_all_digits(text: &str) -> bool {
+    text.len() == DIGITS && is_hexadecimal(text)
+}
+
 /// Extracts the record's digits from the body of a refusal, or from its `instance`, pasted with or
 /// without its quotes. Any other text is returned as it is.
 pub fn pasted(text: &str) -> &str {
@@ -88,7 +93,7 @@ fn record_field(text: &str) -> Option<&str> {
     let (_, rest) = text.split_once("\"record\":")?;
     let (digits, _) = rest.trim_start().strip_prefix('"')?.split_once('"')?;
 
-    (digits.len() == DIGITS && is_hexadecimal(digits)).then_some(digits)
+    is_all_digits(digits).then_some(digits)
 }
 
 /// If `text` is the `record` of a refusal, pasted with or without its quotes, returns its digits in
@@ -97,7 +102,7 @@ pub fn bare_digits(text: &str) -> Option<String> {
     let digits = text
         .trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | ','))
         .to_ascii_lowercase();
-    (digits.len() == DIGITS && is_hexadecimal(&digits)).then_some(digits)
+    is_all_digits(&digits).then_some(digits)
 }
 
 /// If `key` is a shortened store key, as in the access log, returns how the record's name begins:

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use idempotency_records::scan::{DIGITS, bare_digits, is_hexadecimal, pasted, shortened};
+use idempotency_records::scan::{bare_digits, is_all_digits, is_hexadecimal, pasted, shortened};
 
 use super::scan;
 use super::source::Source;
@@ -148,9 +148,7 @@ pub fn keys(lines: &str, source: &Source, output: &Output) -> Result<Keys, Failu
 }
 
 fn is_whole_key(word: &str, key_prefix: &str) -> bool {
-    let has_prefix = word
-        .strip_prefix(key_prefix)
-        .is_some_and(|digits| digits.len() == DIGITS && is_hexadecimal(digits));
+    let has_prefix = word.strip_prefix(key_prefix).is_some_and(is_all_digits);
     has_prefix || bare_digits(word).is_some()
 }
 

@@ -14,7 +14,7 @@ use super::fetch;
 use crate::connection::Load;
 use crate::pace::{Pace, Priority};
 use crate::record::{Found, State};
-use crate::scan::{DIGITS, is_hexadecimal};
+use crate::scan::is_all_digits;
 use crate::session::{self, Node, Session};
 use crate::store::Store;
 use crate::{Error, clock};
@@ -212,7 +212,7 @@ impl Ring {
     /// The key of the record that an entry names, unless the entry is garbage.
     fn key_of(&self, entry: &[u8]) -> Option<String> {
         let digits = str::from_utf8(entry).ok()?;
-        (digits.len() == DIGITS && is_hexadecimal(digits)).then(|| [&self.prefix, digits].concat())
+        is_all_digits(digits).then(|| [&self.prefix, digits].concat())
     }
 
     /// Adds the failed and abandoned records under `keys` to `found`, and returns how many keys had
