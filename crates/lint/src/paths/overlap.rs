@@ -144,6 +144,11 @@ impl<'c> RuleSet<'c> {
         Self::filtered(config, |_| true)
     }
 
+    /// Indexes the rules, and marks the enforced ones as wanted.
+    pub fn enforced(config: &'c Config) -> Self {
+        Self::filtered(config, |rule| rule.mode == Mode::Enforce)
+    }
+
     /// Indexes the rules, and marks as wanted those that are not off and pass `is_wanted`. The
     /// others are kept because they can take requests away from a later rule.
     pub fn filtered(config: &'c Config, is_wanted: impl Fn(&Rule) -> bool) -> Self {

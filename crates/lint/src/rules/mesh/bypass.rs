@@ -2,7 +2,7 @@
 //!
 //! A backend is *protected* if a route for which the filter is meant leads covered requests to it.
 
-use idempotency::config::{Config, Mode, Rule};
+use idempotency::config::{Config, Rule};
 use idempotency_manifest::Filter;
 
 use super::entries::{Entry, Source};
@@ -43,7 +43,7 @@ pub fn check<'m>(
         return;
     }
 
-    let rules = RuleSet::filtered(own.config, |rule| rule.mode == Mode::Enforce);
+    let rules = RuleSet::enforced(own.config);
     let displacing = displacing_policies(index, own);
     let mut protected = Vec::new();
     let mut unprotected = Vec::new();
@@ -90,7 +90,7 @@ impl<'m> Protection<'_, 'm> {
             let mut own_rules = self.config.enforced_rules();
             own_rules.any(|own| hosts::covers_paths(own, rule))
         };
-        let own_rules = RuleSet::filtered(self.config, |rule| rule.mode == Mode::Enforce);
+        let own_rules = RuleSet::enforced(self.config);
 
         entry.may_take(&own_rules) && !entry.source.takes_any(rules, |rule| !is_covered(rule))
     }

@@ -3,7 +3,7 @@
 //! The filter sees the client's path. With a rule for `/payments`, a route that rewrites `/api` to
 //! `/payments` therefore runs payments unprotected. The chart's `_check-rewrites.tpl` does the same.
 
-use idempotency::config::{Mode, PathMatcher, Rule};
+use idempotency::config::{PathMatcher, Rule};
 
 use super::bypass::Protection;
 use super::entries::{Entry, Source};
@@ -90,7 +90,7 @@ pub fn check<'m>(
 }
 
 fn protected_backends<'m>(index: &Index<'m>, own: &Protection<'_, 'm>) -> Vec<Id<'m>> {
-    let rules = RuleSet::filtered(own.config, |rule| rule.mode == Mode::Enforce);
+    let rules = RuleSet::enforced(own.config);
 
     Entry::all(index, own.config, &rules)
         .into_iter()
