@@ -163,9 +163,14 @@ class Cases(Namespace):
     def check_uninstall(self):
         self.run("helm uninstall idempotency --wait")
         self.await_filter(is_there=False)
-        # A connection from before keeps the filter while it drains, and gets 503 without the store.
-        until("requests pass", lambda: all(self.send()["status"] == 201 for _ in range(10)))
+        until("requests pass", self.ten_requests_pass)
         self.report("requests pass after an uninstall", "10 of 10 pass")
+
+    def ten_requests_pass(self):
+        statuses = [self.send()["status"] for _ in range(10)]
+        # A connection from before keeps the filter while it drains, and gets 503 without the store.
+        expect(set(statuses) <= {201, 503}, f"after the uninstall: {statuses}")
+        return statuses == [201] * 10
 
     def check_update(self, values, steps=("",), settle=lambda: None, before_rollback=None):
         """Installs 0.5.0 with its `values`, upgrades once with the flags of each of the `steps`, and rolls back."""
