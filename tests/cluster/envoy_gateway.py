@@ -33,6 +33,8 @@ class EnvoyGateway(Cases):
     def check(self):
         self.create_gateway()
         self.follow_guide()
+        self.check_policy_status("envoyextensionpolicy")
+        self.check_policy_status("clienttrafficpolicy")
         self.check_refusal(self.table("http"), "--set routeTable=wrong")
         self.check_refusal(f"BackendTrafficPolicy {self.namespace}/payments", manifests=BY_ADDRESS)
         self.check_first_install_refuses(f"route-retries@BackendTrafficPolicy/{self.namespace}/payments", RETRY_WITH_TIMEOUT)
@@ -120,6 +122,20 @@ class EnvoyGateway(Cases):
         expect("WARNING" not in printed, printed)
         expect(f"- {self.table('unlisted')}\n" in printed, f"the notes don't name the table that runs inline: {printed}")
         self.report("the guide protects the service", "helm test passes at the first try")
+
+    def conditions_of(self, kind):
+        policy = json.loads(self.run(f"kubectl get {kind} idempotency -o json"))
+        ancestors = policy.get("status", {}).get("ancestors", [])
+        return [condition for ancestor in ancestors for condition in ancestor["conditions"]]
+
+    def check_policy_status(self, kind):
+        # A policy without a status yet would pass for one that nothing overrides.
+        conditions = until(f"the {kind} has a status", lambda: self.conditions_of(kind))
+
+        accepted = {condition["status"] for condition in conditions if condition["type"] == "Accepted"}
+        expect(accepted == {"True"}, f"the {kind} is not accepted: {conditions}")
+        expect(all(condition["type"] != "Overridden" for condition in conditions), f"the {kind} is overridden: {conditions}")
+        self.report(f"the chart's {kind}", "accepted, and not overridden")
 
     def check_teams(self):
         for host in [self.host, TEAM_HOST]:
