@@ -9,6 +9,8 @@ use crate::record::Found;
 pub const INSTANCE: &str = "urn:envoy-idempotency:records/";
 /// The length of a store key in hex digits.
 pub const DIGITS: usize = 64;
+/// With fewer digits, a key says too little.
+pub const MIN_DIGITS: usize = 4;
 
 /// The records that a scan must find. It may find others too.
 #[derive(Clone, Copy)]
@@ -77,23 +79,70 @@ pub fn is_all_digits(text: &str) -> bool {
     text.len() == DIGITS && is_hexadecimal(text)
 }
 
-/// Extracts the record's digits from the body of a refusal, or from its `instance`, pasted with or
-/// without its quotes. Any other text is returned as it is.
-pub fn pasted(text: &str) -> &str {
+/// How a refusal names its record. The digits may be in upper case.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecordName<'a> {
+    /// All digits, from a field of the body.
+    Whole(&'a str),
+    /// Only the digits of `instance`. They are too few if the paste was cut off.
+    Instance(&'a str),
+}
+
+/// Reads the record's name from a pasted refusal or a part of one, whatever surrounds it.
+pub fn read_refusal(text: &str) -> Option<RecordName<'_>> {
     if let Some(digits) = record_field(text) {
+        return Some(RecordName::Whole(digits));
+    }
+
+    // Some encoders of JSON escape the slash.
+    let (_, rest) = text
+        .rsplit_once(INSTANCE)
+        .or_else(|| text.rsplit_once(&INSTANCE.replace('/', "\\/")))?;
+    let beginning = digit_runs(rest).next()?;
+
+    match renamed_field(text, beginning) {
+        Some(digits) => Some(RecordName::Whole(digits)),
+        None => Some(RecordName::Instance(beginning)),
+    }
+}
+
+/// All digits in the field `record`. The quotes at both ends of the text may have been trimmed.
+fn record_field(text: &str) -> Option<&str> {
+    let rest = match text.rsplit_once("\"record\":") {
+        Some((_, rest)) => rest,
+        None => text.strip_prefix("record\":")?,
+    };
+    let digits = rest.trim_start().strip_prefix('"')?.split('"').next()?;
+
+    is_all_digits(&digits.to_ascii_lowercase()).then_some(digits)
+}
+
+/// Finds all digits by their `beginning`, since a template may give `record` another name.
+fn renamed_field<'a>(text: &'a str, beginning: &str) -> Option<&'a str> {
+    if !(MIN_DIGITS..DIGITS).contains(&beginning.len()) {
+        return None;
+    }
+
+    digit_runs(text)
+        .filter(|digits| digits.len() == DIGITS)
+        .find(|digits| digits[..beginning.len()].eq_ignore_ascii_case(beginning))
+}
+
+/// Splits a text at everything that is no hexadecimal digit.
+fn digit_runs(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| !c.is_ascii_hexdigit())
+}
+
+/// Reduces a command's argument to the record's digits, if it is the body of a refusal, or its
+/// `instance` with or without quotes. Any other text is returned as it is.
+pub fn pasted(text: &str) -> &str {
+    if let Some(RecordName::Whole(digits)) = read_refusal(text) {
         return digits;
     }
 
+    // A command may change the record, so it doesn't pick a few digits out of a longer text.
     let urn = text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | ',' | '<' | '>'));
     urn.strip_prefix(INSTANCE).unwrap_or(text)
-}
-
-/// The digits of the field `record` in a text that has the JSON of a refusal.
-fn record_field(text: &str) -> Option<&str> {
-    let (_, rest) = text.split_once("\"record\":")?;
-    let (digits, _) = rest.trim_start().strip_prefix('"')?.split_once('"')?;
-
-    is_all_digits(digits).then_some(digits)
 }
 
 /// If `text` is the `record` of a refusal, pasted with or without its quotes, returns its digits in
@@ -113,6 +162,40 @@ pub fn shortened(key: &str, key_prefix: &str) -> Option<String> {
         .strip_prefix(key_prefix)
         .unwrap_or(key)
         .to_ascii_lowercase();
-    let is_part = (4..DIGITS).contains(&digits.len()) && is_hexadecimal(&digits);
+    let is_part = (MIN_DIGITS..DIGITS).contains(&digits.len()) && is_hexadecimal(&digits);
     is_part.then(|| [key_prefix, &digits].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_takes_all_digits_from_a_refusal() {
+        let digits = "eb19260d".repeat(8);
+
+        for text in [
+            format!(r#"{{"instance":"{INSTANCE}eb19260d","record":"{digits}"}}"#),
+            format!(r#"{{ "id": "{digits}", "instance": "{INSTANCE}eb19260d" }}"#),
+            format!(r#"  "record": "{digits}","#),
+            format!("<{INSTANCE}{digits}>"),
+        ] {
+            assert_eq!(pasted(&text), digits, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_command_guesses_no_record() {
+        let digits = "eb19260d".repeat(8);
+
+        for text in [
+            r#"{"outcome":"failed","record":"eb19260d"}"#.to_owned(),
+            format!(r#"{{"instance":"{INSTANCE}eb19260d"}}"#),
+            format!(r#"{{"trace":"{digits}","instance":"{INSTANCE}"#),
+            format!(r#"{{"parent_record":"{digits}"}}"#),
+            format!("[{INSTANCE}{digits},{INSTANCE}{}]", "0".repeat(DIGITS)),
+        ] {
+            assert_eq!(pasted(&text), text);
+        }
+    }
 }

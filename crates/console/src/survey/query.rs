@@ -4,14 +4,12 @@
 //! value, such as a label or a request id.
 
 use idempotency_records::record::Found;
-use idempotency_records::scan::{DIGITS, INSTANCE, is_hexadecimal};
+use idempotency_records::scan::{DIGITS, MIN_DIGITS, RecordName, is_hexadecimal, read_refusal};
 use idempotency_records::search::{Clue, Fit, fit};
 
 use super::filter::Filter;
 use super::row::Row;
 
-/// With fewer digits, a key says too little.
-const MIN_DIGITS: usize = 4;
 const TRACE_ID_DIGITS: usize = 32;
 /// All labels of a record together are shorter.
 const MAX_TEXT_BYTES: usize = 2048;
@@ -153,19 +151,13 @@ fn named_record(text: &str) -> Result<Option<String>, &'static str> {
     const NO_RECORD: &str =
         "This names no record: the request was refused before it got one, or no rule covers it.";
 
-    // Some encoders of JSON escape the slash.
-    let markers = [INSTANCE, &INSTANCE.replace('/', "\\/"), "\"record\":\""];
-    if let Some(rest) = after_marker(text, &markers) {
-        let digits = leading_digits(rest).ok_or(NO_RECORD)?;
-        return Ok(Some(whole_digits(text, &digits).unwrap_or(digits)));
+    if let Some(RecordName::Whole(digits) | RecordName::Instance(digits)) = read_refusal(text) {
+        return as_digits(digits).map(Some).ok_or(NO_RECORD);
     }
 
-    // A part of a formatted refusal, whose first quote may have been trimmed.
-    if let Some(digits) =
-        after_marker(text, &["record\": \"", "record\":\""]).and_then(leading_digits)
-        && digits.len() == DIGITS
-    {
-        return Ok(Some(digits));
+    // A line of an access log in JSON.
+    if let Some(rest) = after_marker(text, &["\"record\":\""]) {
+        return leading_digits(rest).map(Some).ok_or(NO_RECORD);
     }
 
     let is_log_line = text
@@ -176,14 +168,6 @@ fn named_record(text: &str) -> Result<Option<String>, &'static str> {
     }
 
     Ok(text.strip_prefix("record=").and_then(as_digits))
-}
-
-/// Finds all digits of the record that a refusal's `instance` names. The field that has them is
-/// `record`, unless a template calls it otherwise.
-fn whole_digits(text: &str, beginning: &str) -> Option<String> {
-    text.split(|c: char| !c.is_ascii_hexdigit())
-        .filter_map(as_digits)
-        .find(|digits| digits.len() == DIGITS && digits.starts_with(beginning))
 }
 
 /// What follows the last occurrence of the first of `markers` that `text` contains.
@@ -226,6 +210,8 @@ fn as_digits(text: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use idempotency_records::scan::INSTANCE;
+
     use super::*;
 
     fn parse(text: &str) -> Option<(Option<String>, Option<String>)> {
