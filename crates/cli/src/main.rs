@@ -10,6 +10,7 @@ mod exit;
 mod output;
 mod progress;
 mod records;
+mod replace_file;
 mod rule_args;
 mod run_store;
 mod wasm;

@@ -11,9 +11,9 @@ const DEFAULT_CA: &str = "/etc/ssl/certs/ca-certificates.crt";
 /// http_filters, bootstrap_extensions, listeners and clusters.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
-    idempotency envoy-snippet idempotency.yaml --into envoy.yaml > protected.yaml\n  \
+    idempotency envoy-snippet idempotency.yaml --into envoy.yaml --output protected.yaml\n  \
     idempotency envoy-snippet plugin.json --redis redis.internal:6379 --tls\n  \
-    idempotency envoy-snippet plugin.json --whole --upstream 127.0.0.1:8080 > envoy.yaml && envoy -c envoy.yaml")]
+    idempotency envoy-snippet plugin.json --whole --upstream 127.0.0.1:8080 --output envoy.yaml")]
 pub struct Args {
     /// A plugin configuration, or a file that contains one: see `validate`; - is standard input.
     pub file: PathBuf,
@@ -21,6 +21,10 @@ pub struct Args {
     /// it has the filter already, or that a request could run twice.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["whole", "upstream", "port", "admin_port"])]
     pub into: Option<PathBuf>,
+    /// Write to this file, and not to standard output. It is replaced in one step and only on success, so an error leaves Envoy
+    /// the file that it has. It can't be one of the input files.
+    #[arg(long, value_name = "FILE")]
+    pub output: Option<PathBuf>,
     /// The listener that gets the filter, if the file of --into has several for HTTP. May be repeated.
     #[arg(long, value_name = "NAME|PORT", requires = "into")]
     pub listener: Vec<String>,

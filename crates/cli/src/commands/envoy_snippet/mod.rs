@@ -1,6 +1,7 @@
 //! `idempotency envoy-snippet`: the filter, the links and the clusters for a plugin configuration.
 
 mod args;
+mod destination;
 mod into;
 mod store;
 mod warnings;
@@ -23,6 +24,8 @@ use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    destination::check(args)?;
+
     let Loaded { json, config } = load(args, output)?;
     if !config.execute_else.is_empty() {
         return Err(Failure::usage(format!(
@@ -51,7 +54,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             listeners: &args.listener,
             vouched: &args.vouch_for,
         };
-        return into::print(path, &insertion, output);
+        return into::print(args, path, &insertion, output);
     }
 
     warnings::warn_of_missing_parts(args, &config, output);
@@ -69,11 +72,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         snippet.excerpt()
     };
 
-    if output.json {
-        output.print_json(&serde_json::json!({ "yaml": text }));
-    } else {
-        output.print(&text);
-    }
+    destination::deliver(args, &text, &serde_json::json!({ "yaml": text }), output)?;
     Ok(Exit::Ok)
 }
 

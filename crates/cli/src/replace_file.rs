@@ -1,0 +1,65 @@
+//! Replaces a file in one step, so that an Envoy that starts meanwhile never reads half of it.
+
+use std::fs::{self, Metadata, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
+use std::path::{Path, PathBuf};
+
+/// As many as Linux follows.
+const MAX_LINKS: usize = 40;
+
+/// Writes `content` to `path`, or to where its symbolic links lead. An existing file keeps its mode, its owner and its
+/// group. A new one is created as the shell would.
+pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
+    let target = follow_links(path)?;
+    let old = target.metadata().ok();
+    if old.as_ref().is_some_and(|old| !old.is_file()) {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+
+    // The old file may be private, and then its successor must never be open to others.
+    let first_mode = if old.is_some() { 0o600 } else { 0o666 };
+    let mut new = tempfile::Builder::new()
+        .permissions(Permissions::from_mode(first_mode))
+        .tempfile_in(target.parent().unwrap_or(&target))
+        .map_err(|error| failed("no file can be created in its folder", &error))?;
+    if let Some(old) = &old {
+        copy_access(old, new.as_file())?;
+    }
+
+    new.as_file_mut().write_all(content)?;
+    new.as_file().sync_all()?;
+    new.persist(&target)?;
+    Ok(())
+}
+
+/// Returns the absolute path to which the links at `path` lead, also if no file is there yet.
+fn follow_links(path: &Path) -> io::Result<PathBuf> {
+    let mut path = std::path::absolute(path)?;
+
+    for _ in 0..MAX_LINKS {
+        let Ok(target) = fs::read_link(&path) else {
+            return Ok(path);
+        };
+        path.pop();
+        path.push(target);
+    }
+
+    Err(io::Error::other("too many levels of symbolic links"))
+}
+
+/// Gives `new` the owner, the group and the mode of the old file, since Envoy often runs as another user.
+fn copy_access(old: &Metadata, new: &fs::File) -> io::Result<()> {
+    let created = new.metadata()?;
+    if created.uid() != old.uid() || created.gid() != old.gid() {
+        fchown(new, Some(old.uid()), Some(old.gid()))
+            .map_err(|error| failed("its owner and group can't be kept", &error))?;
+    }
+
+    new.set_permissions(old.permissions())
+}
+
+/// Words an error by its kind, because its own text would name the temporary file.
+fn failed(what: &str, error: &io::Error) -> io::Error {
+    io::Error::other(format!("{what}: {}", error.kind()))
+}
