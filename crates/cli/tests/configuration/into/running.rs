@@ -31,32 +31,46 @@ async fn ask(address: SocketAddr, protocol: Protocol, request: &Request) -> Resp
     .unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_envoys_on_redis_give_the_table_of_the_readme() {
-    let (service, redis) = (Port::new(), Redis::start().await);
-    let rules = edit(
-        RULES,
-        "rules:\n",
-        &format!("rules:\n- {}\n", SHORT_TIMES.join("\n- ")),
-    );
-    let rules = edit(&rules, "prefix: /payments", "prefix: /");
-    let bootstrap = protected(
-        &rules,
-        SHOP,
-        &["--redis", &redis.addr().to_string()],
-        service.addr(),
-    );
-    let start = || Envoy::shipped(bootstrap.clone()).native(false).start();
-    let (mut one, mut other) = tokio::join!(start(), start());
+/// The rules that the README's table needs.
+pub fn table_rules() -> String {
+    let short_rules = format!("rules:\n- {}\n", SHORT_TIMES.join("\n- "));
+    let rules = edit(RULES, "rules:\n", &short_rules);
+
+    edit(&rules, "prefix: /payments", "prefix: /")
+}
+
+/// Asserts every row of the README's table on two Envoys that share a store. Nothing may listen on
+/// `service` yet.
+pub async fn assert_table(mut one: Envoy, mut other: Envoy, service: SocketAddr) {
     let table = Table::new(&[one.addr(), other.addr()]).authorization(ALICE);
-    let origin = table.start_service(service.addr()).await;
+    let origin = table.start_service(service).await;
     table.assert_rows_without_a_crash(&origin).await;
+
     let crash = async || {
         one.kill9();
         other.kill9();
         tokio::join!(one.restart(), other.restart());
     };
     table.assert_crash_runs_nothing_again(&origin, crash).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_envoys_on_redis_give_the_table_of_the_readme() {
+    let service = Port::new();
+    let redis = Redis::start().await;
+    let bootstrap = protected(
+        &table_rules(),
+        SHOP,
+        &["--redis", &redis.addr().to_string()],
+        service.addr(),
+    );
+
+    let (one, other) = tokio::join!(
+        Envoy::shipped(bootstrap.clone()).native(false).start(),
+        Envoy::shipped(bootstrap).native(false).start(),
+    );
+
+    assert_table(one, other, service.addr()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

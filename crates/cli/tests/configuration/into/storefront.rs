@@ -5,14 +5,13 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use testkit::merge::value_of;
-use testkit::table::{SHORT_TIMES, Table};
 use testkit::{
     End, Envoy, H1, Origin, Port, RawOrigin, RawReply, Redis, Reply, Request, Tls, new_payment,
     unique_key,
 };
 
 use super::protected::{Protected, detached_requests, logged_lines, send, shop};
-use super::running::ALICE;
+use super::running::{ALICE, assert_table, table_rules};
 use super::{RULES, Scratch, edit};
 use crate::records::command::run;
 
@@ -96,12 +95,8 @@ async fn it_stays_detached_and_validate_agrees() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_envoys_on_redis_give_the_rows_of_the_readme_without_a_crash() {
-    let short_rules = format!("rules:\n- {}\n", SHORT_TIMES.join("\n- "));
-    let rules = edit(RULES, "rules:\n", &short_rules);
-    let rules = edit(&rules, "prefix: /payments", "prefix: /");
-
-    let storefront = Storefront::new(&rules).await;
+async fn two_envoys_on_redis_give_the_table_of_the_readme() {
+    let storefront = Storefront::new(&table_rules()).await;
     let service = Port::new();
     let services = Services {
         shop: service.addr(),
@@ -115,9 +110,7 @@ async fn two_envoys_on_redis_give_the_rows_of_the_readme_without_a_crash() {
         storefront.start_envoy(&ports[1], services),
     );
 
-    let table = Table::new(&[one.addr(), other.addr()]).authorization(ALICE);
-    let origin = table.start_service(service.addr()).await;
-    table.assert_rows_without_a_crash(&origin).await;
+    assert_table(one, other, service.addr()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
