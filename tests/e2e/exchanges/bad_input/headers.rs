@@ -1,0 +1,220 @@
+//! Request headers that are not UTF-8, too many or too long.
+
+use serde_json::{Value, json};
+
+use super::{Canary, one_worker};
+use testkit::*;
+
+/// Sends bytes on a connection of their own, and waits until the peer answers or closes.
+async fn send_raw(envoy: &Envoy, bytes: &[u8]) {
+    let mut client = H1::connect(envoy.addr()).await.unwrap();
+    // The peer may refuse and close before it has read everything.
+    let _ = client.write_raw(bytes).await;
+    let _ = tokio::time::timeout(PATIENCE, client.read_response())
+        .await
+        .expect("an answer or a close");
+}
+
+/// The SDK's own getters trap on such bytes; the filter's must not, in whatever header they come.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
+    let mut plugin = plugin_with(json!({"fingerprint": {"headers": ["content-type", "x-listed"]}}));
+    let rules = plugin["rules"].as_array_mut().unwrap();
+    let mut other = |path: &str, scope: Value| {
+        rules.insert(
+            0,
+            json!({"name": path.trim_start_matches('/'), "scope": scope,
+                   "match": {"methods": ["POST"], "path": {"regex": format!("{path}/.*")}}}),
+        );
+    };
+    other("/auth", json!([{"authorization": true}]));
+    other(
+        "/property",
+        json!([{"property": ["request", "headers", "x-tenant"]}]),
+    );
+    let (envoy, origin, canary) = one_worker(plugin).await;
+    let values: [&[u8]; 5] = [
+        b"a\xffb",
+        b"\xff",
+        b"\x80\x81",
+        b"\xc3",
+        b"caf\xe9, \xed\xa0\x80;q=\"\xf8\"",
+    ];
+    for proto in Protocol::BOTH {
+        for value in values {
+            for name in [
+                "x-any",
+                "x-listed",
+                "content-type",
+                "user-agent",
+                "origin",
+                "cookie",
+                "x-request-id",
+                "traceparent",
+                "x-forwarded-for",
+                "x-idempotency-attempt",
+                "idempotency-protection",
+                "x-idempotency-refusal",
+                "accept",
+                "referer",
+            ] {
+                let key = unique_key();
+                let what = format!("{proto:?} {name}: {}", value.escape_ascii());
+                let request = Request::post("/pay")
+                    .key(&key)
+                    .header(name, value)
+                    .body("b");
+                let first = ask(&envoy, proto, &request).await;
+                assert!(first.ran(), "{what}: {first:?}");
+                assert_replayed(&envoy, &origin, proto, &request, &first).await;
+                if name == "x-any" {
+                    let seen = origin.requests().pop().unwrap();
+                    assert_eq!(seen.header_lines(name), [value], "{what}");
+                }
+            }
+            // Caller names may contain any bytes and must stay distinct.
+            let key = unique_key();
+            for request in [
+                Request::post("/pay").account(value),
+                Request::post("/pay").account([value, b"\xfe".as_slice()].concat()),
+                Request::post("/auth/1").header("authorization", [b"Bearer ", value].concat()),
+                Request::post("/property/1").header("x-tenant", value),
+            ] {
+                let what = format!(
+                    "{proto:?} scope of {} {}",
+                    request.path,
+                    value.escape_ascii()
+                );
+                let request = request.key(&key).body("b");
+                let before = origin.executions_of(&key);
+                let first = ask(&envoy, proto, &request).await;
+                let again = ask(&envoy, proto, &request).await;
+                // A space or comma in a header part is refused, as in ASCII.
+                let ran = usize::from(first.status == 200);
+                assert!([200, 400].contains(&first.status), "{what}: {first:?}");
+                assert_eq!(
+                    (again.status, again.body),
+                    (first.status, first.body),
+                    "{what}"
+                );
+                assert_eq!(origin.executions_of(&key) - before, ran, "{what}");
+            }
+            // Such bytes are invalid in a key.
+            for key in [
+                value.to_vec(),
+                [b"\"", value, b"\""].concat(),
+                [b"k", value].concat(),
+            ] {
+                let request = Request::post("/pay").key(&key).body("b");
+                let answer = ask(&envoy, proto, &request).await;
+                assert_eq!(
+                    answer.kind(),
+                    refusal(400, "invalid-key"),
+                    "{proto:?} {}",
+                    key.escape_ascii()
+                );
+                assert_eq!(origin.executions(|seen| seen.key() == Some(&key)), 0);
+            }
+            // Envoy may accept or reject framing and routing headers, but nothing may trap.
+            for name in [
+                "connection",
+                "upgrade",
+                "te",
+                "expect",
+                "transfer-encoding",
+                "host",
+                "content-length",
+            ] {
+                if proto == Protocol::Http1 {
+                    let start = format!(
+                        "POST /pay HTTP/1.1\r\nx-account-id: alice\r\nidempotency-key: {}",
+                        unique_key()
+                    );
+                    let line = [start.as_bytes(), b"\r\n", name.as_bytes(), b": ", value].concat();
+                    send_raw(
+                        &envoy,
+                        &[&line[..], b"\r\nconnection: close\r\n\r\n"].concat(),
+                    )
+                    .await;
+                }
+            }
+            canary
+                .check(&envoy, &format!("{}", value.escape_ascii()))
+                .await;
+        }
+    }
+    // Envoy refuses such bytes in a name, and its response passes a filter that has seen no request.
+    let start =
+        b"POST /pay HTTP/1.1\r\nhost: a\r\nx-account-id: alice\r\nidempotency-key: odd-name\r\nx-";
+    for name in values {
+        send_raw(
+            &envoy,
+            &[start, name, b": a\r\nconnection: close\r\n\r\n"].concat(),
+        )
+        .await;
+    }
+    assert_eq!(origin.executions_of("odd-name"), 0);
+    canary.check_at_the_end(&envoy).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_with_thousands_of_headers_are_protected_like_any_other() {
+    let origin = RawOrigin::start(RawReply::whole(200, &[], b"fine")).await;
+    let mut plugin = plugin_with(json!({}));
+    let pass = rule_for("pass", json!({"scope": "shared", "missing_key": "pass"}));
+    plugin["rules"].as_array_mut().unwrap().insert(0, pass);
+    let limits = json!({"max_request_headers_kb": 4096, "common_http_protocol_options": {"max_headers_count": 5000}});
+    let options = Envoy::builder().workers(1).plugin(plugin).hcm_patch(limits);
+    let envoy = options.origin_addr(origin.addr()).start().await;
+    let canary = Canary::new(&envoy).await;
+    for proto in Protocol::BOTH {
+        for (path, lines, length) in [
+            ("/pay", 1500, 10),
+            ("/pass", 1500, 10),
+            ("/pay", 4000, 0),
+            ("/pass", 40, 30_000),
+            ("/pay", 1, 60_000),
+        ] {
+            let key = unique_key();
+            let what = format!("{proto:?} {path}: {lines} lines of {length} bytes");
+            let mut request = Request::post(path);
+            for nth in 0..lines {
+                request = request.header(format!("x-many-{nth}"), "v".repeat(length));
+            }
+            // The key comes last, beyond any header limit.
+            let request = request.key(&key).body("b");
+            for replayed in [None, Some("true")] {
+                let answer = ask(&envoy, proto, &request).await;
+                let found = (answer.status, answer.header("idempotent-replayed"));
+                assert_eq!(found, (200, replayed), "{what}: {answer:?}");
+                assert_eq!(origin.executions_of(&key), 1, "{what}");
+            }
+        }
+        // A key and a caller of absurd size.
+        for (request, kind) in [
+            (Request::post("/pay").key("k".repeat(60_000)), "invalid-key"),
+            (
+                Request::post("/pay").key(format!("\"{}\"", "\\\"".repeat(10_000))),
+                "invalid-key",
+            ),
+            (
+                Request::post("/pay").key(format!("\"k\";{}", "a=1;".repeat(15_000))),
+                "invalid-key",
+            ),
+            (
+                Request::post("/pay")
+                    .key(unique_key())
+                    .account("a".repeat(60_000)),
+                "invalid-scope",
+            ),
+        ] {
+            let before = origin.requests().len();
+            let answer = ask(&envoy, proto, &request.body("b")).await;
+            assert_eq!(answer.kind(), refusal(400, kind), "{answer:?}");
+            assert!(answer.body.len() < 1000, "{answer:?}");
+            assert_eq!(origin.requests().len(), before);
+        }
+        canary.check(&envoy, "headers in thousands").await;
+    }
+    canary.check_at_the_end(&envoy).await;
+}

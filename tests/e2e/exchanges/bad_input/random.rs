@@ -1,0 +1,261 @@
+//! Random requests.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+
+use super::one_worker;
+use testkit::*;
+
+const FRAGMENTS: [&[u8]; 24] = [
+    b"",
+    b" ",
+    b"\t",
+    b"\"",
+    b"\\",
+    b",",
+    b";",
+    b"=",
+    b"k",
+    b"a=b",
+    b"\xff",
+    b"\x80",
+    b"\xc3\xa9",
+    b"?1",
+    b":YQ==:",
+    b"%zz",
+    b"&",
+    b"?",
+    b"#",
+    b"/",
+    b"..",
+    b"chunked",
+    b"application/grpc",
+    b"upgrade",
+];
+
+fn noise(rng: &mut Rng, pieces: usize) -> Vec<u8> {
+    let count = rng.below(pieces + 1);
+    let mut noise = vec![];
+    for _ in 0..count {
+        match rng.below(4) {
+            0 => {
+                let length = rng.below(40);
+                noise.extend(rng.bytes(length));
+            }
+            1 => noise.extend(std::iter::repeat_n(b'x', rng.below(600))),
+            _ => noise.extend_from_slice(rng.pick(&FRAGMENTS)),
+        }
+    }
+    // These bytes would end the header instead of mutating its value.
+    noise.retain(|byte| !matches!(byte, b'\r' | b'\n' | 0));
+    noise
+}
+
+const NAMES: [&str; 18] = [
+    "idempotency-key",
+    "x-account-id",
+    "content-type",
+    "content-length",
+    "transfer-encoding",
+    "connection",
+    "upgrade",
+    "expect",
+    "te",
+    "x-idempotency-attempt",
+    "idempotency-protection",
+    "x-listed",
+    "origin",
+    "authorization",
+    "host",
+    "x-forwarded-for",
+    "x-envoy-expected-rq-timeout-ms",
+    "cookie",
+];
+
+fn fuzzed_plugin() -> Value {
+    let mut plugin = plugin_with(json!({
+        "match": {"methods": ["POST", "PATCH", "PUT"]}, "body_timeout": "50ms", "max_request_body_bytes": 2500,
+        "fingerprint": {"headers": ["content-type", "x-listed"]}
+    }));
+    let auth = json!({"name": "auth", "scope": [{"authorization": true}, {"property": ["request", "headers", "x-listed"]}],
+        "match": {"methods": ["POST"], "hosts": ["*.example.com"], "path": {"regex": "/(a=b|%zz|x+).*"}}});
+    plugin["rules"].as_array_mut().unwrap().insert(0, auth);
+    plugin
+}
+
+/// The VM survives a few hundred seeded HTTP/1.1 mutations and still protects requests.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn random_http1_requests_never_trap_the_filter() {
+    let (envoy, _origin, canary) = one_worker(fuzzed_plugin()).await;
+    let mut rng = Rng::new(0x1d_e2e1);
+    let mut answered = 0;
+    for round in 0..300 {
+        let mut raw = rng
+            .pick(&["POST", "PATCH", "GET", "PUT", "post", "P\u{e9}"])
+            .as_bytes()
+            .to_vec();
+        raw.extend_from_slice(if rng.one_in(5) { b"  /" } else { b" /" });
+        raw.extend(noise(&mut rng, 6));
+        raw.extend_from_slice(b" HTTP/1.1\r\nhost: api.example.com\r\n");
+        if !rng.one_in(4) {
+            raw.extend_from_slice(b"x-account-id: alice\r\n");
+        }
+        if !rng.one_in(4) {
+            raw.extend_from_slice(format!("idempotency-key: {}\r\n", rng.below(40)).as_bytes());
+        }
+        for _ in 0..rng.below(6) {
+            raw.extend_from_slice(rng.pick(&NAMES).as_bytes());
+            raw.extend_from_slice(b": ");
+            raw.extend(noise(&mut rng, 4));
+            raw.extend_from_slice(b"\r\n");
+        }
+        let length = rng.below(3000);
+        let body = rng.bytes(length);
+        let framing = rng.below(4);
+        raw.extend(match framing {
+            0 => b"\r\n".to_vec(),
+            2 => {
+                let head = format!("transfer-encoding: chunked\r\n\r\n{length:x}\r\n");
+                [
+                    head.as_bytes(),
+                    &body,
+                    if rng.one_in(3) {
+                        b"\r\nzz\r\n"
+                    } else {
+                        b"\r\n0\r\n\r\n"
+                    },
+                ]
+                .concat()
+            }
+            // Framing 3 sends less than declared, then disconnects.
+            _ => {
+                let declared = length + usize::from(framing == 3);
+                [
+                    format!("content-length: {declared}\r\n\r\n").into_bytes(),
+                    body,
+                ]
+                .concat()
+            }
+        });
+        let corrupted = rng.one_in(3);
+        if corrupted {
+            // Corrupt a random byte.
+            let at = rng.below(raw.len());
+            raw[at] = rng.bytes(1)[0];
+        }
+        let mut stream = TcpStream::connect(envoy.addr()).await.unwrap();
+        let _ = tokio::io::AsyncWriteExt::write_all(&mut stream, &raw).await;
+        let mut answer = [0; 64];
+        // An incomplete request gets no response unless a rule covers it.
+        let wait = if corrupted || framing == 3 {
+            Duration::from_millis(100)
+        } else {
+            PATIENCE
+        };
+        if let Ok(Ok(read)) = tokio::time::timeout(wait, stream.read(&mut answer)).await {
+            answered += usize::from(read > 0);
+            let status = String::from_utf8_lossy(&answer[..read.min(12)]).into_owned();
+            assert!(
+                !status.starts_with("HTTP/1.1 5"),
+                "round {round}: {status}\n{}",
+                raw.escape_ascii()
+            );
+        }
+        if round % 50 == 49 {
+            canary.check(&envoy, &format!("round {round}")).await;
+        }
+    }
+    assert!(answered > 200, "{answered}");
+    canary.check_at_the_end(&envoy).await;
+}
+
+/// Mutates HTTP/2 requests, with random frame sizes, resets and trailers.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn random_http2_requests_never_trap_the_filter() {
+    let (envoy, _origin, canary) = one_worker(fuzzed_plugin()).await;
+    let mut rng = Rng::new(0x2d_e2e2);
+    let (mut answered, mut reset) = (0, 0);
+    let printable =
+        |bytes: Vec<u8>| Vec::from_iter(bytes.into_iter().filter(|byte| !byte.is_ascii_control()));
+    for round in 0..300 {
+        let path: String = noise(&mut rng, 6)
+            .into_iter()
+            .filter(|byte| byte.is_ascii_graphic() && !b"\"<>\\^`{|}#".contains(byte))
+            .map(char::from)
+            .collect();
+        let mut request = Request::new(
+            rng.pick(&["POST", "PATCH", "GET", "PUT"]),
+            &format!("/{path}"),
+        );
+        if rng.one_in(4) {
+            request = request.without("x-account-id");
+        }
+        if !rng.one_in(4) {
+            request = request.key(rng.below(40).to_string());
+        }
+        for _ in 0..rng.below(6) {
+            let name = rng.pick(&NAMES);
+            let value = printable(noise(&mut rng, 4));
+            // The client refuses to send these on HTTP/2.
+            if ![
+                "connection",
+                "upgrade",
+                "te",
+                "transfer-encoding",
+                "host",
+                "content-length",
+            ]
+            .contains(&name)
+            {
+                request = request.header(name, value);
+            }
+        }
+        let length = rng.below(3000);
+        request = request.body(rng.bytes(length)).no_content_length();
+        if rng.one_in(2) {
+            request = request.chunked(&[1 + rng.below(50), 1 + rng.below(2000)]);
+        }
+        if rng.one_in(5) {
+            request = request.trailer("x-trailer", printable(noise(&mut rng, 2)));
+        }
+        let client = H2::connect(envoy.addr()).await.unwrap();
+        let Ok(mut stream) = client.open(&request, true).await else {
+            continue;
+        };
+        match rng.below(6) {
+            0 => {
+                // Reset after part of the body.
+                let _ = stream
+                    .send_data(&request.body[..request.body.len() / 2], false)
+                    .await;
+                stream.reset();
+                reset += 1;
+            }
+            1 => {
+                // Stall mid-body. The body timeout ends a covered request.
+                let _ = stream
+                    .send_data(&request.body[..request.body.len() / 2], false)
+                    .await;
+                let _ = tokio::time::timeout(Duration::from_millis(100), stream.response()).await;
+            }
+            _ => {
+                let _ = stream.send_rest(&request).await;
+                if let Ok(Ok(answer)) = tokio::time::timeout(PATIENCE, stream.response()).await {
+                    answered += 1;
+                    assert!(
+                        answer.status < 500,
+                        "round {round}: {request:?}\n{answer:?}"
+                    );
+                }
+            }
+        }
+        if round % 50 == 49 {
+            canary.check(&envoy, &format!("round {round}")).await;
+        }
+    }
+    assert!(answered > 120 && reset > 20, "{answered} {reset}");
+    canary.check_at_the_end(&envoy).await;
+}

@@ -1,0 +1,64 @@
+//! `HOST=native` skips these tests. With the native module:
+//!
+//! - A bug costs one request, not one worker's VM; it is counted as `panics`.
+//! - A wrong configuration, or none, is refused by Envoy.
+
+use serde_json::json;
+
+use testkit::*;
+
+/// The proxy-wasm crate panics on a header map or a buffer that isn't there.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn header_maps_that_are_not_there_never_trap() {
+    let (envoy, origin) = Envoy::builder()
+        .workers(1)
+        .wasm(Wasm::TestHooks)
+        .with_origin()
+        .await;
+    for proto in Protocol::BOTH {
+        let key = unique_key();
+        let request = Request::post("/pay")
+            .key(&key)
+            .header("x-test-fault", "absent")
+            .body("amount=1");
+        for is_replay in [false, true] {
+            let answer = ask(&envoy, proto, &request).await;
+            assert_eq!(
+                (answer.status, answer.is_replay()),
+                (200, is_replay),
+                "{proto:?}: {answer:?}"
+            );
+        }
+        assert_eq!(origin.executions_of(&key), 1);
+    }
+    assert!(
+        envoy.log_contains("test fault: absent: [0"),
+        "{}",
+        envoy.log_text()
+    );
+    assert!(!envoy.log_contains("panicked"), "{}", envoy.log_text());
+}
+
+/// The proxy-wasm crate panics where a root gives no context for a stream.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_plugin_without_a_configuration_refuses_every_request() {
+    let origin = Origin::start().await;
+    let builder = Envoy::builder()
+        .wasm(Wasm::TestHooks)
+        .origin_addr(origin.addr());
+    let envoy = builder
+        .plugin(json!("{\"test_role\":\"unconfigured\"}"))
+        .start()
+        .await;
+    for proto in Protocol::BOTH {
+        for request in [
+            Request::post("/pay").key(unique_key()).body("amount=1"),
+            Request::get("/"),
+        ] {
+            let answer = ask(&envoy, proto, &request).await;
+            assert_eq!(answer.status, 503, "{proto:?}: {answer:?}");
+        }
+    }
+    assert_eq!(origin.requests().len(), 0);
+    assert!(!envoy.log_contains("panicked"), "{}", envoy.log_text());
+}
