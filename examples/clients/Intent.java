@@ -56,10 +56,13 @@ public final class Intent {
                 why = refusal.isEmpty() ? "status " + status : refusal;
                 if (REJECTED.contains(refusal) && attempt == 0) throw new Rejected(why);
                 if (!refusal.isEmpty() && !AGAIN.contains(refusal)) throw new Unsettled(why);
-                if (refusal.isEmpty() && Set.of(401, 403, 407).contains(status) && attempt > 0) {
+                // If the outcome is unknown, the status says nothing, and the next attempt finds out.
+                String outcome = answer.headers().firstValue("idempotent-outcome").orElse("");
+                boolean isKnown = refusal.isEmpty() && !outcome.equals("unknown");
+                if (isKnown && Set.of(401, 403, 407).contains(status) && attempt > 0) {
                     throw new Unsettled(why); // says nothing about earlier attempts
                 }
-                if (refusal.isEmpty() && status < 500 && !Set.of(408, 425, 429).contains(status)) return answer;
+                if (isKnown && status < 500 && !Set.of(408, 425, 429).contains(status)) return answer;
                 String after = answer.headers().firstValue("retry-after").orElse("");
                 least = after.matches("\\d{1,5}") ? 1000 * Long.parseLong(after) : 0;
             }

@@ -34,10 +34,12 @@ export async function send(url, key, body, headers, { patience = 60_000, timeout
       why = refusal ?? `status ${status}`;
       if (REJECTED.includes(refusal) && attempt === 0) throw new Rejected(why);
       if (refusal !== null && !AGAIN.includes(refusal)) throw new Unsettled(why);
-      if (refusal === null && [401, 403].includes(status) && attempt > 0) {
+      // If the outcome is unknown, the status says nothing, and the next attempt finds out.
+      const isKnown = refusal === null && answer.headers.get("idempotent-outcome") !== "unknown";
+      if (isKnown && [401, 403].includes(status) && attempt > 0) {
         throw new Unsettled(why); // says nothing about earlier attempts
       }
-      if (refusal === null && status < 500 && ![408, 425, 429].includes(status)) return answer;
+      if (isKnown && status < 500 && ![408, 425, 429].includes(status)) return answer;
       const after = answer.headers.get("retry-after") ?? "";
       least = /^\d+$/.test(after) ? 1000 * Number(after) : 0;
     }

@@ -55,9 +55,11 @@ def send(url, key, body, headers, patience=60.0, timeout=10.0, resent=False):
                 raise Rejected(why)
             if refusal is not None and refusal not in AGAIN:
                 raise Unsettled(why)
-            if refusal is None and status in (401, 403, 407) and attempt > 0:
+            # If the outcome is unknown, the status says nothing, and the next attempt finds out.
+            is_known = refusal is None and fields.get("idempotent-outcome") != "unknown"
+            if is_known and status in (401, 403, 407) and attempt > 0:
                 raise Unsettled(why)  # says nothing about earlier attempts
-            if refusal is None and status < 500 and status not in (408, 425, 429):
+            if is_known and status < 500 and status not in (408, 425, 429):
                 return status, fields, content
             after = fields.get("retry-after", "")
             least = int(after) if after.isdecimal() else 0

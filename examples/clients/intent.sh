@@ -2,20 +2,21 @@
 # Returns 1 if the request was rejected, and 2 if the outcome is unsettled. TIMEOUT is that of one attempt, in seconds.
 send() {
   local url=$1 key=$2 file=$3 attempt=${RESENT:-0} end=$((SECONDS + ${PATIENCE:-60})) result=2
-  local response answer status refusal after why pause
+  local response answer status refusal outcome after why pause
   shift 3
   response=$(mktemp)
   while :; do
     why='no answer' after=0
     # After an error of curl the outcome is unknown; the next attempt finds out.
     if answer=$(curl --silent --include --max-time "${TIMEOUT:-10}" --output "$response" \
-      --write-out '%{http_code}|%header{x-idempotency-refusal}|%header{retry-after}' \
+      --write-out '%{http_code}|%header{x-idempotency-refusal}|%header{idempotent-outcome}|%header{retry-after}' \
       --header "Idempotency-Key: $key" --data-binary "@$file" "$@" "$url"); then
-      IFS='|' read -r status refusal after <<<"$answer"
+      IFS='|' read -r status refusal outcome after <<<"$answer"
       why=${refusal:-status $status}
+      [ "$outcome" != unknown ] || status=unknown # the status says nothing; the next attempt finds out
       case "$refusal:$status" in
         in-flight:* | store-unavailable:* | store-full:* | over-share:* | execution-unavailable:* | body-timeout:*) ;;
-        :408 | :425 | :429 | :5*) ;;
+        :unknown | :408 | :425 | :429 | :5*) ;;
         missing-key:* | invalid-key:* | invalid-scope:* | invalid-request:* | grpc-not-protected:* | \
           upgrade-not-protected:* | payload-too-large:* | mismatch:* | misconfigured:*)
           [ "$attempt" -gt 0 ] || result=1

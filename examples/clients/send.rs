@@ -56,6 +56,8 @@ pub fn send<Body, Error>(
                     return Err(Failure::Rejected(why));
                 }
                 Some(kind) if !AGAIN.contains(&kind) => return Err(Failure::Unsettled(why)),
+                // The status says nothing; the next attempt finds out.
+                None if field("idempotent-outcome") == Some("unknown") => {}
                 // Says nothing about earlier attempts.
                 None if [401, 403, 407].contains(&status) && attempt > 0 => {
                     return Err(Failure::Unsettled(why));

@@ -472,6 +472,8 @@ async fn the_guides_clients_run_an_intent_at_most_once() {
 /// Statuses without a refusal header that the clients retry, and those that they return.
 const AGAIN: [u16; 8] = [408, 425, 429, 500, 502, 503, 504, 599];
 const FINAL: [u16; 11] = [200, 204, 303, 400, 401, 403, 404, 407, 409, 422, 424];
+/// Statuses that come with the mark of an unknown outcome, which no client may return as an answer.
+const MARKED: [u16; 4] = [200, 403, 409, 503];
 
 /// What the reference tells a client to do about a refusal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -535,6 +537,14 @@ async fn the_guides_clients_do_what_its_table_says() {
     origin.on("/asked/", asked);
     let unknown = Reply::status(400).header("x-idempotency-refusal", "of-tomorrow");
     origin.respond("/unknown/", unknown);
+    for status in MARKED {
+        let marked = Reply::status(status).header("idempotent-outcome", "unknown");
+        let failed = Reply::status(424).header("x-idempotency-refusal", "failed");
+        origin.on(
+            &format!("/marked/{status}/"),
+            Behaviour::Sequence(vec![marked, failed]),
+        );
+    }
     for status in AGAIN.into_iter().chain(FINAL) {
         let first = Reply::status(status).header("location", "/200/");
         origin.on(
@@ -564,6 +574,10 @@ async fn the_guides_clients_do_what_its_table_says() {
         );
         for status in AGAIN {
             expect(at(format!("/{status}/{name}")), answer(201), 2);
+        }
+        for status in MARKED {
+            let intent = at(format!("/marked/{status}/{name}"));
+            expect(intent, json!({"unsettled": "failed"}), 2);
         }
         // `fetch` reports a 407 as a network error.
         let hidden = |status| status == 407 && name == "JavaScript";
