@@ -4,6 +4,7 @@
     POST /any/path?delay=5      makes the payment, and answers after 5 seconds
     POST /any/path?status=500   makes the payment, and answers with this status
     POST /any/path?busy=1       answers 503 without a payment, once for each Idempotency-Key
+    POST /any/path?conflict=1   answers 409 with Retry-After instead, like a write conflict
     GET /count                  tells how many payments were made
 """
 
@@ -30,6 +31,10 @@ class Service(BaseHTTPRequestHandler):
             turned_away.add(key)
             self.answer(503, {"error": "busy"})
             return
+        if "conflict" in query and key not in turned_away:
+            turned_away.add(key)
+            self.answer(409, {"error": "write conflict"}, retry_after=1)
+            return
         with lock:
             Service.runs += 1
             payment = f"pay-{Service.runs}"
@@ -48,11 +53,13 @@ class Service(BaseHTTPRequestHandler):
             self.rfile.read(size + len(b"\r\n"))
         self.rfile.readline()
 
-    def answer(self, status: int, value: object) -> None:
+    def answer(self, status: int, value: object, retry_after: int = 0) -> None:
         body = json.dumps(value).encode() + b"\n"
         self.send_response(status)
         self.send_header("content-type", "application/json")
         self.send_header("content-length", str(len(body)))
+        if retry_after:
+            self.send_header("retry-after", str(retry_after))
         self.end_headers()
         self.wfile.write(body)
 

@@ -32,7 +32,7 @@ groups:
         / (
           rate(idempotency_store_errors[5m]) + rate(idempotency_executed[5m]) + rate(idempotency_replayed[5m])
           + rate(idempotency_conflicts[5m]) + rate(idempotency_mismatches[5m]) + rate(idempotency_failed_replies[5m])
-          + rate(idempotency_not_kept_replies[5m])
+          + rate(idempotency_not_kept_replies[5m]) + rate(idempotency_shadow_executed[5m])
         ) > 0.05
       and increase(idempotency_store_errors[5m]) >= 5
     for: 1m

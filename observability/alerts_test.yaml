@@ -44,6 +44,7 @@ tests:
   - { series: 'idempotency_failed_replies{job="envoy",instance="a"}', values: '0+1x40' }
   - { series: 'idempotency_not_kept_replies{job="envoy",instance="a"}', values: '0x40' }
   - { series: 'idempotency_store_errors{job="envoy",instance="a"}', values: '0x10 0+60x30' }
+  - { series: 'idempotency_shadow_executed{job="envoy",instance="a"}', values: '0x40' }
   promql_expr_test:
   - expr: count(ALERTS{alertname="IdempotencyStoreUnreachable",alertstate="firing"}) or vector(0)
     eval_time: 22m
@@ -58,6 +59,7 @@ tests:
   - { series: 'idempotency_failed_replies{job="envoy",instance="a"}', values: '0+1x40' }
   - { series: 'idempotency_not_kept_replies{job="envoy",instance="a"}', values: '0x40' }
   - { series: 'idempotency_store_errors{job="envoy",instance="a"}', values: '0x10 0+1x30' }
+  - { series: 'idempotency_shadow_executed{job="envoy",instance="a"}', values: '0x40' }
   promql_expr_test:
   - expr: count(ALERTS{alertname="IdempotencyStoreUnreachable",alertstate="firing"}) or vector(0)
     eval_time: 22m
@@ -72,6 +74,7 @@ tests:
   - { series: 'idempotency_failed_replies{job="envoy",instance="a"}', values: '0+1x40' }
   - { series: 'idempotency_not_kept_replies{job="envoy",instance="a"}', values: '0x40' }
   - { series: 'idempotency_store_errors{job="envoy",instance="a"}', values: '0x10 0+60x30' }
+  - { series: 'idempotency_shadow_executed{job="envoy",instance="a"}', values: '0x40' }
   promql_expr_test:
   - expr: count(ALERTS{alertname="IdempotencyStoreUnreachable",alertstate="firing"}) or vector(0)
     eval_time: 22m
@@ -86,6 +89,22 @@ tests:
   - { series: 'idempotency_mismatches{job="envoy",instance="a"}', values: '0x40' }
   - { series: 'idempotency_failed_replies{job="envoy",instance="a"}', values: '0x40' }
   - { series: 'idempotency_store_errors{job="envoy",instance="a"}', values: '0x18 1x22' }
+  - { series: 'idempotency_shadow_executed{job="envoy",instance="a"}', values: '0x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyStoreUnreachable",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyStoreUnreachable stays quiet
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_not_kept_replies{job="envoy",instance="a"}', values: '0x40' }
+  - { series: 'idempotency_executed{job="envoy",instance="a"}', values: '0x40' }
+  - { series: 'idempotency_replayed{job="envoy",instance="a"}', values: '0x40' }
+  - { series: 'idempotency_conflicts{job="envoy",instance="a"}', values: '0x40' }
+  - { series: 'idempotency_mismatches{job="envoy",instance="a"}', values: '0x40' }
+  - { series: 'idempotency_failed_replies{job="envoy",instance="a"}', values: '0x40' }
+  - { series: 'idempotency_store_errors{job="envoy",instance="a"}', values: '0x10 0+2x30' }
+  - { series: 'idempotency_shadow_executed{job="envoy",instance="a"}', values: '0+600x40' }
   promql_expr_test:
   - expr: count(ALERTS{alertname="IdempotencyStoreUnreachable",alertstate="firing"}) or vector(0)
     eval_time: 22m

@@ -14,6 +14,10 @@ pub struct LogEntry<'a> {
     pub rule: Option<&'a str>,
     pub attempt: u32,
     pub key: Option<&'a StoreKey>,
+    /// The outcome is only what `enforce` would have done.
+    pub is_shadow: bool,
+    /// In shadow mode: the status of the first try, if this retry has got another.
+    pub first_status: Option<&'a str>,
 }
 
 /// The first word of the line.
@@ -34,12 +38,24 @@ impl<'a> LogEntry<'a> {
             rule,
             attempt: 0,
             key: None,
+            is_shadow: false,
+            first_status: None,
+        }
+    }
+
+    /// Puts `shadow.` in front of the outcome, so that no reader takes it for a real one.
+    #[must_use]
+    pub const fn in_shadow(self) -> Self {
+        Self {
+            is_shadow: true,
+            ..self
         }
     }
 
     /// Passes the name and value of each filter state to `publish`: the whole line and, if
     /// `with_fields` is set, each of its parts.
     pub fn publish(&self, with_fields: bool, mut publish: impl FnMut(&'static str, String)) {
+        let mode = if self.is_shadow { "shadow." } else { "" };
         let (group, word) = match self.outcome {
             LogOutcome::Word(word) => ("", word),
             LogOutcome::Refused(kind) => ("refused.", kind),
@@ -54,7 +70,8 @@ impl<'a> LogEntry<'a> {
             .map(hex::encode);
         let record = record.as_deref().unwrap_or("-");
 
-        let line = [
+        let mut line = [
+            mode,
             group,
             word,
             " rule=",
@@ -63,11 +80,15 @@ impl<'a> LogEntry<'a> {
             attempt,
             " key=",
             record,
-        ];
-        publish(LOG_LINE, line.concat());
+        ]
+        .concat();
+        if let Some(status) = self.first_status {
+            line.extend([" first_status=", status]);
+        }
+        publish(LOG_LINE, line);
 
         if with_fields {
-            publish("idempotency.outcome", [group, word].concat());
+            publish("idempotency.outcome", [mode, group, word].concat());
             publish("idempotency.rule", rule.to_owned());
             publish("idempotency.attempt", attempt.to_owned());
             publish("idempotency.record", record.to_owned());

@@ -5,7 +5,11 @@ use crate::http::headers::HeaderBlock;
 /// Longest identifier that is taken from a request, in bytes.
 const MAX_IDENTIFIER_BYTES: usize = 128;
 
-/// The rule and the execution that made a record. No decision depends on it.
+/// What a shadow record has in front of its trace id. No format has a field for the mode, and no
+/// client can send this mark, because an identifier has no space.
+const SHADOW_MARK: &str = "shadow mode ";
+
+/// The rule and the execution that made a record. No decision of the filter depends on it.
 #[derive(Clone, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serialize", derive(serde::Serialize, serde::Deserialize))]
 pub struct Provenance {
@@ -52,6 +56,22 @@ impl Provenance {
             request: identifier(headers.first("x-request-id")),
             labels: String::new(),
         }
+    }
+
+    /// Returns a copy that marks its record as one of shadow mode.
+    #[must_use]
+    pub(crate) fn in_shadow(&self) -> Self {
+        Self {
+            trace: [SHADOW_MARK, &self.trace].concat(),
+            ..self.clone()
+        }
+    }
+
+    /// If a stored `trace` has the mark of shadow mode, returns the trace id behind it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn strip_shadow_mark(trace: &str) -> Option<&str> {
+        trace.strip_prefix(SHADOW_MARK)
     }
 }
 

@@ -1,11 +1,14 @@
 //! `mode: shadow`: everything passes, and what `enforce` would have done is counted.
 
+use std::time::Duration;
+
 use idempotency::metrics::Counter;
 use idempotency::worker::host::StreamId;
 use serde_json::{Value, json};
 use simulation::proxy::{Memory, Proxy, Request};
 use simulation::reference::ReferenceStore;
 
+use crate::both_stores::Scenario;
 use crate::limits::payment;
 use crate::redis::Redis;
 use crate::{configuration, with_remote_store, with_rule};
@@ -34,7 +37,9 @@ fn under_shadow_everything_passes_and_what_would_have_been_is_counted() {
     ] {
         assert_eq!(proxy.count(counter), expected, "{}", counter.name());
     }
-    assert!(proxy.host().logs.is_empty());
+    let lines = &proxy.host().logs;
+    assert_eq!(lines.len(), 5);
+    assert!(lines.values().all(|line| line.starts_with("shadow.")));
     assert_eq!(proxy.forwarded[&first].lines.len(), 5, "no header is added");
 }
 
@@ -237,4 +242,137 @@ fn shadow_traffic_that_fills_its_table_leaves_enforced_rules_all_of_theirs() {
             when_full == "reject"
         );
     }
+}
+
+const ADVICE: &str = "status 409. If such a request has no effect, set release_statuses: [401, 407, 408, 409, 421, 425, 429, 501, 503]";
+
+fn has_advice(proxy: &mut Proxy) -> bool {
+    let warnings = &proxy.host().warnings;
+    warnings.iter().any(|warning| warning.contains(ADVICE))
+}
+
+#[test]
+fn a_retry_with_another_status_is_counted_and_an_error_that_went_away_is_named() {
+    for (first, second, count, is_named) in [
+        (409, 201, 1, true),
+        (201, 409, 1, false),
+        (409, 404, 1, false),
+        (409, 409, 0, false),
+        (201, 201, 0, false),
+        (429, 201, 0, false),
+    ] {
+        let request = Request::post("k", "b");
+        for mut scenario in Scenario::each(&json!({"mode": "shadow"}), &request) {
+            let case = format!("{first}, then {second}");
+            scenario.proxy.respond(scenario.first, first, "x");
+            let retry = scenario.assert_retry("runs", &case);
+            let proxy = &mut scenario.proxy;
+            proxy.respond(retry, second, "x");
+
+            assert_eq!(proxy.count(Counter::ShadowOtherStatus), count, "{case}");
+            assert_eq!(has_advice(proxy), is_named, "{case}");
+            let line = proxy.log(retry);
+            let has_status = line.starts_with("shadow.other_status ")
+                && line.ends_with(&format!(" first_status={first}"));
+            assert_eq!(has_status, count == 1, "{case}: {line}");
+        }
+    }
+}
+
+#[test]
+fn a_retry_is_compared_even_if_its_response_overtakes_the_store() {
+    let mut proxy = with_remote_store(json!({"mode": "shadow"}));
+    let mut store = ReferenceStore::default();
+
+    for status in [409, 201] {
+        let id = proxy.post("k", "b");
+        proxy.respond(id, status, "x");
+        assert!(proxy.log(id).starts_with("shadow.undecided "));
+        proxy.serve_from(&mut store);
+    }
+
+    assert_eq!(proxy.count(Counter::ShadowOtherStatus), 1);
+    assert!(has_advice(&mut proxy));
+    assert_eq!(proxy.executions.len(), 2);
+}
+
+#[test]
+fn an_error_that_asks_for_a_retry_is_named_before_any_retry() {
+    for (rule, count) in [
+        (json!({"mode": "shadow"}), 1),
+        (json!({"mode": "shadow", "release_statuses": [409]}), 0),
+    ] {
+        let mut proxy = with_rule(rule);
+        let id = proxy.post("k", "b");
+        proxy.respond_with(id, 409, &[("retry-after", "1")], "conflict");
+
+        assert_eq!(proxy.count(Counter::StoredWithRetryAfter), count);
+        assert_eq!(has_advice(&mut proxy), count == 1);
+    }
+}
+
+/// Sends requests with many outcomes, and returns the outcome in the access log of each.
+fn logged_outcomes(mode: &str) -> Vec<String> {
+    let mut proxy =
+        with_rule(json!({"mode": mode, "max_request_body_bytes": 4, "upgrade": "pass"}));
+    let mut streams = Vec::new();
+
+    for (key, status) in [("done", 201), ("failed", 500), ("busy", 503)] {
+        let id = proxy.post(key, "b");
+        proxy.respond(id, status, "x");
+        streams.push(id);
+    }
+    for request in [
+        Request::post("running", "b"),
+        Request::post("running", "b"),
+        Request::post("done", "b"),
+        Request::post("done", "c"),
+        Request::post("failed", "b"),
+        Request::post("k", "b").without("idempotency-key"),
+        Request::post("k", "b").without("x-account-id"),
+        Request::post("k", "too large"),
+        Request::post("k", "too large").without("content-length"),
+        Request::post("k", "").with("upgrade", "websocket"),
+    ] {
+        streams.push(proxy.send(&request));
+    }
+
+    streams
+        .into_iter()
+        .map(|id| proxy.log(id).split(" key=").next().unwrap().to_owned())
+        .collect()
+}
+
+#[test]
+fn the_access_log_has_the_outcome_that_enforce_has() {
+    let expected: Vec<String> = logged_outcomes("enforce")
+        .iter()
+        .map(|outcome| format!("shadow.{outcome}"))
+        .collect();
+
+    assert_eq!(logged_outcomes("shadow"), expected);
+}
+
+#[test]
+fn a_lost_claim_raises_no_alert() {
+    let mut proxy = with_remote_store(json!({"mode": "shadow", "lock_ttl": "3s"}));
+    let mut store = ReferenceStore::default();
+    proxy.claim_from(&mut store, "b");
+
+    let mut taken_over = ReferenceStore::default();
+    proxy.another().claim_from(&mut taken_over, "b");
+    proxy.pass(Duration::from_secs(2));
+    proxy.serve_from(&mut taken_over);
+
+    assert_eq!(proxy.count(Counter::StaleWrites), 1);
+    assert_eq!(proxy.count(Counter::ClaimsLost), 0);
+}
+
+#[test]
+fn a_scope_that_is_new_in_each_request_is_counted() {
+    let mut proxy = with_rule(json!({"mode": "shadow", "scope": [{"header": "x-request-id"}]}));
+    let id = proxy.send(&Request::post("k", "b").with("x-request-id", "r-1"));
+    proxy.respond(id, 201, "made");
+
+    assert_eq!(proxy.count(Counter::ScopeUnstable), 1);
 }

@@ -77,6 +77,9 @@ impl Change<'_> {
             Self::Forget { .. } if found.state.is_forgotten() => {
                 "Removed. This key is too old to run, so the client needs a new key."
             }
+            Self::Forget { .. } if found.state.is_shadow() => {
+                "Removed. It was a record of shadow mode, so no retry is affected."
+            }
             Self::Release => "Released. The next request with this key runs.",
             Self::Forget { .. } => "Removed. The next request with this key runs.",
         }
@@ -91,6 +94,15 @@ impl Change<'_> {
                 format!(
                     "{key}: unreadable: {why}. A newer version may have written it, so this one changes nothing"
                 )
+            }
+            (State::Shadow { .. }, Self::Resolve { .. } | Self::Release) => {
+                "it is a record of shadow mode: there is nothing to resolve, since a retry runs whatever it says"
+                    .to_owned()
+            }
+            (State::Shadow { would_be }, Self::Forget { force: false })
+                if matches!(**would_be, State::InFlight { .. }) =>
+            {
+                "it is a record of shadow mode, whose request is still running. --force deletes it anyway".to_owned()
             }
             (State::InFlight { remaining }, Self::Resolve { .. } | Self::Release) => {
                 format!("its lease holds for {} more: the request may still be running", span(*remaining))

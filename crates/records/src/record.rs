@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use idempotency::config::RecordFormat;
-use idempotency::record::Reason;
+use idempotency::record::{Provenance, Reason};
 use idempotency::request::fingerprint::FINGERPRINT_VERSION;
 
 use crate::kind::Kind;
@@ -35,6 +35,11 @@ pub enum State {
     Unreadable {
         why: String,
     },
+    /// A rule in shadow mode has made the record. No enforced rule reads it, so it needs no decision.
+    Shadow {
+        /// What the state would be if the rule were enforced.
+        would_be: Box<State>,
+    },
 }
 
 impl State {
@@ -64,12 +69,25 @@ impl State {
         }
     }
 
-    /// Whether the record is without a response.
+    /// Whether the record is an enforced rule's, and without a response.
     pub const fn is_open(&self) -> bool {
         matches!(
             self,
             Self::InFlight { .. } | Self::Abandoned { .. } | Self::Failed { .. }
         )
+    }
+
+    pub const fn is_shadow(&self) -> bool {
+        matches!(self, Self::Shadow { .. })
+    }
+
+    /// The state that the filter sees, also in a shadow record.
+    pub const fn underlying(&self) -> &Self {
+        if let Self::Shadow { would_be } = self {
+            would_be
+        } else {
+            self
+        }
     }
 
     /// Whether the key is older than the store's memory, so that it is refused even without a record.
@@ -101,6 +119,7 @@ impl State {
             Self::Completed => "completed",
             Self::Failed { .. } => "failed",
             Self::Unreadable { .. } => "unreadable",
+            Self::Shadow { .. } => "shadow",
         }
     }
 
@@ -111,6 +130,7 @@ impl State {
             Self::Completed => "completed",
             Self::Failed { .. } => "failed",
             Self::Unreadable { .. } => "",
+            Self::Shadow { would_be } => would_be.stored(),
         }
     }
 
@@ -189,6 +209,24 @@ impl Found {
         }
     }
 
+    /// Moves the mark of shadow mode, if there is one, from the trace id into the state.
+    pub(crate) fn recognise_shadow(self) -> Self {
+        let Some(trace) = Provenance::strip_shadow_mark(&self.trace) else {
+            return self;
+        };
+        if matches!(self.state, State::Unreadable { .. }) {
+            return self;
+        }
+
+        Self {
+            trace: trace.to_owned(),
+            state: State::Shadow {
+                would_be: Box::new(self.state),
+            },
+            ..self
+        }
+    }
+
     /// The record's state before its first resolution.
     pub(crate) fn unresolved_state(&self) -> String {
         match &self.resolved {
@@ -252,6 +290,7 @@ pub fn interpret(key: &str, mut stored: Stored, expires_in: Option<Duration>, no
         response_pending,
         response,
     }
+    .recognise_shadow()
 }
 
 impl Stored {

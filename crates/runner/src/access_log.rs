@@ -57,6 +57,9 @@ pub struct Request<'a> {
     pub attempt: Option<u32>,
     /// The digits by which `inspect` finds the record.
     pub record: Option<&'a str>,
+    /// In shadow mode: the status of the first try, if this retry has got another.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_status: Option<&'a str>,
     /// The request's `x-request-id`, unless a trusted peer has sent one that no record would store.
     pub request_id: Option<&'a str>,
     /// Why its token was not accepted, such as `Jwt is expired`.
@@ -79,7 +82,10 @@ impl Entry {
         let outcome = summary.split(' ').next()?;
         // Envoy keeps the status of its "100 Continue" until there is a response.
         let status = self.status.filter(|status| !matches!(status, 0 | 100));
-        let token_failure = if outcome.starts_with("refused.") {
+        let token_failure = if outcome
+            .trim_start_matches("shadow.")
+            .starts_with("refused.")
+        {
             self.token_failure.as_deref()
         } else {
             None
@@ -96,6 +102,7 @@ impl Entry {
             rule: summary_field(summary, "rule="),
             attempt: summary_field(summary, "attempt=").and_then(|attempt| attempt.parse().ok()),
             record: summary_field(summary, "key="),
+            first_status: summary_field(summary, "first_status="),
             request_id: self.request_id.as_deref().filter(|id| is_storable_id(id)),
             token_failure,
         })

@@ -18,7 +18,7 @@ impl Advice {
         let request = entry.request();
         let is_stored = request
             .as_ref()
-            .is_some_and(|request| request.outcome == "executed");
+            .is_some_and(|request| matches!(request.outcome, "executed" | "shadow.executed"));
         let rule = || {
             let name = request.as_ref()?.rule?;
             config.rules.iter().find(|rule| rule.name == name)

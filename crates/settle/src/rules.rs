@@ -60,7 +60,10 @@ impl Rules {
             State::Abandoned { .. } => self
                 .enforced_rule(found)
                 .is_some_and(|rule| rule.on_abandoned == OnAbandoned::Retain),
-            State::InFlight { .. } | State::Completed | State::Unreadable { .. } => false,
+            State::InFlight { .. }
+            | State::Completed
+            | State::Unreadable { .. }
+            | State::Shadow { .. } => false,
         }
     }
 

@@ -515,3 +515,18 @@ fn shadow_mode_counts_by_the_status() {
         }
     }
 }
+
+#[test]
+fn shadow_mode_compares_the_status_of_a_retry() {
+    for (form, first, count) in [(TrailersOnly, "5", 1), (WithMessage, "0", 0)] {
+        for mut call in calls(json!({"mode": "shadow"})) {
+            respond(&mut call, form, &[("grpc-status", first)]);
+            let retry = call.assert_retry("runs", first);
+            call.proxy.respond_grpc(retry, "paid");
+
+            assert_eq!(call.proxy.count(Counter::ShadowOtherStatus), count);
+            let has_status = call.proxy.log(retry).ends_with(" first_status=NOT_FOUND");
+            assert_eq!(has_status, count == 1);
+        }
+    }
+}

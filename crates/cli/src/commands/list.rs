@@ -84,6 +84,8 @@ enum StateFilter {
     Completed,
     /// Written by another version or another program: requests with such a key are refused.
     Unreadable,
+    /// Made by a rule in shadow mode: no retry gets an answer from it.
+    Shadow,
 }
 
 impl StateFilter {
@@ -94,6 +96,7 @@ impl StateFilter {
             State::Completed => Self::Completed,
             State::Failed { .. } => Self::Failed,
             State::Unreadable { .. } => Self::Unreadable,
+            State::Shadow { .. } => Self::Shadow,
         }
     }
 }

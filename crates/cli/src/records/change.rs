@@ -1,5 +1,6 @@
 //! Shows records, asks for a confirmation, and changes them.
 
+use idempotency::config::{LabelWord, Rule};
 use idempotency::record::encryption::Protection;
 use idempotency_records::change::{Change, Signature};
 use idempotency_records::locate::is_foreign;
@@ -87,7 +88,9 @@ pub fn run(
     }
 
     show_for_review(&wanted, is_batch, output)?;
-    if !matches!(job.change, Change::Resolve { .. }) {
+    if let Change::Resolve { answer, .. } = job.change {
+        warn_of_unmarked_shadows(&wanted, &answer.rule, output);
+    } else {
         warn_of_forgotten_keys(&wanted, output);
     }
     if args.dry_run {
@@ -199,6 +202,25 @@ fn warn_of_foreign_records(records: &[Found], rules: &Rules, output: &Output) {
         if is_foreign(found, &rules.config.rules) {
             output.warn(&format!(
                 "{}: no rule of this configuration has made it: it is another application's, or of an earlier namespace or scope",
+                found.redis_key
+            ));
+        }
+    }
+}
+
+/// Warns of each record that may be of shadow mode although it has no mark. Such a record has no
+/// labels, while an enforced rule always has a value for these.
+fn warn_of_unmarked_shadows(records: &[Found], rule: &Rule, output: &Output) {
+    let words = [LabelWord::Method, LabelWord::Path, LabelWord::Key];
+    if !words.into_iter().any(|word| rule.labels.has(word)) {
+        return;
+    }
+
+    for found in records {
+        let is_bare = found.labels.values.is_empty() && found.labels.sealed_with().is_none();
+        if found.state.is_open() && is_bare {
+            output.warn(&format!(
+                "{}: it lacks the labels of its rule. If version 0.5.0 or earlier made it in shadow mode, a retry doesn't get this answer, and runs",
                 found.redis_key
             ));
         }

@@ -30,7 +30,7 @@ pub fn to_json(found: &Found, show_body: bool) -> Value {
         State::Abandoned { since } => (json!(0_i64.saturating_sub_unsigned(millis(*since))), None),
         State::Failed { reason } => (Value::Null, Some(reason.as_str())),
         State::Unreadable { why } => (Value::Null, Some(why.as_str())),
-        State::Completed => (Value::Null, None),
+        State::Completed | State::Shadow { .. } => (Value::Null, None),
     };
 
     let mut json = json!({
@@ -139,7 +139,10 @@ fn write_claim(out: &mut String, found: &Found) {
         State::Abandoned { since } => {
             write_field(out, "lease", &format!("ended {} ago", span(*since)))
         }
-        State::Completed | State::Failed { .. } | State::Unreadable { .. } => {}
+        State::Completed
+        | State::Failed { .. }
+        | State::Unreadable { .. }
+        | State::Shadow { .. } => {}
     }
 
     match found.expires_in {
@@ -240,6 +243,7 @@ pub fn state(state: &State) -> String {
             format!("{ERROR}failed{ERROR:#} ({}{status})", reason.as_str())
         }
         State::Unreadable { why } => format!("{WARNING}unreadable{WARNING:#}: {why}"),
+        State::Shadow { would_be } => format!("{DIM}shadow{DIM:#} (would be {})", would_be.words()),
     }
 }
 

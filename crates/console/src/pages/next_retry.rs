@@ -11,7 +11,7 @@ use super::words::duration;
 /// Describes what the next retry gets. Without the record's rule, this assumes the default
 /// settings.
 pub fn describe(found: &Found, response: Option<&Stored>, rule: Option<&Rule>) -> String {
-    if rule.is_some_and(|rule| rule.mode != Mode::Enforce) {
+    if !found.state.is_shadow() && rule.is_some_and(|rule| rule.mode != Mode::Enforce) {
         return "It runs, because its rule is not enforced.".to_owned();
     }
 
@@ -22,6 +22,9 @@ pub fn describe(found: &Found, response: Option<&Stored>, rule: Option<&Rule>) -
         State::Completed if found.response_pending.is_some() => retry_in_flight(rule),
         State::Completed => retry_completed(response, rule),
         State::Unreadable { .. } => refusal(Problem::StoreUnavailable, 503, rule),
+        State::Shadow { .. } => {
+            "This record has no effect on it, because shadow mode has made the record.".to_owned()
+        }
     }
 }
 

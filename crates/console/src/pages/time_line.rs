@@ -43,6 +43,14 @@ pub fn events(found: &Found) -> Vec<Event> {
 
     match (&found.state, &found.resolved) {
         (State::Unreadable { why }, _) => return vec![Event::untimed("Unreadable", why)],
+        (State::Shadow { would_be }, _) => {
+            let text = format!(
+                "Under an enforced rule, its state would be: {}.",
+                would_be.words()
+            );
+            events.push(Event::untimed("Shadow mode", &text));
+            return events;
+        }
         (State::InFlight { remaining }, _) => {
             let lease_end = now_ms.saturating_add(millis(*remaining));
             let text = "Its Envoy renews it while the request runs.";

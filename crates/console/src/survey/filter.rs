@@ -6,12 +6,13 @@ use idempotency_records::record::State;
 /// The state of [`Filter`] that stands for both failed and abandoned.
 pub const UNKNOWN: &str = "unknown";
 /// The states, with those first that need an operator.
-pub const STATES: [&str; 5] = [
+pub const STATES: [&str; 6] = [
     "failed",
     "abandoned",
     "in_flight",
     "completed",
     "unreadable",
+    "shadow",
 ];
 
 /// An empty field admits all records.
@@ -71,6 +72,6 @@ impl Filter {
 
     /// Whether the chosen state excludes every record that is in flight, failed or abandoned.
     pub fn admits_no_open(&self) -> bool {
-        matches!(self.state, "completed" | "unreadable")
+        matches!(self.state, "completed" | "unreadable" | "shadow")
     }
 }

@@ -185,7 +185,7 @@ impl Tally {
                 self.listed.add_by_newest(found, MAX_LISTED)
             }
             State::InFlight { .. } => self.running.add(found.created_ms, found, MAX_LISTED),
-            State::Completed | State::Unreadable { .. } => {}
+            State::Completed | State::Unreadable { .. } | State::Shadow { .. } => {}
         }
     }
 

@@ -22,7 +22,7 @@ resources:
         grpc: {}
         {%- endif %}
         {%- if let Limit::NoneIfUncovered = limit %}
-        filter_state: [ { key: idempotency.verdict, string_match: { safe_regex: { regex: '-?|bypassed\..*' } } } ]
+        filter_state: [ { key: idempotency.verdict, string_match: { safe_regex: { regex: '-?|(bypassed|shadow)\..*' } } } ]
         {%- endif %}
       route:
         cluster: {% if *is_grpc %}payments-grpc{% else %}payments{% endif %}

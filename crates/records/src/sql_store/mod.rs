@@ -73,7 +73,8 @@ impl Records for Database {
         let key = key_of(&found.redis_key).ok_or_else(|| Rejection::Unreadable.into_error())?;
         let shown = shown(found, change).ok_or_else(|| Rejection::Unreadable.into_error())?;
 
-        if matches!(change, Change::Forget { .. }) && found.state == State::Completed {
+        if matches!(change, Change::Forget { .. }) && *found.state.underlying() == State::Completed
+        {
             // The note only prevents a false alert about a lost record, so its failure is ignored.
             // If the store takes no writes, the change below reports that.
             let _ = note_forgotten(&mut *self.backend, &key, &shown.owner);

@@ -60,7 +60,7 @@ pub fn interpret(
         _ => None,
     };
 
-    Some(Found {
+    let found = Found {
         store,
         redis_key: name,
         // An operator's response then stays uncompressed, which every filter can read.
@@ -86,7 +86,8 @@ pub fn interpret(
         labels: Labels::stored(labels, error),
         response_pending,
         response: if is_completed { response } else { None },
-    })
+    };
+    Some(found.recognise_shadow())
 }
 
 /// Returns the record's state at `now`. It is unreadable if its fingerprint has another version, or

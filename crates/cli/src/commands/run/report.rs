@@ -421,6 +421,7 @@ fn write_request_fields(text: &mut String, request: &Request<'_>) {
         ("rule", request.rule),
         ("attempt", attempt.as_deref()),
         ("record", request.record),
+        ("first_status", request.first_status),
         ("request_id", request.request_id),
     ] {
         if let Some(value) = value {

@@ -1,30 +1,40 @@
-//! Shadow mode: counts what `enforce` would have done. It never pauses or refuses a request, and only removes
+//! Shadow mode: counts and logs what `enforce` would have done. It never pauses or refuses a request, and only removes
 //! forged copies of the filter's headers, and the headers of `control` and `not_processed`.
 //!
-//! Shadow records use separate store keys, so `enforce` never reads them. They store only whether a replay would have been possible, and a hash of the raw request body.
+//! Shadow records use separate store keys, so `enforce` never reads them. They store only a status, whether a replay would
+//! have been possible, and a hash of the raw request body.
 //! Store errors are counted and otherwise ignored. Shadow mode has its own table, counter and budget, so it takes no room from `enforce`.
 //!
 //! ```text
 //! Hashing ──end of the request──> Asking ──claimed──> Holding ──response ended, or closed──> Ending ──answered──> Done
+//!                                   │  ├──completed: counted──> Comparing ──response ended, or closed──> Done
 //!                                   │  └──anything else: counted──> Done
 //!                                   └─ the response may end first: its outcome waits for the answer
 //! ```
+
+mod record;
+mod report;
 
 use std::fmt;
 use std::rc::Rc;
 
 use sha2::{Digest as _, Sha256};
 
+use self::record::{Kept, Status};
+use self::report::UNDECIDED;
 use super::call::{OpenCall, check_ended};
 use super::control::report_objection;
-use super::identify::{Identity, PartialIdentity, Unclaimed, identify, start_hasher};
+use super::identify::{Identity, PartialIdentity, Unclaimed, identify, start_hasher, too_large};
 use super::lease::Lease;
-use super::{Body, Effect, Event, Gate, Head, Needs, State, StepContext, StoreAnswer, StoreOp};
+use super::replying::Rejection;
+use super::{
+    Body, Effect, Event, Gate, Head, LogOutcome, Needs, State, StepContext, StoreAnswer, StoreOp,
+};
 use crate::config::Rule;
 use crate::http::headers::{HeaderBlock, RequestHead};
 use crate::metrics::Counter;
-use crate::quota::budget::Reservation;
-use crate::record::codec::{ResponseEncoder, StoredResponse};
+use crate::quota::budget::{QuotaError, Reservation};
+use crate::record::codec::StoredResponse;
 use crate::record::{ClaimTerms, Owner, Provenance, Reason};
 use crate::request::fingerprint::{FingerprintHasher, Plain, RequestDigests};
 use crate::request::grpc::is_call;
@@ -33,8 +43,9 @@ use crate::response::capture::{Capture, Purpose, ResponseHead};
 use crate::response::outcome::{
     ClaimEnd, ClosingFacts, Outcome, ResponseFacts, ResponseSource, closed_reason, response_source,
 };
-use crate::response::verdict::{RecordTerms, Verdict};
-use crate::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write};
+use crate::response::temporary::TemporaryError;
+use crate::response::verdict::RecordTerms;
+use crate::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
 
 /// The embedded table of the rules in shadow mode.
 pub struct ShadowTable(pub Box<dyn Store>);
@@ -59,6 +70,8 @@ pub(super) struct Shadow {
     body_hash: Vec<u8>,
     response: Option<Capture>,
     terms: RecordTerms,
+    /// Set if the response asks for a retry, and would be replayed.
+    temporary_error: Option<TemporaryError>,
 }
 
 #[derive(Debug)]
@@ -74,16 +87,10 @@ enum Phase {
         ended: Option<(Outcome, Kept)>,
     },
     Holding(Lease),
+    /// A retry waits for its response, to compare that with this status of the first try.
+    Comparing(Status),
     Ending,
     Done,
-}
-
-/// What `enforce` would have kept of a response.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kept {
-    Nothing,
-    Whole(u16),
-    Tombstone(u16),
 }
 
 impl Shadow {
@@ -99,9 +106,8 @@ impl Shadow {
         let is_call = is_call(&rule, head.headers);
         let (Identity { client_key, key }, unread) = match identify(&rule, head, is_call, cx) {
             Ok(identity) => identity,
-            Err(Unclaimed::Passed(_)) => return None,
-            Err(Unclaimed::Refused(_)) => {
-                cx.count(Counter::ShadowRejected);
+            Err(why) => {
+                report::unclaimed(why, &rule, cx);
                 return None;
             }
         };
@@ -113,7 +119,7 @@ impl Shadow {
         let mut shadow = Self {
             key,
             client_key,
-            provenance: cx.env.provenance(&rule, head.headers),
+            provenance: Rc::new(cx.env.provenance(&rule, head.headers).in_shadow()),
             rule,
             owner,
             unread,
@@ -126,10 +132,13 @@ impl Shadow {
             body_hash: Vec::new(),
             response: None,
             terms: RecordTerms::default(),
+            temporary_error: None,
         };
 
         if is_complete {
             shadow.request_claim(cx);
+        } else {
+            report::log_without_key(LogOutcome::Word(UNDECIDED), &shadow.rule, cx);
         }
         Some(shadow)
     }
@@ -179,7 +188,10 @@ impl Shadow {
     }
 
     pub(super) const fn needs(&self) -> Needs {
-        let is_open = matches!(self.phase, Phase::Asking { .. } | Phase::Holding(_));
+        let is_open = matches!(
+            self.phase,
+            Phase::Asking { .. } | Phase::Holding(_) | Phase::Comparing(_)
+        );
         let is_hashing = matches!(self.phase, Phase::Hashing { .. });
         let awaits_head = is_open && self.response.is_none();
 
@@ -216,17 +228,16 @@ impl Shadow {
             return;
         };
 
-        let has_room = held.grow(chunk.len() as u64).is_ok();
-        let is_invalid_call = match call {
-            Some(call) => call
-                .on_part(chunk, chunk.len(), &self.rule, cx.now)
-                .is_err(),
-            None => false,
+        let room = held.grow(chunk.len() as u64).map_err(Rejection::no_room);
+        let framing = match call {
+            Some(call) => call.on_part(chunk, chunk.len(), &self.rule, cx.now),
+            None => Ok(()),
         };
-        if !has_room || is_invalid_call || held.bytes() > self.rule.max_request_body_bytes {
-            cx.count(Counter::ShadowRejected);
-            self.phase = Phase::Done;
-            return;
+        if let Err(rejection) = framing.and(room) {
+            return self.reject(rejection, cx);
+        }
+        if held.bytes() > self.rule.max_request_body_bytes {
+            return self.reject(too_large(&self.rule), cx);
         }
 
         if hasher.takes_whole_body() {
@@ -239,6 +250,23 @@ impl Shadow {
         if end {
             self.request_claim(cx);
         }
+    }
+
+    /// Stops following a request that `enforce` would have refused before its claim.
+    fn reject(&mut self, rejection: Rejection, cx: &mut StepContext<'_>) {
+        report::unclaimed(Unclaimed::Refused(rejection), &self.rule, cx);
+        self.phase = Phase::Done;
+    }
+
+    /// Sets the access log's line to what `enforce` would have written.
+    fn log(&self, outcome: &str, attempt: u32, cx: &mut StepContext<'_>) {
+        cx.log(&report::entry(outcome, &self.rule, attempt, &self.key));
+    }
+
+    /// Reports a request that `enforce` would have answered itself after its claim.
+    fn report_answer(&self, counter: Counter, outcome: &str, cx: &mut StepContext<'_>) {
+        cx.count(counter);
+        self.log(outcome, 0, cx);
     }
 
     /// Finishes the fingerprint and requests the claim. The phase becomes `Done` instead if
@@ -254,8 +282,10 @@ impl Shadow {
         else {
             return;
         };
-        if call.is_some() && check_ended(&body, &self.rule).is_err() {
-            return cx.count(Counter::ShadowRejected);
+        if call.is_some()
+            && let Err(rejection) = check_ended(&body, &self.rule)
+        {
+            return self.reject(rejection, cx);
         }
 
         hasher.update_body(&body);
@@ -274,8 +304,7 @@ impl Shadow {
                     self.client_key = identity.client_key;
                     self.key = identity.key;
                 }
-                Err(Unclaimed::Passed(_)) => return,
-                Err(Unclaimed::Refused(_)) => return cx.count(Counter::ShadowRejected),
+                Err(why) => return report::unclaimed(why, &self.rule, cx),
             }
         }
 
@@ -296,6 +325,7 @@ impl Shadow {
             digests,
             ended: None,
         };
+        self.log(UNDECIDED, 0, cx);
         cx.push(Effect::Store(StoreOp::Claim(claim)));
     }
 
@@ -305,6 +335,10 @@ impl Shadow {
         match (std::mem::replace(&mut self.phase, Phase::Done), answer) {
             (Phase::Asking { digests, ended }, StoreAnswer::Claim(answer)) => {
                 self.on_claim_answered(&digests, ended, answer, cx);
+            }
+            // This claim protects nothing, so its loss must not raise the alert of `claims_lost`.
+            (Phase::Holding(_), StoreAnswer::Renew(Ok(WriteReply::Stale))) => {
+                cx.count(Counter::StaleWrites);
             }
             (Phase::Holding(mut lease), StoreAnswer::Renew(answer)) => {
                 lease.on_renewed(&answer, cx);
@@ -320,6 +354,7 @@ impl Shadow {
                 phase @ (Phase::Hashing { .. }
                 | Phase::Asking { .. }
                 | Phase::Holding(_)
+                | Phase::Comparing(_)
                 | Phase::Ending
                 | Phase::Done),
                 StoreAnswer::Claim(_) | StoreAnswer::Renew(_) | StoreAnswer::End(_),
@@ -339,7 +374,7 @@ impl Shadow {
         answer: Result<ClaimReply, StoreError>,
         cx: &mut StepContext<'_>,
     ) {
-        let counter = match answer {
+        let (counter, outcome) = match answer {
             Ok(ClaimReply::Claimed { attempt }) => {
                 let fingerprint = cx.env.protection.fingerprint(digests.current);
                 let claim = ClaimRef {
@@ -367,22 +402,31 @@ impl Shadow {
                 .all()
                 .any(|plain| cx.env.protection.is_of(found, plain)) =>
             {
-                Counter::ShadowMismatches
+                (Counter::ShadowMismatches, "mismatch")
             }
-            Ok(ClaimReply::InFlight { .. }) => Counter::ShadowConflicts,
-            Ok(ClaimReply::Abandoned { .. } | ClaimReply::Failed { .. }) => {
-                Counter::ShadowFailedReplies
-            }
+            Ok(ClaimReply::InFlight { .. }) => (Counter::ShadowConflicts, "in_flight"),
+            Ok(ClaimReply::Abandoned { .. }) => (Counter::ShadowFailedReplies, "abandoned"),
+            Ok(ClaimReply::Failed { .. }) => (Counter::ShadowFailedReplies, "failed"),
             Ok(ClaimReply::Completed { response, .. }) => {
-                return self.on_completed(response, cx);
+                return self.on_completed(response, ended, cx);
             }
-            Err(StoreError::Full | StoreError::OverShare) => Counter::ShadowRejected,
-            Err(StoreError::Unavailable | StoreError::Unreadable | StoreError::Interrupted) => {
-                Counter::StoreErrors
+            Err(StoreError::Full) => return self.report_quota(QuotaError::Full, cx),
+            Err(StoreError::OverShare) => return self.report_quota(QuotaError::OverShare, cx),
+            Err(StoreError::Unreadable) => (Counter::StoreErrors, "store_unreadable"),
+            Err(StoreError::Unavailable | StoreError::Interrupted) => {
+                (Counter::StoreErrors, "store_unavailable")
             }
         };
 
-        cx.count(counter);
+        self.report_answer(counter, outcome, cx);
+    }
+
+    fn report_quota(&self, why: QuotaError, cx: &mut StepContext<'_>) {
+        let outcome = match why {
+            QuotaError::Full => "store_full",
+            QuotaError::OverShare => "over_share",
+        };
+        self.report_answer(Counter::ShadowRejected, outcome, cx);
     }
 
     /// Holds the claim, unless its record exceeds a quota. `ended` is set if the response has come first.
@@ -392,10 +436,12 @@ impl Shadow {
         ended: Option<(Outcome, Kept)>,
         cx: &mut StepContext<'_>,
     ) {
-        if claim.attempt == 1 && cx.env.records.add(&claim, &self.rule, 0, cx.now).is_err() {
+        if claim.attempt == 1
+            && let Err(why) = cx.env.records.add(&claim, &self.rule, 0, cx.now)
+        {
             self.phase = Phase::Ending;
             cx.push(Effect::Store(StoreOp::End(claim, Write::Release)));
-            return cx.count(Counter::ShadowRejected);
+            return self.report_quota(why, cx);
         }
 
         self.phase = Phase::Holding(Lease::new(
@@ -415,16 +461,23 @@ impl Shadow {
         }
 
         cx.count(Counter::ShadowExecuted);
+        self.log("executing", claim.attempt, cx);
         if let Some((outcome, kept)) = ended {
             self.end_claim(outcome, kept, cx);
         }
     }
 
-    /// Counts what `enforce` would have made of a completed record with this `response`.
-    fn on_completed(&self, response: Vec<u8>, cx: &mut StepContext<'_>) {
+    /// Counts what `enforce` would have made of a completed record with this `response`, and
+    /// compares its status with that of the retry's own response, once that has `ended`.
+    fn on_completed(
+        &mut self,
+        response: Vec<u8>,
+        ended: Option<(Outcome, Kept)>,
+        cx: &mut StepContext<'_>,
+    ) {
         let encoded = cx.env.inflate(response).unwrap_or_default();
         let Ok(stored) = StoredResponse::decode(&encoded) else {
-            return cx.count(Counter::StoreErrors);
+            return self.report_answer(Counter::StoreErrors, "store_unreadable", cx);
         };
 
         // The only header of a shadow record is the hash of its request's raw body.
@@ -437,9 +490,14 @@ impl Shadow {
         }
 
         if stored.body.is_some() {
-            cx.count(Counter::ShadowReplayed);
+            self.report_answer(Counter::ShadowReplayed, "replayed", cx);
         } else {
-            cx.count(Counter::ShadowNotKeptReplies);
+            self.report_answer(Counter::ShadowNotKeptReplies, "response_not_kept", cx);
+        }
+
+        self.phase = Phase::Comparing(Status::of_record(&stored));
+        if let Some((outcome, kept)) = ended {
+            self.end_claim(outcome, kept, cx);
         }
     }
 
@@ -457,6 +515,10 @@ impl Shadow {
             ResponseSource::Failed(reason) => {
                 return self.end_claim(Outcome::Failed(reason), Kept::Nothing, cx);
             }
+        }
+
+        if let Some(headers) = headers {
+            cx.warn_of_unstable_scope(&self.rule, headers);
         }
 
         let head = ResponseHead {
@@ -500,9 +562,9 @@ impl Shadow {
         };
 
         capture.end(&self.rule);
-        self.note_verdict(capture.verdict(), cx);
+        self.note_response(&capture, cx);
 
-        let status = capture.verdict().status;
+        let status = Status::of_response(&capture);
         let kept = if capture.is_whole() {
             Kept::Whole(status)
         } else {
@@ -511,9 +573,10 @@ impl Shadow {
         self.end_claim(capture.outcome(), kept, cx);
     }
 
-    fn note_verdict(&mut self, verdict: &Verdict, cx: &mut StepContext<'_>) {
-        self.terms = verdict.terms;
-        report_objection(verdict, &self.rule, cx);
+    fn note_response(&mut self, capture: &Capture, cx: &mut StepContext<'_>) {
+        self.terms = capture.verdict().terms;
+        self.temporary_error = capture.temporary_error();
+        report_objection(capture.verdict(), &self.rule, cx);
     }
 
     /// Ends the claim when the stream closes, unless the response has ended it already.
@@ -527,11 +590,11 @@ impl Shadow {
         };
 
         if let Some(capture) = self.response.take() {
-            self.note_verdict(capture.verdict(), cx);
+            self.note_response(&capture, cx);
         }
 
         match &self.phase {
-            Phase::Hashing { .. } => self.phase = Phase::Done,
+            Phase::Hashing { .. } | Phase::Comparing(_) => self.phase = Phase::Done,
             Phase::Asking { ended: None, .. } | Phase::Holding(_) => {
                 self.end_claim(outcome, Kept::Nothing, cx)
             }
@@ -547,15 +610,14 @@ impl Shadow {
         } else if let Phase::Hashing {
             call: Some(call), ..
         } = &self.phase
-            && call.on_ticked(&self.rule, cx.now).is_err()
+            && let Err(rejection) = call.on_ticked(&self.rule, cx.now)
         {
-            cx.count(Counter::ShadowRejected);
-            self.phase = Phase::Done;
+            self.reject(rejection, cx);
         }
     }
 
-    /// Sends the claim's final write. If the store has yet to answer the claim, keeps the outcome
-    /// until it does.
+    /// Sends the claim's final write, or compares a retry with its first try. If the store has yet
+    /// to answer the claim, keeps the outcome until it does.
     fn end_claim(&mut self, outcome: Outcome, kept: Kept, cx: &mut StepContext<'_>) {
         match std::mem::replace(&mut self.phase, Phase::Ending) {
             Phase::Asking { digests, .. } => {
@@ -564,40 +626,48 @@ impl Shadow {
                     ended: Some((outcome, kept)),
                 };
             }
-            Phase::Holding(lease) => {
-                let write = match self.terms.claim_end(&self.rule, outcome) {
-                    ClaimEnd::Complete => Write::Complete {
-                        response: encode_response(kept, &self.body_hash),
-                        record_ttl: self.terms.record_ttl(&self.rule),
-                    },
-                    ClaimEnd::Fail(reason) => Write::Fail {
-                        reason,
-                        failed_ttl: self.terms.failed_ttl(&self.rule, reason),
-                        error: None,
-                    },
-                    ClaimEnd::Release(_) => Write::Release,
-                };
-
-                cx.env.records.end(&lease.claim, &write, &self.rule, cx.now);
-                cx.push(Effect::Store(StoreOp::End(lease.claim, write)));
+            Phase::Holding(lease) => self.write_outcome(lease.claim, outcome, kept, cx),
+            Phase::Comparing(first) => {
+                if let Some(retry) = kept.status() {
+                    report::compare(first, retry, &self.rule, &self.key, cx);
+                }
+                self.phase = Phase::Done;
             }
             phase @ (Phase::Hashing { .. } | Phase::Ending | Phase::Done) => {
                 self.phase = phase;
             }
         }
     }
-}
 
-/// Encodes the response of a shadow record: the status, an empty body if a replay would have been
-/// possible, and `body_hash`, if there is one, as its only header.
-fn encode_response(kept: Kept, body_hash: &[u8]) -> Rc<[u8]> {
-    let headers = (!body_hash.is_empty()).then_some((&b"spelling"[..], body_hash));
-    let bytes = match kept {
-        Kept::Whole(status) => {
-            ResponseEncoder::begin(status, headers, None).map(ResponseEncoder::finish)
+    /// Sends the claim's final write, and reports how it ends.
+    fn write_outcome(
+        &self,
+        claim: ClaimRef,
+        outcome: Outcome,
+        kept: Kept,
+        cx: &mut StepContext<'_>,
+    ) {
+        let end = self.terms.claim_end(&self.rule, outcome);
+        self.log(&report::outcome_of_end(end), claim.attempt, cx);
+
+        if let (ClaimEnd::Complete, Some(error)) = (end, self.temporary_error) {
+            cx.count(Counter::StoredWithRetryAfter);
+            report::warn_of_temporary_error(error, &self.rule, cx);
         }
-        Kept::Tombstone(status) => ResponseEncoder::tombstone(status, headers),
-        Kept::Nothing => None,
-    };
-    Rc::from(bytes.unwrap_or_default())
+
+        let write = match end {
+            ClaimEnd::Complete => Write::Complete {
+                response: kept.encode(&self.body_hash),
+                record_ttl: self.terms.record_ttl(&self.rule),
+            },
+            ClaimEnd::Fail(reason) => Write::Fail {
+                reason,
+                failed_ttl: self.terms.failed_ttl(&self.rule, reason),
+                error: None,
+            },
+            ClaimEnd::Release(_) => Write::Release,
+        };
+        cx.env.records.end(&claim, &write, &self.rule, cx.now);
+        cx.push(Effect::Store(StoreOp::End(claim, write)));
+    }
 }

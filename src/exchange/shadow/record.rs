@@ -1,0 +1,115 @@
+//! What a shadow record keeps in place of a response, and how a retry's status is compared with it.
+
+use std::fmt;
+use std::rc::Rc;
+
+use crate::encoding::digits::parse_decimal;
+use crate::http::grpc::{self, Code};
+use crate::record::codec::{ResponseEncoder, StoredResponse};
+use crate::response::capture::Capture;
+use crate::response::temporary::TemporaryError;
+
+/// The HTTP status of a gRPC response, whatever has happened.
+const GRPC_HTTP_STATUS: u16 = 200;
+
+/// The status of a response of the service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Status {
+    Http(u16),
+    Grpc(Code),
+}
+
+/// What `enforce` would have kept of a response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kept {
+    Nothing,
+    Whole(Status),
+    Tombstone(Status),
+}
+
+impl Status {
+    pub fn of_response(capture: &Capture) -> Self {
+        match capture.grpc_status().and_then(Code::from_number) {
+            Some(code) => Self::Grpc(code),
+            None => Self::Http(capture.verdict().status),
+        }
+    }
+
+    pub fn of_record(stored: &StoredResponse<'_>) -> Self {
+        let code = stored
+            .trailers
+            .first()
+            .and_then(|(_, digits)| parse_decimal(digits))
+            .and_then(|number| u32::try_from(number).ok())
+            .and_then(Code::from_number);
+
+        code.map_or(Self::Http(stored.status), Self::Grpc)
+    }
+
+    /// Whether the two are known to differ. A tombstone, and a record of version 0.5.0, have only
+    /// the HTTP status of a gRPC response.
+    pub fn differs_from(self, other: Self) -> bool {
+        match (self, other) {
+            (Self::Http(status), Self::Grpc(_)) | (Self::Grpc(_), Self::Http(status)) => {
+                status != GRPC_HTTP_STATUS
+            }
+            (Self::Http(_), Self::Http(_)) | (Self::Grpc(_), Self::Grpc(_)) => self != other,
+        }
+    }
+
+    /// Returns `None` for a success or a redirect.
+    pub const fn error(self) -> Option<TemporaryError> {
+        match self {
+            Self::Http(..400) | Self::Grpc(Code::Ok) => None,
+            Self::Http(status) => Some(TemporaryError::Http(status)),
+            Self::Grpc(code) => Some(TemporaryError::Grpc(code)),
+        }
+    }
+
+    const fn http(self) -> u16 {
+        match self {
+            Self::Http(status) => status,
+            Self::Grpc(_) => GRPC_HTTP_STATUS,
+        }
+    }
+}
+
+impl fmt::Display for Status {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Http(status) => write!(f, "{status}"),
+            Self::Grpc(code) => f.write_str(code.name()),
+        }
+    }
+}
+
+impl Kept {
+    pub const fn status(self) -> Option<Status> {
+        match self {
+            Self::Nothing => None,
+            Self::Whole(status) | Self::Tombstone(status) => Some(status),
+        }
+    }
+
+    /// Encodes the response of a shadow record: the status, an empty body if a replay would have
+    /// been possible, and `body_hash`, if there is one, as its only header. Version 0.5.0 takes any
+    /// header for that hash, so a gRPC status can only be a trailer.
+    pub fn encode(self, body_hash: &[u8]) -> Rc<[u8]> {
+        let headers = (!body_hash.is_empty()).then_some((&b"spelling"[..], body_hash));
+
+        let bytes = match self {
+            Self::Whole(Status::Http(status)) => {
+                ResponseEncoder::begin(status, headers, None).map(ResponseEncoder::finish)
+            }
+            Self::Whole(Status::Grpc(code)) => {
+                let digits = code.number().to_string();
+                let trailers = [(grpc::STATUS.as_bytes(), digits.as_bytes())];
+                ResponseEncoder::begin(GRPC_HTTP_STATUS, headers, None)
+                    .and_then(|encoder| encoder.finish_with_trailers(trailers))
+            }
+            Self::Tombstone(status) => ResponseEncoder::tombstone(status.http(), headers),
+            Self::Nothing => None,
+        };
+        Rc::from(bytes.unwrap_or_default())
+    }
+}
