@@ -118,6 +118,9 @@ metrics! {
         ClaimsLost = "claims_lost",
         /// Completed records whose response was not stored.
         Tombstones = "tombstones",
+        /// Completed records whose response asked for a retry: a 4xx with `Retry-After` or `x-should-retry: true`, or a gRPC
+        /// error with a pushback. Each retry gets that response again.
+        StoredWithRetryAfter = "stored_with_retry_after",
         /// Store operations without a usable reply.
         StoreErrors = "store_errors",
         /// 503: no room for a new record.
@@ -162,6 +165,9 @@ metrics! {
         ShadowExecuted = "shadow.executed",
         /// Shadow mode: would have been replayed.
         ShadowReplayed = "shadow.replayed",
+        /// Shadow mode: retries that would have been answered from a completed record, and got another status from the service than
+        /// their first try. They also count in `shadow.replayed` or `shadow.not_kept_replies`.
+        ShadowOtherStatus = "shadow.other_status",
         /// Shadow mode: would have got 409 in-flight.
         ShadowConflicts = "shadow.conflicts",
         /// Shadow mode: would have got 422.

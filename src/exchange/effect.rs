@@ -147,6 +147,10 @@ pub enum Warning {
     ScopeOfOneRequest,
     /// `jwt_authn` can't get the keys that verify tokens.
     TokenKeysMissing,
+    /// A response that asks for a retry is stored.
+    TemporaryErrorStored,
+    /// `enforce` would replay an error that asked for a retry, or whose retry has succeeded.
+    TemporaryErrorInShadow,
     ControlMalformed,
     /// A control header releases a 2xx without the rule's consent.
     ControlReleasesSuccess,
@@ -273,6 +277,13 @@ impl Warning {
             }
             Self::TokenKeysMissing => {
                 "requests get 503, because jwt_authn can't fetch the keys that verify their tokens"
+            }
+            Self::TemporaryErrorStored => {
+                "the service asked for a retry, but its response was stored, so each retry gets it again"
+            }
+            Self::TemporaryErrorInShadow => {
+                "in shadow mode, an error asked for a retry, or its retry succeeded. Once the rule is enforced, each retry \
+                 gets that error again"
             }
             Self::ControlMalformed => {
                 "a control header is malformed, and was ignored: expected a dictionary (RFC 9651) of at most 1024 bytes, \

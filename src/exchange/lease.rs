@@ -93,6 +93,11 @@ impl Lease {
     pub fn note_response(&mut self, response: &Capture, cx: &mut StepContext<'_>) {
         self.terms = response.verdict().terms;
         report_objection(response.verdict(), &self.rule, cx);
+        if let Some(error) = response.temporary_error() {
+            cx.count(Counter::StoredWithRetryAfter);
+            let advice = error.advice(&self.rule);
+            cx.push(Effect::WarnOfRule(Warning::TemporaryErrorStored, advice));
+        }
 
         if self.rule.labels.has(LabelWord::Error) && cx.env.stores_labels(&self.rule) {
             let ClaimRef { key, owner, .. } = &self.claim;

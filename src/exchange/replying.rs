@@ -2,6 +2,7 @@
 
 use super::{Effect, LogEntry, LogOutcome, State, StepContext};
 use crate::config::Rule;
+use crate::http::header_names::{OUTCOME_HEADER, UNKNOWN_OUTCOME};
 use crate::http::headers::HeaderBlock;
 use crate::metrics::Counter;
 use crate::quota::budget::QuotaError;
@@ -95,6 +96,14 @@ impl StepContext<'_> {
     ) -> Result<LocalReply, Problem> {
         self.refusal_context
             .answer(reply, end, &self.env.config, key)
+    }
+
+    /// Adds the header to the arriving response which says that the request may have taken effect.
+    pub(super) fn mark_outcome_unknown(&mut self) {
+        self.push(Effect::SetResponseHeader(
+            OUTCOME_HEADER,
+            UNKNOWN_OUTCOME.to_vec(),
+        ));
     }
 
     /// Sends a reply, and returns the state that waits for Envoy to build the response from it.

@@ -71,9 +71,9 @@ impl Forwarded {
             ResponseSource::Upstream => {}
             // The route itself redirected.
             ResponseSource::NotSent if is_sent_elsewhere(&lease.rule, facts.status) => {}
-            ResponseSource::NotSent => return lease.end_stream(Outcome::NotSent, None, true, cx),
+            ResponseSource::NotSent => return lease.end_with_local_reply(Outcome::NotSent, cx),
             ResponseSource::Failed(reason) => {
-                return lease.end_stream(Outcome::Failed(reason), None, true, cx);
+                return lease.end_with_local_reply(Outcome::Failed(reason), cx);
             }
         }
 
@@ -96,6 +96,9 @@ impl Forwarded {
             is_from_listener: false,
         };
         let capture = Capture::start(head, &lease.rule, &lease.client_key, purpose);
+        if lease.is_unknown(capture.outcome_by_head(headers), capture.verdict().terms) {
+            cx.mark_outcome_unknown();
+        }
 
         let responding = Responding::new(lease, started, capture);
         if end {
@@ -103,6 +106,16 @@ impl Forwarded {
         } else {
             State::Responding(Box::new(responding))
         }
+    }
+}
+
+impl Lease {
+    /// Ends the claim of a request that Envoy has answered itself.
+    fn end_with_local_reply(self, outcome: Outcome, cx: &mut StepContext<'_>) -> State {
+        if self.is_unknown(outcome, self.terms) {
+            cx.mark_outcome_unknown();
+        }
+        self.end_stream(outcome, None, true, cx)
     }
 }
 

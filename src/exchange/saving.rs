@@ -13,12 +13,14 @@ use crate::config::{Commit, Rule};
 use crate::http::headers::HeaderBlock;
 use crate::metrics::Counter;
 use crate::quota::budget::Reservation;
+use crate::record::Reason;
 use crate::record::codec::{StoredResponse, is_tombstone};
 use crate::response::capture::Captured;
 use crate::response::outcome::{ClaimEnd, Outcome};
 use crate::response::refusal::Problem;
 use crate::response::replay::EXECUTED;
 use crate::response::reply::{LocalReply, restore_headers};
+use crate::response::verdict::RecordTerms;
 use crate::store::{ClaimRef, StoreError, Write, WriteReply, count_stale};
 
 /// The claim's final write is pending.
@@ -111,6 +113,22 @@ impl Lease {
                 Outcome::Failed(reason)
             }
             Outcome::Completed | Outcome::Failed(_) => outcome,
+        }
+    }
+
+    /// Whether the client must be told that its request may have taken effect. With `on_failure:
+    /// release`, the operator vouches that the service's own errors have none.
+    pub fn is_unknown(&self, outcome: Outcome, terms: RecordTerms) -> bool {
+        let outcome = self.overall_outcome(outcome, true);
+        match outcome {
+            Outcome::Failed(Reason::Status(_)) => {
+                matches!(terms.claim_end(&self.rule, outcome), ClaimEnd::Fail(_))
+            }
+            Outcome::Failed(_) => true,
+            Outcome::Completed
+            | Outcome::NotProcessed
+            | Outcome::SentElsewhere
+            | Outcome::NotSent => false,
         }
     }
 
@@ -319,7 +337,12 @@ impl Saving {
             Delivery::Stream { .. } => cx.count(Counter::UnexpectedEvents),
             Delivery::Before(own_head) => restore_own_head(own_head.take(), headers, cx),
             // Envoy has already replied to the client.
-            Delivery::After { .. } | Delivery::NoClient => self.delivery.lose_client(),
+            Delivery::After { .. } | Delivery::NoClient => {
+                if !matches!(self.write, Write::Release) {
+                    cx.mark_outcome_unknown();
+                }
+                self.delivery.lose_client();
+            }
         }
     }
 

@@ -10,6 +10,10 @@ pub const REFUSAL_HEADER: &str = "x-idempotency-refusal";
 pub const ATTEMPT_HEADER: &str = "x-idempotency-attempt";
 /// Marks requests and responses that went through without protection.
 pub const PROTECTION_HEADER: &str = "idempotency-protection";
+/// Marks the response of a request that may have taken effect, whatever its status says.
+pub const OUTCOME_HEADER: &str = "idempotent-outcome";
+/// The only value of [`OUTCOME_HEADER`].
+pub const UNKNOWN_OUTCOME: &[u8] = b"unknown";
 /// Asks the Lua filter behind the Wasm module to give a local reply a body.
 pub const NEEDS_BODY: &str = "x-idempotency-needs-body";
 /// `%RESPONSE_CODE_DETAILS%` of the execution listener.

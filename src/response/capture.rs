@@ -6,16 +6,17 @@
 
 use super::event_stream::{LastEvent, is_compressed, is_event_stream};
 use super::grpc_status::{Ending, GrpcHead, code_of, is_protected_grpc, message_of};
-use super::intermediary::inflate_if_gzip;
+use super::intermediary::{inflate_if_gzip, is_passed_on_by_envoy};
 use super::kept::Kept;
 pub(crate) use super::kept::{Captured, Purpose};
-use super::mcp::Progress;
+use super::mcp::{CallEnding, Progress};
 use super::outcome::{
     ClosingFacts, MAX_ERROR_PREFIX_BYTES, Outcome, UNREADABLE, closed_reason, may_be_intermediary,
     may_become_intermediary, may_report_loss,
 };
 use super::refusal::{lone_head_refusal_mark, refusal_mark};
 use super::replay::with_grpc_status;
+use super::temporary::{TemporaryError, asks_for_retry, has_pushback};
 use super::verdict::Verdict;
 use crate::config::{Rule, StatusMeaning};
 use crate::http::grpc::ends_in_trailers;
@@ -37,6 +38,8 @@ pub(crate) struct Capture {
     is_head_undecided: bool,
     /// An upstream Envoy's error may stand anywhere in the body.
     may_report_loss: bool,
+    /// The head, or the status of a gRPC response, tells the client to try again.
+    asks_for_retry: bool,
     is_grpc: bool,
     /// Set until the status of a gRPC response has come.
     grpc_head: Option<GrpcHead>,
@@ -189,6 +192,7 @@ impl Capture {
                 && announced != Some(0)
                 && may_be_intermediary(head.header("server"), head.header("content-type")),
             may_report_loss: announced != Some(0) && may_report_loss(status, head.header("server")),
+            asks_for_retry: headers.is_some_and(|headers| asks_for_retry(status, headers)),
             is_grpc,
             grpc_head,
             grpc_status: None,
@@ -215,6 +219,38 @@ impl Capture {
     /// of a gRPC response comes last.
     pub const fn verdict(&self) -> &Verdict {
         &self.verdict
+    }
+
+    /// Returns the error of a response that asks for a retry, but is replayed by its status. A
+    /// service that has stated the outcome in a header wants that replay.
+    pub fn temporary_error(&self) -> Option<TemporaryError> {
+        if !self.asks_for_retry
+            || self.verdict.terms.stated.is_some()
+            || self.outcome() != Outcome::Completed
+        {
+            return None;
+        }
+
+        match self.grpc_status {
+            Some(code) => TemporaryError::of_grpc(code),
+            None => Some(TemporaryError::Http(self.verdict.status)),
+        }
+    }
+
+    /// Returns the outcome as far as the response's head shows it. What looks like another Envoy's
+    /// own error counts as a lost request, because only the body can prove the opposite.
+    pub fn outcome_by_head(&self, headers: Option<&HeaderBlock>) -> Outcome {
+        let is_envoys_own = self.is_head_undecided || !headers.is_some_and(is_passed_on_by_envoy);
+        if self.may_report_loss && is_envoys_own {
+            self.outcome_without_body()
+        } else {
+            self.outcome()
+        }
+    }
+
+    /// Returns the `grpc-status` of a gRPC response, once that has come.
+    pub const fn grpc_status(&self) -> Option<u32> {
+        self.grpc_status
     }
 
     /// Returns the label `error` of a failure.
@@ -337,6 +373,7 @@ impl Capture {
         };
 
         self.grpc_status = ending.lines().and_then(code_of);
+        self.asks_for_retry = ending.lines().is_some_and(has_pushback);
         self.verdict = head.classify(ending, rule);
         self.error_prefix = if self.verdict.may_be_proxy_error {
             ending.lines().map(message_of)
@@ -351,13 +388,15 @@ impl Capture {
         }
     }
 
-    /// Returns the outcome of a response that has ended. An MCP response that asks for a retry
-    /// counts as not processed, unless the service has stated an outcome in a header.
+    /// Returns the outcome of a response that has ended. An MCP response can overrule its status,
+    /// unless the service has stated an outcome in a header.
     pub fn outcome(&self) -> Outcome {
-        if self.verdict.terms.stated.is_none()
-            && self.mcp.as_deref().is_some_and(Progress::asks_for_retry)
-        {
-            return Outcome::NotProcessed;
+        if self.verdict.terms.stated.is_none() {
+            match self.mcp.as_deref().and_then(Progress::ending) {
+                Some(CallEnding::AsksForRetry) => return Outcome::NotProcessed,
+                Some(CallEnding::Cancelled) => return Outcome::Failed(Reason::ClientGone),
+                Some(CallEnding::Answered) | None => {}
+            }
         }
 
         self.verdict.outcome(

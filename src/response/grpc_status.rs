@@ -18,7 +18,7 @@ use crate::http::protocol::is_grpc;
 use crate::record::Reason;
 
 const MESSAGE: &str = "grpc-message";
-const PUSHBACK: &str = "grpc-retry-pushback-ms";
+pub(super) const PUSHBACK: &str = "grpc-retry-pushback-ms";
 
 /// What the head of a gRPC response contributes to its verdict.
 #[derive(Debug)]

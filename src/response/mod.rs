@@ -18,4 +18,5 @@ mod refusal_text;
 pub mod replay;
 pub mod reply;
 mod source;
+pub(crate) mod temporary;
 pub mod verdict;

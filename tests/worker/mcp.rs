@@ -193,6 +193,28 @@ fn only_an_answer_after_which_the_protocol_retries_lets_the_call_run_again() {
 }
 
 #[test]
+fn a_cancelled_call_has_an_unknown_outcome() {
+    for (code, message, expected) in [
+        (-32800, "stopped", "failed.client_gone"),
+        (0, "Request cancelled", "failed.client_gone"),
+        (0, "no such account", "replayed"),
+    ] {
+        let error = json!({"jsonrpc": "2.0", "id": 1, "error": {"code": code, "message": message}});
+        for (media_type, body) in [
+            (JSON, error.to_string()),
+            (STREAM, format!("data: {error}\n\n")),
+        ] {
+            for mut first in first_calls() {
+                first
+                    .proxy
+                    .respond_with(first.first, 200, &[media_type], &body);
+                first.assert_retry(expected, &body);
+            }
+        }
+    }
+}
+
+#[test]
 fn a_stream_without_its_result_is_refused() {
     for (is_cut, expected) in [(true, "424 failed"), (false, "409 response-not-kept")] {
         for mut first in first_calls() {

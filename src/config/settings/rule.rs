@@ -168,7 +168,7 @@ settings! {
         /// Responses that are kept and replayed.
         replay_statuses: Vec<ListedStatus> [REPLAYED] = ["2xx", "3xx", "4xx"];
         /// Responses that mean "not processed": nothing is kept, and a retry runs again. A status here wins over its
-        /// class in `replay_statuses`, and must not also be listed there: to replay one of the defaults, list the others.
+        /// class in `replay_statuses`, and must not also be listed there. Your list replaces the default, so repeat that in it.
         /// 307 and 308 always mean this, unless `replay_statuses` lists them singly: the client sends the same request to
         /// another target.
         release_statuses: Vec<ListedStatus> [RELEASED] = [401, 407, 408, 421, 425, 429, 501, 503];

@@ -162,11 +162,20 @@ impl Executing {
         }
     }
 
-    /// Notes that the client no longer waits: it has left, or is getting a response with these
-    /// `headers`. If that response is the filter's own 504, restores its headers.
-    pub fn lose_client(&mut self, headers: Option<&HeaderBlock>, cx: &mut StepContext<'_>) {
+    /// Notes that the client no longer waits.
+    pub fn lose_client(&mut self) {
         self.client_waits = false;
+        self.own_head = None;
+    }
+
+    /// Handles a response that the client gets while the execution goes on: the filter's own 504,
+    /// or a reply of Envoy, such as the 408 after its idle timeout.
+    pub fn on_response_head(&mut self, headers: Option<&HeaderBlock>, cx: &mut StepContext<'_>) {
+        if self.client_waits {
+            cx.mark_outcome_unknown();
+        }
         restore_own_head(self.own_head.take(), headers, cx);
+        self.lose_client();
     }
 
     /// Reserves memory for a detached response body; returns `false` on failure.

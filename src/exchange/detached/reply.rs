@@ -5,6 +5,7 @@ use crate::config::Rule;
 use crate::exchange::StepContext;
 use crate::exchange::lease::Lease;
 use crate::exchange::target::Report;
+use crate::http::header_names::{OUTCOME_HEADER, UNKNOWN_OUTCOME};
 use crate::metrics::Counter;
 use crate::record::Reason;
 use crate::response::outcome::{ClaimEnd, Outcome};
@@ -45,7 +46,15 @@ pub(super) fn reply_for(
         | Outcome::NotSent
         | Outcome::Failed(_) => {
             let not_kept = not_kept(&response, end);
-            let answer = match as_reply(response, protected, &lease.rule) {
+            let mut marks = Vec::new();
+            if !protected {
+                marks.push((PROTECTION_HEADER.as_bytes(), b"none".as_slice()));
+            }
+            if lease.is_unknown(outcome, lease.terms) {
+                marks.push((OUTCOME_HEADER.as_bytes(), UNKNOWN_OUTCOME));
+            }
+
+            let answer = match as_reply(response, &marks, &lease.rule) {
                 Some(reply) => cx.adapt_reply(reply, end, key),
                 None => Err(not_kept),
             };
@@ -65,8 +74,13 @@ fn not_kept(response: &ExecutionResponse<'_>, end: ClaimEnd) -> Problem {
     }
 }
 
-/// Converts the response to a local reply; `None` if a part of it is missing or doesn't fit.
-fn as_reply(response: ExecutionResponse<'_>, protected: bool, rule: &Rule) -> Option<LocalReply> {
+/// Converts the response to a local reply, in which the filter's `marks` replace the headers of
+/// their names. Returns `None` if a part of it is missing or doesn't fit.
+fn as_reply(
+    response: ExecutionResponse<'_>,
+    marks: &[(&[u8], &[u8])],
+    rule: &Rule,
+) -> Option<LocalReply> {
     let status = response.status();
     let headers = response.headers;
     let body = response.body?;
@@ -81,9 +95,9 @@ fn as_reply(response: ExecutionResponse<'_>, protected: bool, rule: &Rule) -> Op
     } else {
         trailers.iter().filter(is_passed).collect()
     };
-    if !protected {
-        lines.retain(|(name, _)| *name != PROTECTION_HEADER.as_bytes());
-        lines.push((PROTECTION_HEADER.as_bytes(), b"none"));
+    for &(mark, value) in marks {
+        lines.retain(|(name, _)| *name != mark);
+        lines.push((mark, value));
     }
 
     if !fit_a_reply(lines.iter().copied()) {

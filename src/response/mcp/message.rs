@@ -8,6 +8,22 @@ use crate::encoding::json_tokens::find_members;
 /// (until 2025-11-25) when the user has visited a URL.
 const ERRORS_BEFORE_A_RETRY: [&[u8]; 4] = [b"-32020", b"-32021", b"-32022", b"-32042"];
 
+/// The error with which a server ends a call that its client has cancelled.
+const REQUEST_CANCELLED: &[u8] = b"-32800";
+/// The message of that error. Version 1 of the Python package `mcp` sends it with the code 0.
+const CANCELLED_MESSAGE: &[u8] = br#""Request cancelled""#;
+
+/// What a JSON-RPC response says about its call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::response) enum CallEnding {
+    /// The response is the call's result or error.
+    Answered,
+    /// The call is unfinished, and goes on with another request.
+    AsksForRetry,
+    /// The tool was interrupted, perhaps after its effect.
+    Cancelled,
+}
+
 pub(super) struct Response<'a> {
     text: &'a [u8],
     id: Range<usize>,
@@ -34,10 +50,19 @@ impl<'a> Response<'a> {
         })
     }
 
-    /// Whether the call is unfinished, and goes on with another request.
-    pub fn asks_for_retry(&self) -> bool {
-        member(self.result, "resultType") == Some(br#""input_required""#)
-            || member(self.error, "code").is_some_and(|code| ERRORS_BEFORE_A_RETRY.contains(&code))
+    pub fn ending(&self) -> CallEnding {
+        if member(self.result, "resultType") == Some(br#""input_required""#) {
+            return CallEnding::AsksForRetry;
+        }
+
+        match member(self.error, "code") {
+            Some(code) if ERRORS_BEFORE_A_RETRY.contains(&code) => CallEnding::AsksForRetry,
+            Some(REQUEST_CANCELLED) => CallEnding::Cancelled,
+            Some(b"0") if member(self.error, "message") == Some(CANCELLED_MESSAGE) => {
+                CallEnding::Cancelled
+            }
+            Some(_) | None => CallEnding::Answered,
+        }
     }
 
     pub fn has_id(&self, id: &str) -> bool {

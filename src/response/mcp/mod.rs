@@ -5,5 +5,6 @@ mod message;
 mod progress;
 mod replay;
 
+pub(super) use self::message::CallEnding;
 pub(super) use self::progress::Progress;
 pub(crate) use self::replay::replay_to;

@@ -354,6 +354,13 @@ impl Faulty {
             fault.status,
             "{what}: {line}"
         );
+        // Envoy sends its reply for a response that is too large past all filters.
+        if let Ok(response) = &first
+            && fault.details != "response_payload_too_large"
+        {
+            let is_marked = response.header("idempotent-outcome").is_some();
+            assert_eq!(is_marked, fault.reason.is_some(), "{what}: {line}");
+        }
         let details = line.split(' ').nth(2).unwrap();
         assert!(details.starts_with(fault.details), "{what}: {line}");
         let attempts = line.split(' ').nth(4).unwrap();

@@ -23,6 +23,7 @@ static TOLERATED: LazyLock<Tolerated> = LazyLock::new(|| load(&format!("{FOLDER}
 struct Tolerated {
     random: Vec<String>,
     timing: Vec<String>,
+    added: Vec<String>,
     different_if_detached: Vec<String>,
 }
 
@@ -114,7 +115,8 @@ impl Records {
         for fact in &mut facts {
             *fact = mask_random(scenario, &fact.replace(&exchange.key, "KEY"));
         }
-        facts.retain(|fact| matching_start(fact, &TOLERATED.timing).is_none());
+        let ignored = TOLERATED.timing.iter().chain(&TOLERATED.added);
+        facts.retain(|fact| matching_start(fact, ignored.clone()).is_none());
         facts.sort();
         facts
     }

@@ -19,6 +19,11 @@ timing:
 - "client: connection: close"
 - "span: request_size:"
 
+# The filter adds these, and `--into` lets browsers read them.
+added:
+- "client: idempotent-outcome: unknown"
+- "client: access-control-expose-headers: Idempotent-Replayed,idempotent-outcome,retry-after,x-idempotency-refusal"
+
 # Each is in "Differences from inline execution" of docs/reference/execution.md, or follows from it. A case
 # may add those that only it meets.
 different_if_detached:

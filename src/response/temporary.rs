@@ -1,0 +1,71 @@
+//! Recognises an error with which the service asks for a retry. If its rule replays that error, the
+//! retry never runs.
+
+use super::grpc_status::PUSHBACK;
+use crate::config::{Rule, StatusRules};
+use crate::encoding::digits::parse_decimal;
+use crate::http::grpc::Code;
+use crate::http::headers::HeaderBlock;
+
+/// The headers with which a service tells the SDKs of OpenAI and Stripe to retry.
+const SHOULD_RETRY: [&str; 2] = ["x-should-retry", "stripe-should-retry"];
+
+/// The status of an error that asks for a retry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TemporaryError {
+    Http(u16),
+    Grpc(Code),
+}
+
+impl TemporaryError {
+    /// Returns `None` for a success, and for a code that gRPC doesn't define.
+    pub(super) fn of_grpc(code: u32) -> Option<Self> {
+        let code = Code::from_number(code)?;
+        (code != Code::Ok).then_some(Self::Grpc(code))
+    }
+
+    /// Says which setting of `rule` would let the retry run.
+    pub fn advice(self, rule: &Rule) -> String {
+        let name = &rule.name;
+        match self {
+            Self::Http(status) => format!(
+                "rule {name}, status {status}. If such a request has no effect, {}",
+                how_to_release(status, &rule.statuses)
+            ),
+            Self::Grpc(code) => format!(
+                "rule {name}, status {}. If such a call has no effect, add it to grpc_release_statuses",
+                code.name()
+            ),
+        }
+    }
+}
+
+/// Spells out the whole list, because one with only `status` would replace the default.
+fn how_to_release(status: u16, statuses: &StatusRules) -> String {
+    let mut released = statuses.release.clone();
+    released.insert(released.partition_point(|listed| *listed < status), status);
+
+    let change = format!("set release_statuses: {released:?}");
+    if statuses.replay.contains(&status) {
+        format!("remove it from replay_statuses, and {change}")
+    } else {
+        change
+    }
+}
+
+/// Whether this is the head of a client error that asks for a retry.
+pub(super) fn asks_for_retry(status: u16, headers: &HeaderBlock) -> bool {
+    if !matches!(status, 400..500) {
+        return false;
+    }
+
+    headers.first("retry-after").is_some()
+        || SHOULD_RETRY
+            .iter()
+            .any(|name| headers.first(name) == Some(b"true"))
+}
+
+/// Whether the end of a gRPC response asks for a retry. A negative pushback forbids one.
+pub(super) fn has_pushback(fields: &HeaderBlock) -> bool {
+    fields.first(PUSHBACK).and_then(parse_decimal).is_some()
+}

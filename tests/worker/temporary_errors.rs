@@ -1,0 +1,113 @@
+//! An error that asks for a retry is replayed by default, and the operator is told.
+
+use idempotency::metrics::Counter;
+use serde_json::json;
+use simulation::proxy::{Memory, Proxy, Request};
+
+use crate::detached::{ATTEMPTS, DETAILS, Executions as _, KINDS, Kind, SERVICE_TIME};
+use crate::{proxy, with_rule};
+
+const RETRY_AFTER: (&str, &str) = ("retry-after", "3");
+
+#[test]
+fn only_a_stored_client_error_that_asks_for_a_retry_is_counted() {
+    for (status, header, expected) in [
+        (409, RETRY_AFTER, 1),
+        (423, ("x-should-retry", "true"), 1),
+        (400, ("stripe-should-retry", "true"), 1),
+        (409, ("x-should-retry", "false"), 0),
+        (202, RETRY_AFTER, 0),
+        (429, RETRY_AFTER, 0),
+        (500, RETRY_AFTER, 0),
+    ] {
+        let mut proxy = proxy();
+        let first = proxy.post("k", "b");
+        proxy.respond_with(first, status, &[header], "later");
+
+        let counted = proxy.count(Counter::StoredWithRetryAfter);
+        assert_eq!(counted, expected, "{status} {header:?}");
+        assert_eq!(proxy.host().warnings.len() as u64, expected);
+    }
+}
+
+#[test]
+fn the_list_in_the_log_lets_the_retry_run_and_keeps_the_defaults() {
+    let mut proxy = proxy();
+    for key in ["k", "other"] {
+        let first = proxy.post(key, "b");
+        proxy.respond_with(first, 409, &[RETRY_AFTER], "conflict");
+    }
+    assert_eq!(proxy.retry("b"), "replayed 409 conflict");
+    assert_eq!(proxy.executions.len(), 2);
+
+    let [line] = &proxy.host().warnings[..] else {
+        panic!("expected one line");
+    };
+    assert!(line.contains("rule payments, status 409"), "{line}");
+    let (_, list) = line.split_once("release_statuses: ").unwrap();
+    let list: Vec<u16> = serde_json::from_str(list).unwrap();
+
+    for status in [409, 429, 503] {
+        let mut proxy = with_rule(json!({"release_statuses": list}));
+        let first = proxy.post("k", "b");
+        proxy.respond_with(first, status, &[RETRY_AFTER], "later");
+        assert_eq!(proxy.retry("b"), "forwarded");
+        assert_eq!(proxy.executions.len(), 2);
+        assert_eq!(proxy.count(Counter::StoredWithRetryAfter), 0);
+    }
+}
+
+#[test]
+fn a_status_that_is_listed_for_replay_has_to_leave_that_list() {
+    let mut proxy = with_rule(json!({"replay_statuses": ["2xx", 409]}));
+    let first = proxy.post("k", "b");
+    proxy.respond_with(first, 409, &[RETRY_AFTER], "conflict");
+    assert!(proxy.host().warnings[0].contains("remove it from replay_statuses"));
+}
+
+#[test]
+fn a_service_that_asks_for_the_replay_is_not_reported() {
+    let mut proxy = with_rule(json!({"control": {"header": "x-control"}}));
+    let first = proxy.post("k", "b");
+    let headers = [RETRY_AFTER, ("x-control", "outcome=complete")];
+    proxy.respond_with(first, 409, &headers, "conflict");
+    assert_eq!(proxy.count(Counter::StoredWithRetryAfter), 0);
+}
+
+#[test]
+fn a_detached_execution_is_counted_too() {
+    for kind in KINDS {
+        let configuration = kind.configuration(&json!({}), &json!({}));
+        let mut proxy = Proxy::new(&Memory::default(), &configuration);
+        proxy.post("k", "b");
+
+        let mut head = vec![(":status", "409"), (SERVICE_TIME, "3"), RETRY_AFTER];
+        if kind == Kind::Listener {
+            head.extend([(DETAILS, "via_upstream"), (ATTEMPTS, "1")]);
+        }
+        proxy.answer_callout(&head, "conflict");
+
+        assert_eq!(proxy.retry("b"), "replayed 409 conflict");
+        assert_eq!(proxy.runs(), 1);
+        assert_eq!(proxy.count(Counter::StoredWithRetryAfter), 1);
+    }
+}
+
+#[test]
+fn a_stored_grpc_error_with_a_pushback_is_counted() {
+    const OK: u32 = 0;
+    const ABORTED: u32 = 10;
+
+    for (code, pushback, expected) in [(ABORTED, "100", 1), (ABORTED, "-1", 0), (OK, "100", 0)] {
+        let mut proxy = with_rule(json!({"grpc": "protect"}));
+        let call = proxy.send(&Request::grpc("k", "pay"));
+        proxy.respond_trailers_only(call, code, &[("grpc-retry-pushback-ms", pushback)]);
+
+        assert_eq!(proxy.count(Counter::StoredWithRetryAfter), expected);
+        let warnings = &proxy.host().warnings;
+        let lines = warnings
+            .iter()
+            .filter(|line| line.contains("status ABORTED"));
+        assert_eq!(lines.count() as u64, expected);
+    }
+}
