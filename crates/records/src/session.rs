@@ -400,9 +400,15 @@ impl Peer {
             format!(
                 "its certificate was issued by an authority that is not trusted: name the authority's file with --redis-ca ({said})"
             )
-        } else if said.contains("NotValidForName") {
+        } else if said.contains("CaUsedAsEndEntity") {
+            format!("{said} with --redis-ca")
+        } else if said.contains("NotValidForName") || said.contains("not valid for name") {
             format!("its certificate is for another name: use that name in --redis ({said})")
-        } else if said.contains("CertificateRequired") || said.contains("HandshakeFailure") {
+        } else if said.contains("HandshakeFailure") {
+            format!(
+                "{said}. Or it asks for a client's certificate: add --redis-client-cert and --redis-client-key"
+            )
+        } else if said.contains("CertificateRequired") {
             format!(
                 "it asks for a client's certificate: add --redis-client-cert and --redis-client-key ({said})"
             )

@@ -199,7 +199,9 @@ async fn open_socket(
     }
 
     errors.dedup();
-    let error = format!("TLS failed: {}", errors.join("; "));
+    let causes = errors.join("; ");
+    let advice = idempotency_transport::tls::advice(&causes);
+    let error = format!("TLS failed: {causes}{advice}");
     context.warnings.warn(
         Topic::Tls,
         format_args!("no connection to {server}: {error}"),

@@ -5,9 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use idempotency_transport::tls::{provider, read_certificates, read_private_key};
+use idempotency_transport::tls::{
+    Identity, Verification, Verifier, client_config, read_certificates, read_private_key,
+};
+use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
@@ -36,23 +38,16 @@ impl Certificates {
 
     /// Reads the files, and builds a TLS configuration from them.
     fn load(&self, warnings: &Warnings) -> io::Result<ClientConfig> {
-        let roots = match &self.ca_file {
+        let verifier = match &self.ca_file {
             Some(file) => load_roots(file)?,
             None => load_system_roots(warnings)?,
         };
-        let config = ClientConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()
-            .map_err(io::Error::other)?
-            .with_root_certificates(roots);
-
-        let Some((certificate, key)) = &self.client else {
-            return Ok(config.with_no_client_auth());
+        let identity = match &self.client {
+            Some((certificate, key)) => Some(load_identity(certificate, key)?),
+            None => None,
         };
-        let chain = read_certificates(certificate).map_err(io::Error::other)?;
-        let secret = read_private_key(key).map_err(io::Error::other)?;
-        config
-            .with_client_auth_cert(chain, secret)
-            .map_err(|error| file_error(key, error))
+
+        client_config(verifier, identity, &[]).map_err(io::Error::other)
     }
 }
 
@@ -118,24 +113,29 @@ fn file_error(file: &Path, cause: impl std::fmt::Display) -> io::Error {
     io::Error::other(format!("{}: {cause}", file.display()))
 }
 
-fn load_roots(file: &Path) -> io::Result<RootCertStore> {
-    let mut roots = RootCertStore::empty();
-    for certificate in read_certificates(file).map_err(io::Error::other)? {
-        roots
-            .add(certificate)
-            .map_err(|error| file_error(file, error))?;
+fn load_identity(certificate: &Path, key: &Path) -> io::Result<Identity> {
+    let chain = read_certificates(certificate).map_err(io::Error::other)?;
+    let secret = read_private_key(key).map_err(io::Error::other)?;
+    Identity::new(chain, secret).map_err(|why| file_error(key, why))
+}
+
+fn load_roots(file: &Path) -> io::Result<Verifier> {
+    let trusted = read_certificates(file).map_err(io::Error::other)?;
+    let verifier = Verifier::new(Verification::Name, trusted);
+
+    if verifier.skipped() > 0 {
+        return Err(file_error(file, "a certificate is malformed"));
     }
-    Ok(roots)
+    Ok(verifier)
 }
 
 /// Loads the system's root certificates. Warns of those that can't be read, and fails if none is
 /// left.
-fn load_system_roots(warnings: &Warnings) -> io::Result<RootCertStore> {
+fn load_system_roots(warnings: &Warnings) -> io::Result<Verifier> {
     let found = rustls_native_certs::load_native_certs();
-    let mut roots = RootCertStore::empty();
-    let (_, invalid) = roots.add_parsable_certificates(found.certs);
+    let verifier = Verifier::new(Verification::Name, found.certs);
 
-    if roots.is_empty() {
+    if verifier.trusts_none() {
         let cause = found
             .errors
             .first()
@@ -145,7 +145,7 @@ fn load_system_roots(warnings: &Warnings) -> io::Result<RootCertStore> {
         )));
     }
 
-    let skipped = invalid + found.errors.len();
+    let skipped = verifier.skipped() + found.errors.len();
     if skipped > 0 {
         warnings.warn(
             Topic::Roots,
@@ -153,5 +153,5 @@ fn load_system_roots(warnings: &Warnings) -> io::Result<RootCertStore> {
         );
     }
 
-    Ok(roots)
+    Ok(verifier)
 }

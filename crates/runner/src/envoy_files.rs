@@ -219,13 +219,7 @@ fn needs_system_roots(redis: &Redis) -> bool {
 
 /// The CAs that this machine trusts, as PEM. `SSL_CERT_FILE` and `SSL_CERT_DIR` replace them.
 fn system_roots() -> Result<String, Error> {
-    let roots = rustls_native_certs::load_native_certs().certs;
-    if roots.is_empty() {
-        return Err(Error::usage(
-            "no CA was found: install the package ca-certificates, or name a PEM file in SSL_CERT_FILE",
-        ));
-    }
-
+    let roots = idempotency_transport::tls::require_system_certificates().map_err(Error::usage)?;
     Ok(roots.iter().map(|root| to_pem(root)).collect())
 }
 

@@ -6,7 +6,8 @@ use idempotency::config::StatusMeaning;
 use idempotency::http::headers::HeaderBlock;
 use idempotency::response::control::{Directives, Malformed};
 use idempotency_options::Endpoint;
-use idempotency_transport::{innermost_cause, tls};
+use idempotency_transport::innermost_cause;
+use idempotency_transport::tls::{self, Verification, Verifier};
 use reqwest::header::{ACCEPT_ENCODING, CONTENT_TYPE, TRANSFER_ENCODING};
 use reqwest::{Response, Version, redirect, retry};
 
@@ -42,21 +43,22 @@ pub enum Body {
 
 impl Client {
     pub fn new(endpoint: Endpoint, secret: Secret) -> Result<Self, String> {
-        tls::install_provider();
+        let trusted = if endpoint.url().scheme() == "http" {
+            Vec::new()
+        } else {
+            tls::require_system_certificates().map_err(|why| format!("{endpoint}: {why}"))?
+        };
+        let verifier = Verifier::new(Verification::Name, trusted);
+        let tls = tls::client_config(verifier, None, &["h2", "http/1.1"])?;
 
-        let mut http = reqwest::Client::builder()
+        let http = reqwest::Client::builder()
             .redirect(redirect::Policy::none())
             .retry(retry::never())
             .no_proxy()
             .pool_max_idle_per_host(0)
             .timeout(TIME_LIMIT)
-            .user_agent(concat!("idempotency-settle/", env!("CARGO_PKG_VERSION")));
-        if endpoint.url().scheme() == "http" {
-            // Otherwise a system without root certificates would be an error.
-            http = http.tls_certs_only([]);
-        }
-
-        let http = http
+            .user_agent(concat!("idempotency-settle/", env!("CARGO_PKG_VERSION")))
+            .tls_backend_preconfigured(tls)
             .build()
             .map_err(|error| format!("{endpoint}: {}", describe(error)))?;
         Ok(Self {
@@ -146,5 +148,7 @@ fn describe(error: reqwest::Error) -> String {
     if error.is_timeout() {
         return format!("it took longer than {} s", TIME_LIMIT.as_secs());
     }
-    innermost_cause(&error.without_url())
+
+    let cause = innermost_cause(&error.without_url());
+    format!("{cause}{}", tls::advice(&cause))
 }

@@ -3,15 +3,21 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use idempotency_transport::{innermost_cause, tls};
-use reqwest::{Certificate, Client, Identity, Proxy, Url, redirect, retry};
+use idempotency_transport::innermost_cause;
+use idempotency_transport::tls::{self, Identity, Verification, Verifier};
+use reqwest::{Client, Proxy, Url, redirect, retry};
 
 use crate::curl::{Protocol, Transfer};
 
 /// Builds a client for the host of `url` with curl's transfer options. It never retries, follows a
 /// redirect, reuses a connection, or takes a proxy from the environment.
 pub fn client(transfer: &Transfer, url: &Url, timeout: Duration) -> Result<Client, String> {
-    tls::install_provider();
+    let protocols: &[&str] = match transfer.protocol {
+        Protocol::Negotiated => &["h2", "http/1.1"],
+        Protocol::Http1 => &["http/1.1"],
+        Protocol::Http2 => &["h2"],
+    };
+    let tls = tls::client_config(verifier(transfer, url)?, identity(transfer)?, protocols)?;
 
     let mut builder = Client::builder()
         .redirect(redirect::Policy::none())
@@ -20,7 +26,7 @@ pub fn client(transfer: &Transfer, url: &Url, timeout: Duration) -> Result<Clien
         .pool_max_idle_per_host(0)
         .timeout(timeout)
         .user_agent(concat!("idempotency-verify/", env!("CARGO_PKG_VERSION")))
-        .tls_danger_accept_invalid_certs(transfer.is_insecure);
+        .tls_backend_preconfigured(tls);
     builder = match transfer.protocol {
         Protocol::Negotiated => builder,
         Protocol::Http1 => builder.http1_only(),
@@ -29,17 +35,6 @@ pub fn client(transfer: &Transfer, url: &Url, timeout: Duration) -> Result<Clien
     if let Some(proxy) = &transfer.proxy {
         builder =
             builder.proxy(Proxy::all(proxy).map_err(|_| "-x: expected the URL of an HTTP proxy")?);
-    }
-
-    if let Some(file) = &transfer.ca_file {
-        builder = builder.tls_certs_only(read_roots(file)?);
-    } else if url.scheme() == "http" && transfer.proxy.is_none() {
-        // Otherwise a system without root certificates would be an error.
-        builder = builder.tls_certs_only([]);
-    }
-
-    if let Some(file) = &transfer.certificate_file {
-        builder = builder.identity(read_identity(file, transfer.key_file.as_deref())?);
     }
 
     let url_host = url.host_str().unwrap_or_default();
@@ -55,25 +50,43 @@ pub fn client(transfer: &Transfer, url: &Url, timeout: Duration) -> Result<Clien
     builder.build().map_err(describe)
 }
 
-/// Reads the certificates of `--cacert`, of which there must be at least one.
-fn read_roots(file: &str) -> Result<Vec<Certificate>, String> {
-    match Certificate::from_pem_bundle(&read_option_file("--cacert", file)?) {
-        Ok(roots) if !roots.is_empty() => Ok(roots),
-        Ok(_) | Err(_) => Err("--cacert: expected certificates in PEM format".to_owned()),
-    }
+/// Builds the verifier of `--cacert` and `--insecure`.
+fn verifier(transfer: &Transfer, url: &Url) -> Result<Verifier, String> {
+    let has_https_proxy = transfer
+        .proxy
+        .as_ref()
+        .is_some_and(|proxy| proxy.to_ascii_lowercase().starts_with("https:"));
+    let uses_tls = url.scheme() == "https" || has_https_proxy;
+
+    let trusted = match &transfer.ca_file {
+        Some(file) => tls::parse_certificates(&read_option_file("--cacert", file)?)
+            .ok_or("--cacert: expected certificates in PEM format")?,
+        None if uses_tls && !transfer.is_insecure => tls::require_system_certificates()?,
+        None => Vec::new(),
+    };
+    let verification = if transfer.is_insecure {
+        Verification::None
+    } else {
+        Verification::Name
+    };
+
+    Ok(Verifier::new(verification, trusted))
 }
 
 /// Reads the client's certificate and key. Without `--key`, the file of `--cert` has both.
-fn read_identity(certificate_file: &str, key_file: Option<&str>) -> Result<Identity, String> {
-    let key = match key_file {
-        Some(file) => read_option_file("--key", file)?,
-        None => Vec::new(),
+fn identity(transfer: &Transfer) -> Result<Option<Identity>, String> {
+    let Some(file) = &transfer.certificate_file else {
+        return Ok(None);
     };
-    let pem = [read_option_file("--cert", certificate_file)?, key].join(&b'\n');
 
-    let wrong =
-        "--cert and --key: expected a certificate and a key without a password, in PEM format";
-    Identity::from_pem(&pem).map_err(|_| wrong.to_owned())
+    let chain = read_option_file("--cert", file)?;
+    let key = match &transfer.key_file {
+        Some(file) => read_option_file("--key", file)?,
+        None => chain.clone(),
+    };
+    Identity::from_pem(&chain, &key)
+        .map(Some)
+        .map_err(|why| format!("--cert and --key: {why}"))
 }
 
 /// Reads the file that an option names. The error leaves out the file's name, since curl lets a
@@ -102,7 +115,9 @@ pub fn describe(error: reqwest::Error) -> String {
     if error.is_timeout() {
         return "no response within --timeout".to_owned();
     }
-    innermost_cause(&error.without_url())
+
+    let cause = innermost_cause(&error.without_url());
+    format!("{cause}{}", tls::advice(&cause))
 }
 
 /// Parses an HTTP or HTTPS URL, and refuses one with a user or a password.

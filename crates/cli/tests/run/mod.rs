@@ -19,6 +19,8 @@ mod redis;
 mod reload;
 mod requests;
 pub mod running;
+mod self_signed;
+mod shadow;
 pub mod sqlite;
 mod tls;
 mod uncovered;

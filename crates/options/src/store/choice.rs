@@ -200,6 +200,16 @@ impl Choice<'_> {
             Location::File(_) => {}
         }
 
+        if let Location::Postgres(server) = &location {
+            for variable in server.ignored_variables() {
+                let option = variable.trim_start_matches("PG").to_lowercase();
+                self.warnings.push(ConfigWarning {
+                    path: variable.to_owned(),
+                    message: format!("is not read: add {option}=… to the options of the URL"),
+                });
+            }
+        }
+
         if self.client == Client::Reader && self.given.origin("store_limit").is_some() {
             self.warn(
                 "store_limit",

@@ -4,10 +4,9 @@ use std::io::Read;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use idempotency_transport::tls::{self, Verification, Verifier};
 use percent_encoding::percent_decode_str;
-use reqwest::Certificate;
 use reqwest::blocking::{Client, Response};
-use rustls::RootCertStore;
 use url::Url;
 
 use crate::http::{self, describe};
@@ -104,14 +103,10 @@ fn basic_authorization(url: &Url) -> Option<String> {
 /// Builds the HTTP client for the index. It trusts the system's CAs, or those of `SSL_CERT_FILE`
 /// and `SSL_CERT_DIR`.
 fn client(scheme: &str) -> Result<Client, String> {
-    let roots = rustls_native_certs::load_native_certs().certs;
-    // A certificate that can't be used must not spoil the others.
-    let usable = roots
-        .iter()
-        .filter(|root| RootCertStore::empty().add((*root).clone()).is_ok());
+    let verifier = Verifier::new(Verification::Name, tls::system_certificates());
+    let tls = tls::client_config(verifier, None, &["http/1.1"])?;
 
-    let mut builder =
-        http::client().tls_certs_only(usable.filter_map(|root| Certificate::from_der(root).ok()));
+    let mut builder = http::client().tls_backend_preconfigured(tls);
     if has_socks_proxy(scheme) {
         builder = builder.no_proxy();
     }

@@ -1,6 +1,5 @@
 //! The records in a table of PostgreSQL, which any number of instances share. A batch takes two statements.
 
-mod certificate;
 mod clock;
 mod options;
 mod risks;

@@ -3,11 +3,12 @@
 use std::error::Error as _;
 use std::path::Path;
 
+use idempotency_transport::tls::Verification;
 use percent_encoding::percent_decode_str;
 use tokio_postgres::Config;
 use tokio_postgres::config::SslMode;
 
-use super::tls::{Tls, Verification};
+use super::tls::Tls;
 use crate::error::Error;
 
 pub const EXPECTED: &str = "expected postgres://USER@HOST:PORT/DATABASE, with options such as ?sslmode=verify-full&sslrootcert=FILE";
@@ -88,6 +89,10 @@ impl Options {
             }
             ("sslcert", _) => self.tls.certificate = Some(folder.join(value)),
             ("sslkey", _) => self.tls.key = Some(folder.join(value)),
+            ("sslnegotiation", _) => {
+                self.tls.is_direct = value == "direct";
+                self.for_driver.push(pair.to_owned());
+            }
             // A primary that is read-only would refuse each claim.
             ("target_session_attrs", "primary") => {
                 self.for_driver.push(format!("{name}=read-write"))
@@ -137,6 +142,22 @@ impl Options {
         Ok(with_options)
     }
 
+    /// The variables that libpq would read, because the URL lacks their options.
+    pub fn variables_of_libpq(&self) -> Vec<&'static str> {
+        let mut variables = Vec::new();
+        if self.mode.is_none() {
+            variables.push("PGSSLMODE");
+        }
+        if self.tls.ca_file.is_none() && !self.has_system_roots {
+            variables.push("PGSSLROOTCERT");
+        }
+        if self.tls.certificate.is_none() {
+            variables.extend(["PGSSLCERT", "PGSSLKEY"]);
+        }
+
+        variables
+    }
+
     /// Decides whether to use TLS, and what to verify. Without `sslmode` or `ssl`, that is
     /// `verify-full`, except for a server on this machine with no TLS option, which gets `prefer`.
     pub fn tls(self, is_local: bool) -> Result<(SslMode, Tls), Error> {
@@ -163,13 +184,14 @@ impl Options {
             }
             "disable" => (SslMode::Disable, Verification::None),
             "allow" | "prefer" => (SslMode::Prefer, ca_if_given),
-            // Anybody gets a certificate for some name from those CAs.
-            "require" | "verify-ca" if self.has_system_roots => {
-                (SslMode::Require, Verification::Name)
+            // Anybody gets a certificate for some name from the machine's CAs.
+            "require" if self.has_system_roots => (SslMode::Require, Verification::CommonName),
+            "verify-ca" if self.tls.ca_file.is_none() => {
+                (SslMode::Require, Verification::CommonName)
             }
             "require" => (SslMode::Require, ca_if_given),
             "verify-ca" => (SslMode::Require, Verification::Ca),
-            "verify-full" => (SslMode::Require, Verification::Name),
+            "verify-full" => (SslMode::Require, Verification::CommonName),
             _ => {
                 return Err(Error::invalid(
                     "sslmode: expected verify-full, verify-ca, require, prefer or disable",

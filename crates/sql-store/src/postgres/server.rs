@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use tokio_postgres::Config;
-use tokio_postgres::config::{Host, TargetSessionAttrs};
+use tokio_postgres::config::{Host, SslMode, TargetSessionAttrs};
 
 use super::options::Options;
 use super::tls::Tls;
@@ -19,6 +19,7 @@ const DEFAULT_PORT: u16 = 5432;
 pub struct Postgres {
     config: Config,
     pub(super) tls: Tls,
+    variables_of_libpq: Vec<&'static str>,
     /// The file is read for each connection, so that a new password needs no restart.
     pub password_file: Option<PathBuf>,
 }
@@ -49,6 +50,7 @@ impl Postgres {
 
         let is_local = config.get_hosts().iter().all(is_local)
             && config.get_hostaddrs().iter().all(|ip| ip.is_loopback());
+        let variables_of_libpq = options.variables_of_libpq();
         let (ssl_mode, tls) = options.tls(is_local)?;
         config.ssl_mode(ssl_mode);
 
@@ -62,6 +64,7 @@ impl Postgres {
         Ok(Self {
             config,
             tls,
+            variables_of_libpq,
             password_file: None,
         })
     }
@@ -69,6 +72,16 @@ impl Postgres {
     /// Whether the URL has a password.
     pub fn has_password(&self) -> bool {
         self.config.get_password().is_some()
+    }
+
+    /// The variables for TLS that are set, and that `psql` would heed with this URL. They are not
+    /// read, because one that is meant for the service could weaken the default `sslmode`.
+    pub fn ignored_variables(&self) -> Vec<&'static str> {
+        self.variables_of_libpq
+            .iter()
+            .copied()
+            .filter(|name| std::env::var_os(name).is_some_and(|value| !value.is_empty()))
+            .collect()
     }
 
     /// Whether both URLs lead to the same table of records. The user and the options count too,
@@ -167,6 +180,9 @@ fn for_host(all: &Config, index: usize, host: &Host) -> Config {
     }
     if let Some(address) = all.get_hostaddrs().get(index) {
         config.hostaddr(*address);
+    } else if matches!(host, Host::Unix(_)) {
+        // The server has no TLS on a socket, so libpq ignores `sslmode` there.
+        config.ssl_mode(SslMode::Disable);
     }
 
     if let Some(user) = all.get_user() {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::runtime::Runtime;
-use tokio_postgres::config::{Host, SslMode};
+use tokio_postgres::config::{Host, SslMode, SslNegotiation};
 use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::types::{ToSql, Type};
@@ -199,6 +199,15 @@ fn connect_to(
         return Ok(connected);
     }
 
+    // An older server takes the handshake for a malformed message, and closes the connection.
+    let was_closed = error.message.contains("handshake eof") || error.message.contains("reset");
+    if was_closed && address.get_ssl_negotiation() == SslNegotiation::Direct {
+        return Err(Error::unavailable(format!(
+            "{}: sslnegotiation=direct needs PostgreSQL 17 or newer, with ssl = on",
+            error.message
+        )));
+    }
+
     Err(error)
 }
 
@@ -290,7 +299,10 @@ fn advice(state: Option<&SqlState>, said: &str) -> String {
         ": name the file of its authority with ?sslrootcert=FILE".to_owned()
     } else if said.contains("does not support TLS") {
         ": switch it on there, or add ?sslmode=disable if the network is safe".to_owned()
+    } else if said.contains("NotValidForName") || said.contains("not valid for name") {
+        ": use a name of the certificate as the host. sslmode=verify-ca accepts any name only with sslrootcert=FILE"
+            .to_owned()
     } else {
-        String::new()
+        idempotency_transport::tls::advice(said)
     }
 }

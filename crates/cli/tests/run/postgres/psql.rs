@@ -1,14 +1,17 @@
 //! With the same URL, the command reaches the server that `psql` reaches, or says what it refuses.
 
+use std::fs::{self, Permissions};
+use std::io::Read as _;
 use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use idempotency_sql_store::{Location, Purpose};
 use testkit::postgres::program;
-use testkit::{PATIENCE, Postgres, process};
+use testkit::{PATIENCE, Postgres, Tls, process};
 
 use crate::configuration::{Scratch, read};
-use crate::records::command::run_in;
+use crate::records::command::{Ended, run_in, run_with};
 
 /// As in PostgreSQL's manual: `own` is self-signed, and `old` is signed by `root` as X.509 version 1.
 const CERTIFICATES: &str = r#"
@@ -190,4 +193,107 @@ fn urls_and_certificates_mean_what_they_do_to_psql() {
         at("db.test", "sslmode=require&sslrootcert=system")
     );
     run_in(scratch.path(), &["list", "--store", &system]).expect(3, "UnknownIssuer");
+}
+
+/// Starts a server that has the store's tables, and the certificate of `tls`.
+fn serve_with(tls: &Tls, settings: &[&str]) -> Postgres {
+    let mut postgres = Postgres::start_with(settings);
+    let location = Location::parse(&postgres.url(), ".".as_ref()).unwrap();
+    location
+        .serve(Purpose::Run, None)
+        .unwrap()
+        .engine
+        .close(PATIENCE);
+
+    postgres.put("server.crt", &read(tls.certificate()));
+    postgres.put("server.key", &read(tls.key()));
+    postgres.put("postgresql.auto.conf", "ssl = on\n");
+    postgres.restart();
+    postgres
+}
+
+fn list(url: &str, variables: &[(&str, &str)]) -> Ended {
+    run_with(&["list", "--store", url], b"", |command| {
+        command.envs(variables.iter().copied());
+    })
+}
+
+#[test]
+fn a_certificate_from_the_machines_cas_needs_the_right_name() {
+    let tls = Tls::new("DNS:db.test");
+    let postgres = serve_with(&tls, &[]);
+    let port = postgres.addr().port();
+    let certificate = tls.certificate();
+    let machine = [("SSL_CERT_FILE", certificate.as_str())];
+
+    for options in [
+        "sslmode=verify-ca",
+        "sslmode=verify-ca&sslrootcert=system",
+        "sslmode=require&sslrootcert=system",
+        "sslmode=verify-full",
+    ] {
+        let rest = format!("{port}/postgres?hostaddr=127.0.0.1&{options}");
+
+        list(&format!("postgres://postgres@db.test:{rest}"), &machine).expect(0, "");
+        list(&format!("postgres://postgres@wrong.test:{rest}"), &machine)
+            .expect(3, "use a name of the certificate");
+    }
+
+    let variables = [
+        ("PGSSLROOTCERT", certificate.as_str()),
+        ("PGSSLMODE", "disable"),
+    ];
+    let warned = list(&format!("{}?sslmode=require", postgres.url()), &variables)
+        .expect(0, "is not read: add sslrootcert=");
+    assert!(!warned.err.contains("PGSSLMODE"), "{warned:?}");
+}
+
+#[test]
+fn a_socket_needs_no_tls_and_an_unsupported_key_is_named() {
+    let sockets = tempfile::tempdir().unwrap();
+    // The server may run as another user.
+    fs::set_permissions(&sockets, Permissions::from_mode(0o777)).unwrap();
+    let folder = sockets.path().display();
+    let postgres = serve_with(
+        &Tls::on_curve("IP:127.0.0.1", "P-521"),
+        &[&format!("unix_socket_directories={folder}")],
+    );
+    let port = postgres.addr().port();
+
+    for mode in ["require", "verify-ca", "verify-full"] {
+        let socket =
+            format!("postgres://postgres@/postgres?host={folder}&port={port}&sslmode={mode}");
+
+        list(&socket, &[]).expect(0, "");
+        list(&format!("{socket}&hostaddr=127.0.0.1"), &[]).expect(3, "TLS");
+    }
+
+    // `psql` encrypts under `prefer`, so it is no reason to go on without TLS.
+    for mode in ["require", "prefer"] {
+        list(&format!("{}?sslmode={mode}", postgres.url()), &[]).expect(3, "such as P-521");
+    }
+}
+
+/// PostgreSQL 17 demands the protocol's name, and an older server closes the connection.
+#[test]
+fn a_direct_handshake_names_its_protocol_and_the_version_that_it_needs() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let server = std::thread::spawn(move || {
+        let (mut connection, _) = listener.accept().unwrap();
+        let mut head = [0; 5];
+        connection.read_exact(&mut head).unwrap();
+
+        let mut hello = vec![0; u16::from_be_bytes([head[3], head[4]]).into()];
+        connection.read_exact(&mut hello).unwrap();
+        hello
+    });
+
+    list(
+        &format!("postgres://a@{address}/a?sslmode=require&sslnegotiation=direct"),
+        &[],
+    )
+    .expect(3, "needs PostgreSQL 17");
+
+    assert!(String::from_utf8_lossy(&server.join().unwrap()).contains("postgresql"));
 }

@@ -1,11 +1,12 @@
-//! Reads the certificates that libpq accepts and webpki doesn't: X.509 version 1, a self-signed CA, a name in the subject alone.
+//! Reads the certificates that OpenSSL accepts and webpki doesn't: X.509 version 1, a self-signed CA, a name in the subject alone.
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error, PeerMisbehaved};
 use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
+use x509_cert::der::oid::db::rfc5280::ID_KP_SERVER_AUTH;
 use x509_cert::der::{Decode as _, Encode as _};
-use x509_cert::ext::pkix::SubjectAltName;
+use x509_cert::ext::pkix::{ExtendedKeyUsage, SubjectAltName};
 
 pub struct Certificate(x509_cert::TbsCertificate);
 
@@ -33,7 +34,16 @@ impl Certificate {
         Ok(())
     }
 
-    /// Returns whether the subject's common name matches the server's `name`. As in libpq, the
+    /// Fails if the certificate lists its purposes, and that of a server is not among them.
+    pub fn check_purpose(&self) -> Result<(), Error> {
+        match self.0.get::<ExtendedKeyUsage>() {
+            Ok(None) => Ok(()),
+            Ok(Some((_, purposes))) if purposes.0.contains(&ID_KP_SERVER_AUTH) => Ok(()),
+            Ok(Some(_)) | Err(_) => Err(CertificateError::InvalidPurpose.into()),
+        }
+    }
+
+    /// Returns whether the subject's common name matches the server's `name`. As in curl, the
     /// common name counts only without alternative names, and `*` stands for one label.
     pub fn has_common_name(&self, name: &ServerName<'_>) -> bool {
         if !matches!(self.0.get::<SubjectAltName>(), Ok(None)) {

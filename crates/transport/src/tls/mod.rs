@@ -1,5 +1,9 @@
 //! The provider of TLS, and certificates and keys in PEM files. Each error is a message that names the file.
 
+mod certificate;
+mod client;
+mod verifier;
+
 use std::path::Path;
 use std::sync::Arc;
 
@@ -7,6 +11,8 @@ use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
+pub use self::client::{Identity, advice, client_config};
+pub use self::verifier::{Verification, Verifier};
 use crate::file::{BYTE_ORDER_MARK, file_error, read, read_text};
 
 /// Far above any bundle of certificates.
@@ -24,13 +30,30 @@ pub fn install_provider() {
 
 /// Fails unless the file has at least one certificate.
 pub fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let pem = read_text(file, MAX_KIB)?;
-    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
+    parse_certificates(&read_text(file, MAX_KIB)?)
+        .ok_or_else(|| file_error(file, "expected certificates as PEM"))
+}
 
-    match parsed {
-        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        _ => Err(file_error(file, "expected certificates as PEM")),
+/// Returns `None` unless the text has at least one certificate.
+pub fn parse_certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    parsed.ok().filter(|certificates| !certificates.is_empty())
+}
+
+/// The certificates that this machine trusts. `SSL_CERT_FILE` and `SSL_CERT_DIR` replace them.
+pub fn system_certificates() -> Vec<CertificateDer<'static>> {
+    rustls_native_certs::load_native_certs().certs
+}
+
+/// Like [`system_certificates`], but fails if there is none.
+pub fn require_system_certificates() -> Result<Vec<CertificateDer<'static>>, &'static str> {
+    let certificates = system_certificates();
+    if certificates.is_empty() {
+        return Err(
+            "no CA was found: install the package ca-certificates, or name a PEM file in SSL_CERT_FILE",
+        );
     }
+    Ok(certificates)
 }
 
 pub fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, String> {

@@ -1,0 +1,116 @@
+//! The command's clients take the self-signed certificate of docs/deploy/run.md, as curl and redis-cli do.
+
+use std::process::Command;
+
+use testkit::{Origin, Port, RedisServer, Tls, process};
+
+use super::running::{Running, url};
+use crate::configuration::Scratch;
+use crate::records::command::run;
+
+struct Files {
+    certificate: String,
+    key: String,
+}
+
+/// OpenSSL marks such a certificate as a CA.
+fn self_signed(scratch: &Scratch) -> Files {
+    let certificate = scratch.put("cert.pem", "");
+    let key = scratch.put("key.pem", "");
+    let options =
+        "req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -addext subjectAltName=IP:127.0.0.1";
+
+    process::run(Command::new("openssl").args(options.split(' ')).args([
+        "-keyout",
+        &key,
+        "-out",
+        &certificate,
+    ]));
+    Files { certificate, key }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn verify_sends_requests_only_under_the_name_of_the_certificate() {
+    let scratch = Scratch::new();
+    let Files { certificate, key } = self_signed(&scratch);
+    let origin = Origin::start().await;
+    let options = [
+        "--scope",
+        "shared",
+        "--tls-cert",
+        &certificate,
+        "--tls-key",
+        &key,
+    ];
+    let running = Running::start(&url(&origin), &options).await;
+    let port = running.addr.port();
+
+    for (target, says) in [
+        (format!("https://127.0.0.1:{port}/"), "If it is self-signed"),
+        (
+            format!(
+                "https://a.test:{port}/ --resolve a.test:{port}:127.0.0.1 --cacert {certificate}"
+            ),
+            "not valid for name",
+        ),
+    ] {
+        run(&[
+            "verify",
+            "--yes",
+            "--curl",
+            &format!("curl {target} -d a=1"),
+        ])
+        .expect(3, says);
+    }
+    assert_eq!(origin.requests().len(), 0);
+
+    let curl = format!("curl https://127.0.0.1:{port}/ --cacert {certificate} -d a=1");
+    run(&["verify", "--yes", "--curl", &curl]).expect(0, "");
+
+    let first = &origin.requests()[0];
+    assert_eq!(
+        origin.executions_of(first.header("idempotency-key").unwrap()),
+        1
+    );
+}
+
+#[test]
+fn redis_may_have_such_a_certificate() {
+    let scratch = Scratch::new();
+    let Files { certificate, key } = self_signed(&scratch);
+    let port = Port::new();
+    let redis = RedisServer::start_with(&[
+        "--tls-port",
+        &port.number().to_string(),
+        "--tls-cert-file",
+        &certificate,
+        "--tls-key-file",
+        &key,
+        "--tls-auth-clients",
+        "no",
+    ]);
+    redis.failed(1);
+
+    let by_address = format!("rediss://{}", port.addr());
+    run(&["list", "--redis", &by_address, "--redis-ca", &certificate]).expect(0, "failed");
+    run(&["list", "--redis", &by_address]).expect(3, "trust that very file with --redis-ca");
+
+    let by_name = format!("rediss://localhost:{}", port.number());
+    run(&["list", "--redis", &by_name, "--redis-ca", &certificate]).expect(3, "for another name");
+}
+
+#[test]
+fn an_unsupported_key_of_redis_is_named() {
+    let tls = Tls::on_curve("IP:127.0.0.1", "P-521");
+    let _redis = RedisServer::start_with(&tls.arguments());
+
+    let address = format!("rediss://{}", tls.addr());
+    run(&[
+        "list",
+        "--redis",
+        &address,
+        "--redis-ca",
+        &tls.certificate(),
+    ])
+    .expect(3, "such as P-521");
+}
