@@ -265,6 +265,67 @@ async fn a_request_goes_through_the_snippet_and_its_record_has_the_explained_key
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn localhost_leads_to_servers_that_listen_on_ipv4_alone() {
+    let redis = Redis::start().await;
+    let origin = Origin::start().await;
+    let scratch = Scratch::new();
+    let port = Port::new();
+    let admin = Port::new();
+    let places = [
+        "--redis",
+        &format!("localhost:{}", redis.addr().port()),
+        "--upstream",
+        &format!("localhost:{}", origin.addr().port()),
+        "--port",
+        &port.number().to_string(),
+        "--admin-port",
+        &admin.number().to_string(),
+    ];
+    let file = whole(&scratch, &plugin("redis", false), &places);
+
+    let mut command = Command::new(binary());
+    command.args(["--disable-hot-restart", "--concurrency", "1", "-c", &file]);
+    let log = scratch.path().join("log");
+    let _envoy = Process::serving(command, &log, port.addr()).await.unwrap();
+
+    let (key, request) = new_payment("/pay");
+    let first = send_once(port.addr(), Protocol::Http1, &request)
+        .await
+        .unwrap();
+    let retry = send_once(port.addr(), Protocol::Http1, &request)
+        .await
+        .unwrap();
+    assert!(
+        first.ran() && retry.replays(&first),
+        "{first:?}, then {retry:?}"
+    );
+    assert_eq!(origin.executions_of(&key), 1);
+}
+
+#[test]
+fn each_store_on_localhost_is_tried_in_both_address_families() {
+    let scratch = Scratch::new();
+
+    for (store, option) in [
+        ("redis", "--redis"),
+        ("gateway", "--redis"),
+        ("service", "--store-service"),
+    ] {
+        for (address, tries_both) in [("localhost:9000", true), ("store.test:9000", false)] {
+            let file = whole(&scratch, &plugin(store, false), &[option, address]);
+            let text = std::fs::read_to_string(file).unwrap();
+
+            assert_eq!(text.contains("type: LOGICAL_DNS"), tries_both, "{text}");
+            assert_eq!(
+                text.contains("dns_lookup_family: ALL"),
+                tries_both,
+                "{text}"
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_paths_that_no_spelling_makes_a_covered_one_skip_the_filter() {
     const MARK: &str = "x-idempotency-attempt";
     let origin = Origin::start().await;

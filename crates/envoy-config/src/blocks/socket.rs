@@ -56,6 +56,12 @@ impl Socket {
         cluster_type(std::slice::from_ref(self))
     }
 
+    /// Whether the host is a name for both 127.0.0.1 and ::1 (RFC 6761 section 6.3).
+    pub(super) fn is_localhost(&self) -> bool {
+        let last_label = self.host.trim_end_matches('.').rsplit('.').next();
+        last_label.is_some_and(|label| label.eq_ignore_ascii_case("localhost"))
+    }
+
     fn is_ip(&self) -> bool {
         self.host.parse::<IpAddr>().is_ok()
     }
@@ -94,12 +100,25 @@ impl Nodes {
     pub(super) fn cluster_type(&self) -> &'static str {
         cluster_type(&self.sockets)
     }
+
+    pub(super) fn is_localhost(&self) -> bool {
+        is_localhost(&self.sockets)
+    }
 }
 
+/// Only `LOGICAL_DNS` tries both address families. Any other name than `localhost` needs
+/// `STRICT_DNS`, which spreads the load, and leaves a server once the name no longer leads to it.
 fn cluster_type(sockets: &[Socket]) -> &'static str {
     if sockets.iter().all(Socket::is_ip) {
         "STATIC"
+    } else if is_localhost(sockets) {
+        "LOGICAL_DNS"
     } else {
         "STRICT_DNS"
     }
+}
+
+/// `LOGICAL_DNS` takes only one endpoint.
+fn is_localhost(sockets: &[Socket]) -> bool {
+    matches!(sockets, [only] if only.is_localhost())
 }

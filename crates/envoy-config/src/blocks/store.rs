@@ -42,4 +42,8 @@ impl Endpoints {
             "STATIC"
         }
     }
+
+    fn is_localhost(&self) -> bool {
+        matches!(self, Self::Nodes(nodes) if nodes.is_localhost())
+    }
 }

@@ -6,6 +6,10 @@ dns_lookup_family: ALL
 connect_timeout: 5s
 {%- else %}
 type: {{ address.cluster_type() }}
+{%- if address.is_localhost() %}
+# The server may listen on IPv4 or on IPv6 only.
+dns_lookup_family: ALL
+{%- endif %}
 connect_timeout: 1s
 {%- endif %}
 {%- match limits %}

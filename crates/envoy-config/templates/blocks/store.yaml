@@ -6,6 +6,10 @@
 {%- when Self::Gateway { name, nodes, tls } -%}
 - name: {{ name }}
   type: {{ nodes.cluster_type() }}
+  {%- if nodes.is_localhost() %}
+  # The server may listen on IPv4 or on IPv6 only.
+  dns_lookup_family: ALL
+  {%- endif %}
   connect_timeout: 1s
   load_assignment:
     cluster_name: {{ name }}
@@ -19,6 +23,10 @@
 # It leads to `idempotency serve-store`, which speaks only HTTP/2.
 - name: {{ name }}
   type: {{ nodes.cluster_type() }}
+  {%- if nodes.is_localhost() %}
+  # The server may listen on IPv4 or on IPv6 only.
+  dns_lookup_family: ALL
+  {%- endif %}
   connect_timeout: 1s
   typed_extension_protocol_options:
     envoy.extensions.upstreams.http.v3.HttpProtocolOptions:

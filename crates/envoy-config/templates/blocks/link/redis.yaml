@@ -16,10 +16,14 @@ name: {{ link.platform.cluster_prefix() }}redis
 {%- endmatch %}
 {%- endif %}
 type: {{ link.nodes.cluster_type() }}
+{%- if link.nodes.is_localhost() %}
+# The server may listen on IPv4 or on IPv6 only.
+dns_lookup_family: ALL
+{%- endif %}
 connect_timeout: 1s
 {%- when Topology::Refreshed %}
 type: {{ link.nodes.cluster_type() }}
-dns_lookup_family: V4_PREFERRED
+dns_lookup_family: {% if link.nodes.is_localhost() %}ALL{% else %}V4_PREFERRED{% endif %}
 dns_refresh_rate: 1s
 connect_timeout: 1s
 {%- when Topology::Cluster { connect_timeout } %}
