@@ -105,6 +105,25 @@ async fn an_envoy_of_another_version_beside_it_does_not_displace_that_on_the_pat
     );
 }
 
+/// With `--link-mode=symlink`, uv installs a link into its cache, and `uv tool` a link to that link.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_envoy_beside_a_link_to_the_program_is_found() {
+    let machine = Machine::new();
+    let origin = Origin::start().await;
+    let installed = machine.path("environment/idempotency");
+    let on_path = machine.path("bin/idempotency");
+    link(Path::new(BINARY), &installed);
+    link(Path::new("../environment/idempotency"), &on_path);
+    let mark = envoy(machine.path("environment/envoy"), &pinned()).with_extension("started");
+
+    for program in [&installed, &on_path, Path::new("idempotency")] {
+        let output = machine.run(program, origin.addr()).output().unwrap();
+
+        assert!(mark.exists(), "{}: {output:?}", program.display());
+        fs::remove_file(&mark).unwrap();
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_usable_envoy_one_sentence_says_what_to_do() {
     let (machine, origin) = (with_func_e(), Origin::start().await);

@@ -20,6 +20,9 @@ use self::wheel::{PINNED, Wheel};
 use crate::error::Error;
 use crate::event::Event;
 
+/// As many symbolic links in a row as Linux follows.
+const MAX_LINKS: usize = 40;
+
 /// Gets what the search skips and what it downloads.
 type Notify<'a> = &'a dyn Fn(Event<'_>);
 
@@ -66,11 +69,41 @@ fn place_in_cache() -> Option<PathBuf> {
 }
 
 /// Finds the Envoy that this program's wheel installs beside it as a dependency. `pipx` and `uv
-/// tool` add only this program to `PATH`, as a link.
+/// tool` add only this program to `PATH`, as a link. With uv's `--link-mode=symlink`, the installed
+/// program is itself a link into a cache, so Envoy may be beside any link on the way.
 fn beside_this_program() -> Option<PathBuf> {
     let program = env::current_exe().ok()?.canonicalize().ok()?;
-    let envoy = executable(&program.with_file_name("envoy"))?;
-    is_installed_with(&envoy, &program).then_some(envoy)
+
+    let mut places = links_to(&program);
+    places.push(program.clone());
+    places
+        .iter()
+        .rev()
+        .filter_map(|place| executable(&place.with_file_name("envoy")))
+        .find(|envoy| is_installed_with(envoy, &program))
+}
+
+/// The symbolic links by which `program`, which is this one, was started, in their order.
+fn links_to(program: &Path) -> Vec<PathBuf> {
+    let name = env::args_os().next().unwrap_or_default();
+    let name = name.to_string_lossy();
+    let candidates: Vec<PathBuf> = if name.contains('/') {
+        vec![PathBuf::from(&*name)]
+    } else {
+        on_path(&name).collect()
+    };
+
+    // The caller chooses the name, so it counts only if it leads to this program.
+    let started = candidates
+        .into_iter()
+        .find(|path| path.canonicalize().is_ok_and(|target| target == program));
+
+    std::iter::successors(started, |link| {
+        Some(link.parent()?.join(link.read_link().ok()?))
+    })
+    .take(MAX_LINKS)
+    .filter(|path| path.is_symlink())
+    .collect()
 }
 
 /// Whether `envoy` has the same owner as `program`, and the pinned version. The owner is checked
