@@ -7,7 +7,7 @@ use crate::error::InputError;
 
 const MIB: usize = 1024 * 1024;
 const MAX_BYTES: usize = 64 * MIB;
-const MAX_VALUES: usize = 1_000_000;
+pub const MAX_VALUES: usize = 1_000_000;
 const MAX_DEPTH: usize = 100;
 const MAX_SEPARATORS: usize = 1_000_000;
 
@@ -45,6 +45,8 @@ pub enum Limit {
     Values,
     Depth,
     Separators,
+    /// Too many of the named items.
+    Count(&'static str),
 }
 
 impl std::fmt::Display for Limit {
@@ -58,6 +60,7 @@ impl std::fmt::Display for Limit {
                 MAX_BYTES / MIB
             ),
             Self::Values => write!(f, "more than the limit of {MAX_VALUES} values, {COUNTED}"),
+            Self::Count(items) => write!(f, "more than the limit of {MAX_VALUES} {items}"),
             Self::Depth => write!(f, "nested deeper than the limit of {MAX_DEPTH} levels"),
             Self::Separators => {
                 write!(
@@ -90,6 +93,47 @@ impl Extent {
             Ok(())
         }
     }
+}
+
+pub fn check_size(bytes: usize) -> Result<(), Limit> {
+    if bytes > MAX_BYTES {
+        Err(Limit::Size)
+    } else {
+        Ok(())
+    }
+}
+
+/// Fails if there are too many `items`, such as the lines or the words of an input.
+pub fn check_count(count: usize, items: &'static str) -> Result<(), Limit> {
+    if count > MAX_VALUES {
+        Err(Limit::Count(items))
+    } else {
+        Ok(())
+    }
+}
+
+/// Counts the values of a JSON text before it is parsed, because a parsed value takes many times
+/// the memory of its text.
+pub fn check_json(text: &[u8]) -> Result<(), Limit> {
+    let mut count = 0;
+    let mut is_in_string = false;
+
+    let mut bytes = text.iter();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => is_in_string = !is_in_string,
+            b'\\' if is_in_string => {
+                bytes.next();
+            }
+            b',' | b'[' | b'{' if !is_in_string => {
+                count += 1;
+                check_count(count, "values")?;
+            }
+            _ => {}
+        }
+    }
+
+    Ok(())
 }
 
 pub fn check_depth(depth: usize) -> Result<(), Limit> {

@@ -254,6 +254,7 @@ fn other_caller(first: &Request, options: &Options) -> Result<Task, String> {
         let content = curl::literal_or_file(value)?;
         let lines = String::from_utf8_lossy(&content);
         for line in lines.lines().filter(|line| !line.trim().is_empty()) {
+            curl::check_room_for_header(given.headers.len())?;
             given
                 .add_header_line(line)
                 .ok_or("expected 'name: value'")?;

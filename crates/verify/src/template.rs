@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use idempotency::config::{Config, Rule};
 use idempotency::request::key_sources::places;
+use idempotency_manifest::limits::{self, Limit};
 use reqwest::header::{self, HeaderValue};
 use reqwest::{Method, Url};
 
 use crate::client::{client, parse_http_url};
 use crate::curl::{self, Curl, Protocol, Transfer};
-use crate::fields::{self, Field};
+use crate::fields::{self, Field, Syntax};
 use crate::key::Format;
 use crate::options::Options;
 use crate::places::Places;
@@ -242,5 +243,18 @@ fn parse(command: &str, timeout: Duration) -> Result<(Request, Transfer), String
         body: given.body.into(),
         key: None,
     };
+    check_fields(&request).map_err(|limit| format!("the body has {limit}"))?;
     Ok((request, transfer))
+}
+
+/// Fails if the body has too many fields to take it apart.
+fn check_fields(request: &Request) -> Result<(), Limit> {
+    match request.syntax() {
+        Syntax::Json => limits::check_json(&request.body),
+        Syntax::Form => {
+            let fields = request.body.split(|byte| *byte == b'&');
+            limits::check_count(fields.count(), "values")
+        }
+        Syntax::Opaque => Ok(()),
+    }
 }

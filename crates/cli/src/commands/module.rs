@@ -1,7 +1,7 @@
 //! `idempotency module`: writes the Wasm module that is inside the command.
 
 use std::fs::{self, Permissions};
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -77,6 +77,8 @@ fn is_replaceable(file: &Path) -> io::Result<bool> {
     if !file.is_file() {
         return Ok(false);
     }
-    let content = fs::read(file)?;
-    Ok(content.is_empty() || content.starts_with(b"\0asm"))
+
+    let mut beginning = Vec::new();
+    fs::File::open(file)?.take(4).read_to_end(&mut beginning)?;
+    Ok(beginning.is_empty() || beginning == b"\0asm")
 }

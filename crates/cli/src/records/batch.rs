@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use idempotency_manifest::limits::{self, Limit, MAX_VALUES};
 use idempotency_records::scan::{bare_digits, is_all_digits, is_hexadecimal, pasted, shortened};
 
 use super::scan;
@@ -37,6 +38,7 @@ impl Name {
     /// list of records, or else the first word, as in a row of a table. Fails if another word of
     /// such a row looks like a record too.
     fn parse(line: &str, key_prefix: &str) -> Result<Vec<Self>, Failure> {
+        limits::check_json(line.as_bytes()).map_err(too_much)?;
         let json = serde_json::from_str::<serde_json::Value>(line).ok();
         if let Some(record) = &json
             && let Some(key) = record.get("redis_key").and_then(serde_json::Value::as_str)
@@ -47,7 +49,9 @@ impl Name {
             }]);
         }
 
-        let words: Vec<_> = line.split_whitespace().collect();
+        let words: Vec<_> = line.split_whitespace().take(MAX_VALUES + 1).collect();
+        limits::check_count(words.len(), "names").map_err(too_much)?;
+
         let names: Vec<_> = words
             .iter()
             .map(|word| Self::new(word, key_prefix, true))
@@ -90,10 +94,7 @@ impl Name {
 /// its warning when it is read.
 pub fn keys(lines: &str, source: &Source, output: &Output) -> Result<Keys, Failure> {
     let key_prefix = source.key_prefix();
-    let mut names = Vec::new();
-    for line in lines.split(['\n', '\r']) {
-        names.extend(Name::parse(line, key_prefix)?);
-    }
+    let names = parse_names(lines, key_prefix)?;
 
     let beginnings: BTreeSet<&str> = names
         .iter()
@@ -107,6 +108,7 @@ pub fn keys(lines: &str, source: &Source, output: &Output) -> Result<Keys, Failu
 
     let mut keys = Vec::new();
     let mut ambiguous = 0;
+    let mut records = None;
     for Name {
         word,
         beginning,
@@ -120,7 +122,7 @@ pub fn keys(lines: &str, source: &Source, output: &Output) -> Result<Keys, Failu
             None if *is_key => keys.push(word.clone()),
             None => keys.push(
                 source
-                    .key_of_bare_digits(word)?
+                    .key_of_bare_digits(word, &mut records)?
                     .unwrap_or_else(|| word.clone()),
             ),
             Some([key]) => keys.push(key.clone()),
@@ -145,6 +147,23 @@ pub fn keys(lines: &str, source: &Source, output: &Output) -> Result<Keys, Failu
         from_stdin: true,
         ambiguous,
     })
+}
+
+fn parse_names(text: &str, key_prefix: &str) -> Result<Vec<Name>, Failure> {
+    let lines = text.split(['\n', '\r']).filter(|line| !line.is_empty());
+    limits::check_count(lines.clone().take(MAX_VALUES + 1).count(), "lines").map_err(too_much)?;
+
+    let mut names = Vec::new();
+    for line in lines {
+        names.extend(Name::parse(line, key_prefix)?);
+        limits::check_count(names.len(), "names").map_err(too_much)?;
+    }
+
+    Ok(names)
+}
+
+fn too_much(limit: Limit) -> Failure {
+    Failure::usage(format!("-: {limit}: split the list. Nothing was changed"))
 }
 
 fn is_whole_key(word: &str, key_prefix: &str) -> bool {

@@ -130,15 +130,27 @@ impl Source {
     }
 
     /// Adds the `key_prefix` to the 64 digits of a record. Returns `None` for any other text.
-    pub fn key_of_bare_digits(&self, text: &str) -> Result<Option<String>, Failure> {
+    /// If it needs the store, it opens it into `records`, which further calls reuse.
+    pub fn key_of_bare_digits(
+        &self,
+        text: &str,
+        records: &mut Option<Box<dyn Records>>,
+    ) -> Result<Option<String>, Failure> {
         let Some(digits) = bare_digits(text) else {
             return Ok(None);
         };
 
         // Without a configuration, the digits may be a whole key under an empty `key_prefix`.
-        if self.rules.is_none() && self.open()?.read(&digits)?.is_some() {
-            return Ok(Some(digits));
+        if self.rules.is_none() {
+            let records = match records {
+                Some(records) => records,
+                None => records.insert(self.open()?),
+            };
+            if records.read(&digits)?.is_some() {
+                return Ok(Some(digits));
+            }
         }
+
         Ok(Some([self.key_prefix(), &digits].concat()))
     }
 

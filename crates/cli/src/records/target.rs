@@ -142,7 +142,7 @@ impl Args {
             return Ok(whole);
         }
         if let Some(key) = self.redis_key()
-            && let Some(whole) = source.key_of_bare_digits(key)?
+            && let Some(whole) = source.key_of_bare_digits(key, &mut None)?
         {
             return Ok(whole);
         }

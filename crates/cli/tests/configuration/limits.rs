@@ -83,6 +83,43 @@ fn an_endless_input_is_refused_wherever_a_file_is_read() {
 }
 
 #[test]
+fn an_input_of_many_small_parts_is_refused_before_they_fill_the_memory() {
+    let scratch = Scratch::new();
+    let plugin = scratch.put("plugin.yaml", PLUGIN);
+    let forget = ["forget", "-", "--yes", "--redis", "redis://127.0.0.1:1"];
+    let values = format!("[{}0]", "0,".repeat(1_000_000));
+
+    run(&forget, &"a\n".repeat(7_000_000)).expect(2, "the limit of 1000000 lines");
+    run(&forget, &"a ".repeat(1_000_001)).expect(2, "the limit of 1000000 names");
+    run(&forget, &values).expect(2, VALUES);
+    run(&["explain", &plugin, "--har", "-"], &values).expect(2, VALUES);
+
+    let large = scratch.put("large", &"a".repeat(1 << 20));
+    for (options, input, limit) in [
+        ("--json @-".to_owned(), values, VALUES),
+        ("-d @-".to_owned(), "a=&".repeat(1_000_000), VALUES),
+        (
+            "-d a -H @-".to_owned(),
+            "a:b\n".repeat(10_001),
+            "the limit of 10000 headers",
+        ),
+        (
+            format!("--data-binary @{large} ").repeat(65),
+            String::new(),
+            SIZE,
+        ),
+    ] {
+        let curl = format!("curl http://127.0.0.1:1/ {options}");
+        run(&["verify", "--dry-run", "--curl", &curl], &input).expect(2, limit);
+    }
+    run(
+        &["verify", "--dry-run", "--curl", "@-"],
+        &"-v ".repeat(1_000_001),
+    )
+    .expect(2, "the limit of 1000000 words");
+}
+
+#[test]
 fn a_password_and_a_key_set_have_limits_of_their_own() {
     let scratch = Scratch::new();
     let keys = scratch.put(

@@ -351,3 +351,23 @@ fn every_subcommand_reads_an_address_and_a_password_file_alike() {
         .expect(2, "ENVOY_PATH is /nowhere/envoy");
     }
 }
+
+fn connections_received(redis: &RedisServer) -> u64 {
+    let stats = String::from_utf8(redis.call(b"INFO stats\r\n")).unwrap();
+    let count = stats
+        .lines()
+        .find_map(|line| line.strip_prefix("total_connections_received:"));
+    count.unwrap().parse().unwrap()
+}
+
+#[test]
+fn a_batch_of_bare_digits_needs_no_connection_for_each_name() {
+    let redis = RedisServer::start();
+    let names: Vec<String> = (0..50).map(|number| format!("{number:064x}")).collect();
+    let before = connections_received(&redis);
+
+    let forget = ["forget", "-", "--yes", "--redis", &redis.url()];
+    run_with(&forget, names.join("\n").as_bytes(), |_| {}).expect(4, "no record");
+
+    assert!(connections_received(&redis) - before < 10);
+}

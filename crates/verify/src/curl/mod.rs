@@ -9,11 +9,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD as STANDARD, Engine as _};
-use idempotency_manifest::File;
+use idempotency_manifest::{File, limits};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 pub use self::request::ClientRequest;
 use self::shell::Word;
+
+/// Far more than a server takes, and fewer than the HTTP client can hold.
+const MAX_HEADERS: usize = 10_000;
 
 /// A parsed command.
 #[derive(Debug, Default)]
@@ -88,6 +91,8 @@ struct Parser {
     method: Option<String>,
     data: Option<Vec<u8>>,
     queries: Vec<String>,
+    /// The size of the header lines and of `queries`.
+    other_bytes: usize,
     cookies: Vec<String>,
     is_json: bool,
     sends_data_as_query: bool,
@@ -144,6 +149,7 @@ impl Curl {
                     Ok(value.text)
                 })?;
             }
+            parser.check_size()?;
         }
 
         Ok(Self {
@@ -226,6 +232,7 @@ impl Parser {
                     Some(raw) => raw.to_owned(),
                     None => url_encoded(&value)?,
                 };
+                self.other_bytes += query.len();
                 self.queries.push(query);
             }
             "-G" | "--get" => self.sends_data_as_query = true,
@@ -284,11 +291,21 @@ impl Parser {
         Ok(())
     }
 
+    /// Fails if the request is too large. Many options may each add a file.
+    fn check_size(&self) -> Result<(), String> {
+        let body_bytes = self.data.as_ref().map_or(0, Vec::len);
+        limits::check_size(body_bytes + self.other_bytes)
+            .map_err(|limit| format!("the request is {limit}"))
+    }
+
     /// Adds the header of each line. As in curl, `name;` stands for a header with an empty value.
     fn add_headers(&mut self, lines: &[u8]) -> Result<(), String> {
+        self.other_bytes += lines.len();
         let lines = String::from_utf8_lossy(lines);
 
         for line in lines.lines().filter(|line| !line.is_empty()) {
+            check_room_for_header(self.curl.request.headers.len() + self.empty_headers.len())?;
+
             if let Some(name) = line.trim().strip_suffix(';')
                 && !name.is_empty()
                 && !name.contains([':', ';', ' '])
@@ -430,6 +447,14 @@ impl Parser {
 
 pub fn not_understood(part: &str) -> String {
     format!("not understood, and it may change the request: {part}")
+}
+
+/// Fails if a request that has `count` headers can't take another.
+pub(crate) fn check_room_for_header(count: usize) -> Result<(), String> {
+    if count >= MAX_HEADERS {
+        return Err(format!("more than the limit of {MAX_HEADERS} headers"));
+    }
+    Ok(())
 }
 
 fn basic_authorization(user: &[u8]) -> String {

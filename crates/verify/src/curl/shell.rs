@@ -3,6 +3,8 @@
 use std::iter::Peekable;
 use std::str::Chars;
 
+use idempotency_manifest::limits::check_count;
+
 const CMD_QUOTING: &str = "is the quoting of Windows's cmd, which is not read: quote as in Bash, or choose \"Copy as cURL (bash)\"";
 
 struct Splitter<'l> {
@@ -132,7 +134,7 @@ impl Splitter<'_> {
             text,
             unexpanded: self.unexpanded.take(),
         });
-        Ok(())
+        check_count(self.words.len(), "words").map_err(|limit| limit.to_string())
     }
 
     /// Consumes a line break (CR, LF or both) if one comes next, and returns whether it did.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use idempotency_manifest::File;
+use idempotency_manifest::{File, limits};
 use idempotency_verify::curl::ClientRequest;
 use serde_json::Value;
 
@@ -14,8 +14,10 @@ use crate::exit::Failure;
 pub fn read(path: &Path, has_other_body: bool) -> Result<ClientRequest, Failure> {
     let file = File::read(path)?;
     let invalid = |what: &str| Failure::usage(format!("{}: {what}", file.name));
-    let har: Value =
-        serde_json::from_slice(file.text_bytes()?).map_err(|error| invalid(&error.to_string()))?;
+
+    let text = file.text_bytes()?;
+    limits::check_json(text).map_err(|limit| invalid(&format!("{limit}: give one entry")))?;
+    let har: Value = serde_json::from_slice(text).map_err(|error| invalid(&error.to_string()))?;
     let request = find_request(&har).ok_or_else(|| {
         invalid("expected an entry of a HAR file, or a file with a POST or another unsafe request")
     })?;
