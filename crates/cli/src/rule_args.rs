@@ -159,6 +159,15 @@ fn parse_prefix(text: &str) -> Result<String, &'static str> {
         return Err("a prefix has no wildcard: /api/ covers every path below it");
     }
 
+    let is_list = [",/", ";/", "|/", ", ", " /"]
+        .iter()
+        .any(|separator| text.contains(separator));
+    if is_list {
+        return Err(
+            "expected one prefix: repeat the option for several, as in --path /payments --path /refunds",
+        );
+    }
+
     let is_path = text.starts_with('/')
         && text
             .bytes()

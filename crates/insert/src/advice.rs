@@ -1,8 +1,10 @@
 //! Warns where the result protects less than it could, although `validate` accepts it.
 
 use idempotency::config::{Config, OnAbandoned, Rule, ScopePart};
-use idempotency_lint::envoy::{ConnectionManager, HttpFilter, RouteTable};
+use idempotency_lint::envoy::{ConnectionManager, RouteTable};
+use idempotency_lint::meaning::{Change, Effects};
 use idempotency_manifest::Manifest;
+use idempotency_manifest::edit::Part;
 
 use crate::chain::scope_parts;
 use crate::diagnostic::Diagnostic;
@@ -74,27 +76,64 @@ pub fn warn_of_listener(
         ));
     }
 
-    // Such a filter in front may set a scope's header without naming it in the file, so the warning
-    // below could be wrong.
-    let may_set_any_header =
-        |filter: &HttpFilter<'_>| filter.package() == Some("ext_authz") || filter.may_reroute();
-    if manager
-        .http_filters()
-        .iter()
-        .take(position)
-        .any(may_set_any_header)
-    {
-        return;
-    }
+    let mut in_front = manager.http_filters();
+    in_front.truncate(position);
+    let in_front = Effects::of_filters(manifest, manager, &in_front);
 
     for part in config.enforced_rules().flat_map(scope_parts) {
         if let ScopePart::Header(name) = part
-            && !manager.may_set_header(name)
+            && !is_replaced_early(manifest, manager, name)
         {
-            warnings.push(Diagnostic::general(format!(
-                "no filter sets {name}, so a client can pose as another caller, unless a proxy in front sets it\n  -> let your \
-                 authentication set it, or use a claim of jwt_authn as the scope"
-            )));
+            warnings.extend(scope_warning(name, &in_front));
         }
+    }
+}
+
+/// Whether the client's own header is gone before any filter runs.
+fn is_replaced_early(manifest: &Manifest, manager: ConnectionManager<'_>, header: &str) -> bool {
+    let is_internal_only = manager
+        .routes(manifest)
+        .is_some_and(|table| RouteTable::from(&table.node).is_internal_only(header));
+
+    is_internal_only || manager.early_mutation_span(header).is_some()
+}
+
+/// Warns of a scope's header, unless the file shows that a filter in front sets it.
+fn scope_warning(header: &str, in_front: &[Effects<'_>]) -> Option<Diagnostic> {
+    let mut unseen = Vec::new();
+    for effects in in_front {
+        match effects.of_clients_header(header) {
+            Change::Written => return None,
+            Change::Unseen => unseen.push(effects.name()),
+            Change::No => {}
+        }
+    }
+
+    let message = if unseen.is_empty() {
+        format!(
+            "no filter sets {header}, so a client can pose as another caller, unless a proxy in front sets it\n  -> let your \
+             authentication set it, or use a claim of jwt_authn as the scope"
+        )
+    } else {
+        format!(
+            "the file doesn't show that {} sets {header}: if nothing does, a client can pose as another caller\n  -> see that \
+             your authentication replaces the client's own, or list it in internal_only_headers",
+            unseen.join(" or ")
+        )
+    };
+    Some(Diagnostic::general(message))
+}
+
+/// Warns of the listeners that Envoy discovers, which get no filter.
+pub fn warn_of_discovered_listeners(root: &Part, warnings: &mut Vec<Diagnostic>) {
+    let resources = root.get("dynamic_resources");
+
+    if let Some(source) = resources.and_then(|resources| resources.get("lds_config")) {
+        warnings.push(Diagnostic {
+            line: source.line(),
+            message: "the listeners from LDS get no filter, so each retry through them runs again\n  -> if one takes covered \
+                      requests, add there what `envoy-snippet` prints without --into, with the same store"
+                .to_owned(),
+        });
     }
 }

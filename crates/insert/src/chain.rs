@@ -36,12 +36,12 @@ pub fn position(manager: ConnectionManager<'_>, config: &Config) -> Result<usize
     let filters_behind = before_router
         .iter()
         .rev()
-        .take_while(|filter| is_transcoder(filter) || (is_inline && is_limit(filter)))
+        .take_while(|filter| filter.is_transcoder() || (is_inline && is_limit(filter)))
         .count();
     let position = before_router.len() - filters_behind;
 
     let mut filters_in_front = before_router.iter().take(position);
-    if let Some(transcoder) = filters_in_front.find(|filter| is_transcoder(filter)) {
+    if let Some(transcoder) = filters_in_front.find(|filter| filter.is_transcoder()) {
         return Err(Diagnostic::at(
             transcoder.span().line,
             "the idempotency filter must be in front of the transcoder, and behind the filters that follow it: move the \
@@ -50,10 +50,6 @@ pub fn position(manager: ConnectionManager<'_>, config: &Config) -> Result<usize
     }
 
     Ok(position)
-}
-
-fn is_transcoder(filter: &HttpFilter<'_>) -> bool {
-    filter.package() == Some("grpc_json_transcoder")
 }
 
 fn is_limit(filter: &HttpFilter<'_>) -> bool {

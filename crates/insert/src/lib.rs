@@ -125,6 +125,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         ));
     }
 
+    advice::warn_of_discovered_listeners(&document.root, &mut result.warnings);
     advice::warn_of_rules(insertion.filter.config, &mut result.warnings);
     let validation_warnings = validation::check(&file.name, &printed)?;
     result.warnings.extend(validation_warnings);

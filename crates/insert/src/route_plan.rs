@@ -8,6 +8,7 @@ use idempotency::config::{Config, Mode, PathMatcher, Rule};
 use idempotency_lint::envoy::{
     ConnectionManager, GuardGap, HttpFilter, RefusedStreams, RouteAction, RouteLevel, RouteRetries,
 };
+use idempotency_lint::meaning::Effects;
 use idempotency_lint::overlap::{Overlap, RuleSet};
 use idempotency_lint::route_table::{self, RoutePosition, VisitedRoute};
 use idempotency_manifest::{Manifest, Span};
@@ -90,13 +91,20 @@ impl<'m> Planner<'m> {
         config: &'m Config,
         detachment: Option<&'m Detachment<'m>>,
     ) -> Self {
+        let mut in_front = manager.http_filters();
+        in_front.truncate(position);
+        let may_hide_target = Effects::of_filters(manifest, manager, &in_front)
+            .iter()
+            .any(Effects::may_keep_route_of_changed_target);
+
         Self {
             manifest,
             manager,
             config,
             rules: RuleSet::new(config),
             header_sources: manager.retry_header_sources(position, config),
-            is_rerouted: detachment.is_some_and(|detachment| detachment.hop.may_change_target())
+            is_rerouted: may_hide_target
+                || detachment.is_some_and(|detachment| detachment.hop.may_change_target())
                 || manager
                     .http_filters()
                     .iter()

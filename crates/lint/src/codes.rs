@@ -57,9 +57,10 @@ codes! {
         meaning: "The requests of a Service don't meet the filter: it has no waypoint, is headless, has only \
             TCP or TLS ports, or another Service selects its pods. Or a gateway's route leads a covered path to a \
             protected backend without the filter: the filter's policy doesn't target it, its own policy replaces \
-            that one, or it is on another gateway. Or a route may rewrite a path that no rule covers into a covered one.",
+            that one, or it is on another gateway. Or a route may rewrite a path that no rule covers into a covered one. \
+            In a file of Envoy, a listener or a filter chain without the filter leads to a protected cluster.",
         remedy: "Label the Service or its namespace with `istio.io/use-waypoint`, give it a cluster IP, serve \
-            plain HTTP with `appProtocol: http`, and target every Service of these pods. Give a gateway's route \
+            plain HTTP with `appProtocol: http`, and target every Service of these pods. Give a listener or a gateway's route \
             the filter, or narrow its matches. For a rewrite, cover the client's path with a rule.",
     }
     Capabilities = "capabilities" {
@@ -297,8 +298,9 @@ codes! {
     GrpcTranscoder = "grpc-transcoder" {
         meaning: "In a chain of Envoy, the gRPC-JSON transcoder is in front of the filter. With `grpc: \
             protect`, rules for the API's paths then match nothing. Without it, a rule refuses the gRPC \
-            calls that the transcoder makes.",
-        remedy: "Put the transcoder behind the idempotency filter.",
+            calls that the transcoder makes. Or the transcoder is behind the filter, and a rule has the path of a \
+            gRPC method, which JSON calls don't have yet.",
+        remedy: "Put the transcoder behind the idempotency filter, and cover the paths that JSON clients send.",
     }
     GrpcWeb = "grpc-web" {
         meaning: "In a chain of Envoy with a rule with `grpc: protect`, `grpc_web` is behind the filter, which \
@@ -498,6 +500,13 @@ codes! {
         meaning: "Envoy downloads the native module, and leaves the filter out if that fails.",
         remedy: "Give Envoy the module as a file.",
     }
+    RequestChanged = "request-changed" {
+        meaning: "Something in front of the filter [changes what a rule reads](reference/limits.md#a-changed-request): \
+            the method, the host, the path, the key or a part of the fingerprint. Or it may, because the files don't \
+            show its code or its server.",
+        remedy: "Let the rules match the request as it reaches the filter, and test them with `idempotency verify`. \
+            Then allow the finding.",
+    }
     Rollout = "rollout" {
         meaning: "A mesh resource has neither `on_abandoned: retain` nor a long enough drain time, so a \
             rollout can run a request twice.",
@@ -544,9 +553,9 @@ codes! {
         remedy: "Write the moment at which the last lost record was written, in UTC.",
     }
     RulePath = "rule-path" {
-        meaning: "The path of a rule matches no request, or contains a placeholder that is compared as text.",
+        meaning: "The path of a rule matches no request, or has a placeholder or a list that is compared as text.",
         remedy: "For a placeholder, write a prefix up to there, or a regex such as `/payments/[^/]+/refund`. \
-            A regex has to match the whole path, from its first `/`.",
+            A regex has to match the whole path, from its first `/`. Give each path of a list its own rule.",
     }
     RuleUnchecked = "rule-unchecked" {
         meaning: "So many rules or routes begin alike that the checks for `rule-unreachable` and \

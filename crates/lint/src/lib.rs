@@ -37,7 +37,8 @@ use crate::report::print::{to_json, to_text};
 use crate::rules::change::against;
 use crate::rules::config::{module_path, presence, rules as config_rules};
 use crate::rules::envoy::{
-    client_choices, hidden_metrics, host_settings, matcher, native, order, reroute, routes,
+    bypass, changed_requests, client_choices, hidden_metrics, host_settings, matcher, native,
+    order, reroute, routes,
 };
 use crate::rules::execution::{direct, listener};
 use crate::rules::redis::{link, password, service};
@@ -52,6 +53,7 @@ pub use crate::report::explain::{Explanation, UnknownCode, explain};
 pub use crate::report::print::Styles;
 pub use crate::report::{Finding, Severity};
 pub use crate::rules::change;
+pub use crate::rules::config::path_mistakes::path_warnings;
 pub use crate::rules::envoy::native::{NEEDS_URL, NEEDS_URL_ADVICE};
 pub use crate::run_store::{CompareRunStores, RunFile, RunStoreChange};
 
@@ -188,6 +190,7 @@ fn check_group(set: &Set, group: &Group, completed: Option<&LoadedConfig>) -> Re
         matcher::check(filter, &config, &mut report);
         routes::check(manifest, filter, &config, &mut report);
         reroute::check(manifest, filter, &config, &mut report);
+        changed_requests::check(manifest, filter, &config, &mut report);
         client_choices::check(manifest, filter, &config, &mut report);
         if let Some(redis) = config.redis() {
             link::check(manifest, filter, redis, &mut report);
@@ -204,6 +207,7 @@ fn check_group(set: &Set, group: &Group, completed: Option<&LoadedConfig>) -> Re
     }
 
     order::check_pairs(&loaded, &mut report);
+    bypass::check(manifest, &loaded, &mut report);
     reader::check(manifest, &loaded, &mut report);
     if loaded.iter().any(|(_, config)| config.redis().is_some()) {
         password::check(set, group, &mut report);

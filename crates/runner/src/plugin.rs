@@ -5,7 +5,7 @@ use std::time::Duration;
 use envoy_config::client_limit;
 use envoy_config::defaults::TIMEOUT;
 use idempotency::config::{Config, ConfigWarning, InFlight};
-use idempotency_lint::allowed_warnings;
+use idempotency_lint::{allowed_warnings, path_warnings};
 use idempotency_manifest::{File, Node};
 use idempotency_options::Completed;
 
@@ -46,9 +46,10 @@ impl Plugin {
         let Completed {
             json,
             config,
-            warnings,
+            mut warnings,
         } = completed?;
         check_environment(&config, file)?;
+        warnings.extend(path_warnings(&config));
 
         let allowed = allowed_warnings(file, &source, &config, warnings.clone());
         let mut warnings: Vec<String> = warnings

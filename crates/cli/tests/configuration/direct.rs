@@ -244,7 +244,20 @@ fn later_filters_and_earlier_ones_that_change_the_route_are_errors() {
         (json!([lua, own, router]), &[]),
     ] {
         *file.pointer_mut(&pointer).unwrap() = filters.clone();
-        assert_eq!(findings(&[&file]), expected, "{filters}");
+
+        // These filters have made-up types, so each in front may change the request.
+        let mut found = findings(&[&file]);
+        let has_filter_in_front = filters[0] != own;
+        assert_eq!(
+            found
+                .iter()
+                .any(|finding| finding == "warning request-changed"),
+            has_filter_in_front,
+            "{filters}"
+        );
+
+        found.retain(|finding| finding != "warning request-changed");
+        assert_eq!(found, expected, "{filters}");
     }
 }
 

@@ -48,7 +48,9 @@ pub fn protect_vouching(
 
     rule["name"] = json!("payments");
     rule["match"] = json!({"path": {"prefix": "/payments/"}});
-    rule["scope"] = json!("shared");
+    if rule["scope"].is_null() {
+        rule["scope"] = json!("shared");
+    }
     let mut plugin = json!({"store": {"shared_data": {}}, "rules": [rule]});
     if plugin["rules"][0]["execution"] == "detached" {
         plugin["execute_cluster"] = json!("idempotency-execute");

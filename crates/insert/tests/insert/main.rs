@@ -7,6 +7,7 @@
     missing_docs
 )]
 
+mod changed_requests;
 mod fallback;
 mod harness;
 mod metrics;

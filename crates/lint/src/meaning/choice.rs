@@ -6,7 +6,7 @@ use idempotency_manifest::{Node, Span};
 use super::difference::Difference;
 use super::reader::unreadable_lua_sources;
 use super::request_changes::RequestChanges;
-use super::{Hop, Routing};
+use super::{Effects, Hop, Routing};
 use crate::model::envoy::{ConnectionManager, HttpFilter, RouteAction, RouteTable};
 use crate::paths::route_table::VisitedRoute;
 
@@ -19,9 +19,15 @@ impl Hop<'_> {
     /// Whether a filter in front may change the method, the path or the host, and leave the request on
     /// its route. A rule may then cover requests of any route.
     pub fn may_change_target(&self) -> bool {
-        self.filters_in_front.iter().any(|filter| {
+        let is_suspect = self.filters_in_front.iter().any(|filter| {
             is_processor(*filter) || self.names_target(*filter) || self.hides_script(*filter)
-        })
+        });
+
+        let manager = self.main.unwrap_or(self.execution);
+        is_suspect
+            || Effects::of_filters(self.manifest, manager, &self.filters_in_front)
+                .iter()
+                .any(Effects::may_keep_route_of_changed_target)
     }
 
     /// Reports each filter that may make such a change. After a script's, a request may find no pinned

@@ -14,7 +14,9 @@
 mod access_log;
 mod choice;
 mod difference;
+mod effects;
 mod filters;
+mod lua_writes;
 mod mesh;
 mod reader;
 mod request_changes;
@@ -25,6 +27,7 @@ mod texts;
 use idempotency_manifest::Manifest;
 
 pub use self::difference::{Difference, Verdict};
+pub use self::effects::{Area, Change, Effects};
 use self::reader::{Reader, Side};
 use self::table::{Place, Source};
 use crate::model::envoy::{ConnectionManager, HttpFilter, Listener};

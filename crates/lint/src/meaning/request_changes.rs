@@ -18,16 +18,26 @@ pub struct RequestChanges<'m> {
 impl<'m> RequestChanges<'m> {
     /// Reads the filter's own settings, and those that any route of the table has for it.
     pub fn new(filter: HttpFilter<'m>, table: RouteTable<'m>) -> Self {
-        let settings = filter.all_settings(Some(table));
+        Self::from_settings(filter, &filter.all_settings(Some(table)))
+    }
 
-        let mutations = fields(&settings, "request_mutations");
+    pub fn from_settings(filter: HttpFilter<'m>, settings: &[&Node]) -> Self {
+        let mutations = fields(settings, "request_mutations");
         let mut names = texts(&mutations, &["key", "remove"]);
-        for (_, provider) in filter.jwt_providers() {
+        names.extend(texts(settings, &["forward_username_header"]));
+        names.extend(texts(&fields(settings, "forwarding"), &["header"]));
+        for rule in fields(settings, "request_rules")
+            .into_iter()
+            .flat_map(Node::items)
+        {
+            names.extend(rule.text_field("header").filter(|_| rule.flag("remove")));
+        }
+        for (_, provider) in filter.without_matcher().jwt_providers() {
             names.extend(headers_of_jwt_provider(provider));
         }
 
         let mut matchers = fields(&mutations, "key_matcher");
-        for list in fields(&settings, "allowed_upstream_headers") {
+        for list in fields(settings, "allowed_upstream_headers") {
             matchers.extend(list.list("patterns"));
         }
 
@@ -36,12 +46,12 @@ impl<'m> RequestChanges<'m> {
             .into_iter()
             .filter_map(|matcher| StringMatcher::from(matcher).to_regex());
 
-        let asks_server = !fields(&settings, "grpc_service").is_empty() && !filter.is_rate_limit();
+        let asks_server = !fields(settings, "grpc_service").is_empty() && !filter.is_rate_limit();
 
         Self {
             filter,
             header_patterns: exact.chain(patterns).collect(),
-            has_query: !fields(&settings, "query_parameter_mutations").is_empty(),
+            has_query: !fields(settings, "query_parameter_mutations").is_empty(),
             has_hidden_changes: asks_server || filter.is_lua_that_keeps_route(),
         }
     }

@@ -42,19 +42,11 @@ pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Rep
     let mut protections = Vec::new();
     for (filter, config, proxies) in &on_istio {
         let reach = Reach::Istio(proxies);
-        protections.push(Protection {
-            filter,
-            config,
-            reach,
-        });
+        protections.push(Protection::new(&index, filter, config, reach));
     }
     for (filter, config, attachment) in &on_envoy_gateway {
         let reach = Reach::EnvoyGateway(attachment);
-        protections.push(Protection {
-            filter,
-            config,
-            reach,
-        });
+        protections.push(Protection::new(&index, filter, config, reach));
     }
 
     for protection in &protections {

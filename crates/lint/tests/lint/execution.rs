@@ -282,7 +282,7 @@ fn a_route_that_the_execution_listener_may_choose_otherwise_is_an_error() {
         changing()
             .route(per_route)
             .route("match: { query_parameters: [{ name: a }] }"),
-        ANOTHER,
+        &[ANOTHER[0], "warning/request-changed the query"],
     );
 
     let guarded = || plain().filter(&[MAIN], 0, "rbac.v3.RBAC", "{}");
@@ -368,7 +368,10 @@ fn a_listener_that_chooses_again_loses_what_depends_on_the_address_or_on_hidden_
     );
     cases.add(
         in_front("lua.v3.Lua", "default_source_code: { filename: a.lua }"),
-        &["warning/execute-context can't be read"],
+        &[
+            "warning/request-changed",
+            "warning/execute-context can't be read",
+        ],
     );
     cases.add(
         plain().cluster("lb_subset_config: { fallback_policy: ANY_ENDPOINT }"),

@@ -5,6 +5,7 @@ use testkit::manifests::{FILTER, READER, buffer, edit, plugin, policy, resource}
 use crate::harness::Cases;
 use crate::read;
 
+const UNSEEN: &str = "warning/request-changed may change";
 const HTTP: &str = "type.googleapis.com/envoy.extensions.filters.http";
 
 /// An entry of `http_filters` on one line.
@@ -67,7 +68,7 @@ fn a_chain_needs_the_reader_in_front_of_the_filter() {
     cases.add(envoy(&[]), &["error/reader-missing body_from"]);
     cases.add(
         envoy(&["{ name: later, config_discovery: {} }"]),
-        &["warning/reader-missing discovers the filter later"],
+        &[UNSEEN, "warning/reader-missing discovers the filter later"],
     );
     cases.add(
         format!("http_filters: [{}]", wasm("f", FILTER)),
@@ -182,7 +183,6 @@ fn a_filter_between_the_two_is_judged_by_its_kind() {
         ),
         ("compressor.v3.Compressor", "", &[]),
         ("buffer.v3.Buffer", "", holds),
-        ("ext_authz.v3.ExtAuthz", "", holds),
         (
             "jwt_authn.v3.JwtAuthentication",
             "providers: { a: { remote_jwks: {} } }",
@@ -203,15 +203,7 @@ fn a_filter_between_the_two_is_judged_by_its_kind() {
             "enable_mode: RESPONSE",
             may_change,
         ),
-        (
-            "ext_proc.v3.ExternalProcessor",
-            "processing_mode: { request_body_mode: STREAMED }",
-            delays,
-        ),
         ("lua.v3.Lua", "", may_change),
-        ("ext_proc.v3.ExternalProcessor", "", may_change),
-        ("wasm.v3.Wasm", "config: { name: waf }", may_change),
-        ("of_tomorrow.v3.Config", "", may_change),
         ("rbac.v3.RBAC", "", &[]),
         ("cors.v3.Cors", "", &[]),
     ] {
@@ -219,12 +211,38 @@ fn a_filter_between_the_two_is_judged_by_its_kind() {
         cases.add(envoy(&[&reader, &other]), findings);
         cases.add(envoy(&[&other, &reader]), &[]);
     }
+
+    // These may change a request on either side of the reader.
+    for (kind, settings, findings) in [
+        ("ext_authz.v3.ExtAuthz", "", [holds[0], UNSEEN]),
+        (
+            "ext_proc.v3.ExternalProcessor",
+            "processing_mode: { request_body_mode: STREAMED }",
+            [delays[0], UNSEEN],
+        ),
+        ("ext_proc.v3.ExternalProcessor", "", [UNSEEN, may_change[0]]),
+        (
+            "wasm.v3.Wasm",
+            "config: { name: waf }",
+            [UNSEEN, may_change[0]],
+        ),
+        ("of_tomorrow.v3.Config", "", [UNSEEN, may_change[0]]),
+    ] {
+        let other = entry("other", kind, settings);
+        cases.add(envoy(&[&reader, &other]), &findings);
+        cases.add(envoy(&[&other, &reader]), &[UNSEEN]);
+    }
+
     let (transcoder, refuses) = (
         entry("other", "grpc_json_transcoder.v3.GrpcJsonTranscoder", ""),
         "warning/grpc-transcoder refuses",
     );
-    cases.add(envoy(&[&reader, &transcoder]), &[changes[0], refuses]);
-    cases.add(envoy(&[&transcoder, &reader]), &[refuses]);
+    let misses = "warning/grpc-transcoder protects nothing";
+    cases.add(
+        envoy(&[&reader, &transcoder]),
+        &[changes[0], refuses, misses],
+    );
+    cases.add(envoy(&[&transcoder, &reader]), &[refuses, misses]);
     cases.add(
         envoy(&[&reader, "{ name: envoy.filters.http.buffer }"]),
         holds,

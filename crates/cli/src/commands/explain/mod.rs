@@ -5,6 +5,7 @@
 
 mod args;
 mod covered;
+mod filters_in_front;
 mod har;
 mod outcomes;
 mod proxy;
@@ -58,6 +59,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let mut config = settings.load(&file)?.config;
     // The fake proxy has no body reader, and the result is the same wherever the body comes from.
     config.body_from = idempotency::config::BodyFrom::Envoy;
+
+    output.warn_of(idempotency_lint::path_warnings(&config));
+    filters_in_front::warn(&file.file, output);
 
     let request = Request::new(args)?;
     output.warn_of(request.check_variables(&config.rules)?);

@@ -6,7 +6,7 @@ use idempotency_manifest::{Chain, Filter, Manifest, Node, Placed, Span};
 use super::http_filter::HttpFilter;
 use super::listener::Listener;
 use super::route::RouteTable;
-use super::{Field, WINDOW};
+use super::{Field, WINDOW, find_all};
 
 /// Envoy's default.
 const STREAM_IDLE_SECONDS: f64 = 300.0;
@@ -127,6 +127,20 @@ impl<'m> ConnectionManager<'m> {
             .into_iter()
             .filter_map(|name| self.0.manager.get(name))
             .any(|list| list.any(&names_header))
+    }
+
+    /// The line of an early mutation that sets or removes this header.
+    pub fn early_mutation_span(self, header: &str) -> Option<Span> {
+        let extensions = self.0.manager.list("early_header_mutation_extensions");
+        let names = find_all(extensions, |node| node.get("key").or(node.get("remove")));
+
+        names
+            .into_iter()
+            .find(|name| {
+                name.text()
+                    .is_some_and(|name| name.eq_ignore_ascii_case(header))
+            })
+            .map(Node::span)
     }
 
     /// Whether the manager has `internal_address_config`, without which Envoy treats no caller as

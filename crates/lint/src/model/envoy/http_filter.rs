@@ -79,6 +79,10 @@ impl<'m> HttpFilter<'m> {
         ["Router", "envoy.filters.http.router"].contains(&self.kind())
     }
 
+    pub fn is_transcoder(self) -> bool {
+        self.package() == Some("grpc_json_transcoder")
+    }
+
     pub fn is_rate_limit(self) -> bool {
         RATE_LIMITS.contains(&self.kind())
     }
@@ -99,6 +103,11 @@ impl<'m> HttpFilter<'m> {
     pub fn suppresses_envoy_headers(self) -> bool {
         self.setting(&["suppress_envoy_headers"])
             .is_some_and(Node::is_true)
+    }
+
+    /// Whether a transcoder takes JSON calls at the paths of the gRPC methods.
+    pub fn maps_method_paths(self) -> bool {
+        self.setting(&["auto_mapping"]).is_some_and(Node::is_true)
     }
 
     /// Whether a transcoder leaves a request on its route, although it changes the path.

@@ -4,7 +4,7 @@ use idempotency_manifest::{Manifest, Node, Placed, Span};
 
 use super::address::Address;
 use super::redis::{self, RedisProxy};
-use super::{BUFFER, Field, find_all, typed_config};
+use super::{BUFFER, Field, find_all, text_with_span, typed_config};
 
 /// How much of a request Envoy buffers by default.
 const DEFAULT_BUFFER_BYTES: u64 = 1024 * 1024;
@@ -45,6 +45,22 @@ impl<'m> Listener<'m> {
 
     pub fn address(self) -> Option<Address<'m>> {
         self.0.node.get("address").map(Address::from)
+    }
+
+    /// Names the listener for a message, by its name or else its address.
+    pub fn title(self) -> String {
+        match self.address().and_then(Address::to_text) {
+            Some(address) if self.name().is_empty() => format!("the listener on {address}"),
+            Some(_) | None => format!("the listener {}", self.name()),
+        }
+    }
+
+    /// The cluster of each `tcp_proxy`, with its line.
+    pub fn tcp_clusters(self) -> impl Iterator<Item = (&'m str, Span)> {
+        self.network_filters()
+            .filter_map(typed_config)
+            .filter(|(kind, _)| *kind == "TcpProxy")
+            .filter_map(|(_, proxy)| text_with_span(proxy.get("cluster")?))
     }
 
     pub fn is_internal(self) -> bool {

@@ -67,6 +67,7 @@ pub(crate) use self::cluster_patch::{patched_cluster_gap, patched_path_gap};
 pub use self::connection_manager::ConnectionManager;
 pub(super) use self::connection_manager::stream_window;
 pub use self::grpc_lua::contains_grpc_lua;
+pub(crate) use self::grpc_lua::without_comments;
 pub use self::http_filter::HttpFilter;
 pub use self::listener::Listener;
 pub use self::matcher::{

@@ -368,6 +368,10 @@ impl<'m> RouteAction<'m> {
         RouteLevel(self.0)
     }
 
+    pub fn prefix_rewrite(self) -> Option<&'m str> {
+        self.0.text_field("prefix_rewrite")
+    }
+
     /// The route's timeout, or Envoy's default. Zero turns it off.
     pub fn timeout_seconds(self) -> Field<f64> {
         Field::new(self.0, &["timeout"])

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::time::UNIX_EPOCH;
 
 use idempotency::clock::UnixTime;
-use idempotency::config::{Config, HostPattern, Matcher, PathMatcher, Rule};
+use idempotency::config::{Config, HostPattern, Matcher, Rule};
 use idempotency_manifest::{Filter, Manifest};
 
+use super::path_mistakes::{self, PathMistake};
 use crate::codes::Code;
+use crate::meaning::{Change, Effects};
 use crate::model::envoy::ConnectionManager;
 use crate::paths::automaton::TooComplex;
 use crate::paths::path_set::PathSet;
@@ -25,6 +27,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         .collect();
 
     let table = ConnectionManager::containing(manifest, filter)
+        .filter(|(manager, position)| !may_route_other_target(manifest, *manager, *position))
         .and_then(|(manager, _)| manager.routes(manifest));
     let destinations = table
         .as_ref()
@@ -80,6 +83,26 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
 }
 
+/// Whether Envoy may choose the route by another method, host or path than the filter at `position`
+/// sees. The routes then don't tell whether a rule gets requests.
+fn may_route_other_target(
+    manifest: &Manifest,
+    manager: ConnectionManager<'_>,
+    position: usize,
+) -> bool {
+    let mut in_front = manager.http_filters();
+    let behind = in_front.split_off(position.min(in_front.len()));
+
+    let is_routed_earlier = Effects::of_filters(manifest, manager, &in_front)
+        .iter()
+        .any(Effects::may_keep_route_of_changed_target);
+    let is_routed_later = Effects::of_filters(manifest, manager, &behind)
+        .iter()
+        .any(|effects| effects.of_target() != Change::No && !effects.filter.keeps_incoming_route());
+
+    is_routed_earlier || is_routed_later
+}
+
 /// Whether the rule at the index `wide` takes all requests of the one at `narrow`. `paths` has the
 /// paths of each rule.
 fn covers_rule(config: &Config, paths: &[PathSet], wide: usize, narrow: usize) -> bool {
@@ -126,7 +149,7 @@ fn warn_of_unrouted(rule: &Rule, warnings: &mut RuleWarnings<'_>) {
             "rule {} covers nothing: no route of this file takes requests that it matches",
             rule.name
         ),
-        "compare its hosts and its path with the domains and matches of the routes",
+        "compare its hosts and its path with the domains and matches of the routes: a rule sees a path before any rewrite of a route",
     );
 }
 
@@ -179,13 +202,7 @@ fn check_not_before(rule: &Rule, warnings: &mut RuleWarnings<'_>) {
 
 /// Warns of a path that matches hardly any request, and returns `false` in that case.
 fn check_path(rule: &Rule, paths: &PathSet, warnings: &mut RuleWarnings<'_>) -> bool {
-    if let PathMatcher::Exact(path) | PathMatcher::Prefix(path) = &rule.matcher.path
-        && let Some(pattern) = placeholder_in(path)
-    {
-        let message = format!(
-            "{pattern} is not a wildcard: exact and prefix are compared as text, so {path} covers hardly any request"
-        );
-        let advice = "write a prefix up to there, or a regex such as \"/payments/[^/]+/refund\"";
+    if let Some(PathMistake { message, advice }) = path_mistakes::find(&rule.matcher.path) {
         warnings.add(Code::RulePath, ".match.path", message, advice);
         return false;
     }
@@ -204,21 +221,8 @@ fn check_path(rule: &Rule, paths: &PathSet, warnings: &mut RuleWarnings<'_>) -> 
 /// itself accepts `PSOT`, `*` and `POST|PUT`.
 fn is_mistyped(method: &str) -> bool {
     let is_near = |known: &&str| strsim::damerau_levenshtein(method, known) == 1;
-    method.contains(['*', '|', '.', '\'']) || ["POST", "PUT", "PATCH", "DELETE"].iter().any(is_near)
-}
-
-/// Finds an apparent placeholder in a literal path.
-fn placeholder_in(path: &str) -> Option<&str> {
-    let braces = path
-        .find('{')
-        .and_then(|begin| path.get(begin..))
-        .and_then(|rest| rest.get(..=rest.find('}')?));
-    let star = path.find('*').and_then(|at| path.get(at..=at));
-    let named = path
-        .split('/')
-        .find(|part| part.len() > 1 && part.starts_with(':'));
-
-    star.or(braces).or(named)
+    let is_pattern = method.contains(['*', '|', '.', '\'']) || ["ALL", "ANY"].contains(&method);
+    is_pattern || ["POST", "PUT", "PATCH", "DELETE"].iter().any(is_near)
 }
 
 /// Whether `wide` matches every method and every host that `narrow` matches.

@@ -1,6 +1,8 @@
 //! Checks what surrounds the filter in a configuration of Envoy.
 
 pub mod buffers;
+pub mod bypass;
+pub mod changed_requests;
 pub mod client_choices;
 pub mod hidden_metrics;
 pub mod host_settings;
@@ -9,4 +11,5 @@ pub mod native;
 pub mod order;
 pub mod reroute;
 mod retries;
+mod rewrites;
 pub mod routes;

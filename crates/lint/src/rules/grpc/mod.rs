@@ -8,6 +8,7 @@ mod http2;
 mod lua;
 mod mesh;
 pub mod refused;
+mod transcoder;
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Host, Manifest};
@@ -27,6 +28,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         .collect();
     for (manager, position) in &places {
         refused::check(*manager, *position, config, report);
+        transcoder::check(manifest, *manager, *position, config, report);
     }
 
     if filter.host == Host::None || !config.protects_grpc() {
@@ -34,7 +36,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
 
     for (manager, position) in places {
-        check_translators(manager, position, report);
+        check_grpc_web(manager, position, report);
         http2::check_routes(manifest, manager, position, config, report);
         lua::check(filter, config, report, |rules| {
             chain::fault(manifest, manager, position, config, rules)
@@ -50,24 +52,13 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     http2::check_execution(manifest, config, report);
 }
 
-/// Warns of a JSON transcoder in front of the filter, and of `grpc_web` behind it.
-fn check_translators(manager: ConnectionManager<'_>, filter_position: usize, report: &mut Report) {
-    for (position, entry) in manager.http_filters().into_iter().enumerate() {
-        let kind = entry.kind();
-        let at = (manager.path(), entry.span());
-
-        if kind == "GrpcJsonTranscoder" && position < filter_position {
-            report.warn(
-                Code::GrpcTranscoder,
-                at,
-                "the transcoder is in front of the filter, which sees gRPC calls to /PACKAGE.SERVICE/METHOD: a rule for the \
-                 API's own paths protects nothing",
-                "put the transcoder behind the idempotency filter",
-            );
-        } else if kind == "GrpcWeb" && position > filter_position {
+/// Warns of `grpc_web` behind the filter.
+fn check_grpc_web(manager: ConnectionManager<'_>, filter_position: usize, report: &mut Report) {
+    for entry in manager.http_filters().into_iter().skip(filter_position) {
+        if entry.kind() == "GrpcWeb" {
             report.warn(
                 Code::GrpcWeb,
-                at,
+                (manager.path(), entry.span()),
                 "grpc_web is behind the filter, which refuses the covered calls of browsers",
                 "put grpc_web before the idempotency filter",
             );

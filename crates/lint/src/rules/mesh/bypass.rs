@@ -19,6 +19,8 @@ pub struct Protection<'a, 'm> {
     pub filter: &'a Filter,
     pub config: &'a Config,
     pub reach: Reach<'a, 'm>,
+    /// The entries that may take the paths of its enforced rules.
+    pub entries: Vec<Entry<'m>>,
 }
 
 /// A policy of Envoy Gateway that replaces the filter's on a route.
@@ -48,7 +50,7 @@ pub fn check<'m>(
     let mut protected = Vec::new();
     let mut unprotected = Vec::new();
 
-    for entry in Entry::all(index, own.config, &rules) {
+    for entry in &own.entries {
         if !entry.may_be_in(index, &own.reach) {
             unprotected.push((entry, Cause::OtherProxies));
             continue;
@@ -59,7 +61,7 @@ pub fn check<'m>(
         }
 
         protected.extend_from_slice(&entry.backends);
-        if let Some(policy) = find_displacing(&displacing, &entry) {
+        if let Some(policy) = find_displacing(&displacing, entry) {
             unprotected.push((entry, Cause::Displaced(policy)));
         }
     }
@@ -71,13 +73,27 @@ pub fn check<'m>(
         };
 
         let mut others = all.iter().filter(|other| !std::ptr::eq(*other, own));
-        if entry.is_on_gateway() && !others.any(|other| other.protects(index, &entry, &rules)) {
-            warn(&entry, *backend, &cause, &own.reach, report);
+        if entry.is_on_gateway() && !others.any(|other| other.protects(index, entry, &rules)) {
+            warn(entry, *backend, &cause, &own.reach, report);
         }
     }
 }
 
-impl<'m> Protection<'_, 'm> {
+impl<'a, 'm> Protection<'a, 'm> {
+    pub fn new(
+        index: &Index<'m>,
+        filter: &'a Filter,
+        config: &'a Config,
+        reach: Reach<'a, 'm>,
+    ) -> Self {
+        Self {
+            filter,
+            config,
+            reach,
+            entries: Entry::all(index, config, &RuleSet::enforced(config)),
+        }
+    }
+
     /// Whether this filter covers all the paths of another's `rules` that the entry takes.
     fn protects(&self, index: &Index<'m>, entry: &Entry<'m>, rules: &RuleSet<'_>) -> bool {
         // A route that is not on a sidecar or a waypoint says nothing about those.

@@ -92,10 +92,10 @@ pub fn check<'m>(
 fn protected_backends<'m>(index: &Index<'m>, own: &Protection<'_, 'm>) -> Vec<Id<'m>> {
     let rules = RuleSet::enforced(own.config);
 
-    Entry::all(index, own.config, &rules)
-        .into_iter()
+    own.entries
+        .iter()
         .filter(|entry| entry.may_be_in(index, &own.reach) && entry.may_take(&rules))
-        .flat_map(|entry| entry.backends)
+        .flat_map(|entry| entry.backends.iter().copied())
         .collect()
 }
 

@@ -1,0 +1,276 @@
+//! A rule that covers less than it seems to gets a warning, whose advice leads to one execution.
+
+use serde_json::{Value, json};
+use testkit::merge::value_of;
+use testkit::{Origin, Request, unique_key};
+
+use super::protected::{DETACHED_RULE, Protected, send, shop};
+use super::{Scratch, edit, insert};
+use crate::records::command::run_in;
+
+const PLAIN: &str = "static_resources:
+  listeners:
+  - name: ingress
+    address:
+      socket_address: { address: 127.0.0.1, port_value: 10000 }
+    filter_chains:
+    - filters:
+      - name: manager
+        typed_config:
+          '@type': type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
+          stat_prefix: shop
+          route_config:
+            virtual_hosts:
+            - name: shop
+              domains: ['*']
+              routes:
+              - { match: { prefix: / }, route: { cluster: shop } }
+          http_filters:
+          - name: router
+            typed_config:
+              '@type': type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
+  clusters:
+  - name: shop
+    load_assignment:
+      cluster_name: shop
+      endpoints:
+      - lb_endpoints:
+        - endpoint: { address: { socket_address: { address: 127.0.0.1, port_value: 3000 } } }
+";
+const CUTTING_SCRIPT: &str = "          - name: cut
+            typed_config:
+              '@type': type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua
+              default_source_code:
+                inline_string: |
+                  function envoy_on_request(handle)
+                    handle:headers():replace(':path', (handle:headers():get(':path'):gsub('^/api', '')))
+                  end
+";
+
+fn with_script() -> String {
+    let router = "          - name: router";
+    edit(PLAIN, router, &format!("{CUTTING_SCRIPT}{router}"))
+}
+
+fn rule_for(prefix: &str) -> String {
+    edit(DETACHED_RULE, "/payments", prefix)
+}
+
+/// Sends a payment to `/api/payments` and retries it. Returns how often the service ran.
+async fn executions(protected: Protected) -> usize {
+    let service = Origin::start().await;
+    let envoy = protected.start(&service).await;
+
+    let key = unique_key();
+    let payment = Request::post("/api/payments")
+        .key(&key)
+        .json(&json!({"amount": 7}));
+    send(&envoy, &payment).await;
+    send(&envoy, &payment).await;
+
+    service.runs_of(&key).len()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_script_cuts_the_prefix_off_a_path() {
+    let mistaken = Protected::new(&rule_for("/api/payments"), &with_script(), &[]);
+    mistaken.assert_says("line 19: cut changes the path before the idempotency filter");
+    assert_eq!(executions(mistaken).await, 2);
+
+    let accepted = format!("# validate --allow request-changed\n{}", with_script());
+    let advised = Protected::new(&rule_for("/payments"), &accepted, &[]);
+    assert!(!advised.messages.contains("request-changed"));
+    assert_eq!(executions(advised).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_route_rewrites_a_path_into_the_rules() {
+    let rewriting = "routes:\n              - { match: { prefix: /api/ }, route: { cluster: shop, prefix_rewrite: / } }\n";
+    let source = edit(PLAIN, "routes:\n", rewriting);
+
+    let mistaken = Protected::new(DETACHED_RULE, &source, &[]);
+    mistaken.assert_says("cover /api/payments with a rule too");
+    assert_eq!(executions(mistaken).await, 2);
+    Protected::new(&rule_for("/api/payments"), &source, &[])
+        .assert_says("cover /payments with a rule too");
+
+    let second_rule = rule_for("/api/payments").replace("rules:\n- name: payments", "- name: api");
+    let advised = Protected::new(&format!("{DETACHED_RULE}{second_rule}"), &source, &[]);
+    assert!(!advised.messages.contains("[bypassed]"));
+    assert_eq!(executions(advised).await, 1);
+}
+
+#[test]
+fn validate_and_explain_name_the_script_too() {
+    let protected = insert(DETACHED_RULE, &with_script(), &[]).expect(0, "").out;
+    let scratch = Scratch::with_files(&[("envoy.yaml", &protected)]);
+
+    for arguments in [
+        &["validate", "envoy.yaml"][..],
+        &["explain", "envoy.yaml", "--path=/api/payments"],
+    ] {
+        run_in(scratch.path(), arguments).expect(0, "cut changes the path");
+    }
+}
+
+fn has_rule_warning(rules: &str, source: &str) -> bool {
+    let messages = Protected::new(rules, source, &[]).messages;
+
+    messages.contains("[grpc-transcoder]") || messages.contains("[rule-unrouted]")
+}
+
+#[test]
+fn in_front_of_the_transcoder_only_a_rule_for_a_grpc_method_gets_a_warning() {
+    let source = shop("transcoding.yaml");
+    let auto_mapping = edit(
+        &source,
+        "match_incoming_request_route: false",
+        "auto_mapping: true",
+    );
+    let for_grpc_clients = "- { name: calls, match: { path: { prefix: /shop.Payments/ } }, scope: shared, grpc: protect }";
+
+    assert!(!has_rule_warning(DETACHED_RULE, &source));
+    assert!(!has_rule_warning(
+        &rule_for("/shop.Payments/"),
+        &auto_mapping
+    ));
+    assert!(!has_rule_warning(
+        &format!("{DETACHED_RULE}{for_grpc_clients}"),
+        &source
+    ));
+    for rules in [
+        rule_for("/shop.Pay"),
+        rule_for("/shop.Payments/Create"),
+        format!("rules:\n{for_grpc_clients}"),
+    ] {
+        Protected::new(&rules, &source, &[]).assert_says("has the path of a gRPC method");
+    }
+}
+
+/// The plain shop with a copy of its listener, which is named `other`.
+fn with_other_listener(change: fn(&mut Value)) -> String {
+    let mut bootstrap = value_of(PLAIN);
+    let listeners = &mut bootstrap["static_resources"]["listeners"];
+
+    let mut other = listeners[0].clone();
+    other["name"] = json!("other");
+    other["address"]["socket_address"]["port_value"] = json!(10001);
+    change(&mut other);
+    listeners.as_array_mut().unwrap().push(other);
+
+    format!("{bootstrap:#}")
+}
+
+fn manager_of(listener: &mut Value) -> &mut Value {
+    &mut listener["filter_chains"][0]["filters"][0]["typed_config"]
+}
+
+fn route_of(listener: &mut Value) -> &mut Value {
+    &mut manager_of(listener)["route_config"]["virtual_hosts"][0]["routes"][0]
+}
+
+fn use_default_chain(listener: &mut Value) {
+    listener["default_filter_chain"] = listener["filter_chains"][0].take();
+    listener["filter_chains"] = json!([]);
+}
+
+fn make_internal(listener: &mut Value) {
+    listener.as_object_mut().unwrap().remove("address");
+    listener["internal_listener"] = json!({});
+}
+
+fn use_rds(listener: &mut Value) {
+    let manager = manager_of(listener);
+    manager.as_object_mut().unwrap().remove("route_config");
+    manager["rds"] = json!({"route_config_name": "other", "config_source": {"ads": {}}});
+}
+
+fn proxy_tcp(listener: &mut Value) {
+    *manager_of(listener) = json!({
+        "@type": "type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy",
+        "stat_prefix": "tcp",
+        "cluster": "shop",
+    });
+}
+
+fn only_redirect(listener: &mut Value) {
+    *route_of(listener) = json!({"match": {"prefix": "/"}, "redirect": {"https_redirect": true}});
+}
+
+fn only_check_health(listener: &mut Value) {
+    route_of(listener)["match"] = json!({"path": "/health"});
+}
+
+#[test]
+fn each_listener_that_leads_around_the_filter_is_named() {
+    for change in [
+        |_: &mut Value| {},
+        use_default_chain,
+        make_internal,
+        use_rds,
+        proxy_tcp,
+    ] {
+        let source = with_other_listener(change);
+        let protected = Protected::new(DETACHED_RULE, &source, &["--listener=ingress"]);
+
+        protected.assert_says("the listener other ");
+        assert_eq!(protected.messages.matches("[bypassed]").count(), 1);
+    }
+
+    let discovering = format!("{PLAIN}dynamic_resources:\n  lds_config: {{ ads: {{}} }}\n");
+    Protected::new(DETACHED_RULE, &discovering, &[])
+        .assert_says("the listeners from LDS get no filter");
+}
+
+#[test]
+fn a_listener_without_covered_requests_or_with_the_filter_is_not() {
+    let both = ["--listener=ingress", "--listener=other"];
+
+    for (source, flags) in [
+        (with_other_listener(only_redirect), &both[..1]),
+        (with_other_listener(only_check_health), &both[..1]),
+        (with_other_listener(use_default_chain), &both[..]),
+    ] {
+        let messages = Protected::new(DETACHED_RULE, &source, flags).messages;
+
+        assert!(!messages.contains("[bypassed]"), "{messages}");
+    }
+}
+
+#[test]
+fn a_list_or_a_pattern_is_not_taken_for_one_path_in_silence() {
+    let scratch = Scratch::new();
+    for command in [
+        &["init", "-"][..],
+        &["run", "--upstream=http://127.0.0.1:1"],
+    ] {
+        let flags = ["--scope=shared", "--path=/payments,/refunds"];
+        run_in(scratch.path(), &[command, &flags].concat()).expect(2, "repeat the option");
+    }
+    run_in(
+        scratch.path(),
+        &["init", "-", "--scope=shared", "--path=/payments/:id"],
+    )
+    .expect(0, ":id is not a wildcard");
+
+    for (condition, says) in [
+        ("path: { prefix: '/payments,/refunds' }", "no list"),
+        ("path: { exact: '/payments|/refunds' }", "no list"),
+        ("path: { prefix: '/payments/<id>' }", "not a wildcard"),
+        ("path: { prefix: '/payments/[0-9]+' }", "not a wildcard"),
+        (
+            "path: { regex: '/payments,/refunds' }",
+            "a comma separates nothing",
+        ),
+        ("path: { regex: '/payments/*' }", "any number of slashes"),
+    ] {
+        let rules = format!(
+            "store: {{ shared_data: {{}} }}\nrules: [{{ name: a, scope: shared, match: {{ {condition} }} }}]"
+        );
+        scratch.put("rules.yaml", &rules);
+
+        for command in ["validate", "envoy-snippet"] {
+            run_in(scratch.path(), &[command, "rules.yaml"]).expect(0, says);
+        }
+    }
+}

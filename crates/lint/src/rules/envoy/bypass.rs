@@ -1,0 +1,204 @@
+//! Finds the ways by which a request reaches a protected cluster unprotected: another listener or
+//! filter chain, or a route that rewrites another path into a covered one.
+
+use std::collections::BTreeSet;
+
+use idempotency::config::Config;
+use idempotency_manifest::{Filter, Manifest};
+
+use super::rewrites;
+use crate::codes::Code;
+use crate::meaning::{Change, Effects};
+use crate::model::envoy::{Cluster, ConnectionManager, Listener, RouteTable};
+use crate::paths::overlap::{Overlap, RuleSet};
+use crate::paths::route_table;
+use crate::report::Report;
+
+const ADVICE: &str = "give it the filter with the same rules and store, as `--into` does for each --listener, or keep \
+                      covered requests out of it";
+
+/// The clusters to which a listener may send covered requests.
+#[derive(Default)]
+struct Backends {
+    clusters: BTreeSet<String>,
+    /// Whether there may be others, which the files don't name.
+    is_open: bool,
+}
+
+/// Warns of each way around one of the `loaded` filters.
+pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Report) {
+    let mut unprotected = unprotected_managers(manifest, loaded);
+    let mut listeners: Vec<Listener<'_>> = Listener::all(manifest).collect();
+
+    for (filter, config) in loaded {
+        for (chain, _) in manifest.places(filter) {
+            let Some(manager) = ConnectionManager::from_index(manifest, chain) else {
+                continue;
+            };
+
+            let protected = Backends::of(manifest, manager, config);
+            rewrites::check(manifest, manager, config, &protected.clusters, report);
+
+            // What is reported leaves its list, so that a second filter doesn't report it again.
+            unprotected
+                .retain(|other| !report_manager(manifest, *other, config, &protected, report));
+            listeners.retain(|listener| !report_tcp_proxy(*listener, &protected, report));
+        }
+    }
+}
+
+/// The managers of listeners for clients that have no idempotency filter.
+fn unprotected_managers<'m>(
+    manifest: &'m Manifest,
+    loaded: &[(&Filter, Config)],
+) -> Vec<ConnectionManager<'m>> {
+    let protected_chains: BTreeSet<usize> = manifest
+        .filters
+        .iter()
+        .flat_map(|filter| manifest.places(filter))
+        .map(|(chain, _)| chain)
+        .collect();
+
+    (0..manifest.chains.len())
+        .filter(|chain| !protected_chains.contains(chain))
+        .filter_map(|chain| ConnectionManager::from_index(manifest, chain))
+        .filter(|manager| {
+            let mut configs = loaded.iter().map(|(_, config)| config);
+            !configs.any(|config| is_for_executions(manifest, *manager, config))
+        })
+        .collect()
+}
+
+fn is_for_executions(manifest: &Manifest, manager: ConnectionManager<'_>, config: &Config) -> bool {
+    let has_report = manager
+        .http_filters()
+        .iter()
+        .any(|filter| filter.name() == Some("execution_report"));
+
+    let alternatives = config
+        .execute_else
+        .iter()
+        .map(|other| &other.execute_cluster);
+    let mut clusters = alternatives
+        .chain(&config.execute_cluster)
+        .filter_map(|name| Cluster::named(manifest, name));
+
+    has_report
+        || manager
+            .listener()
+            .is_some_and(|listener| clusters.any(|cluster| leads_to(cluster, listener)))
+}
+
+fn leads_to(cluster: Cluster<'_>, listener: Listener<'_>) -> bool {
+    let has_address = listener.address().is_some_and(|address| {
+        cluster
+            .endpoints()
+            .any(|endpoint| endpoint.has_same_path_or_port(address))
+    });
+
+    has_address || cluster.any_internal_target() == Some(listener.name())
+}
+
+/// Warns if a manager without the filter may send covered requests to a protected cluster, and
+/// returns whether it did.
+fn report_manager(
+    manifest: &Manifest,
+    manager: ConnectionManager<'_>,
+    config: &Config,
+    protected: &Backends,
+    report: &mut Report,
+) -> bool {
+    let Some(listener) = manager.listener() else {
+        return false;
+    };
+
+    let backends = Backends::of(manifest, manager, config);
+    let shared = backends
+        .clusters
+        .iter()
+        .find(|cluster| protected.has_service_of(manifest, cluster));
+    let deed = match shared {
+        Some(cluster) => format!("leads covered requests to the cluster {cluster}"),
+        None if backends.is_open || (protected.is_open && !backends.clusters.is_empty()) => {
+            "may lead covered requests to the same service".to_owned()
+        }
+        None => return false,
+    };
+
+    let message = format!(
+        "{} has a filter chain without the idempotency filter, which {deed}: each retry there runs again",
+        listener.title()
+    );
+    report.warn(
+        Code::Bypassed,
+        (manager.path(), manager.span()),
+        message,
+        ADVICE,
+    );
+    true
+}
+
+/// Warns if a listener passes connections on to a protected cluster, and returns whether it did.
+fn report_tcp_proxy(listener: Listener<'_>, protected: &Backends, report: &mut Report) -> bool {
+    let Some((cluster, span)) = listener
+        .tcp_clusters()
+        .find(|(cluster, _)| protected.clusters.contains(*cluster))
+    else {
+        return false;
+    };
+
+    let message = format!(
+        "{} passes connections on to the cluster {cluster}, past the idempotency filter: each retry there runs again",
+        listener.title()
+    );
+    let advice = "give it a connection manager with the filter, or keep covered requests out of it";
+    report.warn(Code::Bypassed, (listener.path(), span), message, advice);
+    true
+}
+
+impl Backends {
+    fn of(manifest: &Manifest, manager: ConnectionManager<'_>, config: &Config) -> Self {
+        let rules = RuleSet::new(config);
+        let takes_any_route = Effects::of_filters(manifest, manager, &manager.http_filters())
+            .iter()
+            .any(|effects| effects.of_target() != Change::No);
+
+        let tables = manager.possible_tables(manifest);
+        let mut backends = Self {
+            is_open: tables.is_empty(),
+            ..Self::default()
+        };
+
+        for table in &tables {
+            backends.is_open |= RouteTable::from(&table.node).has_discovered_hosts();
+
+            route_table::walk(&table.node, config, |visited| {
+                if let Some(action) = visited.route().action()
+                    && (takes_any_route || visited.overlap(&rules) != Overlap::No)
+                {
+                    backends
+                        .clusters
+                        .extend(action.clusters().map(str::to_owned));
+                    backends.is_open |= !action.names_all_clusters();
+                }
+            });
+        }
+
+        backends
+    }
+
+    /// Whether one of the clusters is this one, or shares an endpoint with it.
+    fn has_service_of(&self, manifest: &Manifest, name: &str) -> bool {
+        let endpoints = socket_addresses(manifest, name);
+
+        self.clusters
+            .iter()
+            .any(|own| own == name || !socket_addresses(manifest, own).is_disjoint(&endpoints))
+    }
+}
+
+fn socket_addresses(manifest: &Manifest, cluster: &str) -> BTreeSet<String> {
+    Cluster::named(manifest, cluster)
+        .map(Cluster::socket_addresses)
+        .unwrap_or_default()
+}

@@ -1,0 +1,92 @@
+//! Finds rules for the paths on the wrong side of the gRPC-JSON transcoder.
+//!
+//! In front of the transcoder, a JSON call has the API's own path, such as `/payments`. Behind it,
+//! the call has that of its method, such as `/shop.Payments/Create`.
+
+use idempotency::config::{Config, Rule};
+use idempotency_manifest::{Manifest, Node};
+
+use crate::codes::Code;
+use crate::model::envoy::{ConnectionManager, HttpFilter, RouteTable, find_all};
+use crate::report::Report;
+
+const MOVE_BEHIND: &str =
+    "put the transcoder behind the idempotency filter, and let a rule cover the API's own paths";
+
+/// Warns of the rules that miss JSON calls. `position` is that of the idempotency filter.
+pub fn check(
+    manifest: &Manifest,
+    manager: ConnectionManager<'_>,
+    position: usize,
+    config: &Config,
+    report: &mut Report,
+) {
+    for (index, entry) in manager.http_filters().into_iter().enumerate() {
+        if !entry.is_transcoder() {
+            continue;
+        }
+
+        let services = services(manifest, manager, entry);
+        let (for_methods, for_api): (Vec<&Rule>, Vec<&Rule>) = config
+            .active_rules()
+            .partition(|rule| is_for_methods(rule, &services));
+        let at = (manager.path(), entry.span());
+
+        if index < position {
+            let is_narrow = for_api
+                .iter()
+                .any(|rule| !rule.matcher.path.beginning().is_empty());
+            if config.protects_grpc() || is_narrow {
+                let message = "the transcoder is in front of the filter, which sees gRPC calls to /PACKAGE.SERVICE/METHOD: a rule \
+                               for the API's own paths protects nothing";
+                report.warn(Code::GrpcTranscoder, at, message, MOVE_BEHIND);
+            }
+            continue;
+        }
+
+        if entry.maps_method_paths() {
+            continue;
+        }
+
+        // Beside a rule for the API, one that protects gRPC is there for the clients that speak it.
+        for rule in for_methods {
+            if for_api.is_empty() || rule.grpc_calls.is_none() {
+                let message = format!(
+                    "rule {} has the path of a gRPC method, which a JSON call gets only behind the filter, from the transcoder: it \
+                     doesn't protect calls to the API's own paths",
+                    rule.name
+                );
+                let advice = "let a rule cover the paths that JSON clients send, as google.api.http has them";
+                report.warn(Code::GrpcTranscoder, at, message, advice);
+            }
+        }
+    }
+}
+
+/// The full names of the services that the transcoder translates, on any route.
+fn services(
+    manifest: &Manifest,
+    manager: ConnectionManager<'_>,
+    transcoder: HttpFilter<'_>,
+) -> Vec<String> {
+    let table = manager.routes(manifest);
+    let settings =
+        transcoder.all_settings(table.as_ref().map(|table| RouteTable::from(&table.node)));
+
+    find_all(settings, |node| node.get("services"))
+        .into_iter()
+        .flat_map(Node::items)
+        .filter_map(Node::text)
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Whether the rule's path lies in one of the services, or begins like one up to beyond a dot.
+fn is_for_methods(rule: &Rule, services: &[String]) -> bool {
+    let path = rule.matcher.path.beginning().trim_start_matches('/');
+    let first_segment = path.split('/').next().unwrap_or_default();
+
+    services.iter().any(|service| {
+        service == first_segment || (path.contains('.') && service.starts_with(path))
+    })
+}
