@@ -13,11 +13,12 @@ mod records;
 mod replace_file;
 mod rule_args;
 mod run_store;
+mod short_help;
 mod wasm;
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::commands::{
     completions, console, envoy_snippet, explain, forget, init, inspect, list, man, module,
@@ -77,7 +78,8 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let matches = short_help::shorten(Cli::command()).get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let output = Output::new(cli.json, cli.color);
 
     let result = match &cli.command {

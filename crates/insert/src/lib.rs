@@ -31,6 +31,7 @@ mod guard;
 mod limits;
 mod listeners;
 mod metadata;
+mod obsolete;
 mod pinning;
 mod resources;
 mod route_plan;
@@ -77,6 +78,9 @@ pub struct Inserted {
 pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error> {
     let source = source::check_and_trim(file)?;
     let manifest = source.manifest()?;
+    source::check_kind(&source, &manifest.kind)?;
+    obsolete::check(&manifest)?;
+
     let mut document = Document::parse(&String::from_utf8_lossy(&source.bytes))?;
     let managers = listeners::choose(&manifest, insertion.listeners)?;
 
@@ -184,7 +188,8 @@ impl Protector<'_> {
 
         limits::raise(manager, config, root, &mut self.result.changes)?;
         let part = require_editable(root.find_mut(manager.path()), manager.span())?;
-        cors::allow_keys(config, part, &mut self.result.changes);
+        cors::extend_policies(config, part, &mut self.result.changes);
+        cors::warn_of_unedited(manifest, manager, config, &mut self.result.warnings);
 
         // The execution listener copies the manager before its routes and filters change.
         let detached = match &detachment {

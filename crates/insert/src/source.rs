@@ -1,6 +1,8 @@
 //! The user's file, as far as Envoy reads it.
 
-use idempotency_manifest::{File, InputError};
+use idempotency_manifest::{File, FileKind, InputError};
+
+use crate::diagnostic::{Diagnostic, Error};
 
 /// Returns the file's text without a final `---`. Refuses an empty file, and a `.json` file that is
 /// not valid JSON.
@@ -14,8 +16,14 @@ pub fn check_and_trim(file: &File) -> Result<File, InputError> {
     if name.ends_with(".json")
         && let Err(error) = serde_json::from_slice::<serde::de::IgnoredAny>(bytes)
     {
+        check_no_template(file)?;
+
+        let cause = file
+            .json_cause(&error)
+            .map(|cause| format!(": {cause}"))
+            .unwrap_or_default();
         return Err(InputError(format!(
-            "{name}: Envoy reads this file as JSON: {error}"
+            "{name}: Envoy reads this file as JSON: {error}{cause}"
         )));
     }
 
@@ -24,6 +32,48 @@ pub fn check_and_trim(file: &File) -> Result<File, InputError> {
         None => bytes.to_vec(),
     };
     Ok(File { name, bytes })
+}
+
+/// Refuses a file that is no bootstrap, and says what to do with it.
+pub fn check_kind(file: &File, kind: &FileKind) -> Result<(), Error> {
+    let advice = match kind {
+        FileKind::Bootstrap => return Ok(()),
+        FileKind::BrokenJson => return Ok(check_no_template(file)?),
+        FileKind::ConfigMap(_) => {
+            "save that entry as a file, and give it to --into. `kubectl create configmap --from-file` takes the result"
+        }
+        FileKind::TemplateInConfigMap => {
+            "fill them in, save the bootstrap as a file, and give it to --into"
+        }
+        FileKind::ConfigDump => {
+            "give the file that this Envoy starts from. If Istio or Envoy Gateway configures it, use the Helm chart: \
+             docs/deploy/choose.md"
+        }
+        FileKind::Listeners => {
+            "move the listener to static_resources.listeners of the bootstrap. Or leave out --into: then add the printed \
+             http_filters here, and the other parts to the bootstrap"
+        }
+        FileKind::Routes | FileKind::Clusters => {
+            "give the file that Envoy starts from, with the listener"
+        }
+        FileKind::MeshResource(_) => {
+            "in Istio and Envoy Gateway, the Helm chart adds the filter: docs/deploy/choose.md"
+        }
+        FileKind::Secret => "if it holds one, decode that entry, and give it to --into as a file",
+        FileKind::Rules => "the rules come first: idempotency envoy-snippet RULES --into BOOTSTRAP",
+        FileKind::Resource(_) | FileKind::Other => "give the file that Envoy gets with -c",
+    };
+
+    let message = format!("it is {kind}, and --into needs a bootstrap of Envoy\n  -> {advice}");
+    Err(Diagnostic::general(message).into())
+}
+
+/// Fails if a placeholder is why the file is not JSON. Any other syntax error is left to the caller.
+fn check_no_template(file: &File) -> Result<(), InputError> {
+    let Err(error) = serde_json::from_slice::<serde::de::IgnoredAny>(file.text_bytes()?) else {
+        return Ok(());
+    };
+    file.template_error(error.line()).map_or(Ok(()), Err)
 }
 
 /// The text without a final `---`, if it has one. That marker would begin a second, empty document.

@@ -9,13 +9,11 @@ use crate::documents::{Documents, is_resource};
 use crate::error::InputError;
 use crate::filter::{Filter, Host};
 use crate::find::Manifest;
+use crate::kind::FileKind;
 use crate::node::Node;
-use crate::plugin::Plugin;
-use crate::syntax::{self, Error};
-use crate::{dump, limits, parse};
-
-/// The fields by which a plugin configuration is recognised.
-pub const PLUGIN_FIELDS: [&str; 4] = ["store", "rules", "defaults", "role"];
+use crate::plugin::{PLUGIN_FIELDS, Plugin};
+use crate::syntax::{self, Error, strip_bom};
+use crate::{dump, limits, parse, template};
 
 /// An input file.
 #[derive(Debug)]
@@ -104,19 +102,52 @@ impl File {
             {
                 Ok(Content::Plugin(Plugin::from_json(bytes, None)))
             }
-            Err(error) => Err(InputError(format!("{}: {error}", self.name))),
+            Err(error) => Err(self.describe_parse_error(&error)),
         }
+    }
+
+    fn describe_parse_error(&self, error: &Error) -> InputError {
+        if let Error::Syntax(line, _) | Error::Unexplained(line, _) = error
+            && let Some(template_error) = self.template_error(*line)
+        {
+            return template_error;
+        }
+        InputError(format!("{}: {error}", self.name))
+    }
+
+    /// Says why the text is not JSON, if the cause is a common one. `error` is that of `serde_json`.
+    pub fn json_cause(&self, error: &serde_json::Error) -> Option<&'static str> {
+        let position = syntax::Position {
+            line: error.line(),
+            column: error.column(),
+        };
+        syntax::json_cause(str::from_utf8(strip_bom(&self.bytes)).ok()?, position)
+    }
+
+    /// The error for a template, if a placeholder explains a syntax error at this line.
+    pub fn template_error(&self, error_line: usize) -> Option<InputError> {
+        let text = String::from_utf8_lossy(strip_bom(&self.bytes));
+        let line = template::placeholder_line(&text, error_line)?;
+        Some(InputError(format!(
+            "{}: line {line}: {}",
+            self.name,
+            template::ADVICE
+        )))
     }
 
     /// Finds the plugin configuration in this file, without validating it. `filter` selects one by
     /// name if there are several. Of one filter's copies in several listeners, it takes the first.
     pub fn plugin(&self, filter: Option<&str>) -> Result<Plugin, InputError> {
         let Manifest {
+            kind,
             mut filters,
             readers,
             ..
         } = self.manifest()?;
         let is_selected = |instance: &Filter| filter.is_none_or(|name| name == instance.name);
+
+        let mut all_names: Vec<String> = filters.iter().map(|found| found.name.clone()).collect();
+        all_names.dedup();
 
         filters.retain(is_selected);
         // A configuration that a module is loaded with wins over one that only sits in a ConfigMap.
@@ -142,9 +173,9 @@ impl File {
         }
 
         let reason = if readers.iter().any(is_selected) {
-            "this is a body reader, which has no rules: give the configuration of the filter behind it"
+            "this is a body reader, which has no rules: give the configuration of the filter behind it".to_owned()
         } else {
-            "there is no such filter in it"
+            why_no_filter(&kind, &all_names)
         };
         Err(InputError(format!("{}: {reason}", self.name)))
     }
@@ -211,8 +242,20 @@ impl File {
     }
 }
 
-pub fn strip_bom(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
+/// Says why no configuration was found in a file of this kind. `names` are those of its filters, which `--filter` has ruled out.
+fn why_no_filter(kind: &FileKind, names: &[String]) -> String {
+    if kind == &FileKind::Rules {
+        return "there is no such filter in it: it has only rules, so leave out --filter"
+            .to_owned();
+    }
+    if !names.is_empty() {
+        return format!("there is no such filter in it, only: {}", names.join(", "));
+    }
+
+    let advice = kind
+        .advice_without_filter()
+        .unwrap_or("give the file of the rules, or the one that loads the filter");
+    format!("it is {kind}, and has no idempotency filter: {advice}")
 }
 
 /// Whether a file is a standalone plugin configuration rather than an Envoy or Kubernetes manifest.

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use self::walk::{Ancestors, join};
 use crate::documents::{Documents, is_bootstrap};
 use crate::filter::Filter;
+use crate::kind::FileKind;
 use crate::mesh;
 use crate::node::{Node, Value};
 use crate::placed::Placed;
@@ -17,6 +18,7 @@ use crate::span::Span;
 /// The parts of a file that affect the filter.
 #[derive(Debug, Default)]
 pub struct Manifest {
+    pub kind: FileKind,
     pub filters: Vec<Filter>,
     /// The instances of the module with the role `request_end_hold`. Version 0.1.0 had them in the
     /// link, the listener that passes commands on to Redis.
@@ -79,18 +81,23 @@ impl Manifest {
             is_closed: true,
             ..Self::default()
         };
+        let mut top_level = Vec::new();
         for documents in files {
             manifest.add_file(documents);
+            top_level.extend(&documents.top_level);
         }
 
+        manifest.kind = FileKind::of_documents(top_level.into_iter(), &manifest.resources);
         manifest.resolve_filters();
         manifest
     }
 
     /// Wraps a standalone plugin configuration.
     pub fn from_plugin(plugin: Plugin) -> Self {
+        let kind = FileKind::of_plugin(&plugin);
         let filter = Filter::alone("", String::new(), plugin);
         let mut manifest = Self {
+            kind,
             filters: vec![filter],
             ..Self::default()
         };

@@ -5,8 +5,9 @@ use std::path::Path;
 use idempotency::config::{self, Config};
 
 use crate::error::InputError;
-use crate::file::{File, strip_bom};
+use crate::file::File;
 use crate::plugin::Plugin;
+use crate::syntax::strip_bom;
 
 /// A plugin configuration that the filter accepts.
 pub struct Loaded {

@@ -86,7 +86,7 @@ impl Node {
     }
 
     /// The items of a list, or the values of a map.
-    pub(crate) fn children(&self) -> impl Iterator<Item = &Self> {
+    pub fn children(&self) -> impl Iterator<Item = &Self> {
         let values = self.members().iter().map(|(_, value)| value);
         self.items().iter().chain(values)
     }

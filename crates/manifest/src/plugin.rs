@@ -7,7 +7,7 @@ use idempotency::config::{ConfigError, camel_case};
 
 use crate::node::{Node, Value};
 use crate::span::Span;
-use crate::{syntax, yaml};
+use crate::{syntax, template, yaml};
 
 /// A plugin configuration as the filter gets it.
 #[derive(Debug)]
@@ -26,6 +26,9 @@ pub struct Plugin {
     /// name can have an error, so a linear search per error would be quadratic.
     wide_maps: OnceLock<HashMap<usize, HashMap<String, usize>>>,
 }
+
+/// The fields by which a plugin configuration is recognised.
+pub const PLUGIN_FIELDS: [&str; 4] = ["store", "rules", "defaults", "role"];
 
 const RUN: &str = "run";
 /// The settings that `envoy-snippet --into` writes for each listener. No record depends on them.
@@ -141,6 +144,9 @@ impl Plugin {
     /// Suggests a fix for a configuration that the loader can't parse. Returns an empty string if
     /// there is nothing to add to the loader's message.
     pub fn advice(&self, error: &ConfigError) -> &'static str {
+        if error.path == "store" && self.lacks_store() {
+            return "if the records are in Redis, leave `store` out, and add --redis HOST:PORT to this command";
+        }
         if error.path != ROOT_PATH {
             return "";
         }
@@ -157,11 +163,22 @@ impl Plugin {
         let Some((json, position)) = self.json_error() else {
             return "";
         };
+        if template::placeholder_line(json, position.line).is_some() {
+            return template::ADVICE;
+        }
         if !syntax::begins_as_json(text, true) && self.yaml_as_json().is_some() {
             return "this is YAML: write it as JSON. Only a .yaml file, a google.protobuf.Struct and the pluginConfig of a mesh may be YAML";
         }
 
         syntax::json_cause(json, position).unwrap_or_default()
+    }
+
+    /// Whether this is a file of rules that leaves its store to the command line.
+    pub fn lacks_store(&self) -> bool {
+        let Some(tree) = self.tree.as_ref().filter(|_| self.is_bare) else {
+            return false;
+        };
+        tree.get("rules").is_some() && tree.get("store").is_none()
     }
 
     /// The text that the loader parses, and the position at which it stops being JSON.

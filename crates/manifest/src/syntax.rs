@@ -6,6 +6,7 @@ use crate::limits::Limit;
 
 pub const INVISIBLE: &str =
     "a no-break space or another invisible character: replace it with a plain space";
+const CODE_FENCE: &str = "a code fence of Markdown: remove it";
 
 /// Why a text can't be read, and at which line.
 #[derive(Debug)]
@@ -80,6 +81,10 @@ pub fn is_utf16_or_utf32(bytes: &[u8]) -> bool {
         bytes,
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..]
     )
+}
+
+pub fn strip_bom(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
 }
 
 /// The line of the first byte that is not UTF-8.
@@ -160,6 +165,7 @@ pub fn json_cause(text: &str, position: Position) -> Option<&'static str> {
         '“' | '”' | '„' | '‘' | '’' => {
             "a typographic quote: JSON has straight double quotes only"
         }
+        '`' if here.starts_with("```") => CODE_FENCE,
         c if is_invisible(c) => INVISIBLE,
         _ if WORDS.iter().any(|word| here.starts_with(word)) => {
             "JSON writes true, false and null in lower case"
@@ -177,23 +183,40 @@ pub fn json_cause(text: &str, position: Position) -> Option<&'static str> {
 /// Looks for a common mistake that explains a YAML error, in the lines up to the parser's position.
 fn yaml_cause(text: &str, error: &ScanError) -> Option<Error> {
     let error_line = error.marker().line();
+    let lines_before = text.lines().take(error_line.saturating_sub(1)).zip(1..);
+    let previous_line = lines_before
+        .filter(|(line, _)| has_content(line))
+        .last()
+        .map_or(0, |(_, number)| number);
 
     // The parser can report a plain value where it begins, one line before the error.
     for (line, number) in text.lines().take(error_line + 1).zip(1..) {
-        if let Some(cause) = cause_in_line(line, number, error_line) {
+        if let Some(cause) = cause_in_line(line, number, error_line, previous_line) {
             return Some(Error::syntax(number, cause));
         }
     }
     None
 }
 
-/// What is wrong with the line of this number, if that explains an error at `error_line`.
-fn cause_in_line(line: &str, number: usize, error_line: usize) -> Option<&'static str> {
+/// Whether the line is neither blank nor a comment.
+fn has_content(line: &str) -> bool {
     let content = line.trim_start_matches([' ', '\t']);
-    if content.is_empty() || content.starts_with('#') {
+    !content.is_empty() && !content.starts_with('#')
+}
+
+/// What is wrong with the line of this number, if that explains an error at `error_line`. `previous_line` is the last one
+/// with content before the error.
+fn cause_in_line(
+    line: &str,
+    number: usize,
+    error_line: usize,
+    previous_line: usize,
+) -> Option<&'static str> {
+    if !has_content(line) {
         return None;
     }
 
+    let content = line.trim_start_matches([' ', '\t']);
     if number >= error_line && line.trim_start_matches(' ').starts_with('\t') {
         return Some("a tab in the indentation: YAML is indented with spaces");
     }
@@ -202,11 +225,11 @@ fn cause_in_line(line: &str, number: usize, error_line: usize) -> Option<&'stati
     }
 
     // The other causes count only next to the error.
-    if number + 1 < error_line {
+    if number < previous_line {
         return None;
     }
     if content.starts_with("```") {
-        return Some("a code fence of Markdown: remove it");
+        return Some(CODE_FENCE);
     }
     let before_comment = content.split(" #").next()?;
     before_comment.contains(is_invisible).then_some(INVISIBLE)

@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use crate::documents::{Documents, is_bootstrap};
-use crate::file::{Content, File, PLUGIN_FIELDS, strip_bom};
+use crate::file::{Content, File};
 use crate::find::Manifest;
 use crate::node::Node;
-use crate::plugin::{Plugin, looks_like_our_config};
+use crate::plugin::{PLUGIN_FIELDS, Plugin, looks_like_our_config};
+use crate::syntax::strip_bom;
 
 const UNRELATED: &str = "neither a configuration of the filter or Envoy, nor a Kubernetes resource";
 

@@ -16,6 +16,7 @@ mod limits;
 mod matcher;
 mod meshes;
 mod native;
+mod output_file;
 mod reader;
 mod schema;
 mod sets;
@@ -26,6 +27,7 @@ mod store_options;
 mod unusual;
 mod usage;
 mod validate;
+mod wrong_files;
 
 pub use testkit::files::read;
 pub use testkit::scratch::Scratch;

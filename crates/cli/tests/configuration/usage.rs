@@ -36,6 +36,30 @@ fn a_wrong_argument_is_a_usage_error_and_help_is_none() {
 }
 
 #[test]
+fn the_short_help_fits_on_a_screen_and_the_long_one_has_the_rest() {
+    const MAX_LINES: usize = 36;
+
+    let overview = run(&["-h"]).expect(0, "--help").out;
+    assert!(overview.lines().count() <= MAX_LINES, "{overview}");
+
+    let (_, listed) = overview.split_once("Commands:\n").unwrap();
+    let names = listed
+        .lines()
+        .map_while(|line| line.strip_prefix("  ")?.split(' ').next())
+        .filter(|name| !["", "help"].contains(name));
+    for name in names {
+        let help = run(&[name, "-h"]).expect(0, "--help shows all options").out;
+        assert!(help.lines().count() <= MAX_LINES, "{help}");
+    }
+
+    let short = run(&["run", "-h"]).expect(0, "--upstream <URL>").out;
+    assert!(!short.contains("--jwt-clock-skew"), "{short}");
+    run(&["run", "--help"])
+        .expect(0, "--jwt-clock-skew")
+        .expect(0, "idempotency run --config");
+}
+
+#[test]
 fn a_failure_is_json_where_json_was_asked_for() {
     let failed = run(&["--json", "validate", "/nowhere.json"]).expect(2, "");
     assert!(

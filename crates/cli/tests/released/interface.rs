@@ -61,7 +61,7 @@ async fn requests_have_the_store_keys_and_fingerprints_of_the_releases() {
     }
 }
 
-/// The flags in a short help text, each with the words that it takes, and the environment variables.
+/// The flags in a help text, each with the words that it takes, and the environment variables.
 fn flags(help: &str) -> Vec<String> {
     let help = help.split("Example").next().unwrap();
     let words: Vec<&str> = help.split_whitespace().collect();
@@ -90,16 +90,33 @@ fn flags(help: &str) -> Vec<String> {
             values.map(|value| format!("{} {value}", before.map_or("ARGUMENT", |pair| pair[0]))),
         );
     }
+    flags.extend(described_values(help));
     let variables = words.windows(2).filter(|pair| pair[0] == "[env:");
     flags.extend(variables.map(|pair| format!("${}", pair[1].trim_end_matches(['=', ']']))));
     flags
+}
+
+/// The values that `--help` lists one on each line, because they have descriptions. Each is with its flag.
+fn described_values(help: &str) -> Vec<String> {
+    let mut flag = "ARGUMENT";
+    let mut values = Vec::new();
+
+    for line in help.lines() {
+        if line.starts_with("  -") || line.starts_with("      --") {
+            flag = line.split(' ').find(|word| word.starts_with("--")).unwrap();
+        } else if let Some(item) = line.strip_prefix("          - ") {
+            values.push(format!("{flag} {}", item.split(':').next().unwrap()));
+        }
+    }
+
+    values
 }
 
 #[tokio::test]
 async fn the_command_has_every_released_flag() {
     let observe = async |build| {
         let help =
-            |subcommand: &str| command(build, &project(""), &format!("{subcommand} -h")).text;
+            |subcommand: &str| command(build, &project(""), &format!("{subcommand} --help")).text;
         let top = help("");
         let listed = top
             .split("Commands:\n")

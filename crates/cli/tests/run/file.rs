@@ -473,7 +473,7 @@ fn the_help_leads_with_what_most_people_need() {
             .out
     };
     for subcommand in ["run", "init", "list", "resolve", "validate", "serve-store"] {
-        let help = help(&format!("{subcommand} -h"));
+        let help = help(&format!("{subcommand} --help"));
         let flags = help
             .split("Example")
             .next()

@@ -16,8 +16,6 @@ const EXPECTED: &[(&str, &str, &[&str])] = &[
     ("envoy/ecds/idempotency.yaml", "", &["execute-cluster"]),
     // The filter always warns that Webdis must be 0.1.20 or newer.
     ("envoy/envoy-gateway/backends.yaml", "", &["config"]),
-    // The guide begins on the embedded store, which keeps no labels, and then moves to Redis.
-    ("docs/deploy/envoy.md", "labels: [method", &["config"]),
     // Values of the chart, which the suite `mesh` renders and then validates.
     ("docs/reference/chart.md", "name: stripe", &["no-filter"]),
 ];

@@ -121,9 +121,11 @@ fn load(args: &Args, output: &Output) -> Result<Loaded, Failure> {
     let settings = Settings::for_rules(&StoreArgs::default(), &file)?;
     output.warn_of(settings.warnings.iter().chain(&file.warning()));
 
-    // With `--into`, a file that doesn't load on its own is completed below, as under `run`.
+    // With `--into`, or with `--redis` in place of its store, a file that doesn't load on its own is
+    // completed below, as under `run`.
+    let has_store_as_flag = !args.redis.is_empty() && file.plugin.lacks_store();
     let loaded = match settings.load(&file) {
-        Err(_) if args.into.is_some() => None,
+        Err(_) if args.into.is_some() || has_store_as_flag => None,
         loaded => Some(loaded?),
     };
     let is_on_database = matches!(settings.store, resolved::Store::Database(_));

@@ -18,7 +18,13 @@ pub use self::args::Args;
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let load = |path| {
         let file = ConfigFile::read(path, args.filter.as_deref())?;
-        Settings::for_rules(&StoreArgs::default(), &file)?.load(&file)
+        let settings = Settings::for_rules(&StoreArgs::default(), &file)?;
+
+        // No check depends on the store, so the rules may leave it out.
+        if file.plugin.lacks_store() {
+            return settings.complete(&file);
+        }
+        settings.load(&file)
     };
     let loaded = args.config.as_deref().map(load).transpose()?;
     let config = loaded.as_ref().map(|loaded| &loaded.config);

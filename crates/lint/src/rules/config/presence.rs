@@ -46,19 +46,24 @@ pub fn check_filter(
         return;
     }
 
+    let advice = match manifest.kind.advice_without_filter() {
+        Some(for_kind) => format!("{for_kind}; otherwise, {ADVICE}"),
+        None => ADVICE.to_owned(),
+    };
+
     for file in &group.files {
         let path = group.path_prefix(*file);
         if other_group_has_filter {
             let message =
                 "none of the filters applies to this file, so what it serves may be unprotected";
-            report.warn(Code::NoFilter, (path, Span::NONE), message, ADVICE);
+            report.warn(Code::NoFilter, (path, Span::NONE), message, &advice);
             report.add_unchecked("files that no filter applies to");
         } else {
             report.error(
                 Code::NoFilter,
                 (path, Span::NONE),
                 "there is no idempotency filter in this file",
-                ADVICE,
+                &advice,
             );
         }
     }

@@ -1,0 +1,158 @@
+//! What a browser can send and read after `--into`, and the warnings where CORS is not edited.
+
+use serde_json::{Value, json};
+use testkit::merge::value_of;
+use testkit::{Origin, Request, unique_key};
+
+use super::protected::{Protected, send};
+use super::{SHOP, insert};
+
+const RULES: &str =
+    "rules: [{ name: payments, match: { path: { prefix: /payments } }, scope: shared }]";
+const PAGE: &str = "https://shop.test";
+const EXPOSED: &str = "Idempotent-Replayed,idempotent-outcome,retry-after,x-idempotency-refusal";
+const UNEDITED: &str = "a browser may be unable";
+
+/// The shop with these fields in its manager, which has no filter but the router and `filter`.
+fn shop(filter: Option<Value>, routes: &Value) -> String {
+    let mut bootstrap = value_of(SHOP);
+    let manager = &mut bootstrap["static_resources"]["listeners"][0]["filter_chains"][0]["filters"]
+        [0]["typed_config"];
+
+    let router = manager["http_filters"].as_array_mut().unwrap().pop();
+    manager["http_filters"] = filter.into_iter().chain(router).collect();
+
+    let fields = manager.as_object_mut().unwrap();
+    fields.remove("route_config");
+    fields.extend(routes.as_object().unwrap().clone());
+    format!("{bootstrap:#}")
+}
+
+fn filter(kind: &str, mut settings: Value) -> Option<Value> {
+    settings["@type"] = json!(format!(
+        "type.googleapis.com/envoy.extensions.filters.http.{kind}"
+    ));
+
+    Some(json!({"name": "cors", "typed_config": settings}))
+}
+
+/// A table with one route. The host and the route have these further fields.
+fn table(mut host: Value, mut route: Value) -> Value {
+    route["match"] = json!({"prefix": "/"});
+    route["route"]["cluster"] = json!("shop");
+    host["name"] = json!("shop");
+    host["domains"] = json!(["*"]);
+    host["routes"] = json!([route]);
+
+    json!({"route_config": {"virtual_hosts": [host]}})
+}
+
+fn typed(mut policy: Value) -> Value {
+    policy["@type"] = json!("type.googleapis.com/envoy.extensions.filters.http.cors.v3.CorsPolicy");
+
+    json!({"typed_per_filter_config": {"cors": policy}})
+}
+
+/// The messages for a route that adds these `access-control-` headers.
+fn messages_for_fixed(headers: &[(&str, &str)]) -> String {
+    let options: Vec<Value> = headers
+        .iter()
+        .map(|(name, value)| json!({"header": {"key": format!("Access-Control-{name}"), "value": value}}))
+        .collect();
+    let routes = table(json!({}), json!({"response_headers_to_add": options}));
+
+    insert(RULES, &shop(None, &routes), &[]).expect(0, "").err
+}
+
+#[tokio::test]
+async fn a_browser_reads_a_replay_and_a_route_keeps_the_lists_of_its_host() {
+    let of_host = json!({"allow_headers": "authorization", "expose_headers": "x-total"});
+    let of_route = json!({"allow_origin_string_match": [{"exact": PAGE}]});
+
+    for routes in [
+        table(typed(of_host.clone()), typed(of_route.clone())),
+        table(
+            json!({"cors": of_host}),
+            json!({"route": {"cors": of_route}}),
+        ),
+    ] {
+        let protected = Protected::new(
+            RULES,
+            &shop(filter("cors.v3.Cors", json!({})), &routes),
+            &[],
+        );
+        assert!(
+            !protected.messages.contains(UNEDITED),
+            "{}",
+            protected.messages
+        );
+
+        let service = Origin::start().await;
+        let envoy = protected.start(&service).await;
+
+        let preflight = Request::new("OPTIONS", "/payments")
+            .header("origin", PAGE)
+            .header("access-control-request-method", "POST");
+        assert_eq!(
+            send(&envoy, &preflight)
+                .await
+                .header("access-control-allow-headers"),
+            Some("authorization,idempotency-key")
+        );
+
+        let key = unique_key();
+        let payment = Request::post("/payments").key(&key).header("origin", PAGE);
+        send(&envoy, &payment).await;
+        let replay = send(&envoy, &payment).await;
+
+        assert!(replay.is_replay(), "{replay:?}");
+        assert_eq!(service.executions_of(&key), 1);
+        assert_eq!(
+            replay.header("access-control-expose-headers"),
+            Some(format!("x-total,{EXPOSED}").as_str())
+        );
+    }
+}
+
+#[test]
+fn fixed_headers_get_a_warning_until_they_are_complete() {
+    let incomplete =
+        messages_for_fixed(&[("Allow-Origin", PAGE), ("Allow-Headers", "Content-Type")]);
+    assert!(
+        incomplete.contains("add idempotency-key to access-control-allow-headers"),
+        "{incomplete}"
+    );
+    assert!(
+        incomplete.contains(&format!("add {EXPOSED} to access-control-expose-headers")),
+        "{incomplete}"
+    );
+
+    for allowed in [
+        "Content-Type, Idempotency-Key",
+        "*",
+        "%REQ(access-control-request-headers)%",
+    ] {
+        let complete =
+            messages_for_fixed(&[("Allow-Headers", allowed), ("Expose-Headers", EXPOSED)]);
+        assert!(!complete.contains(UNEDITED), "{complete}");
+    }
+
+    let with_credentials =
+        messages_for_fixed(&[("Allow-Headers", "*"), ("Allow-Credentials", "true")]);
+    assert!(with_credentials.contains(UNEDITED), "{with_credentials}");
+}
+
+#[test]
+fn a_script_and_routes_from_rds_get_a_warning() {
+    let script = "function envoy_on_response(r) r:headers():add('access-control-allow-headers', 'accept') end";
+    let lua = filter(
+        "lua.v3.Lua",
+        json!({"default_source_code": {"inline_string": script}}),
+    );
+    insert(RULES, &shop(lua, &table(json!({}), json!({}))), &[])
+        .expect(0, "add idempotency-key to access-control-allow-headers");
+
+    let rds = json!({"rds": {"route_config_name": "shop", "config_source": {"ads": {}}}});
+    insert(RULES, &shop(filter("cors.v3.Cors", json!({})), &rds), &[])
+        .expect(0, "add idempotency-key to allow_headers");
+}

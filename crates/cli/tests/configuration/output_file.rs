@@ -1,0 +1,92 @@
+//! `envoy-snippet --output`: Envoy's file is replaced whole, or not at all.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+
+use super::Scratch;
+use crate::records::command::{Ended, run_in};
+
+const SHOP: &str = include_str!("into/shop.yaml");
+const RULES: &str = "store: { shared_data: {} }\nrules: [{ name: all, scope: shared }]\n";
+
+fn folder() -> Scratch {
+    Scratch::with_files(&[
+        ("rules.yaml", RULES),
+        ("envoy.yaml", SHOP),
+        ("protected.yaml", "old"),
+    ])
+}
+
+fn snippet(scratch: &Scratch, flags: &str) -> Ended {
+    let line = format!("envoy-snippet rules.yaml --module a.wasm {flags}");
+
+    run_in(scratch.path(), &line.split_whitespace().collect::<Vec<_>>())
+}
+
+fn content(scratch: &Scratch, name: &str) -> String {
+    fs::read_to_string(scratch.path().join(name)).unwrap()
+}
+
+#[test]
+fn the_file_gets_what_would_be_printed_and_keeps_its_mode() {
+    let scratch = folder();
+    let path = scratch.path().join("protected.yaml");
+    fs::set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
+
+    for form in ["--into envoy.yaml", "--whole", ""] {
+        let printed = snippet(&scratch, form).expect(0, "").out;
+        let ended = snippet(&scratch, &format!("{form} --output protected.yaml")).expect(0, "");
+
+        assert_eq!(ended.out, "");
+        assert_eq!(content(&scratch, "protected.yaml"), printed);
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o640);
+    }
+
+    let report = snippet(&scratch, "--whole --json --output new.yaml")
+        .expect(0, "")
+        .json();
+    assert_eq!(report["yaml"], content(&scratch, "new.yaml"));
+}
+
+#[test]
+fn an_error_leaves_the_old_file_and_no_other() {
+    let scratch = folder();
+
+    snippet(&scratch, "--into rules.yaml --output protected.yaml").expect(4, "");
+    snippet(&scratch, "--whole --output nowhere/protected.yaml").expect(2, "in its folder");
+    snippet(&scratch, "--whole --output .").expect(2, "not a regular file");
+    scratch.put("rules.yaml", &RULES.replace("scope", "scoep"));
+    snippet(&scratch, "--into envoy.yaml --output protected.yaml").expect(2, "scoep");
+
+    assert_eq!(content(&scratch, "protected.yaml"), "old");
+    assert_eq!(fs::read_dir(scratch.path()).unwrap().count(), 3);
+}
+
+#[test]
+fn a_link_stays_and_its_target_is_written() {
+    let scratch = folder();
+
+    for target in ["protected.yaml", "absent.yaml"] {
+        let link = scratch.path().join(format!("to-{target}"));
+        symlink(target, &link).unwrap();
+
+        snippet(&scratch, &format!("--whole --output to-{target}")).expect(0, "");
+
+        assert!(link.is_symlink());
+        assert!(content(&scratch, target).contains("static_resources"));
+    }
+}
+
+#[test]
+fn an_input_is_never_replaced() {
+    let scratch = folder();
+    symlink("envoy.yaml", scratch.path().join("link.yaml")).unwrap();
+
+    for name in ["envoy.yaml", "link.yaml", "./rules.yaml"] {
+        snippet(&scratch, &format!("--into envoy.yaml --output {name}"))
+            .expect(2, "is also the output");
+    }
+
+    assert_eq!(content(&scratch, "envoy.yaml"), SHOP);
+    assert_eq!(content(&scratch, "rules.yaml"), RULES);
+}

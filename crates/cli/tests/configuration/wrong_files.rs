@@ -1,0 +1,206 @@
+//! A file that isn't the one needed: the message says what it is, and what to do.
+
+use super::Scratch;
+use crate::records::command::{Ended, run_in};
+
+const SHOP: &str = include_str!("into/shop.yaml");
+const RULES: &str = "store: { shared_data: {} }\nrules: [{ name: all, scope: shared }]\n";
+const INTO: &str = "envoy-snippet rules.yaml --module a.wasm --into given";
+const EXPLAIN: &str = "explain given --path /payments -H idempotency-key:a";
+
+/// Runs a command line in a folder whose file `given` has this text.
+fn with_file(text: &str, line: &str) -> Ended {
+    let scratch = Scratch::with_files(&[("rules.yaml", RULES), ("given", text)]);
+
+    run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>())
+}
+
+fn config_map(entry: &str) -> String {
+    let indented = entry.replace('\n', "\n    ");
+
+    format!("kind: ConfigMap\nmetadata: {{ name: a }}\ndata:\n  envoy.yaml: |\n    {indented}")
+}
+
+fn xds(kind: &str) -> String {
+    format!("resources: [{{ '@type': type.googleapis.com/envoy.config.{kind}, name: a }}]")
+}
+
+fn with_first_filter(entry: &str) -> String {
+    SHOP.replace(
+        "http_filters:\n",
+        &format!("http_filters:\n          - {entry}\n"),
+    )
+}
+
+#[test]
+fn a_file_that_is_no_bootstrap_is_named() {
+    let deployment = "kind: Deployment\nmetadata: { name: a }\n";
+
+    for (text, kind, advice) in [
+        (
+            config_map(SHOP),
+            "in its entry envoy.yaml",
+            "save that entry",
+        ),
+        (
+            format!("{deployment}---\n{}", config_map(SHOP)),
+            "a ConfigMap",
+            "save that entry",
+        ),
+        (
+            config_map("static_resources:\n  {{ .Values.a }}\n  b: c"),
+            "placeholders",
+            "fill them in",
+        ),
+        (xds("listener.v3.Listener"), "(LDS)", "leave out --into"),
+        (xds("route.v3.RouteConfiguration"), "(RDS)", "starts from"),
+        (xds("cluster.v3.Cluster"), "(CDS)", "starts from"),
+        (
+            r#"{"configs": [{"@type": "a.BootstrapConfigDump"}]}"#.to_owned(),
+            "/config_dump",
+            "starts from",
+        ),
+        (
+            "kind: VirtualService\napiVersion: networking.istio.io/v1".to_owned(),
+            "(VirtualService)",
+            "Helm chart",
+        ),
+        (
+            "kind: EnvoyProxy\napiVersion: gateway.envoyproxy.io/v1alpha1".to_owned(),
+            "(EnvoyProxy)",
+            "Helm chart",
+        ),
+        (
+            "kind: Secret\napiVersion: v1".to_owned(),
+            "Secret",
+            "decode",
+        ),
+        (deployment.to_owned(), "(Deployment)", "with -c"),
+        (
+            "services: { envoy: {} }".to_owned(),
+            "without static_resources",
+            "with -c",
+        ),
+    ] {
+        with_file(&text, INTO).expect(4, kind).expect(4, advice);
+        with_file(&text, EXPLAIN).expect(2, kind);
+    }
+}
+
+#[test]
+fn the_rules_and_the_bootstrap_in_each_others_place_are_told_apart() {
+    const ORDER: &str = "envoy-snippet RULES --into BOOTSTRAP";
+
+    with_file(RULES, INTO).expect(4, ORDER);
+    with_file(SHOP, "envoy-snippet given --into rules.yaml").expect(2, ORDER);
+    with_file(SHOP, "validate given").expect(1, ORDER);
+}
+
+#[test]
+fn a_template_is_named_with_its_line() {
+    for (text, validate_code) in [
+        ("# Helm\nstatic_resources: {{ .Values.a }}", 2),
+        ("\n{{- if .Values.a }}\nstatic_resources: {}\n{{- end }}", 1),
+        (
+            "static_resources:\n{% if a %}\n  clusters: []\n{% endif %}",
+            2,
+        ),
+        ("admin: {}\n<% if a %>\nstatic_resources: {}", 2),
+        ("static_resources:\n  clusters: [{ name: ${NAME} }]", 2),
+        ("{\"static_resources\":\n  {\"clusters\": ${CLUSTERS}}}", 1),
+    ] {
+        with_file(text, INTO).expect(2, "line 2: this is a template");
+        with_file(text, EXPLAIN).expect(2, "this is a template");
+        with_file(text, "validate given").expect(validate_code, "this is a template");
+    }
+}
+
+#[test]
+fn a_placeholder_is_not_blamed_for_another_error() {
+    for text in [
+        "a: ${HOST}\nb: 1\nc: 1\nd: 1\ne: [}",
+        "a: '{{ b }}' # {{ c }}\ne: [}",
+    ] {
+        with_file(text, INTO).expect(2, "neither JSON nor YAML");
+    }
+}
+
+#[test]
+fn a_syntax_error_has_its_cause() {
+    with_file(
+        "admin:\u{a0} a\n\n# Next.\nstatic_resources:\n  clusters: []",
+        INTO,
+    )
+    .expect(2, "line 1: a no-break space");
+
+    for (text, cause) in [
+        ("{\"static_resources\": {},}", "remove the comma"),
+        ("// Envoy\n{}", "JSON has no comments"),
+        ("```json\n{}\n```", "a code fence"),
+    ] {
+        let scratch = Scratch::with_files(&[("rules.yaml", RULES), ("envoy.json", text)]);
+        let arguments = ["envoy-snippet", "rules.yaml", "--into", "envoy.json"];
+
+        run_in(scratch.path(), &arguments).expect(2, cause);
+    }
+}
+
+#[test]
+fn an_obsolete_filter_is_named() {
+    for (entry, says) in [
+        ("name: envoy.router", "envoy.router is an obsolete name"),
+        (
+            "name: envoy.cors",
+            "write envoy.filters.http.cors, with a typed_config",
+        ),
+        ("name: envoy.gzip", "write envoy.filters.http.compressor"),
+        (
+            "{ name: envoy.lua, config: { inline_code: a } }",
+            "the v2 API",
+        ),
+    ] {
+        with_file(&with_first_filter(entry), INTO).expect(4, says);
+    }
+
+    let of_v2 = SHOP.replace(
+        "extensions.filters.network.http_connection_manager.v3",
+        "config.filter.network.http_connection_manager.v2",
+    );
+    with_file(&of_v2, INTO).expect(4, "the v2 API");
+}
+
+#[test]
+fn an_obsolete_name_that_envoy_loads_is_accepted() {
+    let with_type = SHOP.replace("name: envoy.filters.http.router", "name: envoy.router");
+    with_file(&with_type, INTO).expect(0, "");
+
+    let optional = with_first_filter("{ name: envoy.squash, is_optional: true }");
+    with_file(&optional, INTO).expect(0, "");
+}
+
+#[test]
+fn rules_without_a_store_are_sent_to_a_flag_that_works() {
+    let rules = "rules: [{ name: all, scope: shared }]";
+
+    for (line, code) in [
+        ("validate given", 1),
+        (EXPLAIN, 2),
+        ("envoy-snippet given", 2),
+    ] {
+        with_file(rules, line).expect(code, "add --redis HOST:PORT");
+        with_file(rules, &format!("{line} --redis 127.0.0.1:6390")).expect(0, "");
+    }
+
+    // `verify` has no such flag, and needs none.
+    let scratch = Scratch::with_files(&[("rules.yaml", rules)]);
+    let request = "curl http://127.0.0.1:1/payments -d amount=1";
+    let arguments = [
+        "verify",
+        "--dry-run",
+        "--config",
+        "rules.yaml",
+        "--curl",
+        request,
+    ];
+    run_in(scratch.path(), &arguments).expect(0, "");
+}

@@ -1,0 +1,46 @@
+//! Recognises a template, such as one of Helm, Jinja, ERB or `envsubst`, in a text that can't be parsed.
+
+/// What begins a placeholder or a statement.
+const MARKERS: [&str; 5] = ["{{", "{%", "<%", "${", "%{"];
+/// How far from a placeholder a parser may report the error that it causes.
+const MAX_LINES_FROM_ERROR: usize = 2;
+
+pub const ADVICE: &str = "this is a template: fill it in first, as with `helm template` or `envsubst`, and give the result";
+
+/// Returns the line of a placeholder that explains a syntax error at `error_line`. One that is elsewhere counts only at
+/// the start of its line, because `${HOST}` is a valid value of YAML, and `{{` is valid Lua.
+pub fn placeholder_line(text: &str, error_line: usize) -> Option<usize> {
+    for (line, number) in text.lines().zip(1_usize..) {
+        let line = line.trim_start();
+        let Some(offset) = unquoted_marker(line) else {
+            continue;
+        };
+
+        if offset == 0 || number.abs_diff(error_line) <= MAX_LINES_FROM_ERROR {
+            return Some(number);
+        }
+    }
+
+    None
+}
+
+/// The offset of the line's first marker that is in no string and no comment.
+fn unquoted_marker(line: &str) -> Option<usize> {
+    let mut open_quote = None;
+
+    for (offset, character) in line.char_indices() {
+        let rest = line.get(offset..)?;
+        match (open_quote, character) {
+            (Some(quote), _) if quote == character => open_quote = None,
+            (Some(_), _) => {}
+            (None, '"' | '\'') => open_quote = Some(character),
+            (None, '#') => return None,
+            (None, _) if MARKERS.iter().any(|marker| rest.starts_with(marker)) => {
+                return Some(offset);
+            }
+            (None, _) => {}
+        }
+    }
+
+    None
+}
