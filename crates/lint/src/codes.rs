@@ -557,6 +557,12 @@ codes! {
         remedy: "For a placeholder, write a prefix up to there, or a regex such as `/payments/[^/]+/refund`. \
             A regex has to match the whole path, from its first `/`. Give each path of a list its own rule.",
     }
+    RuleStatuses = "rule-statuses" {
+        meaning: "`release_statuses` lacks 401, 407, 408, 421, 425 or 429, so the class `4xx` replays it. A client that tries again, as \
+                  these statuses ask, gets the same error until the record expires.",
+        remedy: "Your list replaces the default, so repeat that in it. If such a status can follow an effect, list single statuses in \
+                 `replay_statuses` in place of `4xx`, which makes it a failure. To replay it on purpose, list it there.",
+    }
     RuleUnchecked = "rule-unchecked" {
         meaning: "So many rules or routes begin alike that the checks for `rule-unreachable` and \
             `rule-unrouted` were cut short.",

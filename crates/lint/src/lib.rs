@@ -185,6 +185,7 @@ fn check_group(set: &Set, group: &Group, completed: Option<&LoadedConfig>) -> Re
         };
 
         config_rules::check(manifest, filter, &config, &mut report);
+        rules::config::statuses::check(filter, &config, &mut report);
         host_settings::check(manifest, filter, &config, &mut report);
         order::check(manifest, filter, &config, &mut report);
         matcher::check(filter, &config, &mut report);

@@ -32,6 +32,7 @@ mod reader;
 mod route_tables;
 mod sets;
 mod snapshots;
+mod statuses;
 mod unprotected;
 mod validate;
 

@@ -4,3 +4,4 @@ pub mod module_path;
 pub mod path_mistakes;
 pub mod presence;
 pub mod rules;
+pub mod statuses;

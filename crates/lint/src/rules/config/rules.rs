@@ -154,14 +154,14 @@ fn warn_of_unrouted(rule: &Rule, warnings: &mut RuleWarnings<'_>) {
 }
 
 /// Reports warnings at the fields of one rule.
-struct RuleWarnings<'a> {
-    filter: &'a Filter,
-    index: usize,
-    report: &'a mut Report,
+pub(super) struct RuleWarnings<'a> {
+    pub filter: &'a Filter,
+    pub index: usize,
+    pub report: &'a mut Report,
 }
 
 impl RuleWarnings<'_> {
-    fn add(&mut self, code: Code, field: &str, message: String, advice: &str) {
+    pub fn add(&mut self, code: Code, field: &str, message: String, advice: &str) {
         let setting = format!("rules[{}]{field}", self.index);
         let span = self.filter.plugin.span_at(&setting);
         let path = if self.filter.path.is_empty() {

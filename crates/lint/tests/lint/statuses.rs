@@ -1,0 +1,49 @@
+//! A `release_statuses` that has lost a default.
+
+use crate::Scratch;
+use crate::harness::{Check, Checked};
+
+/// Validates two rules with these `defaults`.
+fn validate(defaults: &str) -> Checked {
+    let text = format!(
+        "store: {{ shared_data: {{}} }}\n\
+         defaults: {{ scope: [{{ header: x-account-id }}], {defaults} }}\n\
+         rules:\n\
+         - {{ name: orders, match: {{ path: {{ prefix: /orders }} }} }}\n\
+         - {{ name: refunds, match: {{ path: {{ prefix: /refunds }} }} }}\n"
+    );
+    Check::new([Scratch::new().put("plugin.yaml", &text)])
+        .run()
+        .expect(0, "")
+}
+
+fn count_warnings(checked: &Checked) -> usize {
+    checked.out.matches("warning[rule-statuses]").count()
+}
+
+#[test]
+fn a_list_that_replaces_the_default_gets_one_warning_with_the_whole_list() {
+    let checked = validate("release_statuses: [409]");
+    assert_eq!(count_warnings(&checked), 1, "{checked:?}");
+
+    let advice = "release_statuses: [401, 407, 408, 409, 421, 425, 429, 501, 503]";
+    let words: Vec<&str> = checked.out.split_whitespace().collect();
+    assert!(words.join(" ").contains(advice), "{checked:?}");
+    assert_eq!(count_warnings(&validate(advice)), 0);
+}
+
+#[test]
+fn a_status_is_reported_only_if_its_class_replays_it() {
+    let without_408 = "release_statuses: [401, 407, 421, 425, 429, 501]";
+    for (replayed, warnings) in [("2xx, 4xx", 1), ("2xx, 4xx, 408", 0), ("2xx, 400, 409", 0)] {
+        let checked = validate(&format!("{without_408}, replay_statuses: [{replayed}]"));
+        assert_eq!(count_warnings(&checked), warnings, "{checked:?}");
+    }
+}
+
+#[test]
+fn the_advice_does_not_bring_back_a_503_that_was_taken_out() {
+    let checked = validate("release_statuses: [401, 407, 421, 425, 429, 501]");
+    assert_eq!(count_warnings(&checked), 1, "{checked:?}");
+    assert!(!checked.out.contains("503"), "{checked:?}");
+}
