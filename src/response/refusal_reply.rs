@@ -10,6 +10,7 @@ use super::outcome::ClaimEnd;
 use super::refusal::{Problem, REFUSAL_HEADER, REFUSED_KEY_HEADER, RecordNames};
 use super::reply::LocalReply;
 use crate::config::{Config, Cors, RefusalValues, Refusals, Rule};
+use crate::http::header_names::OUTCOME_HEADER;
 use crate::http::headers::{HeaderBlock, serialize_pairs};
 use crate::request::key::{IdempotencyKey, StoreKey};
 use crate::request::mcp::McpCall;
@@ -169,7 +170,8 @@ impl RefusalContext {
             EXPOSED
         };
         let replay_header = rule.replay_header.to_ascii_lowercase();
-        let exposed = [replay_header.as_bytes(), b", ", usual].concat();
+        let exposed =
+            [replay_header.as_bytes(), OUTCOME_HEADER.as_bytes(), usual].join(b", ".as_slice());
 
         let mut pairs = headers
             .iter()

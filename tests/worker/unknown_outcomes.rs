@@ -2,7 +2,7 @@
 
 use idempotency::worker::host::StreamId;
 use serde_json::json;
-use simulation::proxy::{Memory, Proxy};
+use simulation::proxy::{Memory, Proxy, Request};
 use simulation::reference::ReferenceStore;
 
 use crate::detached::{ATTEMPTS, DETAILS, Executions as _, KINDS, Kind, SERVICE_TIME};
@@ -134,6 +134,19 @@ fn the_execution_listeners_503_for_a_reset_is_marked() {
     assert!(is_marked(&proxy, first));
     assert_eq!(proxy.retry("b"), "424 failed");
     assert_eq!(proxy.runs(), 1);
+}
+
+#[test]
+fn the_rules_cors_lets_a_browser_read_the_mark() {
+    let origin = "https://shop.example";
+    let rule = json!({"cors": {"origins": [origin]}});
+    let configuration = Kind::Listener.configuration(&json!({}), &rule);
+    let mut proxy = Proxy::new(&Memory::default(), &configuration);
+    let first = proxy.send(&Request::post("k", "b").with("origin", origin));
+    proxy.finish_execution("503", RESET_TEXT);
+
+    let exposed = proxy.received[&first].line("access-control-expose-headers");
+    assert!(exposed.unwrap().contains("idempotent-outcome"));
 }
 
 #[test]

@@ -8,11 +8,12 @@ use super::{Service, raw_head};
 use crate::client::message::HeaderLine;
 use crate::{ClientError, Protocol, Response, Seen, refusal, send_once};
 
-/// Headers that are new in each exchange, frame a body, or are documented to differ in a detached execution.
-const INCOMPARABLE: [&str; 8] = [
+/// Headers that are new in each exchange, frame a body, come from the filter, or are documented to differ in a detached execution.
+const INCOMPARABLE: [&str; 9] = [
     "content-length",
     "date",
     "idempotency-key",
+    "idempotent-outcome",
     "transfer-encoding",
     "x-envoy-expected-rq-timeout-ms",
     "x-envoy-internal",
