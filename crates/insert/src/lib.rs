@@ -91,6 +91,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         vouched: insertion.vouched,
     };
     let mut result = Inserted::default();
+    listeners::warn_of_left_out(&manifest, &managers, &mut result.warnings);
     let inline_rules = report_fallbacks(inputs, &managers, &mut result.warnings)?;
 
     let changed_plugin: Loaded;
@@ -188,7 +189,7 @@ impl Protector<'_> {
 
         limits::raise(manager, config, root, &mut self.result.changes)?;
         let part = require_editable(root.find_mut(manager.path()), manager.span())?;
-        cors::extend_policies(config, part, &mut self.result.changes);
+        cors::extend_policies(config, part, &mut self.result.changes)?;
         cors::warn_of_unedited(manifest, manager, config, &mut self.result.warnings);
 
         // The execution listener copies the manager before its routes and filters change.

@@ -36,6 +36,37 @@ pub fn choose<'m>(
     Ok(managers)
 }
 
+/// Names the listeners that send requests to a cluster and are not among the `chosen`. The file
+/// can't show that another cluster is another service.
+pub fn warn_of_left_out(
+    manifest: &Manifest,
+    chosen: &[ConnectionManager<'_>],
+    warnings: &mut Vec<Diagnostic>,
+) {
+    let mut left_out: Vec<String> = (0..manifest.chains.len())
+        .filter_map(|index| ConnectionManager::from_index(manifest, index))
+        .filter(|manager| is_in_bootstrap(manager.path()))
+        .filter(|manager| chosen.iter().all(|other| other.path() != manager.path()))
+        .filter(|manager| may_forward(manifest, *manager))
+        .filter_map(|manager| manager.listener().map(describe))
+        .collect();
+    left_out.dedup();
+
+    if !left_out.is_empty() {
+        warnings.push(Diagnostic::general(format!(
+            "these listeners stay unprotected: {}\n  -> add --listener for each that leads to the same service",
+            left_out.join(", ")
+        )));
+    }
+}
+
+/// Whether the manager has a route to a cluster, or routes that the file doesn't show.
+fn may_forward(manifest: &Manifest, manager: ConnectionManager<'_>) -> bool {
+    manager
+        .routes(manifest)
+        .is_none_or(|table| table.node.any(&|node| node.get("route").is_some()))
+}
+
 /// Refuses a file that loads the module already. A bare plugin configuration, which has
 /// `Host::None`, loads nothing and doesn't count.
 fn check_filter_is_absent(manifest: &Manifest) -> Result<(), Diagnostic> {

@@ -90,3 +90,18 @@ fn an_input_is_never_replaced() {
     assert_eq!(content(&scratch, "envoy.yaml"), SHOP);
     assert_eq!(content(&scratch, "rules.yaml"), RULES);
 }
+
+#[test]
+fn a_file_that_envoy_needs_is_never_replaced() {
+    let scratch = folder();
+
+    for (name, flags) in [
+        ("a.wasm", ""),
+        ("password", "--redis 127.0.0.1:1 --password-file password"),
+        ("ca.pem", "--redis 127.0.0.1:1 --tls --ca ca.pem"),
+    ] {
+        scratch.put(name, "needed");
+        snippet(&scratch, &format!("{flags} --output {name}")).expect(2, "is also the output");
+        assert_eq!(content(&scratch, name), "needed");
+    }
+}

@@ -10,21 +10,21 @@ use crate::exit::Failure;
 use crate::output::Output;
 use crate::replace_file::replace;
 
-/// Fails if the result would replace an input, which the next run needs as it is.
+/// Fails if the result would replace a file that Envoy or the next run needs as it is.
 pub fn check(args: &Args) -> Result<(), Failure> {
     let Some(destination) = file_id(output_file(args).unwrap_or("/dev/stdout".as_ref())) else {
         return Ok(());
     };
 
-    for input in std::iter::once(&args.file).chain(&args.into) {
+    for input in named_files(args) {
         let path = if input == "-" {
             "/dev/stdin".as_ref()
         } else {
-            input.as_path()
+            input
         };
         if file_id(path) == Some(destination) {
             return Err(Failure::usage(format!(
-                "{} is also the output: it stays the source, so write to another file",
+                "{} is also the output: it is still needed, so write to another file",
                 input.display()
             )));
         }
@@ -47,6 +47,16 @@ pub fn deliver(args: &Args, text: &str, report: &Value, output: &Output) -> Resu
         output.print(text);
     }
     Ok(())
+}
+
+/// The files that the arguments name, but for the output.
+fn named_files(args: &Args) -> Vec<&Path> {
+    let mut files = vec![args.file.as_path()];
+    files.extend(args.into.as_deref());
+
+    let for_envoy = [&args.module, &args.password_file, &args.ca];
+    files.extend(for_envoy.into_iter().flatten().map(Path::new));
+    files
 }
 
 fn output_file(args: &Args) -> Option<&Path> {

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use testkit::merge::value_of;
-use testkit::{Origin, Request, unique_key};
+use testkit::{Origin, Reply, Request, unique_key};
 
 use super::protected::{Protected, send};
 use super::{SHOP, insert};
@@ -112,6 +112,36 @@ async fn a_browser_reads_a_replay_and_a_route_keeps_the_lists_of_its_host() {
             Some(format!("x-total,{EXPOSED}").as_str())
         );
     }
+}
+
+#[tokio::test]
+async fn the_service_keeps_exposing_its_own_headers() {
+    let policy = json!({"allow_origin_string_match": [{"exact": PAGE}]});
+    let routes = table(json!({}), json!({"route": {"cors": policy}}));
+    let source = shop(filter("cors.v3.Cors", json!({})), &routes);
+
+    let service = Origin::start().await;
+    service.respond(
+        "/",
+        Reply::status(201).header("access-control-expose-headers", "location"),
+    );
+    let envoy = Protected::new(RULES, &source, &[]).start(&service).await;
+
+    let key = unique_key();
+    for path in ["/payments", "/payments", "/other"] {
+        let request = Request::post(path).key(&key).header("origin", PAGE);
+        let response = send(&envoy, &request).await;
+
+        let exposed = response
+            .header_lines("access-control-expose-headers")
+            .join(&b',');
+        assert_eq!(
+            exposed,
+            format!("location,{EXPOSED}").as_bytes(),
+            "{response:?}"
+        );
+    }
+    assert_eq!(service.executions_of(&key), 2);
 }
 
 #[test]
