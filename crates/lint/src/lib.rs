@@ -53,7 +53,7 @@ pub use crate::report::explain::{Explanation, UnknownCode, explain};
 pub use crate::report::print::Styles;
 pub use crate::report::{Finding, Severity};
 pub use crate::rules::change;
-pub use crate::rules::config::path_mistakes::path_warnings;
+pub use crate::rules::config::rule_warnings;
 pub use crate::rules::envoy::native::{NEEDS_URL, NEEDS_URL_ADVICE};
 pub use crate::run_store::{CompareRunStores, RunFile, RunStoreChange};
 

@@ -96,7 +96,7 @@ impl Change<'_> {
                 )
             }
             (State::Shadow { .. }, Self::Resolve { .. } | Self::Release) => {
-                "it is a record of shadow mode: there is nothing to resolve, since a retry runs whatever it says"
+                "it is a record of shadow mode: there is nothing to resolve, since no retry is ever answered from it"
                     .to_owned()
             }
             (State::Shadow { would_be }, Self::Forget { force: false })

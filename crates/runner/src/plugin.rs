@@ -5,7 +5,7 @@ use std::time::Duration;
 use envoy_config::client_limit;
 use envoy_config::defaults::TIMEOUT;
 use idempotency::config::{Config, ConfigWarning, InFlight};
-use idempotency_lint::{allowed_warnings, path_warnings};
+use idempotency_lint::{allowed_warnings, rule_warnings};
 use idempotency_manifest::{File, Node};
 use idempotency_options::Completed;
 
@@ -49,7 +49,7 @@ impl Plugin {
             mut warnings,
         } = completed?;
         check_environment(&config, file)?;
-        warnings.extend(path_warnings(&config));
+        warnings.extend(rule_warnings(&config));
 
         let allowed = allowed_warnings(file, &source, &config, warnings.clone());
         let mut warnings: Vec<String> = warnings

@@ -243,7 +243,9 @@ pub fn state(state: &State) -> String {
             format!("{ERROR}failed{ERROR:#} ({}{status})", reason.as_str())
         }
         State::Unreadable { why } => format!("{WARNING}unreadable{WARNING:#}: {why}"),
-        State::Shadow { would_be } => format!("{DIM}shadow{DIM:#} (would be {})", would_be.words()),
+        State::Shadow { would_be } => {
+            format!("{DIM}shadow{DIM:#} (enforced: {})", would_be.words())
+        }
     }
 }
 

@@ -199,3 +199,18 @@ async fn a_proxy_that_is_not_trusted_gets_one_line() {
     running.wait_output("--trusted-proxy").await;
     assert_eq!(times(&running, "--trusted-proxy"), 1);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_release_statuses_that_has_lost_the_defaults_gets_a_warning() {
+    let origin = Origin::start().await;
+    let file = format!(
+        "run: {{ upstream: '{}', listen: 0 }}\nrules: [{{ name: pay, scope: shared, release_statuses: [409] }}]\n",
+        url(&origin)
+    );
+    let scratch = Scratch::with_files(&[("idempotency.yaml", &file)]);
+
+    let running = Running::start_in(scratch.path()).await;
+    running
+        .wait_output("release_statuses: [401, 407, 408, 409, 421, 425, 429, 501, 503]")
+        .await;
+}

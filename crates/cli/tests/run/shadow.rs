@@ -82,7 +82,7 @@ async fn assert_needs_no_decision(store: &str, rules: &str) {
     assert_eq!(running.ask(&payment).await.status, 500);
     eventually("the failure is stored", async || {
         let table = run(&["list", "--config", &file, "--store", store]);
-        table.out.contains("shadow (would be failed status)")
+        table.out.contains("shadow (enforced: failed status)")
     })
     .await;
     std::fs::write(&file, rules.replace("shadow", "enforce")).unwrap();

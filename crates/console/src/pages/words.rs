@@ -42,7 +42,9 @@ pub const fn cause(reason: Reason) -> &'static str {
         Reason::Timeout => "The service did not respond in time.",
         Reason::Reset => "The connection to the service was lost.",
         Reason::Truncated => "The response of the service was incomplete.",
-        Reason::ClientGone => "The client disconnected before the service had responded.",
+        Reason::ClientGone => {
+            "The client disconnected or cancelled before the service had responded."
+        }
         Reason::Intermediary => "Another proxy in front of the service lost the request.",
         Reason::Replaced => "Another filter replaced the response of the service.",
         Reason::Redirected => "The request was lost in an internal redirect.",

@@ -257,6 +257,13 @@ fn a_scope_is_safe_only_where_the_file_shows_what_sets_it() {
         ),
         (allows("x-role"), NOBODY),
         (lua_file(), UNSEEN),
+        (on_request("h:headers():add('x-user', 'guest')"), UNSEEN),
+        (
+            on_request(
+                "if not h:headers():get('x-user') then h:headers():replace('x-user', 'guest') end",
+            ),
+            UNSEEN,
+        ),
         (grpc_authorization(), UNSEEN),
         (allows("x-user"), None),
         (sets("X-User"), None),

@@ -252,7 +252,17 @@ impl<'m> Effects<'m> {
             return Change::No;
         }
 
-        self.of_header(name)
+        let change = self.of_header(name);
+        if self
+            .scripts
+            .open_headers
+            .iter()
+            .any(|header| header == name)
+        {
+            change.min(Change::Unseen)
+        } else {
+            change
+        }
     }
 
     fn of_scripts(&self, name: &str) -> Change {

@@ -11,6 +11,8 @@ const LOADERS: [&str; 5] = ["require", "dofile", "loadfile", "loadstring", "load
 pub struct LuaWrites {
     /// In lower case.
     pub headers: Vec<String>,
+    /// The headers that the script also reads, or adds a line to. The client's own value may stay.
+    pub open_headers: Vec<String>,
     /// The known beginning, perhaps empty, of each header name that the script computes.
     pub header_prefixes: Vec<String>,
     pub has_body: bool,
@@ -33,6 +35,14 @@ impl LuaWrites {
             for arguments in arguments_of(&code, method) {
                 self.add_header(arguments);
             }
+        }
+
+        for method in [":get", ":add"] {
+            let names = arguments_of(&code, method)
+                .into_iter()
+                .filter_map(leading_string);
+            self.open_headers
+                .extend(names.map(|(name, _)| name.to_ascii_lowercase()));
         }
     }
 

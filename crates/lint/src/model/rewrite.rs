@@ -34,3 +34,18 @@ impl<'m> Rewrite<'m> {
         }
     }
 }
+
+/// A text with which all matches of a route's regex begin.
+pub fn regex_beginning(pattern: &str) -> &str {
+    if pattern.contains('|') {
+        return "";
+    }
+
+    let pattern = pattern.trim_start_matches('^');
+    let rest = pattern
+        .trim_start_matches(|next: char| next.is_ascii_alphanumeric() || "/_-".contains(next));
+    let is_last_optional = rest.starts_with(['?', '*', '{']);
+    let length = (pattern.len() - rest.len()).saturating_sub(usize::from(is_last_optional));
+
+    pattern.get(..length).unwrap_or_default()
+}

@@ -57,7 +57,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         return into::print(args, path, &insertion, output);
     }
 
-    output.warn_of(idempotency_lint::path_warnings(&config));
+    output.warn_of(idempotency_lint::rule_warnings(&config));
     warnings::warn_of_missing_parts(args, &config, output);
     let snippet = Snippet {
         filter,

@@ -60,7 +60,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     // The fake proxy has no body reader, and the result is the same wherever the body comes from.
     config.body_from = idempotency::config::BodyFrom::Envoy;
 
-    output.warn_of(idempotency_lint::path_warnings(&config));
+    output.warn_of(idempotency_lint::rule_warnings(&config));
     filters_in_front::warn(&file.file, output);
 
     let request = Request::new(args)?;

@@ -83,7 +83,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     };
     let name = args.file.display().to_string();
     let config = check(&name, &yaml, output)?;
-    output.warn_of(idempotency_lint::path_warnings(&config));
+    output.warn_of(idempotency_lint::rule_warnings(&config));
 
     let text = if name == "-" {
         yaml.clone()

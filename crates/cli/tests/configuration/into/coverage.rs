@@ -100,6 +100,54 @@ async fn a_route_rewrites_a_path_into_the_rules() {
     assert_eq!(executions(advised).await, 1);
 }
 
+fn with_first_route(route: &str) -> String {
+    edit(
+        PLAIN,
+        "routes:\n",
+        &format!("routes:\n              - {route}\n"),
+    )
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn any_kind_of_rewrite_counts() {
+    let by_regex = "{ match: { prefix: /api/ }, route: { cluster: shop, regex_rewrite: { pattern: { regex: '^/api' }, substitution: '' } } }";
+    let with_group = r"{ match: { safe_regex: { regex: '/api/.*' } }, route: { cluster: shop, regex_rewrite: { pattern: { regex: '^/api/(.*)$' }, substitution: '/\1' } } }";
+    let by_template =
+        "{ match: { prefix: /api/ }, route: { cluster: shop, path_rewrite: '/%REQ(x-target)%' } }";
+
+    for (route, path) in [
+        (by_regex, "/api/payments"),
+        (with_group, "/api/payments"),
+        (by_template, "/api/"),
+    ] {
+        let source = with_first_route(route);
+        Protected::new(DETACHED_RULE, &source, &[])
+            .assert_says(&format!("cover {path} with a rule too"));
+    }
+
+    let source = with_first_route(by_regex);
+    assert_eq!(
+        executions(Protected::new(DETACHED_RULE, &source, &[])).await,
+        2
+    );
+
+    let second_rule = rule_for("/api/payments").replace("rules:\n- name: payments", "- name: api");
+    let advised = Protected::new(&format!("{DETACHED_RULE}{second_rule}"), &source, &[]);
+    assert!(!advised.messages.contains("[bypassed]"));
+    assert_eq!(executions(advised).await, 1);
+}
+
+#[test]
+fn a_rewrite_that_leads_elsewhere_gets_no_warning() {
+    let to_assets = r"{ match: { prefix: /static/ }, route: { cluster: shop, regex_rewrite: { pattern: { regex: '^/static/(.*)' }, substitution: '/assets/\1' } } }";
+    let to_api = "{ match: { prefix: /api/ }, route: { cluster: api, prefix_rewrite: / } }";
+
+    for (route, path) in [(to_assets, "/payments"), (to_api, "/api/payments")] {
+        let messages = Protected::new(&rule_for(path), &with_first_route(route), &[]).messages;
+        assert!(!messages.contains("[bypassed]"), "{messages}");
+    }
+}
+
 #[test]
 fn validate_and_explain_name_the_script_too() {
     let protected = insert(DETACHED_RULE, &with_script(), &[]).expect(0, "").out;
@@ -193,6 +241,16 @@ fn proxy_tcp(listener: &mut Value) {
     });
 }
 
+fn strip_prefix(listener: &mut Value) {
+    let route = route_of(listener);
+    route["match"] = json!({"prefix": "/api/"});
+    route["route"]["prefix_rewrite"] = json!("/");
+}
+
+fn use_other_cluster(listener: &mut Value) {
+    route_of(listener)["route"]["cluster"] = json!("other");
+}
+
 fn only_redirect(listener: &mut Value) {
     *route_of(listener) = json!({"match": {"prefix": "/"}, "redirect": {"https_redirect": true}});
 }
@@ -209,6 +267,7 @@ fn each_listener_that_leads_around_the_filter_is_named() {
         make_internal,
         use_rds,
         proxy_tcp,
+        strip_prefix,
     ] {
         let source = with_other_listener(change);
         let protected = Protected::new(DETACHED_RULE, &source, &["--listener=ingress"]);
@@ -220,6 +279,21 @@ fn each_listener_that_leads_around_the_filter_is_named() {
     let discovering = format!("{PLAIN}dynamic_resources:\n  lds_config: {{ ads: {{}} }}\n");
     Protected::new(DETACHED_RULE, &discovering, &[])
         .assert_says("the listeners from LDS get no filter");
+}
+
+#[test]
+fn a_listener_that_is_left_out_is_named_unless_it_forwards_nothing() {
+    for (source, is_named) in [
+        (with_other_listener(use_other_cluster), true),
+        (with_other_listener(only_redirect), false),
+    ] {
+        let messages = Protected::new(DETACHED_RULE, &source, &["--listener=ingress"]).messages;
+        assert_eq!(
+            messages.contains("stay unprotected: other"),
+            is_named,
+            "{messages}"
+        );
+    }
 }
 
 #[test]

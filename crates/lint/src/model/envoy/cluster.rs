@@ -66,7 +66,19 @@ impl<'m> Cluster<'m> {
         find_all(self.load_assignment(), host_and_port)
             .iter()
             .map(|address| address.to_ascii_lowercase())
+            .map(|address| address.replace("localhost:", "127.0.0.1:"))
             .collect()
+    }
+
+    /// Whether two names are those of one cluster, or of clusters that share an endpoint.
+    pub fn are_one_service(manifest: &'m Manifest, one: &str, other: &str) -> bool {
+        match (Self::named(manifest, one), Self::named(manifest, other)) {
+            _ if one == other => true,
+            (Some(one), Some(other)) => !one
+                .socket_addresses()
+                .is_disjoint(&other.socket_addresses()),
+            _ => false,
+        }
     }
 
     fn load_assignment(self) -> Option<&'m Node> {

@@ -51,6 +51,7 @@ mod http_filter;
 mod listener;
 mod matcher;
 mod module;
+pub(crate) mod path_rewrite;
 mod pinning;
 mod redis;
 mod retry_guard;

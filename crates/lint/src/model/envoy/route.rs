@@ -5,6 +5,7 @@ use envoy_config::blocks::RetryGuard;
 use idempotency::http::retry_guard;
 use idempotency_manifest::{Node, Span};
 
+use super::path_rewrite::PathRewrite;
 use super::route_condition::RouteCondition;
 use super::{Field, VERDICT, children, enabled_settings, find_all, text_with_span};
 
@@ -368,8 +369,8 @@ impl<'m> RouteAction<'m> {
         RouteLevel(self.0)
     }
 
-    pub fn prefix_rewrite(self) -> Option<&'m str> {
-        self.0.text_field("prefix_rewrite")
+    pub(crate) fn path_rewrite(self) -> Option<PathRewrite<'m>> {
+        PathRewrite::of_action(self.0)
     }
 
     /// The route's timeout, or Envoy's default. Zero turns it off.

@@ -5,3 +5,12 @@ pub mod path_mistakes;
 pub mod presence;
 pub mod rules;
 pub mod statuses;
+
+use idempotency::config::{Config, ConfigWarning};
+
+/// Lists the mistakes in the rules' paths and statuses, for the commands that run no other checks.
+pub fn rule_warnings(config: &Config) -> Vec<ConfigWarning> {
+    let mut warnings = path_mistakes::warnings(config);
+    warnings.extend(statuses::warnings(config));
+    warnings
+}

@@ -8,8 +8,8 @@ pub struct PathMistake {
     pub advice: &'static str,
 }
 
-/// Lists the mistakes in the paths of all rules, for the commands that run no other checks.
-pub fn path_warnings(config: &Config) -> Vec<ConfigWarning> {
+/// Lists the mistakes in the paths of all rules.
+pub(super) fn warnings(config: &Config) -> Vec<ConfigWarning> {
     let mut warnings = Vec::new();
 
     for (index, rule) in config.rules.iter().enumerate() {

@@ -1,6 +1,6 @@
 //! Finds status lists that replay an answer which only means "try again".
 
-use idempotency::config::{Config, StatusMeaning, StatusRules};
+use idempotency::config::{Config, ConfigWarning, StatusMeaning, StatusRules};
 use idempotency_manifest::Filter;
 
 use super::rules::RuleWarnings;
@@ -13,12 +13,45 @@ const TEMPORARY: [u16; 6] = [401, 407, 408, 421, 425, 429];
 /// The rest of the default `release_statuses`.
 const TEMPORARY_SERVER_ERRORS: [u16; 2] = [501, 503];
 
-/// Warns of a `release_statuses` that leaves a temporary status to the class `4xx`. Rules that have
-/// the same lists, as from `defaults`, share one warning.
+/// A `release_statuses` that leaves a temporary status to the class `4xx`.
+struct Mistake {
+    rule_index: usize,
+    message: String,
+    advice: String,
+}
+
 pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
+    for mistake in find(config) {
+        let mut warnings = RuleWarnings {
+            filter,
+            index: mistake.rule_index,
+            report,
+        };
+        warnings.add(
+            Code::RuleStatuses,
+            ".release_statuses",
+            mistake.message,
+            &mistake.advice,
+        );
+    }
+}
+
+pub(super) fn warnings(config: &Config) -> Vec<ConfigWarning> {
+    find(config)
+        .into_iter()
+        .map(|mistake| ConfigWarning {
+            path: format!("rules[{}].release_statuses", mistake.rule_index),
+            message: format!("{}: {}", mistake.message, mistake.advice),
+        })
+        .collect()
+}
+
+/// Rules that have the same lists, as from `defaults`, share one mistake.
+fn find(config: &Config) -> Vec<Mistake> {
+    let mut mistakes = Vec::new();
     let mut reported: Vec<&StatusRules> = Vec::new();
 
-    for (index, rule) in config.rules.iter().enumerate() {
+    for (rule_index, rule) in config.rules.iter().enumerate() {
         let pinned = replayed_by_class(&rule.statuses);
         if pinned.is_empty() || reported.contains(&&rule.statuses) {
             continue;
@@ -26,19 +59,18 @@ pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
         reported.push(&rule.statuses);
 
         let message = format!(
-            "rule {} replays {pinned:?} until its record expires, although these mean \"try again\": \
-             a release_statuses of your own replaces the default list",
+            "rule {} replays {pinned:?} until its record expires, although these mean \"try again\", \
+             because your release_statuses replaces the default list",
             rule.name
         );
-        let advice = advice(&rule.statuses, &pinned);
-
-        let mut warnings = RuleWarnings {
-            filter,
-            index,
-            report,
-        };
-        warnings.add(Code::RuleStatuses, ".release_statuses", message, &advice);
+        mistakes.push(Mistake {
+            rule_index,
+            message,
+            advice: advice(&rule.statuses, &pinned),
+        });
     }
+
+    mistakes
 }
 
 /// Spells out the list that releases `pinned` too. A list that has none of the default's client

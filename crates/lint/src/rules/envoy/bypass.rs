@@ -112,7 +112,8 @@ fn report_manager(
         return false;
     };
 
-    let backends = Backends::of(manifest, manager, config);
+    let mut backends = Backends::of(manifest, manager, config);
+    backends.add_rewriting_routes(manifest, manager, config);
     let shared = backends
         .clusters
         .iter()
@@ -187,18 +188,28 @@ impl Backends {
         backends
     }
 
+    /// Adds the clusters of the routes that may turn another path into a covered one.
+    fn add_rewriting_routes(
+        &mut self,
+        manifest: &Manifest,
+        manager: ConnectionManager<'_>,
+        config: &Config,
+    ) {
+        for table in manager.possible_tables(manifest) {
+            route_table::walk(&table.node, config, |visited| {
+                if let Some(action) = visited.route().action()
+                    && action.path_rewrite().is_some()
+                {
+                    self.clusters.extend(action.clusters().map(str::to_owned));
+                }
+            });
+        }
+    }
+
     /// Whether one of the clusters is this one, or shares an endpoint with it.
     fn has_service_of(&self, manifest: &Manifest, name: &str) -> bool {
-        let endpoints = socket_addresses(manifest, name);
-
         self.clusters
             .iter()
-            .any(|own| own == name || !socket_addresses(manifest, own).is_disjoint(&endpoints))
+            .any(|own| Cluster::are_one_service(manifest, own, name))
     }
-}
-
-fn socket_addresses(manifest: &Manifest, cluster: &str) -> BTreeSet<String> {
-    Cluster::named(manifest, cluster)
-        .map(Cluster::socket_addresses)
-        .unwrap_or_default()
 }

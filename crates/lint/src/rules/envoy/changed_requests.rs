@@ -10,7 +10,8 @@ use crate::meaning::{Area, Change, Effects};
 use crate::model::envoy::{ConnectionManager, RouteTable};
 use crate::report::Report;
 
-const ACCEPT: &str = "then accept this with the comment `# validate --allow request-changed`";
+const ACCEPT: &str =
+    "then accept this with the comment `# validate --allow request-changed` in Envoy's file";
 
 /// What a change can do to a retry. The worst comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

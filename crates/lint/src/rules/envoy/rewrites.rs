@@ -7,9 +7,12 @@ use std::collections::BTreeSet;
 
 use idempotency::config::{Config, PathMatcher, Rule};
 use idempotency_manifest::Manifest;
+use regex_lite::Regex;
 
 use crate::codes::Code;
-use crate::model::envoy::{ConnectionManager, Route};
+use crate::model::envoy::path_rewrite::PathRewrite;
+use crate::model::envoy::{Cluster, ConnectionManager, Route};
+use crate::model::rewrite::regex_beginning;
 use crate::paths::path_set::PathSet;
 use crate::paths::route_table::{self, VisitedRoute};
 use crate::report::Report;
@@ -23,32 +26,26 @@ pub fn check(
     report: &mut Report,
 ) {
     for table in manager.possible_tables(manifest) {
-        let has_rewrite = table
-            .node
-            .any(&|node| prefix_rewrite(node.into()).is_some());
+        let has_rewrite = table.node.any(&|node| path_rewrite(node.into()).is_some());
         if !has_rewrite {
             continue;
         }
 
         route_table::walk(&table.node, config, |visited| {
             let route = visited.route();
-            let mut clusters = route
-                .action()
-                .into_iter()
-                .flat_map(|action| action.clusters());
             let has_own_rule = route.is_off() || route.named_rule().is_some();
-            if has_own_rule || !clusters.any(|cluster| protected.contains(cluster)) {
+            if has_own_rule || !clusters(route).any(|cluster| protected.contains(cluster)) {
                 return;
             }
 
             for rule in config.active_rules() {
-                if let Some(path) = uncovered_path(visited, rule, config) {
+                if let Some(path) = uncovered_path(manifest, visited, rule, config) {
                     report.warn(
                         Code::Bypassed,
                         (&format!("{}{}", table.path, visited.path), route.span()),
                         format!(
-                            "by a prefix_rewrite, {path} is the same path for the service as that of rule {}, but no rule covers \
-                             it: each retry runs again",
+                            "by a rewrite, {path} may be the same path for the service as that of rule {}, but no rule covers \
+                             it: each retry then runs again",
                             rule.name
                         ),
                         format!("cover {path} with a rule too"),
@@ -61,7 +58,12 @@ pub fn check(
 }
 
 /// The path that takes this route to where the rule's path leads, unless a rule has it.
-fn uncovered_path(visited: &VisitedRoute<'_, '_>, rule: &Rule, config: &Config) -> Option<String> {
+fn uncovered_path(
+    manifest: &Manifest,
+    visited: &VisitedRoute<'_, '_>,
+    rule: &Rule,
+    config: &Config,
+) -> Option<String> {
     let (PathMatcher::Exact(covered) | PathMatcher::Prefix(covered)) = &rule.matcher.path else {
         return None;
     };
@@ -74,9 +76,11 @@ fn uncovered_path(visited: &VisitedRoute<'_, '_>, rule: &Rule, config: &Config) 
         return None;
     }
 
-    let at_service = first_route(visited, covered)
-        .and_then(|(_, route)| rewritten(route, covered))
-        .unwrap_or_else(|| covered.clone());
+    let at_service = match first_route(visited, covered) {
+        Some((_, route)) if !may_share_service(manifest, route, visited.route()) => return None,
+        Some((_, route)) => rewritten(route, covered)?,
+        None => covered.clone(),
+    };
     let path = client_path(visited.route(), &at_service, rule)?;
 
     // A rule that is off counts too, since that is the user's choice.
@@ -94,16 +98,40 @@ fn uncovered_path(visited: &VisitedRoute<'_, '_>, rule: &Rule, config: &Config) 
 /// The path that the route turns into `at_service`, or for a rule with a prefix, into one below it.
 fn client_path(route: Route<'_>, at_service: &str, rule: &Rule) -> Option<String> {
     let matched = matched_path(route)?;
-    let replacement = prefix_rewrite(route).unwrap_or(matched);
+    let takes_below = matches!(rule.matcher.path, PathMatcher::Prefix(_));
 
-    let is_below =
-        matches!(rule.matcher.path, PathMatcher::Prefix(_)) && replacement.starts_with(at_service);
-    if is_below {
-        return Some(matched.to_owned());
+    if let Some(PathRewrite::Opaque(beginning)) = path_rewrite(route) {
+        let may_reach =
+            at_service.starts_with(beginning) || (takes_below && beginning.starts_with(at_service));
+        return may_reach.then(|| matched.to_owned());
     }
 
-    let path = format!("{matched}{}", at_service.strip_prefix(replacement)?);
-    takes(route, &path).then_some(path)
+    // A rewrite replaces the beginning of a path, so the client's path ends as the service's does.
+    let ends = (0..=at_service.len())
+        .rev()
+        .filter_map(|start| at_service.get(start..));
+    ends.map(|end| format!("{matched}{end}"))
+        .filter(|path| takes(route, path))
+        .find(|path| {
+            rewritten(route, path).is_some_and(|result| {
+                result == at_service || (takes_below && result.starts_with(at_service))
+            })
+        })
+}
+
+/// Whether the routes may lead to one service. A route that names no cluster may lead anywhere.
+fn may_share_service(manifest: &Manifest, one: Route<'_>, other: Route<'_>) -> bool {
+    clusters(one).next().is_none()
+        || clusters(one).any(|own| {
+            clusters(other).any(|cluster| Cluster::are_one_service(manifest, own, cluster))
+        })
+}
+
+fn clusters(route: Route<'_>) -> impl Iterator<Item = &str> {
+    route
+        .action()
+        .into_iter()
+        .flat_map(|action| action.clusters())
 }
 
 /// The first route of the virtual host that takes all requests with this path, and its index.
@@ -114,14 +142,32 @@ fn first_route<'m>(visited: &VisitedRoute<'_, 'm>, path: &str) -> Option<(usize,
     })
 }
 
+/// The path that the service gets, if the file shows it.
 fn rewritten(route: Route<'_>, path: &str) -> Option<String> {
-    let rest = path.strip_prefix(matched_path(route)?)?;
-
-    Some(format!("{}{rest}", prefix_rewrite(route)?))
+    match path_rewrite(route) {
+        None => Some(path.to_owned()),
+        // A regex matches the whole path.
+        Some(PathRewrite::Prefix(prefix)) if route.condition().regex().is_some() => {
+            Some(prefix.to_owned())
+        }
+        Some(PathRewrite::Prefix(prefix)) => {
+            let rest = path.strip_prefix(matched_path(route)?)?;
+            Some(format!("{prefix}{rest}"))
+        }
+        Some(PathRewrite::Regex {
+            pattern,
+            substitution,
+        }) => Some(pattern.replace_all(path, substitution).into_owned()),
+        Some(PathRewrite::Opaque(_)) => None,
+    }
 }
 
 fn takes(route: Route<'_>, path: &str) -> bool {
     let condition = route.condition();
+    if let Some(pattern) = condition.regex() {
+        return Regex::new(&format!("^(?:{pattern})$")).is_ok_and(|regex| regex.is_match(path));
+    }
+
     let Some(rest) = matched_path(route).and_then(|matched| path.strip_prefix(matched)) else {
         return false;
     };
@@ -131,16 +177,19 @@ fn takes(route: Route<'_>, path: &str) -> bool {
         || (condition.segment_prefix().is_some() && rest.starts_with('/'))
 }
 
-/// The part of a path that the route matches, and that its `prefix_rewrite` replaces.
+/// The text with which each path of the route begins, and that its `prefix_rewrite` replaces.
 fn matched_path(route: Route<'_>) -> Option<&str> {
     let condition = route.condition();
+    let template = condition.path_template();
 
     condition
         .prefix()
         .or(condition.segment_prefix())
         .or(condition.exact_path())
+        .or(condition.regex().map(regex_beginning))
+        .or(template.and_then(|template| template.split(['{', '*']).next()))
 }
 
-fn prefix_rewrite(route: Route<'_>) -> Option<&str> {
-    route.action()?.prefix_rewrite()
+fn path_rewrite(route: Route<'_>) -> Option<PathRewrite<'_>> {
+    route.action()?.path_rewrite()
 }

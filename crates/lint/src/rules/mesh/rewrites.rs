@@ -12,7 +12,7 @@ use crate::codes::Code;
 use crate::model::gateway::{HttpRoute, RuleMatch};
 use crate::model::istio::{VirtualMatch, VirtualRoute, VirtualService};
 use crate::model::kubernetes::{ById, Id, Index, is_same_id};
-use crate::model::rewrite::Rewrite;
+use crate::model::rewrite::{Rewrite, regex_beginning};
 use crate::paths::overlap::{RouteMatch, RoutePath, RuleSet};
 use crate::report::Report;
 
@@ -371,19 +371,4 @@ impl Paths {
     fn includes(&self, other: &Self) -> bool {
         self.has(&other.text) && (self.is_prefix || !other.is_prefix)
     }
-}
-
-/// A text with which all matches of a route's regex begin.
-fn regex_beginning(pattern: &str) -> &str {
-    if pattern.contains('|') {
-        return "";
-    }
-
-    let pattern = pattern.trim_start_matches('^');
-    let rest = pattern
-        .trim_start_matches(|next: char| next.is_ascii_alphanumeric() || "/_-".contains(next));
-    let is_last_optional = rest.starts_with(['?', '*', '{']);
-    let length = (pattern.len() - rest.len()).saturating_sub(usize::from(is_last_optional));
-
-    pattern.get(..length).unwrap_or_default()
 }
