@@ -98,7 +98,7 @@ metrics! {
         RetainedReset = "retained.reset",
         /// Failed records: the response was truncated.
         RetainedTruncated = "retained.truncated",
-        /// Failed records: the client disconnected.
+        /// Failed records: the client disconnected, or cancelled its call.
         RetainedClientGone = "retained.client_gone",
         /// Failed records: a proxy behind this one lost the request.
         RetainedIntermediary = "retained.intermediary",
@@ -119,7 +119,7 @@ metrics! {
         /// Completed records whose response was not stored.
         Tombstones = "tombstones",
         /// Completed records whose response asked for a retry: a 4xx with `Retry-After` or `x-should-retry: true`, or a gRPC
-        /// error with a pushback. Each retry gets that response again.
+        /// error with a pushback. Each retry gets that response again. Shadow mode counts here, too.
         StoredWithRetryAfter = "stored_with_retry_after",
         /// Store operations without a usable reply.
         StoreErrors = "store_errors",

@@ -155,7 +155,9 @@ const fn describe_outcome(reason: Reason) -> &'static str {
         Reason::Timeout => "unknown: the service did not answer in time",
         Reason::Reset => "unknown: the connection to the service was reset",
         Reason::Truncated => "unknown: the service's response was truncated",
-        Reason::ClientGone => "unknown: the client disconnected before the service had answered",
+        Reason::ClientGone => {
+            "unknown: the client disconnected or cancelled before the service had answered"
+        }
         Reason::Intermediary => "unknown: a proxy in front of the service lost it",
         Reason::Replaced => "unknown: the service's response was replaced on its way",
         Reason::Redirected => "unknown: it was redirected inside the proxy",
