@@ -1,5 +1,13 @@
 # envoy-idempotency: `make help` lists the targets. Every target may be run again; what has not changed is not redone.
 
+# This comes first, and make 3.81 must understand it: macOS has that version, and a bash that is too old for the scripts.
+OTHER_SYSTEM := $(filter-out Linux,$(shell uname -s 2>/dev/null))
+ifneq (,$(OTHER_SYSTEM))
+ifneq (,$(filter-out help clean,$(MAKECMDGOALS)))
+$(error This needs Linux on x86-64, and this system is $(OTHER_SYSTEM). Use a virtual machine or a container)
+endif
+endif
+
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 MAKEFLAGS += --no-print-directory

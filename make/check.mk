@@ -43,6 +43,7 @@ checks: fmt-check lint-rest lint-workflows licences book clippy planted
 # Check the formatting.
 .PHONY: fmt-check
 fmt-check:
+	@scripts/setup-rust.sh
 	cargo fmt --check
 	cargo fmt --check --manifest-path fuzz/Cargo.toml
 	rustfmt --check crates/cli/tests/released/record_memory.rs

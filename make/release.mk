@@ -5,7 +5,7 @@ PARTS ?= dist dist-test install-test compat test-repeats e2e-matrix fuzz native-
 ##@ Release
 
 .PHONY: dist
-dist: licences build ## pack a release into dist/; RUNBOOKS=https://…
+dist: dist-tools licences build ## pack a release into dist/; RUNBOOKS=https://…
 	@commands=$$(scripts/build-commands.sh); native=$$(scripts/build-commands.sh --native); run="$$commands/idempotency-linux-x86_64"; \
 	"$$run" module - | cmp - dist/idempotency.wasm; \
 	add="$(TARGET_DIR)/release-files"; rm -rf "$$add"; mkdir -p "$$add/man" "$$add/completions"; \
@@ -21,13 +21,12 @@ images: image-tools build ## build the chart and its two images for this machine
 	scripts/dist.py images --wasm dist/idempotency.wasm --out dist/images --commands "$$commands" --certifi "$$certifi"
 
 .PHONY: install-test
-install-test: setup build ## install the CLI from the last commit with Cargo, and protect a service with it
+install-test: install-test-tools setup build ## install the CLI from the last commit with Cargo, and protect a service with it
 	@$(CARGO_TEST) --test installed -- from_source::
 
 .PHONY: dist-test
-dist-test: setup ## check that dist/ is reproducible, and that its archive, wheel, image and CLI work (as root on Debian)
+dist-test: dist-test-tools setup ## check that dist/ is reproducible, and that its archive, wheel, image and CLI work (as root on Debian)
 	@[ -f dist/SHA256SUMS ] || { echo 'make: dist/ has no release: make dist' >&2; exit 1; }
-	@scripts/require.sh venv
 	@$(CARGO_TEST) --test installed -- of_release::
 	@scripts/test-dist.sh
 

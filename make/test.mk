@@ -62,6 +62,7 @@ test-mesh: setup setup-redis build build-tests ## test the Helm chart with a Kub
 .PHONY: cluster-test
 cluster-test: ## follow the guides on a cluster with Istio or Envoy Gateway; CONTEXT=NAME ARGS='sidecar gateway', see docs/dev/testing.md
 	@[ '$(origin CONTEXT)' = 'command line' ] && [ -n '$(CONTEXT)' ] || { echo 'usage: make cluster-test CONTEXT=NAME, with the context of a test cluster' >&2; exit 2; }
+	@scripts/require.sh python3 git openssl skopeo helm kubectl
 	@$(if $(IMAGES),,$(MAKE) images)
 	@$(if $(RELEASED),,$(MAKE) $(RELEASED_IMAGES))
 	@python3 -B tests/cluster/main.py --context '$(CONTEXT)' --images '$(or $(IMAGES),dist/images)' --released '$(or $(RELEASED),$(RELEASED_IMAGES))' $(ARGS)
@@ -88,15 +89,14 @@ overload: setup setup-redis build build-tests ## run the overload tests on both 
 	done
 
 .PHONY: compat
-compat: setup setup-redis build ## run the released versions beside today's module, and swap them for it
-	@scripts/require.sh postgres
+compat: compat-tools setup build ## run the released versions beside today's module, and swap them for it
 	@scripts/build-releases.sh
 	@$(WITH_LIFTOFF) $(CARGO_TEST) --test compat -- $(ARGS)
 
 ##@ Test for longer
 
 .PHONY: chaos
-chaos: setup setup-redis build build-test-hooks build-tests ## break and overload real processes; MINUTES=10 SEED=…
+chaos: chaos-tools setup build build-test-hooks build-tests ## break and overload real processes; MINUTES=10 SEED=…
 	CHAOS_MINUTES=$(or $(MINUTES),10) CHAOS_SEED=$(SEED) $(CARGO_TEST) --test e2e -- storms:: --nocapture --test-threads 1
 	for host in wasm native; do \
 	    $(WITH_NATIVE_HOOKS) IDEMPOTENCY_HOST=$$host OVERLOAD_MINUTES=$(or $(MINUTES),10) OVERLOAD_SEED=$(SEED) \
@@ -110,30 +110,29 @@ model: ## run the random model with a larger budget; RUNS=50000 STEPS=160 SEED=�
 	    cargo test --locked --release --test worker -- model::large:: model::late:: --nocapture
 
 .PHONY: fuzz
-fuzz: ## look for inputs that break a parser; TARGET=resp SECONDS=20 RUNS=…
+fuzz: fuzz-tools ## look for inputs that break a parser; TARGET=resp SECONDS=20 RUNS=…
 	@nice scripts/fuzz.sh "$(or $(SECONDS),$(SECONDS_PER_TARGET),20)" "$(TARGET)"
 
 # One of each minor version that is maintained or was lately; 1.38.3 of the Python package has no V8.
 VERSIONS ?= 1.36.4 1.37.0 1.38.2 1.39.3 1.40.2
 
 .PHONY: e2e-matrix
-e2e-matrix: setup setup-redis setup-webdis setup-prometheus setup-node build build-test-hooks ## run the e2e tests on several versions of Envoy; VERSIONS=…
+e2e-matrix: matrix-tools setup setup-prometheus build build-test-hooks ## run the e2e tests on several versions of Envoy; VERSIONS=…
 	@$(WITH_NATIVE) scripts/e2e-matrix.sh $(VERSIONS) -- $(addprefix --skip ,overload:: $(NATIVE_ONLY)) $(ARGS)
 
 .PHONY: clients
-clients: setup setup-node build build-test-hooks ## run the client guide's code, also in Go and Java (installs what is missing)
-	@scripts/require.sh javac
+clients: client-tools setup build build-test-hooks ## run the client guide's code, also in Go and Java (installs what is missing)
 	GO_PATH=$$(scripts/tool.sh go) JAVAC_PATH=$$(command -v javac) $(CARGO_TEST) --test e2e client_guide
 
 # The clock's thread never ends.
 .PHONY: native-miri
-native-miri: ## run Miri over the native module's `unsafe` code, with rustup's nightly; ARGS=… as for e2e
-	@rustup run nightly cargo --version >/dev/null 2>&1 || rustup toolchain install nightly --profile minimal
+native-miri: miri-tools ## run Miri over the native module's `unsafe` code, with rustup's nightly; ARGS=… as for e2e
+	@rustup run nightly cargo --version >/dev/null 2>&1 || rustup toolchain install nightly --profile minimal --component miri,rust-src
 	rustup component add --toolchain nightly miri rust-src
 	MIRIFLAGS='-Zmiri-ignore-leaks -Zmiri-permissive-provenance' cargo +nightly miri test --locked --package idempotency-native --lib -- $(ARGS)
 
 .PHONY: native-asan
-native-asan: setup setup-redis setup-prometheus setup-node build build-test-hooks ## run the e2e tests with the native module under AddressSanitizer; ARGS=… as for e2e
+native-asan: asan-tools setup setup-prometheus build build-test-hooks ## run the e2e tests with the native module under AddressSanitizer; ARGS=… as for e2e
 	@ENVOY_PATH=$$(scripts/tool.sh envoy) IDEMPOTENCY_HOST=native scripts/asan.sh $(CARGO_TEST) --test e2e -- --skip overload:: $(ARGS) $(SKIP_WASM_ONLY)
 
 # The parts of other targets, which `make help` leaves out.
@@ -168,7 +167,7 @@ LONGEST := test(longest::)
 
 # The longest tests, and some tests again: behind a body reader, on the native module, on both builds at once, and on an unchanged Envoy.
 .PHONY: test-repeats
-test-repeats: e2e-reader repeat-on-native
+test-repeats: repeat-tools e2e-reader repeat-on-native
 	$(WITH_NATIVE_HOOKS) $(WITH_LIFTOFF) $(NEXTEST) --profile liftoff -E '$(LONGEST)'
 	$(WITH_NATIVE_HOOKS) IDEMPOTENCY_HOST=native $(CARGO_TEST) --test e2e -- overload:: --test-threads 1
 	$(WITH_NATIVE_HOOKS) $(CARGO_TEST) --test released

@@ -3,6 +3,11 @@
 
 BUILD_TOOLS := cargo cc ar
 TEST_TOOLS := $(BUILD_TOOLS) strip python3 pip redis-server openssl
+# micromamba installs cargo-deny, for the licences.
+DIST_TOOLS := $(BUILD_TOOLS) python3 pip micromamba
+E2E_TOOLS := $(TEST_TOOLS) curl node npm webdis micromamba
+DATABASE_TOOLS := postgres pgbouncer
+NAMESPACE_TOOLS := unshare mount
 
 .PHONY: run-tools
 run-tools:
@@ -18,7 +23,55 @@ test-tools:
 
 .PHONY: full-tools
 full-tools:
-	@scripts/require.sh $(TEST_TOOLS) git curl node npm webdis chromium chromedriver nginx postgres pgbouncer systemd-analyze shellcheck micromamba
+	@scripts/require.sh $(E2E_TOOLS) $(DATABASE_TOOLS) $(NAMESPACE_TOOLS) git chromium chromedriver nginx systemd-analyze shellcheck
+
+# For the parts of `make release-check`.
+
+.PHONY: dist-tools
+dist-tools:
+	@scripts/require.sh $(DIST_TOOLS)
+
+.PHONY: dist-test-tools
+dist-test-tools:
+	@scripts/require.sh $(DIST_TOOLS) git venv skopeo debootstrap debugfs qemu-img qemu-aarch64-static
+
+.PHONY: install-test-tools
+install-test-tools:
+	@scripts/require.sh $(BUILD_TOOLS) python3 pip git
+
+.PHONY: compat-tools
+compat-tools:
+	@scripts/require.sh $(TEST_TOOLS) postgres git
+
+.PHONY: repeat-tools
+repeat-tools:
+	@scripts/require.sh $(E2E_TOOLS) $(DATABASE_TOOLS) $(NAMESPACE_TOOLS)
+
+.PHONY: matrix-tools
+matrix-tools:
+	@scripts/require.sh $(E2E_TOOLS) $(NAMESPACE_TOOLS)
+
+.PHONY: fuzz-tools
+fuzz-tools:
+	@scripts/require.sh $(BUILD_TOOLS) c++
+
+.PHONY: miri-tools
+miri-tools:
+	@scripts/require.sh $(BUILD_TOOLS) rustup
+
+.PHONY: asan-tools
+asan-tools:
+	@scripts/require.sh $(E2E_TOOLS) gcc setarch
+
+.PHONY: client-tools
+client-tools:
+	@scripts/require.sh $(TEST_TOOLS) curl node npm javac
+
+.PHONY: chaos-tools
+chaos-tools:
+	@scripts/require.sh $(TEST_TOOLS) $(DATABASE_TOOLS)
+
+# For single programs.
 
 .PHONY: setup-redis
 setup-redis:

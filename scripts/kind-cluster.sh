@@ -8,6 +8,9 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 ISTIO=1.31.0 ENVOY_GATEWAY=v1.9.0 NODE=test-control-plane
 : "${REGISTRY:?}" "${REGISTRY_CA:?}"
+# The runner's user is not root, so `make cluster-test` could only name what it lacks.
+sudo scripts/require.sh jq openssl skopeo git cc ar python3 pip
+scripts/require.sh docker helm kubectl
 kubectl() { command kubectl --context kind-test "$@"; }
 helm() { command helm --kube-context kind-test "$@"; }
 
@@ -32,12 +35,15 @@ helm install eg oci://docker.io/envoyproxy/gateway-helm --version "$ENVOY_GATEWA
     --set config.envoyGateway.extensionApis.enableLua=true
 kubectl apply -f tests/cluster/manifests/gateway-class.yaml
 
-istio=(--repo https://istio-release.storage.googleapis.com/charts --version "$ISTIO" -n istio-system --create-namespace --wait)
+istio=(--repo https://blob.istio.io/istio-release/charts --version "$ISTIO" -n istio-system --create-namespace --wait)
 helm install base base "${istio[@]}"
+# With the charts' own requests, the pods don't fit on a runner with two cores.
+little_cpu=resources.requests.cpu=10m
 # Without CLOUD_PLATFORM, each proxy asks the clouds' metadata servers.
 helm install istiod istiod "${istio[@]}" --set profile=ambient --set meshConfig.defaultConfig.proxyMetadata.CLOUD_PLATFORM=none \
+    --set "$little_cpu,global.proxy.$little_cpu,global.waypoint.$little_cpu" \
     --set "meshConfig.defaultConfig.proxyMetadata.WASM_INSECURE_REGISTRIES=$REGISTRY" \
     --set-json 'meshConfig.extensionProviders=[{"name": "idempotency-test",
         "zipkin": {"service": "client.idempotency-test-gateway.svc.cluster.local", "port": 9090}}]'
-helm install istio-cni cni "${istio[@]}" --set profile=ambient
-helm install ztunnel ztunnel "${istio[@]}"
+helm install istio-cni cni "${istio[@]}" --set profile=ambient --set "$little_cpu"
+helm install ztunnel ztunnel "${istio[@]}" --set "$little_cpu"

@@ -14,25 +14,33 @@ declare -A packages=(
     [chromedriver]=chromium-driver
     [chromium]='chromium fonts-dejavu-core'
     [cmp]=diffutils
+    [debugfs]=e2fsprogs
     [find]=findutils
     [javac]=default-jdk-headless
     [node]=nodejs
     [pip]=python3-pip
     [postgres]=postgresql
+    [qemu-aarch64-static]=qemu-user-static
+    [qemu-img]=qemu-utils
     [redis-cli]=redis-tools
+    [setarch]=util-linux [unshare]=util-linux
     [systemd-analyze]=systemd
     [venv]=python3-venv
 )
 # What Debian doesn't have, or not in a version that will do.
 declare -A sources=(
     [cargo]='Rust, from https://rustup.rs'
+    [docker]='from https://docs.docker.com/engine/install/'
+    [helm]='in the folder that "scripts/tool.sh kubernetes" prints'
+    [kubectl]='in the folder that "scripts/tool.sh kubernetes" prints'
     [micromamba]='from https://mamba.readthedocs.io'
+    [rustup]='from https://rustup.rs'
 )
 
 is_present() {
     case $1 in
         # Only root has sbin on its PATH.
-        nginx | pgbouncer) PATH=$PATH:/usr/sbin command -v "$1" >/dev/null ;;
+        debootstrap | debugfs | nginx | pgbouncer) PATH=$PATH:/usr/sbin:/sbin command -v "$1" >/dev/null ;;
         postgres) compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || command -v postgres >/dev/null ;;
         pip) python3 -m pip --version >/dev/null 2>&1 ;;
         venv) python3 -c 'import ensurepip' 2>/dev/null ;;

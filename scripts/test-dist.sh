@@ -5,7 +5,7 @@
 # - skopeo reads both images, and finds the module and a command that starts as the image's user;
 # - the command starts on an empty system, on a bare Debian, and on Alpine; that for aarch64 by qemu.
 #
-# Needs root on Debian, and installs what is missing.
+# Needs root on Debian, and the programs that `make dist-test` installs.
 set -euo pipefail
 
 fail() { echo "test-dist: $*" >&2; exit 1; }
@@ -15,14 +15,6 @@ cd "$root"
 [ "$(id -u)" -eq 0 ] && command -v apt-get >/dev/null || fail 'this needs root on Debian, for chroot and packages'
 [ -f dist/SHA256SUMS ] || fail 'dist/ has no release: make dist'
 [ -z "$(git status --porcelain --untracked-files=no)" ] || fail 'there are changes that are not committed: the other clone would lack them'
-missing=()
-for package in skopeo debootstrap e2fsprogs qemu-utils qemu-user-static; do
-    dpkg -s "$package" >/dev/null 2>&1 || missing+=("$package")
-done
-if [ "${#missing[@]}" -gt 0 ]; then
-    apt-get update -qq
-    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
-fi
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 

@@ -8,6 +8,7 @@
 )]
 
 use std::collections::BTreeSet;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -31,6 +32,20 @@ fn make_names_all_missing_programs_before_it_builds_anything() {
             "test",
             "cargo cc ar strip python3 pip redis-server openssl\n",
         ),
+        ("test-rest", "cargo "),
+        ("test-repeats", "cargo "),
+        ("images", "cargo cc ar python3 pip\n"),
+        ("dist", "cargo cc ar python3 pip micromamba\n"),
+        ("dist-test", "cargo "),
+        ("install-test", "cargo "),
+        ("compat", "cargo "),
+        ("e2e-matrix", "cargo "),
+        ("fuzz", "cargo "),
+        ("native-miri", "cargo "),
+        ("native-asan", "cargo "),
+        ("clients", "cargo "),
+        ("chaos", "cargo "),
+        ("publish", "skopeo gh\n"),
     ] {
         let mut make = Command::new(bin.path().join("make"));
         let ended = make
@@ -50,6 +65,27 @@ fn make_names_all_missing_programs_before_it_builds_anything() {
             "{target}: {said}"
         );
     }
+}
+
+#[test]
+fn on_another_system_make_says_that_it_needs_linux() {
+    let bin = tempfile::tempdir().unwrap();
+    let uname = bin.path().join("uname");
+    std::fs::write(&uname, "#!/bin/sh\necho Darwin\n").unwrap();
+    std::fs::set_permissions(&uname, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let search_path = std::env::var("PATH").unwrap();
+
+    let ended = Command::new("make")
+        .args(["--dry-run", "run"])
+        .current_dir(project(""))
+        .env_clear()
+        .env("PATH", format!("{}:{search_path}", bin.path().display()))
+        .output()
+        .unwrap();
+
+    let said = String::from_utf8(ended.stderr).unwrap();
+    assert!(!ended.status.success() && ended.stdout.is_empty(), "{said}");
+    assert!(said.contains("This needs Linux"), "{said}");
 }
 
 /// Cargo says nothing of a file that lacks its `mod`, and its tests would never run.

@@ -21,18 +21,23 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        targets: [sidecar gateway gateway-api, envoy-gateway]
+        targets: [sidecar gateway gateway-api, waypoint, envoy-gateway]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
-          # The test builds the images of 0.4.0.
+          # The test builds the images of an earlier release.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v2
+      # This job has no container, and the runner's own Rust and Helm change with its image.
+      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: azure/setup-helm@v5
         with:
-          init-shell: none
+          version: v4.2.0
       - uses: helm/kind-action@v1
         with:
           cluster_name: test
+          # It brings Kubernetes 1.35, the first to have image volumes by default. `sidecar` needs them.
+          version: v0.31.0
+          kubectl_version: v1.35.0
       - run: make kind-cluster
       - run: make cluster-test CONTEXT=kind-test ARGS='${{ matrix.targets }}'

@@ -8,27 +8,33 @@ on:
 permissions:
   contents: read
 
+env:
+  # Everything is compiled once, and a runner's disk is small.
+  CARGO_INCREMENTAL: "0"
+  CARGO_PROFILE_DEV_DEBUG: "false"
+
 jobs:
   part:
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95-bookworm
-      # For debootstrap in `dist-test`, and for setarch in `native-asan`.
-      options: --privileged
-    timeout-minutes: 120
+      image: rust:1.95.0-bookworm
+      # Docker's defaults forbid debootstrap, setarch and unshare. --init reaps the orphans of the processes that tests kill.
+      options: --privileged --init --shm-size 1g
+    # `e2e-matrix` takes half an hour for each version of Envoy.
+    timeout-minutes: 360
     strategy:
       fail-fast: false
       matrix:
         parts: [dist dist-test, install-test, compat, test-repeats, e2e-matrix, fuzz, native-miri, native-asan, clients, chaos]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           # `compat` builds the released commits.
           fetch-depth: 0
       # In a container, the checkout belongs to another user.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      # `dist` installs cargo-deny with it.
-      - uses: mamba-org/setup-micromamba@v2
+      # It installs cargo-deny and cargo-nextest.
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none

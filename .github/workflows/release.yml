@@ -11,17 +11,17 @@ permissions:
 jobs:
   release:
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    container: rust:1.95.0-bookworm
     timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           # The build runs code of other projects, which must not find the token.
           persist-credentials: false
       # In a container, the checkout belongs to another user.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # `dist` installs cargo-deny with it.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none

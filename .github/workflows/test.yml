@@ -12,22 +12,42 @@ concurrency:
   group: test-${{ github.ref }}
   cancel-in-progress: true
 
+env:
+  # Everything is compiled once, and a runner's disk is small.
+  CARGO_INCREMENTAL: "0"
+  CARGO_PROFILE_DEV_DEBUG: "false"
+
 jobs:
-  test:
+  part:
     runs-on: ubuntu-24.04
-    # As root on Debian, make installs the programs that are missing.
-    container: rust:1.95-bookworm
-    timeout-minutes: 60
-    env:
-      CARGO_INCREMENTAL: "0"
+    container:
+      # As root on Debian, make installs the programs that are missing.
+      image: rust:1.95.0-bookworm
+      # Docker's defaults forbid unshare. --init reaps the orphans of the processes that tests kill.
+      options: --privileged --init --shm-size 1g
+    timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [test, test-rest, test-repeats]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       # In a container, the checkout belongs to another user.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: make test
-      - run: make test-rest
-      - run: make test-repeats
+      # It keeps the compiled dependencies, and drops the project's own crates.
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.part }}-${{ hashFiles('scripts/tool.sh', '.envoy-version') }}
+          cache-directories: .tools
+          cache-bin: false
+          cache-on-failure: true
+      - if: matrix.part == 'test'
+        run: make test
+      - if: matrix.part == 'test-rest'
+        run: make test-rest
+      - if: matrix.part == 'test-repeats'
+        run: make test-repeats
