@@ -231,14 +231,16 @@ fn a_route_loses_its_mirror_if_a_filter_can_make_its_request_a_payment() {
     }
 }
 
+/// An authorization over HTTP whose server may set this header.
+fn allows(header: &str) -> Value {
+    let response = json!({"allowed_upstream_headers": {"patterns": [{"exact": header}]}});
+    authorization(json!({"http_service": {"authorization_response": response}}))
+}
+
 #[test]
 fn a_scope_is_safe_only_where_the_file_shows_what_sets_it() {
     const NOBODY: Option<&str> = Some("no filter sets x-user");
     const UNSEEN: Option<&str> = Some("doesn't show that front sets x-user");
-    let allows = |header: &str| {
-        let response = json!({"allowed_upstream_headers": {"patterns": [{"exact": header}]}});
-        authorization(json!({"http_service": {"authorization_response": response}}))
-    };
 
     for (filter, expected) in [
         (

@@ -5,6 +5,7 @@ mod text;
 
 use std::path::Path;
 
+use idempotency_manifest::Loaded;
 use idempotency_options::{ConfigFile, Settings, StoreArgs};
 use idempotency_verify::{Progress, Report, Verification};
 
@@ -16,17 +17,10 @@ use crate::progress;
 pub use self::args::Args;
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let load = |path| {
-        let file = ConfigFile::read(path, args.filter.as_deref())?;
-        let settings = Settings::for_rules(&StoreArgs::default(), &file)?;
-
-        // No check depends on the store, so the rules may leave it out.
-        if file.plugin.lacks_store() {
-            return settings.complete(&file);
-        }
-        settings.load(&file)
+    let loaded = match &args.config {
+        Some(path) => Some(load_rules(path, args.filter.as_deref())?),
+        None => None,
     };
-    let loaded = args.config.as_deref().map(load).transpose()?;
     let config = loaded.as_ref().map(|loaded| &loaded.config);
     let verification = Verification::plan(&args.options(), config).map_err(Failure::usage)?;
 
@@ -60,6 +54,17 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     } else {
         Exit::Findings
     })
+}
+
+/// Loads the rules of `--config`. No check depends on the store, so they may leave it out.
+fn load_rules(path: &Path, filter: Option<&str>) -> Result<Loaded, Failure> {
+    let file = ConfigFile::read(path, filter)?;
+    let settings = Settings::for_rules(&StoreArgs::default(), &file)?;
+
+    if file.plugin.lacks_store() {
+        return Ok(settings.complete(&file)?);
+    }
+    Ok(settings.load(&file)?)
 }
 
 /// Whether an option reads standard input, which is then not available for the confirmation.
