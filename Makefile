@@ -3,7 +3,7 @@
 # This comes first, and make 3.81 must understand it: macOS has that version, and a bash that is too old for the scripts.
 OTHER_SYSTEM := $(filter-out Linux,$(shell uname -s 2>/dev/null))
 ifneq (,$(OTHER_SYSTEM))
-ifneq (,$(filter-out help clean,$(MAKECMDGOALS)))
+ifneq (,$(filter run test,$(MAKECMDGOALS)))
 $(error This needs Linux on x86-64, and this system is $(OTHER_SYSTEM). Use a virtual machine or a container)
 endif
 endif
