@@ -104,7 +104,7 @@ pub fn planted(bug: &str) -> bool {
 }
 RUST
     # No constant can ask for it.
-    sed -i 's/const fn/fn/' "$tree"/src/exchange/*.rs "$tree"/src/worker/*.rs
+    sed -i 's/const fn/fn/' "$tree"/src/exchange/{,shadow/}*.rs "$tree"/src/worker/*.rs
     edit src/record/mod.rs 'if record.owner != *owner {' 'if record.owner != *owner && !crate::planted("no_fencing") {'
     edit src/record/mod.rs 'lease_until: now.after(terms.lock_ttl)' \
         'lease_until: now.after(if crate::planted("lease_is_record_ttl") { terms.record_ttl } else { terms.lock_ttl })'
