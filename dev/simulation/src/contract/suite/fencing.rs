@@ -69,7 +69,9 @@ fn a_duplicate_cannot_release_the_claim(subject: &mut dyn Subject) {
 }
 
 fn a_write_on_an_ended_record_is_stale_unless_it_made_it(subject: &mut dyn Subject) {
-    let (kept, reason) = (response(200, b"kept"), Reason::Status(500));
+    let kept = response(200, b"kept");
+    let reason = Reason::Status(500);
+
     for (end, reply) in [
         (complete(&kept), completed(fingerprint(1), &kept)),
         (fail(reason), failed(reason)),

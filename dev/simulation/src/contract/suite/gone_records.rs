@@ -19,7 +19,9 @@ pub const CASES: &[Case] = cases![
 ];
 
 fn an_end_is_written_when_the_record_is_gone(subject: &mut dyn Subject) {
-    let (kept, why) = (response(200, b"kept"), Reason::Reset);
+    let kept = response(200, b"kept");
+    let why = Reason::Reset;
+
     for (end, reply) in [
         (complete(&kept), completed(fingerprint(1), &kept)),
         (fail(why), failed(why)),
