@@ -111,8 +111,8 @@ RUST
     edit src/request/fingerprint/hashing.rs '        update_framed(hasher, name);' \
         'if crate::planted("names_run_together") { hasher.update(name); } else { update_framed(hasher, name); }'
     edit src/response/source.rs 'if details == VIA_UPSTREAM {' 'if details == VIA_UPSTREAM || crate::planted("own_replies_stored") {'
-    edit src/exchange/claiming.rs '} if found != fingerprint =>' \
-        '} if found != fingerprint && !crate::planted("no_fingerprint_check") =>'
+    edit src/exchange/claiming.rs '&& found != fingerprint' \
+        '&& found != fingerprint && !crate::planted("no_fingerprint_check")'
     edit src/exchange/completed.rs 'reply.content.truncate(body.end);' \
         'reply.content.truncate(body.end.saturating_sub(usize::from(crate::planted("replayed_body_cut"))));'
     edit src/exchange/saving.rs 'Self::After { .. } | Self::Before(_) | Self::NoClient => Gate::HoldRequest,' \

@@ -255,23 +255,17 @@ impl Claiming {
             return State::Claiming(claiming);
         }
 
+        if let Some(found) = reply.fingerprint()
+            && found != fingerprint
+        {
+            return self.on_mismatch(&found, cx);
+        }
+
         match reply {
             ClaimReply::Claimed { attempt } => {
                 let claim = self.request.claim_ref(fingerprint, attempt);
                 self.on_granted(claim, cx)
             }
-            ClaimReply::InFlight {
-                fingerprint: found, ..
-            }
-            | ClaimReply::Abandoned {
-                fingerprint: found, ..
-            }
-            | ClaimReply::Completed {
-                fingerprint: found, ..
-            }
-            | ClaimReply::Failed {
-                fingerprint: found, ..
-            } if found != fingerprint => self.on_mismatch(&found, cx),
             ClaimReply::InFlight {
                 elapsed, remaining, ..
             } => self.on_in_flight(elapsed, remaining, cx),

@@ -2,7 +2,6 @@
 //!
 //! `memory` is what is reserved for a detached execution.
 
-use std::borrow::Cow;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -171,7 +170,8 @@ impl Lease {
 
         let mut has_body = false;
         let mut captured = None;
-        let (write, log_outcome) = match terms.claim_end(&rule, outcome) {
+        let end = terms.claim_end(&rule, outcome);
+        let write = match end {
             ClaimEnd::Complete => {
                 let Captured { encoded, memory } = response.unwrap_or_default();
                 let ttl = terms.record_ttl(&rule);
@@ -185,26 +185,24 @@ impl Lease {
 
                 let write = completion_write(&claim, encoded, ttl, cx);
                 captured = memory.map(|memory| memory.holding(response_bytes(&write)));
-                (write, Cow::Borrowed("executed"))
+                write
             }
             ClaimEnd::Fail(reason) => {
                 cx.count(Counter::retained(reason));
-                let write = Write::Fail {
+                Write::Fail {
                     reason,
                     failed_ttl: terms.failed_ttl(&rule, reason),
                     error,
-                };
-                (write, format!("failed.{}", reason.as_str()).into())
+                }
             }
             ClaimEnd::Release(released) => {
-                let counter = Counter::released(released);
-                cx.count(counter);
-                (Write::Release, counter.name().into())
+                cx.count(Counter::released(released));
+                Write::Release
             }
         };
 
         cx.env.records.end(&claim, &write, &rule, cx.now);
-        cx.log_with_key(&log_outcome, &rule, claim.attempt, &claim.key);
+        cx.log_with_key(&end.log_outcome(), &rule, claim.attempt, &claim.key);
         cx.push(Effect::Store(StoreOp::End(claim, write.clone())));
 
         Saving {

@@ -374,6 +374,14 @@ impl Shadow {
         answer: Result<ClaimReply, StoreError>,
         cx: &mut StepContext<'_>,
     ) {
+        let protection = &cx.env.protection;
+        if let Ok(reply) = &answer
+            && let Some(found) = reply.fingerprint()
+            && !digests.all().any(|plain| protection.is_of(found, plain))
+        {
+            return self.report_answer(Counter::ShadowMismatches, "mismatch", cx);
+        }
+
         let (counter, outcome) = match answer {
             Ok(ClaimReply::Claimed { attempt }) => {
                 let fingerprint = cx.env.protection.fingerprint(digests.current);
@@ -384,25 +392,6 @@ impl Shadow {
                     attempt,
                 };
                 return self.on_granted(claim, ended, cx);
-            }
-            Ok(
-                ClaimReply::InFlight {
-                    fingerprint: found, ..
-                }
-                | ClaimReply::Abandoned {
-                    fingerprint: found, ..
-                }
-                | ClaimReply::Completed {
-                    fingerprint: found, ..
-                }
-                | ClaimReply::Failed {
-                    fingerprint: found, ..
-                },
-            ) if !digests
-                .all()
-                .any(|plain| cx.env.protection.is_of(found, plain)) =>
-            {
-                (Counter::ShadowMismatches, "mismatch")
             }
             Ok(ClaimReply::InFlight { .. }) => (Counter::ShadowConflicts, "in_flight"),
             Ok(ClaimReply::Abandoned { .. }) => (Counter::ShadowFailedReplies, "abandoned"),
@@ -648,7 +637,7 @@ impl Shadow {
         cx: &mut StepContext<'_>,
     ) {
         let end = self.terms.claim_end(&self.rule, outcome);
-        self.log(&report::outcome_of_end(end), claim.attempt, cx);
+        self.log(&end.log_outcome(), claim.attempt, cx);
 
         if let (ClaimEnd::Complete, Some(error)) = (end, self.temporary_error) {
             cx.count(Counter::StoredWithRetryAfter);

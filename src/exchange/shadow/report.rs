@@ -6,7 +6,6 @@ use crate::exchange::identify::Unclaimed;
 use crate::exchange::{Effect, LogEntry, LogOutcome, StepContext, Warning};
 use crate::metrics::Counter;
 use crate::request::key::StoreKey;
-use crate::response::outcome::ClaimEnd;
 use crate::response::temporary::TemporaryError;
 
 /// The outcome of a request that ends before the store has answered, or before its own body has.
@@ -80,12 +79,4 @@ pub(super) fn warn_of_temporary_error(
 ) {
     let advice = error.advice(rule);
     cx.push(Effect::WarnOfRule(Warning::TemporaryErrorInShadow, advice));
-}
-
-pub(super) fn outcome_of_end(end: ClaimEnd) -> String {
-    match end {
-        ClaimEnd::Complete => "executed".to_owned(),
-        ClaimEnd::Fail(reason) => format!("failed.{}", reason.as_str()),
-        ClaimEnd::Release(released) => Counter::released(released).name().to_owned(),
-    }
 }
