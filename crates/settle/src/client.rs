@@ -6,7 +6,7 @@ use idempotency::config::StatusMeaning;
 use idempotency::http::headers::HeaderBlock;
 use idempotency::response::control::{Directives, Malformed};
 use idempotency_options::Endpoint;
-use idempotency_transport::innermost_cause;
+use idempotency_transport::cause_with_advice;
 use idempotency_transport::tls::{self, Verification, Verifier};
 use reqwest::header::{ACCEPT_ENCODING, CONTENT_TYPE, TRANSFER_ENCODING};
 use reqwest::{Response, Version, redirect, retry};
@@ -149,6 +149,5 @@ fn describe(error: reqwest::Error) -> String {
         return format!("it took longer than {} s", TIME_LIMIT.as_secs());
     }
 
-    let cause = innermost_cause(&error.without_url());
-    format!("{cause}{}", tls::advice(&cause))
+    cause_with_advice(&error.without_url())
 }

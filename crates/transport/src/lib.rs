@@ -15,3 +15,9 @@ pub fn innermost_cause(error: &(dyn Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |cause| (*cause).source());
     causes.last().map(ToString::to_string).unwrap_or_default()
 }
+
+/// The [`innermost_cause`] of an error of a connection, followed by its [`tls::advice`].
+pub fn cause_with_advice(error: &(dyn Error + 'static)) -> String {
+    let cause = innermost_cause(error);
+    format!("{cause}{}", tls::advice(&cause))
+}

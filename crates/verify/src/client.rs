@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use idempotency_transport::innermost_cause;
+use idempotency_transport::cause_with_advice;
 use idempotency_transport::tls::{self, Identity, Verification, Verifier};
 use reqwest::{Client, Proxy, Url, redirect, retry};
 
@@ -116,8 +116,7 @@ pub fn describe(error: reqwest::Error) -> String {
         return "no response within --timeout".to_owned();
     }
 
-    let cause = innermost_cause(&error.without_url());
-    format!("{cause}{}", tls::advice(&cause))
+    cause_with_advice(&error.without_url())
 }
 
 /// Parses an HTTP or HTTPS URL, and refuses one with a user or a password.
