@@ -23,12 +23,16 @@ async fn envoy(cluster: &RedisCluster, origin: &Origin, pace: Pace, workers: usi
     let envoy = linked_to_cluster(builder, &cluster.addrs(), pace)
         .start()
         .await;
-    eventually("Envoy knows the cluster", async || {
-        let nodes = envoy.stat("cluster.redis.membership_total").await;
-        nodes == cluster.nodes.len() as u64
+    wait_for_members(&envoy, cluster.nodes.len()).await;
+    envoy
+}
+
+/// Waits until Envoy's map of the slots has this many nodes. A failed node is not among them.
+async fn wait_for_members(envoy: &Envoy, nodes: usize) {
+    eventually(&format!("Envoy knows {nodes} nodes"), async || {
+        envoy.stat("cluster.redis.membership_total").await == nodes as u64
     })
     .await;
-    envoy
 }
 
 fn rule(pace: Pace) -> serde_json::Value {
@@ -479,8 +483,16 @@ mod storms {
             .await;
             let elected = fault.elapsed();
             let is_hit = |shot: &Shot| range.contains(&slots.of(&shot.key));
+
+            // A primary that wakes acknowledges writes until it learns of its successor, and then
+            // loses them. So it stays away until the Envoys have left it, and their last calls to
+            // it have timed out.
+            for envoy in [&one, &two] {
+                wait_for_members(envoy, cluster.nodes.len() - 1).await;
+            }
+            let left = Instant::now() + parse_duration(Pace::CLUSTER.timeout).unwrap();
             load.wait(50, "the shard is back", |shot| {
-                shot.at > fault + elected && shot.status == 200 && is_hit(shot)
+                shot.at > left && shot.status == 200 && is_hit(shot)
             })
             .await;
             if dies {
@@ -523,14 +535,13 @@ mod storms {
                 .collect();
             println!("  {} keys, {} ran again", runs.len(), again.len());
             for key in &again {
-                let at_the_fault = shots.iter().any(|shot| {
-                    shot.key == **key
-                        && shot.at < gone
-                        && shot.at + shot.took + Duration::from_secs(1) > fault
+                let of_key: Vec<&Shot> = shots.iter().filter(|shot| shot.key == **key).collect();
+                let at_the_fault = of_key.iter().any(|shot| {
+                    shot.at < gone && shot.at + shot.took + Duration::from_secs(1) > fault
                 });
                 assert!(
                     at_the_fault && range.contains(&slots.of(key)) && runs[*key] == 2,
-                    "{key} ran {} times",
+                    "{key} ran {} times after a fault at {fault:?}: {of_key:#?}",
                     runs[*key]
                 );
             }
