@@ -1,7 +1,11 @@
 //! What the access log shows of an exchange.
 
+use std::borrow::Cow;
+
+use crate::metrics::Counter;
 use crate::request::key::StoreKey;
 use crate::request::policy::Bypass;
+use crate::response::outcome::ClaimEnd;
 
 /// The filter state that holds the whole line.
 pub const LOG_LINE: &str = "idempotency";
@@ -97,5 +101,14 @@ impl<'a> LogEntry<'a> {
                 publish("idempotency.caller", caller);
             }
         }
+    }
+}
+
+/// Returns the outcome of a request whose claim has ended in this way.
+pub(super) fn outcome_of_end(end: ClaimEnd) -> Cow<'static, str> {
+    match end {
+        ClaimEnd::Complete => "executed".into(),
+        ClaimEnd::Fail(reason) => format!("failed.{}", reason.as_str()).into(),
+        ClaimEnd::Release(released) => Counter::released(released).name().into(),
     }
 }

@@ -5,6 +5,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::access_log::outcome_of_end;
 use super::lease::Lease;
 use super::reservation::ExecutionMemory;
 use super::{Effect, Gate, Head, PendingReplay, State, StepContext, StoreOp};
@@ -202,7 +203,7 @@ impl Lease {
         };
 
         cx.env.records.end(&claim, &write, &rule, cx.now);
-        cx.log_with_key(&end.log_outcome(), &rule, claim.attempt, &claim.key);
+        cx.log_with_key(&outcome_of_end(end), &rule, claim.attempt, &claim.key);
         cx.push(Effect::Store(StoreOp::End(claim, write.clone())));
 
         Saving {

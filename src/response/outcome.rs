@@ -1,7 +1,5 @@
 //! How an execution ended, and what that means for its claim.
 
-use std::borrow::Cow;
-
 pub use super::code_details::VIA_UPSTREAM;
 use super::grpc_status::{Ending, GrpcHead};
 use super::intermediary::is_intermediary_failure;
@@ -18,7 +16,6 @@ use crate::config::{OnFailure, Rule, StatusMeaning};
 use crate::http::grpc::Code;
 use crate::http::grpc::STATUS;
 use crate::http::headers::HeaderBlock;
-use crate::metrics::Counter;
 use crate::record::Reason;
 
 /// How an execution ended.
@@ -44,18 +41,6 @@ pub enum ClaimEnd {
     /// A failed record.
     Fail(Reason),
     Release(Released),
-}
-
-impl ClaimEnd {
-    /// Returns the outcome that the access log shows.
-    #[must_use]
-    pub fn log_outcome(self) -> Cow<'static, str> {
-        match self {
-            Self::Complete => "executed".into(),
-            Self::Fail(reason) => format!("failed.{}", reason.as_str()).into(),
-            Self::Release(released) => Counter::released(released).name().into(),
-        }
-    }
 }
 
 /// Why a claim was released.

@@ -22,6 +22,7 @@ use sha2::{Digest as _, Sha256};
 
 use self::record::{Kept, Status};
 use self::report::UNDECIDED;
+use super::access_log::outcome_of_end;
 use super::call::{OpenCall, check_ended};
 use super::control::report_objection;
 use super::identify::{Identity, PartialIdentity, Unclaimed, identify, start_hasher, too_large};
@@ -637,7 +638,7 @@ impl Shadow {
         cx: &mut StepContext<'_>,
     ) {
         let end = self.terms.claim_end(&self.rule, outcome);
-        self.log(&end.log_outcome(), claim.attempt, cx);
+        self.log(&outcome_of_end(end), claim.attempt, cx);
 
         if let (ClaimEnd::Complete, Some(error)) = (end, self.temporary_error) {
             cx.count(Counter::StoredWithRetryAfter);
