@@ -1,14 +1,20 @@
 #!/usr/bin/env bash
 # Builds each released commit from the git history, for `make compat` and `make released-fixtures`.
+# With versions as arguments, it builds only those.
 #
 # target/released/VERSION/ gets the source, the module (idempotency.wasm), the command (idempotency) and the library.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
+wanted=" $* "
+
 # build VERSION COMMIT PROFILE_OF_THE_MODULE ARGUMENTS_FOR_THE_COMMAND…
 build() {
     local version=$1 commit=$2 profile=$3 out="$PWD/target/released/$1"
     shift 3
+    if [ "$wanted" != "  " ] && [[ $wanted != *" $version "* ]]; then
+        return
+    fi
     if [ -f "$out/commit" ] && [ "$(cat "$out/commit")" = "$commit" ]; then
         return
     fi
@@ -38,3 +44,4 @@ build 0.2.0 d6dc9c0b91cafef7f30b96975b71f0324981be50 release --package envoy-ide
 build 0.3.0 c9d8ab6f44b8fa818f33f63327b0ce090fe42b10 release --package envoy-idempotency --package idempotency-cli
 build 0.4.0 b8c83e8da398c780b4afead4120d9b95ddc577b7 optimized --package envoy-idempotency --package idempotency-cli
 build 0.5.0 078e5c956595aa906236d4de61e404562224dbad optimized --package envoy-idempotency --package idempotency-cli
+build 0.6.0 b21d8b09757a1536e7b528f9ac1aa4d6976a4f00 optimized --package envoy-idempotency --package idempotency-cli

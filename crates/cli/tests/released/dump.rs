@@ -1,9 +1,16 @@
-//! The records of a Redis as text: `KEY FIELD HEX` for each field of a hash, and `KEY - HEX` for a compact record.
+//! Saves and restores a store.
+//!
+//! The records of a Redis are text: `KEY FIELD HEX` for each field of a hash, and `KEY - HEX` for a compact record.
+
+use std::path::Path;
 
 use testkit::Redis;
 
+/// The ring of open records.
+pub const RING: &str = "idem:open";
+
 const DUMP: &str = "local lines = {}
-    for _, key in ipairs(redis.call('KEYS', 'idem:[0-9a-f]*')) do
+    for _, key in ipairs(redis.call('KEYS', ARGV[1])) do
         local is_hash = redis.call('TYPE', key).ok == 'hash'
         local fields = is_hash and redis.call('HGETALL', key) or { '-', redis.call('GET', key) }
         for at = 1, #fields, 2 do
@@ -32,7 +39,11 @@ const RESTORE: &str = "redis.call('FLUSHALL')
     return 'restored'";
 
 pub async fn take(redis: &Redis) -> String {
-    redis.ask(&["EVAL", DUMP, "0"]).await
+    redis.ask(&["EVAL", DUMP, "0", "idem:[0-9a-f]*"]).await
+}
+
+pub async fn take_with_ring(redis: &Redis) -> String {
+    redis.ask(&["EVAL", DUMP, "0", "idem:*"]).await
 }
 
 /// Replaces all records with a dump. Only the lease of the record `abandoned` has expired.
@@ -40,4 +51,13 @@ pub async fn restore(redis: &Redis, dump: &str, abandoned: Option<&str>) {
     redis
         .ask(&["EVAL", RESTORE, "0", dump, abandoned.unwrap_or_default()])
         .await;
+}
+
+/// Copies an SQLite file. On the machine that has recorded it, too, no time has passed in the copy.
+pub fn restore_sqlite(released: &Path, copy: &Path) {
+    std::fs::copy(released, copy).unwrap();
+    rusqlite::Connection::open(copy)
+        .unwrap()
+        .execute_batch("UPDATE clock SET boot = 'another'")
+        .unwrap();
 }

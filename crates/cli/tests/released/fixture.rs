@@ -1,13 +1,14 @@
 //! Records fixtures with a release, and compares today's behaviour with them.
 
 use std::collections::BTreeSet;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
 use testkit::files::{project, read};
 
-use crate::build::{Build, SECRETS, released};
+use crate::build::{Build, SECRETS, VERSIONS, released};
 
 /// Statements about a build, one a line. Today's build may have more of them than a release.
 pub type Facts = BTreeSet<String>;
@@ -16,6 +17,7 @@ pub type Facts = BTreeSet<String>;
 const PRESENT: &str = "present";
 
 /// The path of a fixture. If it is missing under `make released-fixtures`, `record` first produces it with the release.
+/// One that an earlier release has too becomes a link.
 pub async fn fixture_file(
     version: &'static str,
     file: &str,
@@ -23,9 +25,21 @@ pub async fn fixture_file(
 ) -> PathBuf {
     let path = project(format!("crates/cli/tests/released/{version}/{file}"));
     if std::env::var_os("RECORD_RELEASED").is_some() && !path.exists() {
-        std::fs::write(&path, record(Build::Released(version)).await).unwrap();
+        let content = record(Build::Released(version)).await;
+        match first_release_with(file, &content) {
+            Some(first) => symlink(format!("../{first}/{file}"), &path).unwrap(),
+            None => std::fs::write(&path, content).unwrap(),
+        }
     }
     path
+}
+
+/// The earliest release whose fixture of this name has this content.
+fn first_release_with(file: &str, content: &[u8]) -> Option<&'static str> {
+    VERSIONS.into_iter().find(|version| {
+        let path = project(format!("crates/cli/tests/released/{version}/{file}"));
+        std::fs::read(path).is_ok_and(|own| own == content)
+    })
 }
 
 /// The text of a [`fixture_file`].
@@ -192,4 +206,22 @@ pub fn unhex(digits: &str) -> Vec<u8> {
         .step_by(2)
         .map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap())
         .collect()
+}
+
+#[test]
+fn a_fixture_of_several_releases_is_kept_once() {
+    for version in VERSIONS {
+        let folder = project(format!("crates/cli/tests/released/{version}"));
+        for entry in folder.read_dir().unwrap() {
+            let entry = entry.unwrap();
+            let file = entry.file_name().into_string().unwrap();
+            let content = std::fs::read(entry.path()).unwrap();
+
+            let first = first_release_with(&file, &content).unwrap();
+            assert!(
+                first == version || entry.path().is_symlink(),
+                "{version}/{file} is a copy: make it a link to ../{first}/{file}"
+            );
+        }
+    }
 }

@@ -20,6 +20,7 @@ mod dump;
 mod fixture;
 mod interface;
 mod into;
+mod marks;
 mod memory;
 mod program;
 mod records;

@@ -14,6 +14,7 @@ use idempotency::store::outbox::Outbox;
 use idempotency::store::{Claim, ClaimReply, Store};
 use testkit::fake_cas::FakeCas;
 
+use crate::build::VERSIONS;
 use crate::fixture::{fixture, report_of, unhex};
 
 /// Ten seconds after the recording.
@@ -61,8 +62,18 @@ fn claim(table: &mut Table, number: u8, owner: u8) -> ClaimReply {
     table.claim(&claim, NOW).unwrap()
 }
 
-/// Asserts what a retry finds. `status` is what the release kept of a failing status.
-fn assert_whole(table: &mut Table, number: u8, status: u16) {
+/// Why a failed record has failed, as the release has stored it.
+fn stored_reason(version: &str, number: u8) -> Reason {
+    match number % 12 {
+        2 | 8 if version == "0.1.0" => Reason::Status(0),
+        2 | 8 => Reason::Status(502),
+        9 if VERSIONS[5..].contains(&version) => Reason::Forgotten,
+        _ => Reason::Timeout,
+    }
+}
+
+/// Asserts what a retry finds.
+fn assert_whole(table: &mut Table, number: u8, version: &str) {
     let reply = claim(table, number, 1);
     let own = Fingerprint::from_bytes([number + 100; 32]);
     assert_eq!(
@@ -82,16 +93,10 @@ fn assert_whole(table: &mut Table, number: u8, status: u16) {
             );
             assert_eq!(response.headers, [(&b"location"[..], &b"/pay/7"[..])]);
         }
-        (2, ClaimReply::Failed { reason, .. }) => assert_eq!(*reason, Reason::Status(status)),
-        (
-            3,
-            ClaimReply::Failed {
-                reason: Reason::Timeout,
-                ..
-            },
-        )
-        | (4, ClaimReply::Claimed { attempt: 1 })
-        | (5, ClaimReply::InFlight { .. }) => {}
+        (2 | 3, ClaimReply::Failed { reason, .. }) => {
+            assert_eq!(*reason, stored_reason(version, number), "record {number}");
+        }
+        (4, ClaimReply::Claimed { attempt: 1 }) | (5, ClaimReply::InFlight { .. }) => {}
         _ => panic!("record {number}: {reply:?}"),
     }
 }
@@ -128,6 +133,11 @@ async fn the_table_and_the_outbox_of_0_5_0_open_whole_with_their_trailers() {
     open_whole_with_trailers("0.5.0").await;
 }
 
+#[tokio::test]
+async fn the_table_and_the_outbox_of_0_6_0_open_whole_with_their_trailers() {
+    open_whole_with_trailers("0.6.0").await;
+}
+
 async fn open_whole_with_trailers(version: &'static str) {
     let mut table = open_whole(version).await;
     for number in [6, 18, 30] {
@@ -144,7 +154,7 @@ async fn open_whole_with_trailers(version: &'static str) {
 async fn open_whole(version: &'static str) -> Table {
     let cas = shared_data(version).await;
     let mut table = open(&cas, "payments").unwrap();
-    IN_TABLE.for_each(|number| assert_whole(&mut table, number, 502));
+    IN_TABLE.for_each(|number| assert_whole(&mut table, number, version));
     for number in IN_OUTBOX {
         assert!(
             matches!(claim(&mut table, number, 1), ClaimReply::InFlight { .. }),
@@ -152,7 +162,7 @@ async fn open_whole(version: &'static str) -> Table {
         );
     }
     adopt_outbox(&cas, &mut table);
-    IN_OUTBOX.for_each(|number| assert_whole(&mut table, number, 502));
+    IN_OUTBOX.for_each(|number| assert_whole(&mut table, number, version));
     table
 }
 
@@ -172,5 +182,5 @@ async fn the_table_of_0_1_0_is_refused_and_its_outbox_opens_whole() {
         );
     }
     adopt_outbox(&cas, &mut table);
-    IN_OUTBOX.for_each(|number| assert_whole(&mut table, number, 0));
+    IN_OUTBOX.for_each(|number| assert_whole(&mut table, number, "0.1.0"));
 }

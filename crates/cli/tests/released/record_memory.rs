@@ -71,6 +71,14 @@ fn end(number: u8) -> Option<Write> {
         0 => complete(encoder.finish()),
         1 => complete(ResponseEncoder::tombstone(201, headers).unwrap()),
         2 => fail(status),
+        #[cfg(not(any(
+            release = "0.1.0",
+            release = "0.2.0",
+            release = "0.3.0",
+            release = "0.4.0",
+            release = "0.5.0"
+        )))]
+        3 if number % 12 == 9 => fail(Reason::Forgotten),
         3 => fail(Reason::Timeout),
         4 => Write::Release,
         _ => return None,

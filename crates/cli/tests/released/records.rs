@@ -91,7 +91,7 @@ impl Setup {
         )
     }
 
-    async fn envoy(&self, build: Build, origin: &Origin) -> Envoy {
+    pub async fn envoy(&self, build: Build, origin: &Origin) -> Envoy {
         build
             .envoy(&self.plugin, Pace::PATIENT, self.redis.addr(), origin)
             .await
@@ -374,6 +374,29 @@ async fn the_compact_records_of_0_5_0_are_read_with_their_labels() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_sealed_compact_records_of_0_5_0_are_read_with_their_labels() {
     assert_records_open("0.5.0", "compact-sealed", |plugin| {
+        compact(sealing(labelled(plugin)))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_records_of_0_6_0_are_read_with_their_labels() {
+    assert_records_open("0.6.0", "records", labelled).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_sealed_records_of_0_6_0_are_read_with_their_labels() {
+    assert_records_open("0.6.0", "sealed", |plugin| sealing(labelled(plugin))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_compact_records_of_0_6_0_are_read_with_their_labels() {
+    assert_records_open("0.6.0", "compact", |plugin| compact(labelled(plugin))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_sealed_compact_records_of_0_6_0_are_read_with_their_labels() {
+    assert_records_open("0.6.0", "compact-sealed", |plugin| {
         compact(sealing(labelled(plugin)))
     })
     .await;

@@ -1,5 +1,6 @@
 //! Starts a subcommand that serves, of a release or of today, and follows what it prints.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
@@ -53,6 +54,13 @@ impl Serving {
 
     pub async fn event(&self, name: &str) -> Value {
         self.wait(name, |object| object["event"] == name).await
+    }
+
+    /// The address at which `run` takes requests, once it does.
+    pub async fn address(&self) -> SocketAddr {
+        let listening = self.event("listening").await;
+        let url = listening["url"].as_str().unwrap();
+        url.trim_start_matches("http://").parse().unwrap()
     }
 
     /// Stops it, and adds its exit code and the members of what it has printed.

@@ -8,6 +8,7 @@ use testkit::files::read;
 use testkit::*;
 
 use crate::build::Build;
+use crate::dump;
 use crate::fixture::{Facts, assert_kept, command, fixture_file};
 use crate::records::EXACT;
 use crate::serving::Serving;
@@ -67,16 +68,8 @@ impl Site {
             self.store
         );
         let run = Serving::start(build, self.folder.path(), &line);
-        let listening = run.event("listening").await;
-        (
-            run,
-            listening["url"]
-                .as_str()
-                .unwrap()
-                .trim_start_matches("http://")
-                .parse()
-                .unwrap(),
-        )
+        let address = run.address().await;
+        (run, address)
     }
 
     fn command(&self, build: Build, line: &str) -> crate::fixture::Output {
@@ -197,6 +190,11 @@ async fn the_file_of_0_5_0_is_read_as_it_read_it() {
     assert_file_opens("0.5.0").await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_file_of_0_6_0_is_read_as_it_read_it() {
+    assert_file_opens("0.6.0").await;
+}
+
 async fn assert_file_opens(version: &'static str) {
     const FILE: &str = "records.db";
     let record = async |build| {
@@ -207,13 +205,7 @@ async fn assert_file_opens(version: &'static str) {
     let released = fixture_file(version, "records.sqlite", record).await;
     let observe = async |build| {
         let site = Site::new(version, FILE).await;
-        let copy = site.folder.path().join(FILE);
-        std::fs::copy(&released, &copy).unwrap();
-        // On the machine that has recorded it, too, no time has passed in the file.
-        rusqlite::Connection::open(copy)
-            .unwrap()
-            .execute_batch("UPDATE clock SET boot = 'another'")
-            .unwrap();
+        dump::restore_sqlite(&released, &site.folder.path().join(FILE));
         site.observe(build).await
     };
     assert!(assert_kept(version, "sqlite-read", &[], observe).await > 100);
@@ -233,6 +225,11 @@ mod postgres {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn the_dump_of_0_5_0_is_read_as_it_read_it() {
         assert_dump_opens("0.5.0").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn the_dump_of_0_6_0_is_read_as_it_read_it() {
+        assert_dump_opens("0.6.0").await;
     }
 
     async fn assert_dump_opens(version: &'static str) {
