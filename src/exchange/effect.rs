@@ -127,6 +127,8 @@ pub enum Warning {
     RouteClusterUnreachable,
     /// The response of a direct execution is neither an upstream's nor a known one of Envoy.
     ServiceTimeMissing,
+    /// The execution listener doesn't have the route that the listener for clients has chosen.
+    StaleRoute,
     /// The execution listener has this filter in it.
     ExecutionLoops,
     /// The execution listener does not say how an execution ended.
@@ -241,6 +243,11 @@ impl Warning {
             Self::ServiceTimeMissing => {
                 "an execution was answered without the header x-envoy-upstream-service-time, and counts as unknown: a \
                  filter of the cluster answered, or the bootstrap has a header_prefix, which detached_direct can't use"
+            }
+            Self::StaleRoute => {
+                "the execution listener doesn't have a request's route, so it is refused before it runs. That is normal \
+                 on old connections after an update of the listeners. If it lasts, a filter changes the path or the host \
+                 after Envoy has chosen the route"
             }
             Self::ExecutionLoops => {
                 "the execution listener leads back into this filter: remove the filter from its chain. Detached \

@@ -114,7 +114,7 @@ impl StepContext<'_> {
     /// Sends a reply, and returns its headers. Envoy changes them when it builds the response, so
     /// the caller keeps them to restore them then.
     pub(super) fn send_keeping_head(&mut self, reply: LocalReply) -> Option<HeaderBlock> {
-        let headers = HeaderBlock::parse(reply.headers.clone()).ok();
+        let headers = reply.own_head();
         self.push(Effect::Reply(reply));
         headers
     }

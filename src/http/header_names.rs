@@ -26,6 +26,9 @@ pub const REDIRECTED_HEADER: &str = "x-idempotency-execution-redirected";
 pub const SERVER_HEADER: &str = "x-idempotency-execution-server";
 /// With `execute_if`: the name of the route that the filters in front have authorized, for the execution listener to compare.
 pub const ROUTE_HEADER: &str = "x-idempotency-execution-route";
+/// In a file of `envoy-snippet --into`: the ID of the request's route or route table, which the
+/// execution listener must know.
+pub const ROUTE_ID_HEADER: &str = "x-idempotency-execution-route-id";
 /// Envoy's router adds it to every response of an upstream, and to none of its own.
 pub const SERVICE_TIME_HEADER: &str = "x-envoy-upstream-service-time";
 /// Selects the host of an `ORIGINAL_DST` cluster.

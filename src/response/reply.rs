@@ -4,6 +4,13 @@ use crate::http::grpc::STATUS;
 use crate::http::headers::{HeaderBlock, serialize_pairs};
 use crate::http::name_set::NameSet;
 
+/// The status of a reply that can close its connection.
+const UNAVAILABLE: u16 = 503;
+
+/// Envoy closes an HTTP/1 connection after a local reply with this status (`onLocalReply` in
+/// `source/common/http/conn_manager_impl.cc`). proxy-wasm has no other way to ask for that.
+pub(crate) const CLOSING_STATUS: u16 = 400;
+
 /// A reply made by the filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalReply {
@@ -58,6 +65,44 @@ impl LocalReply {
     #[must_use]
     pub fn body(&self) -> &[u8] {
         self.content.get(self.body_at..).unwrap_or_default()
+    }
+
+    /// Asks that the client's connection ends after this reply, if that is a 503.
+    pub(crate) fn closing_connection(self) -> Self {
+        if self.status != UNAVAILABLE {
+            return self;
+        }
+
+        Self {
+            headers: self.headers_with("connection", "close"),
+            ..self
+        }
+    }
+
+    pub(crate) fn closes_connection(&self) -> bool {
+        self.status == UNAVAILABLE
+            && HeaderBlock::parse(self.headers.clone())
+                .is_ok_and(|headers| headers.first("connection").is_some())
+    }
+
+    /// The headers that [`restore_headers`] must put back. A reply that closes its connection
+    /// reaches Envoy with [`CLOSING_STATUS`], so its own status is among them.
+    pub(crate) fn own_head(&self) -> Option<HeaderBlock> {
+        let headers = if self.closes_connection() {
+            self.headers_with(":status", &self.status.to_string())
+        } else {
+            self.headers.clone()
+        };
+
+        HeaderBlock::parse(headers).ok()
+    }
+
+    fn headers_with(&self, name: &str, value: &str) -> Vec<u8> {
+        let headers = HeaderBlock::parse(self.headers.clone()).unwrap_or_default();
+
+        let mut lines = vec![(name.as_bytes(), value.as_bytes())];
+        lines.extend(headers.iter());
+        serialize_pairs(&lines)
     }
 }
 

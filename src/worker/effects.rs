@@ -13,7 +13,7 @@ use crate::clock::Timestamp;
 use crate::config::Rule;
 use crate::exchange::{Effect, Io, PendingReplay, StoreAnswer, StoreOp};
 use crate::metrics::{Counter, Gauge};
-use crate::response::reply::LocalReply;
+use crate::response::reply::{CLOSING_STATUS, LocalReply};
 use crate::store::{ClaimRef, Store as _, Write};
 
 /// The request headers that are removed only once the request has a claim. `None` if they are removed at once.
@@ -75,6 +75,9 @@ impl<'a, H: Host> Effects<'a, H> {
             let (first, rest) = StagedReply::begin(reply, pending);
             reply = first;
             self.staged = Some(Box::new(rest));
+        } else if reply.closes_connection() {
+            // The exchange puts the real status back when Envoy shows it the head.
+            reply.status = CLOSING_STATUS;
         }
 
         self.call_host(|host, stream| host.reply(stream, reply));

@@ -88,14 +88,14 @@ impl Entries<'_> {
         HttpFilter::Skipping(Skipping::new(filter, prefixes))
     }
 
-    /// Builds the execution listener, if a rule needs one. `number` counts these listeners from 1,
-    /// and is appended to the names from the second on.
-    pub fn execution(&self, routes: Routes, number: usize) -> Option<Execution> {
+    /// Builds the execution listener, if a rule needs one. `suffix` is appended to its names, in a
+    /// file with several of them.
+    pub fn execution(&self, routes: Routes, suffix: Option<&str>) -> Option<Execution> {
         self.config.rules_through_listener().next()?;
         let cluster = self.config.execute_cluster.as_ref()?;
 
         let address = if self.is_native {
-            let socket = numbered("/tmp/idempotency-execute", '-', number) + ".sock";
+            let socket = suffixed("/tmp/idempotency-execute", '-', suffix) + ".sock";
             ExecutionAddress::Pipe(Scalar::quoted(&socket))
         } else {
             ExecutionAddress::Internal
@@ -103,8 +103,8 @@ impl Entries<'_> {
 
         let defaults = Execution::default();
         Some(Execution {
-            cluster_name: numbered(cluster, '-', number),
-            name: numbered(&defaults.name, '_', number),
+            cluster_name: suffixed(cluster, '-', suffix),
+            name: suffixed(&defaults.name, '_', suffix),
             address,
             idle_timeout: idle_timeout(self.config),
             routes,
@@ -113,12 +113,10 @@ impl Entries<'_> {
     }
 }
 
-/// Appends `number` to the name, unless it is the first.
-fn numbered(name: &str, separator: char, number: usize) -> String {
-    if number > 1 {
-        format!("{name}{separator}{number}")
-    } else {
-        name.to_owned()
+fn suffixed(name: &str, separator: char, suffix: Option<&str>) -> String {
+    match suffix {
+        Some(suffix) => format!("{name}{separator}{suffix}"),
+        None => name.to_owned(),
     }
 }
 
@@ -155,7 +153,7 @@ impl Snippet<'_> {
             has_grpc: self.filter.config.protects_grpc(),
             execution: self
                 .filter
-                .execution(Routes::Repeated(self.virtual_host()), 1),
+                .execution(Routes::Repeated(self.virtual_host()), None),
             store: self.store,
             ..plain
         }

@@ -58,8 +58,8 @@ fn is_limit(filter: &HttpFilter<'_>) -> bool {
 
 /// What the filter needs for the detached requests of one manager.
 pub struct Detached {
-    /// The cluster that leads to the manager's execution listener.
-    pub cluster: String,
+    /// The cluster that leads to the manager's execution listener, once that has its name.
+    pub cluster: Option<String>,
     /// Whether only the requests of marked routes go there.
     pub asks_for_mark: bool,
     /// The filters that pass on a request's context, if that listener has pinned routes.

@@ -1,7 +1,7 @@
 //! Makes the execution listeners, through which the filter sends detached requests to the service.
 //! Connection managers share one only if their `Copies` are equal.
 
-use envoy_config::blocks::{self, Execution, LogFormat, Tracing};
+use envoy_config::blocks::{self, Execution, LogFormat, TableIdFilter, Tracing, UnknownIdMapper};
 use envoy_config::snippet::Entries;
 use idempotency_manifest::edit::{Document, EditError, Part};
 
@@ -9,14 +9,17 @@ use crate::access_log::LOGS;
 use crate::chain::FILTERS;
 use crate::detachment::Detachment;
 use crate::diagnostic::{Error, require_editable};
+use crate::metadata::field_or_empty;
+use crate::pinning::PinnedRoute;
 use crate::routes::{Routes, TABLE};
 use crate::{Inserted, guard, pinning};
 
+const LOCAL_REPLIES: &str = "local_reply_config";
 /// The settings of a manager that act on the way to the service, or on what comes back from there.
 const COPIED_SETTINGS: [&str; 4] = [
     "scheme_header_transformation",
     "server_header_transformation",
-    "local_reply_config",
+    LOCAL_REPLIES,
     LOGS,
 ];
 const ROUTE_SOURCES: [&str; 3] = [TABLE, "rds", "scoped_routes"];
@@ -24,10 +27,18 @@ const ROUTE_SOURCES: [&str; 3] = [TABLE, "rds", "scoped_routes"];
 #[derive(Default)]
 pub struct Executions(Vec<ExecutionListener>);
 
-struct ExecutionListener {
-    template: Execution,
+/// What one or more connection managers need of an execution listener.
+pub struct ExecutionListener {
     copies: Copies,
+    /// The copies of the detached routes; `None` if the listener chooses the route again.
+    pinned_table: Option<Part>,
+    /// The lowest ID among those managers.
+    manager_id: String,
 }
+
+/// Stands for a listener of [`Executions`], whose names depend on whether there are others.
+#[derive(Clone, Copy)]
+pub struct ListenerIndex(usize);
 
 /// What the bootstrap needs for the executions.
 #[derive(Default)]
@@ -38,50 +49,59 @@ pub struct ExecutionParts {
 
 /// What an execution listener takes from a connection manager.
 #[derive(PartialEq)]
-pub struct Copies {
+struct Copies {
+    /// A pinned table is among them, without its IDs.
     settings: Vec<(&'static str, Part)>,
     /// The last one is the router.
     filters: Vec<Part>,
-    is_pinned: bool,
     is_traced: bool,
     /// The unknown settings for which the user has vouched.
     vouched: Vec<String>,
 }
 
 impl Executions {
-    /// Finds or creates the execution listener with these copies, and returns the name of its cluster.
-    pub fn find_or_add_listener(&mut self, copies: Copies, filter: Entries<'_>) -> Option<String> {
-        if let Some(shared) = self.0.iter().find(|listener| listener.copies == copies) {
-            return Some(shared.template.cluster_name.clone());
+    /// Adds the listener, or lets an equal one serve its manager too.
+    pub fn add(&mut self, new: ExecutionListener) -> ListenerIndex {
+        for (index, shared) in self.0.iter_mut().enumerate() {
+            if shared.copies != new.copies {
+                continue;
+            }
+
+            if let (Some(table), Some(other)) = (&mut shared.pinned_table, new.pinned_table) {
+                pinning::merge_tables(table, other);
+            }
+            if new.manager_id < shared.manager_id {
+                shared.manager_id = new.manager_id;
+            }
+            return ListenerIndex(index);
         }
 
-        let template = Execution {
-            // It gets the user's own access logs.
-            log_format: LogFormat::Off,
-            is_pinned: copies.is_pinned,
-            is_traced: copies.is_traced,
-            vouched: copies.vouched.clone(),
-            ..filter.execution(blocks::Routes::Copied, self.0.len() + 1)?
-        };
+        self.0.push(new);
+        ListenerIndex(self.0.len() - 1)
+    }
 
-        let cluster = template.cluster_name.clone();
-        self.0.push(ExecutionListener { template, copies });
-        Some(cluster)
+    /// The name of the cluster that leads to a listener. It is final once all are added.
+    pub fn cluster_name(&self, index: ListenerIndex, filter: Entries<'_>) -> Option<String> {
+        let template = self.template(self.0.get(index.0)?, filter)?;
+
+        Some(template.cluster_name)
     }
 
     /// Renders each execution listener and the cluster that leads to it, and those that echo trace headers.
-    pub fn into_parts(self) -> Result<ExecutionParts, EditError> {
-        let is_traced = self.0.iter().any(|listener| listener.copies.is_traced);
+    pub fn to_parts(&self, filter: Entries<'_>) -> Result<ExecutionParts, EditError> {
         let mut parts = ExecutionParts::default();
 
-        for ExecutionListener { template, copies } in self.0 {
-            parts.listeners.push(render_listener(&template, copies)?);
+        for listener in &self.0 {
+            let Some(template) = self.template(listener, filter) else {
+                continue;
+            };
+            parts.listeners.push(listener.render(&template, filter)?);
             parts
                 .clusters
                 .push(Part::parse(&template.cluster().to_string())?);
         }
 
-        if is_traced {
+        if self.0.iter().any(|listener| listener.copies.is_traced) {
             parts
                 .listeners
                 .push(Part::parse(&Tracing::listener().to_string())?);
@@ -92,42 +112,120 @@ impl Executions {
 
         Ok(parts)
     }
+
+    fn template(&self, listener: &ExecutionListener, filter: Entries<'_>) -> Option<Execution> {
+        // A number would give an old connection another manager's listener after an update.
+        let suffix = (self.0.len() > 1).then_some(listener.manager_id.as_str());
+
+        Some(Execution {
+            // It gets the user's own access logs.
+            log_format: LogFormat::Off,
+            is_pinned: listener.pinned_table.is_some(),
+            is_traced: listener.copies.is_traced,
+            vouched: listener.copies.vouched.clone(),
+            ..filter.execution(blocks::Routes::Copied, suffix)?
+        })
+    }
 }
 
-impl Copies {
+impl ExecutionListener {
     /// Copies the `COPIED_SETTINGS`, the detached routes, and the filters behind the idempotency
     /// filter. The manager's routes must have their marks, and no other change.
     pub fn from_manager(
         manager: &mut Part,
         detachment: &Detachment<'_>,
+        pinned: &[PinnedRoute],
         routes: &Routes,
         is_traced: bool,
         result: &mut Inserted,
     ) -> Result<Self, Error> {
+        let original = detachment.hop.execution;
+
         let mut settings = Vec::new();
         if detachment.has_detached_route() {
             settings.extend(copy_settings(manager, &COPIED_SETTINGS));
         }
-        settings.extend(copy_routes(manager, detachment, routes, result)?);
 
-        let filters = manager
-            .list_mut(FILTERS)
-            .into_iter()
-            .skip(detachment.hop.filters_in_front.len())
-            .map(|filter| filter.copy())
-            .collect();
+        let mut filters = Vec::new();
+        let mut pinned_table = None;
+        if detachment.is_repeated() {
+            settings.extend(copy_route_source(manager, routes, result)?);
+
+            let table_id = original.table_id();
+            for filter in [TableIdFilter::Require(&table_id), TableIdFilter::Remove] {
+                filters.push(Part::parse(&filter.to_string())?);
+            }
+        } else {
+            let table = if pinned.is_empty() {
+                pinning::empty_table()?
+            } else {
+                let marked = require_editable(manager.get(TABLE), original.span())?;
+                pinning::pinned_table(marked, pinned, routes, result)?
+            };
+            settings.push((TABLE, pinning::without_ids(&table, pinned)));
+            pinned_table = Some(table);
+        }
+
+        let filters_in_front = detachment.hop.filters_in_front.len();
+        for filter in manager.list_mut(FILTERS).into_iter().skip(filters_in_front) {
+            filters.push(filter.copy());
+        }
 
         let mut vouched = detachment.used_vouches.clone();
         vouched.sort();
         vouched.dedup();
 
         Ok(Self {
-            settings,
-            filters,
-            is_pinned: !detachment.is_repeated(),
-            is_traced,
-            vouched,
+            copies: Copies {
+                settings,
+                filters,
+                is_traced,
+                vouched,
+            },
+            pinned_table,
+            manager_id: original.id(),
         })
+    }
+
+    /// Renders the listener's template, and puts the copies into its connection manager.
+    fn render(&self, template: &Execution, filter: Entries<'_>) -> Result<Part, EditError> {
+        let mut document = Document::parse(template.to_string().trim_end())?;
+        let manager = document
+            .root
+            .find_mut("filter_chains[0].filters[0].typed_config")
+            .ok_or(EditError::Unfit(1))?;
+
+        let mut filters = self.copies.filters.clone();
+        if let Some(mut router) = filters.pop() {
+            guard::add_to_router(&mut router)?;
+
+            // An equal router of the template stays, because it has comments.
+            if let Some(template_router) = manager.list_mut(FILTERS).pop()
+                && *template_router != router
+            {
+                template_router.replace(router);
+            }
+        }
+
+        // The copied filters go behind the template's first filter.
+        for (index, filter) in (1..).zip(filters) {
+            manager.insert(FILTERS, index, filter);
+        }
+        for (name, value) in &self.copies.settings {
+            manager.set(name, value.clone());
+        }
+
+        if let Some(table) = &self.pinned_table {
+            manager.set(TABLE, table.clone());
+
+            let mapper = UnknownIdMapper {
+                is_native: filter.is_native,
+            };
+            let mapper = Part::parse(&mapper.to_string())?;
+            field_or_empty(manager, LOCAL_REPLIES)?.insert("mappers", 0, mapper);
+        }
+
+        document.into_part()
     }
 }
 
@@ -138,56 +236,16 @@ fn copy_settings(manager: &Part, names: &[&'static str]) -> Vec<(&'static str, P
         .collect()
 }
 
-/// Returns the setting from which the execution listener has its routes.
-fn copy_routes(
+/// Returns the setting from which a listener that chooses again has its routes.
+fn copy_route_source(
     manager: &Part,
-    detachment: &Detachment<'_>,
     routes: &Routes,
     result: &mut Inserted,
 ) -> Result<Vec<(&'static str, Part)>, Error> {
-    if detachment.is_repeated() {
-        let mut sources = copy_settings(manager, &ROUTE_SOURCES);
-        if let Some((TABLE, table)) = sources.first_mut() {
-            routes.adapt_to_execution(table, result)?;
-        }
-        return Ok(sources);
+    let mut sources = copy_settings(manager, &ROUTE_SOURCES);
+    if let Some((TABLE, table)) = sources.first_mut() {
+        routes.adapt_to_execution(table, result)?;
     }
 
-    let table = if detachment.pinned.is_empty() {
-        pinning::empty_table()?
-    } else {
-        let marked = require_editable(manager.get(TABLE), detachment.hop.execution.span())?;
-        pinning::pinned_table(marked, &detachment.pinned, routes, result)?
-    };
-    Ok(vec![(TABLE, table)])
-}
-
-/// Renders the listener's template, and puts the copies into its connection manager.
-fn render_listener(template: &Execution, mut copies: Copies) -> Result<Part, EditError> {
-    let mut document = Document::parse(template.to_string().trim_end())?;
-    let manager = document
-        .root
-        .find_mut("filter_chains[0].filters[0].typed_config")
-        .ok_or(EditError::Unfit(1))?;
-
-    if let Some(mut router) = copies.filters.pop() {
-        guard::add_to_router(&mut router)?;
-
-        // An equal router of the template stays, because it has comments.
-        if let Some(template_router) = manager.list_mut(FILTERS).pop()
-            && *template_router != router
-        {
-            template_router.replace(router);
-        }
-    }
-
-    // The copied filters go behind the template's first filter.
-    for (index, filter) in (1..).zip(copies.filters) {
-        manager.insert(FILTERS, index, filter);
-    }
-    for (name, value) in copies.settings {
-        manager.set(name, value);
-    }
-
-    document.into_part()
+    Ok(sources)
 }

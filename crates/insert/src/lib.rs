@@ -41,17 +41,17 @@ mod source;
 mod tracing;
 mod validation;
 
-use envoy_config::blocks::Store;
+use envoy_config::blocks::{Store, TableIdFilter};
 use envoy_config::snippet::Entries;
 use idempotency_lint::envoy::ConnectionManager;
 use idempotency_manifest::edit::{Document, Part};
 use idempotency_manifest::{File, Loaded};
 
-use self::chain::Detached;
+use self::chain::{Detached, FILTERS};
 use self::detachment::{Detachment, Inputs};
 use self::diagnostic::require_editable;
 pub use self::diagnostic::{Diagnostic, Error};
-use self::execution::{Copies, Executions};
+use self::execution::{ExecutionListener, ExecutionParts, Executions, ListenerIndex};
 use self::route_plan::Planner;
 use self::routes::{Routes, TABLE};
 
@@ -112,13 +112,11 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         executions: Executions::default(),
         result: &mut result,
     };
-    for manager in managers {
-        protector.protect(manager, &mut document.root)?;
-    }
+    let executions = protector.protect(&managers, &mut document.root)?;
     resources::add(
         &manifest,
         &mut document.root,
-        protector.executions,
+        executions,
         insertion.store.as_ref(),
     )?;
 
@@ -176,9 +174,48 @@ struct Protector<'a> {
     result: &'a mut Inserted,
 }
 
+/// A connection manager that is adapted to the filter, and doesn't have it yet.
+struct Adapted<'m> {
+    manager: ConnectionManager<'m>,
+    /// The filter's index in `http_filters`.
+    position: usize,
+    detached: Option<(ListenerIndex, Detached)>,
+}
+
 impl Protector<'_> {
-    /// Adds the filter to one connection manager, and adapts the manager to it.
-    fn protect(&mut self, manager: ConnectionManager<'_>, root: &mut Part) -> Result<(), Error> {
+    /// Adds the filter to the managers, and returns the parts that their executions need.
+    fn protect(
+        &mut self,
+        managers: &[ConnectionManager<'_>],
+        root: &mut Part,
+    ) -> Result<ExecutionParts, Error> {
+        let mut all_adapted = Vec::new();
+        for manager in managers {
+            all_adapted.push(self.adapt(*manager, root)?);
+        }
+
+        // The filters go in last: they shift the indexes of those behind them, and they name their
+        // execution listeners, whose names depend on each other.
+        for adapted in all_adapted {
+            let manager = adapted.manager;
+            let detached = adapted.detached.map(|(listener, detached)| Detached {
+                cluster: self.executions.cluster_name(listener, self.filter),
+                ..detached
+            });
+
+            let part = require_editable(root.find_mut(manager.path()), manager.span())?;
+            chain::insert(part, adapted.position, self.filter, detached.as_ref())?;
+        }
+
+        Ok(self.executions.to_parts(self.filter)?)
+    }
+
+    /// Adapts one connection manager to the filter.
+    fn adapt<'m>(
+        &mut self,
+        manager: ConnectionManager<'m>,
+        root: &mut Part,
+    ) -> Result<Adapted<'m>, Error> {
         let manifest = self.inputs.manifest;
         let config = self.inputs.config;
 
@@ -194,7 +231,7 @@ impl Protector<'_> {
 
         // The execution listener copies the manager before its routes and filters change.
         let detached = match &detachment {
-            Some(detachment) => self.detach(part, detachment, &routes)?,
+            Some(detachment) => Some(self.detach(part, detachment, &routes)?),
             None => None,
         };
 
@@ -203,9 +240,6 @@ impl Protector<'_> {
         chain::provide_claims(manager, config, part, &mut self.result.changes)?;
         chain::exempt_own_replies(manager, part, &mut self.result.changes)?;
 
-        // The filter goes in last, because it shifts the indexes of the filters behind it.
-        chain::insert(part, position, self.filter, detached.as_ref())?;
-
         advice::warn_of_listener(
             manifest,
             manager,
@@ -213,7 +247,11 @@ impl Protector<'_> {
             config,
             &mut self.result.warnings,
         );
-        Ok(())
+        Ok(Adapted {
+            manager,
+            position,
+            detached,
+        })
     }
 
     /// Gives a manager its execution listener, and prepares its routes and its logs for that.
@@ -222,30 +260,45 @@ impl Protector<'_> {
         manager: &mut Part,
         detachment: &Detachment<'_>,
         routes: &Routes,
-    ) -> Result<Option<Detached>, Error> {
+    ) -> Result<(ListenerIndex, Detached), Error> {
         let hop = &detachment.hop;
 
+        let pinned = pinning::identify(hop.execution, &detachment.pinned);
         let mut context_filters = Vec::new();
-        if !detachment.pinned.is_empty() {
+        if !pinned.is_empty() {
             let table = require_editable(manager.get_mut(TABLE), hop.execution.span())?;
-            pinning::mark_routes(table, &detachment.pinned)?;
+            pinning::mark_routes(table, &pinned)?;
             context_filters = pinning::context_filters(hop)?;
         }
 
         let tracing = tracing::fetching_filter(detachment, self.filter.config);
-        let copies =
-            Copies::from_manager(manager, detachment, routes, tracing.is_some(), self.result)?;
+        let listener = ExecutionListener::from_manager(
+            manager,
+            detachment,
+            &pinned,
+            routes,
+            tracing.is_some(),
+            self.result,
+        )?;
         if detachment.has_detached_route() {
             access_log::skip_executed(hop, self.filter, manager, &mut self.result.changes)?;
         }
 
-        let cluster = self.executions.find_or_add_listener(copies, self.filter);
-        Ok(cluster.map(|cluster| Detached {
-            cluster,
+        if detachment.is_repeated() {
+            let write = TableIdFilter::Write(&hop.execution.table_id()).to_string();
+            context_filters.push(Part::parse(&write)?);
+
+            let remove = Part::parse(&TableIdFilter::Remove.to_string())?;
+            manager.insert(FILTERS, hop.filters_in_front.len(), remove);
+        }
+
+        let detached = Detached {
+            cluster: None,
             asks_for_mark: !detachment.is_repeated() && !self.filter.is_native,
             context_filters,
             tracing,
-        }))
+        };
+        Ok((self.executions.add(listener), detached))
     }
 
     /// Gives the manager's router the retry guard, and lists that among the changes.

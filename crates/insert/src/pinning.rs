@@ -1,7 +1,9 @@
 //! Pins the detached routes: gives each an ID, and builds the execution listener's table of their copies.
 
+use std::collections::HashSet;
+
 use envoy_config::blocks::Pinning;
-use idempotency_lint::envoy::RouteCondition;
+use idempotency_lint::envoy::{ConnectionManager, RouteCondition};
 use idempotency_lint::meaning::Hop;
 use idempotency_lint::route_table::RoutePosition;
 use idempotency_manifest::edit::{EditError, Part};
@@ -16,15 +18,37 @@ const HOSTS: &str = "virtual_hosts";
 const ROUTES: &str = "routes";
 const WEIGHTED: &str = "weighted_clusters";
 
+/// A detached route of which the execution listener has a copy.
+pub struct PinnedRoute {
+    pub position: RoutePosition,
+    pub id: String,
+}
+
+/// Gives the manager's routes at these positions their IDs.
+pub fn identify(manager: ConnectionManager<'_>, positions: &[RoutePosition]) -> Vec<PinnedRoute> {
+    let table = manager.inline_routes();
+    let hosts: Vec<_> = table
+        .iter()
+        .flat_map(|table| table.virtual_hosts())
+        .collect();
+
+    let mut pinned = Vec::new();
+    for &position in positions {
+        if let Some(&host) = hosts.get(position.host)
+            && let Some(route) = host.routes().nth(position.route)
+        {
+            let id = manager.route_id(host, route);
+            pinned.push(PinnedRoute { position, id });
+        }
+    }
+    pinned
+}
+
 /// Marks the routes as detached, and lets the table remove the context from the requests that it forwards.
-pub fn mark_routes(table: &mut Part, pinned: &[RoutePosition]) -> Result<(), EditError> {
-    for position in pinned {
+pub fn mark_routes(table: &mut Part, pinned: &[PinnedRoute]) -> Result<(), EditError> {
+    for PinnedRoute { position, id } in pinned {
         let path = format!("{HOSTS}[{}].{ROUTES}[{}]", position.host, position.route);
-        metadata::set(
-            child(table, &path)?,
-            Pinning::NAMESPACE,
-            &Pinning::mark(&route_id(*position)),
-        )?;
+        metadata::set(child(table, &path)?, Pinning::NAMESPACE, &Pinning::mark(id))?;
     }
 
     for header in Pinning::private_headers() {
@@ -51,7 +75,7 @@ pub fn empty_table() -> Result<Part, EditError> {
 /// virtual host, whose settings it needs.
 pub fn pinned_table(
     marked: &Part,
-    pinned: &[RoutePosition],
+    pinned: &[PinnedRoute],
     routes: &Routes,
     result: &mut Inserted,
 ) -> Result<Part, Error> {
@@ -63,14 +87,15 @@ pub fn pinned_table(
     table.set("name", Part::parse(Pinning::TABLE_NAME)?);
 
     let hosts: Vec<_> = pinned
-        .chunk_by(|left, right| left.host == right.host)
+        .chunk_by(|left, right| left.position.host == right.position.host)
         .collect();
-    for positions in &hosts {
-        let Some(first) = positions.first() else {
+    let mut copied_ids = HashSet::new();
+    for of_host in &hosts {
+        let Some(first) = of_host.first() else {
             continue;
         };
 
-        let source_host = child(&mut source, &format!("{HOSTS}[{}]", first.host))?;
+        let source_host = child(&mut source, &format!("{HOSTS}[{}]", first.position.host))?;
         let mut host = source_host.copy();
         host.remove(ROUTES);
         host.remove("require_tls");
@@ -79,11 +104,14 @@ pub fn pinned_table(
             host.set("domains", Part::parse("['*']")?.copy());
         }
 
-        for position in *positions {
-            let id = route_id(*position);
+        for PinnedRoute { position, id } in *of_host {
             let route = routes.for_execution(*position, source_host, result)?;
+            // Routes share an ID only if their copies are the same.
+            if !copied_ids.insert(id) {
+                continue;
+            }
 
-            for copy in pinned_copies(route, &id)? {
+            for copy in pinned_copies(route, id)? {
                 host.push(ROUTES, copy);
             }
         }
@@ -93,9 +121,26 @@ pub fn pinned_table(
     Ok(table)
 }
 
-/// The names of the user's routes may repeat, so the ID is the route's position.
-fn route_id(position: RoutePosition) -> String {
-    format!("host{}-route{}", position.host, position.route)
+/// Returns a copy of a pinned table without these IDs, which two managers never have in common.
+pub fn without_ids(table: &Part, pinned: &[PinnedRoute]) -> Part {
+    let ids: HashSet<&String> = pinned.iter().map(|route| &route.id).collect();
+
+    let mut table = table.copy();
+    table.walk_mut(&mut |part| {
+        if part.text().is_some_and(|text| ids.contains(&text)) {
+            part.replace(Part::from_text(""));
+        }
+    });
+    table
+}
+
+/// Adds the routes of `other` to a pinned table that differs from it only in their IDs.
+pub fn merge_tables(table: &mut Part, mut other: Part) {
+    for (host, other_host) in table.list_mut(HOSTS).into_iter().zip(other.list_mut(HOSTS)) {
+        for route in other_host.list_mut(ROUTES) {
+            host.push(ROUTES, route.copy());
+        }
+    }
 }
 
 /// Lets the route match by its ID. A route with weighted clusters becomes one route for each of them.

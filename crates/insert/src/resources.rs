@@ -5,7 +5,7 @@ use idempotency_manifest::edit::Part;
 use idempotency_manifest::{Manifest, Placed, Span};
 
 use crate::diagnostic::{Diagnostic, Error, require_editable};
-use crate::execution::{ExecutionParts, Executions};
+use crate::execution::ExecutionParts;
 use crate::listeners::is_in_bootstrap;
 
 const EXTENSIONS: &str = "bootstrap_extensions";
@@ -15,13 +15,13 @@ const EXTENSIONS: &str = "bootstrap_extensions";
 pub fn add(
     manifest: &Manifest,
     root: &mut Part,
-    executions: Executions,
+    executions: ExecutionParts,
     store: Option<&Store>,
 ) -> Result<(), Error> {
     let ExecutionParts {
         mut listeners,
         mut clusters,
-    } = executions.into_parts()?;
+    } = executions;
     if let Some(Store::Link(link)) = store {
         listeners.push(Part::parse(&link.listener().to_string())?);
     }

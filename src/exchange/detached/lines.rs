@@ -2,7 +2,8 @@
 
 use crate::exchange::target::Target;
 use crate::http::header_names::{
-    ATTEMPT_HEADER, NOT_EXECUTED, ORIGINAL_DST_HEADER, PROTECTION_HEADER, ROUTE_HEADER, is_listed,
+    ATTEMPT_HEADER, NOT_EXECUTED, ORIGINAL_DST_HEADER, PROTECTION_HEADER, ROUTE_HEADER,
+    ROUTE_ID_HEADER, is_listed,
 };
 use crate::http::headers::HeaderBlock;
 use crate::http::protocol::is_grpc;
@@ -28,14 +29,14 @@ pub fn execution_lines<'a>(
     for (name, value) in headers.iter() {
         let is_empty_length = name == b"content-length" && !has_body;
         let is_not_executed = is_listed(&NOT_EXECUTED, name) && !is_empty_length;
-        // The execution listener has the route, which may remove or set this header. A direct callout has none.
-        let selects_host =
-            matches!(target, Target::Cluster(_)) && name == ORIGINAL_DST_HEADER.as_bytes();
+        // The execution listener may remove or set these headers. A direct callout passes none.
+        let is_for_listener = matches!(target, Target::Cluster(_))
+            && is_listed(&[ORIGINAL_DST_HEADER, ROUTE_ID_HEADER], name);
         let is_te_trailers = name == b"te" && value.eq_ignore_ascii_case(b"trailers");
         let is_hop_by_hop = hop_by_hop.has(name) && !is_te_trailers;
         // The service would give up when the client does. `execute_timeout` is the deadline.
         let is_deadline = name == b"grpc-timeout" && is_grpc;
-        if is_hop_by_hop || is_deadline || selects_host || is_not_executed {
+        if is_hop_by_hop || is_deadline || is_for_listener || is_not_executed {
             continue;
         }
 

@@ -9,6 +9,7 @@ mod answer;
 mod classify;
 mod lines;
 mod reply;
+mod stale_route;
 
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ pub use self::answer::{ExecutionAnswer, ExecutionResponse, NotDispatched};
 use self::classify::classify;
 pub use self::lines::execution_lines;
 use self::reply::reply_for;
+pub use self::stale_route::PINNING_NAMESPACE;
 use super::lease::{self, Lease};
 use super::replying::Rejection;
 use super::request::Request;
@@ -204,7 +206,8 @@ impl Executing {
                 cx.push(Effect::Warn(Warning::of(why, &lease.rule)));
                 cx.count(Counter::ExecutionUnavailable);
                 let key = (&lease.client_key, &lease.claim.key);
-                let reply = cx.build_refusal(Problem::ExecutionUnavailable, Some(key));
+                let refusal = cx.build_refusal(Problem::ExecutionUnavailable, Some(key));
+                let reply = stale_route::without_listener(refusal, &cx.env.config);
                 (Outcome::NotSent, None, reply)
             }
             ExecutionAnswer::Unanswered => {

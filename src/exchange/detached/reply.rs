@@ -1,10 +1,11 @@
 //! Builds the response for the client of a detached execution.
 
 use super::answer::ExecutionResponse;
+use super::stale_route;
 use crate::config::Rule;
-use crate::exchange::StepContext;
 use crate::exchange::lease::Lease;
 use crate::exchange::target::Report;
+use crate::exchange::{Effect, StepContext, Warning};
 use crate::http::header_names::{OUTCOME_HEADER, UNKNOWN_OUTCOME};
 use crate::metrics::Counter;
 use crate::record::Reason;
@@ -28,13 +29,22 @@ pub(super) fn reply_for(
 ) -> LocalReply {
     let key = (&lease.client_key, &lease.claim.key);
     let report = Report::of(&lease.rule, response.headers);
+    let has_stale_route = report
+        .is_some_and(|report| stale_route::is_stale(report, response.status(), &cx.env.config));
 
     match outcome {
+        Outcome::NotSent if has_stale_route => {
+            cx.push(Effect::Warn(Warning::StaleRoute));
+            cx.count(Counter::ExecutionUnavailable);
+            cx.build_refusal(Problem::ExecutionUnavailable, Some(key))
+                .closing_connection()
+        }
         Outcome::NotSent
             if report.is_none_or(Report::is_from_own_filter) || response.body.is_none() =>
         {
             cx.count(Counter::ExecutionUnavailable);
-            cx.build_refusal(Problem::ExecutionUnavailable, Some(key))
+            let refusal = cx.build_refusal(Problem::ExecutionUnavailable, Some(key));
+            stale_route::without_listener(refusal, &cx.env.config)
         }
         // Envoy aborted the callout and generated this response.
         Outcome::Failed(reason @ (Reason::Timeout | Reason::Reset)) if report.is_none() => {

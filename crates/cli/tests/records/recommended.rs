@@ -60,7 +60,7 @@ async fn a_generated_file_with_two_listeners_is_one_configuration() {
     inspect(&alike).expect(1, "no record");
 
     let apart = with_two_listeners("retry_on: connect-failure");
-    assert!(apart.contains("idempotency-execute-2"), "{apart}");
+    assert_eq!(apart.matches("- name: idempotency-execute-").count(), 2);
     inspect(&apart).expect(1, "no record");
 
     // These two have other records, so neither may stand for both.

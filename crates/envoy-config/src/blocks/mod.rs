@@ -34,7 +34,7 @@ pub use filter::{
 pub use guard::RetryGuard;
 pub use link::{Link, Login, Password, Platform, Topology, framing};
 pub use listener::{Listener, LongestIdle};
-pub use pinning::Pinning;
+pub use pinning::{Pinning, TableIdFilter, UnknownIdMapper};
 pub use routes::{Retries, RouteAction, Routes, RoutesFile, SlowRoute, Timeout, VirtualHost};
 pub use scalar::{Scalar, Seconds};
 pub use service::{HttpVersion, Limits, Service};

@@ -4,12 +4,17 @@
 //! A filter in front of the idempotency filter writes the context into headers. The execution
 //! listener has a *pinned* copy of each detached route, which matches by these headers and not by
 //! the route's own conditions. So the route is chosen once.
+//!
+//! An execution listener that chooses the route again gets only the ID of the whole route table.
+//! Both kinds refuse an ID that they don't know, which an update of the listeners leaves on open
+//! connections.
 
 use std::fmt::Display;
 
 use askama::Template;
 use idempotency::config::Condition;
-use idempotency::http::header_names::{REMOVED, ROUTE_HEADER};
+use idempotency::exchange::PINNING_NAMESPACE;
+use idempotency::http::header_names::{REMOVED, ROUTE_HEADER, ROUTE_ID_HEADER};
 
 /// The names by which the two listeners share the context.
 pub struct Pinning;
@@ -26,9 +31,29 @@ struct ContextFilters {
     suppresses_envoy_headers: bool,
 }
 
+/// The filters that carry the ID of a route table, each as an item of `http_filters`.
+#[derive(Template)]
+#[template(path = "blocks/pinning/table-id.yaml", escape = "none")]
+pub enum TableIdFilter<'a> {
+    /// In front of the idempotency filter.
+    Write(&'a str),
+    /// In the execution listener.
+    Require(&'a str),
+    /// Behind the idempotency filter, and behind `Require`.
+    Remove,
+}
+
+/// The mapper of `local_reply_config` by which a pinned execution listener answers an unknown ID.
+#[derive(Template)]
+#[template(path = "blocks/pinning/unknown-id.yaml", escape = "none")]
+pub struct UnknownIdMapper {
+    /// The native module also sends the requests that have no route at all. They keep their 404.
+    pub is_native: bool,
+}
+
 impl Pinning {
     /// The namespace in the metadata of routes and of the execution listener.
-    pub const NAMESPACE: &str = "idempotency_execution";
+    pub const NAMESPACE: &str = PINNING_NAMESPACE;
     /// The execution listener's list of the names for which the user has vouched.
     pub const VOUCHED: &str = "vouched_for";
 
@@ -42,7 +67,7 @@ impl Pinning {
         ["redirect", "prefix_rewrite"],
     ];
 
-    pub const ROUTE_ID_HEADER: &str = "x-idempotency-execution-route-id";
+    pub const ROUTE_ID_HEADER: &str = ROUTE_ID_HEADER;
     pub const CLUSTER_HEADER: &str = "x-idempotency-execution-cluster";
     pub const CLIENT_HEADER: &str = "x-idempotency-execution-client";
     pub const INTERNAL_HEADER: &str = "x-idempotency-execution-internal";

@@ -72,7 +72,8 @@ fn only_covered_requests_lose_the_retry_of_a_reset_over_http2() {
     )
     .unwrap();
     let mut marked = inline[1].clone();
-    let mark = json!({"execution": "detached", "route_id": "host0-route0"});
+    let id = &routes(&detached, 1)[0]["match"]["headers"][0]["string_match"]["exact"];
+    let mark = json!({"execution": "detached", "route_id": id.as_str().unwrap()});
     marked["metadata"] = json!({"filter_metadata": {"idempotency_execution": mark}});
     assert_eq!(routes(&detached, 0), [marked]);
     assert_eq!(routes(&detached, 1)[0]["route"]["retry_policy"], narrowed);

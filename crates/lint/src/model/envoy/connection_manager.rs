@@ -154,7 +154,7 @@ impl<'m> ConnectionManager<'m> {
     }
 
     /// The field that has the manager's routes, or says where they are.
-    fn route_source(self) -> Option<&'m Node> {
+    pub(super) fn route_source(self) -> Option<&'m Node> {
         ["route_config", "rds", "scoped_routes"]
             .into_iter()
             .find_map(|name| self.0.manager.get(name))

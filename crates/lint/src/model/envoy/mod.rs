@@ -48,6 +48,7 @@ mod cluster_patch;
 mod connection_manager;
 mod grpc_lua;
 mod http_filter;
+mod ids;
 mod listener;
 mod matcher;
 mod module;

@@ -18,6 +18,7 @@ impl HttpFilter<'_> {
 
         self.is_of_retry_guard()
             || self.passes_context()
+            || self.carries_table_id()
             || self.is_of_tracing()
             || self.writes_verdict()
             || self.mentions(NEEDS_BODY)
@@ -40,6 +41,23 @@ impl HttpFilter<'_> {
                     .is_some_and(|added| added.value() == header.format)
                 && added.next().is_none()
         })
+    }
+
+    /// Whether the filter only writes, requires or removes the ID of a route table.
+    fn carries_table_id(self) -> bool {
+        if self.package() == Some("fault") {
+            return self.mentions(Pinning::ROUTE_ID_HEADER);
+        }
+
+        let removes_only_id = self
+            .removed_request_headers()
+            .eq([Pinning::ROUTE_ID_HEADER]);
+        let adds_only_id = self.added_request_headers().all(|added| {
+            added
+                .name()
+                .is_some_and(|(name, _)| name == Pinning::ROUTE_ID_HEADER)
+        });
+        removes_only_id && adds_only_id && self.added_response_headers().next().is_none()
     }
 
     /// Whether the filter fetches the trace headers for a detached request.

@@ -4,12 +4,13 @@ use envoy_config::blocks::Pinning;
 use serde_json::{Value, json};
 
 use super::routes_and_filters::route_effect;
+use super::stale;
 use crate::codes::Code;
 use crate::model::envoy::{Levels, Route};
 use crate::report::Report;
 use crate::rules::detour::Detour;
 
-const ADVICE: &str = "change the file without the filter, and generate this one again with `idempotency envoy-snippet --into`";
+pub(super) const ADVICE: &str = "change the file without the filter, and generate this one again with `idempotency envoy-snippet --into`";
 
 pub fn check(detour: &Detour<'_>, report: &mut Report) {
     let Some(table) = detour.execution.pinned_routes() else {
@@ -40,8 +41,11 @@ pub fn check(detour: &Detour<'_>, report: &mut Report) {
                  nowhere",
                 ADVICE,
             );
+        } else {
+            stale::check_route(detour, visited, &copies, table_path, report);
         }
     });
+    stale::check_manager(detour, report);
 }
 
 /// Describes what a route does with a request, once for each of its weighted clusters. It leaves out

@@ -5,3 +5,4 @@ mod copies;
 pub mod direct;
 pub mod listener;
 mod routes_and_filters;
+mod stale;

@@ -145,7 +145,7 @@ fn check_filters(detour: &Detour<'_>, main: ConnectionManager<'_>, report: &mut 
 
 /// Whether two filters have the same configuration. Of two routers, only the user's upstream
 /// filters are compared, since they may differ in the retry guard.
-fn has_same_config(left: HttpFilter<'_>, right: HttpFilter<'_>) -> bool {
+pub(super) fn has_same_config(left: HttpFilter<'_>, right: HttpFilter<'_>) -> bool {
     if !(left.is_router() && right.is_router()) {
         return left.has_config_of(right);
     }

@@ -1,0 +1,288 @@
+//! An update of the listeners: open connections keep the old listener for clients, and their
+//! detached requests reach the new execution listener.
+
+use serde_json::{Value, json};
+use testkit::envoy::config::cluster;
+use testkit::merge::value_of;
+use testkit::{Client, Envoy, Origin, Protocol, Wasm, ask, new_payment, refusal, replace_text};
+
+use super::Scratch;
+use crate::records::command::run_in;
+
+const RULES: &str = "store: { shared_data: {} }
+execute_cluster: idempotency-execute
+rules:
+- { name: payments, match: { path: { prefix: /payments } }, scope: shared, execution: detached }
+";
+const DENY: &str = "type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBACPerRoute";
+
+struct Services {
+    payments: Origin,
+    refunds: Origin,
+}
+
+impl Services {
+    async fn start() -> Self {
+        Self {
+            payments: Origin::start().await,
+            refunds: Origin::start().await,
+        }
+    }
+
+    /// The output of `--into` for a bootstrap with these listeners and further fields.
+    fn protect(&self, listeners: &[Value], mut bootstrap: Value) -> Value {
+        let clusters = [
+            cluster("payments", self.payments.addr(), false),
+            cluster("refunds", self.refunds.addr(), false),
+        ];
+        bootstrap["static_resources"] = json!({"listeners": listeners, "clusters": clusters});
+        let source = bootstrap.to_string();
+        let scratch = Scratch::with_files(&[("rules.yaml", RULES), ("envoy.json", &source)]);
+
+        let module = Wasm::Dist.path();
+        let mut line = vec!["envoy-snippet", "rules.yaml", "--into", "envoy.json"];
+        line.extend(["--module", module.to_str().unwrap()]);
+        for listener in listeners {
+            line.extend(["--listener", listener["name"].as_str().unwrap()]);
+        }
+        value_of(&run_in(scratch.path(), &line).expect(0, "").out)
+    }
+
+    fn pinned(&self, routes: &[Value]) -> Value {
+        self.protect(&[listener("ingress", routes)], json!({}))
+    }
+
+    /// Under a `header_prefix`, the execution listener chooses the route again.
+    fn choosing_again(&self, routes: &[Value]) -> Value {
+        let bootstrap = json!({"header_prefix": "x-envoy"});
+
+        self.protect(&[listener("ingress", routes)], bootstrap)
+    }
+}
+
+fn route(prefix: &str, cluster: &str) -> Value {
+    json!({"match": {"prefix": prefix}, "route": {"cluster": cluster}})
+}
+
+fn denied(mut route: Value) -> Value {
+    route["typed_per_filter_config"]["rbac"] = json!({"@type": DENY, "rbac": {"rules": {}}});
+    route
+}
+
+fn listener(name: &str, routes: &[Value]) -> Value {
+    let filter = |name: &str, kind: &str| {
+        let url = format!("type.googleapis.com/envoy.extensions.filters.http.{name}.v3.{kind}");
+        json!({"name": name, "typed_config": {"@type": url}})
+    };
+    let manager = json!({
+        "@type": "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",
+        "stat_prefix": name,
+        "route_config": {"virtual_hosts": [{"name": "shop", "domains": ["*"], "routes": routes}]},
+        "http_filters": [filter("rbac", "RBAC"), filter("router", "Router")],
+    });
+
+    json!({
+        "name": name,
+        "address": {"socket_address": {"address": "127.0.0.1", "port_value": 10000}},
+        "filter_chains": [{"filters": [{"name": "manager", "typed_config": manager}]}],
+    })
+}
+
+fn listeners(bootstrap: &Value) -> &Vec<Value> {
+    bootstrap["static_resources"]["listeners"]
+        .as_array()
+        .unwrap()
+}
+
+/// Starts the listener `ingress` of `old` beside the execution listeners and the clusters of `new`.
+async fn start_mixed(old: &Value, new: &Value) -> Envoy {
+    let is_internal = |listener: &&Value| listener.get("internal_listener").is_some();
+    let for_clients = listeners(old)
+        .iter()
+        .filter(|listener| listener["name"] == "ingress");
+    let for_executions = listeners(new).iter().filter(is_internal);
+
+    let mut mixed = new.clone();
+    mixed["static_resources"]["listeners"] = for_clients.chain(for_executions).cloned().collect();
+    Envoy::shipped(mixed).native(false).start().await
+}
+
+/// Asserts that a payment on an old connection runs nowhere, and that a retry could run.
+async fn assert_refused(case: &str, services: &Services, old: &Value, new: &Value) {
+    let envoy = start_mixed(old, new).await;
+    let (key, payment) = new_payment("/payments");
+
+    for _ in 0..2 {
+        let mut client = Client::connect(envoy.addr(), Protocol::Http1).await;
+        let response = client.send(&payment).await.unwrap();
+
+        assert_eq!(services.refunds.executions_of(&key), 0, "{case}");
+        assert_eq!(
+            response.kind(),
+            refusal(503, "execution-unavailable"),
+            "{case}"
+        );
+        assert_eq!(response.header("connection"), Some("close"), "{case}");
+        assert!(client.send(&payment).await.is_err(), "{case}");
+    }
+
+    let over_http2 = ask(&envoy, Protocol::Http2, &payment).await;
+    assert_eq!(over_http2.status, 503, "{case}");
+    assert_eq!(services.payments.executions_of(&key), 0, "{case}");
+}
+
+#[tokio::test]
+async fn an_old_connection_keeps_a_route_that_has_only_moved() {
+    let services = Services::start().await;
+    let old = services.pinned(&[route("/", "payments")]);
+
+    let mut slower = route("/", "payments");
+    slower["route"]["timeout"] = json!("20s");
+    let new = services.pinned(&[denied(route("/payments/refunds", "refunds")), slower]);
+
+    let envoy = start_mixed(&old, &new).await;
+    let (key, payment) = new_payment("/payments");
+    assert!(ask(&envoy, Protocol::Http1, &payment).await.ran());
+    assert_eq!(services.payments.executions_of(&key), 1);
+    assert_eq!(services.refunds.executions_of(&key), 0);
+}
+
+#[tokio::test]
+async fn an_old_connection_is_refused_and_closed_if_its_route_is_gone() {
+    let services = Services::start().await;
+    let old = services.pinned(&[route("/", "payments")]);
+    let guarded = [denied(route("/", "refunds"))];
+
+    let new = services.pinned(&guarded);
+    assert_refused("another cluster", &services, &old, &new).await;
+
+    let both = [
+        listener("internal", &guarded),
+        listener("ingress", &[route("/", "payments")]),
+    ];
+    let new = services.protect(&both, json!({}));
+    assert_refused("a listener in front", &services, &old, &new).await;
+}
+
+#[tokio::test]
+async fn a_listener_that_chooses_again_serves_only_its_own_routes() {
+    let services = Services::start().await;
+    let routes = [route("/", "payments")];
+    let old = services.choosing_again(&routes);
+    let new = services.choosing_again(&[denied(route("/", "refunds"))]);
+
+    assert_refused("other routes", &services, &old, &new).await;
+    assert_refused("pinned before", &services, &services.pinned(&routes), &new).await;
+
+    let envoy = start_mixed(&old, &old).await;
+    let (key, payment) = new_payment("/payments");
+    assert!(ask(&envoy, Protocol::Http1, &payment).await.ran());
+    let seen = services.payments.runs_of(&key);
+    assert_eq!(seen.len(), 1);
+    assert_eq!(seen[0].header("x-idempotency-execution-route-id"), None);
+}
+
+/// Gives the first route the ID of version 0.6.0, whose execution listener answers 404 for another.
+fn as_released(mut bootstrap: Value) -> Value {
+    let id = route_ids(&bootstrap).remove(0);
+    replace_text(&mut bootstrap, &id, "host0-route0");
+
+    let execution = &mut bootstrap["static_resources"]["listeners"][1];
+    let manager = &mut execution["filter_chains"][0]["filters"][0]["typed_config"];
+    manager
+        .as_object_mut()
+        .unwrap()
+        .remove("local_reply_config");
+    bootstrap
+}
+
+#[tokio::test]
+async fn ids_of_positions_and_hashes_never_match() {
+    let services = Services::start().await;
+    let payments = services.pinned(&[route("/", "payments")]);
+    let refunds = services.pinned(&[denied(route("/", "refunds"))]);
+
+    let released = as_released(payments.clone());
+    assert_refused("upgrade", &services, &released, &refunds).await;
+    assert_refused("rollback", &services, &payments, &as_released(refunds)).await;
+}
+
+fn route_ids(bootstrap: &Value) -> Vec<String> {
+    let text = bootstrap.to_string();
+    let ids = text.split("\"route_id\":\"").skip(1);
+
+    ids.map(|rest| rest.split('"').next().unwrap().to_owned())
+        .collect()
+}
+
+fn execution_listeners(bootstrap: &Value) -> Vec<&str> {
+    let mut names: Vec<&str> = listeners(bootstrap)
+        .iter()
+        .filter(|listener| listener.get("internal_listener").is_some())
+        .map(|listener| listener["name"].as_str().unwrap())
+        .collect();
+    names.sort_unstable();
+    names
+}
+
+#[tokio::test]
+async fn an_id_changes_with_what_a_route_takes_and_where_it_leads() {
+    let services = Services::start().await;
+    let id_after = |pointer: &str, value: Value| {
+        let split = json!([{"name": "payments", "weight": 9}, {"name": "refunds", "weight": 1}]);
+        let action = json!({"weighted_clusters": {"clusters": split}, "timeout": "9s", "prefix_rewrite": "/"});
+        let mut listener = listener(
+            "ingress",
+            &[json!({"match": {"prefix": "/"}, "route": action})],
+        );
+        listener["filter_chains"][0]["filter_chain_match"] = json!({"destination_port": 1});
+
+        let host = "/filter_chains/0/filters/0/typed_config/route_config/virtual_hosts/0";
+        *listener
+            .pointer_mut(&pointer.replace("HOST", host))
+            .unwrap() = value;
+        route_ids(&services.protect(&[listener], json!({}))).remove(0)
+    };
+    let id = id_after("/name", json!("ingress"));
+
+    #[rustfmt::skip]
+    let edits = [
+        ("/address/socket_address/port_value", json!(10001), true),
+        ("HOST/routes/0/route/timeout", json!("8s"), true),
+        ("HOST/routes/0/route/weighted_clusters/clusters/0/weight", json!(1), true),
+        ("/name", json!("other"), false),
+        ("/filter_chains/0/filter_chain_match/destination_port", json!(2), false),
+        ("HOST/domains", json!(["shop.test"]), false),
+        ("HOST/routes/0/match/prefix", json!("/payments"), false),
+        ("HOST/routes/0/route/prefix_rewrite", json!("/v2/"), false),
+        ("HOST/routes/0/route/weighted_clusters/clusters", json!([{"name": "refunds", "weight": 1}]), false),
+    ];
+    for (pointer, value, keeps_id) in edits {
+        assert_eq!(id_after(pointer, value) == id, keeps_id, "{pointer}");
+    }
+}
+
+#[tokio::test]
+async fn the_names_of_execution_listeners_depend_on_no_position() {
+    let services = Services::start().await;
+    let ingress = listener("ingress", &[route("/", "payments")]);
+    let internal = listener("internal", &[route("/", "refunds")]);
+
+    let forwards = services.protect(&[ingress.clone(), internal.clone()], json!({}));
+    let backwards = services.protect(&[internal, ingress.clone()], json!({}));
+    assert_eq!(execution_listeners(&forwards).len(), 2);
+    assert_eq!(
+        execution_listeners(&forwards),
+        execution_listeners(&backwards)
+    );
+
+    // Listeners with the same routes share one, which keeps the plain name and serves both.
+    let alike = listener("alike", &[route("/", "payments")]);
+    let shared = services.protect(&[alike, ingress], json!({}));
+    assert_eq!(execution_listeners(&shared), ["idempotency_execute"]);
+
+    let envoy = start_mixed(&shared, &shared).await;
+    let (key, payment) = new_payment("/payments");
+    assert!(ask(&envoy, Protocol::Http1, &payment).await.ran());
+    assert_eq!(services.payments.executions_of(&key), 1);
+}

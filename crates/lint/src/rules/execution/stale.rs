@@ -1,0 +1,256 @@
+//! Warns where a generated file was edited on one side, and a detached request still gets the old
+//! setting. [`super::copies`] has the differences that decide what a request reaches.
+
+use envoy_config::blocks::Pinning;
+use idempotency::http::retry_guard;
+use idempotency_manifest::Node;
+use serde_json::{Value, json};
+
+use super::copies::ADVICE;
+use super::routes_and_filters::has_same_config;
+use crate::codes::Code;
+use crate::model::envoy::{
+    ConnectionManager, HttpFilter, Levels, Route, SAFE_RETRIES, VirtualHost,
+};
+use crate::paths::route_table::VisitedRoute;
+use crate::report::Report;
+use crate::rules::detour::{Detour, RouteCopy};
+
+/// Compares a detached route with its ID and with its pinned copies.
+pub fn check_route(
+    detour: &Detour<'_>,
+    visited: &VisitedRoute<'_, '_>,
+    copies: &[RouteCopy<'_>],
+    table_path: &str,
+    report: &mut Report,
+) {
+    let Some((main, _)) = detour.main else { return };
+    let host = visited.host();
+    let route = unsplit(visited.route(), host);
+    let at = (table_path, route.span());
+
+    if !route.has_hashed_id() {
+        let message = "the IDs of the pinned routes are their positions, so an update of the listeners can send the requests \
+                       of open connections to another route";
+        let manager = (main.path(), main.span());
+        report.note(Code::ExecuteRoutes, manager, message, ADVICE);
+    } else if route.pinned_id() != Some(&main.route_id(host, route)) {
+        let message = "this route or its listener has changed, but not its ID, so an update of the listeners can send the \
+                       requests of open connections to the new route, past its filters";
+        report.warn(Code::ExecuteRoutes, at, message, ADVICE);
+    }
+
+    let levels = [route.node(), host.node(), visited.table().node()];
+    for copy in copies {
+        if let Some(name) = stale_route_setting(detour, &levels, &copy.levels) {
+            let message = format!(
+                "the execution listener's copy of this route differs in {name}, and a detached request gets that of the copy"
+            );
+            report.warn(Code::ExecuteRoutes, at, message, ADVICE);
+        }
+    }
+}
+
+/// The route as its user wrote it. Where `--into` has split it, the parts in front have its ID too.
+fn unsplit<'m>(route: Route<'m>, host: VirtualHost<'m>) -> Route<'m> {
+    host.routes()
+        .filter(|other| other.pinned_id() == route.pinned_id())
+        .last()
+        .unwrap_or(route)
+}
+
+/// Names the first setting that the execution listener reads, and that differs in the copy.
+fn stale_route_setting(
+    detour: &Detour<'_>,
+    original: &Levels<'_>,
+    copy: &Levels<'_>,
+) -> Option<&'static str> {
+    let [route, host, _] = *original;
+    let [copied_route, copied_host, _] = *copy;
+
+    for name in ["name", "stat_prefix"] {
+        if field(route, name) != field(copied_route, name) {
+            return Some(name);
+        }
+    }
+    if field(host, "name") != field(copied_host, "name") {
+        return Some("the name of its virtual host");
+    }
+
+    let copied_domains = || VirtualHost::from(copied_host).domains();
+    if !copied_domains().eq(["*"]) && !copied_domains().eq(VirtualHost::from(host).domains()) {
+        return Some("domains");
+    }
+    if original.map(users_metadata) != copy.map(users_metadata) {
+        return Some("metadata");
+    }
+    if has_stale_retries(original, copy) {
+        return Some("retry_policy");
+    }
+
+    let later_filters = detour.later_filters();
+    let mut upstream_filters = later_filters
+        .iter()
+        .flat_map(|filter| filter.upstream_filters_of_user());
+    let setting = |filter: HttpFilter<'_>, levels| filter.route_setting(levels).map(Node::to_json);
+    upstream_filters
+        .any(|filter| setting(filter, original) != setting(filter, copy))
+        .then_some("typed_per_filter_config")
+}
+
+fn users_metadata(level: &Node) -> Value {
+    let namespaces = level.at(&["metadata", "filter_metadata"]);
+    let mut namespaces = namespaces.cloned().unwrap_or(Node::NULL);
+    namespaces.remove(retry_guard::NAMESPACE);
+    namespaces.remove(Pinning::NAMESPACE);
+
+    let typed = level.at(&["metadata", "typed_filter_metadata"]);
+    let members: Vec<_> = namespaces
+        .members()
+        .iter()
+        .map(|(name, value)| (name, value.to_json()))
+        .collect();
+    json!([members, typed.map(Node::to_json)])
+}
+
+/// Compares the retry policies. `--into` may switch that of a copy off, or narrow its `retry_on`.
+fn has_stale_retries(original: &Levels<'_>, copy: &Levels<'_>) -> bool {
+    let mut original = retry_policy(original);
+    let mut copy = retry_policy(copy);
+    if copy.get("num_retries").and_then(Node::integer) == Some(0) {
+        return false;
+    }
+
+    let is_narrowed = copy.text_field("retry_on") == Some(&SAFE_RETRIES.join(","));
+    if is_narrowed {
+        original.remove("retry_on");
+        copy.remove("retry_on");
+    }
+    original.to_json() != copy.to_json()
+}
+
+fn retry_policy(levels: &Levels<'_>) -> Node {
+    let [route, host, _] = levels;
+
+    route
+        .at(&["route", "retry_policy"])
+        .or(host.get("retry_policy"))
+        .cloned()
+        .unwrap_or(Node::NULL)
+}
+
+/// Compares the settings and the filters that a pinned execution listener has from its manager for
+/// clients.
+pub fn check_manager(detour: &Detour<'_>, report: &mut Report) {
+    let Some((main, _)) = detour.main else { return };
+    let has_copies = detour
+        .execution
+        .pinned_routes()
+        .is_some_and(|table| table.has_routes());
+    if !has_copies {
+        return;
+    }
+
+    if let Some(name) = stale_manager_setting(detour, main) {
+        let message = format!(
+            "the execution listener differs from this one in {name}, and a detached request gets that of the execution listener"
+        );
+        let at = (main.path(), main.span());
+        report.warn(Code::ExecuteRoutes, at, message, ADVICE);
+    }
+}
+
+fn stale_manager_setting(detour: &Detour<'_>, main: ConnectionManager<'_>) -> Option<&'static str> {
+    const SCHEME: &str = "scheme_header_transformation";
+    const SERVER: &str = "server_header_transformation";
+    let execution = detour.execution;
+
+    if field(main.node(), SCHEME) != field(execution.node(), SCHEME) {
+        return Some(SCHEME);
+    }
+    let server = main.node().text_field(SERVER).unwrap_or("PASS_THROUGH");
+    if execution.node().text_field(SERVER) != Some(server) {
+        return Some(SERVER);
+    }
+    if users_local_replies(main) != users_local_replies(execution) {
+        return Some("local_reply_config");
+    }
+    if loggers(main) != loggers(execution) {
+        return Some("access_log");
+    }
+
+    let later_filters = detour.later_filters();
+    let copied_filters = execution.http_filters();
+    if router_settings(&later_filters) != router_settings(&copied_filters) {
+        return Some("the router's settings");
+    }
+
+    // The first one reports how the execution ended.
+    let is_left_over = |copy: &HttpFilter<'_>| {
+        let is_original = |later: &HttpFilter<'_>| has_same_config(*later, *copy);
+        !copy.is_generated() && !later_filters.iter().any(is_original)
+    };
+    let vouched = execution.vouched_names();
+    copied_filters
+        .iter()
+        .skip(1)
+        .filter(|copy| !vouched.iter().any(|name| copy.name() == Some(name)))
+        .any(is_left_over)
+        .then_some("http_filters")
+}
+
+/// `local_reply_config` without the first mapper that `--into` gives each of the two listeners.
+fn users_local_replies(manager: ConnectionManager<'_>) -> Value {
+    let replies = manager
+        .node()
+        .get("local_reply_config")
+        .unwrap_or(&Node::NULL);
+
+    let mut mappers = replies.list("mappers");
+    if let Some((first, rest)) = mappers.split_first()
+        && is_generated_mapper(first)
+    {
+        mappers = rest;
+    }
+
+    let mappers: Vec<Value> = mappers.iter().map(Node::to_json).collect();
+    json!([mappers, field(replies, "body_format")])
+}
+
+fn is_generated_mapper(mapper: &Node) -> bool {
+    let exempts_own_replies = mapper.any(&|node| {
+        node.text()
+            .is_some_and(|text| text.contains("startsWith('idempotency_')"))
+    });
+    let refuses_unknown_ids = mapper.members().len() == 2
+        && mapper.get("status_code").and_then(Node::integer) == Some(503)
+        && mapper.any(&|node| node.text() == Some("NR"));
+
+    exempts_own_replies || refuses_unknown_ids
+}
+
+/// The access logs without their filters, to which `--into` adds in the listener for clients.
+fn loggers(manager: ConnectionManager<'_>) -> Vec<Option<Value>> {
+    manager
+        .access_logs()
+        .iter()
+        .map(|log| field(log, "typed_config"))
+        .collect()
+}
+
+fn router_settings(filters: &[HttpFilter<'_>]) -> Vec<(String, Value)> {
+    let router = filters.last().and_then(|router| router.config());
+    let mut settings = router.cloned().unwrap_or(Node::NULL);
+    settings.remove("upstream_http_filters");
+    settings.remove("@type");
+
+    settings
+        .members()
+        .iter()
+        .map(|(name, value)| (name.clone(), value.to_json()))
+        .collect()
+}
+
+fn field(node: &Node, name: &str) -> Option<Value> {
+    node.get(name).map(Node::to_json)
+}
