@@ -12,6 +12,7 @@ mod progress;
 mod records;
 mod replace_file;
 mod rule_args;
+mod run_file;
 mod run_store;
 mod short_help;
 mod wasm;

@@ -159,6 +159,39 @@ pub fn findings(file: File) -> Result<Vec<Finding>, InputError> {
         .collect())
 }
 
+/// What a new file does to the retries of earlier requests.
+#[derive(Debug, Default)]
+pub struct Comparison {
+    /// Errors first.
+    pub findings: Vec<Finding>,
+    /// What is wrong with the arguments of `--allow`.
+    pub allow_errors: Vec<String>,
+}
+
+/// Makes only the comparison of `validate --against`, for a new file that is held in memory.
+pub fn compare_file(
+    file: File,
+    against: &[PathBuf],
+    allow: &[String],
+    config_loader: &mut ConfigLoader<'_>,
+) -> Result<Comparison, InputError> {
+    let Some(mut old) = against::read(against, &[], false)? else {
+        return Ok(Comparison::default());
+    };
+    loader::complete_configs(&mut old, config_loader);
+
+    let set = Set::from_file(file)?;
+    let mut reports = vec![Report::default()];
+    against::check(&set, &old, None, &mut reports);
+
+    let outcome = Outcome::new(&set, reports, allow);
+    let findings = outcome.files.into_iter().flat_map(|file| file.findings);
+    Ok(Comparison {
+        findings: findings.collect(),
+        allow_errors: outcome.allow_errors,
+    })
+}
+
 /// Runs the rules that look at one group of files.
 fn check_group(set: &Set, group: &Group, completed: Option<&LoadedConfig>) -> Report {
     let manifest = &group.manifest;

@@ -1,18 +1,14 @@
 //! `idempotency validate`: checks a plugin configuration and the Envoy configuration around it.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use idempotency::config::ConfigError;
 use idempotency_lint::{Options, Styles, explain, validate_with};
-use idempotency_manifest::{InputError, Plugin};
-use idempotency_options::{
-    Client, Completed, Given, InvalidOption, RunSection, Settings, StoreArgs,
-};
+use idempotency_options::{Client, Given, Settings, StoreArgs};
 
 use crate::config_file;
 use crate::exit::{Exit, Failure};
 use crate::output::{DIM, ERROR, GOOD, Output, STRONG, WARNING};
+use crate::run_file::RunLoader;
 
 const STYLES: Styles = Styles {
     error: ERROR,
@@ -109,29 +105,14 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
         compare_run_stores: (!store.is_named()).then_some(crate::run_store::compare),
     };
 
-    // These warnings are about the command line, so they are no findings that could fail a check of the file.
-    let mut warnings = BTreeSet::new();
-    let mut is_store_used = false;
-    // The callback completes a plugin configuration as `run` would, if the file has the field `run`
-    // or a flag names a store.
-    let validation = validate_with(&options, &mut |file, plugin| {
-        is_store_used = true;
-        let settings = match RunSection::read(plugin, &file.name) {
-            Ok(None) if !store.is_named() => return None,
-            Ok(None) => Ok(flag_settings.clone()),
-            Ok(Some(run)) => settings_under_run(&run, plugin, &store),
-            Err(errors) => Err(errors),
-        };
-        Some(settings.and_then(|settings| {
-            warnings.extend(settings.warnings.iter().cloned());
-            settings
-                .check_for_run(plugin)
-                .map(|Completed { json, warnings, .. }| (json, warnings))
-        }))
-    })?;
+    let mut loader = RunLoader::with_store(store);
+    let validation = validate_with(&options, &mut |file, plugin| loader.complete(file, plugin))?;
 
-    output.warn_of(warnings);
-    if !is_store_used && let Some(flag) = flag_settings.store.named_by() {
+    // These warnings are about the command line, so they are no findings that could fail a check of the file.
+    output.warn_of(loader.warnings);
+    if !loader.is_used
+        && let Some(flag) = flag_settings.store.named_by()
+    {
         output.warn(&format!(
             "{flag} has no effect: a file of Envoy or of a mesh names its own store"
         ));
@@ -147,32 +128,4 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
     } else {
         Exit::Findings
     })
-}
-
-/// Resolves the settings that `run` would have with this section, and makes the checks that need no
-/// server.
-fn settings_under_run(
-    run: &RunSection,
-    plugin: &Plugin,
-    flags: &StoreArgs,
-) -> Result<Settings, Vec<ConfigError>> {
-    let store = if flags.is_named() {
-        flags.clone()
-    } else {
-        StoreArgs::from_environment()
-    };
-    let setting = if plugin.run().is_some_and(|run| run.get("redis").is_some()) {
-        "redis"
-    } else {
-        "store"
-    };
-    let in_store = |InputError(why)| vec![InvalidOption::new(setting, why).in_file()];
-
-    let settings =
-        Settings::resolve(&Given::from(&store), Some(run), Client::Envoy).map_err(in_store)?;
-    settings
-        .check_proxy()
-        .map_err(|error| vec![error.in_file()])?;
-    settings.store.check_files().map_err(in_store)?;
-    Ok(settings)
 }

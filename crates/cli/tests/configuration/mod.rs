@@ -19,6 +19,7 @@ mod meshes;
 mod native;
 mod output_file;
 mod reader;
+mod replacing;
 mod schema;
 mod sets;
 mod snippet;

@@ -1,5 +1,7 @@
 //! Lets browsers send a key, and read what the filter answers.
 //!
+//! That also holds for a rule that is off, since pages still send its key.
+//!
 //! `policies` extends the CORS policies of a route table in the bootstrap. `unedited` warns of CORS that is set in any other way.
 
 mod policies;
@@ -9,6 +11,7 @@ use std::collections::BTreeSet;
 
 use idempotency::config::Config;
 use idempotency::http::header_names::{OUTCOME_HEADER, REFUSAL_HEADER};
+use idempotency_lint::change::key_headers;
 
 pub use self::policies::extend_policies;
 pub use self::unedited::warn_of_unedited;
@@ -28,10 +31,7 @@ struct HeaderList<'c> {
 impl<'c> HeaderList<'c> {
     /// The request headers that a browser may send.
     fn allowed(config: &'c Config) -> Self {
-        let key_headers = config
-            .active_rules()
-            .filter(|rule| rule.key_from.is_empty())
-            .map(|rule| &*rule.header);
+        let key_headers = config.rules.iter().flat_map(|rule| key_headers(rule));
 
         Self {
             field: "allow_headers",
@@ -44,7 +44,7 @@ impl<'c> HeaderList<'c> {
 
     /// The response headers that a script may read: those that the client guide asks for.
     fn exposed(config: &'c Config) -> Self {
-        let answer_headers = config.active_rules().flat_map(|rule| {
+        let answer_headers = config.rules.iter().flat_map(|rule| {
             [
                 &*rule.replay_header,
                 REFUSAL_HEADER,

@@ -11,6 +11,7 @@ mod splice;
 use std::collections::BTreeMap;
 
 pub use self::part::Part;
+use self::render::Style;
 use self::splice::Splicer;
 use crate::parse::is_json;
 use crate::written::indent_brackets;
@@ -97,6 +98,11 @@ impl Document {
             source_lines,
             written_out,
         })
+    }
+
+    /// Writes what Envoy reads in the tree as JSON, which has no comments and no aliases.
+    pub fn to_json(&self) -> String {
+        Style::Json.value(&self.root.copy()) + "\n"
     }
 
     /// Turns this document into a part that can be inserted into another one, with its comments.

@@ -11,7 +11,7 @@ const DEFAULT_CA: &str = "/etc/ssl/certs/ca-certificates.crt";
 /// http_filters, bootstrap_extensions, listeners and clusters.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
-    idempotency envoy-snippet idempotency.yaml --into envoy.yaml --output protected.yaml\n  \
+    idempotency envoy-snippet idempotency.yaml --into envoy.yaml --against protected.yaml --output protected.yaml\n  \
     idempotency envoy-snippet plugin.json --redis redis.internal:6379 --tls\n  \
     idempotency envoy-snippet plugin.json --whole --upstream 127.0.0.1:8080 --output envoy.yaml")]
 pub struct Args {
@@ -22,9 +22,17 @@ pub struct Args {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["whole", "upstream", "port", "admin_port"])]
     pub into: Option<PathBuf>,
     /// Write to this file, and not to standard output. It is replaced in one step and only on success, so an error leaves Envoy
-    /// the file that it has. It can't be one of the input files.
+    /// the file that it has. Changes that affect retries of earlier requests get a warning. It can't be one of the input
+    /// files. A name that ends in .json gets JSON.
     #[arg(long, value_name = "FILE")]
     pub output: Option<PathBuf>,
+    /// Compare the result with this file or folder, as `validate --against` does. After an error, nothing is written, and the
+    /// exit code is 1. It may be missing if it is also --output. May be repeated.
+    #[arg(long, value_name = "OLD")]
+    pub against: Vec<PathBuf>,
+    /// Don't report the finding with this code, as in `validate`. May be repeated.
+    #[arg(long, value_name = "CODE")]
+    pub allow: Vec<String>,
     /// The listener that gets the filter, if the file of --into has several for HTTP. May be repeated.
     #[arg(long, value_name = "NAME|PORT", requires = "into")]
     pub listener: Vec<String>,

@@ -3,15 +3,39 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use serde_json::Value;
+use idempotency_manifest::edit::Document;
+use serde::de::IgnoredAny;
+use serde_json::{Map, Value};
 
 use super::args::Args;
-use crate::exit::Failure;
-use crate::output::Output;
+use super::comparison::Comparison;
+use super::heading;
+use crate::exit::{Exit, Failure};
+use crate::output::{Output, error_line};
 use crate::replace_file::replace;
+
+const NOT_WRITTEN: &str =
+    "nothing is written. Once you have taken the safe way, pass the code in brackets to --allow";
+
+/// A result on its way to the user.
+pub struct Delivery<'a> {
+    /// `None` for standard output.
+    file: Option<&'a Path>,
+    text: String,
+    comparison: Comparison,
+}
 
 /// Fails if the result would replace a file that Envoy or the next run needs as it is.
 pub fn check(args: &Args) -> Result<(), Failure> {
+    let reads_stdin = |path: &Path| path == "-";
+    if args.against.iter().any(|path| reads_stdin(path))
+        && named_files(args).into_iter().any(reads_stdin)
+    {
+        return Err(Failure::usage(
+            "standard input can be an input file or that of --against, not both",
+        ));
+    }
+
     let Some(destination) = file_id(output_file(args).unwrap_or("/dev/stdout".as_ref())) else {
         return Ok(());
     };
@@ -33,20 +57,69 @@ pub fn check(args: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Writes or prints `text`. With `--json`, standard output gets `report` in either case.
-pub fn deliver(args: &Args, text: &str, report: &Value, output: &Output) -> Result<(), Failure> {
-    let file = output_file(args);
-    if let Some(path) = file {
-        replace(path, text.as_bytes())
-            .map_err(|error| Failure::usage(format!("--output {}: {error}", path.display())))?;
+impl<'a> Delivery<'a> {
+    /// Gives the generated text its final form, and compares that with what it replaces.
+    pub fn new(args: &'a Args, generated: &str) -> Result<Self, Failure> {
+        let file = output_file(args);
+
+        // Envoy reads a file by its extension, and JSON has no comments.
+        let wants_json = file
+            .and_then(Path::extension)
+            .is_some_and(|end| end == "json");
+        let text = if serde_json::from_str::<IgnoredAny>(generated).is_ok() {
+            generated.to_owned()
+        } else if wants_json {
+            let document =
+                Document::parse(generated).map_err(|error| Failure::usage(error.to_string()))?;
+            document.to_json()
+        } else {
+            heading::prepend(args, generated)
+        };
+
+        let comparison = Comparison::new(args, file, &text)?;
+        Ok(Self {
+            file,
+            text,
+            comparison,
+        })
     }
 
-    if output.json {
-        output.print_json(report);
-    } else if file.is_none() {
-        output.print(text);
+    /// Writes or prints the text, unless the comparison forbids it. With `--json`, standard output
+    /// gets `report` in either case, with the text and the findings.
+    pub fn send(&self, mut report: Map<String, Value>, output: &Output) -> Result<(), Failure> {
+        let is_refused = self.comparison.has_error();
+
+        if let Some(path) = self.file.filter(|_| !is_refused) {
+            replace(path, self.text.as_bytes())
+                .map_err(|error| Failure::usage(format!("--output {}: {error}", path.display())))?;
+        }
+
+        if output.json {
+            if is_refused {
+                report.insert("error".to_owned(), NOT_WRITTEN.into());
+            } else {
+                report.insert("yaml".to_owned(), self.text.as_str().into());
+            }
+            self.comparison.add_to(&mut report);
+            output.print_json(&Value::Object(report));
+        } else if self.file.is_none() && !is_refused {
+            output.print(&self.text);
+        }
+        Ok(())
     }
-    Ok(())
+
+    /// Prints the findings of the comparison, which come after all other messages.
+    pub fn finish(self, output: &Output) -> Exit {
+        self.comparison.print(output);
+        if !self.comparison.has_error() {
+            return Exit::Ok;
+        }
+
+        if !output.json {
+            output.print_error(&error_line(NOT_WRITTEN));
+        }
+        Exit::Findings
+    }
 }
 
 /// The files that the arguments name, but for the output.

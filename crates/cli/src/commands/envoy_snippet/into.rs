@@ -4,10 +4,10 @@ use std::path::Path;
 
 use idempotency_insert::{Diagnostic, Error, Inserted, Insertion, insert};
 use idempotency_manifest::File;
-use serde_json::json;
+use serde_json::{Map, json};
 
 use super::args::Args;
-use super::destination;
+use super::destination::Delivery;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -36,21 +36,23 @@ pub fn print(
         }
     })?;
 
-    let report = json!({ "yaml": text, "changes": changes, "warnings": warnings });
-    destination::deliver(args, &text, &report, output)?;
-    if output.json {
-        return Ok(Exit::Ok);
-    }
+    let delivery = Delivery::new(args, &text)?;
+    let mut report = Map::new();
+    report.insert("changes".to_owned(), json!(changes));
+    report.insert("warnings".to_owned(), json!(warnings));
+    delivery.send(report, output)?;
 
-    for change in &changes {
-        output.print_error(&format!("changed: {}", in_file(change)));
-    }
-    for warning in &warnings {
-        if warning.line.is_some() {
-            output.warn(&in_file(warning));
-        } else {
-            output.warn(&warning.to_string());
+    if !output.json {
+        for change in &changes {
+            output.print_error(&format!("changed: {}", in_file(change)));
+        }
+        for warning in &warnings {
+            if warning.line.is_some() {
+                output.warn(&in_file(warning));
+            } else {
+                output.warn(&warning.to_string());
+            }
         }
     }
-    Ok(Exit::Ok)
+    Ok(delivery.finish(output))
 }

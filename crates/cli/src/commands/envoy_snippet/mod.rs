@@ -1,7 +1,9 @@
 //! `idempotency envoy-snippet`: the filter, the links and the clusters for a plugin configuration.
 
 mod args;
+mod comparison;
 mod destination;
+mod heading;
 mod into;
 mod store;
 mod warnings;
@@ -20,6 +22,7 @@ use idempotency_options::{
 
 pub use self::args::Args;
 use self::args::{Build, Topology};
+use self::destination::Delivery;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -73,8 +76,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         snippet.excerpt()
     };
 
-    destination::deliver(args, &text, &serde_json::json!({ "yaml": text }), output)?;
-    Ok(Exit::Ok)
+    let delivery = Delivery::new(args, &text)?;
+    delivery.send(serde_json::Map::new(), output)?;
+    Ok(delivery.finish(output))
 }
 
 /// Whether the snippet is for the native module. Fails if that build can't use the configured store.

@@ -6,8 +6,10 @@ use std::path::PathBuf;
 use idempotency::config::{self, Config};
 use idempotency_manifest::{Filter, Host, InputError, Manifest, Set, Span};
 
+use super::listener::{self, Site};
 use super::{Change, Deployment, Kind, Version};
 use crate::codes::Code;
+use crate::model::envoy::{ConnectionManager, HttpFilter};
 use crate::report::{Finding, Report, Severity};
 use crate::rules::change;
 use crate::run_store::{CompareRunStores, RunFile, RunStoreChange};
@@ -57,8 +59,9 @@ pub fn check(
     compare_run_stores: Option<CompareRunStores>,
     reports: &mut [Report],
 ) {
-    let new = instances(new);
     let old = instances(old);
+    let removed = report_removals(new, &old, reports);
+    let new = instances(new);
     let pairs = pair_filters(&old, &new);
 
     for pair in &pairs {
@@ -74,8 +77,55 @@ pub fn check(
 
     warn_of_unpaired_new(&new, &pairs, reports);
     if let Some(report) = reports.first_mut() {
-        warn_of_unpaired_old(&old, &pairs, report);
+        warn_of_unpaired_old(&old, &pairs, &removed, report);
     }
+}
+
+/// Reports each old filter whose connection manager is in the new files without a filter, and
+/// returns their indexes. A pair can hide that, since its filters may be in different listeners.
+fn report_removals(new: &Set, old: &[Instance<'_>], reports: &mut [Report]) -> BTreeSet<usize> {
+    let mut unprotected = BTreeMap::new();
+    let mut protected = BTreeSet::new();
+    for (index, group) in new.groups.iter().enumerate() {
+        for (manager, may_have_filter) in managers(&group.manifest) {
+            if may_have_filter {
+                protected.insert(manager.id());
+            } else {
+                unprotected.insert(manager.id(), (index, &group.manifest, manager));
+            }
+        }
+    }
+    unprotected.retain(|id, _| !protected.contains(id));
+
+    let mut removed = BTreeSet::new();
+    for (index, instance) in old.iter().enumerate() {
+        if let Some(site) = instance.site()
+            && let Some(&(group, manifest, manager)) = unprotected.get(&site.manager.id())
+            && let Some(report) = reports.get_mut(group)
+        {
+            listener::report_removal(site, manifest, manager, report);
+            removed.insert(index);
+        }
+    }
+    removed
+}
+
+/// The connection managers of listeners, each with whether it has or discovers a filter.
+fn managers(manifest: &Manifest) -> impl Iterator<Item = (ConnectionManager<'_>, bool)> {
+    let with_filter: BTreeSet<usize> = manifest
+        .filters
+        .iter()
+        .filter_map(|filter| Some(filter.chain?.0))
+        .collect();
+
+    (0..manifest.chains.len()).filter_map(move |index| {
+        let manager = ConnectionManager::from_index(manifest, index)?;
+        manager.listener()?;
+
+        let filters = manager.http_filters();
+        let discovers = filters.into_iter().any(HttpFilter::is_discovered);
+        Some((manager, discovers || with_filter.contains(&index)))
+    })
 }
 
 /// Warns of each new filter that replaces no old one, in the report of its group.
@@ -101,11 +151,16 @@ fn warn_of_unpaired_new(new: &[Instance<'_>], pairs: &BTreeSet<Pair>, reports: &
     }
 }
 
-/// Warns of each old filter that no new one replaces.
-fn warn_of_unpaired_old(old: &[Instance<'_>], pairs: &BTreeSet<Pair>, report: &mut Report) {
+/// Warns of each old filter that no new one replaces, unless it is known to be `removed`.
+fn warn_of_unpaired_old(
+    old: &[Instance<'_>],
+    pairs: &BTreeSet<Pair>,
+    removed: &BTreeSet<usize>,
+    report: &mut Report,
+) {
     let replaced: BTreeSet<usize> = pairs.iter().map(|pair| pair.old).collect();
     for (index, instance) in old.iter().enumerate() {
-        if replaced.contains(&index) {
+        if replaced.contains(&index) || removed.contains(&index) {
             continue;
         }
 
@@ -139,6 +194,18 @@ impl Instance<'_> {
             "" => format!("the configuration in {}", self.file),
             name => format!("the filter {name} in {}", self.file),
         }
+    }
+
+    /// `None` if the configuration is invalid, or the files don't show the filter's chain.
+    fn site(&self) -> Option<Site<'_>> {
+        let (manager, position) = ConnectionManager::containing(self.manifest, self.filter)?;
+
+        Some(Site {
+            manifest: self.manifest,
+            manager,
+            position,
+            config: self.config.as_ref()?,
+        })
     }
 
     /// Where the filter runs: its listener, or the namespace of its resource.
@@ -322,6 +389,10 @@ fn report_changes(
 
     for change in changes {
         report.push(to_finding(change, new.filter, after));
+    }
+
+    if let (Some(old), Some(new)) = (old.site(), new.site()) {
+        listener::compare(old, new, report);
     }
 }
 

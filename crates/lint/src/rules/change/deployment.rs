@@ -23,6 +23,8 @@ pub struct Deployment {
     pub(super) run_store: Option<RunStoreChange>,
     /// The addresses of the store's cluster.
     pub(super) endpoints: BTreeSet<String>,
+    /// What the link needs to talk to its Redis, in words. `None` if the files have no link.
+    pub(super) link_options: Option<BTreeSet<&'static str>>,
     /// The VM's environment, as far as the file has the values.
     variables: BTreeMap<String, String>,
     /// `None` if the files have no route table.
@@ -72,6 +74,8 @@ impl Deployment {
             } else {
                 redis_behind_link(manifest, &redis.cluster)
             };
+            deployment.link_options =
+                cluster_behind_link(manifest, &redis.cluster).map(link_options);
         }
 
         deployment
@@ -233,11 +237,28 @@ fn endpoints(manifest: &Manifest, cluster: &str) -> BTreeSet<String> {
         .unwrap_or_default()
 }
 
-/// Follows `cluster` through its internal listener to the Redis that `redis_proxy` connects to.
-fn redis_behind_link(manifest: &Manifest, cluster: &str) -> Option<Server> {
+/// Follows `cluster` through its internal listener to the one that `redis_proxy` connects to.
+fn cluster_behind_link<'m>(manifest: &'m Manifest, cluster: &str) -> Option<Cluster<'m>> {
     let target = Cluster::named(manifest, cluster)?.any_internal_target()?;
     let listener = Listener::named(manifest, target)?;
-    let addresses = endpoints(manifest, listener.any_redis_cluster()?);
+
+    Cluster::named(manifest, listener.any_redis_cluster()?)
+}
+
+fn link_options(redis: Cluster<'_>) -> BTreeSet<&'static str> {
+    let mut options: BTreeSet<_> = redis.redis_credentials().map(|(name, _)| name).collect();
+    if redis.node().get("transport_socket").is_some() {
+        options.insert("TLS");
+    }
+    if redis.is_redis_cluster() {
+        options.insert("the type for a Redis Cluster");
+    }
+
+    options
+}
+
+fn redis_behind_link(manifest: &Manifest, cluster: &str) -> Option<Server> {
+    let addresses = cluster_behind_link(manifest, cluster)?.socket_addresses();
 
     (!addresses.is_empty()).then_some(Server {
         addresses,

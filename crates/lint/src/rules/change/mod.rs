@@ -1,8 +1,11 @@
 //! Finds what a change of the configuration does to the retries of earlier requests, for `run` and `validate --against`.
 
 pub mod against;
+mod browsers;
 mod deployment;
+mod inputs;
 mod key_age;
+mod listener;
 mod protect;
 mod rule;
 mod store;
@@ -13,6 +16,7 @@ use std::time::Duration;
 use idempotency::config::{Config, Rule, shown};
 
 pub use self::deployment::{Deployment, plugin_name};
+pub use self::rule::key_headers;
 
 /// A configuration, before or after the change.
 #[derive(Clone, Copy)]

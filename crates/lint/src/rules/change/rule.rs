@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use idempotency::config::{
-    FingerprintSpec, KeyFormat, KeyPart, KeySource, KeySyntax, MissingKey, Mode, OnAbandoned, Rule,
-    Scope, ScopePart, Unprotectable,
+    FingerprintSpec, KeyFormat, KeyPart, KeySource, KeySyntax, MissingKey, Mode, OnAbandoned,
+    OnFailure, Rule, Scope, ScopePart, Unprotectable,
 };
 use idempotency::request::key_sources::places;
 
@@ -41,6 +41,19 @@ pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
     changes.extend(mcp_change(old, new));
     changes.extend(key_age::compare(old, new));
 
+    if old.execute_timeout().is_some() && new.execute_timeout().is_none() {
+        changes.push(Change::possible(
+            Kind::Policy,
+            "execution",
+            format!(
+                "rule {}: its requests now run inline, so {}",
+                old.name,
+                price_of_inline(new)
+            ),
+            format!("keep execution: detached in rule {}", new.name),
+        ));
+    }
+
     if (old.on_abandoned, new.on_abandoned) == (OnAbandoned::Retain, OnAbandoned::Takeover) {
         changes.push(Change::possible(
             Kind::Policy,
@@ -54,6 +67,15 @@ pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
     }
 
     changes
+}
+
+/// What happens to a request of this rule that runs inline, and to its retry.
+pub(super) fn price_of_inline(rule: &Rule) -> &'static str {
+    if rule.on_unknown == OnFailure::Release {
+        "a client that gives up cancels its request, and its retry runs again"
+    } else {
+        "a client that gives up cancels its request, and its retry gets 424"
+    }
 }
 
 /// Finds the changes that give the same request another store key, or none.
@@ -270,7 +292,7 @@ fn limit_changes(old: &Rule, new: &Rule) -> Vec<Change> {
     let is_stricter = (old.key.syntax, new.key.syntax) == (KeySyntax::Lenient, KeySyntax::Strict);
 
     let mut changes = Vec::new();
-    if is_stricter && reads_key_from_header(old) {
+    if is_stricter && !key_headers(old).is_empty() {
         changes.push(narrower_limit(
             old,
             "key.syntax",
@@ -317,14 +339,6 @@ fn limit_changes(old: &Rule, new: &Rule) -> Vec<Change> {
     changes
 }
 
-/// Whether any part of the rule's key comes from a header.
-fn reads_key_from_header(rule: &Rule) -> bool {
-    key_sources(rule)
-        .iter()
-        .flat_map(|source| &source.0)
-        .any(|part| matches!(part, KeyPart::Header(_)))
-}
-
 /// Whether `max_scope_length` applies to this part of a scope.
 fn has_length_limit(part: &ScopePart) -> bool {
     !matches!(
@@ -350,7 +364,7 @@ fn narrower_limit(old: &Rule, setting: &'static str, result: &str) -> Change {
     )
 }
 
-fn scope_parts(rule: &Rule) -> &[ScopePart] {
+pub(super) fn scope_parts(rule: &Rule) -> &[ScopePart] {
     match &rule.scope {
         Scope::Shared => &[],
         Scope::Parts(parts) => parts,
@@ -364,4 +378,19 @@ fn key_sources(rule: &Rule) -> BTreeSet<KeySource> {
     }
 
     rule.key_from.iter().cloned().collect()
+}
+
+/// The headers from which a rule reads its key, or a part of it.
+pub fn key_headers(rule: &Rule) -> Vec<&str> {
+    if rule.key_from.is_empty() {
+        return vec![&rule.header];
+    }
+
+    let mut headers = Vec::new();
+    for part in rule.key_from.iter().flat_map(|source| &source.0) {
+        if let KeyPart::Header(name) = part {
+            headers.push(name.as_str());
+        }
+    }
+    headers
 }

@@ -66,6 +66,8 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
                 ));
             }
 
+            changes.extend(link_change(old, new));
+
             let mut losses = Vec::new();
             if before.key_prefix != after.key_prefix {
                 losses.push(Loss::certain("store.redis.key_prefix"));
@@ -90,6 +92,26 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
     }
 
     changes
+}
+
+/// Returns a change if the link has lost something without which its Redis may refuse it.
+fn link_change(old: Version<'_>, new: Version<'_>) -> Option<Change> {
+    let before = old.deployment.link_options.as_ref()?;
+    let after = new.deployment.link_options.as_ref()?;
+    let lost: Vec<&str> = before.difference(after).copied().collect();
+    if lost.is_empty() {
+        return None;
+    }
+
+    Some(Change::possible(
+        Kind::Store,
+        "store",
+        format!(
+            "the cluster of Redis no longer has {}: if Redis needs that, all covered requests and their retries get 503",
+            lost.join(" and ")
+        ),
+        "keep it: `envoy-snippet` needs its options for Redis each time",
+    ))
 }
 
 /// Words a loss of records as a change, which is certain unless the loss has a condition.

@@ -1,0 +1,159 @@
+//! Compares the result of `envoy-snippet` with the files of `--against`, and with the one that it
+//! replaces.
+
+use std::path::{Path, PathBuf};
+
+use idempotency_lint::{Code, Finding, Severity, compare_file};
+use idempotency_manifest::{File, InputError, Span};
+use serde_json::{Map, Value, json};
+
+use super::args::Args;
+use crate::exit::Failure;
+use crate::output::{Output, error_line};
+use crate::run_file::RunLoader;
+
+#[derive(Default)]
+pub struct Comparison {
+    /// The most harmful one last.
+    findings: Vec<Finding>,
+    notes: Vec<String>,
+}
+
+impl Comparison {
+    /// Only the files of `--against` can cause an error: a script that names none relies on the
+    /// exit code and on the new file.
+    pub fn new(args: &Args, replaced: Option<&Path>, text: &str) -> Result<Self, Failure> {
+        let is_replaced =
+            |path: &Path| replaced.is_some_and(|replaced| is_same_file(path, replaced));
+        let name = replaced.unwrap_or("-".as_ref()).display().to_string();
+        let new = || File {
+            name: name.clone(),
+            bytes: text.as_bytes().to_vec(),
+        };
+        let mut comparison = Self::default();
+
+        let mut against = args.against.clone();
+        let is_replaced_named = against.iter().any(|path| is_replaced(path));
+        let has_old_file = replaced.is_some_and(has_content);
+        if is_replaced_named && !has_old_file {
+            against.retain(|path| !is_replaced(path));
+            let note = format!("there is no earlier {name}, so nothing is compared with it");
+            comparison.notes.push(note);
+        }
+        comparison.add(compare(new(), &against, args)?);
+
+        if let Some(replaced) = replaced.filter(|_| has_old_file && !is_replaced_named) {
+            let mut found = compare(new(), &[replaced.to_owned()], args)
+                .unwrap_or_else(|error| not_compared(&error, args));
+            for finding in &mut found.findings {
+                finding.severity = Severity::Warning;
+            }
+            comparison.add(found);
+        }
+
+        comparison.findings.sort_by_key(|finding| finding.severity);
+        comparison.findings.reverse();
+        Ok(comparison)
+    }
+
+    pub fn has_error(&self) -> bool {
+        self.findings
+            .iter()
+            .any(|finding| finding.severity == Severity::Error)
+    }
+
+    /// Prints the notes, and without `--json` the findings.
+    pub fn print(&self, output: &Output) {
+        for note in &self.notes {
+            output.print_error(&format!("note: {note}"));
+        }
+        if output.json {
+            return;
+        }
+
+        for finding in &self.findings {
+            if finding.severity == Severity::Error {
+                output.print_error(&error_line(describe(finding)));
+            } else {
+                output.warn(&describe(finding));
+            }
+        }
+    }
+
+    /// Adds the findings to the output of `--json`, also to its `warnings` if it has those.
+    pub fn add_to(&self, report: &mut Map<String, Value>) {
+        if let Some(warnings) = report.get_mut("warnings").and_then(Value::as_array_mut) {
+            for finding in &self.findings {
+                warnings.push(json!({ "line": null, "message": describe(finding) }));
+            }
+        }
+
+        report.insert("findings".to_owned(), json!(self.findings));
+    }
+
+    fn add(&mut self, found: idempotency_lint::Comparison) {
+        for finding in found.findings {
+            let is_same = |known: &Finding| known.identity() == finding.identity();
+            if !self.findings.iter().any(is_same) {
+                self.findings.push(finding);
+            }
+        }
+
+        for error in found.allow_errors {
+            if !self.notes.contains(&error) {
+                self.notes.push(error);
+            }
+        }
+    }
+}
+
+fn compare(
+    new: File,
+    old: &[PathBuf],
+    args: &Args,
+) -> Result<idempotency_lint::Comparison, InputError> {
+    let mut loader = RunLoader::default();
+
+    compare_file(new, old, &args.allow, &mut |file, plugin| {
+        loader.complete(file, plugin)
+    })
+}
+
+/// The result for a replaced file that can't be read.
+fn not_compared(error: &InputError, args: &Args) -> idempotency_lint::Comparison {
+    let mut found = idempotency_lint::Comparison::default();
+
+    if !args
+        .allow
+        .iter()
+        .any(|code| code == Code::NotCompared.name())
+    {
+        found.findings.push(Finding::new(
+            Severity::Warning,
+            Code::NotCompared,
+            ("", Span::NONE),
+            format!("the old file is not compared, so retries of earlier requests may run again: {error}"),
+            "give --against the configuration that is running".to_owned(),
+        ));
+    }
+    found
+}
+
+fn describe(finding: &Finding) -> String {
+    format!(
+        "{} [{}]\n  -> {}",
+        finding.message, finding.code, finding.advice
+    )
+}
+
+fn has_content(path: &Path) -> bool {
+    path.metadata()
+        .is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0)
+}
+
+/// Whether both paths lead to one file, which need not exist.
+fn is_same_file(left: &Path, right: &Path) -> bool {
+    let resolve = |path: &Path| path.canonicalize().or_else(|_| std::path::absolute(path));
+
+    matches!((resolve(left), resolve(right)), (Ok(left), Ok(right)) if left == right)
+}

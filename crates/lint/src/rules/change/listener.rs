@@ -1,0 +1,170 @@
+//! Compares the listener around a filter: what it does to retries without any change of the rules.
+
+use std::collections::BTreeMap;
+
+use idempotency::config::{Config, Mode, Rule};
+use idempotency_manifest::{Manifest, Span};
+
+use super::rule::price_of_inline;
+use super::{browsers, inputs};
+use crate::codes::Code;
+use crate::model::envoy::{ConnectionManager, HttpFilter};
+use crate::paths::overlap::RuleSet;
+use crate::paths::route_table;
+use crate::report::Report;
+
+/// A filter in its connection manager.
+#[derive(Clone, Copy)]
+pub struct Site<'m> {
+    pub manifest: &'m Manifest,
+    pub manager: ConnectionManager<'m>,
+    /// The filter's index in `http_filters`.
+    pub position: usize,
+    pub config: &'m Config,
+}
+
+/// How a route treats the requests of an enforced rule.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Treatment {
+    Detached,
+    /// The rule is detached, but the route is not.
+    Inline,
+    /// The route switches the filter off.
+    Unfiltered,
+}
+
+struct CoveredRoute<'m> {
+    treatment: Treatment,
+    rule: &'m Rule,
+    path: String,
+    span: Span,
+}
+
+/// The routes by their domains and their condition on the path. That leaves out the conditions by
+/// which `--into` splits a route.
+type CoveredRoutes<'m> = BTreeMap<String, Vec<CoveredRoute<'m>>>;
+
+/// Reports what the new filter's listener does worse than that of the old one.
+pub fn compare(old: Site<'_>, new: Site<'_>, report: &mut Report) {
+    if old.config.enforced_rules().next().is_some() {
+        compare_routes(old, new, report);
+        inputs::compare(old, new, report);
+    }
+
+    browsers::compare(old, new.manifest, new.manager, report);
+}
+
+/// Reports that `manager` takes the place of the old filter's, and has no filter.
+pub fn report_removal(
+    old: Site<'_>,
+    manifest: &Manifest,
+    manager: ConnectionManager<'_>,
+    report: &mut Report,
+) {
+    if let Some(listener) = manager.listener()
+        && old.config.enforced_rules().next().is_some()
+    {
+        report.error(
+            Code::ChangedCoverage,
+            (manager.path(), manager.span()),
+            format!(
+                "{} no longer has the filter, so retries of earlier requests run again",
+                listener.title()
+            ),
+            "keep the filter there, also in --listener. If the requests need no protection any more, first let their clients \
+             stop retrying",
+        );
+    }
+
+    browsers::compare(old, manifest, manager, report);
+}
+
+fn compare_routes(old: Site<'_>, new: Site<'_>, report: &mut Report) {
+    if old.manager.routes(old.manifest).is_none() {
+        return;
+    }
+    let before = covered_routes(old);
+    let had_detached_route = before
+        .values()
+        .flatten()
+        .any(|route| route.treatment == Treatment::Detached);
+
+    for (requests, routes) in covered_routes(new) {
+        let earlier = before.get(&requests).map(Vec::as_slice).unwrap_or_default();
+
+        for treatment in [Treatment::Inline, Treatment::Unfiltered] {
+            let is_treated = |route: &&CoveredRoute<'_>| route.treatment == treatment;
+            let Some(route) = routes.iter().rfind(is_treated) else {
+                continue;
+            };
+            let is_as_before = earlier.iter().any(|route| is_treated(&route));
+            if !is_as_before && (had_detached_route || treatment == Treatment::Unfiltered) {
+                report_route(route, report);
+            }
+        }
+    }
+}
+
+fn report_route(route: &CoveredRoute<'_>, report: &mut Report) {
+    let at = (route.path.as_str(), route.span);
+    let name = &route.rule.name;
+
+    if route.treatment == Treatment::Unfiltered {
+        let message = format!(
+            "a route now switches the filter off for requests of rule {name}, so retries of earlier ones run again"
+        );
+        let advice = "remove the filter from the route's typed_per_filter_config";
+        report.warn(Code::ChangedRoute, at, message, advice);
+    } else {
+        let message = format!(
+            "a route now runs requests of rule {name} inline, so {}",
+            price_of_inline(route.rule)
+        );
+        let advice = "follow the warning of `envoy-snippet --into` that says why it runs inline";
+        report.warn(Code::ChangedRoute, at, message, advice);
+    }
+}
+
+fn covered_routes(site: Site<'_>) -> CoveredRoutes<'_> {
+    let mut routes = CoveredRoutes::new();
+    let Some(table) = site.manager.routes(site.manifest) else {
+        return routes;
+    };
+    let entry = site.manager.http_filters().get(site.position).copied();
+    let rules = RuleSet::new(site.config);
+
+    route_table::walk(&table.node, site.config, |visited| {
+        let route = visited.route();
+        let is_enforced = |rule: &Rule| rule.mode == Mode::Enforce;
+        let is_detached = |rule: &Rule| is_enforced(rule) && rule.execute_timeout().is_some();
+
+        let (treatment, (_, rule)) = if !visited.runs(entry) {
+            (Treatment::Unfiltered, visited.find(&rules, is_enforced))
+        } else if route.lacks_detached_mark(&site.config.execute_if) {
+            (Treatment::Inline, visited.find(&rules, is_detached))
+        } else {
+            (Treatment::Detached, visited.find(&rules, is_detached))
+        };
+
+        if let Some(rule) = rule.filter(|_| route.action().is_some()) {
+            let domains: Vec<&str> = visited.host().domains().collect();
+            let requests = format!("{domains:?} {}", route.condition().path_as_json());
+            routes.entry(requests).or_default().push(CoveredRoute {
+                treatment,
+                rule,
+                path: format!("{}{}", table.path, visited.path),
+                span: route.span(),
+            });
+        }
+    });
+
+    routes
+}
+
+impl<'m> Site<'m> {
+    pub fn filters_in_front(self) -> Vec<HttpFilter<'m>> {
+        let mut filters = self.manager.http_filters();
+        filters.truncate(self.position);
+        filters
+    }
+}
