@@ -180,6 +180,12 @@ metrics! {
         ShadowNotKeptReplies = "shadow.not_kept_replies",
         /// Shadow mode: would have been refused before it ran, also because the store is full.
         ShadowRejected = "shadow.rejected",
+        /// Shadow mode: requests that Envoy tried more than once. Under `enforce`, the client gets the result of the first
+        /// attempt that reaches the service.
+        ShadowSeveralAttempts = "shadow.several_attempts",
+        /// Shadow mode: requests of which it can't say what would have happened. The store gave no usable answer to the
+        /// claim, or the request ended before its body or could not be read.
+        ShadowUnchecked = "shadow.unchecked",
         /// Duplicates that waited for the first execution.
         Waited = "waited",
         /// Duplicates that waited until `wait_timeout`.

@@ -148,11 +148,12 @@ impl<H: Host> Worker<H> {
     /// Refuses a covered request that can't be claimed, because the host gives no headers or no
     /// random owner. In shadow mode the request passes.
     fn on_unreadable(&mut self, stream: StreamId, rule: &Rc<Rule>) -> (Action, Option<ExchangeId>) {
+        let host = &mut self.shared.host;
         if rule.mode == Mode::Shadow {
+            host.count(Counter::ShadowUnchecked, 1);
             return (Action::Continue, None);
         }
 
-        let host = &mut self.shared.host;
         host.count(Counter::HostErrors, 1);
 
         let context =

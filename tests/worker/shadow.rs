@@ -32,6 +32,8 @@ fn under_shadow_everything_passes_and_what_would_have_been_is_counted() {
         (Counter::ShadowReplayed, 1),
         (Counter::ShadowMismatches, 1),
         (Counter::ShadowRejected, 1),
+        (Counter::ShadowSeveralAttempts, 0),
+        (Counter::ShadowUnchecked, 0),
         (Counter::Executed, 0),
         (Counter::Replayed, 0),
     ] {
@@ -77,6 +79,30 @@ fn a_shadow_ignores_its_store() {
         ),
         ("200 x", 1)
     );
+    assert_eq!(proxy.count(Counter::ShadowUnchecked), 1);
+}
+
+#[test]
+fn a_request_that_ends_before_its_body_is_counted_as_unchecked() {
+    let mut proxy = with_rule(json!({"mode": "shadow"}));
+    let id = proxy.begin(&Request::post("k", ""));
+    proxy.request_body(id, "the first half", false);
+    proxy.respond(id, 200, "x");
+
+    assert_eq!(proxy.executions.len(), 1);
+    assert_eq!(proxy.count(Counter::ShadowExecuted), 0);
+    assert_eq!(proxy.count(Counter::ShadowUnchecked), 1);
+}
+
+#[test]
+fn several_attempts_are_counted_even_if_the_response_overtakes_the_store() {
+    let mut proxy = with_remote_store(json!({"mode": "shadow"}));
+    for (key, attempts) in [("once", 1), ("twice", 2)] {
+        let id = proxy.post(key, "b");
+        proxy.respond_as(id, ("via_upstream", Some(attempts)), 201);
+    }
+
+    assert_eq!(proxy.count(Counter::ShadowSeveralAttempts), 1);
 }
 
 #[test]

@@ -157,7 +157,12 @@ impl Shadow {
             | Event::ReaderUnavailable(_)
             | Event::RequestAltered
             | Event::Executed(_) => cx.count(Counter::UnexpectedEvents),
-            Event::RequestUnreadable => return State::Done,
+            Event::RequestUnreadable => {
+                if matches!(self.phase, Phase::Hashing { .. }) {
+                    cx.count(Counter::ShadowUnchecked);
+                }
+                return State::Done;
+            }
             Event::RequestBody { chunk, end, .. } => self.on_request_body(chunk, end, cx),
             Event::RequestTrailers { .. } => self.request_claim(cx),
             Event::StoreAnswered(answer) => self.on_store_answered(answer, cx),
@@ -402,13 +407,18 @@ impl Shadow {
             }
             Err(StoreError::Full) => return self.report_quota(QuotaError::Full, cx),
             Err(StoreError::OverShare) => return self.report_quota(QuotaError::OverShare, cx),
-            Err(StoreError::Unreadable) => (Counter::StoreErrors, "store_unreadable"),
+            Err(StoreError::Unreadable) => return self.report_store_error("store_unreadable", cx),
             Err(StoreError::Unavailable | StoreError::Interrupted) => {
-                (Counter::StoreErrors, "store_unavailable")
+                return self.report_store_error("store_unavailable", cx);
             }
         };
 
         self.report_answer(counter, outcome, cx);
+    }
+
+    fn report_store_error(&self, outcome: &str, cx: &mut StepContext<'_>) {
+        cx.count(Counter::ShadowUnchecked);
+        self.report_answer(Counter::StoreErrors, outcome, cx);
     }
 
     fn report_quota(&self, why: QuotaError, cx: &mut StepContext<'_>) {
@@ -467,7 +477,7 @@ impl Shadow {
     ) {
         let encoded = cx.env.inflate(response).unwrap_or_default();
         let Ok(stored) = StoredResponse::decode(&encoded) else {
-            return self.report_answer(Counter::StoreErrors, "store_unreadable", cx);
+            return self.report_store_error("store_unreadable", cx);
         };
 
         // The only header of a shadow record is the hash of its request's raw body.
@@ -499,6 +509,11 @@ impl Shadow {
         end: bool,
         cx: &mut StepContext<'_>,
     ) {
+        // This response hides those of earlier attempts, which `enforce` would have stored.
+        if facts.attempts.is_some_and(|attempts| attempts > 1) {
+            cx.count(Counter::ShadowSeveralAttempts);
+        }
+
         match response_source(facts, self.rule.trust_route_retries) {
             ResponseSource::Upstream => {}
             ResponseSource::NotSent => return self.end_claim(Outcome::NotSent, Kept::Nothing, cx),
@@ -584,7 +599,11 @@ impl Shadow {
         }
 
         match &self.phase {
-            Phase::Hashing { .. } | Phase::Comparing(_) => self.phase = Phase::Done,
+            Phase::Hashing { .. } => {
+                cx.count(Counter::ShadowUnchecked);
+                self.phase = Phase::Done;
+            }
+            Phase::Comparing(_) => self.phase = Phase::Done,
             Phase::Asking { ended: None, .. } | Phase::Holding(_) => {
                 self.end_claim(outcome, Kept::Nothing, cx)
             }

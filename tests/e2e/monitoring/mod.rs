@@ -1,4 +1,5 @@
 //! Metrics, alerts, access logs and traces.
 
 pub mod observability;
+pub mod shadow_check;
 pub mod telemetry;

@@ -1,0 +1,128 @@
+//! The function `check` of docs/operate/roll-out.md passes only on evidence.
+
+use serde_json::{Value, json};
+use testkit::*;
+
+const H1: Protocol = Protocol::Http1;
+const NO_EVIDENCE: &str = "NO EVIDENCE: no request was claimed in the store\n";
+
+/// Runs the function as the page has it, and returns what it prints.
+fn check(envoy: &Envoy) -> String {
+    let page = files::read("docs/operate/roll-out.md");
+    let block = page
+        .split("```sh\n")
+        .find(|block| block.starts_with("check() {"));
+    let function = block.unwrap().split("```").next().unwrap();
+
+    let script = format!(
+        "{function}check http://{}/stats/prometheus",
+        envoy.admin_addr()
+    );
+    process::run(std::process::Command::new("sh").args(["-c", &script]))
+}
+
+async fn assert_check_prints(envoy: &Envoy, expected: &str) {
+    eventually(expected, async || check(envoy) == expected).await;
+}
+
+fn in_shadow() -> Value {
+    plugin_with(json!({"mode": "shadow"}))
+}
+
+async fn pay(envoy: &Envoy, origin: &Origin, path: &str) -> (u16, usize) {
+    let (key, request) = new_payment(path);
+    let response = ask(envoy, H1, &request).await;
+    (response.status, origin.executions_of(&key))
+}
+
+mod also_native {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn no_traffic_is_no_evidence_and_a_retry_that_hides_a_500_is_named() {
+        let retrying = json!({
+            "match": {"prefix": "/"},
+            "route": {"cluster": "origin", "retry_policy": {"retry_on": "5xx"}},
+        });
+        let builder = Envoy::builder().plugin(in_shadow()).routes(vec![retrying]);
+        let (envoy, origin) = builder.with_origin().await;
+        assert_eq!(check(&envoy), NO_EVIDENCE);
+
+        assert_eq!(pay(&envoy, &origin, "/pay").await, (200, 1));
+        assert_check_prints(&envoy, "PASS: 1 claimed\n").await;
+
+        let replies = vec![Reply::status(500), Reply::status(201)];
+        origin.on("/flaky", Behaviour::Sequence(replies));
+        assert_eq!(pay(&envoy, &origin, "/flaky").await, (201, 2));
+        assert_check_prints(&envoy, "shadow_several_attempts 1\nNOT YET: 2 claimed\n").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_redis_that_refuses_the_filter_or_has_gone_fails_the_check() {
+        let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
+        redis.command("ACL SETUSER default -eval -evalsha").await;
+        let relay = Relay::to(redis.addr()).await;
+        let builder = Envoy::builder()
+            .workers(1)
+            .plugin(on_redis(in_shadow(), Pace::STEADY))
+            .origin_addr(origin.addr());
+        let envoy = linked(builder, relay.addr(), Pace::STEADY).start().await;
+
+        assert_eq!(pay(&envoy, &origin, "/pay").await, (200, 1));
+        let refused = format!("store_errors 1\nshadow_unchecked 1\n{NO_EVIDENCE}");
+        assert_check_prints(&envoy, &refused).await;
+
+        redis.command("ACL SETUSER default +eval +evalsha").await;
+        eventually("a claim", async || {
+            pay(&envoy, &origin, "/pay").await;
+            envoy.metric("shadow.executed").await > 0
+        })
+        .await;
+
+        let unchecked = envoy.metric("shadow.unchecked").await;
+        relay.cut();
+        assert_eq!(pay(&envoy, &origin, "/pay").await, (200, 1));
+        envoy
+            .wait_metric("shadow.unchecked", unchecked + 1, PATIENCE)
+            .await;
+        assert!(check(&envoy).contains("NOT YET"));
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_hidden_counter_and_a_key_that_no_rule_covers_fail_the_check() {
+        let hidden = json!({"exclusion_list": {"patterns": [{"suffix": ".store_errors"}]}});
+        let (envoy, origin) = Envoy::builder()
+            .plugin(json!({"store": in_shadow()["store"], "rules": [rule_for("pay", json!({"mode": "shadow"}))]}))
+            .bootstrap_patch(json!({"stats_config": {"stats_matcher": hidden}}))
+            .with_origin()
+            .await;
+
+        for path in ["/pay", "/other"] {
+            assert_eq!(pay(&envoy, &origin, path).await, (200, 1));
+        }
+        let expected = "store_errors is missing\nbypassed_key_ignored 1\nNOT YET: 1 claimed\n";
+        assert_check_prints(&envoy, expected).await;
+    }
+}
+
+mod wasm_only {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_crashed_vm_fails_the_check() {
+        let builder = Envoy::builder().workers(1).wasm(Wasm::TestHooks);
+        let (envoy, origin) = builder.plugin(in_shadow()).with_origin().await;
+        assert_eq!(pay(&envoy, &origin, "/pay").await, (200, 1));
+
+        let trapping = new_payment("/pay").1.header("x-test-fault", "trap");
+        let _ = send_once(envoy.addr(), H1, &trapping).await;
+        // Envoy notices the crash with the next request.
+        let _ = send_once(envoy.addr(), H1, &new_payment("/pay").1).await;
+
+        let printed = check(&envoy);
+        assert!(
+            printed.contains("_vm_reload_") && printed.contains("NOT YET"),
+            "{printed}"
+        );
+    }
+}
