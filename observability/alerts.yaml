@@ -4,8 +4,7 @@
 # `critical` says that a request may have run twice, or that requests are refused: look now. `warning`: open a
 # ticket, and look today.
 #
-# Envoy's own metrics have the plugin's name, which must contain `idempotency`. Istio makes it NAMESPACE.NAME. Several
-# plugins can match, and Prometheus can't take the rate of several names, so `sum without ()` adds them up first.
+# No alert selects its metrics by a pattern, which Google's managed Prometheus refuses. Only the last group does.
 groups:
 - name: idempotency
   rules:
@@ -131,17 +130,30 @@ groups:
 
   - alert: IdempotencyRecordNeedsDecision
     # A failure counts when it happens, and an abandoned record with its first 424. `increase` misses what was counted
-    # before the first scrape, so any count also fires if its series is new, or if its Envoy has just started.
+    # before the first scrape, so any count also fires if its series is new, or if its Envoy has just started. A series
+    # is new only after a gap of 10 minutes: `increase` sees across a shorter one.
     expr: |
-      increase(sum without () ({__name__=~"idempotency_retained_.+|idempotency_failed_replies"})[15m:10s]) > 0
+      increase(idempotency_retained_status[15m]) > 0 or increase(idempotency_retained_timeout[15m]) > 0
+      or increase(idempotency_retained_reset[15m]) > 0 or increase(idempotency_retained_truncated[15m]) > 0
+      or increase(idempotency_retained_client_gone[15m]) > 0 or increase(idempotency_retained_intermediary[15m]) > 0
+      or increase(idempotency_retained_replaced[15m]) > 0 or increase(idempotency_retained_redirected[15m]) > 0
+      or increase(idempotency_retained_forgotten[15m]) > 0 or increase(idempotency_failed_replies[15m]) > 0
+      or (idempotency_retained_status > 0 unless count_over_time(idempotency_retained_status[10m] offset 15m))
+      or (idempotency_retained_timeout > 0 unless count_over_time(idempotency_retained_timeout[10m] offset 15m))
+      or (idempotency_retained_reset > 0 unless count_over_time(idempotency_retained_reset[10m] offset 15m))
+      or (idempotency_retained_truncated > 0 unless count_over_time(idempotency_retained_truncated[10m] offset 15m))
+      or (idempotency_retained_client_gone > 0 unless count_over_time(idempotency_retained_client_gone[10m] offset 15m))
+      or (idempotency_retained_intermediary > 0 unless count_over_time(idempotency_retained_intermediary[10m] offset 15m))
+      or (idempotency_retained_replaced > 0 unless count_over_time(idempotency_retained_replaced[10m] offset 15m))
+      or (idempotency_retained_redirected > 0 unless count_over_time(idempotency_retained_redirected[10m] offset 15m))
+      or (idempotency_retained_forgotten > 0 unless count_over_time(idempotency_retained_forgotten[10m] offset 15m))
+      or (idempotency_failed_replies > 0 unless count_over_time(idempotency_failed_replies[10m] offset 15m))
       or (
-        sum without () ({__name__=~"idempotency_retained_.+|idempotency_failed_replies"}) > 0
-        unless sum without () ({__name__=~"idempotency_retained_.+|idempotency_failed_replies"} offset 15m)
-      )
-      or (
-        sum without () ({__name__=~"idempotency_retained_.+|idempotency_failed_replies"}) > 0
-        and on (job, instance) envoy_server_uptime < 900
-      )
+        idempotency_retained_status > 0 or idempotency_retained_timeout > 0 or idempotency_retained_reset > 0
+        or idempotency_retained_truncated > 0 or idempotency_retained_client_gone > 0 or idempotency_retained_intermediary > 0
+        or idempotency_retained_replaced > 0 or idempotency_retained_redirected > 0 or idempotency_retained_forgotten > 0
+        or idempotency_failed_replies > 0
+      ) and on (job, instance) envoy_server_uptime < 900
     labels: { severity: warning }
     annotations:
       summary: 'A request behind {{ $labels.instance }} has an unknown outcome, and its key is blocked'
@@ -254,9 +266,9 @@ groups:
 
   - alert: IdempotencyVmFailed
     expr: |
-      increase(sum without () ({__name__=~"envoy_wasm_.*idempotency.*_vm_reload_success"})[10m:10s]) > 0
-      or increase(sum without () ({__name__=~"envoy_wasm_.*idempotency.*_vm_reload_failure"})[10m:10s]) > 0
-      or increase(sum without () ({__name__=~"envoy_wasm_.*idempotency.*_vm_reload_backoff"})[10m:10s]) > 0
+      increase(envoy_wasm_idempotency_vm_reload_success[10m]) > 0
+      or increase(envoy_wasm_idempotency_vm_reload_failure[10m]) > 0
+      or increase(envoy_wasm_idempotency_vm_reload_backoff[10m]) > 0
       or increase(idempotency_panics[10m]) > 0
     labels: { severity: critical }
     annotations:
@@ -266,9 +278,7 @@ groups:
 
   - alert: IdempotencyFilterAbsent
     # The filter defines its metrics as it loads; Envoy defines those of the plugin also where its VM failed.
-    expr: |
-      sum without () ({__name__=~"envoy_wasm_.*idempotency.*_vm_reload"})
-      unless on (job, instance) idempotency_executed
+    expr: envoy_wasm_idempotency_vm_reload unless on (job, instance) idempotency_executed
     for: 2m
     labels: { severity: critical }
     annotations:
@@ -305,3 +315,22 @@ groups:
       summary: 'settle on {{ $labels.instance }} can not read the store'
       description: 'It finds no new open records, so nobody asks about them, and IdempotencyRecordsStayOpen does not count them.'
       runbook_url: docs/runbooks/open-records.md
+
+# Envoy's own metrics have the plugin's name, which in a mesh only contains `idempotency`. This group records their sums
+# under the names that the alerts and the dashboard read. On Google's managed Prometheus, delete it: see
+# docs/operate/monitor.md#alerts.
+- name: idempotency-plugin-names
+  interval: 15s
+  rules:
+  - record: envoy_wasm_idempotency_vm_reload
+    expr: sum without () ({__name__=~"envoy_wasm_(.+idempotency.*|idempotency.+)_vm_reload"})
+    labels: { plugin: other }
+  - record: envoy_wasm_idempotency_vm_reload_success
+    expr: sum without () ({__name__=~"envoy_wasm_(.+idempotency.*|idempotency.+)_vm_reload_success"})
+    labels: { plugin: other }
+  - record: envoy_wasm_idempotency_vm_reload_failure
+    expr: sum without () ({__name__=~"envoy_wasm_(.+idempotency.*|idempotency.+)_vm_reload_failure"})
+    labels: { plugin: other }
+  - record: envoy_wasm_idempotency_vm_reload_backoff
+    expr: sum without () ({__name__=~"envoy_wasm_(.+idempotency.*|idempotency.+)_vm_reload_backoff"})
+    labels: { plugin: other }

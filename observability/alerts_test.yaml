@@ -350,6 +350,42 @@ tests:
   - expr: count(ALERTS{alertname="IdempotencyRecordNeedsDecision",alertstate="firing"}) or vector(0)
     eval_time: 22m
     exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyRecordNeedsDecision stays quiet
+  # An old failure, and one missed scrape.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_retained_status{job="envoy",instance="a"}', values: '3x19 stale 3x29' }
+  promql_expr_test:
+  - expr: count(count_over_time(ALERTS{alertname="IdempotencyRecordNeedsDecision",alertstate="firing"}[30m])) or vector(0)
+    eval_time: 48m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyRecordNeedsDecision stays quiet
+  # An old failure, and eight minutes without a scrape.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_retained_status{job="envoy",instance="a"}', values: '3x19 stale _x7 3x21' }
+  promql_expr_test:
+  - expr: count(count_over_time(ALERTS{alertname="IdempotencyRecordNeedsDecision",alertstate="firing"}[30m])) or vector(0)
+    eval_time: 48m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyRecordNeedsDecision fires
+  # The failure came in those minutes.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_retained_status{job="envoy",instance="a"}', values: '3x19 stale _x7 4x21' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyRecordNeedsDecision",alertstate="firing"}) or vector(0)
+    eval_time: 29m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyRecordNeedsDecision fires
+  # The failure came in a gap that is too long for `increase`.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_retained_status{job="envoy",instance="a"}', values: '3x19 stale _x19 4x9' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyRecordNeedsDecision",alertstate="firing"}) or vector(0)
+    eval_time: 47m
+    exp_samples: [ { labels: '{}', value: 1 } ]
 - name: IdempotencyFailedRecordsRising fires
   interval: 1m
   input_series:

@@ -60,10 +60,7 @@ fn series() -> BTreeSet<String> {
 }
 
 fn names_in(expr: &str) -> BTreeSet<String> {
-    // One name stands for each pattern.
-    expr.replace(".*idempotency.*", "idempotency")
-        .replace("retained_.+", "retained_status")
-        .split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+    expr.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
         .filter(|word| word.starts_with("idempotency_") || word.starts_with("envoy_"))
         .map(str::to_owned)
         .collect()
@@ -78,6 +75,9 @@ struct Alert {
 
 fn alerts() -> Vec<Alert> {
     let rules = read("observability/alerts.yaml");
+    let (rules, _) = rules
+        .split_once("- name: idempotency-plugin-names")
+        .unwrap();
     let alerts: Vec<Alert> = rules
         .split("  - alert: ")
         .skip(1)
@@ -179,6 +179,34 @@ fn the_alert_on_failed_records_adds_up_every_reason() {
             "{term}: in the share, and in the number"
         );
     }
+}
+
+#[test]
+fn the_alert_on_a_single_record_watches_every_reason_in_each_way() {
+    let alert = alerts()
+        .into_iter()
+        .find(|alert| alert.name == "IdempotencyRecordNeedsDecision")
+        .unwrap();
+
+    for name in metrics().into_keys() {
+        if !name.starts_with("retained.") && name != "failed_replies" {
+            continue;
+        }
+
+        let name = in_prometheus(name);
+        assert!(alert.text.contains(&format!("increase({name}[15m]) > 0")));
+        assert!(alert.text.contains(&format!("{name}[10m] offset 15m")));
+        assert_eq!(alert.text.matches(&format!("{name} > 0")).count(), 2);
+    }
+}
+
+/// Google's managed Prometheus refuses such a query.
+#[test]
+fn no_alert_and_no_panel_selects_a_metric_by_a_pattern() {
+    for alert in alerts() {
+        assert!(!alert.text.contains("__name__"), "{}", alert.name);
+    }
+    assert!(!read("observability/dashboard.json").contains("__name__"));
 }
 
 #[test]

@@ -46,10 +46,7 @@ fn filled_in(expr: &str, window: &str) -> String {
 
 /// Extracts the filter's metric names from an expression.
 fn names_in(expr: &str) -> BTreeSet<String> {
-    // One name stands for each pattern.
-    expr.replace(".*idempotency.*", "idempotency")
-        .replace("retained_.+", "retained_status")
-        .split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+    expr.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
         .filter(|word| word.starts_with("idempotency_") || word.starts_with("envoy_"))
         .map(str::to_owned)
         .collect()

@@ -192,7 +192,6 @@ fn hasty_rules(directory: &std::path::Path) -> std::path::PathBuf {
     for window in ["5m", "10m", "15m"] {
         rules = rules
             .replace(&format!("[{window}]"), &format!("[{WINDOW:?}]"))
-            .replace(&format!("[{window}:10s]"), &format!("[{WINDOW:?}:250ms]"))
             .replace(&format!("offset {window}"), &format!("offset {WINDOW:?}"));
     }
     rules = rules.replace("uptime < 900", &format!("uptime < {}", WINDOW.as_secs()));
