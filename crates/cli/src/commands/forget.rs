@@ -30,7 +30,7 @@ pub struct Args {
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let source = args
         .source
-        .load_source(args.target.config_choice(false), output)?;
+        .load_source_to_change(args.target.config_choice(false), output)?;
     let keys = args
         .target
         .keys(&source, args.change.skips_review(), output)?;

@@ -50,7 +50,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     check_stdin(args)?;
     let source = args
         .source
-        .load_source(args.target.config_choice(!args.release), output)?;
+        .load_source_to_change(args.target.config_choice(!args.release), output)?;
     let settings = args.target.settings(&source)?;
     let chosen_rule = settings
         .as_ref()

@@ -106,7 +106,7 @@ pub fn run(
     confirm(&question, args.yes, is_batch)?;
 
     let changed = apply_to_each(args, job, &wanted, is_batch, records, output)?;
-    let named = keys.keys.len() + keys.ambiguous;
+    let named = keys.keys.len() + keys.skipped;
     if is_batch {
         eprintln!("{changed} of {named} records changed");
     }

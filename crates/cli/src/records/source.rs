@@ -13,11 +13,12 @@ use idempotency_records::scan::bare_digits;
 use idempotency_records::seal;
 use idempotency_records::store::{Records, Store};
 
+use super::envoy_file;
 use crate::config_file;
 use crate::exit::Failure;
 use crate::output::Output;
 
-const STORE_OPTION: &str = "--store FILE|URL or --redis URL";
+pub(super) const STORE_OPTION: &str = "--store FILE|URL or --redis URL";
 
 /// The way to the store, and how long to wait for it.
 #[derive(Debug, clap::Args)]
@@ -45,6 +46,8 @@ pub struct Source {
     pub settings: Settings,
     pub store: Store,
     pub rules: Option<Rules>,
+    /// Whether the store is the one to which the configuration leads Envoy.
+    pub is_of_envoy: bool,
 }
 
 /// A configuration whose records are outside Envoy.
@@ -71,22 +74,61 @@ impl Args {
         } else {
             None
         };
-        let source = self.resolve(path.as_deref(), wanted.filter)?;
+        // Only a file that the user has named may choose the passwords that are read.
+        let follows_envoy = wanted.path.is_some();
+        let source = self.read_source(path.as_deref(), wanted.filter, follows_envoy)?;
 
         output.warn_of(&source.settings.warnings);
         if let Some(rules) = &source.rules {
             output.warn_of(&rules.warning);
+        }
+        if source.is_of_envoy {
+            source.announce(output);
+        }
+        Ok(source)
+    }
+
+    /// Like [`Self::load_source`], for a command that changes records. It always names the store.
+    pub fn load_source_to_change(
+        &self,
+        wanted: ConfigChoice<'_>,
+        output: &Output,
+    ) -> Result<Source, Failure> {
+        let source = self.load_source(wanted, output)?;
+        if !source.is_of_envoy {
+            source.announce(output);
         }
         Ok(source)
     }
 
     /// Like [`Self::load_source`], but with the file at `path` or none, and without printing anything.
     pub fn resolve(&self, path: Option<&Path>, filter: Option<&str>) -> Result<Source, Failure> {
+        self.read_source(path, filter, false)
+    }
+
+    /// With `follows_envoy`, a store that nothing else names is the one to which the file leads Envoy.
+    fn read_source(
+        &self,
+        path: Option<&Path>,
+        filter: Option<&str>,
+        follows_envoy: bool,
+    ) -> Result<Source, Failure> {
         let file = path
             .map(|path| ConfigFile::read(path, filter))
             .transpose()?;
         let run = file.as_ref().and_then(|file| file.run.as_ref());
-        let settings = Settings::resolve(&Given::from(&self.store), run, Client::Reader)?;
+
+        let of_envoy = match &file {
+            Some(file) if follows_envoy && run.is_none() && !self.store.is_named() => {
+                envoy_file::settings(file, &self.store.options)?
+            }
+            Some(_) | None => None,
+        };
+        let is_of_envoy = of_envoy.is_some();
+        let settings = match of_envoy {
+            Some(settings) => settings,
+            None => Settings::resolve(&Given::from(&self.store), run, Client::Reader)?,
+        };
 
         let Some(store) = settings.store.records(self.timeout)? else {
             return Err(missing_store(path));
@@ -100,6 +142,7 @@ impl Args {
             settings,
             store,
             rules,
+            is_of_envoy,
         })
     }
 }
@@ -141,17 +184,37 @@ impl Source {
         };
 
         // Without a configuration, the digits may be a whole key under an empty `key_prefix`.
-        if self.rules.is_none() {
-            let records = match records {
-                Some(records) => records,
-                None => records.insert(self.open()?),
-            };
-            if records.read(&digits)?.is_some() {
-                return Ok(Some(digits));
-            }
+        if self.rules.is_none() && self.has_record(&digits, records)? {
+            return Ok(Some(digits));
         }
 
         Ok(Some([self.key_prefix(), &digits].concat()))
+    }
+
+    /// Whether the store has this key. It opens the store into `records`, which further calls reuse.
+    pub fn has_record(
+        &self,
+        key: &str,
+        records: &mut Option<Box<dyn Records>>,
+    ) -> Result<bool, Failure> {
+        let records = match records {
+            Some(records) => records,
+            None => records.insert(self.open()?),
+        };
+        Ok(records.read(key)?.is_some())
+    }
+
+    /// Says on standard error which server or file has the records.
+    fn announce(&self, output: &Output) {
+        let origin = match &self.rules {
+            Some(rules) if self.is_of_envoy => format!(", which {} names", rules.path.display()),
+            Some(_) | None => String::new(),
+        };
+        output.print_error(&format!(
+            "using {} at {}{origin}",
+            self.store.kind().name(),
+            self.store.name()
+        ));
     }
 
     pub fn key_prefix(&self) -> &str {

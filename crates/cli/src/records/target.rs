@@ -12,8 +12,9 @@ use idempotency_manifest::File;
 use idempotency_records::locate::{CallerValues, ValueKind, caller_parts, part_name};
 use idempotency_records::scan::{Selection, pasted, shortened};
 
-use super::batch::{self, Keys, LOGGED_DIGITS};
+use super::batch::{self, Keys};
 use super::find::HINT;
+use super::row::{self, LOGGED_DIGITS, Name};
 use super::scan;
 use super::source::{ConfigChoice, Rules, Source};
 use crate::exit::Failure;
@@ -116,12 +117,13 @@ impl Args {
             return Ok(Keys {
                 keys: vec![self.key(source)?],
                 from_stdin: false,
-                ambiguous: 0,
+                skipped: 0,
             });
         }
 
-        let lines = String::from_utf8(File::read("-".as_ref())?.text_bytes()?.to_vec());
-        let lines = lines.map_err(|error| Failure::usage(format!("--redis-key -: {error}")))?;
+        // Names are ASCII, so the encoding of a row's other columns doesn't matter.
+        let input = File::read("-".as_ref())?;
+        let lines = String::from_utf8_lossy(input.text_bytes()?);
         batch::keys(&lines, source, output)
     }
 
@@ -136,14 +138,26 @@ impl Args {
     /// Returns the key of the selected record. This queries the store only to complete a name.
     pub fn key(&self, source: &Source) -> Result<String, Failure> {
         let settings = self.settings(source)?;
-        if let Some(key) = self.redis_key()
-            && let Some(whole) = scan_for_whole_key(key, source)?
-        {
+        let Some(text) = self.redis_key() else {
+            return self.locate(settings);
+        };
+
+        let names = row::names(text, source.key_prefix());
+        let digits = match names.as_deref() {
+            Ok([Name::Key(key)]) => return Ok(key.clone()),
+            Ok([Name::Digits(digits) | Name::ShortId(digits)]) => digits,
+            Ok([_, _, ..]) => {
+                return Err(Failure::usage(
+                    "this names several records: give one, or pass - and name them on standard input",
+                ));
+            }
+            Ok([]) | Err(_) => text,
+        };
+
+        if let Some(whole) = scan_for_whole_key(digits, source)? {
             return Ok(whole);
         }
-        if let Some(key) = self.redis_key()
-            && let Some(whole) = source.key_of_bare_digits(key, &mut None)?
-        {
+        if let Some(whole) = source.key_of_bare_digits(digits, &mut None)? {
             return Ok(whole);
         }
         self.locate(settings)

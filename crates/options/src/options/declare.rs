@@ -38,7 +38,8 @@ macro_rules! options {
             }
 
             /// These options, and for each that is not given that of `file`.
-            pub(crate) fn or(&self, file: &Self) -> Self {
+            #[must_use]
+            pub fn or(&self, file: &Self) -> Self {
                 Self { $($name: Clone::clone(if self.$name == <$type>::default() { &file.$name } else { &self.$name }),)* }
             }
         }

@@ -22,6 +22,8 @@ pub struct RedisStore {
     sentinel: Option<String>,
     pub(super) user: Option<String>,
     pub(super) password_file: Option<PathBuf>,
+    /// A password that the subcommand has found elsewhere. It replaces that of the environment.
+    pub given_password: Option<String>,
     ca_file: Option<PathBuf>,
     client_certificate: Option<PathBuf>,
     client_key: Option<PathBuf>,
@@ -53,6 +55,7 @@ impl RedisStore {
                 .redis_password_file
                 .clone()
                 .or_else(|| options.store_password_file.clone()),
+            given_password: None,
             ca_file: options.redis_ca.clone(),
             client_certificate: options.redis_client_cert.clone(),
             client_key: options.redis_client_key.clone(),
@@ -148,8 +151,10 @@ impl RedisStore {
     pub(super) fn password(&self) -> Result<Option<String>, InputError> {
         match &self.password_file {
             Some(file) => read_password(file).map(Some).map_err(usage),
-            None => Ok(std::env::var(PASSWORD)
-                .ok()
+            None => Ok(self
+                .given_password
+                .clone()
+                .or_else(|| std::env::var(PASSWORD).ok())
                 .filter(|password| !password.is_empty())),
         }
     }
