@@ -12,4 +12,5 @@ rules:
   respond_timeout: 1s
   execute_timeout: 3s
   on_abandoned: retain
+  failed_ttl: 168h
   labels: [key, caller, error, { name: order, from: { body: "/order" } }]

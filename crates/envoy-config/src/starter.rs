@@ -15,6 +15,8 @@ use crate::timeouts::Timeouts;
 /// The range of `wait_timeout`.
 const MIN_WAIT: Duration = Duration::from_secs(1);
 const MAX_WAIT: Duration = Duration::from_mins(5);
+/// A failure on Friday must still be there after a long weekend.
+const TIME_TO_RESOLVE: Duration = Duration::from_hours(7 * 24);
 /// This length leaves room for a number within the 64 characters of a rule's name.
 const MAX_NAME_BYTES: usize = 56;
 
@@ -160,10 +162,15 @@ impl Starter<'_> {
         self.has_grpc || !self.head.run.is_empty()
     }
 
-    /// Whether the file raises `failed_ttl` to `record_ttl`. Left at a lower default, it would
-    /// cause a warning.
-    fn raises_failed_ttl(&self) -> bool {
-        self.record_ttl > FAILED_TTL
+    /// The file's `failed_ttl`, if the default is too short. Below `record_ttl`, that would cause a
+    /// warning.
+    fn failed_ttl(&self) -> Option<Duration> {
+        // The field `run` names a store in which an operator can find and resolve a failure.
+        if !self.head.run.is_empty() {
+            return Some(self.record_ttl.max(TIME_TO_RESOLVE));
+        }
+
+        (self.record_ttl > FAILED_TTL).then_some(self.record_ttl)
     }
 
     fn execute_timeout(&self) -> Duration {

@@ -90,6 +90,30 @@ fn a_failure_is_kept_as_long_as_a_response() {
 }
 
 #[test]
+fn a_store_in_which_failures_can_be_resolved_keeps_them_for_a_week() {
+    let scratch = Scratch::new();
+    let upstream = "--upstream http://127.0.0.1:1";
+    for (options, failed_ttl) in [
+        (upstream.to_owned(), Some(7)),
+        (format!("{upstream} --store redis://127.0.0.1:1"), Some(7)),
+        (format!("{upstream} --record-ttl 2d"), Some(7)),
+        (format!("{upstream} --record-ttl 30d"), Some(30)),
+        (format!("{upstream} --recipe checkout"), None),
+        ("--inline".to_owned(), None),
+    ] {
+        let line = format!("init - {options}");
+        let yaml = run(&line.split(' ').collect::<Vec<_>>()).expect(0, "").out;
+        let days = yaml
+            .lines()
+            .find_map(|line| line.trim().strip_prefix("failed_ttl: "))
+            .map(|text| idempotency::config::parse_duration(text).unwrap().as_secs() / 86_400);
+
+        assert_eq!(days, failed_ttl, "{options}");
+        run(&["validate", "--strict", &scratch.put("week.yaml", &yaml)]).expect(0, "ok, rule");
+    }
+}
+
+#[test]
 fn a_shared_store_gets_advice_and_settle_gets_a_caller_that_is_no_secret() {
     let scratch = Scratch::new();
     let init = |options: &str| {

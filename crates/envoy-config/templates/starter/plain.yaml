@@ -13,9 +13,9 @@ defaults:
   {%- endif %}
   # How long a retry gets the stored response.
   record_ttl: {{ self::shown(*record_ttl) }}
-  {%- if self.raises_failed_ttl() %}
+  {%- if let Some(failed_ttl) = self.failed_ttl() %}
   # How long the retry of a failed request gets 424. After that, it runs again. Raise it with record_ttl.
-  failed_ttl: {{ self::shown(*record_ttl) }}
+  failed_ttl: {{ self::shown(failed_ttl.clone()) }}
   {%- endif %}
   {%- if is_inline %}
   # Responses stream. A client that disconnects cancels its request, and its retry gets 424.

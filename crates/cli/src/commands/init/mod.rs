@@ -56,7 +56,8 @@ pub struct Args {
     /// Replace the file if it exists.
     #[arg(long, display_order = 100)]
     force: bool,
-    /// How long a retry gets the stored response, or the 424 of a failure [default: 24h, or the recipe's].
+    /// How long a retry gets the stored response, and at least how long it gets the 424 of a failure [default: 24h, or the
+    /// recipe's].
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, help_heading = "Records")]
     record_ttl: Option<Duration>,
     /// How many new keys per second the embedded store must sustain [default: 10, or less if a recipe keeps them beyond a day].
