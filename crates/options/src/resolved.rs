@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use envoy_config::address::Address;
-use idempotency::config::{ConfigError, ConfigWarning};
+use envoy_config::run::ForwardedKey;
+use idempotency::config::{Config, ConfigError, ConfigWarning};
 use idempotency_manifest::{InputError, Loaded, Plugin};
 
 use crate::completion::{Completed, Provided};
@@ -192,12 +193,24 @@ impl Settings {
             .and_then(|url| Address::parse_upstream(url).ok());
         let is_upstream_tls = upstream.is_some_and(|address| address.is_tls);
 
-        Provided {
+        let provided = Provided {
             is_upstream_tls,
             passes_server: true,
             ..self.provided()
-        }
-        .check_for_run(plugin)
+        };
+        let completed = provided.check_for_run(plugin)?;
+
+        self.forwarded_key(&completed.config)
+            .map_err(|error| vec![error.in_file()])?;
+        Ok(completed)
+    }
+
+    /// What `forward_key_as` does under these rules, if it is given.
+    pub fn forwarded_key(&self, config: &Config) -> Result<Option<ForwardedKey>, InvalidOption> {
+        let name = self.options.forward_key_as.as_deref();
+        name.map(|name| ForwardedKey::new(name, config))
+            .transpose()
+            .map_err(|why| InvalidOption::new("forward_key_as", why))
     }
 
     /// What the options add to a file under any subcommand. `check_for_run` sets the two fields

@@ -186,6 +186,7 @@ fn fixed_configuration(setup: &Setup<'_>, plugin: &Plugin, envoy: &Path, folder:
             metadata_key: metadata_key(&plugin.config).unwrap_or_default().to_owned(),
         }),
         is_transparent: proxy.is_transparent,
+        forwarded_key: plugin.forwarded_key.clone(),
         admin: proxy.admin,
         upstream: proxy.upstream.clone(),
         redis: setup.redis.as_ref().map(|redis| run::Redis {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use envoy_config::client_limit;
 use envoy_config::defaults::TIMEOUT;
+use envoy_config::run::ForwardedKey;
 use idempotency::config::{Config, ConfigWarning, InFlight};
 use idempotency_lint::{allowed_warnings, rule_warnings};
 use idempotency_manifest::{File, Node};
@@ -24,6 +25,8 @@ pub struct Plugin {
     pub timeout: Duration,
     /// The longest `execute_timeout`.
     pub execute_timeout: Option<Duration>,
+    /// What `--forward-key-as` does under these rules.
+    pub forwarded_key: Option<ForwardedKey>,
 }
 
 impl Plugin {
@@ -63,6 +66,9 @@ impl Plugin {
         let client_timeout = setup.options.proxy.timeouts.client;
         let timeout = client_timeout.unwrap_or_else(|| default_timeout(&config));
 
+        let forwarded_key = setup.settings.forwarded_key(&config);
+        let forwarded_key = forwarded_key.map_err(|error| error.on_command_line())?;
+
         Ok(Self {
             json,
             config,
@@ -70,6 +76,7 @@ impl Plugin {
             warnings,
             timeout,
             execute_timeout,
+            forwarded_key,
         })
     }
 

@@ -5,6 +5,7 @@ mod callers;
 mod connections;
 mod console;
 mod file;
+mod forwarded_key;
 mod forwarding;
 mod grpc;
 mod init;

@@ -143,13 +143,13 @@ pub fn forwarded_names(config: &Config) -> BTreeSet<&str> {
 }
 
 /// Whether the name has only letters, digits, `-` and `_`, so that a template needn't escape it.
-fn is_plain_name(name: &str) -> bool {
+pub(super) fn is_plain_name(name: &str) -> bool {
     name.bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
 /// The headers in a rule's scope, key and fingerprint.
-fn header_names(rule: &Rule) -> Vec<&str> {
+pub(super) fn header_names(rule: &Rule) -> Vec<&str> {
     let mut names = Vec::new();
 
     for part in scope_parts(rule) {

@@ -11,6 +11,7 @@
 
 mod clusters;
 pub(crate) mod jwt;
+mod key;
 mod listener;
 mod routes;
 
@@ -23,6 +24,7 @@ use idempotency::config::Config;
 
 pub use self::clusters::Redis;
 pub use self::jwt::{Jwt, Keys};
+pub use self::key::ForwardedKey;
 pub use self::listener::{Trust, forwarded_names, has_peer_as_caller};
 use self::routes::{Limit, RoutesFile};
 use crate::address::Address;
@@ -45,6 +47,8 @@ pub struct Run {
     pub jwt: Option<Jwt>,
     /// Whether paths stay as they are sent, and requests that no rule covers have no time limit.
     pub is_transparent: bool,
+    /// `None` if the service gets the key as the client has sent it.
+    pub forwarded_key: Option<ForwardedKey>,
     /// The address of the admin interface; without one, it is on `paths.admin_socket`.
     pub admin: Option<SocketAddr>,
     /// The service.
@@ -177,6 +181,7 @@ impl Run {
         RoutesFile {
             name,
             upstream: &self.upstream,
+            forwarded_key: self.forwarded_key.as_ref(),
             protocols: grpc_flags,
             limits,
             idle: Seconds::Millis(idle),

@@ -2,6 +2,7 @@
 
 use askama::Template;
 
+use super::key::ForwardedKey;
 use crate::address::Address;
 use crate::blocks::{Routes, Scalar, Seconds};
 
@@ -16,6 +17,7 @@ pub const NO_HOST: &str = ".";
 pub struct RoutesFile<'a> {
     pub name: &'static str,
     pub upstream: &'a Address,
+    pub forwarded_key: Option<&'a ForwardedKey>,
     /// Whether a route is for gRPC calls, in the order of the routes.
     pub protocols: &'static [bool],
     pub limits: Vec<Limit>,

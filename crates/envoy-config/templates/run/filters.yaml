@@ -19,6 +19,11 @@ http_filters:
 - {% filter indent(2) %}{% include "run/jwt-client.yaml" %}{% endfilter %}
 {%- endif %}
 {%- endif %}
+{%- if let Some(key) = run.forwarded_key %}
+{%- if !key.compared.is_empty() %}
+- {% filter indent(2) %}{% include "run/one-key.yaml" %}{% endfilter %}
+{%- endif %}
+{%- endif %}
 - name: idempotency
   config_discovery:
     config_source:

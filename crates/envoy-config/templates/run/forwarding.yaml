@@ -11,6 +11,10 @@ early_header_mutation_extensions:
     mutations:
     - remove_on_match: { key_matcher: { prefix: x-envoy- } }
     - remove_on_match: { key_matcher: { prefix: x-idempotency-forwarded- } }
+    {%- if let Some(key) = run.forwarded_key %}
+    # Only the routes may set the header in which the service gets the key.
+    - remove_on_match: { key_matcher: { safe_regex: { regex: "{{ key.name_pattern() }}" } } }
+    {%- endif %}
     {%- match peers %}
     {%- when Peers::Trusted(_) %}
     # If Envoy itself believed the peer, the scheme and x-envoy-external-address would change, and with them fingerprints and

@@ -1,6 +1,10 @@
 resources:
 - "@type": type.googleapis.com/envoy.config.route.v3.RouteConfiguration
   name: {{ name }}
+  {%- if let Some(key) = forwarded_key %}
+  # Envoy removes these after the virtual host has copied the key.
+  request_headers_to_remove: [{% for header in key.removed %}"{{ header }}"{% if !loop.last %}, {% endif %}{% endfor %}]
+  {%- endif %}
   virtual_hosts:
   {%- for is_hostless in [false, true] %}
   {%- if *is_hostless %}
@@ -13,6 +17,12 @@ resources:
   - name: payments
     domains: ["*"]
   {%- endif %}
+    {%- if let Some(key) = forwarded_key %}
+    request_headers_to_add:
+    {%- for source in key.sources %}
+    - { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: "{{ key.name }}", value: "%REQ({{ source }})%" } }
+    {%- endfor %}
+    {%- endif %}
     routes:
     {%- for limit in limits %}
     {%- for is_grpc in protocols %}

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use envoy_config::address::Address;
-use envoy_config::run::Keys;
+use envoy_config::run::{ForwardedKey, Keys};
 use ipnet::IpNet;
 use serde_json::json;
 
@@ -56,6 +56,11 @@ options! {
         /// not even those of loopback do.
         #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = parse_peers, help_heading = NETWORK)]
         trusted_proxy: Vec<Peers> = list(parse_peers).comment("Whose X-Forwarded-* headers reach the service, besides loopback's."),
+
+        /// Give the service the key in this header, and remove Idempotency-Key, with which a proxy written in Go may send a
+        /// request twice.
+        #[arg(long, value_name = "HEADER", value_parser = ForwardedKey::parse_name, help_heading = NETWORK)]
+        forward_key_as: Option<String> = value(ForwardedKey::parse_name).comment("The service gets the key in this header alone."),
 
         /// Serve HTTPS and HTTP/2 with the certificate chain in this PEM file. A renewal needs no restart.
         #[arg(long, value_name = "FILE", help_heading = NETWORK)]

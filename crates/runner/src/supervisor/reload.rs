@@ -168,6 +168,11 @@ impl Supervisor<'_> {
         if rule_refusal.is_some() {
             return rule_refusal;
         }
+        if new.forwarded_key != self.plugin.forwarded_key {
+            let why = "with forward_key_as, other headers for the key need a new Envoy: undo the change, or restart the \
+                       command to apply it";
+            return Some(why.to_owned());
+        }
         if new.run != self.plugin.run {
             let why = "a change under `run` needs a new Envoy: undo it, or restart the command to apply it";
             return Some(why.to_owned());

@@ -1,0 +1,133 @@
+//! `run --forward-key-as`.
+
+use testkit::grpc::new_call;
+use testkit::{Origin, Protocol, Request, new_payment, send_once, unique_key};
+
+use super::running::{Running, url};
+use crate::configuration::Scratch;
+use crate::records::command::{run, run_in};
+
+const RULES: &str = "\
+defaults: { scope: [{ header: x-account-id }], fingerprint: { authority: host } }
+rules:
+- { name: inline, match: { path: { prefix: /inline } }, grpc: protect }
+- { name: detached, match: { path: { prefix: /detached } }, execution: detached, grpc: protect }
+- { name: shadow, match: { path: { prefix: /shadow } }, mode: shadow }
+- { name: own, match: { path: { prefix: /own } }, header: X-Order-Key, execution: detached }
+- { name: hook, match: { path: { prefix: /hook } }, key: { from: [{ header: webhook-id }] } }
+";
+const NAME: &str = "x-operation-key";
+
+/// The last request had the key under the new name alone, and no other has had it.
+fn assert_renamed(origin: &Origin, key: &str) {
+    let seen = origin.requests().pop().unwrap();
+    assert_eq!(seen.header_lines(NAME), [key.as_bytes()], "{}", seen.path);
+    for name in [
+        "idempotency-key",
+        "x-idempotency-key",
+        "x-order-key",
+        "x_operation_key",
+    ] {
+        assert_eq!(seen.header(name), None, "{} {name}", seen.path);
+    }
+    assert_eq!(origin.executions(|seen| seen.header(NAME) == Some(key)), 1);
+}
+
+fn with_forgeries(request: Request) -> Request {
+    request
+        .header("X-Operation-Key", "forged")
+        .header("x_operation_key", "forged")
+        .header("x-idempotency-key", "forged")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_service_gets_the_key_only_under_the_new_name_and_records_stay_the_same() {
+    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let file = scratch.put("rules.yaml", RULES);
+    let store = scratch.path().join("records.db");
+    let options = ["--config", &file, "--store", store.to_str().unwrap()];
+
+    let mut running = Running::start(&url(&origin), &options).await;
+    let (earlier_key, earlier) = new_payment("/detached");
+    let first = running.ask(&earlier).await;
+    running.signal(libc::SIGTERM);
+    assert_eq!(running.exit_code().await, Some(0));
+
+    let options = [&options[..], &["--forward-key-as", "X-Operation-Key"]].concat();
+    let running = Running::start(&url(&origin), &options).await;
+    assert!(first.ran() && running.ask(&earlier).await.replays(&first));
+    assert_eq!(origin.executions_of(&earlier_key), 1);
+
+    for path in ["/inline", "/detached", "/shadow", "/uncovered"] {
+        let (key, payment) = new_payment(path);
+        let payment = with_forgeries(payment);
+        let first = running.ask(&payment).await;
+        if ["/inline", "/detached"].contains(&path) {
+            assert!(running.ask(&payment).await.replays(&first), "{path}");
+        }
+        assert_renamed(&origin, &key);
+
+        let (key, call) = new_call(&format!("{path}.Payments/Pay"));
+        let answer = send_once(running.addr, Protocol::Http2, &with_forgeries(call)).await;
+        assert_eq!(answer.unwrap().grpc_status(), Some(0), "{path}");
+        assert_renamed(&origin, &key);
+    }
+
+    for (path, header) in [("/own", "x-order-key"), ("/hook", "webhook-id")] {
+        let key = unique_key();
+        let request = with_forgeries(Request::post(path).header(header, &key));
+
+        let ambiguous = running.ask(&request.clone().key("forged")).await;
+        assert_eq!(ambiguous.status, 400, "{path}");
+        assert_eq!(running.ask(&request).await.status, 200, "{path}");
+        assert_renamed(&origin, &key);
+    }
+    let hook = origin.requests().pop().unwrap();
+    assert_eq!(hook.header("webhook-id"), hook.header(NAME));
+
+    running
+        .ask(&Request::post("/uncovered").header(NAME, "forged"))
+        .await;
+    assert_eq!(origin.requests().pop().unwrap().header(NAME), None);
+
+    scratch.put(
+        "rules.yaml",
+        &format!("{RULES}- {{ name: new, header: x-new }}"),
+    );
+    running
+        .wait_output("other headers for the key need a new Envoy")
+        .await;
+}
+
+#[test]
+fn a_name_that_would_not_help_or_would_do_harm_is_refused() {
+    let init = ["init", "-", "--upstream", "http://127.0.0.1:1"];
+    for (name, why) in [
+        ("X-Idempotency-Key", "a proxy in Go resends"),
+        ("x-IDEMPOTENCY-key", "a proxy in Go resends"),
+        ("Idempotency-Key", "a proxy in Go resends"),
+        ("x_idempotency_key", "letters, digits and hyphens"),
+        ("", "letters, digits and hyphens"),
+        ("a: b", "letters, digits and hyphens"),
+        ("Authorization", "a meaning of its own"),
+        ("connection", "a meaning of its own"),
+        ("x-envoy-retry-on", "a meaning of its own"),
+        ("X-Account-Id", "rule default reads the header x-account-id"),
+    ] {
+        run(&[&init[..], &["--forward-key-as", name]].concat()).expect(2, why);
+    }
+
+    let scratch = Scratch::new();
+    let yaml = run(&[&init[..], &["--forward-key-as", "X-Operation-Key"]].concat()).out;
+    let validate = |yaml: &str| {
+        scratch.put("idempotency.yaml", yaml);
+        run_in(
+            scratch.path(),
+            &["validate", "--strict", "idempotency.yaml"],
+        )
+    };
+    validate(&yaml).expect(0, "ok");
+    validate(&yaml.replace(NAME, "X-Idempotency-Key")).expect(1, "a proxy in Go resends");
+    validate(&yaml.replace("execution: detached", "execution: detached_direct"))
+        .expect(1, "can't rename a header");
+}
