@@ -1,6 +1,5 @@
 //! Decides whether the running Envoy takes a changed configuration, and with which warnings.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use envoy_config::buffer_limit;
@@ -85,33 +84,28 @@ pub fn refusal(
     ))
 }
 
-/// Why `new` doesn't find the records that were written under the `earlier` configurations, which are JSON.
-pub fn hidden_records(earlier: &[String], new: &Config) -> BTreeSet<String> {
-    let earlier = earlier
-        .iter()
-        .filter_map(|json| idempotency::config::load(json.as_bytes()).ok());
-    let losses = earlier
-        .flat_map(|old| changes(&old, new))
-        .filter(|change| is_refused(change.kind));
-    losses.map(|change| change.message).collect()
+/// Says for each change from `old` to `new` what it does to retries of earlier requests.
+pub fn effects(old: &Config, new: &Config) -> Vec<String> {
+    changes(old, new).into_iter().map(describe).collect()
 }
 
 /// Returns a warning for each way in which `new` treats retries of earlier requests worse.
 pub fn consequences(history: &History, old: &Config, new: &Config) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for change in history.changes(old, new) {
-        if change.kind == Kind::Fingerprint {
-            warnings.push(format!("{}: {}", change.message, change.advice));
-        } else {
-            warnings.push(change.message);
-        }
-    }
-
+    let changes = history.changes(old, new);
+    let mut warnings: Vec<String> = changes.into_iter().map(describe).collect();
     warnings.dedup();
     warnings
 }
 
-fn changes(old: &Config, new: &Config) -> Vec<Change> {
+fn describe(change: Change) -> String {
+    if change.kind == Kind::Fingerprint {
+        format!("{}: {}", change.message, change.advice)
+    } else {
+        change.message
+    }
+}
+
+pub fn changes(old: &Config, new: &Config) -> Vec<Change> {
     let deployment = &Deployment::without_overrides();
     change::compare(
         Version {

@@ -7,7 +7,6 @@ use idempotency_sql_store::{Engine, Location, Opened, Purpose};
 use idempotency_store_service::Local;
 
 use crate::error::Error;
-use crate::plugin::Plugin;
 
 /// How long a drop waits for the database to close. Acknowledged writes are safe even if it
 /// doesn't.
@@ -21,18 +20,13 @@ pub struct Database {
     pub size_limit: Option<u64>,
     /// The ways in which it can lose records, each as a sentence about "it".
     pub risks: Vec<String>,
-    /// The earlier configurations of which it may still have records, as JSON.
-    pub(crate) earlier: Vec<String>,
     /// `None` once it is closed.
     engine: Option<Engine>,
 }
 
 impl Database {
-    /// Opens or creates the database, notes the configuration in it, and reads the earlier ones.
-    pub(crate) fn open(
-        options: &idempotency_options::Database,
-        plugin: &Plugin,
-    ) -> Result<Self, Error> {
+    /// Opens or creates the database.
+    pub(crate) fn open(options: &idempotency_options::Database) -> Result<Self, Error> {
         let location = options.location.clone();
         let size_limit = options.size_limit;
         let Opened {
@@ -41,25 +35,13 @@ impl Database {
             risks,
         } = location.serve(Purpose::Run, size_limit)?;
 
-        // An error is ignored here, because a store that can't be written is reported as an outage.
-        let earlier = location
-            .follow_configuration(&plugin.json)
-            .unwrap_or_default();
-
         Ok(Self {
             location,
             is_new,
             size_limit,
             risks,
-            earlier,
             engine: Some(engine),
         })
-    }
-
-    /// Notes in the database that this configuration writes its records from now on. A failure is
-    /// ignored: a store that can't be written is reported as an outage.
-    pub(crate) fn set_config(&self, plugin: &Plugin) {
-        let _ = self.location.follow_configuration(&plugin.json);
     }
 
     pub(crate) fn take_new_risks(&self) -> Vec<String> {

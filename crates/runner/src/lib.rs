@@ -8,6 +8,7 @@
 //! 3. `envoy_binary` finds an Envoy, or downloads one.
 //! 4. `envoy_files` writes Envoy's listeners, routes and filter into a private folder.
 //! 5. `supervisor` waits for Envoy's start, gives it each change of the file, and drains it after a signal.
+//! 6. `journal` notes each configuration in the store, so that a later start can compare its own with it.
 //!
 //! The crate prints nothing: all that the user should know goes to a [`Reporter`] as an [`Event`].
 
@@ -24,6 +25,7 @@ mod envoy_files;
 mod error;
 mod event;
 mod http;
+mod journal;
 mod network;
 mod options;
 mod plugin;
@@ -107,7 +109,7 @@ pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
 
     // After all checks, so that a start that fails leaves no new file.
     if let Some(database) = options.database() {
-        setup.database = Some(Database::open(database, &plugin)?);
+        setup.database = Some(Database::open(database)?);
     }
 
     // From here on there is something to clean up, so a signal must not end the process.

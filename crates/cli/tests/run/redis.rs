@@ -66,7 +66,7 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
 
     let hashes_and_strings = redis
         .blocking()
-        .call(b"AUTH sesame\r\nSCAN 0 COUNT 100 TYPE hash\r\nSCAN 0 COUNT 100 TYPE string\r\n");
+        .call(b"AUTH sesame\r\nSCAN 0 MATCH *[0-9a-f] COUNT 100 TYPE hash\r\nSCAN 0 COUNT 100 TYPE string\r\n");
     let listed = String::from_utf8_lossy(&hashes_and_strings);
     assert!(
         listed

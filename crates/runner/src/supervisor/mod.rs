@@ -7,6 +7,7 @@
 
 mod conditions;
 mod drain;
+mod earlier;
 mod log;
 mod pace;
 mod refused_responses;
@@ -18,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use idempotency::config::Config;
 
+use self::earlier::Told;
 use self::pace::LogThrottle;
 use self::refused_responses::RefusedResponses;
 pub use self::reload::Watches;
@@ -31,6 +33,7 @@ use crate::envoy::Envoy;
 use crate::envoy_files::EnvoyFiles;
 use crate::error::Error;
 use crate::event::{Event, Reporter};
+use crate::journal::Journal;
 use crate::plugin::Plugin;
 use crate::settle::{PreparedSettle, Settle};
 use crate::signals::Signals;
@@ -55,6 +58,8 @@ pub struct Supervisor<'a> {
     /// The configuration with which Envoy started.
     first: Config,
     history: History,
+    journal: Journal<'a>,
+    told: Told,
     plugin: Plugin,
     /// How many filters Envoy was given after the first.
     version: usize,
@@ -126,6 +131,8 @@ impl<'a> Supervisor<'a> {
             signals,
             first,
             history: History::default(),
+            journal: Journal::new(setup),
+            told: Told::default(),
             plugin,
             version: 0,
             max_request_time,

@@ -84,7 +84,10 @@ impl Supervisor<'_> {
                     }
                     Err(why) => self.warn(&format!("the previous certificate stays in use: {why}")),
                 },
-                Err(Interruption::Deadline) => self.check_conditions(),
+                Err(Interruption::Deadline) => {
+                    self.check_conditions();
+                    self.renew_note();
+                }
                 Err(interruption) => return Err(interruption),
             }
         }
@@ -180,7 +183,7 @@ impl Supervisor<'_> {
         None
     }
 
-    /// Gives Envoy a checked configuration. If Envoy takes it, the database, the console and the
+    /// Gives Envoy a checked configuration. If Envoy takes it, the journal, the console and the
     /// settler get it too; otherwise the failure is reported.
     fn apply(&mut self, plugin: Plugin, name: &str) -> Result<(), Interruption> {
         self.max_request_time = self.max_request_time.max(plugin.hang_timeout());
@@ -198,9 +201,7 @@ impl Supervisor<'_> {
         }
 
         let old = std::mem::replace(&mut self.plugin, plugin);
-        if let Some(database) = &self.setup.database {
-            database.set_config(&self.plugin);
-        }
+        let followed = self.journal.follow(&self.plugin);
         if let Some(console) = &self.console {
             console.set_config(&self.plugin);
         }
@@ -211,7 +212,9 @@ impl Supervisor<'_> {
         self.reporter.event(Event::Reloaded { file: name });
         for consequence in change::consequences(&self.history, &old.config, &self.plugin.config) {
             self.warn(&consequence);
+            self.told.effects.insert(consequence);
         }
+        self.warn_of_earlier_records(&followed);
         self.report_warnings_and_held_log(&old.warnings);
         self.history.add(old.config, self.max_request_time);
         Ok(())

@@ -10,8 +10,8 @@ use crate::access_log::Contact;
 use crate::admin::Admin;
 use crate::console::ReservedConsole;
 use crate::event::{Event, Started};
+use crate::network;
 use crate::settle::PreparedSettle;
-use crate::{change, network};
 
 impl Supervisor<'_> {
     /// Waits until Envoy serves clients, starts the console and the settler, and reports the start
@@ -21,7 +21,14 @@ impl Supervisor<'_> {
         console: Option<ReservedConsole>,
         settle: Option<PreparedSettle>,
     ) -> Result<(), Interruption> {
-        let listen = self.wait_until_serving()?;
+        // While Envoy starts, so that no record is older than the note.
+        let followed = self.journal.follow(&self.plugin);
+        let listen = self.wait_until_serving().inspect_err(|interruption| {
+            // After a signal, Envoy may have served requests, and the stop finds that out.
+            if !matches!(interruption, Interruption::Signal) {
+                self.journal.leave(&self.plugin, false);
+            }
+        })?;
         let proxy = &self.setup.options.proxy;
 
         let opened = console
@@ -62,7 +69,7 @@ impl Supervisor<'_> {
         }
 
         self.report_warnings_and_held_log(&[]);
-        self.warn_of_hidden_records();
+        self.warn_of_earlier_records(&followed);
         self.warn_of_open_ports();
         self.warn_of_missing_jwks();
         self.warn_of_forwarding_headers();
@@ -110,20 +117,6 @@ impl Supervisor<'_> {
                 self.settle = Some(settle);
             }
             Err(why) => self.warn(&format!("--settle: no record is settled: {why}")),
-        }
-    }
-
-    /// Warns if the database may have records that this configuration no longer finds.
-    fn warn_of_hidden_records(&self) {
-        let Some(database) = &self.setup.database else {
-            return;
-        };
-        for why in change::hidden_records(&database.earlier, &self.plugin.config) {
-            self.warn(&format!(
-                "{} may have live records of an earlier configuration. Since that one, {why}. If this change is a slip, stop now \
-                 and undo it; if it undoes a slip, go on",
-                database.location
-            ));
         }
     }
 

@@ -1,0 +1,216 @@
+//! The start of `run` compares its configuration with the earlier ones on a shared store.
+
+use std::process::Command;
+
+use serde_json::{Value, json};
+use testkit::envoy::binary;
+use testkit::{Origin, Postgres, Redis, RedisCluster, new_payment};
+
+use super::running::{Running, url};
+use crate::configuration::Scratch;
+use crate::records::command::{command, run_with};
+
+const WARNING: &str = "may have live records of an earlier configuration";
+const NOT_NOTED: &str = "the configuration can't be noted in the store";
+/// The narrowest user in docs/deploy/redis.md, for records that are hashes.
+const FILTER_RIGHTS: &str =
+    "-@all ~idem:* +eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire";
+const SECRET: &str = "s3cret";
+
+/// A service, with the folder of its configuration.
+struct Service {
+    origin: Origin,
+    folder: Scratch,
+    store: String,
+}
+
+impl Service {
+    async fn new(store: &str) -> Self {
+        Self {
+            origin: Origin::start().await,
+            folder: Scratch::new(),
+            store: store.to_owned(),
+        }
+    }
+
+    /// Writes the configuration, with these settings in its rule and in `store.redis`.
+    fn write(&self, rule: &Value, redis: &Value) {
+        let mut config = json!({
+            "run": { "upstream": url(&self.origin), "listen": "127.0.0.1:0", "store": self.store },
+            "store": { "redis": redis },
+            "defaults": { "scope": [{ "header": "x-account-id" }, { "constant": SECRET }] },
+            "rules": [rule],
+        });
+        config["rules"][0]["name"] = json!("pay");
+        self.folder.put("idempotency.yaml", &config.to_string());
+    }
+
+    fn command(&self) -> Command {
+        let mut command = command(&["run", "--json"]);
+        self.prepare(&mut command);
+        command
+    }
+
+    fn prepare(&self, command: &mut Command) {
+        command
+            .current_dir(self.folder.path())
+            .env("ENVOY_PATH", binary());
+        if self.store.starts_with("redis://shop@") {
+            command.env("REDIS_PASSWORD", SECRET);
+        }
+    }
+
+    async fn start(&self, rule: &Value) -> Running {
+        self.write(rule, &json!({ "format": "hash" }));
+        Running::from_command(self.command()).await
+    }
+}
+
+/// Stops it, and returns its warnings about the note and about earlier configurations.
+async fn stop(mut running: Running) -> String {
+    running.signal(libc::SIGTERM);
+    assert_eq!(running.exit_code().await, Some(0));
+
+    let output = running.output();
+    let lines = output
+        .lines()
+        .filter(|line| line.contains(WARNING) || line.contains(NOT_NOTED));
+    lines.collect()
+}
+
+/// A changed scope is refused as a reload, and named at each start until it is undone. Another
+/// service on the store neither gets that warning nor takes it away.
+async fn assert_a_slip_is_named(store: &str) -> Service {
+    let (shop, other) = (Service::new(store).await, Service::new(store).await);
+    let (key, payment) = new_payment("/pay");
+    let slip = json!({ "scope": [{ "header": "x-account-id" }] });
+
+    let running = shop.start(&json!({})).await;
+    let first = running.ask(&payment).await;
+    shop.write(&slip, &json!({ "format": "hash" }));
+    running.wait_output("reload_failed").await;
+    assert_eq!(stop(running).await, "");
+
+    let neighbour = other.start(&json!({ "namespace": "other" })).await;
+    assert_eq!(stop(neighbour).await, "");
+
+    for _ in 0..2 {
+        let said = stop(shop.start(&slip).await).await;
+        assert!(
+            said.contains("another scope, so retries of earlier ones would run again"),
+            "{said}"
+        );
+        assert_eq!(said.matches(WARNING).count(), 1, "{said}");
+    }
+
+    let running = shop.start(&json!({})).await;
+    assert!(first.ran() && running.ask(&payment).await.replays(&first));
+    assert_eq!(shop.origin.executions_of(&key), 1);
+    assert_eq!(stop(running).await, "");
+    shop
+}
+
+fn assert_lists_one_record(shop: &Service) {
+    let listed = run_with(&["list"], b"", |command| shop.prepare(command)).expect(0, "completed");
+    let names = listed.out.lines().filter(|line| line.starts_with("idem:"));
+    assert_eq!(names.count(), 1, "{listed:?}");
+}
+
+async fn set_rights(redis: &Redis, rights: &str) {
+    let password = format!(">{SECRET}");
+    let user = ["ACL", "SETUSER", "shop", "on", &password, "resetkeys"];
+    let command: Vec<&str> = user.into_iter().chain(rights.split(' ')).collect();
+    assert_eq!(redis.ask(&command).await, "OK");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slip_is_named_on_redis_with_the_rights_of_the_filter_alone() {
+    let redis = Redis::start().await;
+    set_rights(&redis, FILTER_RIGHTS).await;
+    let shop = assert_a_slip_is_named(&format!("redis://shop@{}", redis.addr())).await;
+
+    let note = redis.command("HGET idem:run-configurations note").await;
+    assert!(note.contains("x-account-id") && !note.contains(SECRET));
+    let seconds = redis.ask(&["TTL", "idem:run-configurations"]).await;
+    let hours = seconds.parse::<u64>().unwrap() / 3600;
+    assert_eq!(hours, 24, "it outlasts the records, and no more");
+
+    set_rights(&redis, "+@all ~idem:*").await;
+    assert_lists_one_record(&shop);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slip_is_named_on_postgres_with_a_role_that_may_create_nothing() {
+    let postgres = Postgres::start();
+    postgres.sql(idempotency_sql_store::POSTGRES_SCHEMA);
+    postgres.sql(
+        "CREATE USER shop; GRANT USAGE ON SCHEMA idempotency_v1 TO shop;
+        GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA idempotency_v1 TO shop",
+    );
+    let store = format!("postgres://shop@{}/postgres", postgres.addr());
+    let shop = assert_a_slip_is_named(&store).await;
+    assert_lists_one_record(&shop);
+
+    postgres.sql("REVOKE INSERT, UPDATE ON idempotency_v1.records FROM shop");
+    let said = stop(shop.start(&json!({ "namespace": "new" })).await).await;
+    assert!(
+        said.contains(NOT_NOTED) && said.contains("another namespace"),
+        "{said}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_a_cluster_the_note_follows_a_reload_and_outlasts_a_kill_and_its_prefix() {
+    let cluster = RedisCluster::start(&[]).await;
+    let shop = Service::new(&format!("redis://{}", cluster.addrs()[0])).await;
+    let prefix = json!({ "key_prefix": "shop:" });
+
+    shop.write(&json!({ "mode": "shadow" }), &prefix);
+    let mut running = Running::from_command(shop.command()).await;
+    shop.write(&json!({}), &prefix);
+    running.wait_output("reloaded").await;
+    assert!(running.ask(&new_payment("/pay").1).await.ran());
+    running.signal(libc::SIGKILL);
+    assert_eq!(running.exit_code().await, None);
+
+    let fingerprint = json!({ "fingerprint": { "headers": ["x-a"] } });
+    shop.write(&fingerprint, &json!({ "key_prefix": "moved:" }));
+    let running = Running::from_command(shop.command()).await;
+
+    let said = stop(running).await;
+    for effect in [
+        "another store.redis.key_prefix would lose the records",
+        "retries of earlier ones get 422",
+    ] {
+        assert_eq!(said.matches(effect).count(), 1, "{said}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_redis_that_refuses_the_note_only_causes_a_warning() {
+    let redis = Redis::start().await;
+    // Only the names of records, which end in a hexadecimal digit.
+    set_rights(&redis, "+@all ~idem:*[0-9a-f]").await;
+    let shop = Service::new(&format!("redis://shop@{}", redis.addr())).await;
+
+    let running = shop.start(&json!({})).await;
+    let (key, payment) = new_payment("/pay");
+    let first = running.ask(&payment).await;
+    assert!(first.ran() && running.ask(&payment).await.replays(&first));
+    assert_eq!(shop.origin.executions_of(&key), 1);
+    assert_eq!(stop(running).await.matches(NOT_NOTED).count(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rule_that_was_off_at_the_start_is_compared_when_a_reload_enforces_it() {
+    let shop = Service::new("records.db").await;
+    let running = shop.start(&json!({})).await;
+    assert!(running.ask(&new_payment("/pay").1).await.ran());
+    assert_eq!(stop(running).await, "");
+
+    let running = shop.start(&json!({ "mode": "off" })).await;
+    running.wait_output("no longer enforced").await;
+    shop.write(&json!({ "namespace": "new" }), &json!({ "format": "hash" }));
+    running.wait_output("reloaded").await;
+    assert!(stop(running).await.contains("another namespace"));
+}

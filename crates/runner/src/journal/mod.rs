@@ -1,0 +1,227 @@
+//! Notes in the store under which configurations its records were written, since a store key doesn't tell.
+//!
+//! An SQLite file serves one process, and keeps such a list itself. Redis and PostgreSQL are
+//! shared, so they get one *note* with an *entry* for each configuration of each service. Every
+//! instance changes it by compare-and-swap.
+
+#![allow(
+    clippy::disallowed_methods,
+    reason = "a real process runs in real time"
+)]
+
+mod in_postgres;
+mod in_redis;
+mod note;
+mod service;
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::time::{Duration, Instant};
+
+use idempotency::config::Config;
+use idempotency_lint::change::longest_life;
+use idempotency_records::time::millis;
+use idempotency_sql_store::Location;
+use serde_json::Value;
+
+use self::note::{Instance, LEASE, Note};
+pub use self::service::Earlier;
+use self::service::{Service, digest};
+use crate::Setup;
+use crate::error::Error;
+use crate::plugin::Plugin;
+
+/// How long to wait for the store. The supervisor does nothing else meanwhile.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a write is tried while other instances get in between.
+const ATTEMPTS: usize = 32;
+/// Two renewals in a row may fail before the lease ends.
+const RENEWAL_PAUSE: Duration = Duration::from_secs(LEASE.as_secs() / 3);
+const RETRY_PAUSE: Duration = Duration::from_secs(30);
+
+pub struct Journal<'a> {
+    setup: &'a Setup<'a>,
+    instance: Instance,
+    /// `None` until the first configuration is followed, and for SQLite.
+    next_renewal: Option<Instant>,
+}
+
+/// What a visit to the store has brought. A store may give the note, and refuse its change.
+#[derive(Default)]
+pub struct Followed {
+    pub earlier: Vec<Earlier>,
+    pub failure: Option<Error>,
+}
+
+/// A connection to the place of the note.
+trait Place {
+    /// Returns the note's content, which is empty if there is none, and the store's time in
+    /// milliseconds.
+    fn read(&mut self) -> Result<(Vec<u8>, u64), Error>;
+
+    /// Writes a note that is kept for `life`, unless it has changed since the latest read. Returns
+    /// whether it did.
+    fn replace(&mut self, content: &[u8], life: Duration) -> Result<bool, Error>;
+
+    /// Returns the contents of the notes under other values of `key_prefix`, as far as it finds them.
+    fn read_others(&mut self) -> Vec<Vec<u8>>;
+
+    /// Whether the store is known to have no record.
+    fn is_empty(&mut self) -> bool;
+}
+
+impl<'a> Journal<'a> {
+    pub fn new(setup: &'a Setup<'a>) -> Self {
+        Self {
+            setup,
+            instance: Instance {
+                id: RandomState::new().hash_one(std::process::id()),
+                service: Service::new(setup.options),
+            },
+            next_renewal: None,
+        }
+    }
+
+    /// Notes that this configuration writes the records from now on, and returns the service's
+    /// other configurations whose records may still exist.
+    pub fn follow(&mut self, plugin: &Plugin) -> Followed {
+        if let Some(database) = &self.setup.database
+            && matches!(database.location, Location::File(_))
+        {
+            return follow_in_file(&database.location, plugin);
+        }
+
+        let settings = without_secrets(&plugin.json);
+        let instance = &self.instance;
+        // The search takes the store's time, so one that refuses the note isn't searched again.
+        let is_start = self.next_renewal.is_none();
+        let mut earlier = Vec::new();
+        let written = self.change_note(&plugin.config, |note, place, now| {
+            if is_start && !note.knows(&instance.service) {
+                for content in place.read_others() {
+                    note.adopt(&content, &instance.service, now);
+                }
+            }
+            // Records from before the first entry are taken for those of its configuration.
+            let has_records = !note.knows(&instance.service) && !place.is_empty();
+
+            note.enter(instance, &settings, life(plugin), has_records, now);
+            earlier = instance.service.earlier(note, &settings);
+        });
+
+        let pause = match written {
+            Ok(()) => RENEWAL_PAUSE,
+            Err(_) => RETRY_PAUSE,
+        };
+        self.next_renewal = Some(Instant::now() + pause);
+        Followed {
+            earlier,
+            failure: written.err(),
+        }
+    }
+
+    /// Whether it is time to follow the running configuration again, so that its entry stays.
+    pub fn needs_renewal(&self) -> bool {
+        self.next_renewal.is_some_and(|time| time <= Instant::now())
+    }
+
+    /// Notes that this instance has ended. A failure does no harm, because its lease runs out.
+    pub fn leave(&self, plugin: &Plugin, has_written: bool) {
+        if self.next_renewal.is_none() {
+            return;
+        }
+
+        let _ = self.change_note(&plugin.config, |note, _, now| {
+            note.leave(&self.instance, has_written, now);
+        });
+    }
+
+    /// Reads the note, lets `change` edit it, and writes it back. Does nothing for the embedded store.
+    fn change_note(
+        &self,
+        config: &Config,
+        mut change: impl FnMut(&mut Note, &mut dyn Place, u64),
+    ) -> Result<(), Error> {
+        let Some(mut place) = self.connect(config)? else {
+            return Ok(());
+        };
+
+        for _ in 0..ATTEMPTS {
+            let (content, now) = place.read()?;
+            let mut note = Note::parse(&content, now).ok_or_else(|| {
+                Error::store("this version can't read the note that the store has")
+            })?;
+
+            change(&mut note, &mut *place, now);
+            if place.replace(&note.to_bytes(), note.life(now))? {
+                return Ok(());
+            }
+        }
+        Err(Error::store("other instances keep changing the note"))
+    }
+
+    fn connect(&self, config: &Config) -> Result<Option<Box<dyn Place>>, Error> {
+        let Some(store) = config.redis() else {
+            return Ok(None);
+        };
+
+        if let Some(redis) = &self.setup.redis {
+            let place = in_redis::Hash::open(redis, &store.key_prefix)?;
+            return Ok(Some(Box::new(place)));
+        }
+        if let Some(database) = &self.setup.database {
+            let place = in_postgres::Row::open(&database.location, &store.key_prefix)?;
+            return Ok(Some(Box::new(place)));
+        }
+        Ok(None)
+    }
+}
+
+fn follow_in_file(location: &Location, plugin: &Plugin) -> Followed {
+    match location.follow_configuration(&plugin.json) {
+        Ok(earlier) => Followed {
+            earlier: earlier
+                .iter()
+                .map(|json| Earlier::own(&without_secrets(json)))
+                .collect(),
+            failure: None,
+        },
+        Err(error) => Followed {
+            earlier: Vec::new(),
+            failure: Some(error.into()),
+        },
+    }
+}
+
+/// The running configuration in the form in which it can be compared with an [`Earlier`] one.
+pub fn comparable(plugin: &Plugin) -> Option<Config> {
+    service::load(&without_secrets(&plugin.json))
+}
+
+/// For how many milliseconds a record may outlast the configuration that has claimed it.
+fn life(plugin: &Plugin) -> u64 {
+    let rules = plugin.config.enforced_rules();
+    let lease = rules.map(|rule| rule.lock_ttl).max().unwrap_or_default();
+    let until_written = plugin.hang_timeout().saturating_add(lease);
+    millis(longest_life(&plugin.config).saturating_add(until_written))
+}
+
+/// The filter's settings, with a digest in place of each constant of a scope. They lack the options
+/// under `run`, and have only the names of the variables with the keys of `protect`.
+fn without_secrets(json: &str) -> Value {
+    let mut settings: Value = serde_json::from_str(json).unwrap_or_default();
+    hide_constants(&mut settings);
+    settings
+}
+
+fn hide_constants(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(hide_constants),
+        Value::Object(members) => {
+            if let Some(Value::String(constant)) = members.get_mut("constant") {
+                *constant = digest(constant.as_bytes());
+            }
+            members.values_mut().for_each(hide_constants);
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
+}

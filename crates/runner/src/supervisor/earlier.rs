@@ -1,0 +1,92 @@
+//! Compares the running configuration with the earlier ones of which the store may have records.
+
+use std::collections::BTreeSet;
+
+use super::Supervisor;
+use crate::change;
+use crate::journal::{self, Earlier, Followed};
+
+/// The statistics of which one is above 0 once a request has got a record.
+const RECORD_STATS: &str = r"^wasmcustom\.idempotency\.(executed|in_flight|outbox|retained\..*)$";
+
+const UNREADABLE: &str = "settings that this version doesn't know are gone, so retries of earlier requests may run again";
+
+/// What the user has been told about the store's earlier configurations.
+#[derive(Default)]
+pub struct Told {
+    /// The effects on retries. Each is named once.
+    pub effects: BTreeSet<String>,
+    /// Whether the latest visit to the store has failed.
+    has_failure: bool,
+}
+
+impl Supervisor<'_> {
+    /// Warns of what this configuration does to retries of requests from earlier ones, and if the
+    /// store has refused the note.
+    pub(super) fn warn_of_earlier_records(&mut self, followed: &Followed) {
+        let had_failure = std::mem::replace(&mut self.told.has_failure, followed.failure.is_some());
+        if let Some(failure) = &followed.failure
+            && !had_failure
+        {
+            self.warn(&format!(
+                "the configuration can't be noted in the store, so a change that lets retries run again may get no warning \
+                 at a start: {failure}"
+            ));
+        }
+
+        let Some(current) = journal::comparable(&self.plugin) else {
+            return;
+        };
+        for earlier in &followed.earlier {
+            let effects = match &earlier.config {
+                Some(config) => change::effects(config, &current),
+                None => vec![UNREADABLE.to_owned()],
+            };
+            for effect in effects {
+                if self.told.effects.insert(effect.clone()) {
+                    self.warn(&self.describe_effect(earlier, &effect));
+                }
+            }
+        }
+    }
+
+    /// Keeps the running configuration in the store's note. Only a failure is reported: other
+    /// instances warn of their own changes.
+    pub(super) fn renew_note(&mut self) {
+        if !self.journal.needs_renewal() {
+            return;
+        }
+
+        let mut followed = self.journal.follow(&self.plugin);
+        // Unless the store was away at the last visit, its entries have been compared.
+        if !self.told.has_failure {
+            followed.earlier.clear();
+        }
+        self.warn_of_earlier_records(&followed);
+    }
+
+    /// Notes in the store that this instance has stopped, and whether it has left records.
+    pub(super) fn leave_note(&self) {
+        let stats = self.admin.stats(RECORD_STATS);
+        let has_written = stats.is_none_or(|stats| stats.sum("") > 0);
+        self.journal.leave(&self.plugin, has_written);
+    }
+
+    fn describe_effect(&self, earlier: &Earlier, effect: &str) -> String {
+        let store = match (&self.setup.redis, &self.setup.database) {
+            (Some(redis), _) => format!("Redis at {}", redis.address),
+            (None, Some(database)) => database.location.to_string(),
+            (None, None) => "the store".to_owned(),
+        };
+        let doubt = if earlier.is_doubtful {
+            ", or if that one belongs to another service with the same upstream"
+        } else {
+            ""
+        };
+
+        format!(
+            "{store} may have live records of an earlier configuration. Since that one, {effect}. If this change is a slip, \
+             stop now and undo it; if it undoes a slip{doubt}, go on"
+        )
+    }
+}
