@@ -118,6 +118,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         &mut document.root,
         executions,
         insertion.store.as_ref(),
+        &mut result,
     )?;
 
     let printed = document.print()?;

@@ -4,6 +4,7 @@ use envoy_config::blocks::{INTERNAL_LISTENERS, Store};
 use idempotency_manifest::edit::Part;
 use idempotency_manifest::{Manifest, Placed, Span};
 
+use crate::Inserted;
 use crate::diagnostic::{Diagnostic, Error, require_editable};
 use crate::execution::ExecutionParts;
 use crate::listeners::is_in_bootstrap;
@@ -17,6 +18,7 @@ pub fn add(
     root: &mut Part,
     executions: ExecutionParts,
     store: Option<&Store>,
+    _result: &mut Inserted,
 ) -> Result<(), Error> {
     let ExecutionParts {
         mut listeners,
