@@ -26,8 +26,8 @@ overload_manager:
 static_resources:
   listeners:
   - name: ingress
-    # Before a stop, `POST /drain_listeners?inboundonly` drains this listener only, so that running requests can finish
-    # and be recorded.
+    # The drain before a stop closes only this listener, so that running requests can finish and be recorded:
+    # docs/operate/upgrade.md#restart-without-losing-requests
     traffic_direction: INBOUND
     address:
       socket_address: { address: 127.0.0.1, port_value: 10000 }

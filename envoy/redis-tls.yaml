@@ -13,6 +13,11 @@ bootstrap_extensions:
   typed_config:
     "@type": type.googleapis.com/envoy.extensions.bootstrap.internal_listener.v3.InternalListener
 
+layered_runtime:
+  layers:
+  # The link to Redis stays open while Envoy drains. This applies to every redis_proxy.
+  - { name: idempotency, static_layer: { redis.drain_close_enabled: 0 } }
+
 admin:
   address:
     socket_address: { address: 127.0.0.1, port_value: 9901 }
@@ -28,8 +33,8 @@ overload_manager:
 static_resources:
   listeners:
   - name: ingress
-    # Before a stop, `POST /drain_listeners?inboundonly` drains this listener only, so that running requests can finish
-    # and be recorded.
+    # The drain before a stop closes only this listener, so that running requests can finish and be recorded:
+    # docs/operate/upgrade.md#restart-without-losing-requests
     traffic_direction: INBOUND
     address:
       socket_address: { address: 127.0.0.1, port_value: 10000 }

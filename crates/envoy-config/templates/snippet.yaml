@@ -10,6 +10,11 @@ http_filters:
 {%- if bootstrap.needs_internal_listeners() %}
 {% include "blocks/internal-listeners.yaml" %}
 {%- endif %}
+{%- if bootstrap.needs_link_runtime() %}
+
+# Also at the top level. If you have layers, put this one in front of them.
+{% include "blocks/link-runtime.yaml" %}
+{%- endif %}
 
 listeners:
 {%- if let Some(execution) = bootstrap.execution %}

@@ -1,5 +1,7 @@
 //! Adds the listeners and the clusters of the executions and of the store.
 
+mod runtime;
+
 use envoy_config::blocks::{INTERNAL_LISTENERS, Store};
 use idempotency_manifest::edit::Part;
 use idempotency_manifest::{Manifest, Placed, Span};
@@ -12,13 +14,14 @@ use crate::listeners::is_in_bootstrap;
 const EXTENSIONS: &str = "bootstrap_extensions";
 
 /// Appends the listeners and clusters of the executions and the store to `static_resources`, and
-/// enables internal listeners if they are needed. Fails if one of the names is taken.
+/// gives the bootstrap the extension and the runtime key that they need. Fails if one of the names
+/// is taken.
 pub fn add(
     manifest: &Manifest,
     root: &mut Part,
     executions: ExecutionParts,
     store: Option<&Store>,
-    _result: &mut Inserted,
+    result: &mut Inserted,
 ) -> Result<(), Error> {
     let ExecutionParts {
         mut listeners,
@@ -26,6 +29,7 @@ pub fn add(
     } = executions;
     if let Some(Store::Link(link)) = store {
         listeners.push(Part::parse(&link.listener().to_string())?);
+        runtime::keep_link_open(manifest, root, result)?;
     }
     if let Some(store) = store {
         clusters.extend(Part::parse_items(&store.to_string())?);

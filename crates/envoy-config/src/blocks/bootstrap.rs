@@ -14,6 +14,9 @@ use super::store::Store;
 /// The field of a bootstrap without which Envoy has no internal listeners.
 pub const INTERNAL_LISTENERS: &str = include_str!("../../templates/blocks/internal-listeners.yaml");
 
+/// The field of a bootstrap without which a draining Envoy closes the link to Redis.
+pub const LINK_RUNTIME: &str = include_str!("../../templates/blocks/link-runtime.yaml");
+
 #[derive(Template)]
 #[template(path = "blocks/bootstrap.yaml", escape = "none")]
 pub struct Bootstrap<L: Display = Listener> {
@@ -79,6 +82,11 @@ impl<L: Display> Bootstrap<L> {
                 .execution
                 .as_ref()
                 .is_some_and(|execution| execution.address.is_internal())
+    }
+
+    /// Whether it needs [`LINK_RUNTIME`]. The node of `run` has its own layers, with the same key.
+    pub(crate) const fn needs_link_runtime(&self) -> bool {
+        self.has_link() && !matches!(self.node, Some(Node::Run { .. }))
     }
 
     const fn max_connections(&self) -> u64 {

@@ -25,7 +25,7 @@ mod store;
 mod tls;
 mod tracing;
 
-pub use bootstrap::{Admin, Bootstrap, INTERNAL_LISTENERS, Node};
+pub use bootstrap::{Admin, Bootstrap, INTERNAL_LISTENERS, LINK_RUNTIME, Node};
 pub use execution::{Execution, ExecutionAddress, LogFormat};
 pub use filter::{
     Code, Filter, FilterFile, HttpFilter, NativeFilter, NativeModule, Plugin, Skipping, Vm,

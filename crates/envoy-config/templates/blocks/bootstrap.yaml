@@ -7,6 +7,10 @@
 
 {% include "blocks/internal-listeners.yaml" %}
 {%- endif %}
+{%- if self.needs_link_runtime() %}
+
+{% include "blocks/link-runtime.yaml" %}
+{%- endif %}
 
 admin:
   {%- if let Some(Node::Run { .. }) = node %}

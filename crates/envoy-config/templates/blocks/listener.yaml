@@ -1,6 +1,6 @@
 name: ingress
-# Before a stop, `POST /drain_listeners?inboundonly` drains this listener only, so that running requests can finish
-# and be recorded.
+# The drain before a stop closes only this listener, so that running requests can finish and be recorded:
+# docs/operate/upgrade.md#restart-without-losing-requests
 traffic_direction: INBOUND
 address:
   {{ address }}
