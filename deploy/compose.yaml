@@ -6,6 +6,8 @@
 #   curl http://localhost:10000/count
 #
 # The first line twice gives one payment: the second answer has `idempotent-replayed: true`.
+#
+# Compose stops Envoy without a drain, which cuts off running payments: docs/operate/upgrade.md#restart-without-losing-requests
 
 services:
   envoy:

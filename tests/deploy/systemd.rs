@@ -63,7 +63,21 @@ fn the_systemd_unit_is_valid_and_hardened() {
     // A bad configuration never replaces a running one, and a misspelt field is an error.
     assert!(service("ExecStartPre")[0].contains("--mode validate"));
     assert!(service("ExecStart")[0].contains("--reject-unknown-dynamic-fields"));
-    assert!(service("ExecStop")[0].contains("/drain_listeners?inboundonly"));
+    assert!(service("ExecStop")[0].contains("/drain_listeners?inboundonly&graceful"));
+
+    // Each wait of the stop outlasts an execution, and ends before systemd cuts it off.
+    let execute_seconds = 120;
+    assert!(read("envoy/redis.yaml").contains(r#""execute_timeout": "2m""#));
+    let stop_seconds: u64 = service("TimeoutStopSec")[0].parse().unwrap();
+    let waits: Vec<u64> = service("ExecStop")
+        .iter()
+        .filter_map(|line| line.strip_prefix("-/usr/bin/timeout ")?.split_once(' '))
+        .map(|(seconds, _)| seconds.parse().unwrap())
+        .collect();
+    assert_eq!(waits.len(), 2);
+    for seconds in waits {
+        assert!(execute_seconds < seconds && seconds < stop_seconds);
+    }
 
     // systemd checks the binaries, and Envoy may be elsewhere here.
     let folder = tempfile::tempdir().unwrap();
