@@ -28,6 +28,8 @@ export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc 2>/dev/null || echo 1) + 1
 SKIP_WASM_ONLY := --skip wasm_only::
 NATIVE_ONLY := native_only:: redis::replicas::
 
+TRANSITIONS := $(CARGO_TEST) --test main -- transitions::under_load:: --nocapture
+
 ##@ Test a part
 
 .PHONY: unit
@@ -45,9 +47,10 @@ e2e-reader: setup setup-redis build build-test-hooks ## run some of them behind 
 
 .PHONY: cli-test
 cli-test: setup setup-redis setup-prometheus build build-test-hooks build-tests ## test the CLI, its libraries, and the fixtures of the releases; ARGS=… as for e2e
+	@scripts/require.sh curl
 	@$(WITH_NATIVE_HOOKS) $(CARGO_TEST) --no-fail-fast --lib --bin idempotency $(addprefix --test ,guarantees lint main manifest reference released verify) \
-	    -- $(or $(ARGS),--skip postgres:: --skip history::)
-	@$(if $(ARGS),,$(CARGO_TEST) --test main -- history:: --test-threads 1)
+	    -- $(or $(ARGS),--skip postgres:: --skip history:: --skip under_load::)
+	@$(if $(ARGS),,$(CARGO_TEST) --test main -- history:: under_load:: --test-threads 1)
 
 .PHONY: native-test
 native-test: setup setup-redis build build-test-hooks validate-native ## test the native module, alone and on one Redis with the Wasm module
@@ -90,19 +93,28 @@ overload: setup setup-redis build build-tests ## run the overload tests on both 
 
 .PHONY: compat
 compat: compat-tools setup build ## run the released versions beside today's module, and swap them for it
+	@scripts/require.sh curl
 	@scripts/build-releases.sh
 	@$(WITH_LIFTOFF) $(CARGO_TEST) --test compat -- $(ARGS)
+	@$(if $(ARGS),,$(WITH_LIFTOFF) TRANSITIONS_OLD_MODULE=$(CURDIR)/target/released/0.6.0/idempotency.wasm $(TRANSITIONS))
+
+.PHONY: transitions
+transitions: setup setup-redis build ## edit, restart and roll back two Envoys under load; SEED=… MINUTES=0
+	@scripts/require.sh curl
+	@$(WITH_LIFTOFF) TRANSITIONS_MINUTES=$(MINUTES) TRANSITIONS_SEED=$(SEED) $(TRANSITIONS)
 
 ##@ Test for longer
 
 .PHONY: chaos
 chaos: chaos-tools setup build build-test-hooks build-tests ## break and overload real processes; MINUTES=10 SEED=…
+	@scripts/require.sh curl
 	CHAOS_MINUTES=$(or $(MINUTES),10) CHAOS_SEED=$(SEED) $(CARGO_TEST) --test e2e -- storms:: --nocapture --test-threads 1
 	for host in wasm native; do \
 	    $(WITH_NATIVE_HOOKS) IDEMPOTENCY_HOST=$$host OVERLOAD_MINUTES=$(or $(MINUTES),10) OVERLOAD_SEED=$(SEED) \
 	        $(CARGO_TEST) --test e2e -- overload::storm:: --nocapture; \
 	done
 	HISTORY_MINUTES=$(or $(MINUTES),10) HISTORY_SEED=$(SEED) $(CARGO_TEST) --test main -- history:: --nocapture --test-threads 1
+	TRANSITIONS_MINUTES=$(or $(MINUTES),10) TRANSITIONS_SEED=$(or $(SEED),$$(date +%s)) $(TRANSITIONS)
 
 .PHONY: model
 model: ## run the random model with a larger budget; RUNS=50000 STEPS=160 SEED=…

@@ -20,5 +20,6 @@ mod run;
 mod runbooks;
 mod serve_store;
 mod settle;
+mod transitions;
 mod verify;
 mod wait_for_proxies;

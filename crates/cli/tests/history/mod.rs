@@ -22,7 +22,7 @@ use self::store::Store;
 /// New keys must be served again this soon after a pair of faults has ended.
 const RECOVERY: Duration = Duration::from_secs(10);
 
-fn variable(name: &str) -> Option<u64> {
+pub fn variable(name: &str) -> Option<u64> {
     std::env::var(name)
         .ok()
         .filter(|text| !text.is_empty())
