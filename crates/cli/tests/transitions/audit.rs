@@ -162,8 +162,8 @@ impl History {
         for (index, version) in self.versions.iter().enumerate().skip(1) {
             let harm = version.design.harm_after(self.versions[index - 1].design);
 
-            match harm.filter(|harm| version.messages.contains(harm.code())) {
-                Some(Harm::Coverage) => {
+            match harm.filter(|harm| harm.is_announced_in(&version.messages)) {
+                Some(Harm::Coverage | Harm::Removal) => {
                     let enforced = self.versions[index..]
                         .iter()
                         .find(|later| later.design.mode == Mode::Enforce);

@@ -44,6 +44,12 @@ pub struct Payment {
     created: Duration,
 }
 
+/// A request that a client has sent before its retries.
+struct Attempt {
+    began: Duration,
+    response: Option<Response>,
+}
+
 /// One client. Its first attempts go to one proxy, and its retries to both in turn.
 struct Customer {
     shared: Arc<Shared>,
@@ -118,8 +124,8 @@ impl Clients {
 }
 
 impl Shared {
-    /// Retries on new connections until a response is final, and records it. `response` is that of
-    /// an earlier attempt, and `turn` chooses the proxy for the next one.
+    /// Retries on new connections until a response is final, and records it. `turn` chooses the
+    /// proxy for the first retry.
     async fn conclude(
         &self,
         payment: &Payment,
@@ -152,11 +158,6 @@ impl Shared {
         });
         response
     }
-}
-
-struct Attempt {
-    began: Duration,
-    response: Option<Response>,
 }
 
 fn is_final(response: &Response) -> bool {

@@ -55,17 +55,21 @@ pub struct Design {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Harm {
     Coverage,
+    Removal,
     Scope,
     Store,
 }
 
 impl Harm {
-    /// The finding with which a command warns of it.
-    pub const fn code(self) -> &'static str {
+    /// Whether the output of a command has the finding that warns of it.
+    pub fn is_announced_in(self, messages: &str) -> bool {
         match self {
-            Self::Coverage => "[changed-coverage]",
-            Self::Scope => "[changed-scope]",
-            Self::Store => "[changed-store]",
+            Self::Coverage => messages.contains("[changed-coverage]"),
+            Self::Removal => {
+                Self::Coverage.is_announced_in(messages) || messages.contains("[not-compared]")
+            }
+            Self::Scope => messages.contains("[changed-scope]"),
+            Self::Store => messages.contains("[changed-store]"),
         }
     }
 }
@@ -83,6 +87,8 @@ impl Design {
     pub fn harm_after(self, old: Self) -> Option<Harm> {
         if old.mode != Mode::Enforce {
             None
+        } else if self.mode == Mode::Removed {
+            Some(Harm::Removal)
         } else if self.mode != Mode::Enforce {
             Some(Harm::Coverage)
         } else if self.has_tenant_scope != old.has_tenant_scope {

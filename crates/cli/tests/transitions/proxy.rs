@@ -246,7 +246,7 @@ impl Proxy {
             .current_dir(&self.working_folder)
             .arg("--config-path")
             .arg(self.write_bootstrap())
-            .args(["--concurrency", "2", "--log-level", "warning"])
+            .args(["--concurrency", "2", "--log-level", "error"])
             .args(&self.flags);
         if self.bootstrap.to_string().contains("dynamic_module_config") {
             command.env(native::SEARCH_PATH, native::folder());

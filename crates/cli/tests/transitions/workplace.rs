@@ -13,7 +13,8 @@ use super::plan::Operation;
 use super::recording::Recording;
 use crate::records::command::run_in;
 
-/// What `--into` of 0.6.0 made of `shop.yaml` and `rules.yaml`.
+/// What `--into` of 0.6.0 made of `shop.yaml` and `rules.yaml`, with `--redis 127.0.0.1:6390` and
+/// the module below.
 const RELEASED_FILE: &str = include_str!("protected-0.6.0.yaml");
 const RELEASED_MODULE: &str = "idempotency-0.6.0.wasm";
 
