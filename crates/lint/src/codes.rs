@@ -274,7 +274,8 @@ codes! {
             authorization, the compressor or CORS. For Envoy Gateway, `filterOrder` is compared with the \
             `SecurityPolicy` resources.",
         remedy: "Put the filter behind authentication, authorization, the compressor and CORS, and in front \
-            of the upstream's rate limit and the router. A limit per caller may stay in front.",
+            of the upstream's rate limit and the router. With `--into`, [move a rate limit](deploy/envoy.md#limit-new-keys) \
+            as the finding says. A limit per caller may stay in front: then allow the finding.",
     }
     GrpcHttp2 = "grpc-http2" {
         meaning: "The cluster of the service or of the execution listener speaks HTTP/1.1 to covered gRPC \
@@ -319,7 +320,8 @@ codes! {
     IdleConnections = "idle-connections" {
         meaning: "The cluster of the service has no `idle_timeout`, so [the service closes idle connections \
             first](reference/limits.md#connections-to-the-service).",
-        remedy: "Set `common_http_protocol_options.idle_timeout` below the service's own.",
+        remedy: "Set `common_http_protocol_options.idle_timeout` in the cluster's `HttpProtocolOptions`, below the \
+            service's own.",
     }
     InternalListener = "internal-listener" {
         meaning: "The bootstrap extension for internal listeners is missing.",
@@ -338,7 +340,7 @@ codes! {
     }
     Mirroring = "mirroring" {
         meaning: "The route sends more than one request per claim: its mirror also executes each.",
-        remedy: "Mirror covered routes only to something without side effects.",
+        remedy: "Take the mirror out of covered routes. If it has no side effects, allow the finding.",
     }
     ModulePath = "module-path" {
         meaning: "A note: the module is not at its path on this machine. It is an error with \
@@ -395,7 +397,7 @@ codes! {
     PathNormalization = "path-normalization" {
         meaning: "A rule matches a path, but `normalize_path`, `merge_slashes` or \
             `path_with_escaped_slashes_action` is not set, so one path has several spellings.",
-        remedy: "Set it in the connection manager, to the value that the finding gives.",
+        remedy: "Set them in the connection manager, to the values that the finding gives.",
     }
     PolicyConflict = "policy-conflict" {
         meaning: "An older or more specific `EnvoyExtensionPolicy` replaces the filter's, or the filter's \

@@ -6,11 +6,9 @@ use idempotency_manifest::{Node, Span};
 use super::difference::Difference;
 use super::reader::unreadable_lua_sources;
 use super::request_changes::RequestChanges;
-use super::{Effects, Hop, Routing};
+use super::{Effects, Hop, Routing, remedy};
 use crate::model::envoy::{ConnectionManager, HttpFilter, RouteAction, RouteTable};
 use crate::paths::route_table::VisitedRoute;
-
-const BY_SOMETHING_ELSE: &str = "choose the route by something else";
 
 /// The names of the headers by which a rule covers a request, or a pinned route is found.
 const TARGET_HEADERS: [&str; 5] = [":method", ":path", ":authority", "\"host\"", "'host'"];
@@ -134,7 +132,7 @@ impl Difference {
             "internal_only_headers",
             (path, table.internal_only_headers_span()?),
             reason.to_owned(),
-            "leave the setting out of the execution listener's table",
+            remedy::WITHOUT_INTERNAL_ONLY,
         ))
     }
 }
@@ -207,12 +205,7 @@ impl<'a, 'm> Choice<'a, 'm> {
 
         if let Some(span) = self.visited.host().tls_for_external_span() {
             let reason = "require_tls: EXTERNAL_ONLY tells internal callers from others, and for the execution listener none is internal";
-            self.add_lost(
-                "require_tls",
-                span,
-                reason.to_owned(),
-                "use require_tls: ALL on a host of its own",
-            );
+            self.add_lost("require_tls", span, reason.to_owned(), remedy::TLS_FOR_ALL);
         }
     }
 
@@ -230,7 +223,7 @@ impl<'a, 'm> Choice<'a, 'm> {
             let reason = format!(
                 "the route depends on {name}, which doesn't reach the execution listener as it was sent"
             );
-            self.add_lost(&name, span, reason, BY_SOMETHING_ELSE);
+            self.add_lost(&name, span, reason, remedy::BY_SOMETHING_ELSE);
         } else if !name.starts_with(':')
             && let Some(changes) = self
                 .late_changes
@@ -268,7 +261,7 @@ impl<'a, 'm> Choice<'a, 'm> {
             "internal_redirect_policy",
             span,
             reason.to_owned(),
-            "remove it from this route",
+            remedy::WITHOUT_REDIRECT,
         );
     }
 
@@ -283,24 +276,24 @@ impl<'a, 'm> Choice<'a, 'm> {
             };
 
             let name = choice.field;
-            if let Some(gate) = self.gates.iter().find(has_own_settings) {
-                let reason = format!(
-                    "the execution listener draws this chance anew, and {} has checked the request by the settings of the first draw",
-                    gate.kind()
-                );
-                self.add_lost(
-                    name,
-                    choice.span,
-                    reason,
-                    "give that filter its settings in the virtual host",
-                );
-            } else {
-                let reason = format!(
-                    "the execution listener draws {name} anew, so the filters in front and the access log may see another result"
-                );
-                self.found
-                    .push(Difference::unknown(name, (self.path, choice.span), reason));
-            }
+            let at = (self.path, choice.span);
+            let reason = format!(
+                "the execution listener draws {name} anew, so the filters in front and the access log may see another result"
+            );
+            let unknown = Difference::unknown(name, at, reason);
+
+            let Some(gate) = self.gates.iter().find(has_own_settings) else {
+                self.found.push(unknown);
+                continue;
+            };
+            let reason = format!(
+                "the execution listener draws this chance anew, and {} has checked the request by the settings of the first draw",
+                gate.kind()
+            );
+            self.found.push(Difference {
+                others: vec![unknown],
+                ..Difference::lost(name, at, reason, remedy::SETTINGS_IN_HOST)
+            });
         }
     }
 
@@ -319,7 +312,7 @@ impl<'a, 'm> Choice<'a, 'm> {
                     "weighted_clusters",
                     action.span(),
                     reason,
-                    "list each cluster once",
+                    remedy::CLUSTERS_ONCE,
                 );
             }
             seen.push(name);
@@ -331,8 +324,7 @@ impl<'a, 'm> Choice<'a, 'm> {
             "the route depends on {what}, which {} changes after Envoy has chosen a route: a detached request may take another one",
             filter.kind()
         );
-        let remedy = "choose the route by something else, or set clear_route_cache in that filter";
-        self.add_lost(what, span, reason, remedy);
+        self.add_lost(what, span, reason, remedy::CHOOSE_AGAIN);
     }
 
     fn add_lost(&mut self, name: &str, span: Span, reason: String, remedy: &'static str) {

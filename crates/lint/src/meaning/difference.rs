@@ -2,6 +2,7 @@
 
 use idempotency_manifest::Span;
 
+use super::remedy;
 use super::table::Source;
 
 /// Whether a setting is known to change its meaning.
@@ -24,6 +25,8 @@ pub struct Difference {
     pub reason: String,
     /// What the user can do about a lost one, besides running its requests inline.
     pub remedy: &'static str,
+    /// The other differences of the same setting, for which a lost one stands in a finding.
+    pub others: Vec<Self>,
 }
 
 impl Difference {
@@ -36,6 +39,7 @@ impl Difference {
             span,
             reason,
             remedy,
+            others: Vec::new(),
         }
     }
 
@@ -54,23 +58,17 @@ impl Difference {
 
     /// A setting whose listener lacks what it needs.
     pub(super) fn lacking(name: &str, at: (&str, Span), source: Source) -> Self {
-        const BY_HEADER: &str = "let a filter in front of the idempotency filter put the value into a header, as \
-             header_mutation and claim_to_headers of jwt_authn do";
+        let remedy = remedy::for_lack(name, source);
 
-        let (needed, remedy) = match source {
-            Source::ClientAddress => (
-                "the client's address",
-                "use a listener on an IP address, whose routes `envoy-snippet --into` can pin",
-            ),
-            Source::Connection => ("the client's connection", BY_HEADER),
-            Source::EarlierState => ("the metadata or state of earlier filters", BY_HEADER),
+        let needed = match source {
+            Source::ClientAddress => "the client's address",
+            Source::Connection => "the client's connection",
+            Source::EarlierState => "the metadata or state of earlier filters",
             Source::Router => {
                 let reason = format!(
                     "{name} tells the router how to reach the service, or asks it, but a detached request has the router of \
                      the execution listener"
                 );
-                let remedy =
-                    "put it behind the idempotency filter, and into the execution listener too";
                 return Self::lost(name, at, reason, remedy);
             }
         };
@@ -80,6 +78,15 @@ impl Difference {
              may run as another caller or reach something else"
         );
         Self::lost(name, at, reason, remedy)
+    }
+
+    /// Lists this difference, and those for which it stands.
+    pub fn with_others(mut self) -> Vec<Self> {
+        let others = std::mem::take(&mut self.others);
+
+        let mut all = vec![self];
+        all.extend(others.into_iter().flat_map(Self::with_others));
+        all
     }
 
     pub fn is_lost(&self) -> bool {

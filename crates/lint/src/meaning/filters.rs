@@ -61,8 +61,9 @@ impl Hop<'_> {
             Side::InFront => Place::FilterInFront,
             Side::Behind => Place::FilterBehind,
         };
+        let is_readable = !filter.is_discovered() && !may_steer_by_state(filter);
         match filter.package() {
-            Some(package) if place.look_up(package).is_some() && !filter.is_discovered() => {
+            Some(package) if place.look_up(package).is_some() && is_readable => {
                 reader.named(place, package, entry.node());
             }
             Some(_) | None => reader.unlisted(entry.name().unwrap_or(entry.kind()), entry.node()),
@@ -120,6 +121,20 @@ impl Hop<'_> {
     }
 }
 
+/// Whether this is a `set_filter_state` that writes more than a string which only other settings read.
+/// Envoy's own keys, and state that is shared with the upstream connection, may act on the router.
+fn may_steer_by_state(filter: HttpFilter<'_>) -> bool {
+    let may_steer = |state: &Node| {
+        state.text_field("object_key").is_some_and(|key| {
+            key.starts_with("envoy.")
+                || state.text_field("factory_key") != Some("envoy.string")
+                || state.get("shared_with_upstream").is_some()
+        })
+    };
+
+    filter.package() == Some("set_filter_state") && filter.node().any(&may_steer)
+}
+
 /// Reports an `ext_proc` with these settings that sees responses. The response of a detached request
 /// is a local reply, which Envoy may not send to the processor.
 fn response_processing(
@@ -150,6 +165,8 @@ fn response_processing(
 /// Gives the unknown differences the filter's name, so that the user vouches for it as a whole.
 fn named_after(filter: HttpFilter<'_>, mut differences: Vec<Difference>) -> Vec<Difference> {
     for difference in &mut differences {
+        difference.others = named_after(filter, std::mem::take(&mut difference.others));
+
         if !difference.is_lost() {
             filter
                 .name()

@@ -18,7 +18,9 @@ mod effects;
 mod filters;
 mod lua_writes;
 mod mesh;
+mod rate_limit;
 mod reader;
+pub mod remedy;
 mod request_changes;
 mod routes;
 pub mod table;
@@ -28,6 +30,7 @@ use idempotency_manifest::Manifest;
 
 pub use self::difference::{Difference, Verdict};
 pub use self::effects::{Area, Change, Effects};
+pub use self::rate_limit::is_movable_limit;
 use self::reader::{Reader, Side};
 use self::table::{Place, Source};
 use crate::model::envoy::{ConnectionManager, HttpFilter, Listener};

@@ -97,12 +97,12 @@ impl<'h> Reader<'h> {
         inside.search(value);
         inside.found.retain(Difference::is_lost);
 
-        if inside.found.is_empty() {
-            let at = (self.path, value.span());
-            self.found.push(Difference::unlisted(name, at));
-        } else {
-            self.found.extend(inside.found);
+        let unknown = Difference::unlisted(name, (self.path, value.span()));
+        match inside.found.first_mut() {
+            Some(lost) => lost.others.push(unknown),
+            None => self.found.push(unknown),
         }
+        self.found.extend(inside.found);
     }
 
     /// Searches a value at any depth for the fields, types and texts that count wherever they stand.
@@ -177,7 +177,7 @@ impl<'h> Reader<'h> {
         self.uses(texts::uses(text), span);
     }
 
-    /// Reports what a text uses, as far as the first one that is lost.
+    /// Reports what a text uses. The first use that is lost stands for the later ones.
     fn uses(&mut self, uses: Vec<Use>, span: Span) {
         let known_before = self.found.len();
 
@@ -189,14 +189,13 @@ impl<'h> Reader<'h> {
                     .found
                     .push(Difference::unlisted(&name, (self.path, span))),
             }
+        }
 
-            if self
-                .found
-                .iter()
-                .skip(known_before)
-                .any(Difference::is_lost)
-            {
-                return;
+        let mut of_text = self.found.iter().skip(known_before);
+        if let Some(index) = of_text.position(Difference::is_lost) {
+            let later = self.found.split_off(known_before + index + 1);
+            if let Some(lost) = self.found.last_mut() {
+                lost.others.extend(later);
             }
         }
     }

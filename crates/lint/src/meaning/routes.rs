@@ -57,7 +57,7 @@ impl Hop<'_> {
     }
 
     /// Reads what the route's levels set for each filter.
-    fn filter_setting_differences(
+    pub(super) fn filter_setting_differences(
         &self,
         visited: &VisitedRoute<'_, '_>,
         path: &str,

@@ -144,7 +144,7 @@ pub const TABLE: &[Row] = &[
     row(Place::FilterInFront, Kept, &[
         "basic_auth", "buffer", "compressor", "cors", "csrf", "ext_authz", "ext_proc", "fault",
         "grpc_web", "header_mutation", "header_to_metadata", "health_check", "jwt_authn",
-        "local_ratelimit", "lua", "ratelimit", "rbac",
+        "local_ratelimit", "lua", "ratelimit", "rbac", "set_filter_state",
     ]),
     // The execution listener removes the tags of a request that it takes for external.
     row(Place::FilterInFront, NeedsBehind(ClientAddress), &["ip_tagging"]),
@@ -208,7 +208,8 @@ pub const TABLE: &[Row] = &[
         "dns_refresh_rate", "respect_dns_ttl", "connect_timeout", "upstream_connection_options",
         "per_connection_buffer_limit_bytes", "health_checks", "circuit_breakers",
         "outlier_detection", "common_lb_config", "least_request_lb_config", "ring_hash_lb_config",
-        "http2_protocol_options", "typed_extension_protocol_options",
+        "common_http_protocol_options", "http2_protocol_options",
+        "typed_extension_protocol_options",
     ]),
     row(Place::Cluster, Inside(Place::Http1Options), &["http_protocol_options"]),
     row(Place::Cluster, ValueIn(Place::ClusterType), &["type", "protocol_selection"]),

@@ -221,7 +221,7 @@ fn every_line_stays_but_those_that_it_lists() {
     }
     assert!(!ended.err.contains("split"), "{}", ended.err);
     assert!(
-        !ended.out.contains("normalize_path") && ended.err.contains("normalize_path is not set")
+        !ended.out.contains("normalize_path") && ended.err.contains("set normalize_path: true")
     );
     assert!(
         ended

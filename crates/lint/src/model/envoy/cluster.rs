@@ -228,9 +228,8 @@ impl<'m> Cluster<'m> {
     /// Whether each request has a connection of its own.
     pub fn shares_no_connection(self) -> bool {
         const LIMIT: &str = "max_requests_per_connection";
-        let in_options = self
-            .http_options()
-            .and_then(|options| options.at(&[COMMON, LIMIT]));
+        let options = self.http_options().unwrap_or(&self.0.node);
+        let in_options = options.at(&[COMMON, LIMIT]);
 
         let limit = in_options.or_else(|| self.0.node.get(LIMIT));
         limit.and_then(Node::integer) == Some(1)
@@ -263,8 +262,36 @@ impl<'m> Cluster<'m> {
         self.has_http_option(&["use_downstream_protocol_config"])
     }
 
-    pub fn has_idle_timeout(self) -> bool {
-        self.has_http_option(&[COMMON, "idle_timeout"])
+    /// Whether the cluster is certain to use HTTP/2, in the current or the deprecated form.
+    pub fn speaks_only_http2(self) -> bool {
+        match self.http_options() {
+            Some(_) => self.has_explicit_http2(),
+            None => {
+                self.has_legacy_http2()
+                    && self.0.node.get("http_protocol_options").is_none()
+                    && self.0.node.text_field("protocol_selection")
+                        != Some("USE_DOWNSTREAM_PROTOCOL")
+            }
+        }
+    }
+
+    /// The `idle_timeout` of connections. Zero turns it off. With `HttpProtocolOptions`, Envoy
+    /// ignores the cluster's own field.
+    pub fn idle_seconds(self) -> Option<f64> {
+        let options = self.http_options().unwrap_or(&self.0.node);
+        options.at(&[COMMON, "idle_timeout"])?.seconds()
+    }
+
+    /// Whether it has one of the deprecated fields that `HttpProtocolOptions` would override.
+    pub fn has_legacy_http_options(self) -> bool {
+        let fields = [
+            COMMON,
+            HTTP2,
+            "http_protocol_options",
+            "upstream_http_protocol_options",
+            "protocol_selection",
+        ];
+        fields.iter().any(|name| self.0.node.get(name).is_some())
     }
 
     /// The line where an idle timeout belongs.

@@ -380,6 +380,20 @@ impl<'m> RouteAction<'m> {
             .or(ROUTE_SECONDS)
     }
 
+    /// The route's own limit for a whole stream. Zero turns it off.
+    pub fn max_stream_seconds(self) -> Option<f64> {
+        self.0
+            .at(&["max_stream_duration", "max_stream_duration"])?
+            .seconds()
+    }
+
+    /// Names the time limits that the route has besides its `timeout` and those of its retries.
+    pub fn stream_limits(self) -> Vec<&'static str> {
+        let mut names = vec!["idle_timeout", "max_stream_duration"];
+        names.retain(|name| self.0.get(name).is_some());
+        names
+    }
+
     /// The line that makes Envoy follow redirects itself, in the current or the deprecated form.
     pub fn internal_redirect_span(self) -> Option<Span> {
         if let Some(policy) = self.0.get("internal_redirect_policy") {

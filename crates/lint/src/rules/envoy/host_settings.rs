@@ -51,21 +51,26 @@ fn check_path_normalization(manager: ConnectionManager<'_>, report: &mut Report)
         (manager.handles_escaped_slashes(), "UNESCAPE_AND_REDIRECT"),
     ];
 
-    for (field, value) in settings {
-        let Field {
-            name: setting,
-            value: is_set,
-            span,
-        } = field;
-        if !is_set {
-            report.warn(
-                Code::PathNormalization,
-                (manager.path(), span),
-                format!("{setting} is not set: one path has several spellings, and a request can reach another route than the one meant"),
-                format!("set {setting}: {value}"),
-            );
-        }
-    }
+    let missing: Vec<_> = settings.iter().filter(|(field, _)| !field.value).collect();
+    let Some((first, _)) = missing.first() else {
+        return;
+    };
+
+    let names: Vec<&str> = missing.iter().map(|(field, _)| field.name).collect();
+    let assignments: Vec<String> = missing
+        .iter()
+        .map(|(field, value)| format!("{}: {value}", field.name))
+        .collect();
+    let verb = if missing.len() == 1 { "is" } else { "are" };
+    report.warn(
+        Code::PathNormalization,
+        (manager.path(), first.span),
+        format!(
+            "{} {verb} not set: one path has several spellings, and a request can reach another route than the one meant",
+            names.join(", ")
+        ),
+        format!("set {} in the connection manager", assignments.join(", ")),
+    );
 }
 
 /// Checks how a body reader is loaded.

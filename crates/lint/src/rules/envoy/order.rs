@@ -6,6 +6,7 @@ use idempotency::config::{Config, Rule, Scope, ScopePart, StoreConfig};
 use idempotency_manifest::{Filter, Manifest, Span};
 
 use crate::codes::Code;
+use crate::meaning::Hop;
 use crate::model::envoy::{ConnectionManager, HttpFilter, ModuleSettings};
 use crate::paths::overlap::Overlap;
 use crate::report::Report;
@@ -58,11 +59,40 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             Code::FilterOrder,
             (manager.path(), entry.span()),
             format!("{kind} is in front of the filter: it also counts replays, which don't reach the service"),
-            "put the rate limit of the upstream behind the idempotency filter; a limit per caller may stay in front",
+            rate_limit_advice(manifest, manager, *entry, config),
         );
     }
 
     check_jwt_claims(&entries, before, filter, config, report);
+}
+
+/// Says how a rate limit gets behind the filter, in a way that keeps detached requests detached.
+fn rate_limit_advice(
+    manifest: &Manifest,
+    manager: ConnectionManager<'_>,
+    limit: HttpFilter<'_>,
+    config: &Config,
+) -> String {
+    const ACCEPT: &str = "accept this with the comment `# validate --allow filter-order`";
+
+    if config.longest_execute_timeout().is_none() {
+        return format!(
+            "move it right before the router. A limit per caller may stay in front: then {ACCEPT}"
+        );
+    }
+
+    if !Hop::can_take_limit(manifest, manager, limit, config) {
+        return format!(
+            "it can't count detached requests behind the filter, so leave room for retries in the limit, and {ACCEPT}"
+        );
+    }
+
+    format!(
+        "move it right before the router, and give --into the flag --vouch-for '{}'. The execution listener then has a copy \
+         for detached requests, and that of a local limit counts separately (docs/deploy/envoy.md#limit-new-keys). A limit \
+         per caller may stay in front: then {ACCEPT}",
+        limit.name().unwrap_or(limit.kind())
+    )
 }
 
 /// Reports the filters behind the idempotency filter that replays must pass too.

@@ -14,7 +14,7 @@ use crate::model::envoy::{
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table::VisitedRoute;
 use crate::report::Report;
-use crate::rules::resending::warn_of_mirror;
+use crate::rules::resending::MIRRORED;
 
 const ONLY_SAFE: &str = "allow only retry_on: connect-failure,refused-stream,reset-before-request on covered routes, and then set \
                          trust_route_retries: true";
@@ -394,6 +394,12 @@ fn check_hedging_and_mirrors(
     if let Some(span) = RouteLevel::mirrors_span(levels) {
         warn_of_mirror(unguarded.path, span, report);
     }
+}
+
+fn warn_of_mirror(path: &str, span: Span, report: &mut Report) {
+    let advice = "take the mirror out of covered routes and their clusters. If it has no side effects, accept it with the \
+                  comment `# validate --allow mirroring`";
+    report.warn(Code::Mirroring, (path, span), MIRRORED, advice);
 }
 
 fn warn_of_per_try_timeout(setting: &str, at: (&str, Span), report: &mut Report) {

@@ -205,20 +205,38 @@ impl Check<'_> {
     }
 }
 
-/// Warns of a cluster that may use HTTP/1.1, and keeps idle connections for Envoy's default hour.
+/// Warns of a cluster that may use HTTP/1.1, and leaves it to the service to close idle connections.
 fn check_idle_connections(cluster: Cluster<'_>, report: &mut Report) {
-    if cluster.has_explicit_http2() || cluster.has_idle_timeout() {
+    const SETTING: &str = "common_http_protocol_options: { idle_timeout: 4s }";
+    const OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
+
+    if cluster.speaks_only_http2() || cluster.shares_no_connection() {
         return;
     }
+    let duration = match cluster.idle_seconds() {
+        Some(seconds) if seconds > 0.0 => return,
+        Some(_) => "without a limit",
+        None => "for an hour",
+    };
 
+    let edit = if cluster.http_options().is_some() {
+        format!("set {SETTING} in the cluster's HttpProtocolOptions")
+    } else if cluster.has_legacy_http_options() {
+        format!("set {SETTING} in the cluster")
+    } else {
+        format!(
+            "give the cluster typed_extension_protocol_options: {{ {OPTIONS}: {{ \"@type\": type.googleapis.com/{OPTIONS}, \
+             explicit_http_config: {{ http_protocol_options: {{}} }}, {SETTING} }} }}"
+        )
+    };
     report.warn(
         Code::IdleConnections,
         (cluster.path(), cluster.connection_options_span()),
         format!(
-            "Envoy keeps idle connections to {} for an hour: if the service closes one as a request arrives, it is \
+            "Envoy keeps idle connections to {} {duration}: if the service closes one as a request arrives, it is \
              unknown whether the request ran",
             cluster.name()
         ),
-        "set common_http_protocol_options.idle_timeout below the service's own (docs/reference/limits.md)",
+        format!("{edit}, with a time below the service's own (docs/reference/limits.md)"),
     );
 }

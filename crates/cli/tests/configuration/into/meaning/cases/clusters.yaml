@@ -83,6 +83,13 @@
   requests:
   - shows: ["client: status 201"]
 
+- name: an idle timeout in the cluster's own field
+  claims: [protocol]
+  settings:
+    cluster: { common_http_protocol_options: { idle_timeout: 600s } }
+  requests:
+  - shows: ["client: status 201"]
+
 - name: HTTP/2 to the service, and filters of the cluster
   # These filters lack the retry guard, so payments lose their retries.
   claims: [protocol, retries]
