@@ -8,30 +8,40 @@ use idempotency_manifest::edit::Part;
 
 use crate::chain::scope_parts;
 use crate::diagnostic::Diagnostic;
+use crate::warnings::{Harm, Warnings};
 
 /// Warns of the store and of the rules under which a request can run again or be cancelled.
-pub fn warn_of_rules(config: &Config, warnings: &mut Vec<Diagnostic>) {
+pub fn warn_of_rules(config: &Config, is_native: bool, warnings: &mut Warnings) {
+    let mut risks = Vec::new();
+
     if let Some(rate) = config.sustained_keys_per_100_seconds() {
-        warnings.push(Diagnostic::general(format!(
+        let remedy = if is_native {
+            "replace the store by store.redis.url, such as redis://10.0.0.1:6379. A detached rule then needs execute_cluster"
+        } else {
+            "add --redis HOST:PORT"
+        };
+        risks.push(Diagnostic::general(format!(
             "the embedded store forgets its records at a restart, and each Envoy has its own, so retries then run again. It takes {}.{:02} \
-             new keys per second\n  -> add --redis HOST:PORT",
+             new keys per second\n  -> {remedy}",
             rate / 100,
             rate % 100
         )));
     }
 
-    warnings.extend(rule_warning(
+    risks.extend(rule_warning(
         config,
         |rule| rule.on_abandoned == OnAbandoned::Takeover,
         "a request that is running when Envoy crashes runs again",
         "on_abandoned: retain",
     ));
-    warnings.extend(rule_warning(
+    risks.extend(rule_warning(
         config,
         |rule| rule.execute_timeout().is_none(),
         "a client that times out cancels its request, and its retry gets 424",
         "execution: detached",
     ));
+
+    warnings.add(Harm::ChosenRisk, risks);
 }
 
 /// One warning that names all enforced rules with this risk, if there are any.
@@ -62,18 +72,20 @@ pub fn warn_of_listener(
     manager: ConnectionManager<'_>,
     position: usize,
     config: &Config,
-    warnings: &mut Vec<Diagnostic>,
+    warnings: &mut Warnings,
 ) {
     let lists_all_routes = manager
         .routes(manifest)
         .is_some_and(|table| RouteTable::from(&table.node).lists_all_routes());
     if manager.uses_rds() || !lists_all_routes {
-        warnings.push(Diagnostic::at(
+        let warning = Diagnostic::at(
             manager.route_source_span().line,
             "routes from RDS, from scopes or from a matcher are not changed, and keep their timeouts\n  -> see that none hedges or \
              mirrors a covered request, or has retries that the retry guard doesn't cover, now or later. One that retries \
-             refused HTTP/2 streams must tell the guard so: docs/reference/execution.md#refused-http2-streams",
-        ));
+             refused HTTP/2 streams must tell the guard so: docs/reference/execution.md#refused-http2-streams. Or list the routes \
+             in route_config, which ends this warning",
+        );
+        warnings.add(Harm::ChosenRisk, [warning]);
     }
 
     let mut in_front = manager.http_filters();
@@ -84,7 +96,7 @@ pub fn warn_of_listener(
         if let ScopePart::Header(name) = part
             && !is_replaced_early(manifest, manager, name)
         {
-            warnings.extend(scope_warning(name, &in_front));
+            warnings.add(Harm::ChosenRisk, scope_warning(name, &in_front));
         }
     }
 }
@@ -125,15 +137,14 @@ fn scope_warning(header: &str, in_front: &[Effects<'_>]) -> Option<Diagnostic> {
 }
 
 /// Warns of the listeners that Envoy discovers, which get no filter.
-pub fn warn_of_discovered_listeners(root: &Part, warnings: &mut Vec<Diagnostic>) {
-    let resources = root.get("dynamic_resources");
+pub fn discovered_listeners_warning(root: &Part) -> Option<Diagnostic> {
+    let source = root.get("dynamic_resources")?.get("lds_config")?;
 
-    if let Some(source) = resources.and_then(|resources| resources.get("lds_config")) {
-        warnings.push(Diagnostic {
-            line: source.line(),
-            message: "the listeners from LDS get no filter, so each retry through them runs again\n  -> if one takes covered \
-                      requests, add there what `envoy-snippet` prints without --into, with the same store"
-                .to_owned(),
-        });
-    }
+    Some(Diagnostic {
+        line: source.line(),
+        message: "the listeners from LDS get no filter, so each retry through them runs again\n  -> if one takes covered \
+                  requests, add there what `envoy-snippet` prints without --into, with the same store. Or move them to \
+                  static_resources and remove lds_config, which ends this warning"
+            .to_owned(),
+    })
 }

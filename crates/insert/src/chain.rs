@@ -6,11 +6,12 @@ use envoy_config::blocks::{Pinning, Tracing};
 use envoy_config::snippet::Entries;
 use idempotency::config::{Config, Rule, Scope, ScopePart};
 use idempotency_lint::envoy::{ConnectionManager, HttpFilter};
+use idempotency_lint::meaning::is_movable_limit;
 use idempotency_manifest::InputError;
 use idempotency_manifest::edit::Part;
 use serde_json::{Map, Value, json};
 
-use crate::detachment::has_room_for_condition;
+use crate::detachment::{Inputs, has_room_for_condition};
 use crate::diagnostic::{Diagnostic, Error, require_editable};
 use crate::settings;
 
@@ -19,8 +20,9 @@ const PAYLOAD: &str = "payload_in_metadata";
 
 /// Chooses the filter's index in `http_filters`: as late as possible, since any filter may
 /// authenticate, and those in front still see the client's connection. Only transcoders stay behind
-/// it, and also rate and bandwidth limits if no rule is detached.
-pub fn position(manager: ConnectionManager<'_>, config: &Config) -> Result<usize, Diagnostic> {
+/// it, rate and bandwidth limits if no rule is detached, and the rate limits that the user vouches for.
+pub fn position(manager: ConnectionManager<'_>, inputs: Inputs<'_>) -> Result<usize, Diagnostic> {
+    let config = inputs.config;
     let filters = manager.http_filters();
     let before_router = match filters.split_last() {
         Some((last, rest)) if last.is_router() => rest,
@@ -33,10 +35,16 @@ pub fn position(manager: ConnectionManager<'_>, config: &Config) -> Result<usize
     // Filters behind this one are copied to the execution listener, where a rate or bandwidth limit
     // would have a second, separate counter.
     let is_inline = config.longest_execute_timeout().is_none();
+    let is_vouched_limit = |filter: &HttpFilter<'_>| {
+        let name = filter.name().unwrap_or(filter.kind());
+        is_movable_limit(*filter, config) && inputs.vouched.iter().any(|vouched| vouched == name)
+    };
     let filters_behind = before_router
         .iter()
         .rev()
-        .take_while(|filter| filter.is_transcoder() || (is_inline && is_limit(filter)))
+        .take_while(|filter| {
+            filter.is_transcoder() || (is_inline && is_limit(filter)) || is_vouched_limit(filter)
+        })
         .count();
     let position = before_router.len() - filters_behind;
 

@@ -104,8 +104,16 @@ impl<'m> Detachment<'m> {
             for_all_routes.extend(table_source_differences(&self.hop));
         }
 
-        let causes = self.without_vouched(for_all_routes, inputs.vouched);
+        // Envoy's own answer is the same inline. But the native module sends every request of a rule.
+        routes.retain(|route| route.is_forwarding || inputs.is_native);
+
+        let mut causes = self.without_vouched(for_all_routes, inputs.vouched);
         if !causes.is_empty() {
+            // A remedy for the listener alone would leave these routes inline.
+            for route in routes {
+                causes.extend(self.without_vouched(route.differences, inputs.vouched));
+            }
+
             // The execution listener then has no route, and no request meets `execute_if`.
             self.hop.routing = Routing::pinned_behind(self.hop.execution);
             self.fallbacks.push(Fallback {
@@ -120,8 +128,6 @@ impl<'m> Detachment<'m> {
             return;
         }
 
-        // Envoy's own answer is the same inline. But the native module sends every request of a rule.
-        routes.retain(|route| route.is_forwarding || inputs.is_native);
         for route in routes {
             let causes = self.without_vouched(route.differences, inputs.vouched);
 
@@ -144,7 +150,7 @@ impl<'m> Detachment<'m> {
     ) -> Vec<Difference> {
         let mut causes = Vec::new();
 
-        for difference in differences {
+        for difference in differences.into_iter().flat_map(Difference::with_others) {
             if difference.is_vouched_for(vouched) {
                 self.used_vouches.push(difference.name);
             } else {

@@ -1,5 +1,8 @@
 //! Tells the user which requests of detached rules run inline, and refuses where that could repeat one.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
 use idempotency::config::{Config, Mode, OnAbandoned, OnFailure, Rule};
 use idempotency_lint::meaning::Difference;
 use idempotency_manifest::{InputError, Loaded};
@@ -17,34 +20,26 @@ const PRICE_WITH_RELEASE: &str =
 const RULE_PREFIX: &str = "rule:";
 const DETACHED_ONLY: [&str; 2] = ["execute_timeout", "respond_timeout"];
 
-/// Words a warning for each fallback. Refuses those under which a retry would run a request again,
-/// unless the user has vouched for the rule.
+/// Words one warning for the fallbacks that have the same causes. Refuses those under which a retry
+/// would run a request again, unless the user has vouched for the rule.
 pub fn report(fallbacks: &[Fallback], inputs: Inputs<'_>) -> Result<Vec<Diagnostic>, Error> {
-    let Inputs {
-        config,
-        is_native,
-        vouched,
-        ..
-    } = inputs;
     let mut warnings = Vec::new();
     let mut refusals = Vec::new();
 
-    for fallback in fallbacks {
-        let releasing = releasing_rules(fallback, config);
+    for group in group_by_causes(fallbacks) {
+        let mut releasing = releasing_rules(&group, inputs.config);
         let price = if releasing.is_empty() {
             PRICE
         } else {
             PRICE_WITH_RELEASE
         };
+        let description = describe(&group, price, inputs.is_native);
 
-        for cause in &fallback.causes {
-            warnings.push(describe(fallback, cause, price, is_native));
-
-            for rule in &releasing {
-                if !vouched.contains(&format!("{RULE_PREFIX}{rule}")) {
-                    refusals.push(refuse(describe(fallback, cause, price, is_native), rule));
-                }
-            }
+        releasing.retain(|rule| !inputs.vouched.contains(&format!("{RULE_PREFIX}{rule}")));
+        if releasing.is_empty() {
+            warnings.push(description);
+        } else {
+            refusals.push(refuse(description, &releasing));
         }
     }
 
@@ -53,6 +48,91 @@ pub fn report(fallbacks: &[Fallback], inputs: Inputs<'_>) -> Result<Vec<Diagnost
     }
     diagnostic::sort_and_dedup(&mut refusals);
     Err(Error::Refused(refusals))
+}
+
+/// Routes, or whole listeners, that run inline for the same causes.
+#[derive(Default)]
+struct Group<'f> {
+    /// Empty if it concerns every route.
+    route_lines: BTreeSet<usize>,
+    /// How many routes or connection managers it has.
+    size: usize,
+    /// Each cause, with the places that have it.
+    causes: BTreeMap<Cause<'f>, BTreeSet<Place<'f>>>,
+    rules: BTreeSet<&'f str>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Cause<'f> {
+    name: &'f str,
+    reason: &'f str,
+    /// `None` if the user can vouch for it.
+    remedy: Option<&'static str>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Place<'f> {
+    Line(usize),
+    /// A path in a file that the bootstrap refers to.
+    Elsewhere(&'f str),
+}
+
+fn group_by_causes(fallbacks: &[Fallback]) -> Vec<Group<'_>> {
+    let mut groups = BTreeMap::new();
+
+    for fallback in fallbacks {
+        let causes: BTreeSet<_> = fallback.causes.iter().map(Cause::of).collect();
+        let is_for_listener = fallback.route_line.is_none();
+        let group: &mut Group<'_> = groups.entry((is_for_listener, causes)).or_default();
+
+        group.size += 1;
+        group.route_lines.extend(fallback.route_line);
+        group
+            .rules
+            .extend(fallback.rules.iter().map(String::as_str));
+        for difference in &fallback.causes {
+            let places = group.causes.entry(Cause::of(difference)).or_default();
+            places.insert(Place::of(difference));
+        }
+    }
+
+    groups.into_values().collect()
+}
+
+impl<'f> Cause<'f> {
+    fn of(difference: &'f Difference) -> Self {
+        Self {
+            name: &difference.name,
+            reason: &difference.reason,
+            remedy: difference.is_lost().then_some(difference.remedy),
+        }
+    }
+}
+
+impl<'f> Place<'f> {
+    fn of(difference: &'f Difference) -> Self {
+        if is_in_bootstrap(&difference.path) {
+            Self::Line(difference.span.line)
+        } else {
+            Self::Elsewhere(&difference.path)
+        }
+    }
+
+    const fn line(&self) -> Option<usize> {
+        match self {
+            Self::Line(line) => Some(*line),
+            Self::Elsewhere(_) => None,
+        }
+    }
+}
+
+impl fmt::Display for Place<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Line(line) => write!(f, "line {line}"),
+            Self::Elsewhere(path) => f.write_str(path),
+        }
+    }
 }
 
 /// Warns of each name of `--vouch-for` that has changed nothing.
@@ -73,63 +153,99 @@ pub fn warn_of_unused_vouches(inputs: Inputs<'_>, used: &[String]) -> Vec<Diagno
         .map(|name| {
             Diagnostic::general(format!(
                 "--vouch-for {name} has no effect: no route runs inline for an unknown setting of this name, and nobody can vouch \
-                 for one that is known to lose its meaning"
+                 for one that is known to lose its meaning\n  -> leave the flag out"
             ))
         })
         .collect()
 }
 
-/// The rules of a fallback that release the key of a cancelled request.
-fn releasing_rules<'c>(fallback: &Fallback, config: &'c Config) -> Vec<&'c str> {
+/// The rules of a group that release the key of a cancelled request.
+fn releasing_rules<'c>(group: &Group<'_>, config: &'c Config) -> Vec<&'c str> {
     config
         .rules
         .iter()
-        .filter(|rule| fallback.rules.contains(&rule.name))
+        .filter(|rule| group.rules.contains(rule.name.as_str()))
         .filter(|rule| rule.mode == Mode::Enforce && rule.on_unknown == OnFailure::Release)
         .map(|rule| rule.name.as_str())
         .collect()
 }
 
-fn describe(fallback: &Fallback, cause: &Difference, price: &str, is_native: bool) -> Diagnostic {
+/// Names all causes, each with its places, and all that the user must do about them.
+fn describe(group: &Group<'_>, price: &str, is_native: bool) -> Diagnostic {
     let subject = if is_native {
         format!(
             "the native module can't tell routes apart, so all of rule {}",
-            fallback.rules.join(", ")
+            join(&group.rules, ", ")
         )
-    } else if fallback.route_line.is_some() {
-        "this route".to_owned()
-    } else {
+    } else if group.route_lines.is_empty() {
         "every route of this listener".to_owned()
-    };
-
-    let name = &cause.name;
-    let remedy = if cause.is_lost() {
-        cause.remedy.to_owned()
     } else {
-        format!("if you know that it keeps its meaning, add --vouch-for '{name}'")
+        "this route".to_owned()
     };
 
-    // A cause may be in a file that the bootstrap refers to.
-    let cause_line = is_in_bootstrap(&cause.path).then_some(cause.span.line);
-    let place = match cause_line {
-        Some(line) => format!("line {line}"),
-        None => cause.path.clone(),
-    };
+    let names: BTreeSet<&str> = group.causes.keys().map(|cause| cause.name).collect();
+    let mut sentences = format!("{subject} runs inline because of {}", quoted(&names));
+    if group.route_lines.len() > 1 {
+        let others = group.route_lines.iter().skip(1).copied().map(Place::Line);
+        sentences += &format!(", as do the routes at {}", join(others, ", "));
+    } else if group.route_lines.is_empty() && group.size > 1 && !is_native {
+        sentences += ", as do those of each other filter chain with such a cause";
+    }
 
+    let mut lines = vec![format!("{sentences}. {price}")];
+    let mut unknown = BTreeSet::new();
+    for (cause, places) in &group.causes {
+        lines.push(format!("{}: {}", join(places, ", "), cause.reason));
+
+        if let Some(remedy) = cause.remedy {
+            lines.push(remedy.to_owned());
+        } else {
+            unknown.insert(cause.name);
+        }
+    }
+    lines.extend(vouching_remedy(&unknown));
+
+    let cause_lines = group.causes.values().flatten().filter_map(Place::line);
     Diagnostic {
-        line: fallback.route_line.or(cause_line),
-        message: format!(
-            "{subject} runs inline because of `{name}`. {price}\n  -> {place}: {}\n  -> {remedy}",
-            cause.reason
-        ),
+        line: group.route_lines.first().copied().or(cause_lines.min()),
+        message: lines.join("\n  -> "),
     }
 }
 
-fn refuse(mut description: Diagnostic, rule: &str) -> Diagnostic {
-    description.message += &format!(
-        "\n  -> rule {rule} has on_unknown: release. If its service can take a request twice, add --vouch-for '{RULE_PREFIX}{rule}'"
-    );
+/// The one remedy for all unknown settings; `None` if there are none.
+fn vouching_remedy(names: &BTreeSet<&str>) -> Option<String> {
+    let condition = match names.len() {
+        0 => return None,
+        1 => format!("{} keeps its meaning", quoted(names)),
+        _ => format!("{} keep their meaning", quoted(names)),
+    };
+
+    // A name may have an apostrophe, which would end its quotes in a shell.
+    let flags = names
+        .iter()
+        .map(|name| format!("--vouch-for '{}'", name.replace('\'', r"'\''")));
+    Some(format!(
+        "if you know that {condition}, add {}",
+        join(flags, " ")
+    ))
+}
+
+fn refuse(mut description: Diagnostic, rules: &[&str]) -> Diagnostic {
+    for rule in rules {
+        description.message += &format!(
+            "\n  -> rule {rule} has on_unknown: release. If its service can take a request twice, add --vouch-for '{RULE_PREFIX}{rule}'"
+        );
+    }
     description
+}
+
+fn quoted(names: &BTreeSet<&str>) -> String {
+    join(names.iter().map(|name| format!("`{name}`")), " and ")
+}
+
+fn join(items: impl IntoIterator<Item: fmt::Display>, separator: &str) -> String {
+    let texts: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
+    texts.join(separator)
 }
 
 /// Returns the plugin configuration with these rules inline. The native module refuses `execute_if`,

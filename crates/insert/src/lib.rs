@@ -12,7 +12,7 @@
 //!    requests in the user's logs and traces.
 //!
 //! `resources` then adds the listeners and clusters. Last, `validation` checks the result: an error there is a refusal, with the
-//! line of the user's file.
+//! line of the user's file. `warnings` orders all that is no error.
 //!
 //! The first reading is the *manifest*, and a node of the editable text is a `Part`. The manifest
 //! never changes, so its paths and indexes describe the file as the user wrote it.
@@ -40,9 +40,11 @@ mod settings;
 mod source;
 mod tracing;
 mod validation;
+mod warnings;
 
 use envoy_config::blocks::{Store, TableIdFilter};
 use envoy_config::snippet::Entries;
+use idempotency_lint::Code;
 use idempotency_lint::envoy::ConnectionManager;
 use idempotency_manifest::edit::{Document, Part};
 use idempotency_manifest::{File, Loaded};
@@ -54,6 +56,7 @@ pub use self::diagnostic::{Diagnostic, Error};
 use self::execution::{ExecutionListener, ExecutionParts, Executions, ListenerIndex};
 use self::route_plan::Planner;
 use self::routes::{Routes, TABLE};
+use self::warnings::{Harm, Warnings};
 
 /// What to add, and where.
 pub struct Insertion<'a> {
@@ -71,6 +74,7 @@ pub struct Inserted {
     pub text: String,
     /// What is different outside the filter's own parts.
     pub changes: Vec<Diagnostic>,
+    /// The most harmful one is the last.
     pub warnings: Vec<Diagnostic>,
 }
 
@@ -91,8 +95,8 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         vouched: insertion.vouched,
     };
     let mut result = Inserted::default();
-    listeners::warn_of_left_out(&manifest, &managers, &mut result.warnings);
-    let inline_rules = report_fallbacks(inputs, &managers, &mut result.warnings)?;
+    let mut warnings = Warnings::default();
+    let inline_rules = report_fallbacks(inputs, &managers, &mut warnings)?;
 
     let changed_plugin: Loaded;
     let mut filter = insertion.filter;
@@ -111,6 +115,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         filter,
         executions: Executions::default(),
         result: &mut result,
+        warnings: &mut warnings,
     };
     let executions = protector.protect(&managers, &mut document.root)?;
     resources::add(
@@ -129,16 +134,26 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         ));
     }
 
-    advice::warn_of_discovered_listeners(&document.root, &mut result.warnings);
-    advice::warn_of_rules(insertion.filter.config, &mut result.warnings);
-    let validation_warnings = validation::check(&file.name, &printed)?;
-    result.warnings.extend(validation_warnings);
+    // The edits warn of what makes some requests fail, such as a shorter time limit.
+    warnings.add(Harm::Failures, result.warnings);
+    advice::warn_of_rules(insertion.filter.config, filter.is_native, &mut warnings);
+
+    let mut bypass_lines = Vec::new();
+    for (code, warning) in validation::check(&file.name, &printed)? {
+        bypass_lines.extend(warning.line.filter(|_| code == Code::Bypassed));
+        warnings.add(Harm::of(code), [warning]);
+    }
+
+    let left_out = listeners::left_out_warning(&manifest, &managers, &bypass_lines);
+    warnings.add(Harm::ChosenRisk, left_out);
+    let discovered = advice::discovered_listeners_warning(&document.root);
+    warnings.add(Harm::Unprotected, discovered);
 
     diagnostic::sort_and_dedup(&mut result.changes);
-    diagnostic::sort_and_dedup(&mut result.warnings);
     Ok(Inserted {
         text: printed.text,
-        ..result
+        changes: result.changes,
+        warnings: warnings.into_sorted(),
     })
 }
 
@@ -146,21 +161,24 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
 fn report_fallbacks(
     inputs: Inputs<'_>,
     managers: &[ConnectionManager<'_>],
-    warnings: &mut Vec<Diagnostic>,
+    warnings: &mut Warnings,
 ) -> Result<Vec<String>, Error> {
     let mut fallbacks = Vec::new();
     let mut used_vouches = Vec::new();
 
     for manager in managers {
-        let position = chain::position(*manager, inputs.config)?;
+        let position = chain::position(*manager, inputs)?;
         if let Some(detachment) = Detachment::decide(inputs, *manager, position) {
             fallbacks.extend(detachment.fallbacks);
             used_vouches.extend(detachment.used_vouches);
         }
     }
 
-    warnings.extend(fallback::report(&fallbacks, inputs)?);
-    warnings.extend(fallback::warn_of_unused_vouches(inputs, &used_vouches));
+    warnings.add(Harm::RunsInline, fallback::report(&fallbacks, inputs)?);
+    warnings.add(
+        Harm::Minor,
+        fallback::warn_of_unused_vouches(inputs, &used_vouches),
+    );
     Ok(fallbacks
         .into_iter()
         .flat_map(|fallback| fallback.rules)
@@ -173,6 +191,7 @@ struct Protector<'a> {
     filter: Entries<'a>,
     executions: Executions,
     result: &'a mut Inserted,
+    warnings: &'a mut Warnings,
 }
 
 /// A connection manager that is adapted to the filter, and doesn't have it yet.
@@ -220,7 +239,7 @@ impl Protector<'_> {
         let manifest = self.inputs.manifest;
         let config = self.inputs.config;
 
-        let position = chain::position(manager, config)?;
+        let position = chain::position(manager, self.inputs)?;
         let detachment = Detachment::decide(self.inputs, manager, position);
         let planner = Planner::new(manifest, manager, position, config, detachment.as_ref());
         let routes = Routes::new(&planner, config);
@@ -241,13 +260,7 @@ impl Protector<'_> {
         chain::provide_claims(manager, config, part, &mut self.result.changes)?;
         chain::exempt_own_replies(manager, part, &mut self.result.changes)?;
 
-        advice::warn_of_listener(
-            manifest,
-            manager,
-            position,
-            config,
-            &mut self.result.warnings,
-        );
+        advice::warn_of_listener(manifest, manager, position, config, self.warnings);
         Ok(Adapted {
             manager,
             position,

@@ -37,27 +37,30 @@ pub fn choose<'m>(
 }
 
 /// Names the listeners that send requests to a cluster and are not among the `chosen`. The file
-/// can't show that another cluster is another service.
-pub fn warn_of_left_out(
+/// can't show that another cluster is another service. The managers at `reported_lines` have a
+/// warning of their own.
+pub fn left_out_warning(
     manifest: &Manifest,
     chosen: &[ConnectionManager<'_>],
-    warnings: &mut Vec<Diagnostic>,
-) {
+    reported_lines: &[usize],
+) -> Option<Diagnostic> {
     let mut left_out: Vec<String> = (0..manifest.chains.len())
         .filter_map(|index| ConnectionManager::from_index(manifest, index))
         .filter(|manager| is_in_bootstrap(manager.path()))
         .filter(|manager| chosen.iter().all(|other| other.path() != manager.path()))
+        .filter(|manager| !reported_lines.contains(&manager.span().line))
         .filter(|manager| may_forward(manifest, *manager))
         .filter_map(|manager| manager.listener().map(describe))
         .collect();
     left_out.dedup();
 
-    if !left_out.is_empty() {
-        warnings.push(Diagnostic::general(format!(
-            "these listeners stay unprotected: {}\n  -> add --listener for each that leads to the same service",
-            left_out.join(", ")
-        )));
+    if left_out.is_empty() {
+        return None;
     }
+    Some(Diagnostic::general(format!(
+        "these listeners stay unprotected: {}\n  -> add --listener for each that leads to the same service",
+        left_out.join(", ")
+    )))
 }
 
 /// Whether the manager has a route to a cluster, or routes that the file doesn't show.

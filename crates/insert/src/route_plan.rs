@@ -27,6 +27,14 @@ pub struct Plan {
     pub execute_timeouts: BTreeSet<(Duration, String)>,
     /// The route's own timeout. Zero turns it off.
     pub timeout_seconds: f64,
+    /// The longest time that the route gives a request; `None` if it has no limit.
+    pub longest_seconds: Option<f64>,
+    /// Whether other routes take the usual paths of its detached rules, and this one at most the rest.
+    pub is_secondary: bool,
+    /// The names of its other time limits, which a detached request doesn't have.
+    pub stream_limits: Vec<&'static str>,
+    /// The `execute_timeout` of each of the route's direct rules, with its name.
+    pub direct_timeouts: BTreeSet<(Duration, String)>,
     /// Whether the route has a time limit for each try.
     pub limits_tries: bool,
     /// Whether a header tells the router how to retry.
@@ -127,6 +135,17 @@ impl<'m> Planner<'m> {
         route_table::walk(&table.node, self.config, |visited| {
             plans.extend(self.plan(visited, mode))
         });
+
+        // A route stays secondary only if each of its rules has one that isn't.
+        let rules_with_route: BTreeSet<_> = plans
+            .iter()
+            .filter(|plan| !plan.is_secondary)
+            .flat_map(|plan| plan.execute_timeouts.clone())
+            .collect();
+        for plan in &mut plans {
+            plan.is_secondary &= plan.execute_timeouts.is_subset(&rules_with_route);
+        }
+
         plans
     }
 
@@ -157,6 +176,10 @@ impl<'m> Planner<'m> {
             resets,
             execute_timeouts: self.execute_timeouts(visited),
             timeout_seconds: action.timeout_seconds().value,
+            longest_seconds: longest_seconds(action),
+            is_secondary: !self.takes_detached_rule(visited),
+            stream_limits: action.stream_limits(),
+            direct_timeouts: self.direct_timeouts(visited, mode),
             limits_tries: retries.limits_tries(),
             has_retry_headers: !retries.headers.is_empty(),
         })
@@ -304,6 +327,28 @@ impl<'m> Planner<'m> {
             .is_some_and(|(detachment, position)| detachment.is_detached(position))
     }
 
+    /// Whether the route is certain to take requests of a detached or direct rule.
+    fn takes_detached_rule(&self, visited: &VisitedRoute<'_, '_>) -> bool {
+        self.config
+            .active_rules()
+            .filter(|rule| rule.execute_timeout().is_some())
+            .any(|rule| self.overlap(visited, rule) == Overlap::Yes)
+    }
+
+    /// Collects the `execute_timeout` and the name of each direct rule in this mode on this route.
+    fn direct_timeouts(
+        &self,
+        visited: &VisitedRoute<'_, '_>,
+        mode: Mode,
+    ) -> BTreeSet<(Duration, String)> {
+        self.config
+            .active_rules()
+            .filter(|rule| rule.is_direct && rule.mode == mode)
+            .filter(|rule| self.overlap(visited, rule) == Overlap::Yes)
+            .filter_map(|rule| Some((rule.execute_timeout()?, rule.name.clone())))
+            .collect()
+    }
+
     /// Collects the `execute_timeout` and the name of each detached rule on this route. Rules that
     /// only may apply count if none is certain to.
     fn execute_timeouts(&self, visited: &VisitedRoute<'_, '_>) -> BTreeSet<(Duration, String)> {
@@ -333,4 +378,16 @@ impl<'m> Planner<'m> {
             certain
         }
     }
+}
+
+/// The shorter of the route's `timeout` and `max_stream_duration`, of which zero turns either off.
+fn longest_seconds(action: RouteAction<'_>) -> Option<f64> {
+    [
+        Some(action.timeout_seconds().value),
+        action.max_stream_seconds(),
+    ]
+    .into_iter()
+    .flatten()
+    .filter(|seconds| *seconds > 0.0)
+    .reduce(f64::min)
 }

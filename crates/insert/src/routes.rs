@@ -72,6 +72,9 @@ impl Routes {
             for message in messages.into_iter().flatten() {
                 result.changes.push(Diagnostic::at(plan.span.line, message));
             }
+            result
+                .warnings
+                .extend(plan.shortening_warning(&plan.direct_timeouts));
         }
 
         for plan in &self.shadow_plans {
@@ -316,33 +319,53 @@ impl Plan {
         } else {
             "none".to_owned()
         };
-        let tries = if self.limits_tries {
-            " and its limit for each try"
-        } else {
-            ""
-        };
+        let mut other_limits = String::new();
+        for name in &self.stream_limits {
+            other_limits += &format!(" and its {name}");
+        }
+        if self.limits_tries {
+            other_limits += " and its limit for each try";
+        }
 
         let message = format!(
-            "a detached request has execute_timeout ({new_timeout}) in place of the route's timeout ({old_timeout}){tries}"
+            "a detached request has execute_timeout ({new_timeout}) in place of the route's timeout ({old_timeout}){other_limits}"
         );
         result.changes.push(Diagnostic::at(line, message));
-
-        if self.timeout_seconds > limit.as_secs_f64() {
-            let message = format!(
-                "a detached request now fails after {new_timeout}, and its retry gets 424\n  -> raise execute_timeout above {old_timeout}"
-            );
-            result.warnings.push(Diagnostic::at(line, message));
-        }
+        result
+            .warnings
+            .extend(self.shortening_warning(&self.execute_timeouts));
 
         for (execute_timeout, rule) in &self.execute_timeouts {
             if *execute_timeout > limit {
                 let message = format!(
                     "the route ends requests of rule {rule} after {new_timeout}, the shortest execute_timeout of its rules\n  -> give \
-                     the rules the same execute_timeout, or routes of their own"
+                     the rules the same execute_timeout, or let no route take the paths of both"
                 );
                 result.warnings.push(Diagnostic::at(line, message));
             }
         }
+    }
+
+    /// Warns if the route has given a request more time than the shortest of these `execute_timeout`s.
+    fn shortening_warning(&self, timeouts: &BTreeSet<(Duration, String)>) -> Option<Diagnostic> {
+        let (limit, _) = timeouts.first()?;
+        let new_timeout = shown(*limit);
+
+        let remedy = match self.longest_seconds {
+            Some(seconds) if seconds <= limit.as_secs_f64() => return None,
+            Some(seconds) => format!("raise execute_timeout above {seconds}s"),
+            // The remedy below leaves this route to streams, which need it without a limit.
+            None if self.is_secondary => return None,
+            None => format!(
+                "the route has no time limit, but an execution needs one. If {new_timeout} is enough, give covered requests a \
+                 route with timeout: {}. Otherwise raise execute_timeout, and give it that time",
+                Seconds::from(*limit)
+            ),
+        };
+        let message = format!(
+            "a detached request now fails after {new_timeout}, and its retry gets 424\n  -> {remedy}"
+        );
+        Some(Diagnostic::at(self.span.line, message))
     }
 
     /// Returns a retry policy that turns retries off, even if a header asks for them.

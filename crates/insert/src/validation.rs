@@ -16,9 +16,9 @@ const UNSAFE_CODES: [Code; 4] = [
     Code::UpgradeFilters,
 ];
 
-/// Runs the checks of `validate` on the printed result, and returns its warnings. Refuses the
-/// result if it has an error, or a warning in `UNSAFE_CODES`.
-pub fn check(name: &str, printed: &Printed) -> Result<Vec<Diagnostic>, Error> {
+/// Runs the checks of `validate` on the printed result, and returns its warnings with their codes.
+/// Refuses the result if it has an error, or a warning in `UNSAFE_CODES`.
+pub fn check(name: &str, printed: &Printed) -> Result<Vec<(Code, Diagnostic)>, Error> {
     let file = File {
         name: name.to_owned(),
         bytes: printed.text.clone().into_bytes(),
@@ -36,7 +36,7 @@ pub fn check(name: &str, printed: &Printed) -> Result<Vec<Diagnostic>, Error> {
         if finding.severity == Severity::Error || UNSAFE_CODES.contains(&finding.code) {
             errors.push(to_diagnostic(&finding, printed));
         } else {
-            warnings.push(to_diagnostic(&finding, printed));
+            warnings.push((finding.code, to_diagnostic(&finding, printed)));
         }
     }
 

@@ -60,7 +60,8 @@ async fn an_inline_route_keeps_its_timeout_and_the_retry_guard() {
 async fn the_sibling_of_an_inline_route_stays_detached() {
     let protected = Protected::new(DETACHED_RULE, &shop("mixed.yaml"), &[]);
     protected.assert_says("this route runs inline because of `%PROTOCOL%`");
-    assert_eq!(protected.messages.matches(RUNS_INLINE).count(), 2);
+    protected.assert_says("as do the routes at line 23.");
+    assert_eq!(protected.messages.matches(RUNS_INLINE).count(), 1);
 
     let service = Origin::start().await;
     let envoy = protected.start(&service).await;

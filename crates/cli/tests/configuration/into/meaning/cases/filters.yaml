@@ -98,6 +98,43 @@
   requests:
   - shows: ["service: x-quota: left", "client: x-ratelimit-limit: 100000"]
 
+- name: rate limits for which the user vouches
+  claims: [all]
+  vouch_for: [global_behind, local_behind]
+  settings:
+    filters:
+    - name: global_behind
+      typed_config:
+        "@type": $HTTP.ratelimit.v3.RateLimit
+        domain: shop
+        timeout: 30s
+        rate_limit_service: { grpc_service: { envoy_grpc: { cluster_name: helper } } }
+    - name: local_behind
+      typed_config:
+        "@type": $HTTP.local_ratelimit.v3.LocalRateLimit
+        stat_prefix: behind
+        token_bucket: { max_tokens: 100000, fill_interval: 600s }
+        filter_enabled: { default_value: { numerator: 100 } }
+        filter_enforced: { default_value: { numerator: 100 } }
+    action: { rate_limits: [{ actions: [{ remote_address: {} }] }] }
+  requests:
+  - shows: ["service: x-quota: left"]
+
+- name: filter state that a filter in front reads
+  settings:
+    filters:
+    - name: tier_state
+      typed_config:
+        "@type": $HTTP.set_filter_state.v3.Config
+        on_request_headers:
+        - { object_key: tier, factory_key: envoy.string, format_string: { text_format_source: { inline_string: gold } } }
+    - name: tier_header
+      typed_config:
+        "@type": $HTTP.header_mutation.v3.HeaderMutation
+        mutations: { request_mutations: [{ append: { header: { key: x-state, value: "%FILTER_STATE(tier:PLAIN)%" } } }] }
+  requests:
+  - shows: ["service: x-state: gold"]
+
 - name: cors and csrf
   settings:
     filters:
