@@ -6,6 +6,7 @@ mod coverage;
 mod fallback;
 mod meaning;
 mod protected;
+mod remedies;
 mod retries;
 mod running;
 mod storefront;
@@ -13,6 +14,7 @@ mod text;
 mod tracing;
 mod transcoder;
 mod validating;
+mod warnings;
 
 use testkit::Wasm;
 

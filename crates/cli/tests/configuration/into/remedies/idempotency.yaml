@@ -1,0 +1,8 @@
+$plugin
+rules:
+$rules
+- name: payments
+  $covers
+  $scope
+  $execution
+  $rule

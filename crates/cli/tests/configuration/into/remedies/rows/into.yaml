@@ -1,0 +1,141 @@
+# What `--into` says of its own. row.rs has the format.
+
+# The store and the rules
+- says: the embedded store forgets
+  remedy: add --redis HOST:PORT
+  given: { flags: "", plugin: "store: { shared_data: {} }" }
+  then: { flags: --redis 127.0.0.1:6379 }
+- says: the embedded store forgets
+  remedy: replace the store by store.redis.url, such as redis://10.0.0.1:6379. A detached rule then needs execute_cluster
+  given: { flags: --host native, plugin: "store: { shared_data: {} }" }
+  then: { plugin: "store: { redis: { url: 'redis://127.0.0.1:6379' } }\nexecute_cluster: idempotency-execute" }
+- says: running when Envoy crashes runs again
+  remedy: "set on_abandoned: retain"
+  given: { rule: "on_abandoned: takeover" }
+  then: { rule: "on_abandoned: retain" }
+- says: a client that times out cancels its request
+  remedy: "set execution: detached"
+  given: { execution: "on_abandoned: retain" }
+  then: { rule: "execution: detached" }
+- says: a rule in shadow mode leaves this route as it is
+  remedy: generate the file again when you change the mode
+  given: { rule: "mode: shadow", action: "request_mirror_policies: [{ cluster: other }]" }
+  then: { rule: "" }
+
+# Scopes
+- says: no filter sets x-user
+  remedy: let your authentication set it
+  given: { scope: "scope: [{ header: x-user }]" }
+  then:
+    filters: &login "- { name: jwt, typed_config: { '@type': $HTTP.jwt_authn.v3.JwtAuthentication, providers: { login: { claim_to_headers: [{ header_name: x-user, claim_name: sub }] } } } }"
+- says: no filter sets x-account
+  remedy: use a claim of jwt_authn as the scope
+  given: { scope: "scope: [{ header: x-account }]", filters: *login }
+  then: { scope: &claim "scope: [{ jwt_claim: sub, metadata_key: jwt }]" }
+- says: the file doesn't show that authz sets x-user
+  remedy: list it in internal_only_headers
+  given:
+    scope: "scope: [{ header: x-user }]"
+    filters: "- { name: authz, typed_config: { '@type': $HTTP.ext_authz.v3.ExtAuthz, grpc_service: {}, decoder_header_mutation_rules: { disallow_system: true } } }"
+  then: { table: "internal_only_headers: [x-user]" }
+- says: jwt_authn leaves the claims under own
+  remedy: "set metadata_key: own in that scope"
+  given:
+    scope: *claim
+    filters: "- { name: jwt, typed_config: { '@type': $HTTP.jwt_authn.v3.JwtAuthentication, providers: { login: { payload_in_metadata: own } } } }"
+  then: { scope: "scope: [{ jwt_claim: sub, metadata_key: own }]" }
+- says: jwt_authn has several providers
+  remedy: "add { jwt_claim: iss, metadata_key: jwt } to the scope"
+  given:
+    scope: *claim
+    filters: "- { name: jwt, typed_config: { '@type': $HTTP.jwt_authn.v3.JwtAuthentication, providers: { a: { issuer: a }, b: { issuer: b } } } }"
+  then: { scope: "scope: [{ jwt_claim: sub, metadata_key: jwt }, { jwt_claim: iss, metadata_key: jwt }]" }
+
+# Time limits
+- says: a detached request now fails after 2m
+  remedy: raise execute_timeout above 600s
+  given: { action: "timeout: 600s" }
+  then: { execution: &longer "execution: detached\nexecute_timeout: 601s" }
+- says: a detached request now fails after 2m
+  remedy: "give covered requests a route with timeout: 120s"
+  given: { action: "timeout: 0s" }
+  then: { routes: "- { match: { prefix: /payments }, route: { cluster: shop, timeout: 120s } }" }
+- says: a detached request now fails after 2m
+  remedy: raise execute_timeout, and give it that time
+  given: { action: "timeout: 0s\nmax_stream_duration: { max_stream_duration: 0s }" }
+  then: { execution: *longer, action: "timeout: 601s" }
+- says: a detached request now fails after 2m
+  remedy: raise execute_timeout above 600s
+  given: { action: "timeout: 0s\nmax_stream_duration: { max_stream_duration: 600s }" }
+  then: { execution: *longer }
+- says: the route ends requests of rule payments after 1m
+  remedy: give the rules the same execute_timeout
+  given: { rules: &refunds "- { name: refunds, match: { path: { prefix: /refunds } }, scope: shared, execution: detached, execute_timeout: 1m }" }
+  then: { execution: "execution: detached\nexecute_timeout: 1m" }
+- says: the route ends requests of rule payments after 1m
+  remedy: or let no route take the paths of both
+  given: { rules: *refunds }
+  then: { match: "match: { prefix: /payments }", routes: "- { match: { prefix: /refunds }, route: { cluster: shop } }" }
+
+# Listeners
+- says: it has several listeners for HTTP
+  remedy: choose with --listener
+  given:
+    listeners: &second |
+      - name: second
+        address: { socket_address: { address: 127.0.0.1, port_value: 10001 } }
+        filter_chains:
+        - filters:
+          - name: manager
+            typed_config:
+              "@type": $EXT.filters.network.http_connection_manager.v3.HttpConnectionManager
+              normalize_path: true
+              merge_slashes: true
+              path_with_escaped_slashes_action: UNESCAPE_AND_REDIRECT
+              route_config: { virtual_hosts: [{ name: all, domains: ["*"], routes: [{ match: { prefix: / }, route: { cluster: other } }] }] }
+              http_filters: [{ name: envoy.filters.http.router }]
+  then: { flags: &both --redis 127.0.0.1:6379 --listener ingress --listener second }
+- says: "these listeners stay unprotected: second"
+  remedy: add --listener for each
+  given: { listeners: *second, flags: &first --redis 127.0.0.1:6379 --listener ingress }
+  then: { flags: *both }
+- says: "[bypassed]"
+  remedy: as `--into` does for each --listener
+  given: { listeners: *second, flags: *first, target: "cluster: other" }
+  then: { flags: *both }
+- says: the listeners from LDS get no filter
+  remedy: move them to static_resources and remove lds_config
+  given: { root: "dynamic_resources: { lds_config: { ads: {} } }" }
+  then: { root: "", listeners: *second, flags: *both }
+- says: routes from RDS, from scopes or from a matcher are not changed
+  remedy: list the routes in route_config
+  given: { table: "vhds: { config_source: { ads: {} } }" }
+  then: { table: "" }
+
+# Refusals
+- says: the last of these http_filters is not the router
+  remedy: add it
+  given: { router: "- { name: envoy.filters.http.cors }" }
+  then: { filters: "- { name: envoy.filters.http.cors }", router: "- { name: envoy.filters.http.router }" }
+- says: must be in front of the transcoder
+  remedy: move the transcoder right before the router
+  given: { filters: "- { name: envoy.filters.http.grpc_json_transcoder }\n- { name: envoy.filters.http.cors }" }
+  then: { filters: "- { name: envoy.filters.http.cors }\n- { name: envoy.filters.http.grpc_json_transcoder }" }
+- says: envoy.router is an obsolete name
+  remedy: write envoy.filters.http.router, with a typed_config
+  given: { router: "- { name: envoy.router }" }
+  then: { router: &typed_router "- { name: envoy.filters.http.router, typed_config: { '@type': $HTTP.router.v3.Router } }" }
+- says: is configured by the v2 API
+  remedy: give it a typed_config of v3
+  given: { router: "- { name: envoy.filters.http.router, config: {} }" }
+  then: { router: *typed_router }
+- says: the filter needs the name idempotency-execute
+  remedy: rename yours
+  given: { clusters: "- { name: idempotency-execute, connect_timeout: 1s }" }
+  then: { clusters: "- { name: executions, connect_timeout: 1s }" }
+
+# CORS
+- says: so a browser may be unable to send a key
+  remedy: add idempotency-key to access-control-allow-headers
+  given: { host: "response_headers_to_add: [{ header: { key: access-control-allow-headers, value: authorization } }]" }
+  then: { host: "response_headers_to_add: [{ header: { key: access-control-allow-headers, value: 'authorization,idempotency-key' } }]" }

@@ -1,0 +1,155 @@
+//! Which warnings `--into` prints and in which order, and what the remedy for a rate limit does on a real Envoy.
+
+use testkit::files::read;
+use testkit::{Origin, new_payment};
+
+use super::protected::{DETACHED_RULE, Protected, detached_requests, send};
+use super::{edit, insert};
+
+const ROUTER: &str = "          - name: envoy.filters.http.router";
+const ACTION: &str = "                  cluster: shop";
+
+/// The file that the guide tells its reader to save under this name.
+fn saved(name: &str) -> String {
+    let guide = read("docs/deploy/envoy.md");
+    let mark = format!("<!-- test: save {name} -->\n```yaml\n");
+    let (_, rest) = guide.split_once(&mark).unwrap();
+    rest.split("```").next().unwrap().to_owned()
+}
+
+/// The warnings under the guide's rules. The text must have them in the order of the JSON.
+fn warnings(bootstrap: &str) -> Vec<String> {
+    let rules = saved("idempotency.yaml");
+    let json = insert(&rules, bootstrap, &["--json"]).expect(0, "").json();
+    let text = insert(&rules, bootstrap, &[]).err;
+
+    let messages: Vec<String> = json["warnings"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|warning| warning["message"].as_str().unwrap().to_owned())
+        .collect();
+    let positions = messages.iter().map(|message| text.find(message).unwrap());
+    assert!(positions.is_sorted(), "{text}");
+    assert_eq!(text.matches("warning: ").count(), messages.len(), "{text}");
+
+    messages
+}
+
+#[track_caller]
+fn assert_warnings(bootstrap: &str, parts: &[&str]) {
+    let messages = warnings(bootstrap);
+
+    assert_eq!(messages.len(), parts.len(), "{messages:#?}");
+    for (message, part) in messages.iter().zip(parts) {
+        assert!(message.contains(part), "{part}: {messages:#?}");
+    }
+}
+
+const SCOPE: &str = "no filter sets x-account-id";
+const STORE: &str = "the embedded store forgets";
+
+#[test]
+fn the_guides_file_has_only_the_warnings_of_its_scope_and_its_store() {
+    assert_warnings(&saved("envoy.yaml"), &[SCOPE, STORE]);
+}
+
+#[test]
+fn each_cause_comes_once_and_the_most_harmful_one_last() {
+    let mut source = saved("envoy.yaml");
+    for (from, to) in [
+        ("normalize_path: true", "normalize_path: false"),
+        ("merge_slashes: true", "merge_slashes: false"),
+        ("idle_timeout: 4s", "idle_timeout: 0s"),
+        (
+            "    load_assignment:",
+            "    lb_subset_config: {}\n    wait_for_warm_on_init: true\n    load_assignment:",
+        ),
+        (
+            "routes:\n",
+            "routes:\n              - { match: { prefix: /payments/cards }, route: { cluster: shop } }\n",
+        ),
+    ] {
+        source = edit(&source, from, to);
+    }
+
+    assert_warnings(
+        &source,
+        &[
+            "normalize_path, merge_slashes are not set",
+            "[idle-connections]",
+            SCOPE,
+            STORE,
+            "runs inline because of `lb_subset_config` and `wait_for_warm_on_init`, as do the routes at line",
+        ],
+    );
+}
+
+#[test]
+fn a_route_without_a_time_limit_is_warned_of_unless_another_limit_is_short() {
+    let with = |limits: &str| {
+        let action = format!(
+            "{ACTION}\n                  {}",
+            limits.replace('\n', "\n                  ")
+        );
+        edit(&saved("envoy.yaml"), ACTION, &action)
+    };
+    let limited = with("timeout: 0s\nmax_stream_duration: { max_stream_duration: 30s }");
+
+    assert_warnings(&with("timeout: 0s"), &["now fails after 2m", SCOPE, STORE]);
+    assert_warnings(&limited, &[SCOPE, STORE]);
+    insert(DETACHED_RULE, &limited, &[])
+        .expect(0, "the route's timeout (none) and its max_stream_duration");
+}
+
+#[test]
+fn a_cluster_without_idle_http1_connections_needs_no_idle_timeout() {
+    let source = saved("envoy.yaml");
+    let start = source
+        .find("    typed_extension_protocol_options:")
+        .unwrap();
+    let options = &source[start..source.find("    load_assignment:").unwrap()];
+
+    for setting in [
+        "http2_protocol_options: {}",
+        "common_http_protocol_options: { max_requests_per_connection: 1 }",
+    ] {
+        let cluster = format!("    {setting}\n");
+        assert_warnings(&edit(&source, options, &cluster), &[SCOPE, STORE]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rate_limit_that_the_user_vouches_for_counts_new_keys_and_no_replays() {
+    let limit = "          - name: limit
+            typed_config:
+              '@type': type.googleapis.com/envoy.extensions.filters.http.local_ratelimit.v3.LocalRateLimit
+              stat_prefix: limit
+              token_bucket: { max_tokens: 2, fill_interval: 3600s }
+              filter_enabled: { default_value: { numerator: 100 } }
+              filter_enforced: { default_value: { numerator: 100 } }";
+    let source = edit(&saved("envoy.yaml"), ROUTER, &format!("{limit}\n{ROUTER}"));
+    Protected::new(DETACHED_RULE, &source, &[]).assert_says("--vouch-for 'limit'");
+
+    let service = Origin::start().await;
+    let protected = Protected::new(DETACHED_RULE, &source, &["--vouch-for", "limit"]);
+    let envoy = protected.start(&service).await;
+
+    for _ in 0..2 {
+        let (key, payment) = new_payment("/payments");
+        let first = send(&envoy, &payment).await;
+        for _ in 0..3 {
+            assert!(send(&envoy, &payment).await.replays(&first), "{first:?}");
+        }
+        assert_eq!(service.executions_of(&key), 1);
+    }
+
+    // The key stays free, so its retry meets the limit again.
+    let (key, payment) = new_payment("/payments");
+    for _ in 0..2 {
+        let refused = send(&envoy, &payment).await;
+        assert!(refused.status == 429 && !refused.is_replay(), "{refused:?}");
+    }
+    assert_eq!(service.executions_of(&key), 0);
+    assert_eq!(detached_requests(&envoy).await, 4);
+}
