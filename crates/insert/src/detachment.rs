@@ -2,13 +2,16 @@
 //!
 //! A route is detached only if all that affects it is known to keep its meaning. Any other runs inline.
 
+use std::collections::{HashMap, HashSet};
+
 use envoy_config::snippet::has_direct_rule;
 use idempotency::config::{Config, Rule};
 use idempotency_lint::envoy::{ConnectionManager, HttpFilter, RouteTable};
 use idempotency_lint::meaning::{Difference, Hop, Routing};
 use idempotency_lint::overlap::{Overlap, RuleSet};
 use idempotency_lint::route_table::{self, RoutePosition, VisitedRoute};
-use idempotency_manifest::Manifest;
+use idempotency_manifest::{Manifest, Span};
+use serde_json::Value;
 
 /// The decision for one connection manager.
 pub struct Detachment<'m> {
@@ -32,7 +35,11 @@ pub struct Fallback {
 /// A route that requests of detached rules may take.
 struct CoveredRoute {
     position: Option<RoutePosition>,
-    line: usize,
+    path: String,
+    span: Span,
+    id: String,
+    /// All that its pinned copy would have of it.
+    settings: Value,
     is_forwarding: bool,
     rules: Vec<String>,
     differences: Vec<Difference>,
@@ -106,6 +113,7 @@ impl<'m> Detachment<'m> {
 
         // Envoy's own answer is the same inline. But the native module sends every request of a rule.
         routes.retain(|route| route.is_forwarding || inputs.is_native);
+        note_shared_ids(&mut routes);
 
         let mut causes = self.without_vouched(for_all_routes, inputs.vouched);
         if !causes.is_empty() {
@@ -135,7 +143,7 @@ impl<'m> Detachment<'m> {
                 self.pinned.extend(route.position);
             } else {
                 self.fallbacks.push(Fallback {
-                    route_line: Some(route.line),
+                    route_line: Some(route.span.line),
                     causes,
                     rules: route.rules,
                 });
@@ -236,9 +244,15 @@ fn covered_routes(hop: &Hop<'_>, config: &Config) -> Vec<CoveredRoute> {
                 return;
             }
 
+            let mut settings = visited.route().node().clone();
+            settings.remove("match");
+
             routes.push(CoveredRoute {
                 position: visited.position,
-                line: visited.route().span().line,
+                path: format!("{}{}", table.path, visited.path),
+                span: visited.route().span(),
+                id: hop.execution.route_id(visited.host(), visited.route()),
+                settings: settings.to_json(),
                 is_forwarding: visited.route().action().is_some(),
                 rules: names,
                 differences: hop.route_differences(visited, &table.path),
@@ -247,6 +261,25 @@ fn covered_routes(hop: &Hop<'_>, config: &Config) -> Vec<CoveredRoute> {
     }
 
     routes
+}
+
+/// Gives a difference to the routes whose ID would stand for more than one copy.
+fn note_shared_ids(routes: &mut [CoveredRoute]) {
+    let mut first_settings = HashMap::new();
+    let mut shared_ids = HashSet::new();
+    for route in routes.iter() {
+        let first = first_settings.entry(&route.id).or_insert(&route.settings);
+        if **first != route.settings {
+            shared_ids.insert(route.id.clone());
+        }
+    }
+
+    for route in routes {
+        if shared_ids.contains(&route.id) {
+            let difference = Difference::of_shared_id((&route.path, route.span));
+            route.differences.push(difference);
+        }
+    }
 }
 
 /// The differences of tables that are not in the manager, and that the execution listener takes as

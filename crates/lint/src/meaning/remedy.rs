@@ -30,6 +30,7 @@ remedies! {
     WITHOUT_REDIRECT = "remove it from this route";
     SETTINGS_IN_HOST = "give that filter its settings in the virtual host";
     CLUSTERS_ONCE = "list each cluster once";
+    UNLIKE_ROUTES = "give the routes the same settings, or different conditions or clusters";
 }
 
 /// The remedy for the setting `name`, whose listener lacks `source`. A header can bring a value to

@@ -295,7 +295,7 @@ fn json_gives_json_and_every_spelling_gives_the_same_tree() {
         told["yaml"]
             .as_str()
             .unwrap()
-            .starts_with("# A shop's own Envoy")
+            .contains("\n# A shop's own Envoy")
     );
 }
 
@@ -316,7 +316,8 @@ fn several_listeners_need_a_choice_and_each_gets_its_own_routes() {
         "              - { match: { prefix: /payments }, direct_response: { status: 403 } }\n",
         "",
     );
-    for (text, executions) in [(&both, 2), (&alike, 1)] {
+    let apart = edit(&both, "value: one", "value: two");
+    for (text, executions) in [(&both, 1), (&alike, 1), (&apart, 2)] {
         let out = insert(
             RULES,
             text,

@@ -98,6 +98,10 @@
   remedy: list each cluster once
   given: { target: "weighted_clusters: { clusters: [{ name: shop, weight: 1 }, { name: shop, weight: 2 }] }" }
   then: { target: "weighted_clusters: { clusters: [{ name: shop, weight: 3 }] }" }
+- says: another route has the same match and clusters
+  remedy: give the routes the same settings
+  given: { routes: "- { name: canary, match: { prefix: /, runtime_fraction: { default_value: { numerator: 5 } } }, route: { cluster: shop } }" }
+  then: { routes: "- { name: shop, match: { prefix: /, runtime_fraction: { default_value: { numerator: 5 } } }, route: { cluster: shop } }" }
 
 # With a header_prefix, the execution listener chooses the route again.
 - says: the route depends on expect
