@@ -66,6 +66,8 @@ pub struct Insertion<'a> {
     pub listeners: &'a [String],
     /// The names of the unknown settings that the user says keep their meaning.
     pub vouched: &'a [String],
+    /// The warnings of `validate` that the user has accepted, as its `--allow` names them.
+    pub allowed: &'a [String],
 }
 
 /// A bootstrap with the filter. The lines of the diagnostics are those of the user's file.
@@ -139,7 +141,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
     advice::warn_of_rules(insertion.filter.config, filter.is_native, &mut warnings);
 
     let mut bypass_lines = Vec::new();
-    for (code, warning) in validation::check(&file.name, &printed)? {
+    for (code, warning) in validation::check(&file.name, &printed, insertion.allowed)? {
         bypass_lines.extend(warning.line.filter(|_| code == Code::Bypassed));
         warnings.add(Harm::of(code), [warning]);
     }

@@ -1,7 +1,7 @@
 //! Validates the result, and words the findings for the user's own file.
 
 use idempotency::config::buffer_warning;
-use idempotency_lint::{Code, Finding, Severity, findings};
+use idempotency_lint::{Code, Finding, Severity, findings, is_allowed};
 use idempotency_manifest::File;
 use idempotency_manifest::edit::Printed;
 
@@ -17,8 +17,12 @@ const UNSAFE_CODES: [Code; 4] = [
 ];
 
 /// Runs the checks of `validate` on the printed result, and returns its warnings with their codes.
-/// Refuses the result if it has an error, or a warning in `UNSAFE_CODES`.
-pub fn check(name: &str, printed: &Printed) -> Result<Vec<(Code, Diagnostic)>, Error> {
+/// Refuses the result if it has an error, or a warning in `UNSAFE_CODES`, also an `allowed` one.
+pub fn check(
+    name: &str,
+    printed: &Printed,
+    allowed: &[String],
+) -> Result<Vec<(Code, Diagnostic)>, Error> {
     let file = File {
         name: name.to_owned(),
         bytes: printed.text.clone().into_bytes(),
@@ -35,7 +39,7 @@ pub fn check(name: &str, printed: &Printed) -> Result<Vec<(Code, Diagnostic)>, E
 
         if finding.severity == Severity::Error || UNSAFE_CODES.contains(&finding.code) {
             errors.push(to_diagnostic(&finding, printed));
-        } else {
+        } else if !is_allowed(&finding, name, allowed) {
             warnings.push((finding.code, to_diagnostic(&finding, printed)));
         }
     }

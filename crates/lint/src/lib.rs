@@ -48,7 +48,7 @@ pub use crate::codes::Code;
 pub use crate::loader::{ConfigLoader, LoadedConfig};
 pub use crate::model::envoy;
 pub use crate::paths::{overlap, route_table};
-pub use crate::report::allow::allowed_warnings;
+pub use crate::report::allow::{allowed_warnings, is_allowed};
 pub use crate::report::explain::{Explanation, UnknownCode, explain};
 pub use crate::report::print::Styles;
 pub use crate::report::{Finding, Severity};

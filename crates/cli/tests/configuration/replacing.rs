@@ -130,6 +130,16 @@ fn with_against_an_error_writes_nothing_until_it_is_allowed() {
 }
 
 #[test]
+fn allow_also_takes_a_warning_about_the_file_itself() {
+    let folder = Folder::new();
+    folder.snippet(INTO).expect(0, "[idle-connections]");
+
+    let allowed = folder.snippet(&format!("{INTO} --allow idle-connections"));
+    let messages = allowed.expect(0, "[path-normalization]").err;
+    assert!(!messages.contains("[idle-connections]"), "{messages}");
+}
+
+#[test]
 fn a_file_that_cannot_be_compared_is_never_taken_for_safe() {
     let folder = Folder::new();
 

@@ -76,6 +76,7 @@ pub fn protect_vouching(
             filter,
             store: None,
             vouched: &vouched,
+            allowed: &[],
             listeners: &[],
         },
     )

@@ -94,6 +94,13 @@ impl Allowance {
     }
 }
 
+/// Whether one of these arguments of `--allow` covers a finding in this file.
+pub fn is_allowed(finding: &Finding, file: &str, allowed: &[String]) -> bool {
+    allowed
+        .iter()
+        .any(|text| Allowance::new(text).try_suppress(file, finding))
+}
+
 /// The warnings about `config` that the comments of a file allow. `written` is the configuration as that file has it.
 pub fn allowed_warnings(
     file: &File,

@@ -56,6 +56,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             store,
             listeners: &args.listener,
             vouched: &args.vouch_for,
+            allowed: &args.allow,
         };
         return into::print(args, path, &insertion, output);
     }
