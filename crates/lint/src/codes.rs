@@ -70,13 +70,13 @@ codes! {
     }
     ChangedCoverage = "changed-coverage" {
         meaning: "With `--against`: a rule is removed, narrowed, off or in shadow mode, or such a rule takes \
-            its requests. Retries of earlier requests run again.",
+            its requests, or a listener has lost the filter. Retries of earlier requests run again.",
         remedy: "Keep an enforced rule for these requests, or \
             [pause](operate/upgrade.md#change-the-configuration).",
     }
     ChangedFingerprint = "changed-fingerprint" {
         meaning: "With `--against`: a rule has another `fingerprint`, or another order of its `headers`. \
-            Retries of earlier requests get 422.",
+            Retries of earlier requests get 422. It is a warning if the listener changes requests differently.",
         remedy: "[Keep the old one in `previous`](operate/upgrade.md#change-the-fingerprint) until \
             its records have expired.",
     }
@@ -87,14 +87,15 @@ codes! {
     }
     ChangedKey = "changed-key" {
         meaning: "With `--against`: a rule has another `header`, or a source of `key.from` is changed or \
-            removed. Retries of earlier requests get 400, or run again.",
+            removed. Retries of earlier requests get 400, or run again. It is a warning if a filter in front sets \
+            the key differently.",
         remedy: "List both in `key.from`, and remove the old one when its last records have expired. If a \
             request has different keys in them, [pause](operate/upgrade.md#change-the-configuration).",
     }
     ChangedLimit = "changed-limit" {
         meaning: "With `--against`: a limit on keys, scopes or bodies is stricter, `key.from` has a new \
             source, or `mcp` is switched off. Retries of earlier requests may get 400 or 413, or no \
-            response under their new JSON-RPC `id`.",
+            response under their new JSON-RPC `id`. Or CORS no longer allows the key's header, so browsers send nothing.",
         remedy: "[Change the clients first](operate/upgrade.md#change-the-configuration), and wait until the \
             earlier records have expired.",
     }
@@ -105,7 +106,8 @@ codes! {
     ChangedPolicy = "changed-policy" {
         meaning: "With `--against`: `on_abandoned: takeover`, `when_full: evict_completed` or `on_store_error: \
             allow` is new. In that event, retries of earlier requests run again. Or a rule with `key.format: uuid7` \
-            admits older keys: it has a longer TTL, or has lost that format or its `key.not_before`.",
+            admits older keys: it has a longer TTL, or has lost that format or its `key.not_before`. Or a detached \
+            rule becomes inline.",
         remedy: "Keep the old setting, or accept the risk. For `on_abandoned`, \
             [reconcile](operate/resolve.md) the abandoned records first. With a longer TTL, set `key.not_before` to \
             the time of the change.",
@@ -118,20 +120,22 @@ codes! {
             [pause](operate/upgrade.md#change-the-configuration).",
     }
     ChangedRoute = "changed-route" {
-        meaning: "With `--against`: a route's metadata or `route_metadata` changes. Retries of earlier \
-            requests may get another rule, or none.",
+        meaning: "With `--against`: a route's metadata or `route_metadata` changes, or a route switches the \
+            filter off. Retries of earlier requests may get another rule, or none. Or a detached route runs inline, \
+            where the retry of a client that gave up gets 424.",
         remedy: "Give that rule the [same settings](operate/upgrade.md#change-the-configuration) as the former \
-            one.",
+            one. For an inline route, follow the warning of `envoy-snippet --into`.",
     }
     ChangedScope = "changed-scope" {
         meaning: "With `--against`: requests get another `scope`, or its parts have another order. Retries of \
-            earlier requests run again.",
+            earlier requests run again. It is a warning if a filter in front sets the scope differently.",
         remedy: "Keep the order, which has no other effect. Use another scope on new paths or hosts only, or \
             [pause](operate/upgrade.md#change-the-configuration).",
     }
     ChangedStore = "changed-store" {
         meaning: "With `--against`: the records are in another place, such as another kind of store, Redis, \
-            database, `run.store`, `key_prefix` or embedded table. Retries of earlier requests run again.",
+            database, `run.store`, `key_prefix` or embedded table. Retries of earlier requests run again. Or the \
+            connection to Redis has lost its login or TLS, so they may get 503.",
         remedy: "[Pause](operate/upgrade.md#change-the-configuration) for the change. Another address of the same \
             Redis is safe.",
     }
@@ -245,7 +249,8 @@ codes! {
     ExecuteRoutes = "execute-routes" {
         meaning: "For detached requests, the execution listener has other routes than a listener with the \
             filter, so they can reach what that listener denies. Time limits and retries may differ. It is a \
-            warning if the files don't have both tables.",
+            warning if the files don't have both tables, or if an edit of a generated file has left a route's ID \
+            or a copied setting behind.",
         remedy: "Generate the file again with `idempotency envoy-snippet --into`, or use one table for both, by a YAML \
             alias or by RDS. A listener with other routes needs an \
             execution listener of its own.",

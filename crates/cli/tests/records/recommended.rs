@@ -98,7 +98,7 @@ fn the_labels_of_the_payment_rules_change_no_store_key_and_no_fingerprint() {
     for (name, text) in labelled {
         let is_labels = |line: &&str| {
             let bare = line.replace([' ', '"'], "");
-            bare.starts_with("labels:[method,path,key]")
+            bare.starts_with("labels:[method,path,key")
         };
         let (labels, others): (Vec<&str>, Vec<&str>) = text.lines().partition(is_labels);
         assert_eq!(labels.len(), 1, "{name}");
