@@ -66,7 +66,7 @@ fn check_name_is_free(part: &Part, existing: &[Placed]) -> Result<(), Diagnostic
     };
 
     let message = format!(
-        "the filter needs the name {} for a part of its own: rename yours, or choose another store.redis.cluster or execute_cluster",
+        "the filter needs the name {} for a part of its own: rename yours",
         taken.name()
     );
     Err(Diagnostic {

@@ -130,6 +130,18 @@ fn with_against_an_error_writes_nothing_until_it_is_allowed() {
 }
 
 #[test]
+fn rules_for_the_native_module_get_their_own_error() {
+    let folder = Folder::new();
+    let native = "store: { redis: { url: 'redis://127.0.0.1:1' } }\n";
+    let embedded = "store: { shared_data: {} }\nexecute_cluster: idempotency-execute\n";
+    folder.edit("rules.yaml", embedded, native);
+
+    folder
+        .snippet("--into envoy.yaml")
+        .expect(2, "execute_cluster");
+}
+
+#[test]
 fn allow_also_takes_a_warning_about_the_file_itself() {
     let folder = Folder::new();
     folder.snippet(INTO).expect(0, "[idle-connections]");

@@ -177,6 +177,7 @@ fn is_cluster(node: &Node) -> bool {
         "cluster_type",
         "eds_cluster_config",
         "connect_timeout",
+        "lb_policy",
     ];
     has("name") && cluster_fields.into_iter().any(has)
 }

@@ -129,8 +129,9 @@ fn load(args: &Args, output: &Output) -> Result<Loaded, Failure> {
     // With `--into`, or with `--redis` in place of its store, a file that doesn't load on its own is
     // completed below, as under `run`.
     let has_store_as_flag = !args.redis.is_empty() && file.plugin.lacks_store();
+    let can_complete = (args.into.is_some() && !names_server(&file)) || has_store_as_flag;
     let loaded = match settings.load(&file) {
-        Err(_) if args.into.is_some() || has_store_as_flag => None,
+        Err(_) if can_complete => None,
         loaded => Some(loaded?),
     };
     let is_on_database = matches!(settings.store, resolved::Store::Database(_));
@@ -161,6 +162,15 @@ fn load(args: &Args, output: &Output) -> Result<Loaded, Failure> {
     }
     let store = redis_from_flags(args)?;
     Ok(settings.with_store(store).complete(&file)?)
+}
+
+/// Whether the file has the address of Redis for the native module, which `run` would refuse.
+fn names_server(file: &ConfigFile) -> bool {
+    let plugin: serde_json::Value = serde_json::from_slice(&file.plugin.json).unwrap_or_default();
+
+    ["/store/redis/url", "/store/redis/urls"]
+        .iter()
+        .any(|pointer| plugin.pointer(pointer).is_some())
 }
 
 /// Says that the field `run` is left out, and what must take its place.

@@ -207,7 +207,8 @@ fn check_route_timeouts(table: &Placed, detour: &Detour<'_>, report: &mut Report
                 "the route's timeout of {timeout} s is not below the execute_timeout of {limit}: the filter gives \
                  up while the service may still work, and can't tell how it ended"
             ),
-            "lower the route's timeout, or raise execute_timeout above it",
+            "raise execute_timeout above it, or lower the route's timeout in the execution listener. With --into, let no \
+             route take the paths of rules with different execute_timeouts",
         );
     });
 }

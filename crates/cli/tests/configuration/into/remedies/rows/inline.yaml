@@ -88,7 +88,7 @@
   then: { protocol: "typed_extension_protocol_options: { $OPTIONS: { common_http_protocol_options: { idle_timeout: 4s }, explicit_http_config: { http_protocol_options: {} } } }" }
 - says: because of `CLUSTER_PROVIDED` and `ORIGINAL_DST`
   remedy: give this route a cluster that lists the service's endpoints
-  given: { target: "cluster: original", clusters: "- { name: original, connect_timeout: 1s, type: ORIGINAL_DST, lb_policy: CLUSTER_PROVIDED }" }
+  given: { target: "cluster: original", clusters: "- { name: original, type: ORIGINAL_DST, lb_policy: CLUSTER_PROVIDED }" }
   then: { target: "cluster: shop" }
 - says: because of `internal_redirect_policy`
   remedy: remove it from this route
