@@ -111,7 +111,7 @@ mod under_load {
 
         let mut rng = Rng::new(seed);
         let mut shop = Shop::open(&mut rng).await;
-        for step in plan::first_round(&mut rng) {
+        for step in plan::first_round(workplace::old_module().is_some(), &mut rng) {
             shop.take(step).await;
         }
         while shop.recording.now() < duration {

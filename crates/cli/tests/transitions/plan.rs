@@ -90,14 +90,15 @@ impl Operation {
 }
 
 /// The upgrade, and then each episode once. Every edit goes by LDS to one Envoy, and by a restart
-/// to the other.
-pub fn first_round(rng: &mut Rng) -> Vec<Step> {
+/// to the other. Another module takes a restart of both, because an update that replaces it ends
+/// the executions without a client: docs/reference/guarantees.md.
+pub fn first_round(replaces_module: bool, rng: &mut Rng) -> Vec<Step> {
     let mut operations = vec![Upgrade, Restart];
     operations.extend(shuffled(&EPISODES, rng));
 
     operations
         .into_iter()
-        .map(|operation| step(operation, false, rng))
+        .map(|operation| step(operation, replaces_module && operation == Upgrade, rng))
         .collect()
 }
 

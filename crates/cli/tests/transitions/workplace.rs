@@ -52,8 +52,7 @@ impl Workplace {
 
         let folder = Scratch::new();
         let module = Wasm::Dist.path();
-        let released =
-            std::env::var_os("TRANSITIONS_OLD_MODULE").map_or(module.clone(), PathBuf::from);
+        let released = old_module().unwrap_or_else(|| module.clone());
         fs::copy(module, folder.path().join("idempotency.wasm")).unwrap();
         fs::copy(released, folder.path().join(RELEASED_MODULE)).unwrap();
 
@@ -173,6 +172,11 @@ impl Workplace {
         }
         text
     }
+}
+
+/// The module for the file of 0.6.0, if it is not today's.
+pub fn old_module() -> Option<PathBuf> {
+    std::env::var_os("TRANSITIONS_OLD_MODULE").map(PathBuf::from)
 }
 
 async fn start_service(service: Service, recording: Recording) -> Origin {
