@@ -11,8 +11,10 @@ use idempotency_lint::envoy::{Address, Cluster, DataSource, Listener};
 use idempotency_manifest::{File, Loaded, Manifest, Node};
 use idempotency_options::{Client, ConfigFile, Given, Settings, Store, StoreArgs, StoreOptions};
 
-use super::source::STORE_OPTION;
 use crate::exit::Failure;
+
+/// What a message asks for if no store can be found.
+pub const STORE_OPTION: &str = "--store FILE|URL or --redis URL";
 
 /// The way to Redis that a file describes.
 #[derive(Default)]

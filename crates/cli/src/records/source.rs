@@ -13,12 +13,10 @@ use idempotency_records::scan::bare_digits;
 use idempotency_records::seal;
 use idempotency_records::store::{Records, Store};
 
-use super::envoy_file;
+use super::envoy_file::{self, STORE_OPTION};
 use crate::config_file;
 use crate::exit::Failure;
 use crate::output::Output;
-
-pub(super) const STORE_OPTION: &str = "--store FILE|URL or --redis URL";
 
 /// The way to the store, and how long to wait for it.
 #[derive(Debug, clap::Args)]

@@ -103,7 +103,14 @@ impl Workplace {
             Operation::SetMode(Mode::Removed) => {
                 self.compare("envoy.yaml", &self.with_real_ports(&design.source()))
             }
-            _ => {
+            Operation::Upgrade
+            | Operation::AddRoute
+            | Operation::AddListener
+            | Operation::MoveRoute
+            | Operation::TuneRule
+            | Operation::ChangeScope
+            | Operation::ChangeKeyPrefix
+            | Operation::SetMode(_) => {
                 let mut flags = vec!["--listener=ingress"];
                 if design.has_back_office {
                     flags.push("--listener=back-office");

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use idempotency::config::{Config, KeyPart, Rule};
 use idempotency::http::header_names::{HOP_BY_HOP, NEW_EACH_ATTEMPT, REMOVED};
 
-use super::listener::{header_names, is_plain_name};
+use super::headers::{header_names, is_plain_name};
 
 /// The headers with which Go takes any request for safe to repeat.
 const RESENT_HEADERS: [&str; 2] = ["idempotency-key", "x-idempotency-key"];

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use askama::Template;
-use idempotency::config::{Config, KeyPart, Rule, Scope, ScopePart};
+use idempotency::config::{Config, ScopePart};
 use ipnet::IpNet;
 
 use super::Run;
+use super::headers::{header_names, is_plain_name, scope_parts};
 use super::routes::{self, EXECUTION, INGRESS, NO_HOST};
 use crate::blocks::{Execution, HttpFilter, LogFormat, Routes, Scalar, Seconds, Socket};
 use crate::limits::{MAX_HEADERS, buffer_limit};
@@ -140,39 +141,4 @@ pub fn forwarded_names(config: &Config) -> BTreeSet<&str> {
         .flat_map(header_names)
         .filter(|name| needs_trust(name) && is_plain_name(name))
         .collect()
-}
-
-/// Whether the name has only letters, digits, `-` and `_`, so that a template needn't escape it.
-pub(super) fn is_plain_name(name: &str) -> bool {
-    name.bytes()
-        .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
-}
-
-/// The headers in a rule's scope, key and fingerprint.
-pub(super) fn header_names(rule: &Rule) -> Vec<&str> {
-    let mut names = Vec::new();
-
-    for part in scope_parts(rule) {
-        if let ScopePart::Header(name) = part {
-            names.push(name.as_str());
-        }
-    }
-
-    for part in rule.key_from.iter().flat_map(|source| &source.0) {
-        if let KeyPart::Header(name) = part {
-            names.push(name.as_str());
-        }
-    }
-
-    names.push(&rule.header);
-    names.extend(rule.fingerprint.headers.iter().map(String::as_str));
-    names
-}
-
-fn scope_parts(rule: &Rule) -> &[ScopePart] {
-    if let Scope::Parts(parts) = &rule.scope {
-        parts
-    } else {
-        &[]
-    }
 }

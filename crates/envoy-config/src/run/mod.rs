@@ -10,6 +10,7 @@
 //! applies to the next request of each. The blocks that only `run` has are in `templates/run/`.
 
 mod clusters;
+mod headers;
 pub(crate) mod jwt;
 mod key;
 mod listener;

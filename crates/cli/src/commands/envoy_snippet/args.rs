@@ -8,7 +8,7 @@ const DEFAULT_CA: &str = "/etc/ssl/certs/ca-certificates.crt";
 ///
 /// With --into: your own bootstrap with all that the filter needs, and on standard error what else is different in it. With
 /// --whole: a new bootstrap in front of one service. Without either: one YAML document with the parts to paste, under
-/// http_filters, bootstrap_extensions, listeners and clusters.
+/// http_filters, bootstrap_extensions, layered_runtime, listeners and clusters.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     idempotency envoy-snippet idempotency.yaml --into envoy.yaml --against protected.yaml --output protected.yaml\n  \

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use idempotency::config::{self, Config};
 use idempotency_manifest::{Filter, Host, InputError, Manifest, Set, Span};
 
-use super::listener::{self, Site};
-use super::{Change, Deployment, Kind, Version};
+use super::site::Site;
+use super::{Change, Deployment, Kind, Version, listener};
 use crate::codes::Code;
 use crate::model::envoy::{ConnectionManager, HttpFilter};
 use crate::report::{Finding, Report, Severity};

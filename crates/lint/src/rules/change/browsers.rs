@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use idempotency_manifest::{Manifest, Node};
 
-use super::listener::Site;
 use super::rule::key_headers;
+use super::site::Site;
 use crate::codes::Code;
 use crate::model::envoy::{ConnectionManager, find_all};
 use crate::report::Report;

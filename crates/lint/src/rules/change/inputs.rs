@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use idempotency::config::{AuthorityPart, Config, ScopePart};
 use idempotency_manifest::Node;
 
-use super::listener::Site;
 use super::rule::{key_headers, scope_parts};
+use super::site::Site;
 use crate::codes::Code;
 use crate::meaning::{Area, Change, Effects};
 use crate::model::envoy::{RouteTable, find_all};
@@ -76,7 +76,7 @@ pub fn compare(old: Site<'_>, new: Site<'_>, report: &mut Report) {
 fn scope_sources(site: Site<'_>, config: &Config) -> BTreeSet<Source> {
     let mut sources = BTreeSet::new();
 
-    for part in config.enforced_rules().flat_map(|rule| scope_parts(rule)) {
+    for part in config.enforced_rules().flat_map(scope_parts) {
         match part {
             ScopePart::Header(name) => sources.extend(header_sources(site, name)),
             ScopePart::Authorization => sources.extend(header_sources(site, "authorization")),

@@ -2,26 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use idempotency::config::{Config, Mode, Rule};
+use idempotency::config::{Mode, Rule};
 use idempotency_manifest::{Manifest, Span};
 
 use super::rule::price_of_inline;
+use super::site::Site;
 use super::{browsers, inputs};
 use crate::codes::Code;
-use crate::model::envoy::{ConnectionManager, HttpFilter};
+use crate::model::envoy::ConnectionManager;
 use crate::paths::overlap::RuleSet;
 use crate::paths::route_table;
 use crate::report::Report;
-
-/// A filter in its connection manager.
-#[derive(Clone, Copy)]
-pub struct Site<'m> {
-    pub manifest: &'m Manifest,
-    pub manager: ConnectionManager<'m>,
-    /// The filter's index in `http_filters`.
-    pub position: usize,
-    pub config: &'m Config,
-}
 
 /// How a route treats the requests of an enforced rule.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -159,12 +150,4 @@ fn covered_routes(site: Site<'_>) -> CoveredRoutes<'_> {
     });
 
     routes
-}
-
-impl<'m> Site<'m> {
-    pub fn filters_in_front(self) -> Vec<HttpFilter<'m>> {
-        let mut filters = self.manager.http_filters();
-        filters.truncate(self.position);
-        filters
-    }
 }

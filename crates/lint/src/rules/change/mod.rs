@@ -8,6 +8,7 @@ mod key_age;
 mod listener;
 mod protect;
 mod rule;
+mod site;
 mod store;
 mod succession;
 

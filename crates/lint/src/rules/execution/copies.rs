@@ -4,13 +4,11 @@ use envoy_config::blocks::Pinning;
 use serde_json::{Value, json};
 
 use super::routes_and_filters::route_effect;
-use super::stale;
+use super::stale::{self, ADVICE};
 use crate::codes::Code;
 use crate::model::envoy::{Levels, Route};
 use crate::report::Report;
 use crate::rules::detour::Detour;
-
-pub(super) const ADVICE: &str = "change the file without the filter, and generate this one again with `idempotency envoy-snippet --into`";
 
 pub fn check(detour: &Detour<'_>, report: &mut Report) {
     let Some(table) = detour.execution.pinned_routes() else {

@@ -6,7 +6,6 @@ use idempotency::http::retry_guard;
 use idempotency_manifest::Node;
 use serde_json::{Value, json};
 
-use super::copies::ADVICE;
 use super::routes_and_filters::has_same_config;
 use crate::codes::Code;
 use crate::model::envoy::{
@@ -15,6 +14,8 @@ use crate::model::envoy::{
 use crate::paths::route_table::VisitedRoute;
 use crate::report::Report;
 use crate::rules::detour::{Detour, RouteCopy};
+
+pub(super) const ADVICE: &str = "change the file without the filter, and generate this one again with `idempotency envoy-snippet --into`";
 
 /// Compares a detached route with its ID and with its pinned copies.
 pub fn check_route(

@@ -13,7 +13,7 @@
 - says: "[module-path]"
   remedy: correct the path
   validate: --require-module
-  mistake: [[a.wasm, b.wasm]]
+  mistake: [['"a.wasm"', '"b.wasm"']]
 - says: "[capabilities]"
   remedy: add them to allowed_capabilities
   file: envoy/least-privilege.yaml
