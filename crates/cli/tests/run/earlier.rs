@@ -97,7 +97,7 @@ async fn assert_a_slip_is_named(store: &str) -> Service {
     for _ in 0..2 {
         let said = stop(shop.start(&slip).await).await;
         assert!(
-            said.contains("another scope, so retries of earlier ones would run again"),
+            said.contains("(x-account-id in place of x-account-id + a constant), so retries of earlier ones would run again"),
             "{said}"
         );
         assert_eq!(said.matches(WARNING).count(), 1, "{said}");

@@ -142,10 +142,7 @@ fn warn_of_unpaired_new(new: &[Instance<'_>], pairs: &BTreeSet<Pair>, reports: &
         report.warn(
             Code::NotCompared,
             (&instance.filter.path, instance.filter.plugin.span_at("")),
-            format!(
-                "{} has no partner in the files of --against",
-                instance.title()
-            ),
+            format!("{} has no partner in the old files", instance.title()),
             "if it replaces a filter, give it that filter's name, or compare the two alone",
         );
     }

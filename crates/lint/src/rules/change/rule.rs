@@ -94,7 +94,7 @@ fn store_key_changes(old: &Rule, new: &Rule) -> Vec<Change> {
         changes.push(Change::certain(
             Kind::Scope,
             "scope",
-            store_key_message(old, new, "scope", "run again"),
+            store_key_message(old, new, &scope_change(old, new), "run again"),
             advice,
         ));
     }
@@ -143,6 +143,40 @@ fn store_key_message(old: &Rule, new: &Rule, what: &str, result: &str) -> String
         "requests of rule {} would get another {what}{from}, so retries of earlier ones would {result}",
         old.name
     )
+}
+
+/// Names both scopes, so that the warnings of two changes differ.
+fn scope_change(old: &Rule, new: &Rule) -> String {
+    let before = describe_scope(old);
+    let after = describe_scope(new);
+
+    if before == after {
+        "scope".to_owned()
+    } else {
+        format!("scope ({after} in place of {before})")
+    }
+}
+
+/// Leaves out the value of a constant, which is a caller.
+fn describe_scope(rule: &Rule) -> String {
+    let mut parts = Vec::new();
+    for part in scope_parts(rule) {
+        parts.push(match part {
+            ScopePart::Header(name) => name.clone(),
+            ScopePart::Authorization => "authorization".to_owned(),
+            ScopePart::JwtClaim { claim, .. } => format!("the claim {claim}"),
+            ScopePart::PeerCertificate(_) => "the client's certificate".to_owned(),
+            ScopePart::Property(path) => path.join("."),
+            ScopePart::Constant(_) => "a constant".to_owned(),
+            ScopePart::Cookie(name) => format!("the cookie {name}"),
+        });
+    }
+
+    if parts.is_empty() {
+        "shared".to_owned()
+    } else {
+        parts.join(" + ")
+    }
 }
 
 fn advice_to_keep(old: &Rule, setting: &str) -> String {
