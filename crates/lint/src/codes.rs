@@ -122,7 +122,7 @@ codes! {
     ChangedRoute = "changed-route" {
         meaning: "With `--against`: a route's metadata or `route_metadata` changes, or a route switches the \
             filter off. Retries of earlier requests may get another rule, or none. Or a detached route runs inline, \
-            where the retry of a client that gave up gets 424.",
+            where the retry of a client that gave up gets 424. Or `envoy-snippet` would replace a bootstrap without `--into`.",
         remedy: "Give that rule the [same settings](operate/upgrade.md#change-the-configuration) as the former \
             one. For an inline route, follow the warning of `envoy-snippet --into`.",
     }

@@ -122,6 +122,8 @@ fn with_against_an_error_writes_nothing_until_it_is_allowed() {
     assert_eq!(report.get("yaml"), None);
     let printed = folder.snippet(&format!("{INTO} --against protected.yaml"));
     assert_eq!(printed.expect(1, "[changed-scope]").out, "");
+    let misnamed = format!("{INTO} --against envoy.yaml --output protected.yaml");
+    folder.snippet(&misnamed).expect(1, "[changed-scope]");
     assert_eq!(folder.read("protected.yaml"), running);
 
     let allowed = folder.snippet(&format!("{GUARDED} --allow changed-scope@rule/payments"));
@@ -167,6 +169,10 @@ fn a_file_that_cannot_be_compared_is_never_taken_for_safe() {
 #[test]
 fn a_forgotten_flag_is_a_finding() {
     let folder = Folder::generated(INTO);
+    for form in ["", "--whole"] {
+        let flags = GUARDED.replace("--into envoy.yaml", form);
+        folder.snippet(&flags).expect(1, "lacks the listeners");
+    }
     assert_eq!(folder.findings("--into envoy.yaml"), "changed-store");
 
     for flags in [

@@ -3,11 +3,12 @@
 
 use std::path::{Path, PathBuf};
 
-use idempotency_lint::{Code, Finding, Severity, compare_file};
-use idempotency_manifest::{File, InputError, Span};
+use idempotency_lint::{Code, Finding, Severity, compare_file, is_allowed};
+use idempotency_manifest::{File, FileKind, InputError, Span};
 use serde_json::{Map, Value, json};
 
 use super::args::Args;
+use super::heading;
 use crate::exit::Failure;
 use crate::output::{Output, error_line};
 use crate::run_file::RunLoader;
@@ -20,8 +21,8 @@ pub struct Comparison {
 }
 
 impl Comparison {
-    /// Only the files of `--against` can cause an error: a script that names none relies on the
-    /// exit code and on the new file.
+    /// There are errors only with `--against`: a script without it relies on the exit code and on
+    /// the new file.
     pub fn new(args: &Args, replaced: Option<&Path>, text: &str) -> Result<Self, Failure> {
         let is_replaced =
             |path: &Path| replaced.is_some_and(|replaced| is_same_file(path, replaced));
@@ -37,20 +38,28 @@ impl Comparison {
         let has_old_file = replaced.is_some_and(has_content);
         if is_replaced_named && !has_old_file {
             against.retain(|path| !is_replaced(path));
-            let note = format!("there is no earlier {name}, so nothing is compared with it");
+            let note = format!("{name} is missing or empty, so nothing is compared with it");
             comparison.notes.push(note);
         }
         comparison.add(compare(new(), &against, args)?);
 
-        if let Some(replaced) = replaced.filter(|_| has_old_file && !is_replaced_named) {
-            let mut found = compare(new(), &[replaced.to_owned()], args)
-                .unwrap_or_else(|error| not_compared(&error, args));
-            for finding in &mut found.findings {
-                finding.severity = Severity::Warning;
+        if let Some(replaced) = replaced.filter(|_| has_old_file) {
+            if !is_replaced_named {
+                match compare(new(), &[replaced.to_owned()], args) {
+                    Ok(found) => comparison.add(found),
+                    Err(error) => comparison.add_unless_allowed(not_compared(&error), &name, args),
+                }
             }
-            comparison.add(found);
+            if let Some(finding) = lost_listeners(args, replaced) {
+                comparison.add_unless_allowed(finding, &name, args);
+            }
         }
 
+        if args.against.is_empty() {
+            for finding in &mut comparison.findings {
+                finding.severity = Severity::Warning;
+            }
+        }
         comparison.findings.sort_by_key(|finding| finding.severity);
         comparison.findings.reverse();
         Ok(comparison)
@@ -91,6 +100,12 @@ impl Comparison {
         report.insert("findings".to_owned(), json!(self.findings));
     }
 
+    fn add_unless_allowed(&mut self, finding: Finding, file: &str, args: &Args) {
+        if !is_allowed(&finding, file, &args.allow) {
+            self.findings.push(finding);
+        }
+    }
+
     fn add(&mut self, found: idempotency_lint::Comparison) {
         for finding in found.findings {
             let is_same = |known: &Finding| known.identity() == finding.identity();
@@ -119,24 +134,37 @@ fn compare(
     })
 }
 
-/// The result for a replaced file that can't be read.
-fn not_compared(error: &InputError, args: &Args) -> idempotency_lint::Comparison {
-    let mut found = idempotency_lint::Comparison::default();
+fn not_compared(error: &InputError) -> Finding {
+    Finding::new(
+        Severity::Warning,
+        Code::NotCompared,
+        ("", Span::NONE),
+        format!(
+            "the old file is not compared, so retries of earlier requests may run again: {error}"
+        ),
+        "give --against the configuration that is running".to_owned(),
+    )
+}
 
-    if !args
-        .allow
-        .iter()
-        .any(|code| code == Code::NotCompared.name())
-    {
-        found.findings.push(Finding::new(
-            Severity::Warning,
-            Code::NotCompared,
-            ("", Span::NONE),
-            format!("the old file is not compared, so retries of earlier requests may run again: {error}"),
-            "give --against the configuration that is running".to_owned(),
-        ));
+/// The finding for a bootstrap that gives way to another form, as when `--into` is forgotten.
+fn lost_listeners(args: &Args, replaced: &Path) -> Option<Finding> {
+    if args.into.is_some() {
+        return None;
     }
-    found
+
+    let old = File::read(replaced).ok()?;
+    let is_bootstrap = matches!(old.manifest().ok()?.kind, FileKind::Bootstrap);
+    if !is_bootstrap || (args.whole && !heading::names_into(&old.bytes)) {
+        return None;
+    }
+
+    Some(Finding::new(
+        Severity::Error,
+        Code::ChangedRoute,
+        ("", Span::NONE),
+        "the new file lacks the listeners and routes of the old one, so its requests and their retries fail".to_owned(),
+        "give --into or --whole as before".to_owned(),
+    ))
 }
 
 fn describe(finding: &Finding) -> String {

@@ -32,6 +32,15 @@ pub fn prepend(args: &Args, text: &str) -> String {
     heading + text
 }
 
+/// Whether a generated file says that it was made with `--into`.
+pub fn names_into(file: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(file);
+
+    text.lines()
+        .nth(1)
+        .is_some_and(|command| command.contains(" --into "))
+}
+
 fn file_name(path: &Path) -> String {
     if path == "-" {
         "standard input".to_owned()
