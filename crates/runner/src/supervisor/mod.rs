@@ -224,7 +224,9 @@ impl<'a> Supervisor<'a> {
             return;
         }
         match &outage {
-            Some(why) => self.warn(&format!("{why}; requests with a new key get 503")),
+            Some(why) => self.warn(&format!(
+                "{why}; under an enforced rule, requests with a new key get 503"
+            )),
             None => self.reporter.event(Event::StoreRecovered),
         }
         self.outage = outage;
