@@ -322,8 +322,7 @@ impl Protector<'_> {
         guard::add(part)?;
 
         if let Some(router) = manager.http_filters().last() {
-            let message =
-                "the router has the retry guard, so that no retry sends a covered request twice";
+            let message = "the router has the retry guard, so that no retry sends a request of an enforced rule twice";
             let change = Diagnostic::at(router.span().line, message);
             self.result.changes.push(change);
         }
