@@ -118,6 +118,7 @@ RUST
     edit src/exchange/saving.rs 'Self::After { .. } | Self::Before(_) | Self::NoClient => Gate::HoldRequest,' \
         'Self::After { .. } | Self::Before(_) | Self::NoClient => if crate::planted("detached_request_goes_on") { Gate::Pass } else { Gate::HoldRequest },'
     edit src/exchange/target.rs 'if rule.is_direct {' 'if rule.is_direct && !crate::planted("service_forges_report") {'
+    edit src/exchange/detached/stale_route.rs '|| pins_routes(config),' '|| pins_routes(config) && !crate::planted("stale_route_is_final"),'
     edit src/exchange/lease.rs 'Write::Renew {
             lock_ttl: self.rule.lock_ttl,' \
         'Write::Renew { lock_ttl: self.rule.lock_ttl / if crate::planted("renewal_too_short") { 4 } else { 1 },'
@@ -215,6 +216,7 @@ plant_native lease_is_record_ttl claims::a_crash_heals_after_the_lease_and_not_a
 plant_native own_replies_stored detached::what_is_known_of_the_execution_decides_as_inline
 plant_native detached_request_goes_on detached::a_client_that_leaves_or_is_answered_by_envoy_changes_nothing_else
 plant_native service_forges_report detached::a_direct_execution_takes_no_response_of_the_service_for_a_report
+plant_native stale_route_is_final detached::a_route_that_the_execution_listener_lacks
 plant_native replayed_body_cut callers::spellings_of_one_host_are_one_host
 plant_native names_run_together every_input_of_the_corpus_keeps_its_property
 plant_native owed_is_forgotten model::large::

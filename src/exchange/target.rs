@@ -2,7 +2,7 @@
 
 use crate::config::{Condition, Config, Execution, Rule};
 use crate::http::header_names::{
-    ATTEMPTS_HEADER, DETAILS_HEADER, REDIRECTED_HEADER, SERVICE_TIME_HEADER,
+    ATTEMPTS_HEADER, DETAILS_HEADER, REDIRECTED_HEADER, ROUTE_ID_HEADER, SERVICE_TIME_HEADER,
 };
 use crate::http::headers::{HeaderBlock, RequestHead};
 use crate::http::portable::is_portable;
@@ -19,6 +19,8 @@ pub enum Target {
         cluster: Option<String>,
         /// With `execute_if`, the listener learns the name of the request's route.
         route: Option<String>,
+        /// Whether the request has [`ROUTE_ID_HEADER`], which the listener may not know.
+        has_route_id: bool,
     },
     /// The cluster that Envoy chose for the request's route.
     Cluster(String),
@@ -52,10 +54,12 @@ impl Target {
         if !is_portable(head.headers) {
             return None;
         }
+        let has_route_id = head.headers.first(ROUTE_ID_HEADER).is_some();
         if config.execute_if.is_empty() {
             return Some(Self::Listener {
                 cluster: None,
                 route: None,
+                has_route_id,
             });
         }
 
@@ -76,7 +80,18 @@ impl Target {
         Some(Self::Listener {
             cluster,
             route: Some(route),
+            has_route_id,
         })
+    }
+
+    pub(super) const fn has_route_id(&self) -> bool {
+        matches!(
+            self,
+            Self::Listener {
+                has_route_id: true,
+                ..
+            }
+        )
     }
 }
 

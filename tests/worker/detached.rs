@@ -1,6 +1,6 @@
 //! Detached execution: the worker sends the request itself, and the exchange outlives its client.
 
-use idempotency::http::header_names::COPIES;
+use idempotency::http::header_names::{COPIES, ROUTE_ID_HEADER};
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::worker::host::CalloutError;
 use serde_json::{Value, json};
@@ -245,6 +245,41 @@ fn ends(kind: Kind, lines: &[(&str, &str)], body: &str) -> (String, String, Prox
     proxy.answer_callout(lines, body);
     let retry = proxy.retry("amount=1");
     (proxy.outcome(id), retry, proxy)
+}
+
+#[test]
+fn a_route_that_the_execution_listener_lacks_is_a_refusal_that_closes_the_connection() {
+    const REFUSED: &str = "503 execution-unavailable";
+    let mark = "xds/route_metadata/filter_metadata/idempotency_execution/execution";
+    let property: Vec<&str> = mark.split('/').collect();
+    let pinned = json!({"execute_if": [{"property": property, "equals": "detached"}]});
+    let choosing_again = json!({});
+    let without_id = Request::post("k", "amount=1").attribute(mark, "detached");
+    let with_id = without_id.clone().with(ROUTE_ID_HEADER, "an-id");
+
+    #[rustfmt::skip]
+    let cases = [
+        (&pinned, &with_id, "route_not_found", "503", REFUSED),
+        (&pinned, &with_id, "route_not_found", "404", REFUSED),
+        (&choosing_again, &with_id, "fault_filter_abort", "503", REFUSED),
+        // The request has no route at all, or meets a fault that the user injects.
+        (&choosing_again, &with_id, "route_not_found", "404", "404"),
+        (&choosing_again, &without_id, "fault_filter_abort", "503", "503"),
+    ];
+    for (top, request, details, status, outcome) in cases {
+        let configuration = Kind::Listener.configuration(top, &json!({}));
+        let mut proxy = Proxy::new(&Memory::default(), &configuration);
+
+        let id = proxy.send(request);
+        let lines = [(":status", status), (DETAILS, details), (ATTEMPTS, "0")];
+        proxy.answer_callout(&lines, "");
+        assert_eq!(proxy.outcome(id), outcome, "{details} {status}");
+        let is_closed = proxy.received[&id].line("connection") == Some("close");
+        assert_eq!(is_closed, outcome == REFUSED, "{details} {status}");
+
+        proxy.send(request);
+        assert_eq!(proxy.runs(), 2, "the key is free");
+    }
 }
 
 #[test]

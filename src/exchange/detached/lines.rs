@@ -68,6 +68,7 @@ mod tests {
     static LISTENER: Target = Target::Listener {
         cluster: None,
         route: None,
+        has_route_id: false,
     };
 
     #[test]

@@ -18,6 +18,7 @@ use self::classify::classify;
 pub use self::lines::execution_lines;
 use self::reply::reply_for;
 pub use self::stale_route::PINNING_NAMESPACE;
+use self::stale_route::close_if;
 use super::lease::{self, Lease};
 use super::replying::Rejection;
 use super::request::Request;
@@ -47,6 +48,7 @@ pub(super) struct Executing {
     /// The upstream's deadline.
     until: Timestamp,
     protected: bool,
+    has_route_id: bool,
     /// The client is connected and has no response yet.
     client_waits: bool,
     /// The headers of the 504 after `respond_timeout`, until Envoy builds the response.
@@ -97,6 +99,7 @@ impl Request {
         let body = self
             .copy
             .map_or(HeldBody::Buffered(body_bytes), HeldBody::Copied);
+        let has_route_id = target.has_route_id();
         cx.push(Effect::Execute {
             target,
             timeout,
@@ -112,6 +115,7 @@ impl Request {
             started: cx.now,
             until: cx.now.after(timeout),
             protected,
+            has_route_id,
             client_waits: true,
             own_head: None,
             memory,
@@ -193,6 +197,7 @@ impl Executing {
             started,
             until,
             protected,
+            has_route_id,
             client_waits,
             memory,
             ..
@@ -207,8 +212,7 @@ impl Executing {
                 cx.count(Counter::ExecutionUnavailable);
                 let key = (&lease.client_key, &lease.claim.key);
                 let refusal = cx.build_refusal(Problem::ExecutionUnavailable, Some(key));
-                let reply = stale_route::without_listener(refusal, &cx.env.config);
-                (Outcome::NotSent, None, reply)
+                (Outcome::NotSent, None, close_if(has_route_id, refusal))
             }
             ExecutionAnswer::Unanswered => {
                 // Envoy's timers count from the start of an event loop iteration, so they may fire early.
@@ -226,7 +230,7 @@ impl Executing {
                     classify(&mut lease, &answered, request_origin.as_deref(), cx);
                 let overall = lease.overall_outcome(outcome, response.is_some());
                 let end = lease.terms.claim_end(&lease.rule, overall);
-                let reply = reply_for(outcome, end, answered, protected, &lease, cx);
+                let reply = reply_for(outcome, end, answered, protected, has_route_id, &lease, cx);
                 (outcome, response, reply)
             }
         };

@@ -1,7 +1,7 @@
 //! Builds the response for the client of a detached execution.
 
 use super::answer::ExecutionResponse;
-use super::stale_route;
+use super::stale_route::{close_if, is_stale};
 use crate::config::Rule;
 use crate::exchange::lease::Lease;
 use crate::exchange::target::Report;
@@ -24,13 +24,14 @@ pub(super) fn reply_for(
     end: ClaimEnd,
     response: ExecutionResponse<'_>,
     protected: bool,
+    has_route_id: bool,
     lease: &Lease,
     cx: &mut StepContext<'_>,
 ) -> LocalReply {
     let key = (&lease.client_key, &lease.claim.key);
     let report = Report::of(&lease.rule, response.headers);
-    let has_stale_route = report
-        .is_some_and(|report| stale_route::is_stale(report, response.status(), &cx.env.config));
+    let has_stale_route = has_route_id
+        && report.is_some_and(|report| is_stale(report, response.status(), &cx.env.config));
 
     match outcome {
         Outcome::NotSent if has_stale_route => {
@@ -44,7 +45,7 @@ pub(super) fn reply_for(
         {
             cx.count(Counter::ExecutionUnavailable);
             let refusal = cx.build_refusal(Problem::ExecutionUnavailable, Some(key));
-            stale_route::without_listener(refusal, &cx.env.config)
+            close_if(has_route_id, refusal)
         }
         // Envoy aborted the callout and generated this response.
         Outcome::Failed(reason @ (Reason::Timeout | Reason::Reset)) if report.is_none() => {

@@ -12,8 +12,7 @@ use crate::response::reply::LocalReply;
 /// execution listener then has a copy of it, which an ID selects.
 pub const PINNING_NAMESPACE: &str = "idempotency_execution";
 
-/// Whether the execution listener has refused a request that was not sent, because it doesn't know
-/// the ID of its route.
+/// Whether the execution listener has refused a request with an ID, because it doesn't know that.
 pub(super) fn is_stale(report: Report<'_>, status: u16, config: &Config) -> bool {
     match report.code_details {
         // A listener of version 0.6.0 leaves the status at 404.
@@ -24,10 +23,10 @@ pub(super) fn is_stale(report: Report<'_>, status: u16, config: &Config) -> bool
     }
 }
 
-/// Adapts the refusal of a request that has reached no execution listener. With pinned routes, an
+/// Adapts the refusal of a request that has reached no execution listener. In a file with IDs, an
 /// update may have given that listener another name.
-pub(super) fn without_listener(refusal: LocalReply, config: &Config) -> LocalReply {
-    if pins_routes(config) {
+pub(super) fn close_if(has_route_id: bool, refusal: LocalReply) -> LocalReply {
+    if has_route_id {
         refusal.closing_connection()
     } else {
         refusal
