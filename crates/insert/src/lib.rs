@@ -1,7 +1,7 @@
 //! Adds the filter to a user's bootstrap. This is the library under `idempotency envoy-snippet --into`.
 //!
-//! [`insert`] reads the file twice: as the checks of `validate` see it, to decide, and as a text to change. For each connection
-//! manager of the chosen listeners:
+//! [`insert`] reads the file twice: as the checks of `validate` see it, to decide, and as a text to change. `protector` takes each
+//! connection manager of the chosen listeners through these steps:
 //!
 //! 1. `chain` puts the filter at its place, and `limits` raises what is too low for it.
 //! 2. `detachment` decides which routes keep their meaning in an execution listener, and `fallback` reports the others, which
@@ -33,6 +33,7 @@ mod listeners;
 mod metadata;
 mod obsolete;
 mod pinning;
+mod protector;
 mod resources;
 mod route_plan;
 mod routes;
@@ -42,20 +43,17 @@ mod tracing;
 mod validation;
 mod warnings;
 
-use envoy_config::blocks::{Store, TableIdFilter};
+use envoy_config::blocks::Store;
 use envoy_config::snippet::Entries;
 use idempotency_lint::Code;
 use idempotency_lint::envoy::ConnectionManager;
-use idempotency_manifest::edit::{Document, Part};
+use idempotency_manifest::edit::Document;
 use idempotency_manifest::{File, Loaded};
 
-use self::chain::{Detached, FILTERS};
 use self::detachment::{Detachment, Inputs};
-use self::diagnostic::require_editable;
 pub use self::diagnostic::{Diagnostic, Error};
-use self::execution::{ExecutionListener, ExecutionParts, Executions, ListenerIndex};
-use self::route_plan::Planner;
-use self::routes::{Routes, TABLE};
+use self::execution::Executions;
+use self::protector::Protector;
 use self::warnings::{Harm, Warnings};
 
 /// What to add, and where.
@@ -185,148 +183,4 @@ fn report_fallbacks(
         .into_iter()
         .flat_map(|fallback| fallback.rules)
         .collect())
-}
-
-/// Adds the filter to one connection manager after another, and collects their execution listeners.
-struct Protector<'a> {
-    inputs: Inputs<'a>,
-    filter: Entries<'a>,
-    executions: Executions,
-    result: &'a mut Inserted,
-    warnings: &'a mut Warnings,
-}
-
-/// A connection manager that is adapted to the filter, and doesn't have it yet.
-struct Adapted<'m> {
-    manager: ConnectionManager<'m>,
-    /// The filter's index in `http_filters`.
-    position: usize,
-    detached: Option<(ListenerIndex, Detached)>,
-}
-
-impl Protector<'_> {
-    /// Adds the filter to the managers, and returns the parts that their executions need.
-    fn protect(
-        &mut self,
-        managers: &[ConnectionManager<'_>],
-        root: &mut Part,
-    ) -> Result<ExecutionParts, Error> {
-        let mut all_adapted = Vec::new();
-        for manager in managers {
-            all_adapted.push(self.adapt(*manager, root)?);
-        }
-
-        // The filters go in last: they shift the indexes of those behind them, and they name their
-        // execution listeners, whose names depend on each other.
-        for adapted in all_adapted {
-            let manager = adapted.manager;
-            let detached = adapted.detached.map(|(listener, detached)| Detached {
-                cluster: self.executions.cluster_name(listener, self.filter),
-                ..detached
-            });
-
-            let part = require_editable(root.find_mut(manager.path()), manager.span())?;
-            chain::insert(part, adapted.position, self.filter, detached.as_ref())?;
-        }
-
-        Ok(self.executions.to_parts(self.filter)?)
-    }
-
-    /// Adapts one connection manager to the filter.
-    fn adapt<'m>(
-        &mut self,
-        manager: ConnectionManager<'m>,
-        root: &mut Part,
-    ) -> Result<Adapted<'m>, Error> {
-        let manifest = self.inputs.manifest;
-        let config = self.inputs.config;
-
-        let position = chain::position(manager, self.inputs)?;
-        let detachment = Detachment::decide(self.inputs, manager, position);
-        let planner = Planner::new(manifest, manager, position, config, detachment.as_ref());
-        let routes = Routes::new(&planner, config);
-
-        limits::raise(manager, config, root, &mut self.result.changes)?;
-        let part = require_editable(root.find_mut(manager.path()), manager.span())?;
-        cors::extend_policies(config, part, &mut self.result.changes)?;
-        cors::warn_of_unedited(manifest, manager, config, &mut self.result.warnings);
-
-        // The execution listener copies the manager before its routes and filters change.
-        let detached = match &detachment {
-            Some(detachment) => Some(self.detach(part, detachment, &routes)?),
-            None => None,
-        };
-
-        routes.adapt_to_clients(part, self.result)?;
-        self.add_guard(manager, part)?;
-        chain::provide_claims(manager, config, part, &mut self.result.changes)?;
-        chain::exempt_own_replies(manager, part, &mut self.result.changes)?;
-
-        advice::warn_of_listener(manifest, manager, position, config, self.warnings);
-        Ok(Adapted {
-            manager,
-            position,
-            detached,
-        })
-    }
-
-    /// Gives a manager its execution listener, and prepares its routes and its logs for that.
-    fn detach(
-        &mut self,
-        manager: &mut Part,
-        detachment: &Detachment<'_>,
-        routes: &Routes,
-    ) -> Result<(ListenerIndex, Detached), Error> {
-        let hop = &detachment.hop;
-
-        let pinned = pinning::identify(hop.execution, &detachment.pinned);
-        let mut context_filters = Vec::new();
-        if !pinned.is_empty() {
-            let table = require_editable(manager.get_mut(TABLE), hop.execution.span())?;
-            pinning::mark_routes(table, &pinned)?;
-            context_filters = pinning::context_filters(hop)?;
-        }
-
-        let tracing = tracing::fetching_filter(detachment, self.filter.config);
-        let listener = ExecutionListener::from_manager(
-            manager,
-            detachment,
-            &pinned,
-            routes,
-            tracing.is_some(),
-            self.result,
-        )?;
-        if detachment.has_detached_route() {
-            access_log::skip_executed(hop, self.filter, manager, &mut self.result.changes)?;
-        }
-
-        if detachment.is_repeated() {
-            let write = TableIdFilter::Write(&hop.execution.table_id()).to_string();
-            context_filters.push(Part::parse(&write)?);
-
-            let remove = Part::parse(&TableIdFilter::Remove.to_string())?;
-            manager.insert(FILTERS, hop.filters_in_front.len(), remove);
-        }
-
-        let detached = Detached {
-            cluster: None,
-            asks_for_mark: !detachment.is_repeated() && !self.filter.is_native,
-            context_filters,
-            tracing,
-        };
-        Ok((self.executions.add(listener), detached))
-    }
-
-    /// Gives the manager's router the retry guard, and lists that among the changes.
-    fn add_guard(&mut self, manager: ConnectionManager<'_>, part: &mut Part) -> Result<(), Error> {
-        guard::add(part)?;
-
-        if let Some(router) = manager.http_filters().last() {
-            let message = "the router has the retry guard, so that no retry sends a request of an enforced rule twice";
-            let change = Diagnostic::at(router.span().line, message);
-            self.result.changes.push(change);
-        }
-
-        Ok(())
-    }
 }

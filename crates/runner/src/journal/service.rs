@@ -220,7 +220,8 @@ mod tests {
 
     #[test]
     fn a_configuration_counts_until_its_last_record_has_expired() {
-        let (old, new) = (settings("old"), settings("new"));
+        let old = settings("old");
+        let new = settings("new");
         for (stops, last_minute) in [(true, 0), (false, 15)] {
             let mut store = Store::default();
             store.run(3 * 24 * 60, &[(&pod(1, "a"), &old)]);
@@ -238,7 +239,8 @@ mod tests {
 
     #[test]
     fn every_replica_of_a_rolling_restart_is_compared_with_the_old_ones() {
-        let (old, new) = (settings("old"), settings("new"));
+        let old = settings("old");
+        let new = settings("new");
         let mut store = Store::default();
         store.run(120, &[(&pod(1, "a"), &old), (&pod(2, "a"), &old)]);
 
@@ -271,7 +273,8 @@ mod tests {
 
     #[test]
     fn sidecars_with_one_upstream_are_told_apart_only_on_evidence() {
-        let (shop, billing) = (settings("shop"), settings("billing"));
+        let shop = settings("shop");
+        let billing = settings("billing");
         let mut store = Store::default();
         store.follow(&pod(1, "local"), &shop);
 
