@@ -21,6 +21,13 @@ fn snippet(scratch: &Scratch, options: &[&str]) -> Ended {
     .concat())
 }
 
+/// The output without the line of its heading that repeats the arguments.
+fn without_command(ended: &Ended) -> Vec<&str> {
+    let is_command = |line: &&str| line.starts_with("#   idempotency envoy-snippet ");
+
+    ended.out.lines().filter(|line| !is_command(line)).collect()
+}
+
 #[test]
 fn a_url_means_what_its_parts_mean_as_options() {
     let scratch = Scratch::new();
@@ -57,7 +64,8 @@ fn a_url_means_what_its_parts_mean_as_options() {
         ),
     ] {
         let ended = snippet(&scratch, url).expect(0, "");
-        assert_eq!(ended.out, snippet(&scratch, options).expect(0, "").out);
+        let with_options = snippet(&scratch, options).expect(0, "");
+        assert_eq!(without_command(&ended), without_command(&with_options));
         assert!(!ended.err.contains("warning"), "{ended:?}");
     }
     for (url, advice) in [
