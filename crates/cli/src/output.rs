@@ -82,9 +82,17 @@ impl Output {
         };
     }
 
-    /// Prints a line to standard error.
+    /// Prints a line to standard error, in one write: a log that also has standard output would
+    /// otherwise get another thread's line in the middle of it.
     pub fn print_error(&self, line: &str) {
-        let _ = writeln!(AutoStream::new(io::stderr(), self.color), "{line}");
+        let choice = AutoStream::new(io::stderr(), self.color).current_choice();
+        let text = if choice == ColorChoice::Never {
+            format!("{}\n", anstream::adapter::strip_str(line))
+        } else {
+            format!("{line}\n")
+        };
+
+        let _ = io::stderr().write_all(text.as_bytes());
     }
 
     pub fn warn(&self, text: &str) {
