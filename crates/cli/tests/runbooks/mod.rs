@@ -194,6 +194,7 @@ fn hasty_rules(directory: &std::path::Path) -> std::path::PathBuf {
             .replace(&format!("[{window}]"), &format!("[{WINDOW:?}]"))
             .replace(&format!("offset {window}"), &format!("offset {WINDOW:?}"));
     }
+    rules = rules.replace("interval: 15s", "interval: 250ms");
     rules = rules.replace("uptime < 900", &format!("uptime < {}", WINDOW.as_secs()));
     let lines: Vec<&str> = rules
         .lines()

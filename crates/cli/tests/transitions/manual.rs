@@ -29,7 +29,7 @@ pub fn envoy_flags() -> Vec<String> {
     let page = read(PAGE);
     let flags = page
         .lines()
-        .find_map(|line| line.strip_prefix("envoy -c envoy.yaml "));
+        .find_map(|line| line.strip_prefix("envoy -c trial.yaml "));
 
     shlex::split(flags.unwrap()).unwrap()
 }
