@@ -66,6 +66,17 @@ fn it_ends_once_every_proxy_is_ready_twice_in_a_row() {
 }
 
 #[test]
+fn it_fails_while_a_listener_lacks_its_backstop() {
+    let body = format!("{READY}envoy_http_rbac_first_shadow_denied{{}} 0\n");
+    let proxy = Proxy::serve(200, &[&body]);
+    let http = "--backstop=default/eg/http=first";
+    let https = "--backstop=default/eg/https=second";
+
+    wait("60s", &[http, &proxy.address]).expect(0, &proxy.address);
+    wait("1s", &[http, https, &proxy.address]).expect(1, "default/eg/https has no backstop");
+}
+
+#[test]
 fn at_the_deadline_it_says_what_each_proxy_lacks() {
     let oversized = format!("{READY}{}", "#\n".repeat(3 << 20));
     let changes = [

@@ -11,6 +11,7 @@ use std::time::Duration;
 use reqwest::Client;
 use tokio::time::{sleep, timeout};
 
+use self::statistics::Backstop;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -30,6 +31,9 @@ pub struct Args {
     /// The pause between two polls.
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = humantime::parse_duration)]
     interval: Duration,
+    /// A listener that must have the backstop, and the name of that in the statistics.
+    #[arg(long = "backstop", value_name = "LISTENER=NAME")]
+    backstops: Vec<Backstop>,
 }
 
 /// What one poll has seen.
@@ -69,7 +73,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 /// One poll could fall between two steps of an update, or see only some pods of a new Service.
 async fn wait(args: &Args, client: &Client, last: &mut Poll) {
     loop {
-        let current = poll(client, &args.hosts).await;
+        let current = poll(client, args).await;
         if current.pending.is_empty() && current == *last {
             return;
         }
@@ -79,16 +83,16 @@ async fn wait(args: &Args, client: &Client, last: &mut Poll) {
     }
 }
 
-async fn poll(client: &Client, hosts: &[String]) -> Poll {
+async fn poll(client: &Client, args: &Args) -> Poll {
     let mut poll = Poll::default();
 
     let mut checks = Vec::new();
-    for host in hosts {
+    for host in &args.hosts {
         match resolve(host).await {
             Ok(proxies) => {
                 for proxy in proxies {
-                    let check = tokio::spawn(statistics::check(client.clone(), proxy));
-                    checks.push((proxy, check));
+                    let check = statistics::check(client.clone(), proxy, args.backstops.clone());
+                    checks.push((proxy, tokio::spawn(check)));
                 }
             }
             Err(reason) => {

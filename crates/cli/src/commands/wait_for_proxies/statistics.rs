@@ -1,6 +1,7 @@
 //! Reads from a proxy's Prometheus statistics whether a request can still bypass the filter.
 
 use std::net::SocketAddr;
+use std::str::FromStr;
 use std::time::Duration;
 
 use idempotency_transport::{innermost_cause, tls};
@@ -9,7 +10,7 @@ use reqwest::{Client, StatusCode, redirect};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
 /// The filter spares a large mesh the statistics of all its clusters.
-const PATH: &str = "/stats/prometheus?filter=listener_manager|wasm";
+const PATH: &str = "/stats/prometheus?filter=listener_manager|wasm|idempotency_backstop";
 
 const READ_THE_LOGS: &str = "Read the logs of the proxy and of its control plane";
 
@@ -29,6 +30,28 @@ const LISTENER_GAUGES: [(&str, &str); 3] = [
     ),
 ];
 
+/// The filters of one listener that refuse covered requests while the filter is missing.
+#[derive(Debug, Clone)]
+pub struct Backstop {
+    listener: String,
+    /// What the names or the labels of its counters contain.
+    name: String,
+}
+
+impl FromStr for Backstop {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.split_once('=') {
+            Some((listener, name)) if !name.is_empty() => Ok(Self {
+                listener: listener.to_owned(),
+                name: name.to_owned(),
+            }),
+            Some(_) | None => Err("expected LISTENER=NAME"),
+        }
+    }
+}
+
 pub fn client() -> Result<Client, String> {
     tls::install_provider();
 
@@ -42,8 +65,13 @@ pub fn client() -> Result<Client, String> {
         .map_err(|error| innermost_cause(&error))
 }
 
-/// Succeeds if the proxy has the filter on all its connections. The error says what is missing.
-pub async fn check(client: Client, proxy: SocketAddr) -> Result<(), String> {
+/// Succeeds if the proxy has the filter and the `backstops` on all its connections. The error says
+/// what is missing.
+pub async fn check(
+    client: Client,
+    proxy: SocketAddr,
+    backstops: Vec<Backstop>,
+) -> Result<(), String> {
     let text = fetch(&client, proxy).await.map_err(|cause| {
         format!(
             "its statistics can't be read ({cause}). Check that the pod runs and serves them, and \
@@ -65,6 +93,15 @@ pub async fn check(client: Client, proxy: SocketAddr) -> Result<(), String> {
             None => return Err(format!("it lacks {name}. Add that to its statistics")),
             Some(sample) if sample.value > 0 => return Err(meaning.to_owned()),
             Some(_) => {}
+        }
+    }
+
+    for Backstop { listener, name } in backstops {
+        if !text.contains(&name) {
+            return Err(format!(
+                "its listener {listener} has no backstop. Read the status of the chart's \
+                 EnvoyPatchPolicy, which must be Programmed"
+            ));
         }
     }
     Ok(())
