@@ -145,6 +145,9 @@ istio:
   grpcServices: []
 
 envoyGateway:
+  # The listeners that answer 503 to a covered request while the filter is missing. Without this, such a request runs unprotected.
+  # Name the first listener of each port as NAMESPACE/GATEWAY/LISTENER. It needs `extensionApis.enableEnvoyPatchPolicy`.
+  backstop: []
   # With `routes`: the namespace of the Gateway, if it isn't theirs.
   gatewayNamespace: ""
   # The namespace of the proxies' pods.
@@ -152,6 +155,8 @@ envoyGateway:
   # false if the Gateway has its own. Copy the fields of the chart's resource into that one.
   createEnvoyProxy: true
   createClientTrafficPolicy: true
+  # MatchBackend if the services need `scheme: MatchBackend`, or your own ClientTrafficPolicy has it. Detached requests then get it too.
+  scheme: ""
   # Your own `wasm` entries for the Gateway, which run before the filter. The chart's policy replaces any other list.
   # Don't shorten the list under traffic: open connections would lose the filter. Replace the entry with one that does nothing.
   wasmBefore: []

@@ -10,9 +10,11 @@
     missing_docs
 )]
 
+mod backstop;
 mod dry_run;
 mod grpc;
 mod helm_test;
+mod losses;
 mod release;
 mod spellings;
 mod targets;

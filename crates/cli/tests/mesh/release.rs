@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use testkit::mesh::{Proxy, Role};
+use testkit::mesh::{self, Proxy, Role};
 use testkit::mesh_site::{Site, secret, workload};
 use testkit::store_service::StoreService;
 use testkit::{Redis, Wasm, all_at_once, deep_merge, eventually};
@@ -84,6 +84,13 @@ impl Release {
         self.site.pod(&workload(self.role)).await
     }
 
+    /// A proxy that starts while this resource is missing.
+    pub async fn pod_without(&self, kind: &str, name: &str) -> Proxy {
+        let mut cluster = self.site.cluster.clone();
+        cluster.delete(kind, name);
+        Proxy::start(&cluster, mesh::translate(&cluster, &workload(self.role))).await
+    }
+
     /// Replaces each pod of the store under load. A payment that began before must finish.
     pub async fn roll_out_store(&mut self, pods: [&Proxy; 2]) {
         assert_eq!(
@@ -160,6 +167,6 @@ impl Release {
             arguments
                 .any(|argument| argument.starts_with("--listen=") && argument.ends_with(&port))
         );
-        testkit::mesh::host(service)
+        mesh::host(service)
     }
 }

@@ -4,9 +4,9 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use testkit::mesh::Role;
-use testkit::mesh_site::{SERVICE, payment};
-use testkit::{Protocol, ask_until_decided, eventually};
+use testkit::mesh::{self, Proxy, Role};
+use testkit::mesh_site::{SERVICE, payment, workload};
+use testkit::{Protocol, ask, ask_until_decided, eventually, unique_key};
 
 use crate::helm_test;
 use crate::release::{COMMAND, Release, render};
@@ -87,6 +87,26 @@ async fn with_detached_direct_a_client_that_timed_out_gets_the_response_on_its_r
     );
 
     site.roll_out(first, &second).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_detached_request_keeps_the_path_that_the_policies_have_seen() {
+    let release = Release::install(Role::Sidecar, json!({"detached": true})).await;
+    let site = &release.site;
+    let configuration = mesh::translate(&site.cluster, &workload(Role::Sidecar));
+    let pod = Proxy::start(&site.cluster, configuration.without_path_normalization()).await;
+
+    let key = unique_key();
+    let mut request = payment(&key);
+    request.path = "/payments/../other".to_owned();
+    ask(&pod, Protocol::Http1, &request).await;
+
+    let runs = site.origin.runs_of(&key);
+    let paths: Vec<_> = runs.iter().map(|seen| &seen.path).collect();
+    assert_eq!(paths, [&request.path]);
+
+    let hops = "http.idempotency_execute.downstream_rq_total";
+    assert_eq!(pod.stats(hops).await[hops], 1);
 }
 
 pub fn assert_valid(role: Role, values: &Value, flags: &[&str]) {

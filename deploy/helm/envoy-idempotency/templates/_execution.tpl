@@ -104,6 +104,12 @@ filter_chains:
       delayed_close_timeout: 0s
       {{- if eq $target "envoy-gateway" }}
       server_header_transformation: PASS_THROUGH
+      {{- if eq (toString $root.Values.envoyGateway.scheme) "MatchBackend" }}
+      scheme_header_transformation: { match_upstream: true }
+      {{- end }}
+      {{- else }}
+      # Istio's Envoy normalizes by default. The service must get the path that the main listener's policies have seen.
+      normalize_path: false
       {{- end }}
       {{- if $root.Values.detachedLog }}
       {{- include "idempotency.executionLog" $root | nindent 6 }}
@@ -267,9 +273,6 @@ access_log:
   patch:
     operation: ADD
     value: {{- include "idempotency.formerCluster" . | nindent 6 }}
-{{- if $isGateway }}
-{{ include "idempotency.singleAttemptPatch" "GATEWAY" }}
-{{- end }}
 {{- if include "idempotency.isTraced" . }}
 {{ include "idempotency.tracingPatches" . }}
 {{- end }}

@@ -25,13 +25,34 @@ belongs to the control plane, and has no guard.
 idempotency_retry_guard: { single_attempt: "true" }
 {{- end }}
 
-{{/* Takes the context of an EnvoyFilter's patch. Gives that metadata to each route. */}}
+{{/* Takes the root, and the end of a filter's name. The patch of an EnvoyFilter that gives an inline request a single attempt. */}}
 {{- define "idempotency.singleAttemptPatch" -}}
+{{- $root := first . }}
+{{- if eq $root.Values.target "istio-waypoint" }}
+# No patch reaches the routes of the requests that run inline, so a filter forbids their retries.
+- applyTo: HTTP_FILTER
+  match: {{- include "idempotency.clientsRouter" $root | nindent 4 }}
+  patch:
+    operation: INSERT_BEFORE
+    value:
+      name: {{ include "idempotency.execution" $root }}{{ last . }}
+      typed_config:
+        "@type": type.googleapis.com/envoy.extensions.common.matching.v3.ExtensionWithMatcher
+        extension_config:
+          name: single_attempt
+          typed_config:
+            "@type": type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+            mutations:
+              request_mutations:
+              - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-envoy-max-retries, value: "0" } }
+        {{- include "idempotency.onlyIfState" (list "wasm.idempotency" "(executing|unprotected) .*") | nindent 8 }}
+{{- else }}
 # A request that runs inline is not retried.
 - applyTo: HTTP_ROUTE
-  match: { context: {{ . }} }
+  match: { context: {{ ternary "GATEWAY" "SIDECAR_INBOUND" (eq $root.Values.target "istio-gateway") }} }
   patch:
     operation: MERGE
     value:
-      metadata: { filter_metadata: { {{ include "idempotency.singleAttempt" . }} } }
+      metadata: { filter_metadata: { {{ include "idempotency.singleAttempt" $root }} } }
+{{- end }}
 {{- end }}

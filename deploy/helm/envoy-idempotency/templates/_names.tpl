@@ -106,6 +106,30 @@ gateway.networking.k8s.io/gateway-name: {{ .Values.gateway | quote }}
 {{- toYaml $selector }}
 {{- end }}
 
+{{/* The proxies of the chart's EnvoyFilters. */}}
+{{- define "idempotency.envoyFilterTarget" -}}
+{{- if .Values.gateway }}
+targetRefs:
+- { group: gateway.networking.k8s.io, kind: Gateway, name: {{ quote .Values.gateway }} }
+{{- else }}
+workloadSelector:
+  labels: {{ toJson .Values.selector }}
+{{- end }}
+{{- end }}
+
+{{/* An EnvoyFilter's match of the routers that take the clients' requests. A waypoint's other listener carries their tunnels. */}}
+{{- define "idempotency.clientsRouter" -}}
+context: {{ ternary "GATEWAY" "SIDECAR_INBOUND" (eq .Values.target "istio-gateway") }}
+listener:
+  {{- if eq .Values.target "istio-waypoint" }}
+  name: main_internal
+  {{- end }}
+  filterChain:
+    filter:
+      name: envoy.filters.network.http_connection_manager
+      subFilter: { name: envoy.filters.http.router }
+{{- end }}
+
 {{/* The service accounts of Istio's proxies, as JSON. The defaults are the names that Istio gives those of a Gateway. */}}
 {{- define "idempotency.proxyAccounts" -}}
 {{- $suffix := ternary "" "-istio" (eq .Values.target "istio-waypoint") }}

@@ -73,5 +73,8 @@ spec:
   {{- $size := printf "%dKi" (div (add .Values.bufferBytes 1023) 1024) }}
   connection: { bufferLimit: {{ $size }} }
   http2: { initialStreamWindowSize: {{ $size }} }
+  {{- with .Values.envoyGateway.scheme }}
+  scheme: {{ . }}
+  {{- end }}
 {{- end }}
 {{- end }}

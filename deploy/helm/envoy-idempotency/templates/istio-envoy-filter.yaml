@@ -10,13 +10,7 @@ metadata:
     # A waypoint, and a gateway with filtered clusters, has the store's cluster only because of this.
     envoyfilter.istio.io/referenced-services: {{ include "idempotency.storeHost" . }}
 spec:
-  {{- if .Values.gateway }}
-  targetRefs:
-  - { group: gateway.networking.k8s.io, kind: Gateway, name: {{ quote .Values.gateway }} }
-  {{- else }}
-  workloadSelector:
-    labels: {{ toJson .Values.selector }}
-  {{- end }}
+  {{- include "idempotency.envoyFilterTarget" . | trim | nindent 2 }}
   configPatches:
   # Envoy holds the whole request body while the filter waits for it. A waypoint takes the patches of SIDECAR_INBOUND.
   - applyTo: LISTENER
@@ -63,6 +57,7 @@ spec:
   {{- end }}
   {{- if .Values.detached }}
   {{- include (ternary "idempotency.waypointPatches" "idempotency.executionPatches" (eq .Values.target "istio-waypoint")) . | trim | nindent 2 }}
+  {{- include "idempotency.singleAttemptPatch" (list . ".inline") | trim | nindent 2 }}
   {{- end }}
   {{- range .Values.detachedDirect }}
   # Envoy marks the filter's requests as internal. Istio replaces the cluster's HTTP options as a whole with these.

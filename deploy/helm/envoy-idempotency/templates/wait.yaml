@@ -51,5 +51,10 @@ spec:
     args:
     - wait-for-proxies
     - --timeout={{ $seconds }}s
+    {{- if and (not $isIstio) (include "idempotency.hasBackstop" .) }}
+    {{- range .Values.envoyGateway.backstop }}
+    - {{ printf "--backstop=%s=%s" . (include "idempotency.backstopStatistics" .) | quote }}
+    {{- end }}
+    {{- end }}
     - {{ printf "%s.%s.svc.%s.:%d" $name $namespace .Values.clusterDomain (ternary 15090 19001 $isIstio) | quote }}
 {{- end }}

@@ -53,6 +53,16 @@ impl Configuration {
             .collect()
     }
 
+    /// As with Istio's `pathNormalization: NONE`.
+    pub fn without_path_normalization(mut self) -> Configuration {
+        walk(&mut self.listeners[0], &mut |settings| {
+            if let Some(normalizes) = settings.get_mut("normalize_path") {
+                *normalizes = Value::Bool(false);
+            }
+        });
+        self
+    }
+
     pub fn listener(&self) -> &Value {
         &self.listeners[0]
     }

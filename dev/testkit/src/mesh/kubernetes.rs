@@ -45,6 +45,14 @@ impl Cluster {
         }
     }
 
+    /// Deletes the one resource of this kind and name.
+    pub fn delete(&mut self, kind: &str, called: &str) {
+        let before = self.resources.len();
+        self.resources
+            .retain(|one| one["kind"] != kind || name(one) != called);
+        assert_eq!(self.resources.len() + 1, before, "{kind} {called}");
+    }
+
     /// Sets the ready pods of the Service with this full host name, for all its ports.
     pub fn set_endpoints(&mut self, host: &str, pods: &[SocketAddr]) {
         self.endpoints.insert(host.to_owned(), pods.to_vec());

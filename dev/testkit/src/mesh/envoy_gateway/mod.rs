@@ -129,7 +129,8 @@ fn routes(
             &host(service.expect("the route's Service")),
             is_grpc(route),
         ));
-        json!({"match": {"prefix": "/"}, "route": {"cluster": own}, "typed_per_filter_config": enabled})
+        // [Names]
+        json!({"name": format!("{own}/match/0/*"), "match": {"prefix": "/"}, "route": {"cluster": own}, "typed_per_filter_config": enabled})
     };
     rules.iter().enumerate().map(of_rule).collect()
 }

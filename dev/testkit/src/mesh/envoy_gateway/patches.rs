@@ -50,8 +50,23 @@ fn add(resource: &mut Value, operation: &Value) {
         .collect();
     for place in places {
         let path = place + text(&operation["path"]);
+        create_parents(resource, &path);
         let patch = serde_json::json!([{"op": "add", "path": path, "value": operation["value"]}]);
         let patch: json_patch::Patch = serde_json::from_value(patch).expect("a JSON Patch");
         json_patch::patch(resource, &patch).unwrap_or_else(|error| panic!("{operation}: {error}"));
     }
+}
+
+/// [Patches] Unlike JSON Patch, Envoy Gateway creates the objects on the way to `path`.
+fn create_parents(resource: &mut Value, path: &str) {
+    let Some((parent, _)) = path.rsplit_once('/') else {
+        return;
+    };
+    if resource.pointer(parent).is_some() {
+        return;
+    }
+
+    create_parents(resource, parent);
+    let (grandparent, field) = parent.rsplit_once('/').expect("a JSON pointer");
+    resource.pointer_mut(grandparent).expect("the parent")[field] = serde_json::json!({});
 }

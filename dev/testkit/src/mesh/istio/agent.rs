@@ -24,7 +24,11 @@ pub fn proxy_config(workload: &Workload) -> Value {
 
 /// [Bootstrap]
 pub fn bootstrap(proxy_config: &Value) -> Value {
-    let mut runtime = json!({});
+    let mut runtime = json!({
+        "re2.max_program_size.error_level": 32768,
+        // Stands for `path_normalization_by_default` in Istio's build of Envoy.
+        "http_connection_manager.normalize_path": 100,
+    });
     for (key, value) in proxy_config["runtimeValues"]
         .as_object()
         .into_iter()

@@ -45,10 +45,13 @@ pub fn patch(configuration: &mut Configuration, role: Role, filters: &[&Value]) 
             &known(entry, "applyTo match patch")["match"],
             "context listener cluster routeConfiguration",
         );
-        let network = &known(
-            &known(&place["listener"], "filterChain")["filterChain"],
-            "filter",
-        )["filter"];
+        let listener = known(&place["listener"], "name filterChain");
+        // [Names]
+        let is_own_name = role == Role::Waypoint && listener["name"] == "main_internal";
+        if !listener["name"].is_null() && !is_own_name {
+            unknown("listener", listener);
+        }
+        let network = &known(&listener["filterChain"], "filter")["filter"];
         let neighbour = &known(&known(network, "name subFilter")["subFilter"], "name")["name"];
         let value = &known(&entry["patch"], "operation value")["value"];
         match (text(&entry["applyTo"]), text(&entry["patch"]["operation"])) {
@@ -83,7 +86,7 @@ pub fn patch(configuration: &mut Configuration, role: Role, filters: &[&Value]) 
             ("HTTP_ROUTE", "MERGE") => {
                 merge_into_routes(configuration, role, &place["routeConfiguration"], value);
             }
-            ("HTTP_FILTER", "INSERT_FIRST") if network["name"] == HCM && neighbour.is_null() => {
+            ("HTTP_FILTER", "INSERT_FIRST") if network["name"] == HCM => {
                 let filters =
                     &mut connection_manager(configuration)["typed_config"]["http_filters"];
                 filters

@@ -67,10 +67,13 @@ fn listener(
         .into_iter()
         .chain([http])
         .collect();
+    // [Names]
+    let chain_name =
+        (workload.role == Role::Waypoint).then(|| clusters::inbound(cluster, workload));
     json!({
         "traffic_direction": if workload.role == Role::Gateway { "OUTBOUND" } else { "INBOUND" },
         "per_connection_buffer_limit_bytes": buffer,
-        "filter_chains": [{"filters": filters}],
+        "filter_chains": [{"name": chain_name, "filters": filters}],
     })
 }
 

@@ -1,0 +1,213 @@
+//! The backstop refuses what the filter protects, and nothing else. A working filter is the judge.
+
+use serde_json::{Value, json};
+
+use testkit::merge::value_of;
+use testkit::mesh::{Proxy, Role};
+use testkit::mesh_site::{HOST, Site, payment, resource};
+use testkit::{Protocol, Request, ask, ask_until_decided, unique_key};
+
+use crate::release::{Release, render};
+
+const RULES: &str = r#"
+defaults: { scope: shared }
+rules:
+- { name: search, mode: "off", match: { path: { prefix: /payments/search } } }
+- { name: internal, mode: "off", match: { hosts: [ internal.example.com ] } }
+- { name: trial, mode: shadow, match: { path: { prefix: /payments/trial/ } } }
+- { name: optional, missing_key: pass, match: { path: { prefix: /payments/optional } } }
+- { name: calls, grpc: pass, match: { path: { prefix: /payments/calls } } }
+- { name: orders, match: { methods: [ PUT ], path: { exact: /orders } } }
+- { name: refunds, header: X-Refund, match: { path: { prefix: /refunds/ } } }
+- { name: captures, match: { hosts: [ "*.shop.example" ], path: { regex: "/v[0-9]+/capture" } } }
+"#;
+
+#[rustfmt::skip]
+const PATHS: [&str; 19] = [
+    "/payments", "/PAYMENTS/1", "/payments-old", "/payment", "/other?next=/payments",
+    "/payments/search", "/payments/Search", "/payments/trial", "/payments/trial/1",
+    "/payments/optional", "/orders", "/orders/", "/orders/1", "/refunds", "/refunds/1",
+    "/refundsx", "/v1/capture", "/V1/capture/", "/v1/captured",
+];
+#[rustfmt::skip]
+const UNCLEAR_PATHS: [&str; 10] = [
+    "//payments", "/%70ayments", "/%2570ayments", "/other/..;/payments", "/orders;v=1",
+    "/payments/search/..;/1", "/payments/search/a%20b", "/payments/trial/a%20b", "/v1/%63apture",
+    "/other/a%20b",
+];
+#[rustfmt::skip]
+const HOSTS: [&str; 6] = [
+    HOST, "Payments.Example.com.:8080", "other.example.com", "eu.shop.example", "shop.example",
+    "internal.example.com:81",
+];
+const UNCLEAR_HOSTS: [&str; 2] = ["alice@payments.example.com", "other.example.com:x"];
+
+/// The status of a request, and how often it ran together with its retry.
+type Outcome = (u16, usize);
+const PROTECTED: Outcome = (200, 1);
+const PASSED: Outcome = (200, 2);
+const REFUSED: Outcome = (503, 0);
+
+async fn send_twice(site: &Site, pod: &Proxy, request: &Request) -> Outcome {
+    let id = unique_key();
+    let request = request.clone().header("x-case", &id);
+
+    let first = ask(pod, Protocol::Http1, &request).await;
+    ask_until_decided(pod, Protocol::Http1, &request).await;
+
+    let runs = site
+        .origin
+        .executions(|seen| seen.header("x-case") == Some(&id));
+    (first.status, runs)
+}
+
+fn requests() -> Vec<Request> {
+    let mut requests = Vec::new();
+    for path in PATHS.into_iter().chain(UNCLEAR_PATHS) {
+        for host in HOSTS.into_iter().chain(UNCLEAR_HOSTS) {
+            requests.push(Request::post(path).authority(host).body("amount=1"));
+        }
+        for method in ["GET", "PATCH", "PUT", "DELETE"] {
+            requests.push(Request::new(method, path).authority(HOST));
+        }
+    }
+
+    let call = Request::post("/payments/calls").authority(HOST);
+    requests.push(call.clone().header("content-type", "application/grpc"));
+    requests.push(call);
+    requests
+}
+
+/// A gateway with [`RULES`], whose one route takes every request.
+async fn gateway() -> Release {
+    let values = json!({"filter": value_of(RULES), "hosts": [HOST, "internal.example.com"]});
+    let mut release = Release::install(Role::Gateway, values).await;
+
+    let cluster = &mut release.site.cluster;
+    let mut routes = cluster.all("VirtualService").next().unwrap().clone();
+    let destinations = routes["spec"]["http"][0]["route"].take();
+    routes["spec"]["http"] = json!([{"route": destinations}]);
+    routes["spec"]["hosts"] = json!(["*"]);
+    cluster.apply([routes]);
+    release
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn it_refuses_what_the_filter_protects_and_never_what_that_lets_pass() {
+    let release = gateway().await;
+    let (only_filter, both, only_backstop) = tokio::join!(
+        release.pod_without("EnvoyFilter", "idempotency-backstop"),
+        release.pod(),
+        release.pod_without("WasmPlugin", "idempotency"),
+    );
+
+    let mut refused = 0;
+    let mut passed = 0;
+    for request in requests() {
+        let is_clear = !UNCLEAR_PATHS.contains(&request.path.as_str())
+            && !UNCLEAR_HOSTS.contains(&request.authority.as_str());
+
+        for has_key in [true, false] {
+            let send = async |pod| {
+                let mut request = request.clone();
+                if has_key {
+                    request = request.key(unique_key()).header("x-refund", unique_key());
+                }
+                send_twice(&release.site, pod, &request).await
+            };
+            let (wanted, with_both, without_filter) =
+                tokio::join!(send(&only_filter), send(&both), send(&only_backstop));
+
+            let case = format!("{request:?}, has a key: {has_key}");
+            assert_eq!(with_both, wanted, "{case}");
+            if wanted != PASSED && (is_clear || has_key) {
+                assert_eq!(without_filter, REFUSED, "{case}");
+                refused += 1;
+            } else if wanted == PASSED && (is_clear || !has_key) {
+                assert_eq!(without_filter, PASSED, "{case}");
+                passed += 1;
+            }
+        }
+    }
+    assert!(refused > 100 && passed > 100, "{refused} and {passed}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn it_follows_the_metadata_of_a_route() {
+    let mut release = gateway().await;
+
+    for (metadata, path, wanted) in [
+        (json!({"off": true}), "/payments", PASSED),
+        (json!({"rule": "trial"}), "/payments", PASSED),
+        (json!({"rule": "orders"}), "/other", REFUSED),
+    ] {
+        let value = json!({"metadata": {"filter_metadata": {"idempotency": metadata}}});
+        let spec = json!({"configPatches": [{
+            "applyTo": "HTTP_ROUTE",
+            "match": {"context": "GATEWAY"},
+            "patch": {"operation": "MERGE", "value": value},
+        }]});
+        let marks = resource("EnvoyFilter", "istio-system", "marks", spec);
+        release.site.cluster.apply([marks]);
+
+        let pod = release.pod_without("WasmPlugin", "idempotency").await;
+        let request = Request::post(path).authority(HOST);
+        let outcome = send_twice(&release.site, &pod, &request).await;
+        assert_eq!(outcome, wanted, "{metadata}");
+    }
+}
+
+async fn pay(release: &Release, pod: Proxy) -> Outcome {
+    send_twice(&release.site, &pod, &payment(&unique_key())).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_a_waypoint_it_spares_other_services() {
+    let values = json!({"services": ["orders", "old-payments", "payments-old"]});
+    let release = Release::install(Role::Waypoint, values).await;
+
+    let pod = release.pod().await;
+    assert_eq!(pay(&release, pod).await, PASSED);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_envoy_gateway_it_has_only_the_routes_of_the_filter() {
+    for (routes, with_filter, without_filter) in [
+        (json!([]), PROTECTED, REFUSED),
+        (json!(["orders", "payments"]), PROTECTED, REFUSED),
+        (json!(["pay"]), PASSED, PASSED),
+    ] {
+        let values = json!({"routes": routes, "envoyGateway": {"backstop": ["default/eg/http"]}});
+        let release = Release::install(Role::EnvoyGateway, values).await;
+
+        let whole = release.pod().await;
+        assert_eq!(pay(&release, whole).await, with_filter, "{routes}");
+
+        let pruned = release
+            .pod_without("EnvoyExtensionPolicy", "idempotency")
+            .await;
+        assert_eq!(pay(&release, pruned).await, without_filter, "{routes}");
+    }
+}
+
+#[test]
+fn only_a_release_that_enforces_has_one() {
+    let has_backstop = |role, values: &Value| render(role, values).contains("unseen.backstop");
+    // Envoy would reject the listener for this regex.
+    let beyond_re2 = json!({"name": "word", "match": {"path": {"regex": r"/\<pay"}}});
+
+    for (mut values, is_wanted) in [
+        (json!({}), true),
+        (json!({"enabled": false}), false),
+        (json!({"filter": {"defaults": {"mode": "shadow"}}}), false),
+        (json!({"filter": {"rules": [beyond_re2]}}), false),
+    ] {
+        for role in [Role::Gateway, Role::Sidecar, Role::Waypoint] {
+            assert_eq!(has_backstop(role, &values), is_wanted, "{role:?} {values}");
+        }
+
+        assert!(!has_backstop(Role::EnvoyGateway, &values), "{values}");
+        values["envoyGateway"] = json!({"backstop": ["default/eg/http"]});
+        assert_eq!(has_backstop(Role::EnvoyGateway, &values), is_wanted);
+    }
+}

@@ -1,0 +1,104 @@
+//! No payment runs twice while one of the chart's resources for Istio's proxies is missing.
+
+use serde_json::{Value, json};
+
+use testkit::mesh::Role;
+use testkit::mesh_site::{HOST, payment, resource};
+use testkit::{Protocol, Reply, Request, ask, ask_until_decided, unique_key};
+
+use crate::release::Release;
+
+/// A release with `detached`, in front of a service that fails, on a route that retries that.
+async fn retrying(role: Role, mut values: Value) -> Release {
+    values["detached"] = json!(true);
+    let mut context = "SIDECAR_INBOUND";
+    if role == Role::Gateway {
+        values["routeTable"] = json!("http.8080");
+        context = "GATEWAY";
+    }
+    let mut release = Release::install(role, values).await;
+
+    let route = json!({"route": {"retry_policy": {"retry_on": "5xx", "num_retries": 2}}});
+    let mut spec = json!({"configPatches": [{
+        "applyTo": "HTTP_ROUTE",
+        "match": {"context": context},
+        "patch": {"operation": "MERGE", "value": route},
+    }]});
+    let mut namespace = "istio-system";
+    if role == Role::Waypoint {
+        spec["targetRefs"] =
+            json!([{"group": "gateway.networking.k8s.io", "kind": "Gateway", "name": "waypoint"}]);
+        namespace = "default";
+    }
+
+    let site = &mut release.site;
+    site.cluster
+        .apply([resource("EnvoyFilter", namespace, "retries", spec)]);
+    site.origin.respond("/", Reply::status(500));
+    release
+}
+
+/// A callout can't carry a header that isn't UTF-8.
+fn inline_payment(key: &str) -> Request {
+    payment(key).header("x-note", b"caf\xe9")
+}
+
+async fn no_loss_repeats_a_payment(role: Role) {
+    let release = retrying(role, json!({})).await;
+    // A waypoint has the store's cluster only from the first EnvoyFilter.
+    let without_patches = if role == Role::Waypoint {
+        (503, 0)
+    } else {
+        (500, 1)
+    };
+
+    for (kind, name, wanted) in [
+        ("WasmPlugin", "idempotency", (503, 0)),
+        ("WasmPlugin", "idempotency-body-reader", (500, 0)),
+        ("EnvoyFilter", "idempotency", without_patches),
+        ("EnvoyFilter", "idempotency-backstop", (500, 1)),
+    ] {
+        let pod = release.pod_without(kind, name).await;
+        let origin = &release.site.origin;
+
+        let key = unique_key();
+        let uncovered = Request::get("/payments").authority(HOST).key(&key);
+        ask(&pod, Protocol::Http1, &uncovered).await;
+        assert_eq!(origin.executions_of(&key), 3, "without {kind} {name}");
+
+        for request in [payment, inline_payment] {
+            let key = unique_key();
+            let first = ask(&pod, Protocol::Http1, &request(&key)).await;
+            ask_until_decided(&pod, Protocol::Http1, &request(&key)).await;
+
+            let outcome = (first.status, origin.executions_of(&key));
+            assert_eq!(outcome, wanted, "without {kind} {name}: {first:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_a_gateway() {
+    no_loss_repeats_a_payment(Role::Gateway).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn in_a_sidecar() {
+    no_loss_repeats_a_payment(Role::Sidecar).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_a_waypoint() {
+    no_loss_repeats_a_payment(Role::Waypoint).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rule_that_trusts_the_retries_of_a_sidecar_keeps_them() {
+    let values = json!({"filter": {"defaults": {"trust_route_retries": true}}});
+    let release = retrying(Role::Sidecar, values).await;
+    let pod = release.pod().await;
+
+    let key = unique_key();
+    ask(&pod, Protocol::Http1, &inline_payment(&key)).await;
+    assert_eq!(release.site.origin.executions_of(&key), 3);
+}
