@@ -7,7 +7,7 @@
 {{- if not $values.detached -}}
   only `detached` has a retry guard
 {{- else if eq $values.target "istio-waypoint" }}
-  {{- /* Its guard is a Lua filter, which works with any module. */}}
+  {{- /* Its guard is a filter of its own, which works with any module. */}}
 {{- else if include "idempotency.olderModule" . -}}
   {{ include "idempotency.olderModule" . }} is too old for the retry guard
 {{- else if and $ownProxy $values.checkCluster (not (include "idempotency.ownProxyHasGuard" .)) -}}
@@ -55,26 +55,19 @@
 {{- define "idempotency.imagesWithModule" -}}
 {{- $images := list }}
 {{- if and .Values.checkCluster (or .Values.enabled .Release.IsInstall) }}
-  {{- $selector := include "idempotency.proxySelector" . | fromYaml }}
-  {{- range (lookup "v1" "Pod" .Release.Namespace "").items }}
-    {{- $hasEnded := or .metadata.deletionTimestamp (has .status.phase (list "Succeeded" "Failed")) }}
-    {{- if and (not $hasEnded) (include "idempotency.matches" (list $selector .metadata.labels)) }}
-      {{- range .spec.initContainers }}
-        {{- $images = append $images .image }}
+  {{- range include "idempotency.proxyPods" (list . .Release.Namespace) | fromJsonArray }}
+    {{- range concat (.spec.initContainers | default list) (.spec.volumes | default list) }}
+      {{- $image := .image | default "" }}
+      {{- if kindIs "map" $image }}
+        {{- $image = $image.reference }}
       {{- end }}
-      {{- range .spec.volumes }}
-        {{- $images = append $images (dig "image" "reference" "" .) }}
+      {{- if or (contains (print (base $.Values.module.repository) ":") $image) (contains (print (base $.Values.store.repository) ":") $image) }}
+        {{- $images = append $images $image }}
       {{- end }}
     {{- end }}
   {{- end }}
 {{- end }}
-{{- $own := list }}
-{{- range $images }}
-  {{- if or (contains (print (base $.Values.module.repository) ":") .) (contains (print (base $.Values.store.repository) ":") .) }}
-    {{- $own = append $own . }}
-  {{- end }}
-{{- end }}
-{{- toJson $own }}
+{{- toJson $images }}
 {{- end }}
 
 {{/* An older module refuses `execute_else`, and the proxies would answer 500. */}}
@@ -86,32 +79,12 @@
 {{- end }}
 {{- end }}
 
-{{/* Takes the scan, a route's hosts, and its matches. Why a covered request on it may lack the guard. */}}
-{{- define "idempotency.routeGap" -}}
-{{- $scan := first . }}
-{{- $gap := $scan.gap }}
-{{- range $scan.rules }}
-  {{- if and (not $gap) .trustsRetries (include "idempotency.mayTake" (prepend (rest $) (dict "rules" (list .)))) }}
-    {{- $gap = "a rule with trust_route_retries has no retry guard" }}
-  {{- end }}
-{{- end }}
-{{- $gap }}
-{{- end }}
-
 {{/* Takes the scan, a patching resource, and one of its patches of a cluster. A cluster's own filters replace the guard. */}}
-{{- define "idempotency.scanClusterPatch" -}}
+{{- define "idempotency.checkClusterPatch" -}}
 {{- $scan := first . }}
 {{- $resource := index . 1 }}
-{{- with regexFind "(?i)http_?filters|http3_?protocol_?options|upstream_?config" (toJson (last .)) }}
+{{- with regexFind (join "|" $scan.lists.unguardedClusterFields | replace "_" "_?" | print "(?i)") (toJson (last .)) }}
   {{- $gap := printf "the retry guard doesn't cover a cluster with the %s of the %s %s/%s" . $resource.kind $resource.metadata.namespace $resource.metadata.name }}
   {{- $_ := set $scan "gap" ($scan.gap | default $gap) }}
-{{- end }}
-{{- end }}
-
-{{/* Takes the scan, a route, the place of one of its rules, and what changes the headers there. They would undo the guard. */}}
-{{- define "idempotency.scanRetryHeaders" -}}
-{{- with regexFind "x-envoy-(max-retries|retry-on|retry-grpc-on|upstream-rq-per-try-timeout-ms|hedge-on-per-try-timeout)" (last . | toJson | lower) }}
-  {{- $fault := printf "changes the header %s in %s, which can resend requests that may have run: remove that" . (index $ 2) }}
-  {{- include "idempotency.addFinding" (list (first $) "route-retries" (index $ 1) $fault) }}
 {{- end }}
 {{- end }}

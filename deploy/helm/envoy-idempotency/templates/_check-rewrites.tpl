@@ -14,99 +14,45 @@ The scan's `rewrites` has a mapping for each match of such a route, a dict of:
 {{- dict "kind" "regex" "to" (ternary (last . | default "" | splitList "\\" | first) "" $isAnchored) | toJson }}
 {{- end }}
 
-{{/* Takes the scan, the resource, backends, isPathOnly, kind and to of a mapping, a dict with exact, prefix or regex, and a method. */}}
-{{- define "idempotency.addRewrite" -}}
-{{- $scan := first . }}
-{{- $match := index . 2 }}
-{{- $mapping := include "idempotency.pathMatch" $match | fromJson }}
-{{- range $name, $value := index . 1 }}
-  {{- $_ := set $mapping $name $value }}
-{{- end }}
-{{- $_ := set $mapping "method" (last .) }}
-{{- $_ := set $mapping "to" (lower $mapping.to) }}
-{{- if and (ne $mapping.kind "regex") (not $match.prefix) }}
-  {{- $_ := set $mapping "kind" "full" }}
-{{- else if eq $mapping.kind "segments" }}
-  {{- $_ := set $mapping "path" (trimSuffix "/" $mapping.path) }}
-  {{- $_ := set $mapping "to" (trimSuffix "/" $mapping.to) }}
-{{- end }}
-{{- $_ := set $scan "rewrites" (append $scan.rewrites $mapping) }}
-{{- end }}
-
-{{/* Takes the scan, a VirtualService, the matches that a route without any inherits, and the VirtualServices to which it may delegate. */}}
-{{- define "idempotency.collectVirtualRewrites" -}}
-{{- $scan := first . }}
-{{- $service := index . 1 }}
-{{- range $service.spec.http }}
-  {{- $matches := .match | default (index $ 2) | default (list dict) }}
-  {{- $rewrite := dict }}
-  {{- with dig "rewrite" "uriRegexRewrite" nil . }}
-    {{- $rewrite = include "idempotency.regexRewrite" (list .match .rewrite) | fromJson }}
-  {{- end }}
-  {{- with dig "rewrite" "uri" "" . }}
-    {{- $rewrite = dict "kind" "prefix" "to" . }}
-  {{- end }}
-
-  {{- if $rewrite }}
-    {{- $backends := list }}
-    {{- range .route }}
-      {{- $backends = append $backends (include "idempotency.fullHost" (list $scan.root .destination.host $service.metadata.namespace)) }}
-    {{- end }}
-    {{- $_ := set $rewrite "resource" $service }}
-    {{- $_ := set $rewrite "backends" $backends }}
-    {{- range $matches }}
-      {{- $_ := set $rewrite "isPathOnly" (not (omit . "uri" "name" "ignoreUriCase")) }}
-      {{- include "idempotency.addRewrite" (list $scan $rewrite (.uri | default (dict "prefix" "/")) (dig "method" "exact" "" .)) }}
-    {{- end }}
-  {{- end }}
-
-  {{- with $delegate := .delegate }}
-    {{- range last $ }}
-      {{- if and (eq .metadata.name $delegate.name) (eq .metadata.namespace ($delegate.namespace | default $service.metadata.namespace)) }}
-        {{- include "idempotency.collectVirtualRewrites" (list $scan . $matches list) }}
-      {{- end }}
-    {{- end }}
-  {{- end }}
-{{- end }}
-{{- end }}
-
-{{/* Takes the scan, an HTTPRoute, and one of its rules. */}}
-{{- define "idempotency.collectHttpRewrites" -}}
+{{/* Takes the scan and a route. */}}
+{{- define "idempotency.readRewrites" -}}
 {{- $scan := first . }}
 {{- $root := $scan.root }}
-{{- $route := index . 1 }}
-{{- $rule := last . }}
-{{- $filters := $rule.filters | default list }}
-{{- $backends := list }}
-{{- range $rule.backendRefs }}
-  {{- $filters = concat $filters (.filters | default list) }}
-  {{- $backends = append $backends (include "idempotency.fullHost" (list $root .name (.namespace | default $route.metadata.namespace))) }}
+{{- $route := last . }}
+{{- $rewrites := list }}
+{{- with dig "rewrite" "uriRegexRewrite" nil $route.rule }}
+  {{- $rewrites = list (include "idempotency.regexRewrite" (list .match .rewrite) | fromJson) }}
 {{- end }}
-
-{{- range $filters }}
-  {{- $rewrite := dict }}
+{{- with dig "rewrite" "uri" "" $route.rule }}
+  {{- $rewrites = list (dict "kind" "prefix" "to" .) }}
+{{- end }}
+{{- range $route.changes }}
   {{- with dig "urlRewrite" "path" nil . }}
-    {{- $rewrite = dict "kind" (ternary "full" "segments" (hasKey . "replaceFullPath")) "to" (.replaceFullPath | default .replacePrefixMatch | default "") }}
+    {{- $kind := ternary "full" "segments" (hasKey . "replaceFullPath") }}
+    {{- $rewrites = append $rewrites (dict "kind" $kind "to" (.replaceFullPath | default .replacePrefixMatch | default "")) }}
   {{- end }}
-  {{- if and (eq $root.Values.target "envoy-gateway") (eq (dig "extensionRef" "kind" "" .) "HTTPRouteFilter") }}
+  {{- if and (eq $root.Values.target "envoy-gateway") (eq $route.resource.kind "HTTPRoute") (eq (dig "extensionRef" "kind" "" .) "HTTPRouteFilter") }}
     {{- if or $root.Release.IsInstall (include "idempotency.isWholeGateway" $root) }}
-      {{- $filter := lookup "gateway.envoyproxy.io/v1alpha1" "HTTPRouteFilter" $route.metadata.namespace .extensionRef.name }}
+      {{- $filter := lookup "gateway.envoyproxy.io/v1alpha1" "HTTPRouteFilter" $route.resource.metadata.namespace .extensionRef.name }}
       {{- with dig "spec" "urlRewrite" "path" "replaceRegexMatch" nil $filter }}
-        {{- $rewrite = include "idempotency.regexRewrite" (list .pattern .substitution) | fromJson }}
+        {{- $rewrites = append $rewrites (include "idempotency.regexRewrite" (list .pattern .substitution) | fromJson) }}
       {{- end }}
     {{- else }}
-      {{- $_ := set $scan "unread" (append $scan.unread "HTTPRouteFilters" | uniq) }}
+      {{- include "idempotency.add" (list $scan "unread" "HTTPRouteFilters") }}
     {{- end }}
   {{- end }}
+{{- end }}
 
-  {{- if $rewrite }}
-    {{- $_ := set $rewrite "resource" $route }}
-    {{- $_ := set $rewrite "backends" $backends }}
-    {{- range $rule.matches | default (list dict) }}
-      {{- $type := get (dict "PathPrefix" "prefix" "Exact" "exact") (dig "path" "type" "PathPrefix" .) | default "regex" }}
-      {{- $_ := set $rewrite "isPathOnly" (not (omit . "path")) }}
-      {{- include "idempotency.addRewrite" (list $scan $rewrite (dict $type (dig "path" "value" "/" .)) (.method | default "")) }}
+{{- range $rewrite := $rewrites }}
+  {{- range $route.matches }}
+    {{- $mapping := dict "resource" $route.resource "backends" $route.backends "kind" $rewrite.kind "to" (lower $rewrite.to) "path" (.written | default .path) }}
+    {{- if and (ne $mapping.kind "regex") (has .type (list "exact" "regex")) }}
+      {{- $_ := set $mapping "kind" "full" }}
+    {{- else if eq $mapping.kind "segments" }}
+      {{- $_ := set $mapping "path" (trimSuffix "/" $mapping.path) }}
+      {{- $_ := set $mapping "to" (trimSuffix "/" $mapping.to) }}
     {{- end }}
+    {{- $_ := set $scan "rewrites" (append $scan.rewrites (merge (pick . "method" "isPathOnly" "isPrefix") $mapping)) }}
   {{- end }}
 {{- end }}
 {{- end }}
@@ -159,7 +105,7 @@ Takes the scan, a mapping and a rule. Not empty if a route takes the rule's path
 {{- $client := last . }}
 {{- $covered := list }}
 {{- range (first .).rules }}
-  {{- if and (not .isRegex) (or .isPrefix (not $client.isPrefix)) (include "idempotency.hasPath" (list . $client.path)) }}
+  {{- if and (ne .type "regex") (or .isPrefix (not $client.isPrefix)) (include "idempotency.hasPath" (list . $client.path)) }}
     {{- $covered = concat $covered .methods }}
   {{- end }}
 {{- end }}
@@ -168,17 +114,18 @@ Takes the scan, a mapping and a rule. Not empty if a route takes the rule's path
 {{- end }}
 {{- end }}
 
-{{/* Takes the scan. It comes after all routes, which show the protected backends. */}}
-{{- define "idempotency.scanRewrites" -}}
-{{- $isAnyKnown := false }}
+{{/* Takes the scan. */}}
+{{- define "idempotency.checkRewrites" -}}
 {{- range .routes }}
-  {{- $isAnyKnown = or $isAnyKnown (and .isCovered .backends) }}
+  {{- if .isAttached }}
+    {{- include "idempotency.readRewrites" (list $ .) }}
+  {{- end }}
 {{- end }}
 {{- range $mapping := .rewrites }}
   {{- $isProtected := or (eq $.root.Values.target "istio-waypoint") (include "idempotency.sharedBackend" (list $ $mapping)) }}
   {{- range $rule := $.rules }}
     {{- /* Without any covered route, only a rewrite that names a rule's path shows its backend. */}}
-    {{- if or $isProtected (and (not $isAnyKnown) (include "idempotency.hasPath" (list $rule $mapping.to))) }}
+    {{- if or $isProtected (and (not $.backends) (include "idempotency.hasPath" (list $rule $mapping.to))) }}
       {{- range include "idempotency.clientPaths" (list $ $mapping $rule) | fromJsonArray }}
         {{- if include "idempotency.isUncovered" (list $ $mapping $rule .) }}
           {{- $path := .path | default "/" }}
