@@ -9,6 +9,7 @@
     missing_docs
 )]
 
+mod chart;
 mod commands;
 mod configuration;
 mod findings;

@@ -13,11 +13,16 @@ pub type Entry = (String, String);
 ///
 /// A block's mark names its entries, as in `<!-- generated: key key.* -->`. A final `*` matches any suffix.
 pub fn check(path: &str, entries: Vec<Entry>) {
-    let before = read(path);
-    let after = fill(&before, entries).unwrap_or_else(|error| panic!("{path}: {error}"));
+    let after = fill(&read(path), entries).unwrap_or_else(|error| panic!("{path}: {error}"));
+    check_file(path, &after);
+}
+
+/// Fails unless the file has this text.
+pub fn check_file(path: &str, after: &str) {
     if std::env::var_os("UPDATE_REFERENCE").is_some() {
         std::fs::write(project(path), after).unwrap();
     } else {
+        let before = read(path);
         let difference = before
             .lines()
             .zip(after.lines())

@@ -3,23 +3,13 @@
 
 use idempotency_manifest::{Node, Span};
 
+use super::mesh_table::{CLAIMS, LOST_SETTINGS, LOST_TYPES};
 use super::table::{Class, Source};
 use super::texts;
 use crate::model::envoy::{enabled_settings, find_all};
 use crate::model::gateway::RouteRule;
 use crate::model::istio::VirtualRoute;
 use crate::model::kubernetes::Resource;
-
-const SETTINGS: [&str; 5] = [
-    "credentialInjection",
-    "proxyProtocol",
-    "sessionPersistence",
-    "useClientProtocol",
-    "useSourceIp",
-];
-const TYPES: [&str; 3] = ["DynamicResolver", "InferencePool", "SourceIP"];
-/// Istio matches a header of this name against the token's claims.
-const CLAIMS: &str = "@request.auth.claims";
 
 impl Resource<'_> {
     /// Its settings that read more than the request itself, or act behind every plugin.
@@ -43,6 +33,20 @@ impl VirtualRoute<'_> {
     }
 }
 
+/// The commands in the format strings of `part` that the table lacks.
+pub fn unknown_commands(part: &Node) -> impl Iterator<Item = String> {
+    find_all([part], Node::text)
+        .into_iter()
+        .flat_map(texts::uses)
+        .filter(|used| used.class.is_none())
+        .map(|used| used.name)
+}
+
+/// Whether a mesh's execution listener lacks what a name of this class needs.
+pub(super) fn is_lost(class: Class) -> bool {
+    matches!(class, Class::Needs(source) if source != Source::Router)
+}
+
 /// The needs at any depth of `part`, each with its name as it is written.
 fn client_needs(part: &Node) -> Vec<(String, Span)> {
     find_all([part], |node| Some(needs_of_node(node))).concat()
@@ -53,14 +57,14 @@ fn client_needs(part: &Node) -> Vec<(String, Span)> {
 fn needs_of_node(node: &Node) -> Vec<(String, Span)> {
     let mut found = Vec::new();
 
-    for (name, span) in enabled_settings(node, &SETTINGS) {
+    for (name, span) in enabled_settings(node, &LOST_SETTINGS) {
         found.push((name.to_owned(), span));
     }
 
     for field in ["type", "kind"] {
         if let Some(value) = node.get(field)
             && let Some(name) = value.text()
-            && TYPES.contains(&name)
+            && LOST_TYPES.contains(&name)
         {
             found.push((name.to_owned(), value.span()));
         }
@@ -79,7 +83,7 @@ fn needs_of_node(node: &Node) -> Vec<(String, Span)> {
     }
 
     for used in texts::uses(node.text().unwrap_or_default()) {
-        if matches!(used.class, Some(Class::Needs(source)) if source != Source::Router) {
+        if used.class.is_some_and(is_lost) {
             found.push((used.name, node.span()));
         }
     }

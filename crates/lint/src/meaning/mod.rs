@@ -12,12 +12,14 @@
 //! route with any difference run inline, and `validate` reports them.
 
 mod access_log;
+mod chart;
 mod choice;
 mod difference;
 mod effects;
 mod filters;
 mod lua_writes;
 mod mesh;
+pub(crate) mod mesh_table;
 mod rate_limit;
 mod reader;
 pub mod remedy;
@@ -28,8 +30,10 @@ mod texts;
 
 use idempotency_manifest::Manifest;
 
+pub use self::chart::chart_lists;
 pub use self::difference::{Difference, Verdict};
 pub use self::effects::{Area, Change, Effects};
+pub(crate) use self::mesh::unknown_commands;
 pub use self::rate_limit::is_movable_limit;
 use self::reader::{Reader, Side};
 use self::table::{Place, Source};

@@ -8,7 +8,7 @@ use super::retry_guard::is_guarded;
 use super::route_retries::GuardGap;
 
 /// The settings with which a cluster may not count the bytes that it has sent.
-const UNCOUNTED: [&str; 2] = ["http3_protocol_options", "upstream_config"];
+pub const UNCOUNTED: [&str; 2] = ["http3_protocol_options", "upstream_config"];
 
 /// Returns why the guard may not cover a cluster into which a patch puts this value, if there is a
 /// reason.

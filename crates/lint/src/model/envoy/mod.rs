@@ -65,7 +65,7 @@ use idempotency_manifest::{Node, Span};
 
 pub use self::address::Address;
 pub use self::cluster::Cluster;
-pub(crate) use self::cluster_patch::{patched_cluster_gap, patched_path_gap};
+pub(crate) use self::cluster_patch::{UNCOUNTED, patched_cluster_gap, patched_path_gap};
 pub use self::connection_manager::ConnectionManager;
 pub(super) use self::connection_manager::stream_window;
 pub use self::grpc_lua::contains_grpc_lua;
@@ -78,7 +78,9 @@ pub use self::matcher::{
 pub use self::module::{ModuleLocation, ModuleSettings};
 pub use self::redis::{DataSource, RedisProxy};
 pub use self::retry_guard::Guard;
-pub(crate) use self::retry_guard::{has_single_attempt_mark, names_retry_header};
+pub(crate) use self::retry_guard::{
+    RETRY_HEADER_WORDS, has_single_attempt_mark, names_retry_header,
+};
 pub use self::route::{
     Destination, Levels, RetryPolicy, Route, RouteAction, RouteLevel, RouteTable, SAFE_RETRIES,
     VirtualHost,

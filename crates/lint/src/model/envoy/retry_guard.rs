@@ -93,9 +93,12 @@ pub fn names_retry_header(route: &Node) -> bool {
     })
 }
 
+/// An `x-envoy-*` header with one of these in its name steers retries.
+pub const RETRY_HEADER_WORDS: [&str; 2] = ["retr", "per-try"];
+
 fn is_retry_header(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
-    name.starts_with("x-envoy-") && (name.contains("retr") || name.contains("per-try"))
+    name.starts_with("x-envoy-") && RETRY_HEADER_WORDS.iter().any(|word| name.contains(word))
 }
 
 /// Finds consecutive filters in `chain` that are exactly these parts, in this order.

@@ -64,6 +64,7 @@ pub enum GuardGap {
     SecondFilter,
     ChangedByRoute,
     WronglyMarked,
+    OlderModule,
 }
 
 /// What a route's retries do after an HTTP/2 stream was refused. The guard can't tell such a stream from one that ran.
@@ -283,6 +284,7 @@ impl GuardGap {
     pub const fn reason(self) -> &'static str {
         match self {
             Self::TrustedRetries => "a rule has trust_route_retries",
+            Self::OlderModule => "the module is of 0.5.0 or earlier",
             Self::Hedging => "the route hedges",
             Self::PerTryTimeout => "each try has a time limit",
             Self::Mirrors => "the route has mirrors",

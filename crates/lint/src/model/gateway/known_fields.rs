@@ -19,8 +19,6 @@ pub const GATEWAY_API: &[KnownFields] = &[
         "",
         "controllerName parametersRef description",
     ),
-    ("HTTPRoute", "", "parentRefs hostnames rules"),
-    ("GRPCRoute", "", "parentRefs hostnames rules"),
     ("GRPCRoute", "rules", "name matches backendRefs"),
 ];
 pub const ENVOY_GATEWAY: &[KnownFields] = &[

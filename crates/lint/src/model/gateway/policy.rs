@@ -18,6 +18,11 @@ impl<'m> ClientTrafficPolicy<'m> {
     pub const BUFFER: &'static str = "bufferLimit";
     pub const WINDOW: &'static str = "initialStreamWindowSize";
 
+    /// Where it asks that a request gets the scheme of its backend, if it does.
+    pub fn backend_scheme_location(self) -> Option<Location<'m>> {
+        (self.spec("scheme")?.text()? == "MatchBackend").then(|| self.spec_location("scheme"))
+    }
+
     /// The limits that it sets for the buffer of a listener and the window of a stream, each with its name.
     pub fn buffer_limits(self) -> impl Iterator<Item = (&'m str, &'m Node)> {
         let limits = [("connection", Self::BUFFER), ("http2", Self::WINDOW)];

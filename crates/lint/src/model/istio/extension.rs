@@ -52,11 +52,6 @@ impl<'m> Extension<'m> {
         nodes.map(move |(index, node)| ConfigPatch::new(self.0, index, node))
     }
 
-    /// Whether this project's Helm chart has made the resource.
-    pub fn is_of_the_chart(self) -> bool {
-        self.label("app.kubernetes.io/name") == Some("envoy-idempotency")
-    }
-
     /// Whether it is only for one revision of Istio.
     pub fn has_revision(self) -> bool {
         self.node()

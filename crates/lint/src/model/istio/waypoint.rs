@@ -5,22 +5,38 @@ use idempotency_manifest::Node;
 use super::extension::EnvoyFilter;
 use super::networking::VirtualService;
 use crate::model::gateway::{Gateway, GatewayClass, HttpRoute};
-use crate::model::kubernetes::{Index, Kind, Service, may_be_same_namespace};
+use crate::model::kubernetes::{Index, Kind, Resource, Service, may_be_same_namespace};
 
 /// The label of a waypoint that says which traffic it takes.
 pub const WAYPOINT_FOR: &str = "istio.io/waypoint-for";
 /// The annotation of an `EnvoyFilter` that gives a waypoint more clusters.
 pub const REFERENCED_SERVICES: &str = "envoyfilter.istio.io/referenced-services";
+/// The label that sends a share of a Service's requests to a second waypoint.
+pub const USE_CANARY: &str = "istio.io/use-waypoint-canary";
 const USE_WAYPOINT: &str = "istio.io/use-waypoint";
 
 impl<'m> Service<'m> {
     /// The name and the namespace of its waypoint. The Service's label wins over that of its namespace.
     pub fn waypoint(self, index: &Index<'m>) -> Option<(&'m str, &'m str)> {
-        let mut holders = [*self].into_iter().chain(index.namespace(*self));
-        let (holder, name) =
-            holders.find_map(|holder| Some((holder, holder.label(USE_WAYPOINT)?)))?;
+        self.labelled_waypoint(USE_WAYPOINT, index.namespace(*self))
+    }
+
+    /// Those of its second waypoint. It inherits that only together with the first.
+    pub fn canary_waypoint(self, index: &Index<'m>) -> Option<(&'m str, &'m str)> {
+        let inherits = self.label(USE_WAYPOINT).is_none();
+        self.labelled_waypoint(USE_CANARY, index.namespace(*self).filter(|_| inherits))
+            .filter(|canary| !canary.0.is_empty() && Some(*canary) != self.waypoint(index))
+    }
+
+    fn labelled_waypoint(
+        self,
+        label: &str,
+        inherited_from: Option<Resource<'m>>,
+    ) -> Option<(&'m str, &'m str)> {
+        let mut holders = [*self].into_iter().chain(inherited_from);
+        let (holder, name) = holders.find_map(|holder| Some((holder, holder.label(label)?)))?;
         let namespace = holder
-            .label("istio.io/use-waypoint-namespace")
+            .label(&format!("{label}-namespace"))
             .unwrap_or(self.namespace());
 
         (name != "none").then_some((name, namespace))

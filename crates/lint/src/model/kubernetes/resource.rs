@@ -133,6 +133,11 @@ impl<'m> Resource<'m> {
         parse_labels(self.spec("selector"))
     }
 
+    /// Whether this project's Helm chart has made the resource.
+    pub fn is_of_the_chart(self) -> bool {
+        self.label("app.kubernetes.io/name") == Some("envoy-idempotency")
+    }
+
     /// Whether it selects the pods of the Helm chart's store service.
     pub fn selects_store(self) -> bool {
         is_store(&self.pod_selector())

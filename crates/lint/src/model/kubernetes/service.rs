@@ -47,6 +47,10 @@ impl<'m> Service<'m> {
 pub struct ServicePort<'m>(&'m Node);
 
 impl<'m> ServicePort<'m> {
+    /// The protocols that Istio knows.
+    pub const PROTOCOLS: &'static str =
+        "http http2 https grpc grpc-web kubernetes.io/h2c tcp tls udp mongo mysql redis";
+
     pub fn number(self) -> Option<u64> {
         self.0.get("port")?.integer()
     }
@@ -62,14 +66,11 @@ impl<'m> ServicePort<'m> {
     /// Whether the port declares a protocol that Istio knows, or is not for TCP. Otherwise Istio
     /// detects the protocol of each client.
     pub fn declares_protocol(self) -> bool {
-        const KNOWN: &str =
-            "http http2 https grpc grpc-web kubernetes.io/h2c tcp tls udp mongo mysql redis";
-
         let declared = self
             .app_protocol()
             .or_else(|| self.protocol_in_name())
             .unwrap_or_default();
-        let is_known = KNOWN
+        let is_known = Self::PROTOCOLS
             .split(' ')
             .any(|known| known.eq_ignore_ascii_case(declared));
         let transport = self.0.text_field("protocol").unwrap_or("TCP");

@@ -46,6 +46,16 @@ pub fn check_filter(
         return;
     }
 
+    if let Some(store) = store_of_disabled_chart(manifest).filter(|_| !other_group_has_filter) {
+        report.note(
+            Code::NoFilter,
+            store.location(),
+            "the Helm chart is rendered without its filter, so nothing is protected yet",
+            "set enabled: true once the store and the proxies are ready",
+        );
+        return report.add_unchecked("the filter, which the chart has switched off");
+    }
+
     let advice = match manifest.kind.advice_without_filter() {
         Some(for_kind) => format!("{for_kind}; otherwise, {ADVICE}"),
         None => ADVICE.to_owned(),
@@ -67,6 +77,23 @@ pub fn check_filter(
             );
         }
     }
+}
+
+/// Finds the store's Service in what the Helm chart renders with `enabled: false`. A resource that
+/// comes only with the filter shows that the filter was lost instead.
+fn store_of_disabled_chart(manifest: &Manifest) -> Option<Resource<'_>> {
+    let resources = manifest.resources.iter().map(Resource::new);
+    let mut of_chart = resources.filter(|resource| resource.is_of_the_chart());
+    let comes_with_filter = |resource: Resource<'_>| match resource.kind() {
+        "WasmPlugin" | "EnvoyExtensionPolicy" | "EnvoyPatchPolicy" | "Job" => true,
+        "EnvoyFilter" => resource.name().ends_with("-backstop"),
+        _ => false,
+    };
+
+    if !manifest.readers.is_empty() || of_chart.clone().any(comes_with_filter) {
+        return None;
+    }
+    of_chart.find(|resource| resource.kind() == "Service" && resource.selects_store())
 }
 
 /// Reports a resource whose kind is mistyped, since no other check would look at it.

@@ -170,9 +170,9 @@ fn check_failure_policy(
     let at = (filter.path.as_str(), span);
     let is_envoy_gateway = filter.host == Host::EnvoyGateway;
     // Only an `EnvoyPatchPolicy` can set `FAIL_RELOAD` under Envoy Gateway, and those who use a
-    // reader often can't have one.
+    // reader often can't have one. The chart's own is only for the backstop.
     let can_reload = !(is_envoy_gateway && is_or_has_reader)
-        || resources::<EnvoyPatchPolicy>(manifest).next().is_some();
+        || resources::<EnvoyPatchPolicy>(manifest).any(|policy| !policy.is_of_the_chart());
 
     if policy == Some("FAIL_OPEN") {
         let is_reader = manifest

@@ -1,16 +1,19 @@
 //! Finds the policies that a detached request would lose under Envoy Gateway.
 
 use idempotency::config::Config;
+use idempotency_manifest::Node;
 
 use crate::codes::Code;
+use crate::model::execution::ExecutionTarget;
 use crate::model::gateway::{
-    Attachment, BackendTrafficPolicy, HttpRoute, ProxySettings, SecurityPolicy,
+    Attachment, BackendTrafficPolicy, ClientTrafficPolicy, HttpRoute, ProxySettings, SecurityPolicy,
 };
 use crate::model::kubernetes::Index;
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::report::Report;
 use crate::rules::mesh::detached::{INLINE, check_resource};
 use crate::rules::mesh::matches::{http_rule_may_take, target_overlap};
+use crate::rules::mesh::severity::error_unless;
 
 /// Reports the policies on the filter's routes that a detached request would skip or be misrouted
 /// by.
@@ -27,6 +30,7 @@ pub fn check<'m>(
 
     let rules = RuleSet::new(config);
     check_headers_set_after_routing(index, attachment, &rules, report);
+    check_scheme(index, attachment, config, report);
 
     for neighbor in attachment.neighbours::<BackendTrafficPolicy>(index) {
         if target_overlap(index, &rules, neighbor.target) == Overlap::No {
@@ -46,6 +50,46 @@ pub fn check<'m>(
                     format!("in filterOrder of the Gateway's EnvoyProxy, put envoy.filters.http.wasm after envoy.filters.http.{limit}, {INLINE}"),
                 );
             }
+        }
+    }
+}
+
+/// Reports `scheme: MatchBackend`, which reaches only the listeners for clients, unless each
+/// execution listener has the same setting.
+fn check_scheme<'m>(
+    index: &Index<'m>,
+    attachment: &Attachment<'m>,
+    config: &Config,
+    report: &mut Report,
+) {
+    const SETTING: [&str; 2] = ["scheme_header_transformation", "match_upstream"];
+
+    let all_have_it = ExecutionTarget::all(config)
+        .iter()
+        .filter_map(|target| target.internal_manager(index.manifest))
+        .all(|manager| manager.node().at(&SETTING).is_some_and(Node::is_true));
+    if all_have_it {
+        return;
+    }
+
+    for neighbor in attachment.neighbours::<ClientTrafficPolicy>(index) {
+        if let Some(at) = neighbor.policy.backend_scheme_location() {
+            let message = format!(
+                "the execution listener lacks the scheme of {}, so a service may refuse each detached request",
+                neighbor.policy.title()
+            );
+            let advice = format!(
+                "set the chart's envoyGateway.scheme to MatchBackend, or {} in that listener",
+                SETTING.join(".")
+            );
+            error_unless(
+                report,
+                neighbor.uncertainty,
+                Code::ExecuteContext,
+                at,
+                message,
+                advice,
+            );
         }
     }
 }

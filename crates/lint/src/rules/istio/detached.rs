@@ -3,6 +3,7 @@
 use idempotency::config::Config;
 
 use crate::codes::Code;
+use crate::meaning::mesh_table::{ALSO_LOST_IN_WAYPOINT, LAST_FILTERS, LOST_IN_SIDECAR};
 use crate::model::gateway::{Gateway, GatewayClass};
 use crate::model::istio::{
     ConfigPatch, Context, DestinationRule, EnvoyFilter, Extension, Operation, Proxies, Proxy,
@@ -11,18 +12,6 @@ use crate::model::istio::{
 use crate::model::kubernetes::{Index, Kind, Location, Resource, Service, may_be_same_namespace};
 use crate::report::Report;
 use crate::rules::mesh::detached::{INLINE, report_needs};
-
-/// The ends of the names of the filters that Istio puts behind all plugins.
-const LAST_FILTERS: [&str; 8] = [
-    ".router",
-    ".cors",
-    ".fault",
-    ".grpc_stats",
-    ".grpc_web",
-    ".stats",
-    ".alpn",
-    "waypoint_upstream_peer_metadata",
-];
 
 /// Reports the plugins, patches and port settings that a detached request would miss.
 pub fn check<'m>(
@@ -162,11 +151,9 @@ fn report_skipped(extension: Extension<'_>, at: Location<'_>, remedy: &str, repo
     );
 }
 
-/// Reports `useClientProtocol`. Of the settings that need the client's connection, it is the only
-/// one that a sidecar applies to its own service.
 fn check_inbound_protocol(resource: Resource<'_>, report: &mut Report) {
     let mut needs = resource.client_needs();
-    needs.retain(|(name, _)| name == "useClientProtocol");
+    needs.retain(|(name, _)| name == LOST_IN_SIDECAR);
     report_needs(resource, needs, report);
 }
 
@@ -212,11 +199,10 @@ fn check_waypoint_services<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, rep
 
         for rule in index.all::<DestinationRule>() {
             if rule.may_apply_to(name, namespace) {
-                // Istio puts a hash of any kind into the route.
                 let mut needs = rule.client_needs();
                 needs.retain(|(name, _)| name != "useSourceIp");
                 for span in rule.consistent_hash_spans() {
-                    needs.push(("consistentHash".to_owned(), span));
+                    needs.push((ALSO_LOST_IN_WAYPOINT.to_owned(), span));
                 }
                 report_needs(*rule, needs, report);
             }

@@ -7,7 +7,7 @@ use super::ports::{self, NEVER};
 use crate::codes::Code;
 use crate::model::gateway::Gateway;
 use crate::model::istio::{
-    Proxies, Proxy, REFERENCED_SERVICES, WAYPOINT_FOR, parse_outbound_cluster,
+    Proxies, Proxy, REFERENCED_SERVICES, USE_CANARY, WAYPOINT_FOR, parse_outbound_cluster,
 };
 use crate::model::kubernetes::{Index, Kind, Service, may_be_same_namespace};
 use crate::report::Report;
@@ -35,6 +35,9 @@ pub fn check<'m>(
 
         if let Some(service) = target.cast() {
             services.push(service);
+            if proxies.is_waypoint_of_the_chart() {
+                check_canary(index, service, report);
+            }
             if let Some(gateway) = check_service(index, service, report) {
                 check_cluster(index, gateway, filter, config, report);
             }
@@ -91,6 +94,18 @@ fn check_service<'m>(
     }
 
     gateway
+}
+
+/// Warns of a Service's second waypoint, since a release of the chart sets up only one.
+fn check_canary<'m>(index: &Index<'m>, service: Service<'m>, report: &mut Report) {
+    if let Some((name, _)) = service.canary_waypoint(index) {
+        let message = format!(
+            "{} may send requests to the waypoint {name}, which lacks the filter or its way to the store",
+            service.title()
+        );
+        let advice = format!("remove the label {USE_CANARY}");
+        report.warn(CODE, service.labels_location(), message, advice);
+    }
 }
 
 /// Reports a waypoint whose `waypoint-for` label has one of the `wrong` values.

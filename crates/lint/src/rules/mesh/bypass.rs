@@ -8,7 +8,7 @@ use idempotency_manifest::Filter;
 use super::entries::{Entry, Source};
 use super::hosts;
 use crate::codes::Code;
-use crate::model::gateway::{EnvoyExtensionPolicy, ExtensionList, Level, Neighbour};
+use crate::model::gateway::{EnvoyExtensionPolicy, ExtensionList, Level, Listener, Neighbour};
 use crate::model::kubernetes::{ById, Id, Index, is_same_id};
 use crate::model::reach::Reach;
 use crate::paths::overlap::RuleSet;
@@ -61,7 +61,7 @@ pub fn check<'m>(
         }
 
         protected.extend_from_slice(&entry.backends);
-        if let Some(policy) = find_displacing(&displacing, entry) {
+        if let Some(policy) = find_displacing(index, &displacing, entry) {
             unprotected.push((entry, Cause::Displaced(policy)));
         }
     }
@@ -127,8 +127,9 @@ fn displacing_policies<'m>(index: &Index<'m>, own: &Protection<'_, 'm>) -> Vec<D
     policies
 }
 
-/// Finds the policy that replaces the filter's on this entry.
+/// Finds the policy that replaces the filter's on this entry, or on one of its listeners.
 fn find_displacing<'m>(
+    index: &Index<'m>,
     policies: &[Displacing<'m>],
     entry: &Entry<'m>,
 ) -> Option<EnvoyExtensionPolicy<'m>> {
@@ -138,6 +139,14 @@ fn find_displacing<'m>(
 
     let neighbour = policies.iter().find(|neighbour| {
         let target = neighbour.target;
+        if target.is_gateway() {
+            return Listener::from_route(index, route).iter().any(|listener| {
+                is_same_id(target.id, listener.gateway.id())
+                    && target.section == Some(listener.name())
+                    && !listener.refuses(route)
+            });
+        }
+
         is_same_id(target.id, route.id())
             && (target.section.is_none() || target.section == rule.name())
     })?;

@@ -3,9 +3,11 @@
 //! A *need* is a setting that works only with the client's connection or with the filters of the
 //! clients' listener. The execution listener has neither.
 
-use idempotency_manifest::Span;
+use idempotency_manifest::{Node, Span};
 
+use super::unread::list_unchecked;
 use crate::codes::Code;
+use crate::meaning::unknown_commands;
 use crate::model::gateway::{Route, RouteRule};
 use crate::model::istio::{DestinationRule, VirtualRoute, VirtualService};
 use crate::model::kubernetes::{Index, Resource};
@@ -20,6 +22,7 @@ pub fn check_virtual_route(
     route: VirtualRoute<'_>,
     report: &mut Report,
 ) {
+    list_unknown_commands(*service, route.node(), report);
     report_needs(*service, route.client_needs(), report);
     for host in route.destinations() {
         check_backend(index, host, service.namespace(), report);
@@ -33,6 +36,7 @@ pub fn check_rule<'m>(
     rule: RouteRule<'m>,
     report: &mut Report,
 ) {
+    list_unknown_commands(*route, rule.node(), report);
     report_needs(*route, rule.client_needs(), report);
     for id @ (kind, name, namespace) in rule.references(route.namespace()) {
         if kind == "Service" {
@@ -45,6 +49,12 @@ pub fn check_rule<'m>(
 
 pub fn check_resource(resource: Resource<'_>, report: &mut Report) {
     report_needs(resource, resource.client_needs(), report);
+}
+
+fn list_unknown_commands(resource: Resource<'_>, part: &Node, report: &mut Report) {
+    for command in unknown_commands(part) {
+        list_unchecked(resource, &command, report);
+    }
 }
 
 fn check_backend(index: &Index<'_>, host: &str, namespace: &str, report: &mut Report) {

@@ -7,6 +7,7 @@
 use idempotency::config::{Config, Mode, Rule};
 
 use super::matches::{http_rule_may_take, target_overlap};
+use super::older_module;
 use crate::model::envoy::{Guard, GuardGap};
 use crate::model::execution::ExecutionTarget;
 use crate::model::gateway::{
@@ -46,6 +47,10 @@ impl<'a> GatewayGuard<'a> {
         let cluster_gaps = match reach {
             Reach::Istio(proxies) if guards_waypoint(index, proxies, config) => Vec::new(),
             _ if !guards_all_listeners(index, config) => return None,
+            _ if older_module::is_loaded(reach) => vec![ClusterGap {
+                backend: None,
+                gap: GuardGap::OlderModule,
+            }],
             Reach::Istio(proxies) if marks_routes(index, proxies) => gaps_on_istio(index, proxies),
             Reach::EnvoyGateway(attachment) if marks_node(index, attachment) => {
                 let gap = gap_on_envoy_gateway(index, attachment, config);
@@ -85,7 +90,7 @@ fn guards_all_listeners(index: &Index<'_>, config: &Config) -> bool {
         })
 }
 
-/// Whether the chart's Lua filter forbids the retries of a waypoint's claimed requests. Those on
+/// Whether a filter of the chart forbids the retries of a waypoint's claimed requests. Those on
 /// its routes all run inline, and its execution listener has no retries.
 fn guards_waypoint(index: &Index<'_>, proxies: &Proxies<'_, '_>, config: &Config) -> bool {
     let Some(cluster) = &config.execute_cluster else {

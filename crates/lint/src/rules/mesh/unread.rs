@@ -1,5 +1,6 @@
 //! Names the fields that may decide whether a proxy exists, which hosts it serves or which settings it takes, and that no check reads.
 
+use crate::meaning::mesh_table::KNOWN_FIELDS;
 use crate::model::gateway::known_fields::GATEWAY_API;
 use crate::model::gateway::{Gateway, GatewayClass, GrpcRoute, HttpRoute};
 use crate::model::kubernetes::{Index, Kind, KnownFields, Resource, Service};
@@ -15,7 +16,7 @@ pub fn list_unchecked_settings(
     parameters: &str,
     report: &mut Report,
 ) {
-    for entry in GATEWAY_API.iter().chain(known) {
+    for entry in GATEWAY_API.iter().chain(KNOWN_FIELDS).chain(known) {
         for resource in index.with_kind(entry.0) {
             list_unknown_fields(resource, &[*entry], report);
         }
