@@ -98,7 +98,7 @@ impl ApiServer {
             "--etcd-servers=http://{clients} --bind-address=127.0.0.1 --advertise-address=127.0.0.1 --secure-port={}
              --endpoint-reconciler-type=none --cert-dir=. --token-auth-file=tokens.csv --service-account-issuer=test
              --service-account-key-file=key --service-account-signing-key-file=key
-             --service-cluster-ip-range=10.0.0.0/24 --disable-admission-plugins=ServiceAccount",
+             --service-cluster-ip-range=10.0.0.0/24 --authorization-mode=RBAC --disable-admission-plugins=ServiceAccount",
             api.port()
         );
         let processes = [start("etcd", etcd), start("kube-apiserver", server)];
@@ -197,6 +197,24 @@ impl ApiServer {
                 .args(["--install", "--no-hooks"]),
             values,
         )
+    }
+
+    /// What a first install would print, also while the release exists.
+    pub fn first_notes(&self, target: &str, values: &str) -> String {
+        let mut install = self.connected(helm("install", target));
+        output(install.arg("--dry-run=server"), values).unwrap()
+    }
+
+    /// Tries a command of Helm with the rights of a user of this server.
+    pub fn dry_run_as(
+        &self,
+        user: &str,
+        action: &str,
+        target: &str,
+        values: &str,
+    ) -> Result<String, String> {
+        let arguments = ["--dry-run=server", "--kube-as-user", user];
+        output(self.connected(helm(action, target)).args(arguments), values)
     }
 
     fn connected(&self, mut command: Command) -> Command {

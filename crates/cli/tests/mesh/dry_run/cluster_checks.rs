@@ -259,6 +259,7 @@ pub fn envoy_gateway(server: &ApiServer) {
         notes.contains("NOTHING IS PROTECTED") && notes.contains("patch gateway eg"),
         "{notes}"
     );
+    assert!(!notes.contains("\n- "), "the limits come twice: {notes}");
     server.apply(&[gateway(Some("idempotency"))]);
     refuses("{}", "correct `envoyGateway.proxyNamespace`");
     server.apply(&[

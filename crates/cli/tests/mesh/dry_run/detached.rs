@@ -42,11 +42,13 @@ fn cases(target: &str) -> Vec<(String, Option<(&'static str, &'static str)>)> {
     cases
 }
 
-fn validate(manifests: &str) -> (bool, String) {
+/// Whether `validate --strict` passes with these findings allowed, and what it prints.
+pub fn validate(manifests: &str, allowed: &[&str]) -> (bool, String) {
     let file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
     std::fs::write(&file, manifests).unwrap();
     let ended = Command::new(COMMAND)
         .args(["validate", "--strict"])
+        .args(allowed.iter().map(|finding| format!("--allow={finding}")))
         .arg(file.path())
         .output()
         .unwrap();
@@ -88,7 +90,7 @@ fn validate_names_each_resource_that_a_detached_request_would_lose() {
     for target in TARGETS {
         let chart = render(target, &values(target).to_string()).unwrap();
         for (manifests, refused) in cases(target) {
-            let (passes, said) = validate(&format!("{chart}\n---\n{manifests}"));
+            let (passes, said) = validate(&format!("{chart}\n---\n{manifests}"), &[]);
             let names = |(kind, name)| {
                 let title = format!("the {kind} {name} ");
                 said.lines()
@@ -109,7 +111,10 @@ fn validate_finds_a_rate_limit_behind_the_filter() {
         "after: envoy.filters.http.local_ratelimit",
         "after: envoy.filters.http.rbac",
     );
-    let (passes, said) = validate(&format!("{changed}\n---\n{}", cases("envoy-gateway")[0].0));
+    let (passes, said) = validate(
+        &format!("{changed}\n---\n{}", cases("envoy-gateway")[0].0),
+        &[],
+    );
     assert!(
         !passes && said.contains("the rate limit of the BackendTrafficPolicy limit is behind"),
         "{said}"

@@ -7,7 +7,7 @@ use testkit::files::read;
 use testkit::merge::value_of;
 use testkit::mesh::Role;
 
-use super::helm::{TARGETS, output, resources};
+use super::helm::{TARGETS, output, render, resources};
 use super::values::validated;
 use crate::release::COMMAND;
 use crate::targets::assert_valid;
@@ -55,6 +55,28 @@ fn the_values_pass_the_guides_check_with_their_allowed_warnings() {
         for role in [Role::Gateway, Role::EnvoyGateway] {
             assert_valid(role, &values, &flags);
         }
+    }
+}
+
+#[test]
+fn the_gitops_pipeline_passes_without_the_filter_unless_that_was_lost() {
+    let validate = |chart: &str| {
+        output(
+            Command::new(COMMAND).args(["validate", "--strict", "-"]),
+            chart,
+        )
+    };
+
+    for target in TARGETS {
+        let said = validate(&render(target, r#"{"enabled": false}"#).unwrap()).unwrap();
+        assert!(said.contains("nothing is protected yet"), "{said}");
+
+        let enabled = render(target, "{}").unwrap();
+        let mut documents: Vec<_> = enabled.split("\n---\n").collect();
+        documents.retain(|text| {
+            !text.contains("\nkind: WasmPlugin") && !text.contains("\nkind: EnvoyExtensionPolicy")
+        });
+        validate(&documents.join("\n---\n")).unwrap_err();
     }
 }
 

@@ -1,10 +1,12 @@
 //! What Helm and a real Kubernetes API server make of the chart and of the shipped manifests.
 
 mod api_server;
+mod backstop;
 mod cluster_checks;
 mod detached;
 pub mod helm;
 mod manual;
+mod rights;
 mod routes;
 mod values;
 

@@ -6,19 +6,25 @@ use serde_json::{Value, json};
 use testkit::deep_merge;
 
 use super::api_server::ApiServer;
+use super::detached::validate;
 use super::helm::{assert_refused, output, render};
 use crate::release::COMMAND;
 
 const CASES: &str = include_str!("routes.txt");
 const CREATE: [&str; 4] = ["create", "--validate=false", "-f", "-"];
-const POLICIES: &str = "gateway.envoyproxy.io/v1alpha1";
+pub const POLICIES: &str = "gateway.envoyproxy.io/v1alpha1";
 
 struct Case {
     target: &'static str,
     values: Value,
     /// The entry of `allowWarnings` that the chart names.
     finding: Option<&'static str>,
-    validate_agrees: bool,
+    /// The same for what only the notes warn of.
+    warning: Option<&'static str>,
+    /// A field or a command that no list has.
+    unknown: Option<&'static str>,
+    /// A further finding of `validate`, about a policy of the case.
+    also: Option<&'static str>,
     /// A route table that covered requests take, and that the values don't list.
     inline_table: Option<&'static str>,
     manifests: &'static str,
@@ -57,12 +63,15 @@ impl Case {
             deep_merge(&mut values, &change(name, target));
         }
 
+        let option = |name: &str| words.iter().find_map(|word| word.strip_prefix(name));
         Case {
             target,
             values,
             finding: Some(words[1]).filter(|word| *word != "passes"),
-            validate_agrees: words[2] == "both",
-            inline_table: words.get(3).copied(),
+            warning: option("warning="),
+            unknown: option("unknown="),
+            also: option("also="),
+            inline_table: option("inline="),
             manifests,
         }
     }
@@ -96,6 +105,7 @@ fn change(name: &str, target: &str) -> Value {
         "grpc" => {
             json!({"paths": ["/shop.Payments/"], "filter": {"defaults": {"grpc": "protect"}}})
         }
+        "refunds" => json!({"services": ["refunds"]}),
         "one-host" => json!({"hosts": ["payments.example.com"]}),
         "https" if target == "envoy-gateway" => {
             json!({"routeTable": ["default/eg/http", "default/eg/https"]})
@@ -106,6 +116,9 @@ fn change(name: &str, target: &str) -> Value {
             let rule = json!({"name": "orders", "match": {"path": {"prefix": "/orders"}}, "trust_route_retries": true});
             json!({"filter": {"rules": [rule]}})
         }
+        "own-clients" => json!({"envoyGateway": {"createClientTrafficPolicy": false}}),
+        "scheme" => json!({"envoyGateway": {"scheme": "MatchBackend"}}),
+        "backstop" => json!({"envoyGateway": {"backstop": ["default/eg/http"]}}),
         "older-tag" => json!({"module": {"tag": "0.4.0"}}),
         "file" => json!({"module": {"url": "file:///module/idempotency.wasm"}}),
         other => panic!("unknown change {other}"),
@@ -129,7 +142,7 @@ fn on_istio_a_first_install_refuses_a_route_that_runs_twice_and_an_upgrade_warns
 }
 
 fn on_gateway_api(changes: &Value) -> String {
-    let mut values = Case::parse("gateway-api passes both\n").values;
+    let mut values = Case::parse("gateway-api passes\n").values;
     deep_merge(&mut values, changes);
     values.to_string()
 }
@@ -191,7 +204,7 @@ fn values_for_logs_and_traces_are_refused_where_they_have_no_effect() {
         "remove `detachedLog`",
     );
 
-    for setup in ["waypoint+detached passes both\n", "envoy passes both\n"] {
+    for setup in ["waypoint+detached passes\n", "envoy passes\n"] {
         let case = Case::parse(setup);
         assert_refused(
             render(
@@ -206,10 +219,7 @@ fn values_for_logs_and_traces_are_refused_where_they_have_no_effect() {
 
 #[test]
 fn validate_accepts_the_chart_with_several_tables_a_log_and_traces() {
-    for setup in [
-        "istio+https passes both\n",
-        "envoy+whole+https passes both\n",
-    ] {
+    for setup in ["istio+https passes\n", "envoy+whole+https passes\n"] {
         let mut case = Case::parse(setup);
         case.values["istio"] = json!({"tracing": case.target == "istio-gateway"});
 
@@ -233,7 +243,7 @@ fn on_envoy_gateway_a_first_install_refuses_a_route_that_runs_twice_and_an_upgra
     an_own_envoy_proxy_needs_the_guard_and_each_listener(&server);
 }
 
-fn server_with_release() -> ApiServer {
+pub fn server_with_release() -> ApiServer {
     let server = ApiServer::start();
     let cluster = CASES.split("=== ").nth(1).unwrap();
     server
@@ -260,6 +270,14 @@ fn check(server: &ApiServer, case: &Case) {
         let allowed = case.values_with("allowWarnings", json!([finding]));
         server.render(case.target, &allowed).unwrap();
         an_upgrade_warns(server, case, finding);
+    }
+
+    if let Some(expected) = case.warning.or(case.unknown) {
+        let notes = server.first_notes(case.target, &case.values.to_string());
+        assert!(
+            notes.contains("WARNING: the checks can't tell") && notes.contains(expected),
+            "{notes}"
+        );
     }
 
     if let Some(table) = case.inline_table {
@@ -301,7 +319,7 @@ fn apply_team_route(server: &ApiServer, rule: Value) {
 }
 
 fn the_whole_gateway_refuses_a_rival_and_what_a_detached_request_would_lose(server: &ApiServer) {
-    let values = r#"{"detached": true, "routeTable": ["default/eg/http"]}"#;
+    let values = r#"{"detached": true, "routeTable": ["default/eg/http"], "envoyGateway": {"backstop": ["tcp-80"]}}"#;
     let refuses = |advice| assert_refused(server.render("envoy-gateway", values), advice);
     let delete = |resource, namespace| {
         server
@@ -429,22 +447,27 @@ fn validate_decides_the_same_about_those_routes() {
         .find(|resource| resource.contains("gatewayClassName: eg"))
         .unwrap();
 
-    for case in cases().filter(|case| case.validate_agrees) {
+    for case in cases() {
         let chart = render(case.target, &case.values.to_string()).unwrap();
         let mut manifests = format!("{chart}\n---\n{}", case.manifests);
         if case.target == "envoy-gateway" {
             manifests = format!("{manifests}---\n{envoy_gateway}");
         }
 
-        let validate = |allowed: Option<&str>| {
-            let mut command = Command::new(COMMAND);
-            command.args(["validate", "--strict", "-"]);
-            command.args(allowed.map(|finding| format!("--allow={finding}")));
-            output(&mut command, &manifests)
-        };
+        let expected = [case.finding, case.warning, case.also];
+        let expected: Vec<_> = expected.into_iter().flatten().collect();
+        let (passes, said) = validate(&manifests, &[]);
+        assert_eq!(passes, expected.is_empty(), "{}{said}", case.manifests);
+        assert!(
+            case.unknown.is_none_or(|name| said.contains(name)),
+            "{said}"
+        );
 
-        let passes = validate(None).is_ok();
-        assert_eq!(passes, case.finding.is_none(), "{}", case.manifests);
-        assert!(validate(case.finding).is_ok(), "{}", case.manifests);
+        let (passes, said) = validate(&manifests, &expected);
+        assert!(
+            passes && !said.contains("matches no finding"),
+            "{}{said}",
+            case.manifests
+        );
     }
 }

@@ -1,0 +1,112 @@
+//! The checks and the notes of `envoyGateway.backstop`.
+
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use super::api_server::ApiServer;
+use super::helm::{assert_refused, output};
+use super::routes::{POLICIES, server_with_release};
+use crate::release::COMMAND;
+
+const TARGET: &str = "envoy-gateway";
+const HTTP: &str = "default/eg/http";
+
+fn values(listeners: &[&str]) -> String {
+    json!({"detached": true, "routeTable": HTTP, "envoyGateway": {"backstop": listeners}})
+        .to_string()
+}
+
+fn configure_controller(server: &ApiServer, settings: &Value) {
+    server.apply(&[json!({
+        "apiVersion": "v1", "kind": "ConfigMap",
+        "metadata": {"name": "envoy-gateway-config", "namespace": "envoy-gateway-system"},
+        "data": {"envoy-gateway.yaml": settings.to_string()},
+    })]);
+}
+
+#[test]
+fn a_backstop_that_would_not_apply_is_refused_and_the_notes_name_its_gaps() {
+    let server = server_with_release();
+    the_notes_name_the_gaps(&server);
+    the_controller_decides_on_patches_and_names(&server);
+    merged_gateways_take_none(&server);
+}
+
+fn the_notes_name_the_gaps(server: &ApiServer) {
+    // `--reuse-values` lacks the value.
+    for values in [&values(&[]), r#"{"envoyGateway": {"backstop": null}}"#] {
+        let notes = server.install(TARGET, values).unwrap();
+        assert!(notes.contains("WARNING: there is no backstop"), "{notes}");
+    }
+
+    let notes = server.install(TARGET, &values(&[HTTP])).unwrap();
+    assert!(
+        notes.contains("add to `envoyGateway.backstop`:\n- default/eg/https\n"),
+        "{notes}"
+    );
+    assert!(!notes.contains("WARNING"), "{notes}");
+
+    // The cluster now has the release's own patches.
+    let complete = values(&[HTTP, "tcp-443"]);
+    let notes = server.install(TARGET, &complete).unwrap();
+    for needless in ["WARNING", "envoyGateway.backstop", "patch gateway", "0.5.0"] {
+        assert!(!notes.contains(needless), "{notes}");
+    }
+    let chart = server.render(TARGET, &complete).unwrap();
+    output(
+        Command::new(COMMAND).args(["validate", "--strict", "-"]),
+        &chart,
+    )
+    .unwrap();
+}
+
+fn the_controller_decides_on_patches_and_names(server: &ApiServer) {
+    configure_controller(server, &json!({"extensionApis": null}));
+    assert_refused(
+        server.render(TARGET, &values(&[HTTP])),
+        "enableEnvoyPatchPolicy=true",
+    );
+    server.render(TARGET, &values(&[])).unwrap();
+
+    for (flags, right, wrong) in [
+        (json!(null), HTTP, "tcp-80"),
+        (json!({"disabled": ["XDSNameSchemeV2"]}), HTTP, "tcp-80"),
+        (json!({"enabled": ["XDSNameSchemeV2"]}), "tcp-80", HTTP),
+    ] {
+        let apis = json!({"enableEnvoyPatchPolicy": true});
+        configure_controller(
+            server,
+            &json!({"extensionApis": apis, "runtimeFlags": flags}),
+        );
+
+        server.render(TARGET, &values(&[right])).unwrap();
+        assert_refused(
+            server.render(TARGET, &values(&[wrong])),
+            &format!("choose among {right}, "),
+        );
+    }
+}
+
+fn merged_gateways_take_none(server: &ApiServer) {
+    let reference = json!({
+        "group": "gateway.envoyproxy.io", "kind": "EnvoyProxy",
+        "name": "merged", "namespace": "default",
+    });
+    server.apply(&[
+        json!({
+            "apiVersion": POLICIES, "kind": "EnvoyProxy", "metadata": {"name": "merged"},
+            "spec": {"mergeGateways": true},
+        }),
+        json!({
+            "apiVersion": "gateway.networking.k8s.io/v1", "kind": "GatewayClass",
+            "metadata": {"name": "eg"},
+            "spec": {"controllerName": "gateway.envoyproxy.io/eg", "parametersRef": reference},
+        }),
+    ]);
+
+    assert_refused(
+        server.render(TARGET, &values(&["tcp-80"])),
+        "with mergeGateways",
+    );
+}

@@ -1,0 +1,47 @@
+//! The checks need no rights beyond the namespaces that they look at.
+
+use serde_json::json;
+
+use super::helm::assert_refused;
+use super::routes::server_with_release;
+
+#[test]
+fn the_owner_of_the_namespaces_installs_sidecars_and_upgrades_any_target() {
+    let server = server_with_release();
+    for command in [
+        "create rolebinding team --clusterrole=cluster-admin --user=team -n default",
+        "create rolebinding team --clusterrole=cluster-admin --user=team -n envoy-gateway-system",
+        "create clusterrole classes --verb=get --resource=gatewayclasses",
+        "create clusterrolebinding classes --clusterrole=classes --user=team",
+    ] {
+        server
+            .kubectl(&Vec::from_iter(command.split(' ')), "")
+            .unwrap();
+    }
+    server.apply(&[json!({
+        "apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute",
+        "metadata": {"name": "payments"}, "spec": {"parentRefs": [{"name": "eg"}], "rules": [{}]},
+    })]);
+
+    let detached = r#"{"routes": ["payments"], "detached": true, "routeTable": "default/eg/http"}"#;
+    for (target, values) in [
+        ("istio-gateway", "{}"),
+        ("istio-waypoint", "{}"),
+        ("envoy-gateway", detached),
+    ] {
+        let notes = server
+            .dry_run_as("team", "upgrade", target, values)
+            .unwrap();
+        assert!(notes.contains("Not checked, because an upgrade"), "{notes}");
+    }
+
+    server
+        .kubectl(&["delete", "service", "idempotency-store"], "")
+        .unwrap();
+    let install = |values| server.dry_run_as("team", "template", "istio-sidecar", values);
+    assert_refused(install("{}"), "nothing would be protected");
+
+    let pod = ["label", "pod", "ingress", "app=payments"];
+    server.kubectl(&pod, "").unwrap();
+    install(r#"{"serviceAccounts": ["istio-ingressgateway-service-account"]}"#).unwrap();
+}
