@@ -150,6 +150,10 @@ metadata:
     # A waypoint in between would hide the caller from the store's policy.
     istio.io/use-waypoint: none
     {{- end }}
+    {{- if not .Values.enabled }}
+    # Tells `idempotency validate` that the filter is left out on purpose.
+    envoy-idempotency/filter: disabled
+    {{- end }}
 spec:
   selector: {{- include "idempotency.storeSelector" . | nindent 4 }}
   ports:

@@ -73,9 +73,10 @@ fn the_gitops_pipeline_passes_without_the_filter_unless_that_was_lost() {
 
         let enabled = render(target, "{}").unwrap();
         let mut documents: Vec<_> = enabled.split("\n---\n").collect();
-        documents.retain(|text| {
-            !text.contains("\nkind: WasmPlugin") && !text.contains("\nkind: EnvoyExtensionPolicy")
-        });
+        // `--no-hooks` leaves out the Job.
+        for kind in ["WasmPlugin", "EnvoyExtensionPolicy", "Job"] {
+            documents.retain(|text| !text.contains(&format!("\nkind: {kind}\n")));
+        }
         validate(&documents.join("\n---\n")).unwrap_err();
     }
 }

@@ -79,21 +79,11 @@ pub fn check_filter(
     }
 }
 
-/// Finds the store's Service in what the Helm chart renders with `enabled: false`. A resource that
-/// comes only with the filter shows that the filter was lost instead.
+/// Finds the store's Service in what the Helm chart renders with `enabled: false`. Without its
+/// label, the filter was lost instead.
 fn store_of_disabled_chart(manifest: &Manifest) -> Option<Resource<'_>> {
-    let resources = manifest.resources.iter().map(Resource::new);
-    let mut of_chart = resources.filter(|resource| resource.is_of_the_chart());
-    let comes_with_filter = |resource: Resource<'_>| match resource.kind() {
-        "WasmPlugin" | "EnvoyExtensionPolicy" | "EnvoyPatchPolicy" | "Job" => true,
-        "EnvoyFilter" => resource.name().ends_with("-backstop"),
-        _ => false,
-    };
-
-    if !manifest.readers.is_empty() || of_chart.clone().any(comes_with_filter) {
-        return None;
-    }
-    of_chart.find(|resource| resource.kind() == "Service" && resource.selects_store())
+    let mut resources = manifest.resources.iter().map(Resource::new);
+    resources.find(|resource| resource.label("envoy-idempotency/filter") == Some("disabled"))
 }
 
 /// Reports a resource whose kind is mistyped, since no other check would look at it.
