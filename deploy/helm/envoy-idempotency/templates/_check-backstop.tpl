@@ -26,14 +26,16 @@ listener changes nothing, and only its status says so.
     {{- if $settings }}
       {{- $schemes = ternary (rest $schemes) (initial $schemes) (has "XDSNameSchemeV2" ($settings.runtimeFlags).enabled) }}
     {{- end }}
-    {{- $isListed := false }}
-    {{- range $schemes }}
-      {{- $isListed = or $isListed (has .tcp $values.backstop) }}
-      {{- $unknown = without $unknown .tcp .quic }}
-    {{- end }}
-    {{- $advised = append $advised (first $schemes).tcp }}
-    {{- if not $isListed }}
-      {{- $lacking = append $lacking (last $advised) }}
+    {{- range $transport := ternary (list "tcp" "quic") (list "tcp") (and (eq .protocol "HTTPS") (not (empty $.hasHttp3))) }}
+      {{- $isListed := false }}
+      {{- range $schemes }}
+        {{- $isListed = or $isListed (has (get . $transport) $values.backstop) }}
+        {{- $unknown = without $unknown .tcp .quic }}
+      {{- end }}
+      {{- $advised = append $advised (get (first $schemes) $transport) }}
+      {{- if not $isListed }}
+        {{- $lacking = append $lacking (last $advised) }}
+      {{- end }}
     {{- end }}
   {{- end }}
 {{- end }}

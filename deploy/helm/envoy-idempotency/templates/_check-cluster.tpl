@@ -4,6 +4,7 @@ names it in its notes, so that what an earlier chart accepted still upgrades. Th
   root, lists     the root, and the linter's lists in files/checks.json
   rules, gap      the enforced rules, and why no route has the retry guard, if so
   gateway         the Gateway of the Gateway API
+  hasHttp3        whether a ClientTrafficPolicy gives it listeners for QUIC
   pods, pod       a pod for each set of labels among Istio's proxies, and the last of all
   routes, tables  see _check-read-routes.tpl
   backends        the backends that covered requests reach

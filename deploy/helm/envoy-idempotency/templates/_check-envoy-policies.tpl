@@ -51,6 +51,7 @@ keeps the Gateway's Wasm extensions only if the route's policy has none, because
 {{- range (lookup "gateway.envoyproxy.io/v1alpha1" "ClientTrafficPolicy" $gateway.metadata.namespace "").items }}
   {{- if and (not (include "idempotency.matches" (list $owner .metadata.annotations))) (include "idempotency.targets" (list . $gateway "*")) }}
     {{- $found = true }}
+    {{- $_ := set $ "hasHttp3" (or $.hasHttp3 (hasKey .spec "http3")) }}
     {{- $buffer := dig "connection" "bufferLimit" 0 .spec }}
     {{- $window := dig "http2" "initialStreamWindowSize" 0 .spec }}
     {{- $smaller := min (include "idempotency.bytes" $buffer) (include "idempotency.bytes" $window) }}

@@ -29,6 +29,7 @@ fn configure_controller(server: &ApiServer, settings: &Value) {
 fn a_backstop_that_would_not_apply_is_refused_and_the_notes_name_its_gaps() {
     let server = server_with_release();
     the_notes_name_the_gaps(&server);
+    the_notes_name_a_listener_for_quic(&server);
     the_controller_decides_on_patches_and_names(&server);
     merged_gateways_take_none(&server);
 }
@@ -59,6 +60,29 @@ fn the_notes_name_the_gaps(server: &ApiServer) {
         &chart,
     )
     .unwrap();
+}
+
+fn the_notes_name_a_listener_for_quic(server: &ApiServer) {
+    let policy = json!({
+        "apiVersion": POLICIES, "kind": "ClientTrafficPolicy", "metadata": {"name": "quic"},
+        "spec": {
+            "targetRefs": [{"group": "gateway.networking.k8s.io", "kind": "Gateway", "name": "eg"}],
+            "connection": {"bufferLimit": "2Mi"},
+            "http2": {"initialStreamWindowSize": "2Mi"},
+            "http3": {},
+        },
+    });
+    let manifest = policy.to_string();
+    server.apply(&[policy]);
+
+    let settings = json!({"backstop": [HTTP, "tcp-443"], "createClientTrafficPolicy": false});
+    let values = json!({"detached": true, "routeTable": HTTP, "envoyGateway": settings});
+    let notes = server.install(TARGET, &values.to_string()).unwrap();
+    assert!(
+        notes.contains("add to `envoyGateway.backstop`:\n- default/eg/https-quic\n"),
+        "{notes}"
+    );
+    server.kubectl(&["delete", "-f", "-"], &manifest).unwrap();
 }
 
 fn the_controller_decides_on_patches_and_names(server: &ApiServer) {
