@@ -32,7 +32,7 @@ kubectl -n kube-system rollout restart deployment coredns
 
 # This chart comes first, because it also has the resources of the Gateway API.
 helm install eg oci://docker.io/envoyproxy/gateway-helm --version "$ENVOY_GATEWAY" -n envoy-gateway-system --create-namespace --wait \
-    --set config.envoyGateway.extensionApis.enableLua=true
+    --set config.envoyGateway.extensionApis.enableLua=true,config.envoyGateway.extensionApis.enableEnvoyPatchPolicy=true
 kubectl apply -f tests/cluster/manifests/gateway-class.yaml
 
 istio=(--repo https://blob.istio.io/istio-release/charts --version "$ISTIO" -n istio-system --create-namespace --wait)

@@ -17,7 +17,7 @@ env:
 jobs:
   kind:
     runs-on: ubuntu-24.04
-    timeout-minutes: 150
+    timeout-minutes: 210
     strategy:
       fail-fast: false
       matrix:

@@ -10,21 +10,22 @@ import subprocess
 import urllib.request
 import uuid
 
-from namespace import MALFORMED_KEY, QUICK, Namespace
+from losses import Losses
+from namespace import MALFORMED_KEY, QUICK
 from shell import expect, until
 
 # The VM of the old module may end before its execution does.
 CUT_OFF = ("424, ran 1", "424, ran 0")
-# The commit of 0.5.0, as in make/test.mk.
-RELEASED = "078e5c95"
+# The commit of 0.6.0, as in make/test.mk.
+RELEASED = "b21d8b09"
 HELD_CONNECTIONS = 20
-# A callout can't carry a header value that isn't UTF-8, so this request runs inline.
-NOT_PORTABLE = {"x-note": "caf\xe9"}
+# At each moment, some of these are running.
+WITH_SLOW = [*QUICK * 2, {"delay": 3}]
 STORE = "deployment/idempotency-store"
 WITH_GRPC = "--set filter.defaults.grpc=protect"
 
 
-class Cases(Namespace):
+class Cases(Losses):
     def check_refusal(self, words, flags="", manifests=None):
         if manifests:
             self.shell.apply(manifests)
@@ -33,6 +34,12 @@ class Cases(Namespace):
             self.run("kubectl delete -f -", manifests)
         expect(ended.returncode != 0 and words in ended.stderr, f"expected the refusal {words!r}, got {ended.stderr!r}")
         self.report("the install refuses, and names", words)
+
+    def check_failed_job(self):
+        ended = self.shell.attempt(self.upgrade("--set filter.defaults.record_tll=1h"))
+        expect(ended.returncode != 0 and "record_tll" in ended.stdout + ended.stderr, f"Helm doesn't print the finding: {ended}")
+        self.run(self.upgrade())
+        self.report("a misspelt setting", "the upgrade fails, and prints the finding")
 
     def check_first_install_refuses(self, words, manifests):
         self.shell.apply(manifests)
@@ -172,11 +179,9 @@ class Cases(Namespace):
         expect(set(statuses) <= {201, 503}, f"after the uninstall: {statuses}")
         return statuses == [201] * 10
 
-    def check_update(self, values, steps=("",), settle=lambda: None, before_rollback=None):
-        """Installs 0.5.0 with its `values`, upgrades once with the flags of each of the `steps`, and rolls back."""
-        # A new module in running proxies may cut off executions. Pods that keep theirs must lose none.
-        also = () if before_rollback else CUT_OFF
-        self.shell.write("values.yaml", values + "verify: { secret: test-request, args: [ --distinct=/id ] }\n")
+    def check_update(self, values, upgrade, settle=lambda: None, before_rollback=lambda: None):
+        """Installs 0.6.0 with its `values`, calls `upgrade`, and rolls back. No payment may be lost."""
+        self.shell.write("values.yaml", values)
         released = f"--set registry={self.settings.registry}/released"
         self.run(f"helm install idempotency {self.settings.released_chart} -f values.yaml {released} --set enabled=false --wait")
         settle()
@@ -187,19 +192,17 @@ class Cases(Namespace):
 
         def still_replays():
             answer = self.send(key=key)
-            expect((answer["status"], answer["body"], answer["runs"]) == (201, first["body"], 1), f"a record of 0.5.0: {answer}")
+            expect((answer["status"], answer["body"], answer["runs"]) == (201, first["body"], 1), f"a record of 0.6.0: {answer}")
             answer = self.after_a_timeout()
             expect((answer["status"], answer["runs"]) == (201, 1), f"a client that timed out: {answer}")
 
-        with self.load("an upgrade from 0.5.0", QUICK, also, after=50):
-            for flags in steps:
-                self.run(self.upgrade(flags))
+        with self.load("an upgrade from 0.6.0", WITH_SLOW, after=50):
+            upgrade()
             settle()
         self.run("helm test idempotency --logs")
         still_replays()
-        with self.load("a rollback to 0.5.0", QUICK, also, after=50):
-            if before_rollback:
-                before_rollback()
+        with self.load("a rollback to 0.6.0", WITH_SLOW, after=50):
+            before_rollback()
             self.run("helm rollback idempotency 2 --wait")
             settle()
         still_replays()

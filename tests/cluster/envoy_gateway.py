@@ -5,10 +5,11 @@ import json
 import shlex
 import uuid
 
-from cases import NOT_PORTABLE, RELEASED, WITH_GRPC, Cases
+from cases import RELEASED, WITH_GRPC
+from namespace import NOT_PORTABLE
+from recoveries import CONTROLLER, SYSTEM, Recoveries
 from shell import expect, until
 
-SYSTEM = "envoy-gateway-system"
 NAME = "idempotency-test"
 TEAM_HOST = "team.example.com"
 
@@ -21,13 +22,25 @@ spec:
 """
 BY_ADDRESS = POLICY + "  loadBalancer: { type: ConsistentHash, consistentHash: { type: SourceIP } }"
 RETRY = POLICY + "  retry: { numRetries: 2 }"
+RETRY_ON_5XX = POLICY + "  retry: { numRetries: 2, retryOn: { triggers: [ 5xx ] } }"
 RETRY_WITH_TIMEOUT = POLICY + "  retry: { numRetries: 2, retryOn: { triggers: [ 5xx ] }, perRetry: { timeout: 1s } }"
 LIMIT = POLICY + "  rateLimit: { local: { rules: [ { clientSelectors: [ { headers: [ { name: x-limited, value: 'yes' } ] } ], limit: { requests: 2, unit: Hour } } ] } }"
+
+SECURE_CALLS = f"""
+apiVersion: gateway.networking.k8s.io/v1
+kind: GRPCRoute
+metadata: {{ name: secure }}
+spec:
+  parentRefs: [ {{ name: {NAME}, sectionName: https }} ]
+  rules:
+  - matches: [ {{ method: {{ service: payments.v1.Payments }} }} ]
+    backendRefs: [ {{ name: payments, port: 8082 }} ]
+"""
 
 MARKING_LUA = {"type": "Inline", "inline": 'function envoy_on_response(handle) handle:headers():add("x-policy", "applies") end'}
 
 
-class EnvoyGateway(Cases):
+class EnvoyGateway(Recoveries):
     page = "deploy/envoy-gateway.md"
 
     def check(self):
@@ -35,6 +48,7 @@ class EnvoyGateway(Cases):
         self.follow_guide()
         self.check_policy_status("envoyextensionpolicy")
         self.check_policy_status("clienttrafficpolicy")
+        self.check_backstop("EnvoyExtensionPolicy/idempotency")
         self.check_refusal(self.table("http"), "--set routeTable=wrong")
         self.check_refusal(f"BackendTrafficPolicy {self.namespace}/payments", manifests=BY_ADDRESS)
         self.check_first_install_refuses(f"route-retries@BackendTrafficPolicy/{self.namespace}/payments", RETRY_WITH_TIMEOUT)
@@ -53,17 +67,18 @@ class EnvoyGateway(Cases):
             self.restart(self.proxies(), SYSTEM)
         with self.load("a rollout of the service and of the controller"):
             self.restart("deployment/payments")
-            self.restart("deployment/envoy-gateway", SYSTEM)
-        self.check_outage()
+            self.restart(CONTROLLER, SYSTEM)
+        self.check_recoveries()
         self.check_store()
         self.check_module_change()
         self.check_grpc_and_named_routes()
         self.check_uninstall()
-        self.check_update_to_whole_gateway()
+        with self.without_patch_policies():
+            self.check_update_without_backstop()
 
     def create_gateway(self):
-        config = self.run(f"kubectl -n {SYSTEM} get configmap envoy-gateway-config -o yaml")
-        expect("enableLua: true" in config, "gRPC needs Envoy Gateway with config.envoyGateway.extensionApis.enableLua=true")
+        for api in ["enableLua", "enableEnvoyPatchPolicy"]:
+            expect(f"{api}: true" in self.controller_settings(), f"Envoy Gateway needs config.envoyGateway.extensionApis.{api}=true")
 
         self.settings.variables |= {"GATEWAY_NAMESPACE": self.namespace, "TEAM_NAMESPACE": self.team}
         self.run(f"""
@@ -120,8 +135,10 @@ class EnvoyGateway(Cases):
         with self.older_connections():
             printed += self.run(enable + self.guide("test"))
         expect("WARNING" not in printed, printed)
-        expect(f"- {self.table('unlisted')}\n" in printed, f"the notes don't name the table that runs inline: {printed}")
-        self.report("the guide protects the service", "helm test passes at the first try")
+        for value in ["routeTable", "envoyGateway.backstop"]:
+            advice = printed.partition(f"add to `{value}`:")[2].split("\n\n")[0]
+            expect(self.table("unlisted") in advice, f"the notes don't name the listener that {value} lacks: {printed}")
+        self.report("the guide protects the service", f"helm test passes at the first try; {len(printed.splitlines())} lines of output")
 
     def conditions_of(self, kind):
         policy = json.loads(self.run(f"kubectl get {kind} idempotency -o json"))
@@ -159,17 +176,17 @@ class EnvoyGateway(Cases):
         self.run(f"kubectl -n {self.team} delete httproute version-2 catch-all")
 
     def check_extension_policies(self):
-        """The install refuses exactly those policies that displace the filter."""
+        """The install refuses exactly those policies that displace the filter. If they come later, the backstop refuses their payments."""
         route = {"kind": "HTTPRoute", "name": "team"}
         listener = {"kind": "Gateway", "name": NAME, "sectionName": "http"}
         # Envoy Gateway leaves this one out, but it still replaces the Gateway's list.
         missing = {"failOpen": True, "code": {"type": "Image", "image": {"url": f"{self.settings.registry}/missing:1"}}}
         with self.on_host(TEAM_HOST):
-            self.check_extension_policy("a route's policy", route, {}, runs=2)
-            self.check_extension_policy("a listener's policy", listener, {}, runs=2)
+            self.check_extension_policy("a route's policy", route, {}, runs=0)
+            self.check_extension_policy("a listener's policy", listener, {}, runs=0)
             for merge in ["JSONMerge", "StrategicMerge"]:
                 self.check_extension_policy(f"a route's policy with {merge}", route, {"mergeType": merge}, runs=1)
-                self.check_extension_policy(f"a route's policy with {merge} and Wasm", route, {"mergeType": merge, "wasm": [missing]}, runs=2)
+                self.check_extension_policy(f"a route's policy with {merge} and Wasm", route, {"mergeType": merge, "wasm": [missing]}, runs=0)
 
     def check_extension_policy(self, case, target, spec, runs):
         def applies():
@@ -188,8 +205,8 @@ class EnvoyGateway(Cases):
         until("the policy is gone", lambda: applies() == {False})
 
         is_named = f"bypassed@HTTPRoute/{self.team}/team" in checked.stderr
-        expect(answers[1]["runs"] == runs, f"{case}: {answers}")
-        expect(is_named if runs > 1 else checked.returncode == 0, f"{case}, the install: {checked.stderr}")
+        expect([(it["status"], it["runs"]) for it in answers] == [(201 if runs else 503, runs)] * 2, f"{case}: {answers}")
+        expect(checked.returncode == 0 if runs else is_named, f"{case}, the install: {checked.stderr}")
         self.report(case, f"ran {runs}; the install {'names the route' if is_named else 'passes'}")
 
     def check_later_retries(self):
@@ -199,6 +216,9 @@ class EnvoyGateway(Cases):
         self.check_inline_retry("with that policy, a table that is not listed", f"{self.url}:82")
         # Only without a body does Node send the header in Latin-1.
         self.check_inline_retry("with that policy, a header that isn't UTF-8", headers=NOT_PORTABLE, body="")
+
+        self.shell.apply(RETRY_ON_5XX)
+        self.check_losses()
 
         self.shell.apply(RETRY_WITH_TIMEOUT)
         self.check_later_retry("a policy with a timeout for each try is added", has_try_timeout=True)
@@ -230,8 +250,12 @@ class EnvoyGateway(Cases):
         until("the policy is gone", lambda: all(self.send()["status"] == 201 for _ in range(8)))
 
     def check_grpc_and_named_routes(self):
-        with_lua = f"{WITH_GRPC} --set envoyGateway.lua=true"
+        with_lua = f"{WITH_GRPC} --set envoyGateway.lua=true,envoyGateway.scheme=MatchBackend"
+        self.shell.apply(SECURE_CALLS)
         self.run(self.upgrade(with_lua))
+        self.settle(self.proxies(), SYSTEM)
+        self.check_grpc(self.url.replace("http", "https"))
+        self.run("kubectl delete -f -", SECURE_CALLS)
         self.check_grpc(self.url, "grpc.example.com")
 
         self.run(self.upgrade(f"{with_lua} --set 'routes={{payments}}' --set 'grpcRoutes={{payments}}'"))
@@ -240,26 +264,24 @@ class EnvoyGateway(Cases):
         self.check_detached(self.url, "a route in `routes`")
         self.check_grpc(self.url, "grpc.example.com")
 
-    def check_update_to_whole_gateway(self):
-        """The guide of 0.5.0 has `routes` and one table, and another Secret for the password."""
-        self.run("kubectl create secret generic redis --from-file=password")
-        old_module = f"--set module.repository=released/envoy-idempotency --set module.digest={self.settings.released_module}"
-        tables = ",".join(self.table(listener) for listener in ["http", "https", "team"])
-        steps = [old_module, "", f"--set 'routes=null,routeTable={{{tables}}}'"]
-        self.check_update(self.guide("values", commit=RELEASED) + self.registry_values(), steps, lambda: self.settle(self.proxies(), SYSTEM))
+    def check_update_without_backstop(self):
+        """The controller ignores an EnvoyPatchPolicy, which the values of 0.6.0 don't need."""
 
-    def check_outage(self):
-        """A controller without the registry fails the routes. This shows that nothing runs, that the guide's alert fires, and that its command heals."""
-        key = uuid.uuid4().hex
-        with self.without_registry():
-            self.restart("deployment/envoy-gateway", SYSTEM)
-            until("the routes fail", lambda: all(self.send(method="GET")["status"] == 500 for _ in range(8)), 300)
-            answer = self.send(key=key)
-            expect((answer["status"], answer["runs"]) == (500, 0), f"without the registry: {answer}")
-            metrics = self.run(f"kubectl get --raw /api/v1/namespaces/{SYSTEM}/services/envoy-gateway:19001/proxy/metrics")
-            expect(any(line.startswith("wasm_remote_fetch_total") and 'status="failure"' in line for line in metrics.splitlines()), "no alert without the registry")
-        self.run(self.guide("heal"))
-        self.await_filter()
-        answer = self.send(key=key)
-        expect((answer["status"], answer["runs"]) == (201, 1), f"after the guide's command: {answer}")
-        self.report("nothing runs while the controller lacks the registry", "500, ran 0; the alert fires; after the guide's command 201, ran 1")
+        def upgrade():
+            self.run(self.upgrade(f"--set module.repository=released/envoy-idempotency,module.digest={self.settings.released_module}"))
+            notes = self.run(self.upgrade())
+            expect("envoyGateway.backstop" in notes, f"the notes don't ask for the backstop: {notes}")
+
+        values = self.guide("values", commit=RELEASED) + self.registry_values()
+        self.check_update(values, upgrade, lambda: self.settle(self.proxies(), SYSTEM))
+
+        with_backstop = f"--set 'envoyGateway.backstop={{{self.table('http')}}}'"
+        self.check_refusal("enableEnvoyPatchPolicy", with_backstop)
+        self.run(self.upgrade(f"{with_backstop} --set checkCluster=false,verify.waitSeconds=10"))
+        until("helm test misses the backstop", self.fails_test_for_backstop, 180)
+        self.report("a backstop that is not programmed", "helm test fails")
+
+    def fails_test_for_backstop(self):
+        ended = self.shell.attempt("helm test idempotency --logs")
+        expect(ended.returncode != 0, f"helm test passes without the backstop: {ended.stdout}")
+        return "has no backstop" in ended.stdout

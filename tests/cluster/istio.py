@@ -3,8 +3,8 @@
 import json
 import uuid
 
-from cases import NOT_PORTABLE, RELEASED, WITH_GRPC, Cases
-from namespace import QUICK
+from cases import RELEASED, STORE, WITH_GRPC, Cases
+from namespace import NOT_PORTABLE, QUICK
 from shell import expect, until
 
 SHORT_TRIES = '[ { "op": "replace", "path": "/spec/http/0/retries/perTryTimeout", "value": "1s" } ]'
@@ -21,6 +21,19 @@ spec:
         filterChain: { filter: { name: envoy.filters.network.http_connection_manager, subFilter: { name: envoy.filters.http.router } } }
     patch: { operation: INSERT_BEFORE, value: { name: audit } }
 """
+# What `defaultInboundHttpRetryPolicy` does from Istio 1.32 on.
+INBOUND_RETRIES = """
+apiVersion: networking.istio.io/v1alpha3
+kind: EnvoyFilter
+metadata: { name: inbound-retries }
+spec:
+  workloadSelector: { labels: { app: payments } }
+  configPatches:
+  - applyTo: HTTP_ROUTE
+    match: { context: SIDECAR_INBOUND }
+    patch: { operation: MERGE, value: { route: { retry_policy: { retry_on: 5xx, num_retries: 2 } } } }
+"""
+ROUTE_RETRIES = '[ { "op": "add", "path": "/spec/rules/0/retry", "value": { "attempts": 2, "codes": [ 500, 503 ] } } ]'
 UNDECLARED_PORT = """
 apiVersion: v1
 kind: Service
@@ -95,21 +108,27 @@ class Istio(Cases):
         with self.older_connections():
             printed = self.run(prepare + self.guide("install") + self.guide("test"))
         expect("WARNING" not in printed, printed)
-        self.report("the guide", "helm test passes at the first try")
+        self.report("the guide", f"helm test passes at the first try; {len(printed.splitlines())} lines of output")
+        self.check_backstop("WasmPlugin/idempotency")
 
     def check_update_with_old_pods(self, values, pods):
-        """The pods load the module of 0.5.0 from their file throughout. The arguments name blocks of that version's guide."""
-        script = "".join(self.guide(name, commit=RELEASED) for name in ["pods", pods, "patch"])
-        script = script.replace(f"/envoy-idempotency-command@{self.settings.command}", f"/released/envoy-idempotency-command@{self.settings.released_command}")
-        # The patch is merged with today's, whose volume may be an image.
-        self.run(script.replace("emptyDir: {}", "emptyDir: {}, image: null"))
-        self.settle(self.proxies)
-        self.check_update(self.guide(values, commit=RELEASED), before_rollback=self.use_former_cluster)
+        """The chart changes while the pods load the module of 0.6.0. The arguments name blocks of the guide."""
+        settings = self.settings
+        new_pods = "".join(self.guide(name) for name in [*pods, "patch"])
+        old_pods = new_pods.replace(f"{settings.registry}/", f"{settings.registry}/released/")
+        old_pods = old_pods.replace(settings.command, settings.released_command).replace(settings.module, settings.released_module)
 
-    def use_former_cluster(self):
-        self.run(self.guide("former-cluster", "operate/upgrade.md"))
-        # Executions take less than a second, so those that began before the change have ended by then.
-        self.ask("more", count=50)
+        def replace_pods(script):
+            self.run(script)
+            self.settle(self.proxies)
+
+        def upgrade():
+            self.run(self.upgrade())
+            self.settle(STORE)
+            replace_pods(new_pods)
+
+        replace_pods(old_pods)
+        self.check_update(self.guide(values, commit=RELEASED), upgrade, before_rollback=lambda: replace_pods(old_pods))
 
     def check_log(self, answer):
         request_id = json.loads(answer["body"])["headers"]["x-request-id"]
@@ -147,6 +166,7 @@ class Sidecar(Istio):
         self.check_denied("http://payments:8081", headers={"x-idempotency-inbound-cluster": "inbound|8080||"})
         self.check_closed_port()
         self.check_on_call()
+        self.check_inbound_retries()
         self.check_retries()
         self.check_admission()
         self.check_rollout()
@@ -155,7 +175,7 @@ class Sidecar(Istio):
         self.check_grpc("http://payments:8082")
         self.check_module_change(WITH_GRPC)
         self.check_uninstall()
-        self.check_update_with_old_pods("sidecar-values", "sidecar-pods")
+        self.check_update_with_old_pods("sidecar-values", ["sidecar-pods"])
 
     def check_identity(self):
         forged = {"x-idempotency-inbound-address": "127.0.0.1:8081"}
@@ -180,6 +200,17 @@ class Sidecar(Istio):
         answers = [self.send(url="http://payments:8084", key=key) for _ in range(2)]
         expect([(it["status"], it["runs"]) for it in answers] == [(503, 0)] * 2, f"a service that is down: {answers}")
         self.report("a service that is down", "503, and the key stays free")
+
+    def check_inbound_retries(self):
+        self.shell.apply(INBOUND_RETRIES)
+        self.check_later_retry("the inbound route retries", has_try_timeout=False)
+        self.check_inline_retry("a header that a callout can't carry", headers=NOT_PORTABLE)
+
+        # The callers' sidecars retry too, so each try that misses the filter would be a payment.
+        self.run(self.guide("retry"))
+        self.check_losses()
+        self.run(self.guide("no-retry"))
+        self.run("kubectl delete -f -", INBOUND_RETRIES)
 
     def check_retries(self):
         self.run(self.guide("retry"))
@@ -254,13 +285,14 @@ class Gateway(Istio):
         until("requests are detached again", lambda: all(self.after_a_timeout()["status"] == 201 for _ in range(3)))
         self.check_module_change()
         self.check_uninstall()
-        self.check_update_with_old_pods("values", "gateway-pods")
+        self.check_update_with_old_pods("values", ["pods", "gateway-names"])
 
     def check_later_retries(self):
         self.set_retries(retryOn="5xx")
         self.check_later_retry("the route gets retryOn: 5xx", has_try_timeout=False)
         self.check_inline_retry("a header that a callout can't carry", headers=NOT_PORTABLE)
         self.check_inline_retry("HTTPS, a table that isn't listed", "https://istio-ingressgateway")
+        self.check_losses()
         self.set_retries(retryOn="5xx", perTryTimeout="1s")
         self.check_later_retry("the route gets a timeout for each try", has_try_timeout=True)
 
@@ -326,5 +358,10 @@ class GatewayApi(Istio):
         self.check_the_table()
         self.check_routes()
         self.check_detached("http://shop-istio", "HTTP, beside HTTPS")
+        self.check_failed_job()
+        self.run("kubectl patch httproute payments --type json --patch-file /dev/stdin", ROUTE_RETRIES)
+        self.check_later_retry("the route gets a retry", has_try_timeout=False)
+        self.check_inline_retry("a header that a callout can't carry", headers=NOT_PORTABLE)
+        self.check_losses()
         self.check_rollout()
         self.check_uninstall()

@@ -13,6 +13,8 @@ QUICK = [{"delay": 0.3}]
 MIXED = [*QUICK * 3, {"delay": 8}, {"delay": 20, "leaves": True}]
 PAID = "201, ran 1"
 MALFORMED_KEY = '"not closed'
+# A callout can't carry a header value that isn't UTF-8, so this request runs inline.
+NOT_PORTABLE = {"x-note": "caf\xe9"}
 
 
 class Namespace:

@@ -5,7 +5,7 @@ import uuid
 
 from cases import WITH_GRPC
 from istio import Istio
-from namespace import QUICK
+from namespace import MALFORMED_KEY, QUICK
 from shell import expect, until
 
 USE_WAYPOINT = "kubectl label service payments istio.io/use-waypoint=waypoint"
@@ -17,6 +17,12 @@ spec:
   targetRefs: [ { group: "", kind: Service, name: payments } ]
   url: file:///module/audit.wasm
   failStrategy: FAIL_OPEN
+"""
+OTHER_SERVICE = """
+apiVersion: v1
+kind: Service
+metadata: { name: old-payments, labels: { istio.io/use-waypoint: waypoint } }
+spec: { selector: { app: payments }, ports: [ { name: http, port: 8080 } ] }
 """
 STICKY = """
 apiVersion: networking.istio.io/v1
@@ -73,6 +79,7 @@ class Waypoint(Istio):
         self.settle(self.proxies)
         self.admit_only_the_waypoint()
         self.follow_guide(self.guide("waypoint-values"), ["pods", "waypoint-names"])
+        self.check_other_service()
         self.check_ways_around()
         self.check_refusal(f"DestinationRule {self.namespace}/sticky", manifests=STICKY)
         self.check_the_table()
@@ -90,6 +97,7 @@ class Waypoint(Istio):
         self.check_grpc("http://payments:8082")
         self.check_refusal(f"WasmPlugin {self.namespace}/audit", manifests=LATER_PLUGIN)
         self.check_uninstall()
+        self.check_update_with_old_pods("waypoint-values", ["pods", "waypoint-names"])
 
     def cluster(self, port):
         return f"inbound-vip|{port}|http|payments.{self.namespace}.svc.cluster.local"
@@ -97,6 +105,17 @@ class Waypoint(Istio):
     def admit_only_the_waypoint(self):
         self.run(self.guide("only-waypoint"))
         self.settle("deployment/payments")
+
+    def check_other_service(self):
+        """The pods admit only the waypoint, so an answer has passed it."""
+        request = {"url": "http://old-payments:8080", "host": "old-payments"}
+        self.shell.apply(OTHER_SERVICE)
+        until("the waypoint has the Service", lambda: self.send(method="GET", **request)["status"] == 200)
+        answer = self.send(key=MALFORMED_KEY, **request)
+        self.run("kubectl delete -f -", OTHER_SERVICE)
+
+        expect(answer["status"] == 201, f"another Service of the waypoint: {answer}")
+        self.report("another Service of the waypoint", "has neither the filter nor the backstop")
 
     def check_ways_around(self):
         """The wait can't see connections that don't pass the waypoint. The guide's restart ends them."""
@@ -166,6 +185,7 @@ class Waypoint(Istio):
         self.check_route("a Service with a VirtualService")
         self.check_later_retry("the Service gets a route with retryOn: 5xx", has_try_timeout=False)
         self.run('helm template idempotency "$CHART" -f values.yaml --dry-run=server')
+        self.check_losses()
         self.shell.apply(RETRYING.replace("retryOn: 5xx", "retryOn: 5xx, perTryTimeout: 1s"))
         self.check_later_retry("the route gets a timeout for each try", has_try_timeout=True)
         self.run("kubectl delete -f -", RETRYING)

@@ -7,7 +7,6 @@ const { json, text } = require("node:stream/consumers");
 const { setTimeout: sleep } = require("node:timers/promises");
 
 const RETRIED = [0, 409, 500, 502, 503, 504];
-const PATIENCE = 90_000;
 const ledger = new Map();
 const runs = (key) => ledger.get(key)?.size ?? 0;
 const spans = [];
@@ -28,7 +27,7 @@ function send({ url, host, key, method = "POST", headers = {}, body = "{}", time
 // The status is that of gRPC, or null without one.
 function call({ url, host, key, delay, timeout = 40 }) {
   const { origin, pathname } = new URL(url);
-  const session = http2.connect(origin).on("error", () => {});
+  const session = http2.connect(origin, { servername: host, rejectUnauthorized: false }).on("error", () => {});
   const head = { ":method": "POST", ":path": pathname, ":authority": host, "content-type": "application/grpc", te: "trailers" };
   const stream = session.request({ ...head, "x-account-id": "alice", "idempotency-key": key, "x-delay": delay }, { signal: AbortSignal.timeout(timeout * 1000) });
   const answer = { status: null, body: "" };
@@ -38,11 +37,17 @@ function call({ url, host, key, delay, timeout = 40 }) {
   return new Promise((resolve) => stream.on("close", () => resolve(answer))).finally(() => session.destroy());
 }
 
+// One agent for each connection.
+function keptConnections(url, count) {
+  const { Agent } = url.startsWith("https") ? https : http;
+  return Array.from({ length: count }, () => new Agent({ keepAlive: true, maxSockets: 1 }));
+}
+
 // One payment, and later the same again. With `leaves`, the first try ends after a second, and no connection waits for the service.
-async function pay({ url, host }, { delay, leaves }, refusals) {
-  const request = { url: `${url}?delay=${delay}`, host, key: randomUUID() };
+async function pay({ url, patience = 90, ...target }, { delay, leaves, status = 201, ...content }, refusals) {
+  const request = { url: `${url}?delay=${delay}&status=${status}`, ...target, ...content };
   const ask = async () => {
-    for (const end = Date.now() + PATIENCE; ; await sleep(1000)) {
+    for (const end = Date.now() + patience * 1000; ; await sleep(1000)) {
       const answer = await send(request);
       const reason = /problems\/([a-z-]+)/.exec(answer.body)?.[1] ?? answer.body.slice(0, 40);
       if (answer.status !== 201) (refusals[`${answer.status} ${reason}`] ??= []).push(Date.now());
@@ -74,8 +79,7 @@ const commands = {
   call: async (request) => ({ ...(await call(request)), runs: runs(request.key) }),
   // The requests overlap, so that a sidecar on the way opens as many connections. Answers how many are open.
   async hold({ count, ...target }) {
-    const { Agent } = target.url.startsWith("https") ? https : http;
-    const agents = Array.from({ length: count }, () => new Agent({ keepAlive: true, maxSockets: 1 }));
+    const agents = keptConnections(target.url, count);
     const answers = await Promise.all(agents.map((agent) => send({ ...target, agent, key: randomUUID() })));
     held = { agents, target };
     return answers.filter(({ status, headers }) => status === 201 && headers.connection !== "close").length;
@@ -86,13 +90,24 @@ const commands = {
     held.agents.forEach((agent) => agent.destroy());
     return { open, ends };
   },
-  start({ rate, kinds, ...target }) {
+  // Without `connections`, each request opens its own.
+  start({ rate, kinds, connections = 0, ...target }) {
     clearInterval(load?.timer);
-    const [payments, refusals] = [[], {}];
-    const timer = setInterval(() => payments.push(pay(target, kinds[payments.length % kinds.length], refusals)), 1000 / rate);
-    load = { payments, refusals, timer };
+    load = { target, agents: keptConnections(target.url, connections), keys: [], payments: [], refusals: {} };
+    load.timer = setInterval(() => {
+      const number = load.keys.length;
+      const payment = { ...target, key: randomUUID(), agent: load.agents[number % connections] };
+      load.keys.push(payment.key);
+      load.payments.push(pay(payment, kinds[number % kinds.length], load.refusals));
+    }, 1000 / rate);
     return null;
   },
+  // The distinct outcomes of enough further payments to meet each proxy.
+  async probe() {
+    const answers = await Promise.all(Array.from({ length: 12 }, () => commands.send({ ...load.target, key: randomUUID(), timeout: 5 })));
+    return [...new Set(answers.map((answer) => `${answer.status}, ran ${answer.runs}`))];
+  },
+  repeated: () => load.keys.filter((key) => runs(key) > 1).length,
   // Answers when this many more payments have begun.
   async more({ count }) {
     for (const wanted = load.payments.length + count; load.payments.length < wanted; ) await sleep(100);
@@ -105,6 +120,7 @@ const commands = {
       const outcome = `${end}, ran ${runs(key)}`;
       ends[outcome] = (ends[outcome] ?? 0) + 1;
     }
+    load.agents.forEach((agent) => agent.destroy());
     const summary = ([answer, times]) => `${times.length} x ${answer} in ${Math.ceil((times.at(-1) - times[0]) / 1000)} s`;
     return { ends, refusals: Object.entries(load.refusals).map(summary) };
   },

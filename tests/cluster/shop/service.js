@@ -32,6 +32,8 @@ async function pay(request, response) {
 }
 
 async function call(request, response) {
+  // As the servers of .NET do.
+  if (request.scheme !== "http") return request.stream.close(http2.constants.NGHTTP2_PROTOCOL_ERROR);
   await once(request.resume(), "end");
   const id = Buffer.from(await execute(request.headers["idempotency-key"], Number(request.headers["x-delay"] ?? 0)));
   response.writeHead(200, { "content-type": "application/grpc" });
