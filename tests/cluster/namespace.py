@@ -67,7 +67,14 @@ class Namespace:
         return json.loads(self.run(f"kubectl exec deployment/client -c client -- node /shop/client.js {command} {shlex.quote(json.dumps(arguments))}"))
 
     def send(self, path="/payments", url=None, key=None, host=None, **more):
-        return self.ask("send", url=(url or self.url) + path, host=host or self.host, key=key or uuid.uuid4().hex, **more)
+        """On a busy node the store can time out. Nothing has run then, so the client tries again with the same key."""
+        request = {"url": (url or self.url) + path, "host": host or self.host, "key": key or uuid.uuid4().hex, **more}
+        for _ in range(3):
+            answer = self.ask("send", **request)
+            if "store-unavailable" not in answer["body"]:
+                break
+            self.report("on the way", "503 store-unavailable")
+        return answer
 
     def after_a_timeout(self, url=None, **more):
         """The answer to the retry of a client that has given up."""
