@@ -172,7 +172,7 @@ other-tests: setup setup-prometheus build-test-hooks build-tests validate valida
 	$(WITH_NATIVE_HOOKS) $(NEXTEST) -E '$(ON_UNCHANGED_ENVOY)'
 
 # Where V8's compiler matters.
-ON_UNCHANGED_ENVOY := binary(=mesh) | (binary(=e2e) & test(/^overload::/))
+ON_UNCHANGED_ENVOY := (binary(=mesh) & not test(/^(backstop|losses)::/)) | (binary(=e2e) & test(/^overload::/))
 
 # The largest sizes, and the histories but for that of SQLite. With them, `.ci/run` would take too long on two cores.
 LONGEST := test(longest::)

@@ -23,17 +23,16 @@ rules:
 "#;
 
 #[rustfmt::skip]
-const PATHS: [&str; 19] = [
+const PATHS: [&str; 21] = [
     "/payments", "/PAYMENTS/1", "/payments-old", "/payment", "/other?next=/payments",
     "/payments/search", "/payments/Search", "/payments/trial", "/payments/trial/1",
     "/payments/optional", "/orders", "/orders/", "/orders/1", "/refunds", "/refunds/1",
-    "/refundsx", "/v1/capture", "/V1/capture/", "/v1/captured",
+    "/refundsx", "/v1/capture", "/V1/capture/", "/v1/captured", "/other/a%20b", "/v1/.hidden",
 ];
 #[rustfmt::skip]
-const UNCLEAR_PATHS: [&str; 10] = [
+const UNCLEAR_PATHS: [&str; 9] = [
     "//payments", "/%70ayments", "/%2570ayments", "/other/..;/payments", "/orders;v=1",
     "/payments/search/..;/1", "/payments/search/a%20b", "/payments/trial/a%20b", "/v1/%63apture",
-    "/other/a%20b",
 ];
 #[rustfmt::skip]
 const HOSTS: [&str; 6] = [
@@ -187,6 +186,35 @@ async fn on_envoy_gateway_it_has_only_the_routes_of_the_filter() {
             .pod_without("EnvoyExtensionPolicy", "idempotency")
             .await;
         assert_eq!(pay(&release, pruned).await, without_filter, "{routes}");
+    }
+}
+
+#[test]
+fn with_many_paths_it_stays_far_below_the_size_limit_of_a_resource() {
+    let paths: Vec<_> = (0..200).map(|at| format!("/api/v1/kind{at}/")).collect();
+    let values = json!({"paths": paths, "filter": {"defaults": {"missing_key": "pass"}}});
+
+    let size = render(Role::Gateway, &values).len();
+    assert!(size < 400_000, "{size} bytes");
+}
+
+#[test]
+fn a_malformed_rule_is_left_to_validate() {
+    for mistake in [
+        "match: { path: { prefx: /a } }",
+        "match: { path: /a }",
+        "match: { methods: POST }",
+        "key: { from: [ header ] }",
+        "key: header",
+    ] {
+        let values = value_of(&format!(
+            "filter: {{ rules: [ {{ name: a, {mistake} }} ] }}"
+        ));
+        let manifests = render(Role::Gateway, &values);
+        assert!(
+            manifests.contains("name: idempotency-validate"),
+            "{mistake}"
+        );
     }
 }
 

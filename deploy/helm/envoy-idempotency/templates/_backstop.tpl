@@ -8,15 +8,26 @@ They don't need the module, so they are there while the filter is missing. _cove
 {{- $rules := include "idempotency.coverageRules" . | fromJsonArray }}
 {{- $gap := "" }}
 {{- range $rules }}
-  {{- /* Go's syntax is that of Envoy's RE2, which lacks these word boundaries. Envoy would reject the whole listener. */}}
-  {{- if and .path.regex (or (not (regexMatch (printf "(?:%s)|" .path.regex) "")) (regexMatch `\\[<>]|\\b[{]` .path.regex)) }}
-    {{- $gap = printf "write the regex of the rule %s in the syntax of RE2" .name }}
+  {{- if and .path.regex (not (include "idempotency.fitsEnvoy" .path.regex)) }}
+    {{- $gap = printf "write the regex of the rule %s in the syntax of RE2, and with fewer than 1000 counted repetitions" .name }}
   {{- end }}
 {{- end }}
 {{- if and (eq .Values.target "envoy-gateway") (not .Values.envoyGateway.backstop) }}
   {{- $gap = "set `envoyGateway.backstop`" }}
 {{- end }}
 {{- if include "idempotency.isEnforcing" . }}{{ $gap }}{{ end }}
+{{- end }}
+
+{{/*
+Takes a regex. Empty if Envoy may reject it, and with it the whole listener. Go's syntax is that of Envoy's RE2, which lacks some of
+Rust's word boundaries. Istio also limits the size of the compiled program.
+*/}}
+{{- define "idempotency.fitsEnvoy" -}}
+{{- $repetitions := 0 }}
+{{- range regexFindAll "[0-9]+,?}" . -1 }}
+  {{- $repetitions = add $repetitions (trimAll ",}" .) }}
+{{- end }}
+{{- if and (regexMatch (printf "(?:%s)|" .) "") (not (regexMatch `\\[<>]|\\b[{]` .)) (le $repetitions 2000) }}true{{ end }}
 {{- end }}
 
 {{- define "idempotency.isEnforcing" -}}

@@ -5,52 +5,25 @@ A working filter leaves its log line on each covered request, and on each that h
 these principals must match no more than the rules do. With one, they also take other spellings of a host or a path.
 */}}
 
-{{/* The rules with their defaults, as JSON. */}}
-{{- define "idempotency.coverageRules" -}}
-{{- $config := include "idempotency.filter" . | fromJson }}
-{{- $rules := list }}
-{{- range $config.rules }}
-  {{- $rule := mergeOverwrite (deepCopy $config.defaults) . }}
-  {{- $match := .match | default dict }}
-  {{- $sources := list }}
-  {{- range dig "key" "from" list $rule | default (list (dict "header" ($rule.header | default "Idempotency-Key"))) }}
-    {{- $sources = concat $sources (.all | default (list .)) }}
-  {{- end }}
-  {{- $headers := list }}
-  {{- range $sources }}
-    {{- $headers = append $headers .header }}
-  {{- end }}
-  {{- $rules = append $rules (dict
-    "name" (toString .name)
-    "mode" (dig "mode" "enforce" $rule | toString | replace "false" "off")
-    "methods" ($match.methods | default (list "POST" "PATCH"))
-    "hosts" $match.hosts
-    "path" ($match.path | default dict)
-    "keyHeaders" (compact $headers | uniq)
-    "passesWithoutHeader" (and (eq (toString $rule.missing_key) "pass") (not (has nil $headers)))
-    "passesGrpc" (eq (toString $rule.grpc) "pass")
-    "passesUpgrade" (eq (toString $rule.upgrade) "pass")) }}
-{{- end }}
-{{- toJson $rules }}
-{{- end }}
-
 {{/* Takes the root. As in the filter, a route's metadata decides, or else the first rule that matches. */}}
 {{- define "idempotency.covered" -}}
 {{- $covered := list }}
 {{- $exempt := list }}
 {{- $exemptByName := list }}
-{{- range include "idempotency.coverageRules" . | fromJsonArray }}
-  {{- $method := include "idempotency.methodOfRule" . }}
-  {{- $host := include "idempotency.hostOfRule" . }}
-  {{- $path := include "idempotency.pathAsSent" . }}
-  {{- $isNamed := include "idempotency.routeSays" (list "rule" (dict "string_match" (dict "exact" .name))) }}
-  {{- with include "idempotency.passes" . }}
-    {{- $exempt = append $exempt (include "idempotency.all" (list $method $host $path .)) }}
-    {{- $exemptByName = append $exemptByName (include "idempotency.all" (list $isNamed .)) }}
-  {{- end }}
+{{- range include "idempotency.ruleGroups" . | fromJsonArray }}
+  {{- $matches := list (include "idempotency.hasMethod" .methods) (include "idempotency.hasHost" .hosts) (include "idempotency.pathAsSent" .) }}
+  {{- $passes := include "idempotency.passes" . }}
   {{- if eq .mode "enforce" }}
-    {{- $covered = append $covered (include "idempotency.all" (list $method $host $path (include "idempotency.none" $exempt))) }}
+    {{- $covered = append $covered (include "idempotency.all" (append $matches (include "idempotency.none" (append $exempt $passes)))) }}
     {{- $covered = append $covered (include "idempotency.coveredRespelt" .) }}
+  {{- end }}
+  {{- if $passes }}
+    {{- $names := list }}
+    {{- range .names }}
+      {{- $names = append $names (include "idempotency.routeSays" (list "rule" (dict "string_match" (dict "exact" .)))) }}
+    {{- end }}
+    {{- $exempt = append $exempt (include "idempotency.all" (append $matches $passes)) }}
+    {{- $exemptByName = append $exemptByName (include "idempotency.all" (list (include "idempotency.any" $names) $passes)) }}
   {{- end }}
 {{- end }}
 {{- $byMatch := include "idempotency.any" $covered }}
@@ -70,26 +43,22 @@ these principals must match no more than the rules do. With one, they also take 
 {{- end }}
 
 {{/*
-Takes a rule. The requests with a key whose host or path a service may read as the rule's. No exemption counts for them, since
+Takes a group. The requests with a key whose host or path a service may read as one of its own. No exemption counts for them, since
 `/open/../payments` only begins like one.
 */}}
 {{- define "idempotency.coveredRespelt" -}}
 {{- $unclearHost := include "idempotency.headerMatches" (list ":authority" `.*[@,/\\?#% ].*|[^\[]*:.*[^0-9].*|\.?(:[0-9]*)?`) }}
-{{- $unclearPath := include "idempotency.pathMatches" `.*([%;\\]|/[/.]).*` }}
-{{- $parts := list (include "idempotency.hasHeader" .keyHeaders) (include "idempotency.methodOfRule" .) }}
+{{- $unclearPath := include "idempotency.pathMatches" `.*([%;\\]|//|/\.\.?(/|$)).*` }}
+{{- $parts := list (include "idempotency.hasHeader" .keyHeaders) (include "idempotency.hasMethod" .methods) }}
 {{- $parts = append $parts (include "idempotency.any" (list $unclearHost $unclearPath)) }}
-{{- with include "idempotency.hostOfRule" . }}
+{{- with include "idempotency.hasHost" .hosts }}
   {{- $parts = append $parts (include "idempotency.any" (list . $unclearHost)) }}
 {{- end }}
-{{- if .path.regex }}
-  {{- $parts = append $parts (include "idempotency.any" (list (include "idempotency.pathAsSent" .) $unclearPath)) }}
-{{- else if .path }}
-  {{- $parts = append $parts (include "idempotency.pathRespelt" .path) }}
-{{- end }}
+{{- $parts = append $parts (include "idempotency.pathRespelt" .paths) }}
 {{- if .keyHeaders }}{{ include "idempotency.all" $parts }}{{ end }}
 {{- end }}
 
-{{/* Takes a rule. Those of its requests that it lets pass without a claim. Empty if there are none. */}}
+{{/* Takes a group. Those of its requests that it lets pass without a claim. Empty if there are none. */}}
 {{- define "idempotency.passes" -}}
 {{- $ways := list }}
 {{- if ne .mode "enforce" }}
@@ -108,41 +77,40 @@ Takes a rule. The requests with a key whose host or path a service may read as t
 {{- include "idempotency.any" $ways }}
 {{- end }}
 
-{{- define "idempotency.methodOfRule" -}}
+{{- define "idempotency.hasMethod" -}}
 {{- $methods := list }}
-{{- range .methods }}
+{{- range . }}
   {{- $methods = append $methods (regexQuoteMeta .) }}
 {{- end }}
 {{- include "idempotency.headerMatches" (list ":method" (join "|" $methods)) }}
 {{- end }}
 
 {{/* Empty for all hosts. */}}
-{{- define "idempotency.hostOfRule" -}}
+{{- define "idempotency.hasHost" -}}
 {{- $names := list }}
-{{- range .hosts }}
+{{- range . }}
   {{- $names = append $names (trimSuffix "." . | regexQuoteMeta | replace `\*` ".+") }}
 {{- end }}
-{{- if and $names (not (has "*" .hosts)) }}
+{{- if and $names (not (has "*" .)) }}
   {{- include "idempotency.headerMatches" (list ":authority" (printf `(%s)\.?(:[0-9]*)?` (join "|" $names))) }}
 {{- end }}
 {{- end }}
 
-{{/* Takes a rule. Unless it is off, it ignores case and a final slash. Empty for all paths. */}}
+{{/* Takes a group. Unless it is off, it ignores case and a final slash. */}}
 {{- define "idempotency.pathAsSent" -}}
-{{- $path := .path }}
 {{- $isLenient := ne .mode "off" }}
 {{- $matchers := list }}
-{{- if and $path.regex $isLenient }}
-  {{- $regex := printf "(?i:%s%s)/?" $path.regex (ternary "{0,1}" "" (hasSuffix "/" $path.regex)) }}
-  {{- $matchers = list (dict "safe_regex" (dict "regex" $regex)) }}
-{{- else if $path.regex }}
-  {{- $matchers = list (dict "safe_regex" (dict "regex" $path.regex)) }}
-{{- else if $path }}
-  {{- $text := $path.exact | default $path.prefix }}
-  {{- $matchers = list (merge (dict "ignore_case" $isLenient) $path) }}
-  {{- if and $isLenient (or $path.exact (hasSuffix "/" $text)) (ne $text "/") }}
-    {{- $other := ternary (trimSuffix "/" $text) (print $text "/") (hasSuffix "/" $text) }}
-    {{- $matchers = append $matchers (dict "exact" $other "ignore_case" true) }}
+{{- range .paths }}
+  {{- if .regex }}
+    {{- $lenient := printf "(?i:%s%s)/?" .regex (ternary "{0,1}" "" (hasSuffix "/" .regex)) }}
+    {{- $matchers = append $matchers (dict "safe_regex" (dict "regex" (ternary $lenient .regex $isLenient))) }}
+  {{- else }}
+    {{- $text := .exact | default .prefix }}
+    {{- $matchers = append $matchers (merge (dict "ignore_case" $isLenient) .) }}
+    {{- if and $isLenient (or .exact (hasSuffix "/" $text)) (ne $text "/") }}
+      {{- $other := ternary (trimSuffix "/" $text) (print $text "/") (hasSuffix "/" $text) }}
+      {{- $matchers = append $matchers (dict "exact" $other "ignore_case" true) }}
+    {{- end }}
   {{- end }}
 {{- end }}
 {{- $principals := list }}
@@ -152,23 +120,21 @@ Takes a rule. The requests with a key whose host or path a service may read as t
 {{- include "idempotency.any" $principals }}
 {{- end }}
 
-{{/* Takes a rule's exact path or prefix. Also its spellings with escapes, parameters or further slashes, and each path with `..`. */}}
+{{/* Takes paths of rules. Each path with `..`, and each that begins like one of them, with any escapes, parameters or further slashes. */}}
 {{- define "idempotency.pathRespelt" -}}
 {{- $dot := `(\.|%(25)*2e)` }}
 {{- $slash := printf `(%s?(;[^/]*)?([/\\]|%%(25)*(2f|5c)))` $dot }}
-{{- $text := .exact | default .prefix }}
-{{- $spelt := "" }}
-{{- range trimSuffix "/" $text | splitList "" }}
-  {{- $escapes := list (lower . | printf "%x") (upper . | printf "%x") | uniq | join "|" }}
-  {{- $spelt = print $spelt (ternary (print $slash "+") (printf "(%s|%%(25)*(%s))" (regexQuoteMeta .) $escapes) (eq . "/")) }}
+{{- $principals := list (include "idempotency.pathMatches" (printf `.*%s%s{2}(;.*|%s.*)?` $slash $dot $slash)) }}
+{{- range . }}
+  {{- $beginning := (include "idempotency.pathMatch" . | fromJson).path | regexFind "^[a-z0-9/_.-]{0,16}" | trimSuffix "/" }}
+  {{- $spelt := "" }}
+  {{- range splitList "" $beginning }}
+    {{- $escapes := list (printf "%x" .) (upper . | printf "%x") | uniq | join "|" }}
+    {{- $spelt = print $spelt (ternary (print $slash "+") (printf "(%s|%%(25)*(%s))" (regexQuoteMeta .) $escapes) (eq . "/")) }}
+  {{- end }}
+  {{- $principals = append $principals (include "idempotency.pathMatches" (print $spelt ".*")) }}
 {{- end }}
-{{- $end := ".*" }}
-{{- if .exact }}
-  {{- $end = printf "(%s+%s?)?(;[^/]*)?" $slash $dot }}
-{{- else if hasSuffix "/" $text }}
-  {{- $end = printf "(;.*|%s.*)?" $slash }}
-{{- end }}
-{{- include "idempotency.pathMatches" (printf `%s%s|.*%s%s{2}(;.*|%s.*)?` $spelt $end $slash $dot $slash) }}
+{{- include "idempotency.any" (uniq $principals) }}
 {{- end }}
 
 {{/* Takes a regex for the whole path without its query, in any case. */}}
