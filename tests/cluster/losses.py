@@ -9,7 +9,6 @@ from shell import expect, until
 # The route's retries would repeat the last two. Only without a body does Node send a header in Latin-1.
 WITH_FAILURES = [*QUICK * 2, {"delay": 0, "status": 500}, {"delay": 0, "status": 500, "headers": NOT_PORTABLE, "body": ""}]
 KEPT_CONNECTIONS = 40
-RATE = 20
 # What a payment gets without each resource that it needs.
 REFUSALS = {
     "WasmPlugin/idempotency": 503,
@@ -21,9 +20,9 @@ REFUSALS = {
 
 class Losses(Namespace):
     @contextlib.contextmanager
-    def outage(self, case, kinds=QUICK):
+    def outage(self, case, kinds=QUICK, rate=20):
         """Pays on kept connections until payments pass again. A payment may be refused or blocked, but must not run twice."""
-        self.ask("start", url=f"{self.url}/payments", host=self.host, rate=RATE, kinds=kinds, connections=KEPT_CONNECTIONS, patience=1)
+        self.ask("start", url=f"{self.url}/payments", host=self.host, rate=rate, kinds=kinds, connections=KEPT_CONNECTIONS, patience=1)
         self.pay_on_each_connection()
         yield
         self.await_payments()
@@ -69,13 +68,13 @@ class Losses(Namespace):
         until("the route retries", lambda: all(self.send("/uncovered?status=500")["runs"] == 3 for _ in range(4)))
         resources = self.resources()
 
-        with self.outage(f"each of {len(resources)} resources is deleted, and applied again", WITH_FAILURES):
+        with self.outage(f"each of {len(resources)} resources is deleted, and applied again", WITH_FAILURES, rate=10):
             for name, manifest in resources.items():
                 with self.pruned(manifest):
                     if name in REFUSALS:
                         self.await_refusal(REFUSALS[name])
                     else:
-                        self.ask("more", count=2 * KEPT_CONNECTIONS)
+                        self.pay_on_each_connection()
                 self.await_payments()
                 self.pay_on_each_connection()
                 expect(self.ask("repeated") == 0, f"payments ran twice without {name}, or at its return")

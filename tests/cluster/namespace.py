@@ -3,6 +3,7 @@
 import contextlib
 import json
 import re
+import select
 import shlex
 import uuid
 
@@ -35,6 +36,7 @@ class Namespace:
         self.names[r"-command:\S+"] = f"-command@{settings.command}"
         self.names[r"/envoy-idempotency:\S+"] = f"/envoy-idempotency@{settings.module}"
         self.url = ""
+        self.client = None
 
     def guide(self, name, page=None, commit=None):
         text = block(page or self.page, name, commit)
@@ -61,10 +63,17 @@ class Namespace:
         self.run("kubectl wait --for condition=Available --timeout 5m deployments --all")
 
     def delete(self):
+        self.client.communicate()
         self.run(f"kubectl delete namespace {self.namespace} --wait=false")
 
     def ask(self, command, **arguments):
-        return json.loads(self.run(f"kubectl exec deployment/client -c client -- node /shop/client.js {command} {shlex.quote(json.dumps(arguments))}"))
+        """One `kubectl exec` carries all commands. One for each would take more of a small node than the payments do."""
+        self.client = self.client or self.shell.start("kubectl exec -i deployment/client -c client -- node /shop/client.js relay")
+        print(json.dumps([command, arguments]), file=self.client.stdin, flush=True)
+        expect(select.select([self.client.stdout], [], [], 900)[0], f"the client doesn't answer {command}")
+        answer = self.client.stdout.readline()
+        expect(answer, f"the client has ended during {command}")
+        return json.loads(answer)
 
     def send(self, path="/payments", url=None, key=None, host=None, **more):
         """On a busy node the store can time out. Nothing has run then, so the client tries again with the same key."""

@@ -72,5 +72,8 @@ class Shell:
         expect(ended.returncode == 0, f"{script}\n{ended.stdout}{ended.stderr}")
         return ended.stdout
 
+    def start(self, script):
+        return subprocess.Popen(["bash", "-c", script], cwd=self.folder, env=self.env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+
     def apply(self, manifests):
         self.run("kubectl apply -f -", manifests)

@@ -1,12 +1,15 @@
 // The ledger of executions, and clients that retry as an SDK does. The test controls both on port 9090.
 const { randomUUID } = require("node:crypto");
+const { once } = require("node:events");
 const http = require("node:http");
 const http2 = require("node:http2");
 const https = require("node:https");
+const readline = require("node:readline");
 const { json, text } = require("node:stream/consumers");
 const { setTimeout: sleep } = require("node:timers/promises");
 
 const RETRIED = [0, 409, 500, 502, 503, 504];
+const COMMANDS_PER_SECOND = 5;
 const ledger = new Map();
 const runs = (key) => ledger.get(key)?.size ?? 0;
 const spans = [];
@@ -126,9 +129,18 @@ const commands = {
   },
 };
 
-const [command, argument] = process.argv.slice(2);
-if (command) {
-  http.request(`http://127.0.0.1:9090/${command}`, { method: "POST", agent: false }, (response) => response.pipe(process.stdout)).end(argument);
+// Passes on the command of each line, and prints its answer. At this pace, a row of equal answers outlasts an update of the proxies.
+async function relay() {
+  for await (const line of readline.createInterface({ input: process.stdin })) {
+    const [command, argument] = JSON.parse(line);
+    const request = http.request(`http://127.0.0.1:9090/${command}`, { method: "POST", agent: false }).end(JSON.stringify(argument));
+    const [[response]] = await Promise.all([once(request, "response"), sleep(1000 / COMMANDS_PER_SECOND)]);
+    process.stdout.write(`${await text(response)}\n`);
+  }
+}
+
+if (process.argv[2] === "relay") {
+  relay();
 } else {
   const serve = async (request, response) => response.end(JSON.stringify(await commands[request.url.slice(1)](await json(request))));
   http.createServer((request, response) => serve(request, response).catch(() => response.destroy())).listen(9090, "0.0.0.0");
