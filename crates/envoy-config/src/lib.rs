@@ -22,6 +22,7 @@ mod limits;
 pub mod recipe;
 pub mod recipe_rule;
 pub mod run;
+mod scope;
 mod shipped;
 pub mod snippet;
 pub mod starter;
@@ -29,4 +30,5 @@ pub mod timeouts;
 
 pub use blocks::{capabilities, framing, lua_filter, lua_source};
 pub use limits::{ROUTE_SECONDS, buffer_limit, client_limit, largest_body, route_timeout};
+pub use scope::scope_parts;
 pub use shipped::shipped;

@@ -1,12 +1,12 @@
 //! Warns where the result protects less than it could, although `validate` accepts it.
 
+use envoy_config::scope_parts;
 use idempotency::config::{Config, OnAbandoned, Rule, ScopePart};
 use idempotency_lint::envoy::{ConnectionManager, RouteTable};
 use idempotency_lint::meaning::{Change, Effects};
 use idempotency_manifest::Manifest;
 use idempotency_manifest::edit::Part;
 
-use crate::chain::scope_parts;
 use crate::diagnostic::Diagnostic;
 use crate::warnings::{Harm, Warnings};
 

@@ -1,6 +1,8 @@
 //! The request headers that a rule reads.
 
-use idempotency::config::{KeyPart, Rule, Scope, ScopePart};
+use idempotency::config::{KeyPart, Rule, ScopePart};
+
+use crate::scope_parts;
 
 /// Whether the name has only letters, digits, `-` and `_`, so that a template needn't escape it.
 pub(super) fn is_plain_name(name: &str) -> bool {
@@ -27,12 +29,4 @@ pub(super) fn header_names(rule: &Rule) -> Vec<&str> {
     names.push(&rule.header);
     names.extend(rule.fingerprint.headers.iter().map(String::as_str));
     names
-}
-
-pub(super) fn scope_parts(rule: &Rule) -> &[ScopePart] {
-    if let Scope::Parts(parts) = &rule.scope {
-        parts
-    } else {
-        &[]
-    }
 }

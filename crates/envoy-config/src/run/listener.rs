@@ -8,10 +8,11 @@ use idempotency::config::{Config, ScopePart};
 use ipnet::IpNet;
 
 use super::Run;
-use super::headers::{header_names, is_plain_name, scope_parts};
+use super::headers::{header_names, is_plain_name};
 use super::routes::{self, EXECUTION, INGRESS, NO_HOST};
 use crate::blocks::{Execution, HttpFilter, LogFormat, Routes, Scalar, Seconds, Socket};
 use crate::limits::{MAX_HEADERS, buffer_limit};
+use crate::scope_parts;
 
 const LOOPBACK: [&str; 2] = ["127.0.0.0/8", "::1/128"];
 

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use envoy_config::scope_parts;
 use idempotency::config::{AuthorityPart, Config, ScopePart};
 use idempotency_manifest::Node;
 
-use super::rule::{key_headers, scope_parts};
+use super::rule::key_headers;
 use super::site::Site;
 use crate::codes::Code;
 use crate::meaning::{Area, Change, Effects};

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use envoy_config::scope_parts;
 use idempotency::config::{
     FingerprintSpec, KeyFormat, KeyPart, KeySource, KeySyntax, MissingKey, Mode, OnAbandoned,
-    OnFailure, Rule, Scope, ScopePart, Unprotectable,
+    OnFailure, Rule, ScopePart, Unprotectable,
 };
 use idempotency::request::key_sources::places;
 
@@ -396,13 +397,6 @@ fn narrower_limit(old: &Rule, setting: &'static str, result: &str) -> Change {
             describe_life(old)
         ),
     )
-}
-
-pub(super) fn scope_parts(rule: &Rule) -> &[ScopePart] {
-    match &rule.scope {
-        Scope::Shared => &[],
-        Scope::Parts(parts) => parts,
-    }
 }
 
 /// Where a rule reads its key: `key.from`, or else its header.
