@@ -10,18 +10,21 @@ use idempotency_options::{
 };
 
 #[derive(Default)]
-pub struct RunLoader {
+pub struct RunLoader<'a> {
     /// The store of the command's flags, which replaces that of a file.
     store: StoreArgs,
+    /// The settings of a file without `run`; `None` unless a flag names a store.
+    flag_settings: Option<&'a Settings>,
     /// About the flags and the environment, not about a file.
     pub warnings: BTreeSet<ConfigWarning>,
     /// Whether any file was a bare plugin configuration.
     pub is_used: bool,
 }
 
-impl RunLoader {
-    pub fn with_store(store: StoreArgs) -> Self {
+impl<'a> RunLoader<'a> {
+    pub fn with_store(store: StoreArgs, flag_settings: &'a Settings) -> Self {
         Self {
+            flag_settings: store.is_named().then_some(flag_settings),
             store,
             ..Self::default()
         }
@@ -31,20 +34,20 @@ impl RunLoader {
     pub fn complete(&mut self, file: &File, plugin: &Plugin) -> Option<LoadedConfig> {
         self.is_used = true;
 
-        let settings = match RunSection::read(plugin, &file.name) {
-            Ok(None) if !self.store.is_named() => return None,
-            Ok(None) => Settings::resolve(&Given::from(&self.store), None, Client::Envoy)
-                .map_err(|InputError(why)| vec![InvalidOption::new("store", why).in_file()]),
-            Ok(Some(run)) => settings_under_run(&run, plugin, &self.store),
+        let loaded = match RunSection::read(plugin, &file.name) {
+            Ok(None) => self.load(plugin, self.flag_settings?),
+            Ok(Some(run)) => settings_under_run(&run, plugin, &self.store)
+                .and_then(|settings| self.load(plugin, &settings)),
             Err(errors) => Err(errors),
         };
+        Some(loaded)
+    }
 
-        Some(settings.and_then(|settings| {
-            self.warnings.extend(settings.warnings.iter().cloned());
-            settings
-                .check_for_run(plugin)
-                .map(|Completed { json, warnings, .. }| (json, warnings))
-        }))
+    fn load(&mut self, plugin: &Plugin, settings: &Settings) -> LoadedConfig {
+        self.warnings.extend(settings.warnings.iter().cloned());
+
+        let Completed { json, warnings, .. } = settings.check_for_run(plugin)?;
+        Ok((json, warnings))
     }
 }
 

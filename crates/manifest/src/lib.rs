@@ -61,6 +61,7 @@ pub use kind::FileKind;
 pub use load::{Loaded, load, plain_json};
 pub use mesh::{backend_prefix, filter_name, namespace, operations};
 pub use node::{Node, spells_field};
+pub use parse::is_json;
 pub use placed::Placed;
 pub use plugin::Plugin;
 pub use set::{Group, Set};

@@ -105,7 +105,7 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
         compare_run_stores: (!store.is_named()).then_some(crate::run_store::compare),
     };
 
-    let mut loader = RunLoader::with_store(store);
+    let mut loader = RunLoader::with_store(store, &flag_settings);
     let validation = validate_with(&options, &mut |file, plugin| loader.complete(file, plugin))?;
 
     // These warnings are about the command line, so they are no findings that could fail a check of the file.

@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use idempotency_manifest::edit::Document;
-use serde::de::IgnoredAny;
+use idempotency_manifest::is_json;
 use serde_json::{Map, Value};
 
 use super::args::Args;
@@ -66,7 +66,7 @@ impl<'a> Delivery<'a> {
         let wants_json = file
             .and_then(Path::extension)
             .is_some_and(|end| end == "json");
-        let text = if serde_json::from_str::<IgnoredAny>(generated).is_ok() {
+        let text = if is_json(generated) {
             generated.to_owned()
         } else if wants_json {
             let document =
