@@ -218,7 +218,7 @@ impl Part {
         let mut part = self;
         for step in path.split(['.', '[']) {
             part = match step.strip_suffix(']') {
-                Some(index) => part.items_mut().into_iter().nth(index.parse().ok()?)?,
+                Some(index) => part.item_mut(index.parse().ok()?)?,
                 None => part.get_mut(step)?,
             };
         }
@@ -280,6 +280,32 @@ impl Part {
                 .collect(),
             Content::Scalar(_) if self.is_null() => Vec::new(),
             Content::Scalar(_) | Content::Map(_) => vec![self],
+        }
+    }
+
+    /// Finds one of [`Self::items_mut`] without listing them all.
+    fn item_mut(&mut self, mut index: usize) -> Option<&mut Self> {
+        match self.content {
+            Content::List(ref mut items) => {
+                for item in items {
+                    let count = item.item_count();
+                    if index < count {
+                        return item.item_mut(index);
+                    }
+                    index -= count;
+                }
+                None
+            }
+            Content::Scalar(_) | Content::Map(_) => (index < self.item_count()).then_some(self),
+        }
+    }
+
+    /// The length of [`Self::items_mut`].
+    fn item_count(&self) -> usize {
+        match &self.content {
+            Content::List(items) => items.iter().map(Self::item_count).sum(),
+            Content::Scalar(_) if self.is_null() => 0,
+            Content::Scalar(_) | Content::Map(_) => 1,
         }
     }
 
@@ -363,7 +389,7 @@ impl Part {
             }
 
             // An item that is a list itself counts as its items.
-            let count = earlier.items_mut().len();
+            let count = earlier.item_count();
             if index < count {
                 return earlier.insert_item(index, item);
             }
