@@ -10,6 +10,7 @@ pub mod combinations;
 pub mod outline;
 pub mod overlap;
 pub mod path_set;
+pub mod route_index;
 pub mod route_match;
 pub mod route_table;
 pub mod search;

@@ -24,13 +24,14 @@ pub struct VisitedRoute<'w, 'm> {
 }
 
 /// The indexes in `virtual_hosts[host].routes[route]`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RoutePosition {
     pub host: usize,
     pub route: usize,
 }
 
 struct VisitedHost<'w, 'm> {
+    position: usize,
     hosts: Hosts,
     /// The domains of the whole table.
     domains: &'w HashSet<String>,
@@ -78,6 +79,7 @@ fn walk_with<'m>(
     for (host_index, (host_path, virtual_host)) in table.hosts_with_paths().enumerate() {
         let listed_routes = virtual_host.routes().count();
         let mut host = VisitedHost {
+            position: host_index,
             hosts: Hosts::new(virtual_host.domains()),
             domains: &domains,
             earlier: Vec::new(),
@@ -139,6 +141,12 @@ impl<'w, 'm> VisitedRoute<'w, 'm> {
 
     pub fn host(&self) -> VirtualHost<'m> {
         self.levels[1].into()
+    }
+
+    /// The index of the virtual host in [`RouteTable::hosts_with_paths`]. A copy has that of its
+    /// original.
+    pub(crate) const fn host_index(&self) -> usize {
+        self.host.position
     }
 
     pub fn table(&self) -> RouteTable<'m> {

@@ -3,17 +3,16 @@
 //! The filter sees the client's path. If a route rewrites `/api/` to `/`, then `/api/payments` and
 //! `/payments` are one path for the service, and a rule for one of them misses the other.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 
 use idempotency::config::{Config, PathMatcher, Rule};
 use idempotency_manifest::Manifest;
-use regex_lite::Regex;
 
 use crate::codes::Code;
 use crate::model::envoy::path_rewrite::PathRewrite;
 use crate::model::envoy::{Cluster, ConnectionManager, Route};
-use crate::model::rewrite::regex_beginning;
 use crate::paths::path_set::PathSet;
+use crate::paths::route_index::{RouteIndex, matched_path, takes};
 use crate::paths::route_table::{self, VisitedRoute};
 use crate::report::Report;
 
@@ -31,6 +30,7 @@ pub fn check(
             continue;
         }
 
+        let mut indexes = HashMap::new();
         route_table::walk(&table.node, config, |visited| {
             let route = visited.route();
             let has_own_rule = route.is_off() || route.named_rule().is_some();
@@ -38,8 +38,11 @@ pub fn check(
                 return;
             }
 
+            let host_routes = indexes
+                .entry(visited.host_index())
+                .or_insert_with(|| RouteIndex::new(visited.host()));
             for rule in config.active_rules() {
-                if let Some(path) = uncovered_path(manifest, visited, rule, config) {
+                if let Some(path) = uncovered_path(manifest, visited, host_routes, rule, config) {
                     report.warn(
                         Code::Bypassed,
                         (&format!("{}{}", table.path, visited.path), route.span()),
@@ -61,6 +64,7 @@ pub fn check(
 fn uncovered_path(
     manifest: &Manifest,
     visited: &VisitedRoute<'_, '_>,
+    host_routes: &RouteIndex<'_>,
     rule: &Rule,
     config: &Config,
 ) -> Option<String> {
@@ -76,7 +80,7 @@ fn uncovered_path(
         return None;
     }
 
-    let at_service = match first_route(visited, covered) {
+    let at_service = match host_routes.first_taking(covered) {
         Some((_, route)) if !may_share_service(manifest, route, visited.route()) => return None,
         Some((_, route)) => rewritten(route, covered)?,
         None => covered.clone(),
@@ -88,7 +92,8 @@ fn uncovered_path(
         .rules
         .iter()
         .any(|rule| PathSet::from_rule(&rule.matcher.path).contains(&path) != Some(false));
-    let is_taken_earlier = first_route(visited, &path)
+    let is_taken_earlier = host_routes
+        .first_taking(&path)
         .zip(visited.position)
         .is_some_and(|((index, _), position)| index < position.route);
 
@@ -134,14 +139,6 @@ fn clusters(route: Route<'_>) -> impl Iterator<Item = &str> {
         .flat_map(|action| action.clusters())
 }
 
-/// The first route of the virtual host that takes all requests with this path, and its index.
-fn first_route<'m>(visited: &VisitedRoute<'_, 'm>, path: &str) -> Option<(usize, Route<'m>)> {
-    visited.host().routes().enumerate().find(|(_, route)| {
-        let condition = route.condition();
-        takes(*route, path) && condition.headers().next().is_none() && !condition.tests_query()
-    })
-}
-
 /// The path that the service gets, if the file shows it.
 fn rewritten(route: Route<'_>, path: &str) -> Option<String> {
     match path_rewrite(route) {
@@ -160,34 +157,6 @@ fn rewritten(route: Route<'_>, path: &str) -> Option<String> {
         }) => Some(pattern.replace_all(path, substitution).into_owned()),
         Some(PathRewrite::Opaque(_)) => None,
     }
-}
-
-fn takes(route: Route<'_>, path: &str) -> bool {
-    let condition = route.condition();
-    if let Some(pattern) = condition.regex() {
-        return Regex::new(&format!("^(?:{pattern})$")).is_ok_and(|regex| regex.is_match(path));
-    }
-
-    let Some(rest) = matched_path(route).and_then(|matched| path.strip_prefix(matched)) else {
-        return false;
-    };
-
-    rest.is_empty()
-        || condition.prefix().is_some()
-        || (condition.segment_prefix().is_some() && rest.starts_with('/'))
-}
-
-/// The text with which each path of the route begins, and that its `prefix_rewrite` replaces.
-fn matched_path(route: Route<'_>) -> Option<&str> {
-    let condition = route.condition();
-    let template = condition.path_template();
-
-    condition
-        .prefix()
-        .or(condition.segment_prefix())
-        .or(condition.exact_path())
-        .or(condition.regex().map(regex_beginning))
-        .or(template.and_then(|template| template.split(['{', '*']).next()))
 }
 
 fn path_rewrite(route: Route<'_>) -> Option<PathRewrite<'_>> {
