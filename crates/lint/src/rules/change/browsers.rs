@@ -7,7 +7,7 @@ use idempotency_manifest::{Manifest, Node};
 use super::rule::key_headers;
 use super::site::Site;
 use crate::codes::Code;
-use crate::model::envoy::{ConnectionManager, find_all};
+use crate::model::envoy::{ConnectionManager, find_all, is_cors_policy};
 use crate::report::Report;
 
 /// Warns if a CORS policy of `manager` refuses the header of a key, which all of the old one allow.
@@ -50,10 +50,7 @@ pub fn compare(
 }
 
 fn as_policy(node: &Node) -> Option<&Node> {
-    let is_policy =
-        node.get("allow_headers").is_some() || node.get("allow_origin_string_match").is_some();
-
-    is_policy.then_some(node)
+    is_cors_policy(node, "allow_headers").then_some(node)
 }
 
 fn allows(policy: &Node, header: &str) -> bool {
