@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use envoy_config::blocks::{Pinning, Tracing};
+use envoy_config::scope_parts;
 use envoy_config::snippet::Entries;
-use idempotency::config::{Config, Rule, Scope, ScopePart};
+use idempotency::config::{Config, Rule, ScopePart};
 use idempotency_lint::envoy::{ConnectionManager, HttpFilter};
 use idempotency_lint::meaning::is_movable_limit;
 use idempotency_manifest::InputError;
@@ -13,6 +14,7 @@ use serde_json::{Map, Value, json};
 
 use crate::detachment::{Inputs, has_room_for_condition};
 use crate::diagnostic::{Diagnostic, Error, require_editable};
+use crate::execution::ListenerIndex;
 use crate::settings;
 
 pub const FILTERS: &str = "http_filters";
@@ -66,9 +68,8 @@ fn is_limit(filter: &HttpFilter<'_>) -> bool {
 
 /// What the filter needs for the detached requests of one manager.
 pub struct Detached {
-    /// The cluster that leads to the manager's execution listener, once that has its name.
-    pub cluster: Option<String>,
-    /// Whether only the requests of marked routes go there.
+    pub listener: ListenerIndex,
+    /// Whether only the requests of marked routes go to that listener.
     pub asks_for_mark: bool,
     /// The filters that pass on a request's context, if that listener has pinned routes.
     pub context_filters: Vec<Part>,
@@ -76,13 +77,15 @@ pub struct Detached {
 }
 
 /// Inserts the filter's entries at `position`, and around them those that detached requests need.
+/// `execute_cluster` leads to their execution listener.
 pub fn insert(
     manager: &mut Part,
     position: usize,
     filter: Entries<'_>,
     detached: Option<&Detached>,
+    execute_cluster: Option<&str>,
 ) -> Result<(), Error> {
-    let json = plugin_json(filter, detached)?;
+    let json = plugin_json(filter, detached, execute_cluster)?;
     let own_entries = Entries {
         json: &json,
         ..filter
@@ -109,12 +112,16 @@ pub fn insert(
 }
 
 /// The plugin configuration, with the settings that lead to this manager's execution listener.
-fn plugin_json(filter: Entries<'_>, detached: Option<&Detached>) -> Result<String, InputError> {
+fn plugin_json(
+    filter: Entries<'_>,
+    detached: Option<&Detached>,
+    execute_cluster: Option<&str>,
+) -> Result<String, InputError> {
     let mut plugin: Map<String, Value> =
         serde_json::from_str(filter.json).map_err(|error| InputError(error.to_string()))?;
 
     if let Some(detached) = detached {
-        settings::set(&mut plugin, "execute_cluster", json!(detached.cluster));
+        settings::set(&mut plugin, "execute_cluster", json!(execute_cluster));
 
         let mut conditions = filter.config.execute_if.clone();
         if detached.asks_for_mark && !conditions.contains(&Pinning::condition()) {
@@ -219,15 +226,6 @@ fn claims(rule: &Rule) -> impl Iterator<Item = Claim<'_>> {
             metadata_key,
         })
     })
-}
-
-/// The parts of the rule's scope; empty for a scope that is no list of parts.
-pub fn scope_parts(rule: &Rule) -> &[ScopePart] {
-    if let Scope::Parts(parts) = &rule.scope {
-        parts
-    } else {
-        &[]
-    }
 }
 
 /// Exempts the filter's responses from `local_reply_config`, which would wrap the service's response as if it were an error of Envoy.

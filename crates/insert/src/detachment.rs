@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet};
 use envoy_config::snippet::has_direct_rule;
 use idempotency::config::{Config, Rule};
 use idempotency_lint::envoy::{ConnectionManager, HttpFilter, RouteTable};
-use idempotency_lint::meaning::{Difference, Hop, Routing};
+use idempotency_lint::meaning::{Difference, Hop, RouteChecker, Routing};
 use idempotency_lint::overlap::{Overlap, RuleSet};
 use idempotency_lint::route_table::{self, RoutePosition, VisitedRoute};
 use idempotency_manifest::{Manifest, Span};
@@ -16,11 +16,17 @@ use serde_json::Value;
 /// The decision for one connection manager.
 pub struct Detachment<'m> {
     pub hop: Hop<'m>,
-    /// The routes of which a pinned execution listener has copies.
-    pub pinned: Vec<RoutePosition>,
+    /// In the order of their positions.
+    pub pinned: Vec<PinnedRoute>,
     pub fallbacks: Vec<Fallback>,
     /// The names of `--vouch-for` that made a difference.
     pub used_vouches: Vec<String>,
+}
+
+/// A detached route of which the execution listener has a copy.
+pub struct PinnedRoute {
+    pub position: RoutePosition,
+    pub id: String,
 }
 
 /// Requests of detached rules that run inline.
@@ -98,7 +104,11 @@ impl<'m> Detachment<'m> {
     }
 
     pub fn is_detached(&self, position: RoutePosition) -> bool {
-        self.is_repeated() || self.pinned.contains(&position)
+        let pinned = self
+            .pinned
+            .binary_search_by_key(&position, |route| route.position);
+
+        self.is_repeated() || pinned.is_ok()
     }
 
     /// Gives each covered route to `pinned` or to `fallbacks`.
@@ -140,7 +150,9 @@ impl<'m> Detachment<'m> {
             let causes = self.without_vouched(route.differences, inputs.vouched);
 
             if causes.is_empty() {
-                self.pinned.extend(route.position);
+                let id = route.id;
+                let pinned = route.position.map(|position| PinnedRoute { position, id });
+                self.pinned.extend(pinned);
             } else {
                 self.fallbacks.push(Fallback {
                     route_line: Some(route.span.line),
@@ -234,6 +246,8 @@ fn covered_routes(hop: &Hop<'_>, config: &Config) -> Vec<CoveredRoute> {
 
     let mut routes = Vec::new();
     for table in hop.execution.possible_tables(hop.manifest) {
+        let checker = RouteChecker::new(hop, &table);
+
         route_table::walk(&table.node, config, |visited| {
             let names: Vec<String> = config
                 .rules_through_listener()
@@ -255,7 +269,7 @@ fn covered_routes(hop: &Hop<'_>, config: &Config) -> Vec<CoveredRoute> {
                 settings: settings.to_json(),
                 is_forwarding: visited.route().action().is_some(),
                 rules: names,
-                differences: hop.route_differences(visited, &table.path),
+                differences: checker.differences(visited),
             });
         });
     }

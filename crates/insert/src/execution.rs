@@ -10,9 +10,9 @@ use crate::chain::FILTERS;
 use crate::detachment::Detachment;
 use crate::diagnostic::{Error, require_editable};
 use crate::metadata::field_or_empty;
-use crate::pinning::PinnedRoute;
+use crate::report::Report;
 use crate::routes::{Routes, TABLE};
-use crate::{Inserted, guard, pinning};
+use crate::{guard, pinning};
 
 const LOCAL_REPLIES: &str = "local_reply_config";
 /// The settings of a manager that act on the way to the service, or on what comes back from there.
@@ -130,14 +130,15 @@ impl Executions {
 
 impl ExecutionListener {
     /// Copies the `COPIED_SETTINGS`, the detached routes, and the filters behind the idempotency
-    /// filter. The manager's routes must have their marks, and no other change.
+    /// filter. The manager's routes must have their marks, and no other change. Only a listener
+    /// that chooses the route again has a `table_id`.
     pub fn from_manager(
         manager: &mut Part,
         detachment: &Detachment<'_>,
-        pinned: &[PinnedRoute],
+        table_id: Option<&str>,
         routes: &Routes,
         is_traced: bool,
-        result: &mut Inserted,
+        report: &mut Report,
     ) -> Result<Self, Error> {
         let original = detachment.hop.execution;
 
@@ -148,19 +149,19 @@ impl ExecutionListener {
 
         let mut filters = Vec::new();
         let mut pinned_table = None;
-        if detachment.is_repeated() {
-            settings.extend(copy_route_source(manager, routes, result)?);
+        if let Some(table_id) = table_id {
+            settings.extend(copy_route_source(manager, routes, report)?);
 
-            let table_id = original.table_id();
-            for filter in [TableIdFilter::Require(&table_id), TableIdFilter::Remove] {
+            for filter in [TableIdFilter::Require(table_id), TableIdFilter::Remove] {
                 filters.push(Part::parse(&filter.to_string())?);
             }
         } else {
+            let pinned = &detachment.pinned;
             let table = if pinned.is_empty() {
                 pinning::empty_table()?
             } else {
                 let marked = require_editable(manager.get(TABLE), original.span())?;
-                pinning::pinned_table(marked, pinned, routes, result)?
+                pinning::pinned_table(marked, pinned, routes, report)?
             };
             settings.push((TABLE, pinning::without_ids(&table, pinned)));
             pinned_table = Some(table);
@@ -240,11 +241,11 @@ fn copy_settings(manager: &Part, names: &[&'static str]) -> Vec<(&'static str, P
 fn copy_route_source(
     manager: &Part,
     routes: &Routes,
-    result: &mut Inserted,
+    report: &mut Report,
 ) -> Result<Vec<(&'static str, Part)>, Error> {
     let mut sources = copy_settings(manager, &ROUTE_SOURCES);
     if let Some((TABLE, table)) = sources.first_mut() {
-        routes.adapt_to_execution(table, result)?;
+        routes.adapt_to_execution(table, report)?;
     }
 
     Ok(sources)

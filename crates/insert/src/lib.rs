@@ -34,6 +34,7 @@ mod metadata;
 mod obsolete;
 mod pinning;
 mod protector;
+mod report;
 mod resources;
 mod route_plan;
 mod routes;
@@ -54,6 +55,7 @@ use self::detachment::{Detachment, Inputs};
 pub use self::diagnostic::{Diagnostic, Error};
 use self::execution::Executions;
 use self::protector::Protector;
+use self::report::Report;
 use self::warnings::{Harm, Warnings};
 
 /// What to add, and where.
@@ -94,9 +96,8 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         is_native: insertion.filter.is_native,
         vouched: insertion.vouched,
     };
-    let mut result = Inserted::default();
-    let mut warnings = Warnings::default();
-    let inline_rules = report_fallbacks(inputs, &managers, &mut warnings)?;
+    let mut report = Report::default();
+    let inline_rules = report_fallbacks(inputs, &managers, &mut report.warnings)?;
 
     let changed_plugin: Loaded;
     let mut filter = insertion.filter;
@@ -114,8 +115,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         inputs,
         filter,
         executions: Executions::default(),
-        result: &mut result,
-        warnings: &mut warnings,
+        report: &mut report,
     };
     let executions = protector.protect(&managers, &mut document.root)?;
     resources::add(
@@ -123,19 +123,21 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         &mut document.root,
         executions,
         insertion.store.as_ref(),
-        &mut result,
+        &mut report,
     )?;
 
+    let Report {
+        mut changes,
+        mut warnings,
+    } = report;
     let printed = document.print()?;
     for line in &printed.written_out {
-        result.changes.push(Diagnostic::at(
+        changes.push(Diagnostic::at(
             *line,
             "the alias is written out, because only one of its places changes",
         ));
     }
 
-    // The edits warn of what makes some requests fail, such as a shorter time limit.
-    warnings.add(Harm::Failures, result.warnings);
     advice::warn_of_rules(insertion.filter.config, filter.is_native, &mut warnings);
 
     let mut bypass_lines = Vec::new();
@@ -149,10 +151,10 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
     let discovered = advice::discovered_listeners_warning(&document.root);
     warnings.add(Harm::Unprotected, discovered);
 
-    diagnostic::sort_and_dedup(&mut result.changes);
+    diagnostic::sort_and_dedup(&mut changes);
     Ok(Inserted {
         text: printed.text,
-        changes: result.changes,
+        changes,
         warnings: warnings.into_sorted(),
     })
 }

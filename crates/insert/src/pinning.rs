@@ -1,48 +1,22 @@
-//! Pins the detached routes: gives each an ID, and builds the execution listener's table of their copies.
+//! Marks the detached routes with their IDs, and builds the execution listener's table of copies.
 
 use std::collections::HashSet;
 
 use envoy_config::blocks::Pinning;
-use idempotency_lint::envoy::{ConnectionManager, RouteCondition};
+use idempotency_lint::envoy::RouteCondition;
 use idempotency_lint::meaning::Hop;
-use idempotency_lint::route_table::RoutePosition;
 use idempotency_manifest::edit::{EditError, Part};
 use serde_json::json;
 
-use crate::Inserted;
+use crate::detachment::PinnedRoute;
 use crate::diagnostic::Error;
 use crate::metadata;
+use crate::report::Report;
 use crate::routes::Routes;
 
 const HOSTS: &str = "virtual_hosts";
 const ROUTES: &str = "routes";
 const WEIGHTED: &str = "weighted_clusters";
-
-/// A detached route of which the execution listener has a copy.
-pub struct PinnedRoute {
-    pub position: RoutePosition,
-    pub id: String,
-}
-
-/// Gives the manager's routes at these positions their IDs.
-pub fn identify(manager: ConnectionManager<'_>, positions: &[RoutePosition]) -> Vec<PinnedRoute> {
-    let table = manager.inline_routes();
-    let hosts: Vec<_> = table
-        .iter()
-        .flat_map(|table| table.virtual_hosts())
-        .collect();
-
-    let mut pinned = Vec::new();
-    for &position in positions {
-        if let Some(&host) = hosts.get(position.host)
-            && let Some(route) = host.routes().nth(position.route)
-        {
-            let id = manager.route_id(host, route);
-            pinned.push(PinnedRoute { position, id });
-        }
-    }
-    pinned
-}
 
 /// Marks the routes as detached, and lets the table remove the context from the requests that it forwards.
 pub fn mark_routes(table: &mut Part, pinned: &[PinnedRoute]) -> Result<(), EditError> {
@@ -77,7 +51,7 @@ pub fn pinned_table(
     marked: &Part,
     pinned: &[PinnedRoute],
     routes: &Routes,
-    result: &mut Inserted,
+    report: &mut Report,
 ) -> Result<Part, Error> {
     let mut source = marked.copy();
     let mut table = marked.copy();
@@ -105,7 +79,7 @@ pub fn pinned_table(
         }
 
         for PinnedRoute { position, id } in *of_host {
-            let route = routes.for_execution(*position, source_host, result)?;
+            let route = routes.for_execution(*position, source_host, report)?;
             // Routes share an ID only if their copies are the same.
             if !copied_ids.insert(id) {
                 continue;

@@ -8,19 +8,18 @@ use idempotency_manifest::edit::Part;
 use crate::chain::{self, Detached, FILTERS};
 use crate::detachment::{Detachment, Inputs};
 use crate::diagnostic::{Diagnostic, Error, require_editable};
-use crate::execution::{ExecutionListener, ExecutionParts, Executions, ListenerIndex};
+use crate::execution::{ExecutionListener, ExecutionParts, Executions};
+use crate::report::Report;
 use crate::route_plan::Planner;
 use crate::routes::{Routes, TABLE};
-use crate::warnings::Warnings;
-use crate::{Inserted, access_log, advice, cors, guard, limits, pinning, tracing};
+use crate::{access_log, advice, cors, guard, limits, pinning, tracing};
 
 /// Adds the filter to one connection manager after another, and collects their execution listeners.
 pub struct Protector<'a> {
     pub inputs: Inputs<'a>,
     pub filter: Entries<'a>,
     pub executions: Executions,
-    pub result: &'a mut Inserted,
-    pub warnings: &'a mut Warnings,
+    pub report: &'a mut Report,
 }
 
 /// A connection manager that is adapted to the filter, and doesn't have it yet.
@@ -28,7 +27,7 @@ struct Adapted<'m> {
     manager: ConnectionManager<'m>,
     /// The filter's index in `http_filters`.
     position: usize,
-    detached: Option<(ListenerIndex, Detached)>,
+    detached: Option<Detached>,
 }
 
 impl Protector<'_> {
@@ -47,13 +46,18 @@ impl Protector<'_> {
         // execution listeners, whose names depend on each other.
         for adapted in all_adapted {
             let manager = adapted.manager;
-            let detached = adapted.detached.map(|(listener, detached)| Detached {
-                cluster: self.executions.cluster_name(listener, self.filter),
-                ..detached
-            });
+            let detached = adapted.detached.as_ref();
+            let cluster = detached
+                .and_then(|detached| self.executions.cluster_name(detached.listener, self.filter));
 
             let part = require_editable(root.find_mut(manager.path()), manager.span())?;
-            chain::insert(part, adapted.position, self.filter, detached.as_ref())?;
+            chain::insert(
+                part,
+                adapted.position,
+                self.filter,
+                detached,
+                cluster.as_deref(),
+            )?;
         }
 
         Ok(self.executions.to_parts(self.filter)?)
@@ -73,10 +77,10 @@ impl Protector<'_> {
         let planner = Planner::new(manifest, manager, position, config, detachment.as_ref());
         let routes = Routes::new(&planner, config);
 
-        limits::raise(manager, config, root, &mut self.result.changes)?;
+        limits::raise(manager, config, root, &mut self.report.changes)?;
         let part = require_editable(root.find_mut(manager.path()), manager.span())?;
-        cors::extend_policies(config, part, &mut self.result.changes)?;
-        cors::warn_of_unedited(manifest, manager, config, &mut self.result.warnings);
+        cors::extend_policies(config, part, &mut self.report.changes)?;
+        cors::warn_of_unedited(manifest, manager, config, &mut self.report.warnings);
 
         // The execution listener copies the manager before its routes and filters change.
         let detached = match &detachment {
@@ -84,12 +88,18 @@ impl Protector<'_> {
             None => None,
         };
 
-        routes.adapt_to_clients(part, self.result)?;
+        routes.adapt_to_clients(part, self.report)?;
         self.add_guard(manager, part)?;
-        chain::provide_claims(manager, config, part, &mut self.result.changes)?;
-        chain::exempt_own_replies(manager, part, &mut self.result.changes)?;
+        chain::provide_claims(manager, config, part, &mut self.report.changes)?;
+        chain::exempt_own_replies(manager, part, &mut self.report.changes)?;
 
-        advice::warn_of_listener(manifest, manager, position, config, self.warnings);
+        advice::warn_of_listener(
+            manifest,
+            manager,
+            position,
+            config,
+            &mut self.report.warnings,
+        );
         Ok(Adapted {
             manager,
             position,
@@ -103,45 +113,44 @@ impl Protector<'_> {
         manager: &mut Part,
         detachment: &Detachment<'_>,
         routes: &Routes,
-    ) -> Result<(ListenerIndex, Detached), Error> {
+    ) -> Result<Detached, Error> {
         let hop = &detachment.hop;
 
-        let pinned = pinning::identify(hop.execution, &detachment.pinned);
         let mut context_filters = Vec::new();
-        if !pinned.is_empty() {
+        if !detachment.pinned.is_empty() {
             let table = require_editable(manager.get_mut(TABLE), hop.execution.span())?;
-            pinning::mark_routes(table, &pinned)?;
+            pinning::mark_routes(table, &detachment.pinned)?;
             context_filters = pinning::context_filters(hop)?;
         }
 
+        let table_id = detachment.is_repeated().then(|| hop.execution.table_id());
         let tracing = tracing::fetching_filter(detachment, self.filter.config);
         let listener = ExecutionListener::from_manager(
             manager,
             detachment,
-            &pinned,
+            table_id.as_deref(),
             routes,
             tracing.is_some(),
-            self.result,
+            self.report,
         )?;
         if detachment.has_detached_route() {
-            access_log::skip_executed(hop, self.filter, manager, &mut self.result.changes)?;
+            access_log::skip_executed(hop, self.filter, manager, &mut self.report.changes)?;
         }
 
-        if detachment.is_repeated() {
-            let write = TableIdFilter::Write(&hop.execution.table_id()).to_string();
+        if let Some(table_id) = &table_id {
+            let write = TableIdFilter::Write(table_id).to_string();
             context_filters.push(Part::parse(&write)?);
 
             let remove = Part::parse(&TableIdFilter::Remove.to_string())?;
             manager.insert(FILTERS, hop.filters_in_front.len(), remove);
         }
 
-        let detached = Detached {
-            cluster: None,
+        Ok(Detached {
+            listener: self.executions.add(listener),
             asks_for_mark: !detachment.is_repeated() && !self.filter.is_native,
             context_filters,
             tracing,
-        };
-        Ok((self.executions.add(listener), detached))
+        })
     }
 
     /// Gives the manager's router the retry guard, and lists that among the changes.
@@ -151,7 +160,7 @@ impl Protector<'_> {
         if let Some(router) = manager.http_filters().last() {
             let message = "the router has the retry guard, so that no retry sends a request of an enforced rule twice";
             let change = Diagnostic::at(router.span().line, message);
-            self.result.changes.push(change);
+            self.report.changes.push(change);
         }
 
         Ok(())

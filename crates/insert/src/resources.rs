@@ -6,10 +6,10 @@ use envoy_config::blocks::{INTERNAL_LISTENERS, Store};
 use idempotency_manifest::edit::Part;
 use idempotency_manifest::{Manifest, Placed, Span};
 
-use crate::Inserted;
 use crate::diagnostic::{Diagnostic, Error, require_editable};
 use crate::execution::ExecutionParts;
 use crate::listeners::is_in_bootstrap;
+use crate::report::Report;
 
 const EXTENSIONS: &str = "bootstrap_extensions";
 
@@ -21,7 +21,7 @@ pub fn add(
     root: &mut Part,
     executions: ExecutionParts,
     store: Option<&Store>,
-    result: &mut Inserted,
+    report: &mut Report,
 ) -> Result<(), Error> {
     let ExecutionParts {
         mut listeners,
@@ -29,7 +29,7 @@ pub fn add(
     } = executions;
     if let Some(Store::Link(link)) = store {
         listeners.push(Part::parse(&link.listener().to_string())?);
-        runtime::keep_link_open(manifest, root, result)?;
+        runtime::keep_link_open(manifest, root, report)?;
     }
     if let Some(store) = store {
         clusters.extend(Part::parse_items(&store.to_string())?);

@@ -16,8 +16,10 @@ use idempotency_manifest::edit::Part;
 use serde_json::json;
 
 use crate::diagnostic::{Diagnostic, Error, require_editable};
+use crate::guard;
+use crate::report::Report;
 use crate::route_plan::{Fault, Plan, Planner, Resets, Takes};
-use crate::{Inserted, guard};
+use crate::warnings::Harm;
 
 pub const TABLE: &str = "route_config";
 const RETRY_POLICY: &str = "retry_policy";
@@ -33,7 +35,7 @@ const DETOUR: &str = r"[^?]*(/\.\.?([/;?]|$)|\\|%(2[5EFef]|5[Cc]|[25]?%)).*";
 
 /// The changes of one table.
 pub struct Routes {
-    /// The routes that enforced rules take, the last one first.
+    /// The routes that enforced rules take, in their order.
     plans: Vec<Plan>,
     /// The routes that shadow rules take. They change once those rules are enforced.
     shadow_plans: Vec<Plan>,
@@ -44,17 +46,13 @@ pub struct Routes {
 
 impl Routes {
     pub fn new(planner: &Planner<'_>, config: &Config) -> Self {
-        // Last route first, so that an inserted copy moves no route that is still to be changed.
-        let mut plans = planner.plans(Mode::Enforce);
-        plans.reverse();
-
         let methods: BTreeSet<&String> = config
             .enforced_rules()
             .flat_map(|rule| &rule.matcher.methods)
             .collect();
 
         Self {
-            plans,
+            plans: planner.plans(Mode::Enforce),
             shadow_plans: planner.plans(Mode::Shadow),
             methods: methods.into_iter().cloned().collect(),
             buffer_limit: buffer_limit(config),
@@ -63,18 +61,17 @@ impl Routes {
 
     /// Applies the plans to the route table of the listener for clients, and reports each change.
     /// Routes of shadow rules only get a warning.
-    pub fn adapt_to_clients(&self, manager: &mut Part, result: &mut Inserted) -> Result<(), Error> {
-        for plan in &self.plans {
+    pub fn adapt_to_clients(&self, manager: &mut Part, report: &mut Report) -> Result<(), Error> {
+        for plan in self.plans_from_last() {
             let table = require_editable(manager.get_mut(TABLE), plan.span)?;
             self.apply(plan, host_of(plan, table)?)?;
 
             let messages = [self.describe_split(plan), self.describe_resets(plan)];
             for message in messages.into_iter().flatten() {
-                result.changes.push(Diagnostic::at(plan.span.line, message));
+                report.changes.push(Diagnostic::at(plan.span.line, message));
             }
-            result
-                .warnings
-                .extend(plan.shortening_warning(&plan.direct_timeouts));
+            let warning = plan.shortening_warning(&plan.direct_timeouts);
+            report.warnings.add(Harm::Failures, warning);
         }
 
         for plan in &self.shadow_plans {
@@ -87,16 +84,15 @@ impl Routes {
                  generate the file again when you change the mode",
                 plan.losses()
             );
-            result
-                .warnings
-                .push(Diagnostic::at(plan.span.line, message));
+            let warning = Diagnostic::at(plan.span.line, message);
+            report.warnings.add(Harm::Failures, [warning]);
         }
 
         Ok(())
     }
 
     /// Applies the plans to the copy of the whole table by which an execution listener chooses again.
-    pub fn adapt_to_execution(&self, table: &mut Part, result: &mut Inserted) -> Result<(), Error> {
+    pub fn adapt_to_execution(&self, table: &mut Part, report: &mut Report) -> Result<(), Error> {
         // The listener for clients has already stripped these headers. Any that are present now
         // were set by its filters, and must stay.
         table.remove("internal_only_headers");
@@ -106,9 +102,9 @@ impl Routes {
             set_execution_timeout(plan, host_of(plan, table)?)?;
         }
 
-        for plan in &self.plans {
+        for plan in self.plans_from_last() {
             let host = host_of(plan, table)?;
-            adapt_timeouts_and_resets(plan, host, result)?;
+            adapt_timeouts_and_resets(plan, host, report)?;
 
             // This table must get the same copies of routes as that of the listener for clients.
             self.apply(plan, host)?;
@@ -123,16 +119,14 @@ impl Routes {
         &self,
         position: RoutePosition,
         host: &mut Part,
-        result: &mut Inserted,
+        report: &mut Report,
     ) -> Result<Part, Error> {
-        let is_of_route = |plan: &&Plan| plan.position == position && plan.takes != Takes::Detours;
-
-        if let Some(plan) = self.shadow_plans.iter().find(is_of_route) {
+        if let Some(plan) = execution_plan(&self.shadow_plans, position) {
             set_execution_timeout(plan, host)?;
         }
 
-        if let Some(plan) = self.plans.iter().find(is_of_route) {
-            adapt_timeouts_and_resets(plan, host, result)?;
+        if let Some(plan) = execution_plan(&self.plans, position) {
+            adapt_timeouts_and_resets(plan, host, report)?;
 
             let route = route_of(plan, host)?;
             if plan.resets == Resets::Marked {
@@ -143,6 +137,11 @@ impl Routes {
 
         let route = host.find_mut(&format!("routes[{}]", position.route));
         Ok(require_editable(route, Span::NONE)?.copy())
+    }
+
+    /// In this order, an inserted copy moves no route that is still to be changed.
+    fn plans_from_last(&self) -> impl Iterator<Item = &Plan> {
+        self.plans.iter().rev()
     }
 
     /// Carries out one plan in its virtual host: marks the route for the retry guard, and inserts
@@ -311,7 +310,7 @@ impl Routes {
 
 impl Plan {
     /// Tells the user that `limit` replaces the route's timeout, and warns where that shortens a request's time.
-    fn report_timeout(&self, limit: Duration, result: &mut Inserted) {
+    fn report_timeout(&self, limit: Duration, report: &mut Report) {
         let line = self.span.line;
         let new_timeout = shown(limit);
         let old_timeout = if self.timeout_seconds > 0.0 {
@@ -330,10 +329,9 @@ impl Plan {
         let message = format!(
             "a detached request has execute_timeout ({new_timeout}) in place of the route's timeout ({old_timeout}){other_limits}"
         );
-        result.changes.push(Diagnostic::at(line, message));
-        result
-            .warnings
-            .extend(self.shortening_warning(&self.execute_timeouts));
+        report.changes.push(Diagnostic::at(line, message));
+        let warning = self.shortening_warning(&self.execute_timeouts);
+        report.warnings.add(Harm::Failures, warning);
 
         for (execute_timeout, rule) in &self.execute_timeouts {
             if *execute_timeout > limit {
@@ -341,7 +339,8 @@ impl Plan {
                     "the route ends requests of rule {rule} after {new_timeout}, the shortest execute_timeout of its rules\n  -> give \
                      the rules the same execute_timeout, or let no route take the paths of both"
                 );
-                result.warnings.push(Diagnostic::at(line, message));
+                let warning = Diagnostic::at(line, message);
+                report.warnings.add(Harm::Failures, [warning]);
             }
         }
     }
@@ -391,6 +390,15 @@ impl Plan {
     }
 }
 
+/// Finds the plan of a route among sorted ones, unless it is only for detours, which run inline.
+fn execution_plan(plans: &[Plan], position: RoutePosition) -> Option<&Plan> {
+    let index = plans
+        .binary_search_by_key(&position, |plan| plan.position)
+        .ok()?;
+
+    plans.get(index).filter(|plan| plan.takes != Takes::Detours)
+}
+
 fn host_of<'p>(plan: &Plan, table: &'p mut Part) -> Result<&'p mut Part, Error> {
     let path = format!("virtual_hosts[{}]", plan.position.host);
     Ok(require_editable(table.find_mut(&path), plan.span)?)
@@ -405,10 +413,10 @@ fn route_of<'p>(plan: &Plan, host: &'p mut Part) -> Result<&'p mut Part, Error> 
 fn adapt_timeouts_and_resets(
     plan: &Plan,
     host: &mut Part,
-    result: &mut Inserted,
+    report: &mut Report,
 ) -> Result<(), Error> {
     if let Some(limit) = set_execution_timeout(plan, host)? {
-        plan.report_timeout(limit, result);
+        plan.report_timeout(limit, report);
     }
 
     if let Resets::Narrowed { is_by_header, .. } = plan.resets {

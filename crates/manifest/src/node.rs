@@ -210,6 +210,10 @@ impl Node {
         self.value == Value::Null
     }
 
+    pub fn is_empty_list(&self) -> bool {
+        matches!(&self.value, Value::List(items) if items.is_empty())
+    }
+
     pub fn is_true(&self) -> bool {
         self.value == Value::Bool(true)
     }

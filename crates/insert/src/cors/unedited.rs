@@ -1,11 +1,12 @@
 //! Warns of CORS that `--into` doesn't edit: fixed headers, scripts, and policies outside the bootstrap's route table.
 
 use idempotency::config::Config;
-use idempotency_lint::envoy::ConnectionManager;
+use idempotency_lint::envoy::{ConnectionManager, is_cors_policy};
 use idempotency_manifest::{Manifest, Node};
 
 use super::HeaderList;
 use crate::diagnostic::Diagnostic;
+use crate::warnings::{Harm, Warnings};
 
 const ALLOW_ORIGIN: &str = "access-control-allow-origin";
 const ALLOW_CREDENTIALS: &str = "access-control-allow-credentials";
@@ -24,7 +25,7 @@ pub fn warn_of_unedited(
     manifest: &Manifest,
     manager: ConnectionManager<'_>,
     config: &Config,
-    warnings: &mut Vec<Diagnostic>,
+    warnings: &mut Warnings,
 ) {
     let Some(chain) = manifest
         .chains
@@ -43,7 +44,8 @@ pub fn warn_of_unedited(
     for list in [HeaderList::allowed(config), HeaderList::exposed(config)] {
         for (line, missing) in gaps(&chain.manager, &list, cors_filter.is_some()) {
             let cause = "CORS is set here by a fixed header or a script, which is not changed";
-            warnings.push(warning(line, cause, &list, &missing, list.header));
+            let gap = warning(line, cause, &list, &missing, list.header);
+            warnings.add(Harm::Failures, [gap]);
         }
 
         // The lines of another file are not those of the bootstrap, so its warnings point to where it is named.
@@ -51,7 +53,8 @@ pub fn warn_of_unedited(
         let cause = "the CORS of these routes is set elsewhere, and is not changed";
         if let Some(table) = &other_table {
             for (_, missing) in gaps(&table.node, &list, cors_filter.is_some()) {
-                warnings.push(warning(line, cause, &list, &missing, list.header));
+                let gap = warning(line, cause, &list, &missing, list.header);
+                warnings.add(Harm::Failures, [gap]);
             }
         }
         if cors_filter.is_some() && !has_inline_routes {
@@ -60,7 +63,8 @@ pub fn warn_of_unedited(
                 None => list.missing_in(""),
             };
             if let Some(missing) = missing {
-                warnings.push(warning(line, cause, &list, &missing, list.field));
+                let gap = warning(line, cause, &list, &missing, list.field);
+                warnings.add(Harm::Failures, [gap]);
             }
         }
     }
@@ -136,7 +140,7 @@ fn setters<'m>(node: &'m Node, header: &str) -> Vec<Setter<'m>> {
 
 /// The headers that are missing in the first policy below `node` that lacks any.
 fn missing_in_policies(node: &Node, list: &HeaderList<'_>) -> Option<String> {
-    if node.get(list.field).is_some() || node.get("allow_origin_string_match").is_some() {
+    if is_cors_policy(node, list.field) {
         return list.missing_in_policy(node.text_field(list.field).unwrap_or_default());
     }
     node.children()

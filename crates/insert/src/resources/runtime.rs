@@ -5,9 +5,10 @@ use idempotency_lint::envoy::Listener;
 use idempotency_manifest::edit::{EditError, Part};
 use idempotency_manifest::{Manifest, Span};
 
-use crate::Inserted;
 use crate::diagnostic::{Diagnostic, require_editable};
 use crate::listeners::is_in_bootstrap;
+use crate::report::Report;
+use crate::warnings::Harm;
 
 const RUNTIME: &str = "layered_runtime";
 const LAYERS: &str = "layers";
@@ -20,14 +21,15 @@ const HARM: &str = "a draining Envoy closes the filter's link to Redis, and some
 pub fn keep_link_open(
     manifest: &Manifest,
     root: &mut Part,
-    result: &mut Inserted,
+    report: &mut Report,
 ) -> Result<(), EditError> {
     if let Some(value) = find_users_value(root) {
         if !is_zero(&value)? {
-            result.warnings.push(Diagnostic {
+            let warning = Diagnostic {
                 line: value.line(),
                 message: format!("{HARM}\n  -> set {KEY} to 0"),
-            });
+            };
+            report.warnings.add(Harm::Failures, [warning]);
         }
         return Ok(());
     }
@@ -37,18 +39,19 @@ pub fn keep_link_open(
         .iter()
         .find(|listener| Listener::from(*listener).redis_proxy().is_some());
     if let Some(listener) = users_proxy {
-        result.warnings.push(Diagnostic {
+        let warning = Diagnostic {
             line: is_in_bootstrap(&listener.path).then_some(listener.node.line),
             message: format!(
                 "{HARM}\n  -> set `{KEY}: 0` in a static_layer of {RUNTIME}. A drain then also leaves \
                  the connections of your own redis_proxy open"
             ),
-        });
+        };
+        report.warnings.add(Harm::Failures, [warning]);
         return Ok(());
     }
 
     add_layer(root)?;
-    result.changes.push(Diagnostic::general(format!(
+    report.changes.push(Diagnostic::general(format!(
         "{RUNTIME} sets {KEY} to 0, so that no redis_proxy closes its connections while Envoy drains"
     )));
     Ok(())

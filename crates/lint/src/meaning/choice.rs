@@ -68,26 +68,6 @@ impl Hop<'_> {
                 !unreadable_lua_sources(setting).is_empty()
             })
     }
-
-    pub(super) fn choice_differences(
-        &self,
-        visited: &VisitedRoute<'_, '_>,
-        path: &str,
-    ) -> Vec<Difference> {
-        let mut choice = Choice::new(self, visited, path);
-
-        choice.check_cluster_headers();
-        choice.check_internal_redirect();
-        match self.routing {
-            Routing::Pinned { .. } => choice.check_repeated_clusters(),
-            Routing::Repeated => {
-                choice.check_conditions();
-                choice.check_random_choices();
-            }
-        }
-
-        choice.found
-    }
 }
 
 fn is_processor(filter: HttpFilter<'_>) -> bool {
@@ -137,20 +117,17 @@ impl Difference {
     }
 }
 
-/// The checks of one route.
-struct Choice<'a, 'm> {
-    hop: &'a Hop<'m>,
-    visited: &'a VisitedRoute<'a, 'a>,
-    path: &'a str,
+/// What the checks of a table's routes share. It takes a search of the whole table.
+pub struct Choices<'m> {
+    routing: Routing,
     /// What the filters in front change after Envoy has chosen the route.
-    late_changes: Vec<RequestChanges<'a>>,
+    late_changes: Vec<RequestChanges<'m>>,
     /// The filters in front that may deny a request.
     gates: Vec<HttpFilter<'m>>,
-    found: Vec<Difference>,
 }
 
-impl<'a, 'm> Choice<'a, 'm> {
-    fn new(hop: &'a Hop<'m>, visited: &'a VisitedRoute<'a, 'a>, path: &'a str) -> Self {
+impl<'m> Choices<'m> {
+    pub fn new(hop: &Hop<'m>, table: RouteTable<'m>) -> Self {
         let mut filters = hop.filters_in_front.clone();
         filters.retain(|filter| !filter.is_generated());
 
@@ -158,22 +135,54 @@ impl<'a, 'm> Choice<'a, 'm> {
             .iter()
             .rev()
             .take_while(|filter| !filter.clears_route_cache())
-            .map(|filter| RequestChanges::new(*filter, visited.table()))
+            .map(|filter| RequestChanges::new(*filter, table))
             .collect();
 
         // CORS decides nothing for the service.
         filters.retain(|filter| filter.package() != Some("cors"));
 
         Self {
-            hop,
-            visited,
-            path,
+            routing: hop.routing,
             late_changes,
             gates: filters,
-            found: Vec::new(),
         }
     }
 
+    pub fn differences(&self, visited: &VisitedRoute<'_, '_>, path: &str) -> Vec<Difference> {
+        let mut choice = Choice {
+            routing: self.routing,
+            late_changes: &self.late_changes,
+            gates: &self.gates,
+            visited,
+            path,
+            found: Vec::new(),
+        };
+
+        choice.check_cluster_headers();
+        choice.check_internal_redirect();
+        match self.routing {
+            Routing::Pinned { .. } => choice.check_repeated_clusters(),
+            Routing::Repeated => {
+                choice.check_conditions();
+                choice.check_random_choices();
+            }
+        }
+
+        choice.found
+    }
+}
+
+/// The checks of one route.
+struct Choice<'a> {
+    routing: Routing,
+    late_changes: &'a [RequestChanges<'a>],
+    gates: &'a [HttpFilter<'a>],
+    visited: &'a VisitedRoute<'a, 'a>,
+    path: &'a str,
+    found: Vec<Difference>,
+}
+
+impl Choice<'_> {
     fn check_cluster_headers(&mut self) {
         let route = RouteTable::from(self.visited.route().node());
 
@@ -252,7 +261,7 @@ impl<'a, 'm> Choice<'a, 'm> {
 
         let reason = if !self.gates.is_empty() {
             "the execution listener follows an internal redirect without the filters in front, which may deny its target"
-        } else if self.hop.routing != Routing::Repeated {
+        } else if self.routing != Routing::Repeated {
             "the execution listener can't choose the route of an internal redirect"
         } else {
             return;

@@ -36,6 +36,7 @@ pub use self::effects::{Area, Change, Effects};
 pub(crate) use self::mesh::unknown_commands;
 pub use self::rate_limit::is_movable_limit;
 use self::reader::{Reader, Side};
+pub use self::routes::RouteChecker;
 use self::table::{Place, Source};
 use crate::model::envoy::{ConnectionManager, HttpFilter, Listener};
 

@@ -38,8 +38,7 @@ impl<'h> Reader<'h> {
     /// Looks up each field of a message. One that is null or an empty list is absent for Envoy.
     pub fn fields(&mut self, place: Place, message: &Node) {
         for (name, value) in message.members() {
-            let is_empty = value.to_json().as_array().is_some_and(Vec::is_empty);
-            if name == "@type" || value.is_null() || is_empty {
+            if name == "@type" || value.is_null() || value.is_empty_list() {
                 continue;
             }
 

@@ -1,5 +1,7 @@
 //! What the settings of a filter say that it changes in a request.
 
+use std::collections::BTreeSet;
+
 use idempotency_manifest::Node;
 use regex_syntax::escape;
 
@@ -9,7 +11,7 @@ use crate::paths::automaton::Automaton;
 pub struct RequestChanges<'m> {
     pub filter: HttpFilter<'m>,
     /// Regular expressions for the names, in lower case, of the headers that it sets or removes.
-    header_patterns: Vec<String>,
+    header_patterns: BTreeSet<String>,
     pub has_query: bool,
     /// Whether a server or a script may change other headers too, without a new choice of the route.
     pub has_hidden_changes: bool,

@@ -1,8 +1,9 @@
 //! The differences of one route: in its own settings, those of its virtual host and its table, and
 //! those of its clusters.
 
-use idempotency_manifest::Span;
+use idempotency_manifest::{Placed, Span};
 
+use super::choice::Choices;
 use super::difference::Difference;
 use super::reader::{Reader, Side};
 use super::table::Place;
@@ -22,40 +23,54 @@ fn without_outranked(mut differences: Vec<Difference>) -> Vec<Difference> {
     differences
 }
 
-impl Hop<'_> {
-    /// Lists the differences of a route of the table at `table_path`, without those of the listener.
-    pub fn route_differences(
-        &self,
-        visited: &VisitedRoute<'_, '_>,
-        table_path: &str,
-    ) -> Vec<Difference> {
-        let path = format!("{table_path}{}", visited.path);
+/// Finds the differences of the routes of one table.
+pub struct RouteChecker<'m> {
+    hop: &'m Hop<'m>,
+    table_path: &'m str,
+    choices: Choices<'m>,
+}
+
+impl<'m> RouteChecker<'m> {
+    pub fn new(hop: &'m Hop<'m>, table: &'m Placed) -> Self {
+        Self {
+            hop,
+            table_path: &table.path,
+            choices: Choices::new(hop, (&table.node).into()),
+        }
+    }
+
+    /// Lists the differences of a route, without those of the listener.
+    pub fn differences(&self, visited: &VisitedRoute<'_, '_>) -> Vec<Difference> {
+        let hop = self.hop;
+        let path = format!("{}{}", self.table_path, visited.path);
         let [route, host, table] = visited.levels;
 
-        let mut reader = Reader::new(self, Side::Behind, &path);
+        let mut reader = Reader::new(hop, Side::Behind, &path);
         reader.fields(Place::Route, route);
         reader.fields(Place::VirtualHost, host);
         reader.fields(Place::RouteTable, table);
         if let Some(condition) = route
             .get("match")
-            .filter(|_| self.routing == Routing::Repeated)
+            .filter(|_| hop.routing == Routing::Repeated)
         {
             reader.search(condition);
         }
 
         let mut found = reader.found;
-        found.extend(self.filter_setting_differences(visited, &path));
-        found.extend(self.choice_differences(visited, &path));
+        found.extend(hop.filter_setting_differences(visited, &path));
+        found.extend(self.choices.differences(visited, &path));
 
         if let Some(action) = visited.route().action() {
             for name in action.clusters() {
-                found.extend(self.cluster_differences(name, (&path, action.span())));
+                found.extend(hop.cluster_differences(name, (&path, action.span())));
             }
         }
 
         without_outranked(found)
     }
+}
 
+impl Hop<'_> {
     /// Reads what the route's levels set for each filter.
     pub(super) fn filter_setting_differences(
         &self,

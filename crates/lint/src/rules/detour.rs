@@ -1,6 +1,8 @@
 //! The two listeners of a detached request. Its *detour* leads from the clients' listener, which
 //! has the filter, through the execution listener to the service.
 
+use std::collections::HashMap;
+
 use envoy_config::blocks::Pinning;
 use idempotency::config::{Condition, Config};
 use idempotency_manifest::{Filter, Manifest, Placed};
@@ -24,6 +26,7 @@ pub struct Detour<'m> {
     pub conditions: &'m [Condition],
     /// The route tables that the execution listener may have.
     pub tables: Vec<Placed>,
+    copies_by_id: HashMap<&'m str, Vec<RouteCopy<'m>>>,
 }
 
 /// A route of a pinned execution listener.
@@ -51,6 +54,7 @@ impl<'m> Detour<'m> {
             execution,
             conditions,
             tables: execution.possible_tables(manifest),
+            copies_by_id: copies_by_id(execution),
         }
     }
 
@@ -74,43 +78,28 @@ impl<'m> Detour<'m> {
         }
     }
 
-    /// Visits the detached routes of the listener for clients, each with the path of its table.
-    pub fn walk_pinned(&self, mut visit: impl FnMut(&VisitedRoute<'_, '_>, &str)) {
-        let Some((main, _)) = self.main else {
-            return;
-        };
+    /// The route tables that the listener for clients may have.
+    pub fn main_tables(&self) -> Vec<Placed> {
+        self.main
+            .map(|(main, _)| main.possible_tables(self.manifest))
+            .unwrap_or_default()
+    }
 
-        for table in main.possible_tables(self.manifest) {
-            self.walk(&table, |visited| {
-                if !visited.route().lacks_detached_mark(self.conditions) {
-                    visit(visited, &table.path);
-                }
-            });
-        }
+    /// Visits the detached routes in one of [`Self::main_tables`].
+    pub fn walk_pinned(&self, table: &Placed, mut visit: impl FnMut(&VisitedRoute<'_, '_>)) {
+        self.walk(table, |visited| {
+            if !visited.route().lacks_detached_mark(self.conditions) {
+                visit(visited);
+            }
+        });
     }
 
     /// Finds the routes of a pinned execution listener that take the requests of this one.
-    pub fn copies_of(&self, route: Route<'_>) -> Vec<RouteCopy<'m>> {
-        let Some(table) = self.execution.pinned_routes() else {
-            return Vec::new();
-        };
-        let Some(id) = route.pinned_id() else {
-            return Vec::new();
-        };
-
-        let mut copies = Vec::new();
-        for (host_path, host) in table.hosts_with_paths() {
-            for (route_path, copy) in host.routes_with_paths() {
-                if copy.required_value(Pinning::ROUTE_ID_HEADER) == Some(id) {
-                    copies.push(RouteCopy {
-                        levels: [copy.node(), host.node(), table.node()],
-                        path: format!("{host_path}{route_path}"),
-                    });
-                }
-            }
-        }
-
-        copies
+    pub fn copies_of(&self, route: Route<'_>) -> &[RouteCopy<'m>] {
+        route
+            .pinned_id()
+            .and_then(|id| self.copies_by_id.get(id))
+            .map_or(&[], Vec::as_slice)
     }
 
     /// Visits the routes of one of the execution listener's tables. A pinned copy doesn't show which
@@ -120,11 +109,13 @@ impl<'m> Detour<'m> {
             return route_table::walk(&table.node, self.config, visit);
         }
 
-        self.walk_pinned(|original, _| {
-            for copy in self.copies_of(original.route()) {
-                visit(&original.copied_to(copy.levels, copy.path));
-            }
-        });
+        for main_table in self.main_tables() {
+            self.walk_pinned(&main_table, |original| {
+                for copy in self.copies_of(original.route()) {
+                    visit(&original.copied_to(copy.levels, copy.path.clone()));
+                }
+            });
+        }
     }
 
     pub fn earlier_filters(&self) -> Vec<HttpFilter<'m>> {
@@ -161,4 +152,25 @@ impl<'m> Detour<'m> {
             }
         });
     }
+}
+
+/// Groups the routes of a pinned execution listener by the ID that they require.
+fn copies_by_id(execution: ConnectionManager<'_>) -> HashMap<&str, Vec<RouteCopy<'_>>> {
+    let mut copies: HashMap<_, Vec<_>> = HashMap::new();
+    let Some(table) = execution.pinned_routes() else {
+        return copies;
+    };
+
+    for (host_path, host) in table.hosts_with_paths() {
+        for (route_path, copy) in host.routes_with_paths() {
+            if let Some(id) = copy.required_value(Pinning::ROUTE_ID_HEADER) {
+                copies.entry(id).or_default().push(RouteCopy {
+                    levels: [copy.node(), host.node(), table.node()],
+                    path: format!("{host_path}{route_path}"),
+                });
+            }
+        }
+    }
+
+    copies
 }

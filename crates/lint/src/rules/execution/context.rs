@@ -3,7 +3,7 @@
 use idempotency_manifest::Span;
 
 use crate::codes::Code;
-use crate::meaning::{Difference, Routing, Verdict};
+use crate::meaning::{Difference, RouteChecker, Routing, Verdict};
 use crate::model::envoy::{ConnectionManager, HttpFilter, RouteTable};
 use crate::report::Report;
 use crate::rules::detour::Detour;
@@ -33,10 +33,13 @@ fn differences(detour: &Detour<'_>) -> Vec<Difference> {
     match hop.routing {
         Routing::Pinned { .. } => {
             let mut has_detached_route = false;
-            detour.walk_pinned(|visited, table_path| {
-                has_detached_route = true;
-                found.extend(hop.route_differences(visited, table_path));
-            });
+            for table in detour.main_tables() {
+                let checker = RouteChecker::new(&hop, &table);
+                detour.walk_pinned(&table, |visited| {
+                    has_detached_route = true;
+                    found.extend(checker.differences(visited));
+                });
+            }
 
             if !has_detached_route {
                 return found;
@@ -50,9 +53,9 @@ fn differences(detour: &Detour<'_>) -> Vec<Difference> {
             for table in &detour.tables {
                 let routes = RouteTable::from(&table.node);
                 found.extend(Difference::of_internal_only_headers(routes, &table.path));
-                detour.walk(table, |visited| {
-                    found.extend(hop.route_differences(visited, &table.path))
-                });
+
+                let checker = RouteChecker::new(&hop, table);
+                detour.walk(table, |visited| found.extend(checker.differences(visited)));
             }
         }
     }
@@ -141,18 +144,22 @@ fn check_context_headers(detour: &Detour<'_>, report: &mut Report) {
     }
 
     let context_filters = find_context_filters(&detour.earlier_filters());
-    detour.walk_pinned(|visited, table_path| {
-        let applies = |filter: &HttpFilter<'_>| {
-            filter.is_enabled(&visited.levels) && filter.route_setting(&visited.levels).is_none()
-        };
-        let is_in_effect = context_filters.is_some_and(|filters| filters.iter().all(applies));
+    let message = "idempotency_choose_route and idempotency_context are not right in front of the filter, so a detached \
+                   request may take another route, or a client may choose its route and its address";
 
-        if !is_in_effect {
-            let message = "idempotency_choose_route and idempotency_context are not right in front of the filter, so a detached \
-                           request may take another route, or a client may choose its route and its address";
-            add_error((table_path, visited.route().span()), message);
-        }
-    });
+    for table in detour.main_tables() {
+        detour.walk_pinned(&table, |visited| {
+            let applies = |filter: &HttpFilter<'_>| {
+                filter.is_enabled(&visited.levels)
+                    && filter.route_setting(&visited.levels).is_none()
+            };
+            let is_in_effect = context_filters.is_some_and(|filters| filters.iter().all(applies));
+
+            if !is_in_effect {
+                add_error((&table.path, visited.route().span()), message);
+            }
+        });
+    }
 }
 
 /// Finds the filter that passes on the context, and the one before it that makes Envoy choose the

@@ -1,12 +1,13 @@
 //! Checks that a pinned execution listener has a true copy of each detached route.
 
 use envoy_config::blocks::Pinning;
+use idempotency_manifest::Placed;
 use serde_json::{Value, json};
 
 use super::routes_and_filters::route_effect;
-use super::stale::{self, ADVICE};
+use super::stale::{self, ADVICE, Originals};
 use crate::codes::Code;
-use crate::model::envoy::{Levels, Route};
+use crate::model::envoy::{HttpFilter, Levels, Route};
 use crate::report::Report;
 use crate::rules::detour::Detour;
 
@@ -27,32 +28,42 @@ pub fn check(detour: &Detour<'_>, report: &mut Report) {
         }
     }
 
-    detour.walk_pinned(|visited, table_path| {
-        let copies = detour.copies_of(visited.route());
-        let copied: Vec<Value> = copies.iter().flat_map(|copy| effects(detour, &copy.levels)).collect();
+    for main_table in detour.main_tables() {
+        check_originals(detour, &main_table, report);
+    }
+    stale::check_manager(detour, report);
+}
 
-        if copied != effects(detour, &visited.levels) {
-            report.error(
-                Code::ExecuteRoutes,
-                (table_path, visited.route().span()),
-                "the execution listener has no copy of this route with the same settings: a detached request goes elsewhere, or \
-                 nowhere",
-                ADVICE,
-            );
+/// Compares each detached route in a table of the listener for clients with its copies.
+fn check_originals(detour: &Detour<'_>, table: &Placed, report: &mut Report) {
+    let later_filters = detour.later_filters();
+    let originals = Originals::new(detour, table);
+
+    detour.walk_pinned(table, |visited| {
+        let copies = detour.copies_of(visited.route());
+        let copied: Vec<Value> = copies
+            .iter()
+            .flat_map(|copy| effects(&copy.levels, &later_filters))
+            .collect();
+
+        if copied == effects(&visited.levels, &later_filters) {
+            originals.check_route(visited, copies, report);
         } else {
-            stale::check_route(detour, visited, &copies, table_path, report);
+            let message = "the execution listener has no copy of this route with the same \
+                           settings: a detached request goes elsewhere, or nowhere";
+            let at = (table.path.as_str(), visited.route().span());
+            report.error(Code::ExecuteRoutes, at, message, ADVICE);
         }
     });
-    stale::check_manager(detour, report);
 }
 
 /// Describes what a route does with a request, once for each of its weighted clusters. It leaves out
 /// what decides only whether a request gets there.
-fn effects(detour: &Detour<'_>, levels: &Levels<'_>) -> Vec<Value> {
+fn effects(levels: &Levels<'_>, later_filters: &[HttpFilter<'_>]) -> Vec<Value> {
     let [route, ..] = levels;
     let route = Route::from(*route);
 
-    let mut effect = route_effect(levels, &detour.later_filters());
+    let mut effect = route_effect(levels, later_filters);
     remove_field(&mut effect, "/0/0/route", "weightedClusters");
     remove_field(&mut effect, "/0/1", "requireTls");
     let path = route

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use idempotency::config::camel_case;
 use idempotency_manifest::{Node, Placed, Span};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::codes::Code;
 use crate::model::envoy::{ConnectionManager, HttpFilter, Levels, RouteTable};
@@ -247,7 +247,7 @@ fn add_hosts_without_routes(detour: &Detour<'_>, table: &Placed, by_host: &mut R
 /// What a route does with a request, in a form that can be compared: the settings of its three
 /// levels, and then what these set for each of the filters.
 pub fn route_effect(levels: &Levels<'_>, filters: &[HttpFilter<'_>]) -> Value {
-    let settings = levels.map(|level| comparable_settings(level.to_json()));
+    let settings = levels.map(comparable_settings);
     let for_filters: Vec<_> = filters
         .iter()
         .map(|filter| filter.route_setting(levels).map(Node::to_json))
@@ -256,23 +256,21 @@ pub fn route_effect(levels: &Levels<'_>, filters: &[HttpFilter<'_>]) -> Value {
     json!([settings, for_filters])
 }
 
-/// Removes the `UNCOMPARED` settings from the JSON of a route, its action, a virtual host or a
-/// table.
-fn comparable_settings(level: Value) -> Value {
-    let Value::Object(members) = level else {
-        return level;
-    };
+/// The JSON of a route, its action, a virtual host or a table, without the `UNCOMPARED` settings.
+fn comparable_settings(level: &Node) -> Value {
+    if level.members().is_empty() {
+        return level.to_json();
+    }
 
-    let members = members
-        .into_iter()
-        .map(|(name, value)| (camel_case(&name), value));
-    let kept = members.filter(|(name, _)| !UNCOMPARED.contains(&name.as_str()));
-    kept.map(|(name, value)| {
+    let mut settings = Map::new();
+    for (name, value) in level.members() {
+        let name = camel_case(name);
         if name == "route" {
-            (name, comparable_settings(value))
-        } else {
-            (name, value)
+            settings.insert(name, comparable_settings(value));
+        } else if !UNCOMPARED.contains(&name.as_str()) {
+            settings.insert(name, value.to_json());
         }
-    })
-    .collect()
+    }
+
+    Value::Object(settings)
 }

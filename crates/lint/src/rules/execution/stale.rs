@@ -1,15 +1,17 @@
 //! Warns where a generated file was edited on one side, and a detached request still gets the old
 //! setting. [`super::copies`] has the differences that decide what a request reaches.
 
+use std::collections::HashMap;
+
 use envoy_config::blocks::Pinning;
 use idempotency::http::retry_guard;
-use idempotency_manifest::Node;
+use idempotency_manifest::{Node, Placed};
 use serde_json::{Value, json};
 
 use super::routes_and_filters::has_same_config;
 use crate::codes::Code;
 use crate::model::envoy::{
-    ConnectionManager, HttpFilter, Levels, Route, SAFE_RETRIES, VirtualHost,
+    ConnectionManager, HttpFilter, Levels, Route, RouteTable, SAFE_RETRIES, VirtualHost,
 };
 use crate::paths::route_table::VisitedRoute;
 use crate::report::Report;
@@ -17,52 +19,83 @@ use crate::rules::detour::{Detour, RouteCopy};
 
 pub(super) const ADVICE: &str = "change the file without the filter, and generate this one again with `idempotency envoy-snippet --into`";
 
-/// Compares a detached route with its ID and with its pinned copies.
-pub fn check_route(
-    detour: &Detour<'_>,
-    visited: &VisitedRoute<'_, '_>,
-    copies: &[RouteCopy<'_>],
-    table_path: &str,
-    report: &mut Report,
-) {
-    let Some((main, _)) = detour.main else { return };
-    let host = visited.host();
-    let route = unsplit(visited.route(), host);
-    let at = (table_path, route.span());
-
-    if !route.has_hashed_id() {
-        let message = "the IDs of the pinned routes are their positions, so an update of the listeners can send the requests \
-                       of open connections to another route";
-        let manager = (main.path(), main.span());
-        report.note(Code::ExecuteRoutes, manager, message, ADVICE);
-    } else if route.pinned_id() != Some(&main.route_id(host, route)) {
-        let message = "this route or its listener has changed, but not its ID, so an update of the listeners can send the \
-                       requests of open connections to the new route, past its filters";
-        report.warn(Code::ExecuteRoutes, at, message, ADVICE);
-    }
-
-    let levels = [route.node(), host.node(), visited.table().node()];
-    for copy in copies {
-        if let Some(name) = stale_route_setting(detour, &levels, &copy.levels) {
-            let message = format!(
-                "the execution listener's copy of this route differs in {name}, and a detached request gets that of the copy"
-            );
-            report.warn(Code::ExecuteRoutes, at, message, ADVICE);
-        }
-    }
+/// The routes in one table of the listener for clients.
+pub struct Originals<'m> {
+    main: Option<ConnectionManager<'m>>,
+    table_path: &'m str,
+    upstream_filters: Vec<HttpFilter<'m>>,
+    /// The last route with each ID, by the index of its virtual host.
+    last_routes: HashMap<(usize, Option<&'m str>), Route<'m>>,
 }
 
-/// The route as its user wrote it. Where `--into` has split it, the parts in front have its ID too.
-fn unsplit<'m>(route: Route<'m>, host: VirtualHost<'m>) -> Route<'m> {
-    host.routes()
-        .filter(|other| other.pinned_id() == route.pinned_id())
-        .last()
-        .unwrap_or(route)
+impl<'m> Originals<'m> {
+    pub fn new(detour: &Detour<'m>, table: &'m Placed) -> Self {
+        let mut last_routes = HashMap::new();
+        let hosts = RouteTable::from(&table.node).hosts_with_paths();
+        for (host_index, (_, host)) in hosts.enumerate() {
+            for route in host.routes() {
+                last_routes.insert((host_index, route.pinned_id()), route);
+            }
+        }
+
+        Self {
+            main: detour.main.map(|(main, _)| main),
+            table_path: &table.path,
+            upstream_filters: detour
+                .later_filters()
+                .into_iter()
+                .flat_map(HttpFilter::upstream_filters_of_user)
+                .collect(),
+            last_routes,
+        }
+    }
+
+    /// Compares a detached route with its ID and with its pinned copies.
+    pub fn check_route(
+        &self,
+        visited: &VisitedRoute<'_, 'm>,
+        copies: &[RouteCopy<'_>],
+        report: &mut Report,
+    ) {
+        let Some(main) = self.main else { return };
+        let host = visited.host();
+        let route = self.unsplit(visited);
+        let at = (self.table_path, route.span());
+
+        if !route.has_hashed_id() {
+            let message = "the IDs of the pinned routes are their positions, so an update of the listeners can send the requests \
+                           of open connections to another route";
+            let manager = (main.path(), main.span());
+            report.note(Code::ExecuteRoutes, manager, message, ADVICE);
+        } else if route.pinned_id() != Some(&main.route_id(host, route)) {
+            let message = "this route or its listener has changed, but not its ID, so an update of the listeners can send the \
+                           requests of open connections to the new route, past its filters";
+            report.warn(Code::ExecuteRoutes, at, message, ADVICE);
+        }
+
+        let levels = [route.node(), host.node(), visited.table().node()];
+        for copy in copies {
+            if let Some(name) = stale_route_setting(&self.upstream_filters, &levels, &copy.levels) {
+                let message = format!(
+                    "the execution listener's copy of this route differs in {name}, and a detached request gets that of the copy"
+                );
+                report.warn(Code::ExecuteRoutes, at, message, ADVICE);
+            }
+        }
+    }
+
+    /// The route as its user wrote it. Where `--into` has split it, the parts in front have its ID.
+    fn unsplit(&self, visited: &VisitedRoute<'_, 'm>) -> Route<'m> {
+        let route = visited.route();
+        let key = (visited.host_index(), route.pinned_id());
+
+        self.last_routes.get(&key).copied().unwrap_or(route)
+    }
 }
 
 /// Names the first setting that the execution listener reads, and that differs in the copy.
 fn stale_route_setting(
-    detour: &Detour<'_>,
+    upstream_filters: &[HttpFilter<'_>],
     original: &Levels<'_>,
     copy: &Levels<'_>,
 ) -> Option<&'static str> {
@@ -89,13 +122,10 @@ fn stale_route_setting(
         return Some("retry_policy");
     }
 
-    let later_filters = detour.later_filters();
-    let mut upstream_filters = later_filters
-        .iter()
-        .flat_map(|filter| filter.upstream_filters_of_user());
     let setting = |filter: HttpFilter<'_>, levels| filter.route_setting(levels).map(Node::to_json);
     upstream_filters
-        .any(|filter| setting(filter, original) != setting(filter, copy))
+        .iter()
+        .any(|&filter| setting(filter, original) != setting(filter, copy))
         .then_some("typed_per_filter_config")
 }
 
