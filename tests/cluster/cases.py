@@ -157,8 +157,8 @@ class Cases(Losses):
         try:
             address = until("the console is there", lambda: "Forwarding" in log.read_text() and re.search(r"http://127\S+", log.read_text()))[0]
             browser = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPCookieProcessor())
-            page = browser.open(address, timeout=30).read().decode()
-            expect("ORD-42" in page, f"the console doesn't show the order: {page}")
+            overview = browser.open(address, timeout=30).url
+            until("the console shows the order", lambda: "ORD-42" in browser.open(overview, timeout=30).read().decode())
         finally:
             os.killpg(terminal.pid, signal.SIGTERM)
             terminal.wait()
