@@ -188,7 +188,7 @@ impl<'m> Resource<'m> {
         parse_labels(self.node().at(&["metadata", "labels"]))
     }
 
-    pub(in crate::model) fn label(self, name: &str) -> Option<&'m str> {
+    pub fn label(self, name: &str) -> Option<&'m str> {
         self.node().at(&["metadata", "labels", name])?.text()
     }
 
