@@ -97,6 +97,7 @@ compat: compat-tools setup build ## run the released versions beside today's mod
 	@scripts/build-releases.sh
 	@$(WITH_LIFTOFF) $(CARGO_TEST) --test compat -- $(ARGS)
 	@$(if $(ARGS),,$(WITH_LIFTOFF) TRANSITIONS_OLD_MODULE=$(CURDIR)/target/released/0.6.0/idempotency.wasm $(TRANSITIONS))
+	@$(if $(ARGS),,$(WITH_LIFTOFF) IDEMPOTENCY_WASM=$(CURDIR)/target/released/0.6.0/idempotency.wasm $(CARGO_TEST) --test mesh -- backstop:: losses:: --skip dry_run::)
 
 .PHONY: transitions
 transitions: setup setup-redis build ## edit, restart and roll back two Envoys under load; SEED=… MINUTES=0

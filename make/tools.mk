@@ -41,7 +41,7 @@ install-test-tools:
 
 .PHONY: compat-tools
 compat-tools:
-	@scripts/require.sh $(TEST_TOOLS) postgres git
+	@scripts/require.sh $(TEST_TOOLS) postgres git micromamba
 
 .PHONY: repeat-tools
 repeat-tools:
