@@ -211,6 +211,7 @@ class Sidecar(Istio):
         self.check_losses()
         self.run(self.guide("no-retry"))
         self.run("kubectl delete -f -", INBOUND_RETRIES)
+        self.await_sidecars()
 
     def check_retries(self):
         self.run(self.guide("retry"))

@@ -2,6 +2,7 @@
 
 import contextlib
 import re
+import uuid
 
 from namespace import NOT_PORTABLE, PAID, QUICK, Namespace
 from shell import expect, until
@@ -82,11 +83,28 @@ class Losses(Namespace):
     def check_backstop(self, name):
         """Without the resource that has the filter, only covered requests are refused."""
         with self.pruned(self.resources()[name]):
-            until("payments get 503", lambda: all(self.send()["status"] == 503 for _ in range(4)))
+            for path in ["/payments", "/%70ayments"]:
+                self.await_backstop(path)
             until("other requests pass", lambda: all(self.send("/uncovered")["status"] == 201 for _ in range(4)))
-            answers = [self.send(), self.send("/%70ayments"), self.send("/payment"), self.send(method="GET")]
+            answers = [self.send("/payment"), self.send(method="GET")]
         self.await_filter()
+        self.await_sidecars()
 
-        outcomes = [(answer["status"], answer["runs"]) for answer in answers]
-        expect(outcomes == [(503, 0), (503, 0), (201, 1), (200, 0)], f"without {name}: {answers}")
+        expect([answer["status"] for answer in answers] == [201, 200], f"without {name}: {answers}")
         self.report(f"without {name}", "503, ran 0; uncovered requests pass")
+
+    def await_backstop(self, path):
+        """A connection from before still has the filter, so a payment may run once until then."""
+
+        def is_refused():
+            key = uuid.uuid4().hex
+            answers = [self.send(path, key=key) for _ in range(2)]
+            expect(answers[1]["runs"] <= 1, f"{path} ran twice: {answers}")
+            return [(answer["status"], answer["runs"]) for answer in answers] == [(503, 0)] * 2
+
+        until(f"{path} gets 503", lambda: all(is_refused() for _ in range(4)))
+
+    def await_sidecars(self):
+        """The client's sidecar keeps connections to a listener without the filter, until that has drained."""
+        if self.has_sidecars:
+            self.run("helm test idempotency")
