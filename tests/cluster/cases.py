@@ -74,6 +74,9 @@ class Cases(Losses):
         expect([answer["runs"] for answer in slow] == [1] * 4, f"{case}, a slow payment: {slow}")
         self.report(case, f"4 that fail and 4 slow ones ran 1; the retries of the slow ones got {[answer['status'] for answer in slow]}")
 
+    def await_no_retries(self):
+        until("the route no longer retries", lambda: all(self.send("/uncovered?status=503")["runs"] == 1 for _ in range(8)))
+
     def check_inline_retry(self, case, url=None, **more):
         """The route retries a 503, and these payments run inline, where the router has no guard."""
         self.check_inline(url, case, **more)

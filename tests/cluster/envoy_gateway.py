@@ -52,6 +52,7 @@ class EnvoyGateway(Recoveries):
         self.check_refusal(self.table("http"), "--set routeTable=wrong")
         self.check_refusal(f"BackendTrafficPolicy {self.namespace}/payments", manifests=BY_ADDRESS)
         self.check_first_install_refuses(f"route-retries@BackendTrafficPolicy/{self.namespace}/payments", RETRY_WITH_TIMEOUT)
+        self.await_no_retries()
         self.check_teams()
         self.check_later_routes()
         self.check_extension_policies()
@@ -224,7 +225,7 @@ class EnvoyGateway(Recoveries):
         self.check_later_retry("a policy with a timeout for each try is added", has_try_timeout=True)
 
         self.run("kubectl delete -f -", RETRY)
-        until("the route no longer retries", lambda: all(self.send("/uncovered?status=503")["runs"] == 1 for _ in range(8)))
+        self.await_no_retries()
 
     def check_rate_limit(self):
         def statuses(count):

@@ -298,7 +298,7 @@ class Gateway(Istio):
         self.check_later_retry("the route gets a timeout for each try", has_try_timeout=True)
 
         self.set_retries(retryOn="connect-failure,refused-stream")
-        until("the route no longer retries", lambda: all(self.send("/uncovered?status=503")["runs"] == 1 for _ in range(8)))
+        self.await_no_retries()
 
     def check_tables(self):
         """One release for HTTP and for two hosts with HTTPS, of which another team routes the second."""
