@@ -14,7 +14,6 @@ use serde_json::{Map, Value, json};
 
 use crate::detachment::{Inputs, has_room_for_condition};
 use crate::diagnostic::{Diagnostic, Error, require_editable};
-use crate::execution::ListenerIndex;
 use crate::settings;
 
 pub const FILTERS: &str = "http_filters";
@@ -68,8 +67,7 @@ fn is_limit(filter: &HttpFilter<'_>) -> bool {
 
 /// What the filter needs for the detached requests of one manager.
 pub struct Detached {
-    pub listener: ListenerIndex,
-    /// Whether only the requests of marked routes go to that listener.
+    /// Whether only the requests of marked routes go to the execution listener.
     pub asks_for_mark: bool,
     /// The filters that pass on a request's context, if that listener has pinned routes.
     pub context_filters: Vec<Part>,

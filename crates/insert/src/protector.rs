@@ -8,7 +8,7 @@ use idempotency_manifest::edit::Part;
 use crate::chain::{self, Detached, FILTERS};
 use crate::detachment::{Detachment, Inputs};
 use crate::diagnostic::{Diagnostic, Error, require_editable};
-use crate::execution::{ExecutionListener, ExecutionParts, Executions};
+use crate::execution::{ExecutionListener, ExecutionParts, Executions, ListenerIndex};
 use crate::report::Report;
 use crate::route_plan::Planner;
 use crate::routes::{Routes, TABLE};
@@ -27,7 +27,7 @@ struct Adapted<'m> {
     manager: ConnectionManager<'m>,
     /// The filter's index in `http_filters`.
     position: usize,
-    detached: Option<Detached>,
+    detached: Option<(ListenerIndex, Detached)>,
 }
 
 impl Protector<'_> {
@@ -46,16 +46,16 @@ impl Protector<'_> {
         // execution listeners, whose names depend on each other.
         for adapted in all_adapted {
             let manager = adapted.manager;
-            let detached = adapted.detached.as_ref();
-            let cluster = detached
-                .and_then(|detached| self.executions.cluster_name(detached.listener, self.filter));
+            let (listener, detached) = adapted.detached.unzip();
+            let cluster =
+                listener.and_then(|index| self.executions.cluster_name(index, self.filter));
 
             let part = require_editable(root.find_mut(manager.path()), manager.span())?;
             chain::insert(
                 part,
                 adapted.position,
                 self.filter,
-                detached,
+                detached.as_ref(),
                 cluster.as_deref(),
             )?;
         }
@@ -113,7 +113,7 @@ impl Protector<'_> {
         manager: &mut Part,
         detachment: &Detachment<'_>,
         routes: &Routes,
-    ) -> Result<Detached, Error> {
+    ) -> Result<(ListenerIndex, Detached), Error> {
         let hop = &detachment.hop;
 
         let mut context_filters = Vec::new();
@@ -145,12 +145,12 @@ impl Protector<'_> {
             manager.insert(FILTERS, hop.filters_in_front.len(), remove);
         }
 
-        Ok(Detached {
-            listener: self.executions.add(listener),
+        let detached = Detached {
             asks_for_mark: !detachment.is_repeated() && !self.filter.is_native,
             context_filters,
             tracing,
-        })
+        };
+        Ok((self.executions.add(listener), detached))
     }
 
     /// Gives the manager's router the retry guard, and lists that among the changes.
