@@ -10,6 +10,7 @@ from shell import expect, until
 # The route's retries would repeat the last two. Only without a body does Node send a header in Latin-1.
 WITH_FAILURES = [*QUICK * 2, {"delay": 0, "status": 500}, {"delay": 0, "status": 500, "headers": NOT_PORTABLE, "body": ""}]
 KEPT_CONNECTIONS = 40
+AT_MOST_ONCE = ("ran 0", "ran 1")
 # What a payment gets without each resource that it needs.
 REFUSALS = {
     "WasmPlugin/idempotency": 503,
@@ -30,7 +31,7 @@ class Losses(Namespace):
         self.pay_on_each_connection()
 
         ends = self.ask("stop")["ends"]
-        repeated = sum(count for end, count in ends.items() if not end.endswith(("ran 0", "ran 1")))
+        repeated = sum(count for end, count in ends.items() if not end.endswith(AT_MOST_ONCE))
         once = sum(count for end, count in ends.items() if end.endswith("ran 1"))
         blocked = sum(count for end, count in ends.items() if end.endswith("424, ran 0"))
         self.report(case, f"{repeated} of {sum(ends.values())} ran twice; {once} ran once; {blocked} were blocked without a run")

@@ -68,7 +68,11 @@ class Namespace:
 
     def ask(self, command, **arguments):
         """One `kubectl exec` carries all commands. One for each would take more of a small node than the payments do."""
-        self.client = self.client or self.shell.start("kubectl exec -i deployment/client -c client -- node /shop/client.js relay")
+        if not self.client:
+            # On a busy node, one late ping would end kubectl's WebSocket.
+            relay = "kubectl exec -i deployment/client -c client -- node /shop/client.js relay"
+            self.client = self.shell.start(f"KUBECTL_REMOTE_COMMAND_WEBSOCKETS=false {relay}")
+
         print(json.dumps([command, arguments]), file=self.client.stdin, flush=True)
         expect(select.select([self.client.stdout], [], [], 900)[0], f"the client doesn't answer {command}")
         answer = self.client.stdout.readline()

@@ -5,6 +5,7 @@ import json
 import uuid
 
 from cases import Cases
+from losses import AT_MOST_ONCE, KEPT_CONNECTIONS
 from shell import expect, until
 
 SYSTEM = "envoy-gateway-system"
@@ -15,7 +16,8 @@ class Recoveries(Cases):
     def check_recoveries(self):
         with self.outage("an upgrade before the image is pushed, and a rollback"):
             self.upgrade_without_image()
-            self.run("helm rollback idempotency")
+            with self.idle_connections():
+                self.run("helm rollback idempotency")
 
         with self.outage("an upgrade before the image is pushed, the push, and the guide's restart"):
             repository = self.upgrade_without_image()
@@ -34,7 +36,20 @@ class Recoveries(Cases):
         with self.outage("a listener's routes are deleted, and applied again"):
             self.run(f"kubectl delete httproute,grpcroute --all; kubectl -n {self.team} delete httproute --all")
             self.await_refusal(404)
-            self.apply("envoy-gateway.yaml")
+            with self.idle_connections():
+                self.apply("envoy-gateway.yaml")
+
+    @contextlib.contextmanager
+    def idle_connections(self):
+        """Connections from during the outage have no filter for one more request. Envoy closes those of a refused POST, hence GET."""
+        self.ask("hold", url=f"{self.url}/payments", host=self.host, count=KEPT_CONNECTIONS, method="GET")
+        yield
+        self.await_payments()
+
+        paid = self.ask("payOnHeld")
+        repeated = [end for end in paid["ends"] if not end.endswith(AT_MOST_ONCE)]
+        self.report("idle connections", f"{len(repeated)} of {KEPT_CONNECTIONS} ran twice; the client still had {paid['open']} open")
+        expect(not repeated and paid["open"], f"idle connections: {paid}")
 
     def upgrade_without_image(self):
         """Returns the repository that lacks the module."""

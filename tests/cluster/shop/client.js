@@ -81,9 +81,9 @@ const commands = {
   send: async (request) => ({ ...(await send(request)), runs: runs(request.key) }),
   call: async (request) => ({ ...(await call(request)), runs: runs(request.key) }),
   // The requests overlap, so that a sidecar on the way opens as many connections. Answers how many are open.
-  async hold({ count, ...target }) {
+  async hold({ count, method, ...target }) {
     const agents = keptConnections(target.url, count);
-    const answers = await Promise.all(agents.map((agent) => send({ ...target, agent, key: randomUUID() })));
+    const answers = await Promise.all(agents.map((agent) => send({ ...target, method, agent, key: randomUUID() })));
     held = { agents, target };
     return answers.filter(({ status, headers }) => status === 201 && headers.connection !== "close").length;
   },
