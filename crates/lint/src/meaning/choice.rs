@@ -1,5 +1,8 @@
 //! Finds where the execution listener may choose another route or cluster than the listener for clients.
 
+use std::cell::RefCell;
+use std::collections::HashMap;
+
 use idempotency::http::header_names::{HOP_BY_HOP, NOT_EXECUTED};
 use idempotency_manifest::{Node, Span};
 
@@ -124,6 +127,8 @@ pub struct Choices<'m> {
     late_changes: Vec<RequestChanges<'m>>,
     /// The filters in front that may deny a request.
     gates: Vec<HttpFilter<'m>>,
+    /// The results of [`Self::gate_set_by_routes`], by the address of the virtual host.
+    gates_by_host: RefCell<HashMap<*const Node, Option<HttpFilter<'m>>>>,
 }
 
 impl<'m> Choices<'m> {
@@ -145,6 +150,7 @@ impl<'m> Choices<'m> {
             routing: hop.routing,
             late_changes,
             gates: filters,
+            gates_by_host: RefCell::default(),
         }
     }
 
@@ -164,11 +170,25 @@ impl<'m> Choices<'m> {
             Routing::Pinned { .. } => choice.check_repeated_clusters(),
             Routing::Repeated => {
                 choice.check_conditions();
-                choice.check_random_choices();
+                choice.check_random_choices(self);
             }
         }
 
         choice.found
+    }
+
+    /// The first gate for which a route of this virtual host has a setting.
+    fn gate_set_by_routes(&self, host: &Node) -> Option<HttpFilter<'m>> {
+        let mut gates_by_host = self.gates_by_host.borrow_mut();
+        *gates_by_host
+            .entry(host)
+            .or_insert_with(|| self.gate_set_by(host.list("routes")))
+    }
+
+    /// The first gate for which one of these routes or weighted clusters has a setting.
+    fn gate_set_by(&self, parts: &[Node]) -> Option<HttpFilter<'m>> {
+        let mut gates = self.gates.iter().copied();
+        gates.find(|gate| parts.iter().any(|part| gate.has_setting_below(part)))
     }
 }
 
@@ -275,13 +295,11 @@ impl Choice<'_> {
     }
 
     /// Reports each choice by chance, which the execution listener makes again.
-    fn check_random_choices(&mut self) {
-        for choice in self.visited.route().random_choices(self.visited.host()) {
-            let has_own_settings = |gate: &&HttpFilter<'_>| {
-                choice
-                    .alternatives
-                    .iter()
-                    .any(|alternative| gate.has_setting_below(alternative))
+    fn check_random_choices(&mut self, shared: &Choices<'_>) {
+        for choice in self.visited.route().random_choices() {
+            let gate = match choice.clusters {
+                Some(clusters) => shared.gate_set_by(clusters),
+                None => shared.gate_set_by_routes(self.visited.host().node()),
             };
 
             let name = choice.field;
@@ -291,7 +309,7 @@ impl Choice<'_> {
             );
             let unknown = Difference::unknown(name, at, reason);
 
-            let Some(gate) = self.gates.iter().find(has_own_settings) else {
+            let Some(gate) = gate else {
                 self.found.push(unknown);
                 continue;
             };

@@ -1,17 +1,21 @@
 //! What the settings of a filter say that it changes in a request.
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use idempotency_manifest::Node;
-use regex_syntax::escape;
 
 use crate::model::envoy::{HttpFilter, RouteTable, StringMatcher, find_all};
 use crate::paths::automaton::Automaton;
 
 pub struct RequestChanges<'m> {
     pub filter: HttpFilter<'m>,
-    /// Regular expressions for the names, in lower case, of the headers that it sets or removes.
+    /// The names, in lower case, of the headers that it sets or removes.
+    header_names: BTreeSet<String>,
+    /// Regular expressions for more such names.
     header_patterns: BTreeSet<String>,
+    /// Whether a pattern matches, for the names so far. Many routes ask for the same one.
+    matched_names: RefCell<BTreeMap<String, bool>>,
     pub has_query: bool,
     /// Whether a server or a script may change other headers too, without a new choice of the route.
     pub has_hidden_changes: bool,
@@ -43,16 +47,18 @@ impl<'m> RequestChanges<'m> {
             matchers.extend(list.list("patterns"));
         }
 
-        let exact = names.iter().map(|name| escape(&name.to_ascii_lowercase()));
-        let patterns = matchers
+        let patterns: BTreeSet<String> = matchers
             .into_iter()
-            .filter_map(|matcher| StringMatcher::from(matcher).to_regex());
+            .filter_map(|matcher| StringMatcher::from(matcher).to_regex())
+            .collect();
 
         let asks_server = !fields(settings, "grpc_service").is_empty() && !filter.is_rate_limit();
 
         Self {
             filter,
-            header_patterns: exact.chain(patterns).collect(),
+            header_names: names.into_iter().map(str::to_ascii_lowercase).collect(),
+            header_patterns: patterns,
+            matched_names: RefCell::default(),
             has_query: !fields(settings, "query_parameter_mutations").is_empty(),
             has_hidden_changes: asks_server || filter.is_lua_that_keeps_route(),
         }
@@ -60,6 +66,17 @@ impl<'m> RequestChanges<'m> {
 
     /// Whether the filter may set or remove the header with this name in lower case.
     pub fn has_header(&self, name: &str) -> bool {
+        if self.header_names.contains(name) {
+            return true;
+        }
+
+        let mut matched_names = self.matched_names.borrow_mut();
+        *matched_names
+            .entry(name.to_owned())
+            .or_insert_with(|| self.matches_pattern(name))
+    }
+
+    fn matches_pattern(&self, name: &str) -> bool {
         self.header_patterns.iter().any(|pattern| {
             Automaton::from_pattern(pattern)
                 .is_none_or(|automaton| automaton.takes(name.as_bytes()))

@@ -1,5 +1,6 @@
 //! Finds the route that a path takes as it is written.
 
+use std::cell::{OnceCell, RefCell};
 use std::collections::HashMap;
 
 use regex_lite::Regex;
@@ -13,8 +14,17 @@ type NumberedRoute<'m> = (usize, Route<'m>);
 /// The routes of a virtual host that test neither headers nor the query.
 #[derive(Default)]
 pub struct RouteIndex<'m> {
-    by_matched_path: HashMap<&'m str, Vec<NumberedRoute<'m>>>,
-    with_regex: Vec<(Regex, NumberedRoute<'m>)>,
+    by_matched_path: HashMap<&'m str, Vec<IndexedRoute<'m>>>,
+    /// The answers so far. Each route asks for the path of each rule, and many regular expressions
+    /// may have the same beginning.
+    first_by_path: RefCell<HashMap<String, Option<NumberedRoute<'m>>>>,
+}
+
+struct IndexedRoute<'m> {
+    number: usize,
+    route: Route<'m>,
+    /// Compiled when a path first has the route's beginning.
+    regex: OnceCell<Option<Regex>>,
 }
 
 impl<'m> RouteIndex<'m> {
@@ -27,12 +37,13 @@ impl<'m> RouteIndex<'m> {
                 continue;
             }
 
-            if let Some(pattern) = condition.regex() {
-                let entry = whole_path_regex(pattern).map(|regex| (regex, (number, route)));
-                index.with_regex.extend(entry);
-            } else if let Some(matched) = matched_path(route) {
+            if let Some(matched) = matched_path(route) {
                 let routes = index.by_matched_path.entry(matched).or_default();
-                routes.push((number, route));
+                routes.push(IndexedRoute {
+                    number,
+                    route,
+                    regex: OnceCell::new(),
+                });
             }
         }
 
@@ -41,22 +52,34 @@ impl<'m> RouteIndex<'m> {
 
     /// The first route that takes all requests with this path.
     pub fn first_taking(&self, path: &str) -> Option<NumberedRoute<'m>> {
+        let mut first_by_path = self.first_by_path.borrow_mut();
+        *first_by_path
+            .entry(path.to_owned())
+            .or_insert_with(|| self.search(path))
+    }
+
+    fn search(&self, path: &str) -> Option<NumberedRoute<'m>> {
         let mut candidates = Vec::new();
 
         for beginning in (0..=path.len()).filter_map(|end| path.get(..end)) {
             if let Some(routes) = self.by_matched_path.get(beginning) {
-                candidates.extend(routes.iter().find(|(_, route)| takes(*route, path)));
+                candidates.extend(routes.iter().find(|route| route.takes(path)));
             }
         }
-        if let Some((_, route)) = self
-            .with_regex
-            .iter()
-            .find(|(regex, _)| regex.is_match(path))
-        {
-            candidates.push(*route);
-        }
 
-        candidates.into_iter().min_by_key(|(number, _)| *number)
+        let first = candidates.into_iter().min_by_key(|route| route.number)?;
+        Some((first.number, first.route))
+    }
+}
+
+impl IndexedRoute<'_> {
+    fn takes(&self, path: &str) -> bool {
+        let Some(pattern) = self.route.condition().regex() else {
+            return takes(self.route, path);
+        };
+
+        let regex = self.regex.get_or_init(|| whole_path_regex(pattern));
+        regex.as_ref().is_some_and(|regex| regex.is_match(path))
     }
 }
 

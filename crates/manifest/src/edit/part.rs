@@ -9,6 +9,9 @@ use std::ops::Range;
 use super::{Document, EditError};
 use crate::node::spells_field;
 
+/// The index behind any list's last item. It takes no counting to insert there.
+const END: usize = usize::MAX;
+
 #[derive(Debug, Clone)]
 pub struct Part {
     pub(super) content: Content,
@@ -356,7 +359,7 @@ impl Part {
 
     /// Adds an item to the list of this name, which need not exist.
     pub fn push(&mut self, name: &str, item: Self) {
-        self.insert(name, usize::MAX, item);
+        self.insert(name, END, item);
     }
 
     /// Like [`Self::push`], but inserts in front of the item with this index in [`Self::list_mut`].
@@ -381,6 +384,10 @@ impl Part {
         let Content::List(items) = &mut self.content else {
             return;
         };
+
+        if index == END {
+            return items.push(item);
+        }
 
         let mut position = 0;
         for earlier in items.iter_mut() {

@@ -91,8 +91,8 @@ view! {
 pub struct RandomChoice<'m> {
     pub field: &'static str,
     pub span: Span,
-    /// The routes or the weighted clusters among which it chooses.
-    pub alternatives: &'m [Node],
+    /// The weighted clusters among which it chooses; `None` for the routes of the virtual host.
+    pub clusters: Option<&'m [Node]>,
 }
 
 /// A route's action or one of its weighted clusters.
@@ -324,22 +324,22 @@ impl<'m> Route<'m> {
             .any(|state| state.text_field("key") == Some(VERDICT))
     }
 
-    /// Lists the choices by chance on this route of the host.
-    pub fn random_choices(self, host: VirtualHost<'m>) -> Vec<RandomChoice<'m>> {
+    /// Lists the choices by chance on this route.
+    pub fn random_choices(self) -> Vec<RandomChoice<'m>> {
         let mut choices = Vec::new();
 
         if let Some(fraction) = self.0.at(&["match", "runtime_fraction"]) {
             choices.push(RandomChoice {
                 field: "runtime_fraction",
                 span: fraction.span(),
-                alternatives: host.0.list(ROUTES),
+                clusters: None,
             });
         }
         if let Some(weighted) = self.action().and_then(RouteAction::weighted) {
             choices.push(RandomChoice {
                 field: "weighted_clusters",
                 span: weighted.span(),
-                alternatives: weighted.list("clusters"),
+                clusters: Some(weighted.list("clusters")),
             });
         }
 
