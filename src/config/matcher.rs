@@ -5,6 +5,7 @@ use regex_lite::Regex;
 use super::reader::json::{Json, got};
 use super::reader::problem::Problems;
 use super::reader::value::{Kind, Value};
+use super::spellings;
 
 /// Which requests a rule covers: every part must match.
 #[derive(Debug, Clone)]
@@ -14,6 +15,19 @@ pub struct Matcher {
     /// Host patterns; empty means every host.
     pub hosts: Vec<HostPattern>,
     pub path: PathMatcher,
+    /// The part of `path` that 0.6.0 covers, if that may be less. On the other paths, the rule
+    /// yields to a later one that isn't off, so that an upgrade changes no request's store key.
+    #[doc(hidden)]
+    pub narrow_path: Option<PathMatcher>,
+}
+
+impl Matcher {
+    /// The paths on which the rule comes before all later ones.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn path_with_precedence(&self) -> &PathMatcher {
+        self.narrow_path.as_ref().unwrap_or(&self.path)
+    }
 }
 
 /// A host of the `hosts` list, lower case.
@@ -44,14 +58,7 @@ impl PathMatcher {
     /// final slash only if the pattern has one. Rules that are off use this, so that another
     /// spelling of a path can't switch protection off.
     pub(crate) fn into_strict(self) -> Self {
-        let Self::Regex(regex) = &self else {
-            return self;
-        };
-        let Some(pattern) = regex
-            .as_str()
-            .strip_prefix(PATTERN_START)
-            .and_then(|rest| rest.strip_suffix(PATTERN_END))
-        else {
+        let Some(pattern) = self.inner_pattern() else {
             return self;
         };
 
@@ -60,6 +67,33 @@ impl PathMatcher {
             Ok(regex) => Self::Regex(regex),
             Err(_) => self,
         }
+    }
+
+    /// Extends a regular expression to the spellings that it misses, if there may be any.
+    pub(crate) fn widened(&self) -> Option<Self> {
+        let pattern = self.inner_pattern()?;
+        let wide = spellings::widen(pattern);
+        if wide == pattern {
+            return None;
+        }
+
+        // The pattern has passed the limits, and each of its parts has grown by a bounded amount.
+        let regex = regex_lite::RegexBuilder::new(&format!("{PATTERN_START}{wide}{PATTERN_END}"))
+            .size_limit(usize::MAX)
+            .nest_limit(u32::MAX)
+            .build();
+        regex.ok().map(Self::Regex)
+    }
+
+    /// The text between [`PATTERN_START`] and [`PATTERN_END`].
+    fn inner_pattern(&self) -> Option<&str> {
+        let Self::Regex(regex) = self else {
+            return None;
+        };
+        regex
+            .as_str()
+            .strip_prefix(PATTERN_START)?
+            .strip_suffix(PATTERN_END)
     }
 
     /// The literal text with which every covered path begins, in some case; empty if none is known.

@@ -24,6 +24,7 @@ mod queries;
 mod refusals;
 mod scope;
 mod settings;
+mod spellings;
 mod statuses;
 mod template;
 mod warnings;

@@ -11,6 +11,7 @@
 
 mod answers;
 mod grpc;
+mod paths;
 
 use std::time::Duration;
 

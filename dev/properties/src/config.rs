@@ -214,8 +214,15 @@ pub fn path_match(data: &[u8]) {
         && let Ok(regex) = regex::Regex::new(&format!(r"\A(?i:{pattern}{optional})\z"))
     {
         // The engines' character classes agree only on ASCII.
+        let bare = std::str::from_utf8(bare).unwrap();
+        let as_written = regex::Regex::new(&format!(r"\A(?:{pattern})\z"));
+        let matches = regex.is_match(bare) || as_written.is_ok_and(|regex| regex.is_match(bare));
+        // With these, another spelling of the path may be the one that matches.
+        let has_more_spellings = ["[^", "[/]", "/$", r"/\z", "/)", "/|", "/+"]
+            .iter()
+            .any(|part| pattern.contains(part));
         assert!(
-            agrees(covers, regex.is_match(std::str::from_utf8(bare).unwrap())),
+            agrees(covers, matches) || covers && has_more_spellings,
             "{pattern:?}"
         );
     }

@@ -59,6 +59,8 @@ pub(super) fn build_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
     let mut matcher = build_matcher(own.r#match.get()?)?;
     if mode == Mode::Off {
         matcher.path = matcher.path.into_strict();
+    } else if let Some(wide) = matcher.path.widened() {
+        matcher.narrow_path = Some(std::mem::replace(&mut matcher.path, wide));
     }
 
     Some(Rule {
@@ -221,6 +223,7 @@ fn build_matcher(settings: &MatchSettings) -> Option<Matcher> {
         methods: settings.methods.value()?,
         hosts,
         path,
+        narrow_path: None,
     })
 }
 

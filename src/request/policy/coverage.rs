@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::rc::Rc;
 
-use super::matching::{covers, covers_host_and_path};
+use super::matching::{covers, covers_host_and_path, yields};
 use crate::config::{MissingKey, Mode, Rule, Unprotectable};
 use crate::http::authority::Authority;
 use crate::http::headers::{HeaderBlock, RequestHead};
@@ -106,7 +106,7 @@ pub fn decide_coverage<'c>(
             Some(rule) => rule,
             None => return Coverage::Misconfigured,
         },
-        RouteOverride::None => match strictest_match(rules, method, authority, path_and_query) {
+        RouteOverride::None => match choose_rule(rules, method, authority, path_and_query) {
             Some(rule) => rule,
             None => return Coverage::Bypass(Bypass::NotCovered),
         },
@@ -118,6 +118,33 @@ pub fn decide_coverage<'c>(
     }
 }
 
+/// Finds the rule whose `match` takes the request. One that yields gets only what would otherwise
+/// pass.
+fn choose_rule<'c>(
+    rules: &'c [Rc<Rule>],
+    method: &[u8],
+    authority: &Authority<'_>,
+    path_and_query: &[u8],
+) -> Option<&'c Rc<Rule>> {
+    let mut has_yielded = false;
+    let found = strictest_match(
+        rules,
+        method,
+        authority,
+        path_and_query,
+        &mut |rule, path| {
+            let is_left_out = yields(rule, path);
+            has_yielded |= is_left_out;
+            is_left_out
+        },
+    );
+
+    if has_yielded && found.is_none_or(|rule| rule.mode == Mode::Off) {
+        return strictest_match(rules, method, authority, path_and_query, &mut |_, _| false);
+    }
+    found
+}
+
 /// Finds the strictest rule that applies under any reading of the path.
 ///
 /// A service may read the path in any of these ways, and none may avoid a stricter rule. Of equally strict rules, the first
@@ -127,14 +154,14 @@ fn strictest_match<'c>(
     method: &[u8],
     authority: &Authority<'_>,
     path_and_query: &[u8],
+    is_left_out: &mut dyn FnMut(&Rule, &[u8]) -> bool,
 ) -> Option<&'c Rc<Rule>> {
     let mut found = None;
 
     for path in readings(path_and_query) {
-        let matching = rules
-            .iter()
-            .enumerate()
-            .filter(|(_, rule)| covers(rule, method, authority, &path));
+        let matching = rules.iter().enumerate().filter(|(_, rule)| {
+            covers(rule, method, authority, &path) && !is_left_out(rule, &path)
+        });
 
         for (position, rule) in matching {
             let rank = (leniency(rule), position);
@@ -178,9 +205,14 @@ pub fn is_between_rules(rules: &[Rc<Rule>], head: &RequestHead<'_>) -> bool {
     let authority = head.authority();
     let mut enforced = readings(path)
         .filter_map(|path| {
-            rules
+            let mut matching = rules
                 .iter()
-                .find(|rule| covers(rule, method, &authority, &path))
+                .filter(|rule| covers(rule, method, &authority, &path));
+            matching
+                .clone()
+                .find(|rule| !yields(rule, &path))
+                .filter(|rule| rule.mode != Mode::Off)
+                .or_else(|| matching.next())
         })
         .filter(|rule| rule.mode == Mode::Enforce);
 

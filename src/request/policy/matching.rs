@@ -12,6 +12,12 @@ pub(super) fn covers(rule: &Rule, method: &[u8], authority: &Authority<'_>, path
             .any(|covered| covered.as_bytes().eq_ignore_ascii_case(method))
 }
 
+/// Whether a rule that covers the path leaves it to a later rule that covers it too.
+pub(super) fn yields(rule: &Rule, path: &[u8]) -> bool {
+    let narrow = rule.matcher.narrow_path.as_ref();
+    narrow.is_some_and(|narrow| !path_matches(narrow, path, true))
+}
+
 /// Whether the rule matches the host and the path, whatever the method is.
 pub(super) fn covers_host_and_path(rule: &Rule, authority: &Authority<'_>, path: &[u8]) -> bool {
     let hosts = &rule.matcher.hosts;

@@ -256,6 +256,23 @@ const HTTP1: &[(&str, Outcome)] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_negated_class_or_an_anchor_lets_no_spelling_run_twice() {
+    let path = json!({"regex": r"/w/[^A-Z]+|^/carts/\d+/$"});
+    let rule = json!({"name": "r", "scope": "shared", "match": {"path": path}});
+    let plugin = json!({"store": {"shared_data": {}}, "rules": [rule]});
+    let (envoy, origin) = Envoy::builder().plugin(plugin).with_origin().await;
+
+    for path in ["/w/abc", "/W/aBc/", "/carts/1", "/carts/1/"] {
+        let before = origin.requests().len();
+        let request = Request::post(path).key(unique_key());
+        for protocol in Protocol::BOTH {
+            send_once(envoy.addr(), protocol, &request).await.unwrap();
+        }
+        assert_eq!(origin.requests().len() - before, 1, "{path}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_way_of_writing_a_request_runs_it_twice() {
     // Envoy itself removes the retry headers of a client that is not internal, and refuses upgrades that are not enabled.
     let permissive = json!({

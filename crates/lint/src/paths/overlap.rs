@@ -166,8 +166,10 @@ impl<'c> RuleSet<'c> {
             let hosts = Hosts::from_rule(&rule.matcher.hosts);
             let paths = if is_off {
                 PathSet::from_exemption(&rule.matcher.path)
-            } else {
+            } else if is_wanted {
                 PathSet::from_rule(&rule.matcher.path)
+            } else {
+                PathSet::from_rule(rule.matcher.path_with_precedence())
             };
 
             let trie = if is_wanted {

@@ -61,7 +61,8 @@ fn why_not(
         Some(first) if !Rc::ptr_eq(first, rule) => {
             format!("it matches, but {} comes first", first.name)
         }
-        Some(_) | None => "it matches, and its mode is off".to_owned(),
+        Some(_) | None if rule.mode == Mode::Off => "it matches, and its mode is off".to_owned(),
+        Some(_) | None => "it matches, but a later rule takes this spelling of the path".to_owned(),
     }
 }
 
@@ -74,11 +75,13 @@ fn mismatch(rule: &Rc<Rule>, request: &Request) -> Option<String> {
         methods,
         hosts,
         path,
+        ..
     } = &rule.matcher;
     let match_all = || Matcher {
         methods: vec![method.to_string()],
         hosts: Vec::new(),
         path: PathMatcher::Any,
+        narrow_path: None,
     };
     let mut reasons = Vec::new();
 
@@ -109,7 +112,8 @@ fn mismatch(rule: &Rc<Rule>, request: &Request) -> Option<String> {
     };
     if !covers_with(rule, by_path, request) {
         let target = String::from_utf8_lossy(head.path_and_query());
-        reasons.push(format!("path {target} does not match {}", shown_path(path)));
+        let shown = shown_path(rule.matcher.path_with_precedence());
+        reasons.push(format!("path {target} does not match {shown}"));
     }
 
     (!reasons.is_empty()).then(|| reasons.join("; "))

@@ -172,7 +172,8 @@ fn kept_rules(
 
         let matches_alike = old.matcher.methods == new.matcher.methods
             && old.matcher.hosts == new.matcher.hosts
-            && path_matcher_key(old) == path_matcher_key(new);
+            && path_matcher_key(old.matcher.path_with_precedence())
+                == path_matcher_key(new.matcher.path_with_precedence());
         let is_harmless = || old.mode != Mode::Enforce || rule::compare(old, Some(new)).is_empty();
         if last_kept < Some(new_index) && matches_alike && old.mode == new.mode && is_harmless() {
             kept.extend([(false, index), (true, new_index)]);
@@ -184,8 +185,8 @@ fn kept_rules(
 }
 
 /// The kind and the text of a rule's path matcher, in a form that can be compared and sorted.
-fn path_matcher_key(rule: &Rule) -> (&'static str, &str) {
-    match &rule.matcher.path {
+fn path_matcher_key(matcher: &PathMatcher) -> (&'static str, &str) {
+    match matcher {
         PathMatcher::Any => ("any", ""),
         PathMatcher::Exact(path) => ("exact", path),
         PathMatcher::Prefix(path) => ("prefix", path),
@@ -207,7 +208,7 @@ fn search_successions(
         for (index, rule) in rules.iter().enumerate() {
             let is_wide = rule.mode != Mode::Off;
             let (pattern, entries) = groups
-                .entry((path_matcher_key(rule), is_wide))
+                .entry((path_matcher_key(&rule.matcher.path), is_wide))
                 .or_insert_with(|| {
                     (
                         Pattern::new(&rule.matcher.path, is_wide, &automaton_bytes_left),
@@ -221,6 +222,14 @@ fn search_successions(
                 index,
                 rule,
             });
+
+            // The paths that the rule yields to a later one are a combination of their own.
+            if let Some(narrow) = &rule.matcher.narrow_path {
+                let pattern = Pattern::new(narrow, is_wide, &automaton_bytes_left);
+                groups
+                    .entry((path_matcher_key(narrow), is_wide))
+                    .or_insert((pattern, Vec::new()));
+            }
         }
     }
 

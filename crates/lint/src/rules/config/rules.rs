@@ -114,7 +114,13 @@ fn covers_rule(config: &Config, paths: &[PathSet], wide: usize, narrow: usize) -
         return false;
     };
 
-    covers_methods_and_hosts(&wide.matcher, &narrow.matcher) && wide_paths.includes(narrow_paths)
+    // `wide` must not yield any of these paths to the later rule.
+    covers_methods_and_hosts(&wide.matcher, &narrow.matcher)
+        && wide_paths.includes(narrow_paths)
+        && wide.matcher.narrow_path.as_ref().is_none_or(|kept| {
+            PathSet::from_rule(kept)
+                .includes(&PathSet::from_rule(narrow.matcher.path_with_precedence()))
+        })
 }
 
 /// Warns that `earlier` takes all requests of the rule.

@@ -139,6 +139,18 @@ fn a_rule_that_is_switched_on_takes_other_spellings_from_the_rules_below() {
 }
 
 #[test]
+fn a_spelling_that_a_regex_yields_moves_when_the_later_rule_goes() {
+    let first = json!({ "name": "a", "match": { "path": { "regex": "^/a$" } }, "namespace": "a" });
+    let later = json!({ "name": "later", "match": { "path": { "exact": "/a" } } });
+    let old = config(&[first.clone(), later]);
+
+    let report = compare_each(&[(old, config(&[first]))]).remove(0);
+
+    assert_eq!(summary(&report), "error changed-namespace");
+    assert!(report.to_string().contains("such as POST /a/"), "{report}");
+}
+
+#[test]
 fn an_expression_without_an_automaton_gives_a_warning() {
     let odd =
         json!({ "name": "odd", "match": { "path": { "regex": "/[aé]+" } }, "namespace": "odd" });

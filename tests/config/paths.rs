@@ -1,0 +1,103 @@
+//! Which paths a loaded rule covers.
+
+use idempotency::config::{Config, load};
+use idempotency::http::authority::Authority;
+use idempotency::request::policy::{Coverage, RouteOverride, RuleIndex, decide_coverage};
+use serde_json::{Value, json};
+
+fn config(rules: &[Value]) -> Config {
+    let plugin = json!({"store": {"shared_data": {}}, "rules": rules});
+    load(plugin.to_string().as_bytes()).unwrap()
+}
+
+fn rule(name: &str, mode: &str, kind: &str, path: &str) -> Value {
+    json!({"name": name, "mode": mode, "scope": "shared", "match": {"path": {kind: path}}})
+}
+
+fn covering<'c>(config: &'c Config, path: &str) -> Option<&'c str> {
+    let path = path.as_bytes();
+    let route = RouteOverride::None;
+    let rules = RuleIndex::of(&config.rules).candidates(&config.rules, b"POST", path, &route)?;
+    let authority = Authority::parse(b"a.example", b"http");
+
+    match decide_coverage(rules, b"POST", &authority, path, &route) {
+        Coverage::Covered(rule) => Some(&rule.name),
+        Coverage::Bypass(_) | Coverage::Misconfigured => None,
+    }
+}
+
+#[test]
+fn a_rule_covers_each_spelling_and_each_has_its_beginning() {
+    for (kind, written, covered, other) in [
+        ("regex", "/w/[^A-Z]+", "/w/abc", "/x/abc"),
+        ("regex", "/w/[^[:upper:]0-9]+/", "/w/abc", "/w/1"),
+        ("regex", "/w/[^]aAB]", "/w/b", "/w/a"),
+        ("regex", "/(?i:[^a])/(?P<index>[^A])", "/b/a", "/a/a"),
+        ("regex", "/[^A]b{0,1}?", "/a", "/abb"),
+        ("regex", r"^/carts/\d+/$", "/carts/1", "/carts/"),
+        ("regex", r"^/carts/\d+$", "/carts/1", "/carts/1/x"),
+        ("regex", r"/carts\/\z", "/carts", "/cart"),
+        ("regex", "/carts[/]", "/carts", "/cart"),
+        ("regex", "/carts/+", "/carts", "/cart"),
+        ("regex", "/carts/", "/carts", "/cart"),
+        ("regex", "/a/|/(b|c)/d", "/a", "/b"),
+        ("regex", "/(a/|b/)+", "/a/b", "/ab"),
+        ("regex", r"/[$]\$$", "/$$", "/$"),
+        ("regex", "/café", "/caf%c3%a9", "/cafe"),
+        ("regex", "/\u{212a}", "/%e2%84%aa", "/k"),
+        ("exact", "/%70ay/", "/pay", "/pays"),
+        ("prefix", "/%50ay/", "/pay", "/pays"),
+        ("prefix", "/caf%C3%A9/", "/caf%c3%a9", "/cafe"),
+    ] {
+        let config = config(&[rule("r", "enforce", kind, written)]);
+        let beginning = config.rules[0].matcher.path.beginning().to_lowercase();
+        assert!(covered.starts_with(&beginning), "{written}: {beginning}");
+
+        for path in [
+            covered.to_owned(),
+            covered.to_uppercase(),
+            format!("{covered}/"),
+            format!("/.{covered};a=b"),
+        ] {
+            assert_eq!(covering(&config, &path), Some("r"), "{written}: {path}");
+        }
+        assert_eq!(covering(&config, other), None, "{written}: {other}");
+    }
+}
+
+#[test]
+fn a_verbose_or_large_regex_covers_what_it_matches() {
+    let nested = format!("/{}[^A]{}", "(".repeat(45), ")".repeat(45));
+    for written in ["(?x) / [^A] # [(\n", "/(?:[^A]{0,100}){50}", &nested] {
+        let config = config(&[rule("r", "enforce", "regex", written)]);
+        assert_eq!(covering(&config, "/a"), Some("r"), "{written}");
+    }
+}
+
+#[test]
+fn a_request_keeps_the_rule_that_it_had_in_0_6_0() {
+    for (written, kept, gained) in [("/w/[^A-Z]+", "/w/1", "/w/abc"), ("^/a/$", "/a/", "/a")] {
+        for (mode, expected) in [("enforce", "rest"), ("shadow", "rest"), ("off", "first")] {
+            let config = config(&[
+                rule("first", "enforce", "regex", written),
+                rule("rest", mode, "prefix", "/"),
+            ]);
+
+            assert_eq!(covering(&config, kept), Some("first"));
+            assert_eq!(covering(&config, gained), Some(expected));
+            assert_eq!(covering(&config, &format!("/{gained}")), Some(expected));
+        }
+    }
+}
+
+#[test]
+fn an_exemption_matches_only_as_written() {
+    let config = config(&[
+        rule("open", "off", "regex", "^/[^A-Z]/$"),
+        rule("rest", "enforce", "prefix", "/"),
+    ]);
+
+    assert_eq!(covering(&config, "/a/"), None);
+    assert_eq!(covering(&config, "/A/"), Some("rest"));
+    assert_eq!(covering(&config, "/a"), Some("rest"));
+}
