@@ -80,13 +80,11 @@ mod also_native {
         .await;
 
         let unchecked = envoy.metric("shadow.unchecked").await;
-        // The relay closes its connections in a task of its own, so one more claim may get through.
         relay.cut();
-        eventually("an unchecked request", async || {
-            assert_eq!(pay(&envoy, &origin, "/pay").await, (200, 1));
-            envoy.metric("shadow.unchecked").await > unchecked
-        })
-        .await;
+        assert_eq!(pay(&envoy, &origin, "/pay").await, (200, 1));
+        envoy
+            .wait_metric("shadow.unchecked", unchecked + 1, PATIENCE)
+            .await;
         assert!(check(&envoy).contains("NOT YET"));
     }
 

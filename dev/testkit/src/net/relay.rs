@@ -87,7 +87,7 @@ impl Relay {
         self.server.addr
     }
 
-    /// Closes all current and new connections.
+    /// Closes all current and new connections. No request that is sent afterwards gets through.
     pub fn cut(&self) {
         self.road.send_replace(Road::Cut);
     }
@@ -152,7 +152,12 @@ impl Gate {
     }
 
     /// Forwards requests. Reads eagerly, because a reset would discard unread data.
-    async fn carry_requests(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
+    async fn carry_requests(
+        &self,
+        mut from: OwnedReadHalf,
+        mut to: OwnedWriteHalf,
+        road: watch::Receiver<Road>,
+    ) {
         let (queue, mut queued) = mpsc::unbounded_channel();
         let read = async move {
             let mut buffer = vec![0; 64 * 1024];
@@ -163,7 +168,9 @@ impl Gate {
         let write = async {
             while let Some(bytes) = queued.recv().await {
                 self.pass().await;
-                if to.write_all(&bytes).await.is_err() {
+                // The connection's task may see a request before it sees the cut.
+                let is_cut = *road.borrow() == Road::Cut;
+                if is_cut || to.write_all(&bytes).await.is_err() {
                     return;
                 }
                 self.counts
@@ -186,7 +193,7 @@ async fn carry(client: TcpStream, mut roads: watch::Receiver<Road>, gate: Gate) 
     let _ = server.set_nodelay(true);
     let ((from_client, mut to_client), (mut from_server, to_server)) =
         (client.into_split(), server.into_split());
-    let requests = gate.carry_requests(from_client, to_server);
+    let requests = gate.carry_requests(from_client, to_server, roads.clone());
     let replies_on = roads.clone();
     let replies = async {
         let mut overtaken = None;
