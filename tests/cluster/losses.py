@@ -23,7 +23,7 @@ REFUSALS = {
 class Losses(Namespace):
     @contextlib.contextmanager
     def outage(self, case, kinds=QUICK, rate=20):
-        """Pays on kept connections until payments pass again. A payment may be refused or blocked, but must not run twice."""
+        """Pays on kept connections until payments pass again. A payment may be refused, but not run twice or be blocked without a run."""
         self.ask("start", url=f"{self.url}/payments", host=self.host, rate=rate, kinds=kinds, connections=KEPT_CONNECTIONS, patience=1)
         self.pay_on_each_connection()
         yield
@@ -35,7 +35,7 @@ class Losses(Namespace):
         once = sum(count for end, count in ends.items() if end.endswith("ran 1"))
         blocked = sum(count for end, count in ends.items() if end.endswith("424, ran 0"))
         self.report(case, f"{repeated} of {sum(ends.values())} ran twice; {once} ran once; {blocked} were blocked without a run")
-        expect(PAID in ends and not repeated, f"{case}: {ends}")
+        expect(PAID in ends and not repeated and not blocked, f"{case}: {ends}")
 
     def pay_on_each_connection(self):
         self.ask("more", count=KEPT_CONNECTIONS)

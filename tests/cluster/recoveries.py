@@ -31,7 +31,14 @@ class Recoveries(Cases):
                 self.restart(CONTROLLER, SYSTEM)
                 self.await_failed_routes()
                 self.check_alert()
+                key = uuid.uuid4().hex
+                refused = self.send(key=key)
+                expect((refused["status"], refused["runs"]) == (503, 0), f"without the registry: {refused}")
             self.run(self.guide("heal"))
+
+        self.await_filter()
+        retried = self.send(key=key)
+        expect((retried["status"], retried["runs"]) == (201, 1), f"the refused key, after the guide's command: {retried}")
 
         with self.outage("a listener's routes are deleted, and applied again"):
             self.run(f"kubectl delete httproute,grpcroute --all; kubectl -n {self.team} delete httproute --all")
