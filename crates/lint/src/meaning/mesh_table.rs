@@ -83,7 +83,7 @@ pub const KNOWN_FIELDS: &[KnownFields] = &[
      "type consistentHash endpointOverride slowStart zoneAware backendUtilization"),
     ("ClientTrafficPolicy", "",
      "targetRef targetRefs targetSelectors clientIPDetection connection enableProxyProtocol \
-      proxyProtocol headers healthCheck http1 http2 path scheme tcpKeepalive timeout tls"),
+      proxyProtocol headers healthCheck http1 http2 http3 path scheme tcpKeepalive timeout tls"),
     ("ClientTrafficPolicy", "http1",
      "enableTrailers http10 ignoredUpgradeTypes disableSafeMaxConnectionDuration"),
     ("SecurityPolicy", "",

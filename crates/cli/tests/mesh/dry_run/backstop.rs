@@ -82,6 +82,7 @@ fn the_notes_name_a_listener_for_quic(server: &ApiServer) {
         notes.contains("add to `envoyGateway.backstop`:\n- default/eg/https-quic\n"),
         "{notes}"
     );
+    assert!(!notes.contains("spec.http3"), "{notes}");
     server.kubectl(&["delete", "-f", "-"], &manifest).unwrap();
 }
 
