@@ -83,6 +83,11 @@ load_assignment:
 {{- $hasRetryGuard := hasSuffix "-gateway" $target -}}
 name: {{ $execution.name }}
 internal_listener: {}
+{{- /* Istio's overload manager sheds no requests, and a change of this listener would cut off long executions there. */}}
+{{- if eq $target "envoy-gateway" }}
+# The main listener has admitted the request. To shed it here would block its key.
+bypass_overload_manager: true
+{{- end }}
 # The filter has limited the size of a body. A retry needs all of it in the buffer.
 per_connection_buffer_limit_bytes: 268435456
 filter_chains:

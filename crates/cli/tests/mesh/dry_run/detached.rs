@@ -142,6 +142,12 @@ fn the_job_accepts_a_filter_that_detaches_only_where_the_listener_is() {
 }
 
 #[test]
+fn envoy_gateways_overload_manager_spares_the_execution_listener() {
+    let manifests = render("envoy-gateway", &values("envoy-gateway").to_string()).unwrap();
+    assert!(manifests.contains("bypass_overload_manager: true"));
+}
+
+#[test]
 fn values_that_would_detach_nothing_or_load_no_module_are_refused() {
     let file = r#"{"module": {"url": "file:///module/idempotency.wasm"}}"#;
     for (target, values, advice) in [
