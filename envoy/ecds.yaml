@@ -101,6 +101,8 @@ static_resources:
 
   - name: idempotency_execute
     internal_listener: {}
+    # The main listener has admitted the request. To shed it here would block its key.
+    bypass_overload_manager: true
     # The filter has limited the size of a body. A retry or a transcoder needs all of it in the buffer.
     per_connection_buffer_limit_bytes: 268435456
     filter_chains:
@@ -119,7 +121,7 @@ static_resources:
           # It accepts all that the main listener has accepted, with the headers that filters have added since.
           max_request_headers_kb: 8192
           common_http_protocol_options: { max_headers_count: 10000 }
-          http_protocol_options: { enable_trailers: true, allow_custom_methods: true }
+          http_protocol_options: { enable_trailers: true }
           # A truncated response shows when its connection closes.
           delayed_close_timeout: 0s
           access_log:
@@ -145,25 +147,13 @@ static_resources:
                 - remove: x-idempotency-execution-attempts
                 - remove: x-idempotency-execution-redirected
                 - remove: x-idempotency-execution-server
-                - append:
-                    append_action: OVERWRITE_IF_EXISTS_OR_ADD
-                    header: { key: x-idempotency-execution-details, value: "%RESPONSE_CODE_DETAILS%" }
-                - append:
-                    append_action: OVERWRITE_IF_EXISTS_OR_ADD
-                    header: { key: x-idempotency-execution-attempts, value: "%UPSTREAM_REQUEST_ATTEMPT_COUNT%" }
-                - append:
-                    append_action: OVERWRITE_IF_EXISTS_OR_ADD
-                    header: { key: x-idempotency-execution-redirected, value: "%REQ(x-envoy-original-url)%" }
-                - append:
-                    append_action: OVERWRITE_IF_EXISTS_OR_ADD
-                    header: { key: x-idempotency-execution-server, value: "%RESP(server)%" }
+                - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-details, value: "%RESPONSE_CODE_DETAILS%" } }
+                - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-attempts, value: "%UPSTREAM_REQUEST_ATTEMPT_COUNT%" } }
+                - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-redirected, value: "%REQ(x-envoy-original-url)%" } }
+                - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-server, value: "%RESP(server)%" } }
                 # What the retry guard knows of all attempts replaces what Envoy says of the last one.
-                - append:
-                    append_action: OVERWRITE_IF_EXISTS_OR_ADD
-                    header: { key: x-idempotency-execution-details, value: "%DYNAMIC_METADATA(idempotency_retry_guard:details)%" }
-                - append:
-                    append_action: OVERWRITE_IF_EXISTS_OR_ADD
-                    header: { key: x-idempotency-execution-attempts, value: "%DYNAMIC_METADATA(idempotency_retry_guard:attempts)%" }
+                - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-details, value: "%DYNAMIC_METADATA(idempotency_retry_guard:details)%" } }
+                - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-attempts, value: "%DYNAMIC_METADATA(idempotency_retry_guard:attempts)%" } }
           # The filters that are behind the idempotency filter in the main listener follow here, but never that filter itself.
           # Every request here has a claim, so the retry guard applies to all.
           - name: idempotency_claimed
@@ -173,8 +163,8 @@ static_resources:
               - object_key: wasm.idempotency.claimed
                 factory_key: envoy.string
                 format_string: { text_format_source: { inline_string: "true" } }
-          # These two tell the idempotency filter what the retry guard has seen of all attempts.
           - name: idempotency_retry_report
+            # This and the next one tell the idempotency filter what the retry guard has seen of all attempts.
             typed_config:
               "@type": type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua
               default_source_code:
@@ -217,24 +207,19 @@ static_resources:
               "@type": type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
               mutations:
                 response_mutations:
-                - append:
-                    append_action: OVERWRITE_IF_EXISTS_OR_ADD
-                    header: { key: x-idempotency-ending, value: "%UPSTREAM_WIRE_BYTES_SENT% %RESPONSE_CODE_DETAILS%" }
+                - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-ending, value: "%UPSTREAM_WIRE_BYTES_SENT% %RESPONSE_CODE_DETAILS%" } }
           - name: envoy.filters.http.router
             typed_config:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
               upstream_http_filters:
-              # The retry guard: once a byte of a claimed request has been sent, the router can't send it again. See
-              # docs/reference/execution.md#the-retry-guard.
               - name: idempotency_bytes_sent
                 typed_config:
                   "@type": type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
                   mutations:
                     request_mutations:
-                    - append:
-                        append_action: OVERWRITE_IF_EXISTS_OR_ADD
-                        header: { key: x-idempotency-sent, value: "%UPSTREAM_WIRE_BYTES_SENT%" }
+                    - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-sent, value: "%UPSTREAM_WIRE_BYTES_SENT%" } }
               - name: idempotency_retry_guard
+                # Once a byte of a claimed request has been sent, the router can't send it again. See docs/reference/execution.md#the-retry-guard.
                 typed_config:
                   "@type": type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua
                   default_source_code:

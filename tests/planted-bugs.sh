@@ -210,6 +210,11 @@ bug_storm_no_window() {
     must_fail storm_no_window through_envoy -- overload::cases::large overload::storm --test-threads 1
 }
 
+bug_guard_left_out() {
+    edit crates/lint/src/model/envoy/guard_need.rs 'needs.into_iter().next()' 'needs.into_iter().next().filter(|_| false)'
+    must_fail guard_left_out cargo test --locked --manifest-path "$tree/Cargo.toml" --workspace --test insert guard::
+}
+
 plant_native no_fencing claims::an_owner_that_lost_its_lease_says_so_and_never_overwrites
 plant_native no_fingerprint_check callers::spellings_of_one_host_are_one_host
 plant_native lease_is_record_ttl claims::a_crash_heals_after_the_lease_and_not_after_the_records_life
@@ -236,9 +241,10 @@ plant_native second_message_passes grpc::calls::the_first_byte_of_a_second_messa
 plant_native success_released_without_consent control::outcomes::a_success_is_released_only_with_consent
 plant_native unbounded_callback overload::a_stall_under_700_requests
 plant_native no_window overload::large_responses_on_a_slow_path
-# Each of these takes a build of the module, and minutes: `tests/planted-bugs.sh cas_none`.
+# Each of these takes a build of its own, and minutes: `tests/planted-bugs.sh cas_none`.
 if [ ${#only[@]} -gt 0 ]; then
     plant cas_none
+    plant guard_left_out
     plant storm_unbounded_callback
     plant storm_no_window
 fi

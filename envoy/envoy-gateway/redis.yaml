@@ -131,6 +131,7 @@ spec:
         # A stopping pod waits for all connections, except those of listeners with `worker` in this name. These stay open.
         stat_prefix: idempotency_worker_link
         internal_listener: {}
+        bypass_overload_manager: true
         filter_chains:
         - filters:
           - name: envoy.filters.network.redis_proxy

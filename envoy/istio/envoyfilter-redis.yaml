@@ -124,6 +124,7 @@ spec:
       value:
         name: idempotency_redis_proxy
         internal_listener: {}
+        bypass_overload_manager: true
         filter_chains:
         - filters:
           - name: envoy.filters.network.redis_proxy

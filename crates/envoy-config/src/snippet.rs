@@ -1,6 +1,5 @@
 //! What `idempotency envoy-snippet` prints for a plugin configuration: a bootstrap, or those of its blocks that the filter needs.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use askama::Template;
@@ -10,7 +9,8 @@ use crate::address::Address;
 use crate::blocks::{
     Admin, Bootstrap, Execution, ExecutionAddress, Filter, HttpFilter, Listener, LongestIdle,
     NativeFilter, NativeModule, Plugin, Retries, RouteAction, Routes, Scalar, Seconds, Service,
-    Skipping, Socket, Store, Timeout, VirtualHost, Vm, WasmFilter,
+    SkipList, Skipping, Socket, Store, Timeout, Uncovered, VirtualHost, Vm, WasmFilter,
+    covers_custom_method,
 };
 use crate::limits::{ROUTE_SECONDS, buffer_limit, client_limit, http2_window, route_timeout};
 
@@ -23,7 +23,7 @@ pub struct Entries<'a> {
     pub is_native: bool,
     /// The path from which Envoy loads the module.
     pub module: &'a str,
-    /// Whether paths that no rule covers skip the filter.
+    /// Whether the user says that no route names a rule, so that other paths may skip the filter.
     pub skips_uncovered: bool,
 }
 
@@ -47,7 +47,7 @@ struct Excerpt {
 impl Entries<'_> {
     /// Builds the entries in their order: the filter, and for Wasm the body reader in front and the
     /// gRPC Lua filter behind, if the configuration needs them.
-    pub fn filters(&self) -> Vec<HttpFilter> {
+    pub fn filters(&self, list: SkipList) -> Vec<HttpFilter> {
         let module = Scalar::quoted(self.module);
         let plugin = Plugin::new(self.json.trim());
 
@@ -56,7 +56,8 @@ impl Entries<'_> {
                 module: NativeModule::File(module),
                 plugin,
             };
-            return vec![self.wrap_in_skip_matcher(Filter::Native(filter))];
+            let filter = Filter::Native(filter);
+            return vec![HttpFilter::Skipping(Skipping { filter, list })];
         }
 
         let vm = Vm::from_config(module, self.config);
@@ -64,28 +65,13 @@ impl Entries<'_> {
         if self.config.body_from == BodyFrom::Reader {
             filters.push(HttpFilter::BodyReader(vm.clone()));
         }
-        filters.push(self.wrap_in_skip_matcher(Filter::Wasm(WasmFilter::new(vm, plugin))));
+        let filter = Filter::Wasm(WasmFilter::new(vm, plugin));
+        filters.push(HttpFilter::Skipping(Skipping { filter, list }));
         if self.config.protects_grpc() {
             filters.push(HttpFilter::GrpcLua);
         }
 
         filters
-    }
-
-    /// Wraps the filter in a matcher by which requests that no rule can cover skip it.
-    fn wrap_in_skip_matcher(&self, filter: Filter) -> HttpFilter {
-        let mut prefixes: BTreeSet<&str> = self
-            .config
-            .rules
-            .iter()
-            .map(|rule| rule.matcher.path.beginning())
-            .collect();
-        // A prefix of `/` or less fits every path. Without prefixes, only safe methods skip.
-        if !self.skips_uncovered || prefixes.iter().any(|prefix| prefix.len() < 2) {
-            prefixes.clear();
-        }
-
-        HttpFilter::Skipping(Skipping::new(filter, prefixes))
     }
 
     /// Builds the execution listener, if a rule needs one. `suffix` is appended to its names, in a
@@ -108,6 +94,7 @@ impl Entries<'_> {
             address,
             idle_timeout: idle_timeout(self.config),
             routes,
+            has_custom_methods: covers_custom_method(self.config),
             ..defaults
         })
     }
@@ -169,6 +156,12 @@ impl Snippet<'_> {
             LongestIdle::Route
         };
 
+        let uncovered = if self.filter.skips_uncovered {
+            Uncovered::by_method_and_path(config)
+        } else {
+            Uncovered::BY_METHOD
+        };
+
         Listener {
             buffer_limit: buffer_limit(config),
             http2_window: http2_window(config),
@@ -176,7 +169,7 @@ impl Snippet<'_> {
             longest_idle,
             ..Listener::new(
                 Socket::local(self.port),
-                self.filter.filters(),
+                self.filter.filters(SkipList::Plain(uncovered)),
                 Routes::Inline(self.virtual_host()),
             )
         }

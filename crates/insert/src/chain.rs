@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use envoy_config::blocks::{Pinning, Tracing};
+use envoy_config::blocks::{Gate, Passes, Pinning, SkipList, Uncovered};
 use envoy_config::scope_parts;
 use envoy_config::snippet::Entries;
 use idempotency::config::{Config, Rule, ScopePart};
 use idempotency_lint::envoy::{ConnectionManager, HttpFilter};
 use idempotency_lint::meaning::is_movable_limit;
 use idempotency_manifest::InputError;
-use idempotency_manifest::edit::Part;
+use idempotency_manifest::edit::{Part, parse_linked_items};
 use serde_json::{Map, Value, json};
 
 use crate::detachment::{Inputs, has_room_for_condition};
@@ -66,55 +66,62 @@ fn is_limit(filter: &HttpFilter<'_>) -> bool {
 }
 
 /// What the filter needs for the detached requests of one manager.
+#[derive(Default)]
 pub struct Detached {
     /// Whether only the requests of marked routes go to the execution listener.
     pub asks_for_mark: bool,
-    /// The filters that pass on a request's context, if that listener has pinned routes.
-    pub context_filters: Vec<Part>,
-    pub tracing: Option<Tracing>,
+    /// The filters that put a request's context and its trace into headers.
+    pub in_front: Vec<String>,
+    /// The filters that remove them from a request that runs inline.
+    pub behind: Vec<String>,
+    /// The headers that those remove.
+    pub carriers: Vec<String>,
 }
 
 /// Inserts the filter's entries at `position`, and around them those that detached requests need.
-/// `execute_cluster` leads to their execution listener.
+/// All skip the same requests, whose list has this anchor.
 pub fn insert(
     manager: &mut Part,
     position: usize,
     filter: Entries<'_>,
     detached: Option<&Detached>,
-    execute_cluster: Option<&str>,
+    (anchor, uncovered): (String, Uncovered),
 ) -> Result<(), Error> {
-    let json = plugin_json(filter, detached, execute_cluster)?;
-    let own_entries = Entries {
-        json: &json,
-        ..filter
+    let in_front = detached.map_or(&[][..], |detached| &detached.in_front);
+    let behind = detached.map_or(&[][..], |detached| &detached.behind);
+
+    let mut first_list = Some(if in_front.is_empty() {
+        SkipList::Plain(uncovered)
+    } else {
+        SkipList::Anchored(anchor.clone(), uncovered)
+    });
+    let mut next_list = || {
+        first_list
+            .take()
+            .unwrap_or_else(|| SkipList::Alias(anchor.clone()))
     };
-    let tracing = detached.and_then(|detached| detached.tracing.as_ref());
 
-    let mut entries = detached
-        .map(|detached| detached.context_filters.clone())
-        .unwrap_or_default();
-    if let Some(tracing) = tracing {
-        entries.push(Part::parse(&tracing.to_string())?);
+    let mut entries = Vec::new();
+    for entry in in_front {
+        entries.push(Gate::new(entry, Passes::AllBut(next_list())).to_string());
     }
-    for entry in own_entries.filters() {
-        entries.push(Part::parse(&entry.to_string())?);
-    }
-    if tracing.is_some() {
-        entries.push(Part::parse(&Tracing::removing_filter().to_string())?);
+    entries.extend(filter.filters(next_list()).iter().map(ToString::to_string));
+    for entry in behind {
+        entries.push(Gate::new(entry, Passes::AllBut(next_list())).to_string());
     }
 
-    for entry in entries.into_iter().rev() {
+    for entry in parse_linked_items(&entries)?.into_iter().rev() {
         manager.insert(FILTERS, position, entry);
     }
     Ok(())
 }
 
 /// The plugin configuration, with the settings that lead to this manager's execution listener.
-fn plugin_json(
+pub fn plugin(
     filter: Entries<'_>,
     detached: Option<&Detached>,
     execute_cluster: Option<&str>,
-) -> Result<String, InputError> {
+) -> Result<Value, InputError> {
     let mut plugin: Map<String, Value> =
         serde_json::from_str(filter.json).map_err(|error| InputError(error.to_string()))?;
 
@@ -135,7 +142,7 @@ fn plugin_json(
         }
     }
 
-    Ok(format!("{:#}", Value::Object(plugin)))
+    Ok(Value::Object(plugin))
 }
 
 /// Sets `payload_in_metadata` on each `jwt_authn` provider, so that the scopes find their claims.

@@ -1,7 +1,9 @@
 //! Makes the execution listeners, through which the filter sends detached requests to the service.
 //! Connection managers share one only if their `Copies` are equal.
 
-use envoy_config::blocks::{self, Execution, LogFormat, TableIdFilter, Tracing, UnknownIdMapper};
+use envoy_config::blocks::{
+    self, Execution, LogFormat, RetryGuard, TableIdFilter, Tracing, UnknownIdMapper,
+};
 use envoy_config::snippet::Entries;
 use idempotency_manifest::edit::{Document, EditError, Part};
 
@@ -16,9 +18,10 @@ use crate::{guard, pinning};
 
 const LOCAL_REPLIES: &str = "local_reply_config";
 /// The settings of a manager that act on the way to the service, or on what comes back from there.
-const COPIED_SETTINGS: [&str; 4] = [
+const COPIED_SETTINGS: [&str; 5] = [
     "scheme_header_transformation",
     "server_header_transformation",
+    "server_name",
     LOCAL_REPLIES,
     LOGS,
 ];
@@ -43,7 +46,8 @@ pub struct ListenerIndex(usize);
 /// What the bootstrap needs for the executions.
 #[derive(Default)]
 pub struct ExecutionParts {
-    pub listeners: Vec<Part>,
+    /// These can still be edited, which a part with its own text can't.
+    pub listeners: Vec<Document>,
     pub clusters: Vec<Part>,
 }
 
@@ -54,9 +58,17 @@ struct Copies {
     settings: Vec<(&'static str, Part)>,
     /// The last one is the router.
     filters: Vec<Part>,
-    is_traced: bool,
+    features: Features,
     /// The unknown settings for which the user has vouched.
     vouched: Vec<String>,
+}
+
+/// The optional parts of an execution listener.
+#[derive(Clone, Copy, PartialEq)]
+pub struct Features {
+    pub is_traced: bool,
+    pub has_retry_guard: bool,
+    pub has_custom_methods: bool,
 }
 
 impl Executions {
@@ -101,10 +113,14 @@ impl Executions {
                 .push(Part::parse(&template.cluster().to_string())?);
         }
 
-        if self.0.iter().any(|listener| listener.copies.is_traced) {
+        if self
+            .0
+            .iter()
+            .any(|listener| listener.copies.features.is_traced)
+        {
             parts
                 .listeners
-                .push(Part::parse(&Tracing::listener().to_string())?);
+                .push(Document::parse(&Tracing::listener().to_string())?);
             parts
                 .clusters
                 .push(Part::parse(&Tracing::cluster().to_string())?);
@@ -116,12 +132,15 @@ impl Executions {
     fn template(&self, listener: &ExecutionListener, filter: Entries<'_>) -> Option<Execution> {
         // A number would give an old connection another manager's listener after an update.
         let suffix = (self.0.len() > 1).then_some(listener.manager_id.as_str());
+        let features = listener.copies.features;
 
         Some(Execution {
             // It gets the user's own access logs.
             log_format: LogFormat::Off,
             is_pinned: listener.pinned_table.is_some(),
-            is_traced: listener.copies.is_traced,
+            is_traced: features.is_traced,
+            has_retry_guard: features.has_retry_guard,
+            has_custom_methods: features.has_custom_methods,
             vouched: listener.copies.vouched.clone(),
             ..filter.execution(blocks::Routes::Copied, suffix)?
         })
@@ -137,7 +156,7 @@ impl ExecutionListener {
         detachment: &Detachment<'_>,
         table_id: Option<&str>,
         routes: &Routes,
-        is_traced: bool,
+        features: Features,
         report: &mut Report,
     ) -> Result<Self, Error> {
         let original = detachment.hop.execution;
@@ -180,7 +199,7 @@ impl ExecutionListener {
             copies: Copies {
                 settings,
                 filters,
-                is_traced,
+                features,
                 vouched,
             },
             pinned_table,
@@ -189,7 +208,7 @@ impl ExecutionListener {
     }
 
     /// Renders the listener's template, and puts the copies into its connection manager.
-    fn render(&self, template: &Execution, filter: Entries<'_>) -> Result<Part, EditError> {
+    fn render(&self, template: &Execution, filter: Entries<'_>) -> Result<Document, EditError> {
         let mut document = Document::parse(template.to_string().trim_end())?;
         let manager = document
             .root
@@ -198,7 +217,9 @@ impl ExecutionListener {
 
         let mut filters = self.copies.filters.clone();
         if let Some(mut router) = filters.pop() {
-            guard::add_to_router(&mut router)?;
+            if template.has_retry_guard {
+                guard::add_to_router(&mut router, RetryGuard::IN_ROUTER)?;
+            }
 
             // An equal router of the template stays, because it has comments.
             if let Some(template_router) = manager.list_mut(FILTERS).pop()
@@ -226,7 +247,7 @@ impl ExecutionListener {
             field_or_empty(manager, LOCAL_REPLIES)?.insert("mappers", 0, mapper);
         }
 
-        document.into_part()
+        Ok(document)
     }
 }
 

@@ -1,7 +1,9 @@
 //! Adds the retry guard to a connection manager: the filters in and before the router that keep it
 //! from sending a claimed request twice.
 
-use envoy_config::blocks::RetryGuard;
+use std::fmt::Display;
+
+use envoy_config::blocks::{Gate, GuardFilter, Passes, RetryGuard};
 use idempotency::http::retry_guard::NAMESPACE;
 use idempotency_manifest::edit::{EditError, Part};
 
@@ -11,27 +13,39 @@ use crate::metadata::{self, field_or_empty};
 const UPSTREAM_FILTERS: &str = "upstream_http_filters";
 const ROUTER_TYPE: &str = "type.googleapis.com/envoy.extensions.filters.http.router.v3.Router";
 
-/// Adds the guard to the router, which is the manager's last filter, and in front of the router
-/// the filters that tell the idempotency filter how the attempts ended.
+/// Adds the guard to the router of a listener for clients, and in front of the router the filters
+/// that tell the idempotency filter how the attempts ended.
 pub fn add(manager: &mut Part) -> Result<(), EditError> {
-    let mut filters = manager.list_mut(FILTERS);
-    let Some(router) = filters.pop() else {
-        return Ok(());
-    };
-    let router_position = filters.len();
-    add_to_router(router)?;
-
-    let report_filters = Part::parse_items(&RetryGuard::report_filters().to_string())?;
-    for filter in report_filters.into_iter().rev() {
-        manager.insert(FILTERS, router_position, filter);
+    if let Some(router) = manager.list_mut(FILTERS).pop() {
+        add_to_router(router, RetryGuard::IN_ROUTER.map(gated))?;
     }
 
+    for filter in RetryGuard::BEFORE_ROUTER {
+        insert_before_router(manager, filter)?;
+    }
     Ok(())
 }
 
-/// Inserts the guard at the front of the router's `upstream_http_filters`. An empty list also gets
-/// the codec, which must be its last filter.
-pub fn add_to_router(router: &mut Part) -> Result<(), EditError> {
+/// Adds the filter that takes the guard's place in a listener for clients.
+pub fn forbid_retries(manager: &mut Part) -> Result<(), EditError> {
+    insert_before_router(manager, GuardFilter::SingleAttempt)
+}
+
+fn insert_before_router(manager: &mut Part, filter: GuardFilter) -> Result<(), EditError> {
+    let router_position = manager.list_mut(FILTERS).len().saturating_sub(1);
+
+    let entry = Part::parse(&gated(filter).to_string())?;
+    manager.insert(FILTERS, router_position, entry);
+    Ok(())
+}
+
+fn gated(filter: GuardFilter) -> Gate {
+    Gate::new(filter, Passes::Claimed)
+}
+
+/// Inserts the filters at the front of the router's `upstream_http_filters`. An empty list also
+/// gets the codec, which must be its last filter.
+pub fn add_to_router(router: &mut Part, filters: [impl Display; 2]) -> Result<(), EditError> {
     let unfit = EditError::Unfit(router.line().unwrap_or(1));
     if router.get("typed_config").is_none() {
         router.set(
@@ -50,9 +64,8 @@ pub fn add_to_router(router: &mut Part) -> Result<(), EditError> {
         config.push(UPSTREAM_FILTERS, Part::parse(RetryGuard::codec())?);
     }
 
-    let guard_filters = Part::parse_items(&RetryGuard::upstream_filters().to_string())?;
-    for filter in guard_filters.into_iter().rev() {
-        config.insert(UPSTREAM_FILTERS, 0, filter);
+    for filter in filters.into_iter().rev() {
+        config.insert(UPSTREAM_FILTERS, 0, Part::parse(&filter.to_string())?);
     }
 
     Ok(())

@@ -3,11 +3,12 @@
 //! [`insert`] reads the file twice: as the checks of `validate` see it, to decide, and as a text to change. `protector` takes each
 //! connection manager of the chosen listeners through these steps:
 //!
-//! 1. `chain` puts the filter at its place, and `limits` raises what is too low for it.
+//! 1. `chain` puts the filter at its place, `skipping` lets uncovered requests pass it by, and `limits`
+//!    raises what is too low for it.
 //! 2. `detachment` decides which routes keep their meaning in an execution listener, and `fallback` reports the others, which
 //!    run inline.
-//! 3. `guard` adds the retry guard. `route_plan` finds the retries, hedging and mirrors that it doesn't cover, and `routes` gives
-//!    covered requests a route without them.
+//! 3. `guard` adds the retry guard where `guard_plan` finds a need. `route_plan` finds the retries,
+//!    hedging and mirrors that remain, and `routes` gives covered requests a route without them.
 //! 4. `execution` makes an execution listener, with the copies of routes from `pinning`. `access_log` and `tracing` keep its
 //!    requests in the user's logs and traces.
 //!
@@ -28,6 +29,7 @@ mod diagnostic;
 mod execution;
 mod fallback;
 mod guard;
+mod guard_plan;
 mod limits;
 mod listeners;
 mod metadata;
@@ -38,7 +40,9 @@ mod report;
 mod resources;
 mod route_plan;
 mod routes;
+mod safe_retries;
 mod settings;
+mod skipping;
 mod source;
 mod tracing;
 mod validation;
@@ -49,7 +53,7 @@ use envoy_config::snippet::Entries;
 use idempotency_lint::Code;
 use idempotency_lint::envoy::ConnectionManager;
 use idempotency_manifest::edit::Document;
-use idempotency_manifest::{File, Loaded};
+use idempotency_manifest::{File, Loaded, Node};
 
 use self::detachment::{Detachment, Inputs};
 pub use self::diagnostic::{Diagnostic, Error};
@@ -61,6 +65,8 @@ use self::warnings::{Harm, Warnings};
 /// What to add, and where.
 pub struct Insertion<'a> {
     pub filter: Entries<'a>,
+    /// The user's settings, whose order the result keeps.
+    pub written_settings: &'a Node,
     pub store: Option<Store>,
     /// Each by its name or its port. Without any, the file must have one listener for HTTP.
     pub listeners: &'a [String],
@@ -89,6 +95,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
 
     let mut document = Document::parse(&String::from_utf8_lossy(&source.bytes))?;
     let managers = listeners::choose(&manifest, insertion.listeners)?;
+    source::check_route_count(&source, &managers, insertion.filter.config)?;
 
     let inputs = Inputs {
         manifest: &manifest,
@@ -114,6 +121,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
     let mut protector = Protector {
         inputs,
         filter,
+        written_settings: insertion.written_settings,
         executions: Executions::default(),
         report: &mut report,
     };

@@ -10,9 +10,9 @@ use serde_json::json;
 
 use crate::detachment::PinnedRoute;
 use crate::diagnostic::Error;
-use crate::metadata;
 use crate::report::Report;
 use crate::routes::Routes;
+use crate::{metadata, safe_retries};
 
 const HOSTS: &str = "virtual_hosts";
 const ROUTES: &str = "routes";
@@ -31,12 +31,12 @@ pub fn mark_routes(table: &mut Part, pinned: &[PinnedRoute]) -> Result<(), EditE
     Ok(())
 }
 
-/// The filters in front of the idempotency filter that write a request's context into its headers.
-pub fn context_filters(hop: &Hop<'_>) -> Result<Vec<Part>, EditError> {
+/// The filter in front of the idempotency filter that writes a request's context into its headers.
+pub fn context_filter(hop: &Hop<'_>) -> String {
     let router = hop.filters_behind.last();
     let suppresses_envoy_headers = router.is_some_and(|router| router.suppresses_envoy_headers());
 
-    Part::parse_items(&Pinning::filters(suppresses_envoy_headers).to_string())
+    Pinning::context_filter(suppresses_envoy_headers).to_string()
 }
 
 /// The table of an execution listener that no request takes.
@@ -56,6 +56,7 @@ pub fn pinned_table(
     let mut source = marked.copy();
     let mut table = marked.copy();
     table.remove(HOSTS);
+    safe_retries::remove_policies(&mut table);
     // The listener for clients has enforced this and `require_tls`.
     table.remove("internal_only_headers");
     table.set("name", Part::parse(Pinning::TABLE_NAME)?);
@@ -73,13 +74,15 @@ pub fn pinned_table(
         let mut host = source_host.copy();
         host.remove(ROUTES);
         host.remove("require_tls");
+        safe_retries::remove_policies(&mut host);
         // A filter may have changed the request's host since its route was chosen.
         if hosts.len() == 1 {
             host.set("domains", Part::parse("['*']")?.copy());
         }
 
         for PinnedRoute { position, id } in *of_host {
-            let route = routes.for_execution(*position, source_host, report)?;
+            let mut route = routes.for_execution(*position, source_host, report)?;
+            safe_retries::narrow(&mut route, source_host)?;
             // Routes share an ID only if their copies are the same.
             if !copied_ids.insert(id) {
                 continue;

@@ -1,23 +1,26 @@
 //! Takes each connection manager through the steps that add the filter to it.
 
-use envoy_config::blocks::TableIdFilter;
+use envoy_config::blocks::{Pinning, TableIdFilter, Tracing, covers_custom_method};
 use envoy_config::snippet::Entries;
 use idempotency_lint::envoy::ConnectionManager;
+use idempotency_manifest::Node;
 use idempotency_manifest::edit::Part;
 
-use crate::chain::{self, Detached, FILTERS};
+use crate::chain::{self, Detached};
 use crate::detachment::{Detachment, Inputs};
 use crate::diagnostic::{Diagnostic, Error, require_editable};
-use crate::execution::{ExecutionListener, ExecutionParts, Executions, ListenerIndex};
+use crate::execution::{ExecutionListener, ExecutionParts, Executions, Features, ListenerIndex};
+use crate::guard_plan::Guarded;
 use crate::report::Report;
 use crate::route_plan::Planner;
 use crate::routes::{Routes, TABLE};
-use crate::{access_log, advice, cors, guard, limits, pinning, tracing};
+use crate::{access_log, advice, cors, guard, limits, pinning, settings, skipping, tracing};
 
 /// Adds the filter to one connection manager after another, and collects their execution listeners.
 pub struct Protector<'a> {
     pub inputs: Inputs<'a>,
     pub filter: Entries<'a>,
+    pub written_settings: &'a Node,
     pub executions: Executions,
     pub report: &'a mut Report,
 }
@@ -45,22 +48,34 @@ impl Protector<'_> {
         // The filters go in last: they shift the indexes of those behind them, and they name their
         // execution listeners, whose names depend on each other.
         for adapted in all_adapted {
-            let manager = adapted.manager;
-            let (listener, detached) = adapted.detached.unzip();
-            let cluster =
-                listener.and_then(|index| self.executions.cluster_name(index, self.filter));
-
-            let part = require_editable(root.find_mut(manager.path()), manager.span())?;
-            chain::insert(
-                part,
-                adapted.position,
-                self.filter,
-                detached.as_ref(),
-                cluster.as_deref(),
-            )?;
+            self.insert_filters(adapted, root)?;
         }
 
         Ok(self.executions.to_parts(self.filter)?)
+    }
+
+    fn insert_filters(&self, adapted: Adapted<'_>, root: &mut Part) -> Result<(), Error> {
+        let Adapted {
+            manager, position, ..
+        } = adapted;
+        let (listener, detached) = adapted.detached.unzip();
+        let detached = detached.as_ref();
+
+        let cluster = listener.and_then(|index| self.executions.cluster_name(index, self.filter));
+        let plugin = chain::plugin(self.filter, detached, cluster.as_deref())?;
+        let filter = Entries {
+            json: &settings::print(&plugin, self.written_settings)?,
+            ..self.filter
+        };
+
+        let uncovered = skipping::uncovered(self.inputs, manager, position, filter.skips_uncovered);
+        // Some readers of YAML refuse two anchors of one name.
+        let anchor = format!("uncovered-{}", manager.id());
+
+        let part = require_editable(root.find_mut(manager.path()), manager.span())?;
+        let carriers = detached.map_or(&[][..], |detached| &detached.carriers);
+        skipping::remove_own_headers(part, carriers)?;
+        chain::insert(part, position, filter, detached, (anchor, uncovered))
     }
 
     /// Adapts one connection manager to the filter.
@@ -74,7 +89,15 @@ impl Protector<'_> {
 
         let position = chain::position(manager, self.inputs)?;
         let detachment = Detachment::decide(self.inputs, manager, position);
-        let planner = Planner::new(manifest, manager, position, config, detachment.as_ref());
+        let guarded = Guarded::decide(self.inputs, detachment.as_ref());
+        let planner = Planner::new(
+            manifest,
+            manager,
+            position,
+            config,
+            detachment.as_ref(),
+            guarded.main_listener(),
+        );
         let routes = Routes::new(&planner, config);
 
         limits::raise(manager, config, root, &mut self.report.changes)?;
@@ -84,12 +107,12 @@ impl Protector<'_> {
 
         // The execution listener copies the manager before its routes and filters change.
         let detached = match &detachment {
-            Some(detachment) => Some(self.detach(part, detachment, &routes)?),
+            Some(detachment) => Some(self.detach(part, detachment, &routes, &guarded)?),
             None => None,
         };
 
         routes.adapt_to_clients(part, self.report)?;
-        self.add_guard(manager, part)?;
+        self.control_retries(manager, part, &guarded)?;
         chain::provide_claims(manager, config, part, &mut self.report.changes)?;
         chain::exempt_own_replies(manager, part, &mut self.report.changes)?;
 
@@ -113,53 +136,74 @@ impl Protector<'_> {
         manager: &mut Part,
         detachment: &Detachment<'_>,
         routes: &Routes,
+        guarded: &Guarded,
     ) -> Result<(ListenerIndex, Detached), Error> {
         let hop = &detachment.hop;
+        let config = self.filter.config;
+        let mut detached = Detached {
+            asks_for_mark: !detachment.is_repeated() && !self.filter.is_native,
+            ..Detached::default()
+        };
 
-        let mut context_filters = Vec::new();
         if !detachment.pinned.is_empty() {
             let table = require_editable(manager.get_mut(TABLE), hop.execution.span())?;
             pinning::mark_routes(table, &detachment.pinned)?;
-            context_filters = pinning::context_filters(hop)?;
+            detached.in_front.push(pinning::context_filter(hop));
         }
 
         let table_id = detachment.is_repeated().then(|| hop.execution.table_id());
-        let tracing = tracing::fetching_filter(detachment, self.filter.config);
+        if let Some(table_id) = &table_id {
+            detached
+                .in_front
+                .push(TableIdFilter::Write(table_id).to_string());
+            detached.behind.push(TableIdFilter::Remove.to_string());
+            detached.carriers.push(Pinning::ROUTE_ID_HEADER.to_owned());
+        }
+
+        let tracing = tracing::fetching_filter(detachment, config);
+        if let Some(tracing) = &tracing {
+            detached.in_front.push(tracing.to_string());
+            detached.behind.push(Tracing::removing_filter().to_string());
+            detached.carriers.extend(Tracing::carriers());
+        }
+
+        let features = Features {
+            is_traced: tracing.is_some(),
+            has_retry_guard: guarded.execution_listener(),
+            has_custom_methods: covers_custom_method(config)
+                || (detachment.has_detached_route()
+                    && skipping::may_name_rule(self.inputs, hop.execution)),
+        };
         let listener = ExecutionListener::from_manager(
             manager,
             detachment,
             table_id.as_deref(),
             routes,
-            tracing.is_some(),
+            features,
             self.report,
         )?;
         if detachment.has_detached_route() {
             access_log::skip_executed(hop, self.filter, manager, &mut self.report.changes)?;
         }
 
-        if let Some(table_id) = &table_id {
-            let write = TableIdFilter::Write(table_id).to_string();
-            context_filters.push(Part::parse(&write)?);
-
-            let remove = Part::parse(&TableIdFilter::Remove.to_string())?;
-            manager.insert(FILTERS, hop.filters_in_front.len(), remove);
-        }
-
-        let detached = Detached {
-            asks_for_mark: !detachment.is_repeated() && !self.filter.is_native,
-            context_filters,
-            tracing,
-        };
         Ok((self.executions.add(listener), detached))
     }
 
-    /// Gives the manager's router the retry guard, and lists that among the changes.
-    fn add_guard(&mut self, manager: ConnectionManager<'_>, part: &mut Part) -> Result<(), Error> {
-        guard::add(part)?;
+    /// Keeps the manager's router from sending a claimed request twice, and lists that as a change.
+    fn control_retries(
+        &mut self,
+        manager: ConnectionManager<'_>,
+        part: &mut Part,
+        guarded: &Guarded,
+    ) -> Result<(), Error> {
+        if guarded.main_listener() {
+            guard::add(part)?;
+        } else {
+            guard::forbid_retries(part)?;
+        }
 
         if let Some(router) = manager.http_filters().last() {
-            let message = "the router has the retry guard, so that no retry sends a request of an enforced rule twice";
-            let change = Diagnostic::at(router.span().line, message);
+            let change = Diagnostic::at(router.span().line, guarded.describe());
             self.report.changes.push(change);
         }
 

@@ -1,9 +1,11 @@
 //! Adds the listeners and the clusters of the executions and of the store.
 
+mod breakers;
+mod overload;
 mod runtime;
 
 use envoy_config::blocks::{INTERNAL_LISTENERS, Store};
-use idempotency_manifest::edit::Part;
+use idempotency_manifest::edit::{Document, Part};
 use idempotency_manifest::{Manifest, Placed, Span};
 
 use crate::diagnostic::{Diagnostic, Error, require_editable};
@@ -12,10 +14,12 @@ use crate::listeners::is_in_bootstrap;
 use crate::report::Report;
 
 const EXTENSIONS: &str = "bootstrap_extensions";
+/// Where each of our HTTP listeners has its connection manager.
+const MANAGER: &str = "filter_chains[0].filters[0].typed_config";
 
 /// Appends the listeners and clusters of the executions and the store to `static_resources`, and
-/// gives the bootstrap the extension and the runtime key that they need. Fails if one of the names
-/// is taken.
+/// gives the bootstrap the extension, the limits and the runtime key that they need. Fails if one
+/// of the names is taken.
 pub fn add(
     manifest: &Manifest,
     root: &mut Part,
@@ -27,8 +31,14 @@ pub fn add(
         mut listeners,
         mut clusters,
     } = executions;
+    if !listeners.is_empty() {
+        breakers::separate(manifest, root, &mut listeners, report)?;
+        overload::stop_idle_timers(manifest, &mut listeners)?;
+        overload::count_only_clients(manifest, root, report)?;
+    }
+
     if let Some(Store::Link(link)) = store {
-        listeners.push(Part::parse(&link.listener().to_string())?);
+        listeners.push(Document::parse(&link.listener().to_string())?);
         runtime::keep_link_open(manifest, root, report)?;
     }
     if let Some(store) = store {
@@ -37,7 +47,7 @@ pub fn add(
 
     let has_internal = listeners
         .iter()
-        .any(|listener| listener.get("internal_listener").is_some());
+        .any(|listener| listener.root.get("internal_listener").is_some());
     if has_internal && !manifest.has_internal_listener_extension {
         let mut template = Part::parse(INTERNAL_LISTENERS)?;
         for extension in template.list_mut(EXTENSIONS) {
@@ -47,6 +57,7 @@ pub fn add(
 
     let resources = require_editable(root.get_mut("static_resources"), Span::NONE)?;
     for listener in listeners {
+        let listener = listener.into_part()?;
         check_name_is_free(&listener, &manifest.listeners)?;
         resources.push("listeners", listener);
     }

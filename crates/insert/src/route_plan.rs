@@ -88,6 +88,8 @@ pub struct Planner<'m> {
     /// Whether a filter can leave a covered request on any route.
     is_rerouted: bool,
     detachment: Option<&'m Detachment<'m>>,
+    /// Without the guard, a claimed request that runs inline has a single attempt.
+    has_guard: bool,
 }
 
 impl<'m> Planner<'m> {
@@ -98,6 +100,7 @@ impl<'m> Planner<'m> {
         position: usize,
         config: &'m Config,
         detachment: Option<&'m Detachment<'m>>,
+        has_guard: bool,
     ) -> Self {
         let mut in_front = manager.http_filters();
         in_front.truncate(position);
@@ -119,6 +122,7 @@ impl<'m> Planner<'m> {
                     .skip(position)
                     .any(|filter| filter.may_reroute()),
             detachment,
+            has_guard,
         }
     }
 
@@ -162,7 +166,7 @@ impl<'m> Planner<'m> {
             .iter()
             .any(|fault| matches!(fault, Fault::Retries(_)));
         // A copy without retries retries no reset either.
-        let resets = if loses_retries || takes == Takes::Detours {
+        let resets = if !self.has_guard || loses_retries || takes == Takes::Detours {
             Resets::Unchanged
         } else {
             self.resets(visited, &retries, takes)
@@ -234,7 +238,12 @@ impl<'m> Planner<'m> {
         let levels = [action.level(), host, table];
         let mut faults = Vec::new();
 
-        if let Some(gap) = retries.guard_gap(self.config)
+        let gap = if self.has_guard {
+            retries.guard_gap(self.config)
+        } else {
+            retries.copying_gap()
+        };
+        if let Some(gap) = gap
             && self.needs_guard(retries)
         {
             faults.push(Fault::Retries(gap));

@@ -19,11 +19,10 @@ use crate::diagnostic::{Diagnostic, Error, require_editable};
 use crate::guard;
 use crate::report::Report;
 use crate::route_plan::{Fault, Plan, Planner, Resets, Takes};
+use crate::safe_retries::{NO_RETRIES, RETRY_POLICY};
 use crate::warnings::Harm;
 
 pub const TABLE: &str = "route_config";
-const RETRY_POLICY: &str = "retry_policy";
-const NO_RETRIES: &str = "{ num_retries: 0 }";
 /// Headers override `num_retries`, but Envoy ignores them for a request that `retriable_request_headers` doesn't match.
 const NO_RETRIES_BY_HEADER: &str =
     "{ num_retries: 0, retriable_request_headers: [{ name: ':method', present_match: false }] }";

@@ -1,8 +1,16 @@
 //! The user's file, as far as Envoy reads it.
 
+use idempotency::config::Config;
+use idempotency_lint::envoy::ConnectionManager;
+use idempotency_lint::overlap::{Overlap, RuleSet};
+use idempotency_lint::route_table;
 use idempotency_manifest::{File, FileKind, InputError};
 
 use crate::diagnostic::{Diagnostic, Error};
+
+/// Each of these routes gets a copy. With many more, the result would exceed the limit of values,
+/// which shows only when all work is done.
+const MAX_DETACHED_ROUTES: usize = 10_000;
 
 /// Returns the file's text without a final `---`. Refuses an empty file, and a `.json` file that is
 /// not valid JSON.
@@ -66,6 +74,37 @@ pub fn check_kind(file: &File, kind: &FileKind) -> Result<(), Error> {
 
     let message = format!("it is {kind}, and --into needs a bootstrap of Envoy\n  -> {advice}");
     Err(Diagnostic::general(message).into())
+}
+
+/// Refuses a file in whose managers detached rules cover too many routes.
+pub fn check_route_count(
+    file: &File,
+    managers: &[ConnectionManager<'_>],
+    config: &Config,
+) -> Result<(), InputError> {
+    let rules = RuleSet::filtered(config, |rule| {
+        config
+            .rules_through_listener()
+            .any(|detached| detached.name == rule.name)
+    });
+
+    let mut count = 0;
+    for table in managers
+        .iter()
+        .filter_map(|manager| manager.inline_routes())
+    {
+        route_table::walk(table, config, |visited| {
+            count += usize::from(visited.overlap(&rules) != Overlap::No);
+        });
+    }
+
+    if count > MAX_DETACHED_ROUTES {
+        return Err(InputError(format!(
+            "{}: detached rules cover {count} routes, more than the limit of {MAX_DETACHED_ROUTES}",
+            file.name
+        )));
+    }
+    Ok(())
 }
 
 /// Fails if a placeholder is why the file is not JSON. Any other syntax error is left to the caller.

@@ -200,7 +200,7 @@ codes! {
     }
     ExecuteCircuitBreakers = "execute-circuit-breakers" {
         meaning: "The cluster of the execution listener has Envoy's default circuit breakers, whose limits are \
-            low.",
+            low. Or detached requests can fill the circuit breakers that the service's cluster sets.",
         remedy: "Raise `max_connections`, `max_pending_requests` and `max_requests`. `limits.detached_bytes` \
             bounds what runs.",
     }
@@ -390,6 +390,15 @@ codes! {
         remedy: "Correct or remove the field that the finding names. Only a sidecar needs `mode: SERVER`, and \
             a waypoint needs `targetRefs`. For a policy that is not accepted, read the message of that \
             condition.",
+    }
+    OverloadManager = "overload-manager" {
+        meaning: "Envoy's overload manager can shed or cancel a claimed request, which blocks its \
+            key. Or the embedded store can fill the heap that it allows, and all traffic is then \
+            refused.",
+        remedy: "Give the execution listener `bypass_overload_manager: true`, and with \
+            `reduce_timeouts` also `stream_idle_timeout: 0s`. Don't shed at \
+            `http_downstream_filter_check`. Let shedding begin above 1.25 × \
+            `store.shared_data.max_bytes` + 64 MiB.",
     }
     PatchTarget = "patch-target" {
         meaning: "A patch doesn't reach what it names, as with `context: WAYPOINT`; a listener of the filter's \

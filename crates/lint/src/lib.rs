@@ -38,7 +38,7 @@ use crate::rules::change::against;
 use crate::rules::config::{module_path, presence, rules as config_rules};
 use crate::rules::envoy::{
     bypass, changed_requests, client_choices, hidden_metrics, host_settings, matcher, native,
-    order, reroute, routes,
+    order, process, reroute, routes,
 };
 use crate::rules::execution::{direct, listener};
 use crate::rules::redis::{link, password, service};
@@ -235,6 +235,7 @@ fn check_group(set: &Set, group: &Group, completed: Option<&LoadedConfig>) -> Re
         grpc::check(manifest, filter, &config, &mut report);
         native::check(manifest, filter, &config, &mut report);
         hidden_metrics::check(manifest, filter, &mut report);
+        process::check(manifest, &config, &mut report);
         presence::note_gaps(manifest, filter, &mut report);
 
         loaded.push((filter, config));

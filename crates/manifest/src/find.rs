@@ -41,6 +41,10 @@ pub struct Manifest {
     pub header_prefix: Option<Placed>,
     /// The `stats_matcher` of each bootstrap that has one.
     pub stats_matchers: Vec<Placed>,
+    /// The `overload_manager` of each bootstrap that has one.
+    pub overload_managers: Vec<Placed>,
+    /// The layers of the bootstraps' `layered_runtime`.
+    pub runtime_layers: Vec<Node>,
     /// The files are bootstraps that refer to no xDS server and no unreadable file, so a resource
     /// that they lack does not exist.
     pub is_closed: bool,
@@ -209,6 +213,14 @@ impl Manifest {
                 node: matcher.clone(),
             });
         }
+        if let Some(manager) = document.get("overload_manager") {
+            self.overload_managers.push(Placed {
+                path: join(path, "overload_manager"),
+                node: manager.clone(),
+            });
+        }
+        self.runtime_layers
+            .extend_from_slice(document.list_at(&["layered_runtime", "layers"]));
         if kind.is_some() {
             self.resources.push(placed());
         }

@@ -39,6 +39,11 @@ const ROOT_PATH: &str = "configuration";
 const MAX_LINEAR_SEARCH_FIELDS: usize = 64;
 
 impl Plugin {
+    /// The settings in the order of their file.
+    pub fn as_written(&self) -> &Node {
+        self.tree.as_ref().unwrap_or(&Node::NULL)
+    }
+
     /// Wraps a file that is meant as JSON, though it may have errors.
     pub fn from_json(bytes: &[u8], tree: Option<Node>) -> Self {
         Self::new(bytes.to_vec(), tree, None, 0, usize::MAX)

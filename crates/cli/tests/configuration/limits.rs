@@ -202,3 +202,38 @@ fn a_file_at_the_limit_of_nesting_is_read() {
     run(&["validate", "-"], &nested(100)).expect(1, "no-filter");
     run(&["validate", "-"], &nested(101)).expect(2, DEPTH);
 }
+
+#[test]
+fn too_many_routes_are_refused_before_they_are_checked() {
+    let scratch = Scratch::new();
+    let rules = scratch.put(
+        "rules.yaml",
+        "rules: [{name: a, scope: shared, execution: detached}]",
+    );
+    let into = ["envoy-snippet", &rules, "--into", "-"];
+
+    run(&into, &bootstrap(10_001)).expect(2, "cover 10001 routes, more than the limit of 10000");
+    run(&["validate", "-"], &bootstrap(200_000)).expect(2, VALUES);
+}
+
+/// A bootstrap whose routes all take requests, since each one takes only some.
+fn bootstrap(route_count: usize) -> String {
+    let aliases = ", *route".repeat(route_count - 1);
+    format!(
+        "static_resources:
+  listeners:
+  - name: ingress
+    address: {{socket_address: {{address: 127.0.0.1, port_value: 10000}}}}
+    filter_chains:
+    - filters:
+      - name: envoy.filters.network.http_connection_manager
+        typed_config:
+          '@type': type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
+          http_filters: [{{name: envoy.filters.http.router}}]
+          route_config:
+            virtual_hosts:
+            - domains: ['*']
+              routes: [&route {{match: {{prefix: /, runtime_fraction: {{}}}}, route: {{cluster: shop}}}}{aliases}]
+"
+    )
+}

@@ -371,8 +371,7 @@ async fn only_paths_that_no_spelling_makes_a_covered_one_skip_the_filter() {
     ] {
         let key = unique_key();
         for _ in 0..2 {
-            // The filter strips this header from every request it sees.
-            let request = Request::post(path).key(&key).header(MARK, "7");
+            let request = Request::post(path).key(&key);
             assert_eq!(
                 send_once(envoy, Protocol::BOTH[0], &request)
                     .await
@@ -382,7 +381,11 @@ async fn only_paths_that_no_spelling_makes_a_covered_one_skip_the_filter() {
                 "{path}"
             );
         }
-        let seen = origin.requests().last().unwrap().header(MARK).is_some();
+
+        // The filter strips this header from every request it sees.
+        let keyless = Request::post(path).header(MARK, path);
+        send_once(envoy, Protocol::Http1, &keyless).await.unwrap();
+        let seen = origin.executions(|seen| seen.header(MARK) == Some(path)) == 1;
         assert_eq!(
             (origin.executions_of(&key), seen),
             (executions, skips),

@@ -4,15 +4,20 @@ use std::process::Command;
 
 use testkit::Envoy;
 use testkit::merge::value_of;
-use testkit::retrying_shop::{Module, RetryingShop};
+use testkit::retrying_shop::{Guards, Module, RetryingShop};
 use testkit::scratch::Scratch;
 
 use crate::build::Build;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_retry_runs_a_payment_twice_with_the_module_of_0_5_0() {
-    for trusts_retries in [false, true] {
-        let shop = RetryingShop::start(trusts_retries).await;
+    for guards in [
+        Guards::Both,
+        Guards::BothWithTrust,
+        Guards::MainListener,
+        Guards::Neither,
+    ] {
+        let shop = RetryingShop::start(guards).await;
         let scratch = Scratch::with_files(&[
             ("rules.json", &shop.rules()),
             ("envoy.json", &shop.bootstrap()),

@@ -3,12 +3,21 @@
 use std::fmt::Display;
 
 use askama::Template;
+use idempotency::config::Config;
 
-use super::guard::RetryGuard;
+use super::guard::{GuardFilter, RetryGuard};
 use super::pinning::Pinning;
 use super::routes::{Routes, VirtualHost};
 use super::scalar::{Scalar, Seconds};
 use super::tracing::Tracing;
+
+/// The unsafe methods that Envoy's HTTP/1 parser accepts without `allow_custom_methods`.
+#[rustfmt::skip]
+const KNOWN_METHODS: &[&str] = &[
+    "ACL", "BIND", "CHECKOUT", "COPY", "DELETE", "LINK", "LOCK", "M-SEARCH", "MERGE", "MKACTIVITY",
+    "MKCALENDAR", "MKCOL", "MOVE", "NOTIFY", "PATCH", "POST", "PROPFIND", "PROPPATCH", "PURGE", "PUT",
+    "REBIND", "REPORT", "SEARCH", "SOURCE", "SUBSCRIBE", "UNBIND", "UNLINK", "UNLOCK", "UNSUBSCRIBE",
+];
 
 /// An execution listener. `Display` writes the listener, and [`Self::cluster`] its cluster.
 #[derive(Template)]
@@ -21,13 +30,18 @@ pub struct Execution {
     pub idle_timeout: Seconds,
     pub log_format: LogFormat,
     pub routes: Routes,
-    /// Whether the router has the retry guard. `run` needs none, since the user can't add retries
-    /// to its routes.
+    /// Whether the router has the retry guard. Without it, the routes must retry only what has not
+    /// run.
     pub has_retry_guard: bool,
     /// Whether all its routes are pinned, so that it may take the client's address from a header.
     pub is_pinned: bool,
     /// Whether its requests bring their trace headers in carriers.
     pub is_traced: bool,
+    /// Whether a connection serves one request after another. That is safe only if nothing drains
+    /// the listener.
+    pub keeps_connections: bool,
+    /// Whether it has `allow_custom_methods`, of which Envoy warns at each start.
+    pub has_custom_methods: bool,
     /// The unknown settings that keep their meaning here, so that `validate` doesn't warn of them.
     pub vouched: Vec<String>,
 }
@@ -75,6 +89,14 @@ impl Execution {
     }
 }
 
+/// Whether a detached rule has a method that an execution listener refuses by default.
+pub fn covers_custom_method(config: &Config) -> bool {
+    config
+        .rules_through_listener()
+        .flat_map(|rule| &rule.matcher.methods)
+        .any(|method| !KNOWN_METHODS.contains(&method.as_str()))
+}
+
 impl Default for Execution {
     fn default() -> Self {
         Self {
@@ -87,6 +109,8 @@ impl Default for Execution {
             has_retry_guard: true,
             is_pinned: false,
             is_traced: false,
+            keeps_connections: false,
+            has_custom_methods: false,
             vouched: Vec::new(),
         }
     }

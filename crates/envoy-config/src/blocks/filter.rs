@@ -6,9 +6,7 @@ use askama::Template;
 use idempotency::config::Config;
 
 use super::scalar::Scalar;
-
-/// What a matcher does to pass a filter by.
-const SKIP: &str = r#"action: { name: skip, typed_config: { "@type": type.googleapis.com/envoy.extensions.filters.common.matcher.action.v3.SkipFilter } }"#;
+use super::skipping::Skipping;
 
 /// An item of `http_filters`, without its dash.
 #[derive(Template)]
@@ -152,34 +150,6 @@ impl Plugin {
 #[template(path = "blocks/filter/file.yaml", escape = "none")]
 pub struct FilterFile {
     pub filter: WasmFilter,
-}
-
-/// A filter that requests with a safe method don't enter.
-#[derive(Template)]
-#[template(path = "blocks/filter/skipping.yaml", escape = "none")]
-pub struct Skipping<F: Display> {
-    filter: F,
-    covered: Vec<PathPrefix>,
-}
-
-impl<F: Display> Skipping<F> {
-    /// Wraps the filter. With `prefixes`, a path that begins with none of them skips it too, unless
-    /// a service could normalize it to one that does.
-    pub fn new<'a>(filter: F, prefixes: impl IntoIterator<Item = &'a str>) -> Self {
-        let covered = prefixes.into_iter().map(|prefix| PathPrefix {
-            prefix: Scalar::quoted(prefix),
-        });
-        Self {
-            filter,
-            covered: covered.collect(),
-        }
-    }
-}
-
-#[derive(Template)]
-#[template(path = "blocks/filter/path-prefix.yaml", escape = "none")]
-struct PathPrefix {
-    prefix: Scalar,
 }
 
 /// Lists the host functions that the module needs where Envoy restricts them. They are read from

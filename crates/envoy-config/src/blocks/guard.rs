@@ -16,15 +16,32 @@ use askama::Template;
 /// The texts of the guard's filters.
 pub struct RetryGuard;
 
-#[derive(Template)]
-#[template(path = "blocks/guard/report.yaml", escape = "none")]
-struct ReportFilters;
+/// A filter of the guard, or one that takes its place, as an item of a list without its dash.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Template)]
+#[template(path = "blocks/guard/filter.yaml", escape = "none")]
+pub enum GuardFilter {
+    /// Tells the idempotency filter how the attempts ended.
+    ReportScript,
+    /// Puts how the attempts ended into a header for the report script.
+    Ending,
+    /// Puts the number of bytes sent so far into a header for the guard script.
+    BytesSent,
+    /// Stops an attempt if an earlier one may have reached the service.
+    GuardScript,
+    /// In place of the guard, in a listener for clients: forbids every retry.
+    SingleAttempt,
+    /// In place of the guard, in an execution listener: reports that no earlier attempt has run.
+    SafeRetries,
+}
 
 #[derive(Template)]
-#[template(path = "blocks/guard/router.yaml", escape = "none")]
-struct UpstreamFilters;
+#[template(path = "blocks/guard/pair.yaml", escape = "none")]
+struct Pair([GuardFilter; 2]);
 
 impl RetryGuard {
+    pub const BEFORE_ROUTER: [GuardFilter; 2] = [GuardFilter::ReportScript, GuardFilter::Ending];
+    pub const IN_ROUTER: [GuardFilter; 2] = [GuardFilter::BytesSent, GuardFilter::GuardScript];
+
     pub const GUARD_SCRIPT: &str = include_str!("../../templates/blocks/guard/guard.lua");
     pub const REPORT_SCRIPT: &str = include_str!("../../templates/blocks/guard/report.lua");
 
@@ -33,12 +50,12 @@ impl RetryGuard {
 
     /// The list of `http_filters` that stand right before the router.
     pub fn report_filters() -> impl Display {
-        ReportFilters
+        Pair(Self::BEFORE_ROUTER)
     }
 
     /// The list with which the router's `upstream_http_filters` begin.
     pub fn upstream_filters() -> impl Display {
-        UpstreamFilters
+        Pair(Self::IN_ROUTER)
     }
 
     /// The filter with which that list must end.

@@ -13,6 +13,7 @@
 mod bootstrap;
 mod execution;
 mod filter;
+mod gate;
 mod guard;
 mod link;
 mod listener;
@@ -20,24 +21,27 @@ mod pinning;
 mod routes;
 mod scalar;
 mod service;
+mod skipping;
 mod socket;
 mod store;
 mod tls;
 mod tracing;
 
 pub use bootstrap::{Admin, Bootstrap, INTERNAL_LISTENERS, LINK_RUNTIME, Node};
-pub use execution::{Execution, ExecutionAddress, LogFormat};
+pub use execution::{Execution, ExecutionAddress, LogFormat, covers_custom_method};
 pub use filter::{
-    Code, Filter, FilterFile, HttpFilter, NativeFilter, NativeModule, Plugin, Skipping, Vm,
-    WasmFilter, capabilities, lua_filter, lua_source,
+    Code, Filter, FilterFile, HttpFilter, NativeFilter, NativeModule, Plugin, Vm, WasmFilter,
+    capabilities, lua_filter, lua_source,
 };
-pub use guard::RetryGuard;
+pub use gate::{Gate, Passes};
+pub use guard::{GuardFilter, RetryGuard};
 pub use link::{Link, Login, Password, Platform, Topology, framing};
 pub use listener::{Listener, LongestIdle};
 pub use pinning::{Pinning, TableIdFilter, UnknownIdMapper};
 pub use routes::{Retries, RouteAction, Routes, RoutesFile, SlowRoute, Timeout, VirtualHost};
 pub use scalar::{Scalar, Seconds};
 pub use service::{HttpVersion, Limits, Service};
+pub use skipping::{SkipList, Skipping, Uncovered};
 pub use socket::{Nodes, Socket};
 pub use store::{Endpoints, Store};
 pub use tls::{ClientCertificate, Peer, Tls};

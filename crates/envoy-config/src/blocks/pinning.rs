@@ -14,7 +14,7 @@ use std::fmt::Display;
 use askama::Template;
 use idempotency::config::Condition;
 use idempotency::exchange::PINNING_NAMESPACE;
-use idempotency::http::header_names::{REMOVED, ROUTE_HEADER, ROUTE_ID_HEADER};
+use idempotency::http::header_names::{ROUTE_HEADER, ROUTE_ID_HEADER};
 
 /// The names by which the two listeners share the context.
 pub struct Pinning;
@@ -26,8 +26,8 @@ pub struct ContextHeader {
 }
 
 #[derive(Template)]
-#[template(path = "blocks/pinning/filters.yaml", escape = "none")]
-struct ContextFilters {
+#[template(path = "blocks/pinning/context.yaml", escape = "none")]
+struct ContextFilter {
     suppresses_envoy_headers: bool,
 }
 
@@ -71,6 +71,10 @@ impl Pinning {
     pub const CLUSTER_HEADER: &str = "x-idempotency-execution-cluster";
     pub const CLIENT_HEADER: &str = "x-idempotency-execution-client";
     pub const INTERNAL_HEADER: &str = "x-idempotency-execution-internal";
+    /// Files of 0.6.0 lack it, so `CONTEXT` doesn't have it.
+    pub const SCHEME_HEADER: &str = "x-idempotency-execution-scheme";
+    /// Holds `x-forwarded-proto` while the execution listener derives `:scheme`.
+    pub const PROTO_HEADER: &str = "x-idempotency-execution-proto";
 
     pub const CONTEXT: [ContextHeader; 4] = [
         ContextHeader {
@@ -91,9 +95,10 @@ impl Pinning {
         },
     ];
 
-    /// The list of filters that write the context into the request. The argument is the router's setting.
-    pub fn filters(suppresses_envoy_headers: bool) -> impl Display {
-        ContextFilters {
+    /// The filter that writes the context into the request. The argument is the router's setting.
+    /// It needs a gate, which makes Envoy choose anew a route that an earlier filter has cleared.
+    pub fn context_filter(suppresses_envoy_headers: bool) -> impl Display {
+        ContextFilter {
             suppresses_envoy_headers,
         }
     }
@@ -104,7 +109,7 @@ impl Pinning {
         Self::CONTEXT
             .iter()
             .map(|header| header.name)
-            .chain([ROUTE_HEADER])
+            .chain([Self::SCHEME_HEADER, ROUTE_HEADER])
     }
 
     /// The metadata of a detached route, in YAML.

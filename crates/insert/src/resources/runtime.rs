@@ -1,9 +1,10 @@
-//! Sets the runtime key without which a draining Envoy closes the link to Redis after each reply.
+//! Reads the user's runtime, and sets the key without which a draining Envoy closes the link to
+//! Redis after each reply.
 
 use envoy_config::blocks::LINK_RUNTIME;
 use idempotency_lint::envoy::Listener;
 use idempotency_manifest::edit::{EditError, Part};
-use idempotency_manifest::{Manifest, Span};
+use idempotency_manifest::{Manifest, Node, Span};
 
 use crate::diagnostic::{Diagnostic, require_editable};
 use crate::listeners::is_in_bootstrap;
@@ -12,6 +13,8 @@ use crate::warnings::Harm;
 
 const RUNTIME: &str = "layered_runtime";
 const LAYERS: &str = "layers";
+const STATIC_LAYER: &str = "static_layer";
+const BREAKER_LIMITS: [&str; 4] = ["connections", "pending_requests", "requests", "retries"];
 const ADMIN_LAYER: &str = "{ name: admin, admin_layer: {} }";
 const KEY: &str = "redis.drain_close_enabled";
 const HARM: &str = "a draining Envoy closes the filter's link to Redis, and some requests get 503";
@@ -23,10 +26,10 @@ pub fn keep_link_open(
     root: &mut Part,
     report: &mut Report,
 ) -> Result<(), EditError> {
-    if let Some(value) = find_users_value(root) {
-        if !is_zero(&value)? {
+    if let Some(value) = static_value(manifest, KEY) {
+        if value.integer() != Some(0) {
             let warning = Diagnostic {
-                line: value.line(),
+                line: Some(value.line),
                 message: format!("{HARM}\n  -> set {KEY} to 0"),
             };
             report.warnings.add(Harm::Failures, [warning]);
@@ -57,19 +60,38 @@ pub fn keep_link_open(
     Ok(())
 }
 
-/// Returns the key's value in the last static layer that has one, since that layer wins.
-fn find_users_value(root: &mut Part) -> Option<Part> {
-    let layers = root.get_mut(RUNTIME)?.list_mut(LAYERS);
+/// Returns a key's value in the last static layer that has one, since that layer wins.
+pub fn static_value<'m>(manifest: &'m Manifest, key: &str) -> Option<&'m Node> {
+    let mut layers = manifest.runtime_layers.iter().rev();
 
-    layers.into_iter().rev().find_map(|layer| {
-        let keys = layer.get("static_layer")?;
-        let nested = || keys.get("redis")?.get("drain_close_enabled");
-        keys.get(KEY).or_else(nested).cloned()
+    layers.find_map(|layer| find_key(layer.get(STATIC_LAYER)?, key))
+}
+
+/// Whether no layer can change a key while Envoy runs.
+pub fn is_static(manifest: &Manifest) -> bool {
+    let mut layers = manifest.runtime_layers.iter();
+
+    layers.all(|layer| layer.get(STATIC_LAYER).is_some())
+}
+
+/// Whether a static layer sets a limit of this cluster's circuit breakers.
+pub fn sets_breakers(manifest: &Manifest, cluster: &str) -> bool {
+    ["default", "high"].iter().any(|priority| {
+        BREAKER_LIMITS.iter().any(|limit| {
+            let key = format!("circuit_breakers.{cluster}.{priority}.max_{limit}");
+            static_value(manifest, &key).is_some()
+        })
     })
 }
 
-fn is_zero(percentage: &Part) -> Result<bool, EditError> {
-    Ok(*percentage == Part::parse("0")? || percentage.text().as_deref() == Some("0"))
+/// A layer may nest a key at any of its dots.
+fn find_key<'m>(keys: &'m Node, key: &str) -> Option<&'m Node> {
+    keys.members()
+        .iter()
+        .find_map(|(name, value)| match key.strip_prefix(name.as_str())? {
+            "" => Some(value),
+            rest => find_key(value, rest.strip_prefix('.')?),
+        })
 }
 
 /// Puts our layer first, so that each of the user's can override it.

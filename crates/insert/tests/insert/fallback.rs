@@ -163,3 +163,41 @@ fn a_log_with_a_filter_keeps_its_own_line_behind_a_fault() {
     filters.insert(0, json!({"name": "envoy.filters.http.fault"}));
     assert!(!skips_line(&bootstrap));
 }
+
+#[test]
+fn a_new_field_of_a_message_that_chooses_a_host_is_unknown() {
+    let balancer = |config: Value| {
+        let policy = json!({"typed_extension_config": {"name": "own", "typed_config": config}});
+        shop(
+            &json!({}),
+            &json!({"load_balancing_policy": {"policies": [policy]}}),
+        )
+    };
+    let with_retries = |policy: Value| shop(&policy, &http1());
+    let with_cluster = |fields: Value| shop(&json!({}), &fields);
+    let own = json!({"name": "own", "typed_config": {"@type": "example.Own"}});
+
+    for (bootstrap, name) in [
+        (
+            with_retries(json!({"refresh_cluster_on_retry": true})),
+            "refresh_cluster_on_retry",
+        ),
+        (with_retries(json!({"retry_host_predicate": [own]})), "own"),
+        (with_cluster(json!({"common_lb_config": {"new": 1}})), "new"),
+        (with_cluster(json!({"cluster_type": own})), "cluster_type"),
+        (
+            balancer(json!({"@type": "v3.RoundRobin", "new": 1})),
+            "load_balancing_policy",
+        ),
+        (
+            balancer(json!({"@type": "v3.OverrideHost"})),
+            "load_balancing_policy",
+        ),
+    ] {
+        let unvouched = protect(&bootstrap, detached()).unwrap();
+        let vouched = protect_vouching(&bootstrap, detached(), &[name]).unwrap();
+
+        assert!(!is_detached(&unvouched), "{name}");
+        assert!(is_detached(&vouched), "{name}");
+    }
+}

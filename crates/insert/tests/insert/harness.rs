@@ -2,7 +2,7 @@
 
 use envoy_config::snippet::Entries;
 use idempotency_insert::{Error, Inserted, Insertion, insert};
-use idempotency_manifest::File;
+use idempotency_manifest::{File, Node};
 use serde_json::{Value, json};
 
 /// A bootstrap with one route, which has this retry policy, to a cluster with these further fields.
@@ -74,6 +74,7 @@ pub fn protect_vouching(
         &file,
         &Insertion {
             filter,
+            written_settings: &Node::NULL,
             store: None,
             vouched: &vouched,
             allowed: &[],

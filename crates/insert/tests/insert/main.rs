@@ -9,6 +9,7 @@
 
 mod changed_requests;
 mod fallback;
+mod guard;
 mod harness;
 mod metrics;
 mod pinning;

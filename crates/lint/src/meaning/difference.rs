@@ -95,6 +95,16 @@ impl Difference {
         all
     }
 
+    /// Sets the name by which the user vouches for it, and for those for which it stands.
+    pub(super) fn rename_unknown(&mut self, name: &str) {
+        if !self.is_lost() {
+            name.clone_into(&mut self.name);
+        }
+        for other in &mut self.others {
+            other.rename_unknown(name);
+        }
+    }
+
     pub fn is_lost(&self) -> bool {
         self.verdict == Verdict::Lost
     }

@@ -56,6 +56,7 @@ impl<'h> Reader<'h> {
             return self.unlisted(name, value);
         };
 
+        let known_before = self.found.len();
         match entry.class {
             Class::Apart => {}
             Class::Kept => self.search(value),
@@ -74,6 +75,16 @@ impl<'h> Reader<'h> {
                 for extension in one_or_many(value) {
                     self.extension(inner, extension);
                 }
+            }
+            Class::ConfigIn(inner) => match value.get("typed_config").and_then(Node::typed) {
+                Some((_, config)) => self.fields(inner, config),
+                None => self.unlisted(name, value),
+            },
+        }
+
+        if entry.is_vouched_as_a_whole() {
+            for difference in self.found.iter_mut().skip(known_before) {
+                difference.rename_unknown(name);
             }
         }
     }

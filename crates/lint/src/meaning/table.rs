@@ -2,10 +2,13 @@
 //!
 //! A setting that the table doesn't name is *unknown*. Add a kept one only together with a case in
 //! the differential test, `crates/cli/tests/configuration/into/meaning/`, which checks that.
+//!
+//! A message that can choose a route, a cluster or a host has its fields named here, so that a
+//! field of a newer Envoy is unknown.
 
 use idempotency_manifest::spells_field;
 
-use self::Class::{Apart, Inside, Kept, Needs, NeedsBehind, TypeIn, ValueIn};
+use self::Class::{Apart, ConfigIn, Inside, Kept, Needs, NeedsBehind, TypeIn, ValueIn};
 use self::Source::{ClientAddress, Connection, EarlierState, Router};
 
 /// What a setting reads or steers, besides the request and the response.
@@ -38,6 +41,8 @@ pub enum Class {
     ValueIn(Place),
     /// The type of the extension in its value, or in each of its items, is looked up at this place.
     TypeIn(Place),
+    /// It is an extension, and the fields of its `typed_config` are looked up at this place.
+    ConfigIn(Place),
 }
 
 /// Where a name stands. Most places are messages of Envoy's API, whose names are fields.
@@ -49,11 +54,13 @@ pub enum Place {
     Http1Options,
     HeaderKeyFormat,
     Upgrade,
+    EarlyMutation,
     Tracer,
     /// The packages of the HTTP filters in front of the idempotency filter.
     FilterInFront,
     /// The packages of those behind it, also in the router and in a cluster.
     FilterBehind,
+    GrpcStats,
     RouterSettings,
     RouteTable,
     VirtualHost,
@@ -62,11 +69,22 @@ pub enum Place {
     Action,
     WeightedClusters,
     WeightedCluster,
+    RetryPolicy,
+    /// The types of the extensions that choose the host of a retry.
+    RetryChoice,
+    RetryChoiceSettings,
     HashPolicy,
+    /// The header or the query parameter of a hash.
+    HashInput,
     HashCookie,
     Cluster,
     ClusterType,
     LbPolicy,
+    /// The types of the extensions in `load_balancing_policy`.
+    BalancerType,
+    /// The fields of all load balancers, whose messages share most of them.
+    Balancer,
+    SocketMatch,
     TransportSocket,
     ProtocolOptions,
     Protocols,
@@ -130,6 +148,8 @@ pub const TABLE: &[Row] = &[
     ]),
     row(Place::Manager, Inside(Place::Http1Options), &["http_protocol_options"]),
     row(Place::Manager, Inside(Place::Upgrade), &["upgrade_configs"]),
+    row(Place::Manager, TypeIn(Place::EarlyMutation), &["early_header_mutation_extensions"]),
+    row(Place::EarlyMutation, Kept, &["HeaderMutation"]),
     row(Place::Http1Options, Kept, &[
         "accept_http_10", "default_host_for_http_10", "allow_absolute_url", "enable_trailers",
         "allow_custom_methods",
@@ -149,11 +169,18 @@ pub const TABLE: &[Row] = &[
     // The execution listener removes the tags of a request that it takes for external.
     row(Place::FilterInFront, NeedsBehind(ClientAddress), &["ip_tagging"]),
     row(Place::FilterInFront, Needs(Router), &["original_src", "stateful_session"]),
+    row(Place::FilterInFront, ConfigIn(Place::GrpcStats), &["grpc_stats"]),
+    // Not `enable_upstream_stats`, whose histogram takes its times from the router.
+    row(Place::GrpcStats, Apart, &[
+        "emit_filter_state", "individual_method_stats_allowlist", "stats_for_all_methods",
+        "replace_dots_in_grpc_service_name",
+    ]),
     row(Place::FilterBehind, Kept, &[
         "grpc_json_transcoder", "header_mutation", "router", "upstream_codec",
     ]),
     row(Place::RouterSettings, Apart, &[
         "dynamic_stats", "suppress_envoy_headers", "upstream_http_filters", "upstream_log",
+        "suppress_grpc_request_failure_code_stats",
     ]),
 
     // Routes. The filters' settings in them are checked together with each filter.
@@ -161,13 +188,14 @@ pub const TABLE: &[Row] = &[
         "name", "virtual_hosts", "metadata", "typed_per_filter_config", "validate_clusters",
         "internal_only_headers", "ignore_port_in_host_matching",
         "most_specific_header_mutations_wins", "request_mirror_policies",
+        "max_direct_response_body_size_bytes",
     ]),
     row(Place::VirtualHost, Apart, &[
         "name", "domains", "routes", "metadata", "typed_per_filter_config", "require_tls", "cors",
         "rate_limits", "virtual_clusters", "include_request_attempt_count", "hedge_policy",
         "request_mirror_policies", "request_body_buffer_limit",
     ]),
-    row(Place::VirtualHost, Kept, &["retry_policy"]),
+    row(Place::VirtualHost, Inside(Place::RetryPolicy), &["retry_policy"]),
     row(Place::Route, Apart, &[
         "name", "match", "metadata", "typed_per_filter_config", "stat_prefix", "decorator",
         "tracing", "per_request_buffer_limit_bytes", "request_body_buffer_limit",
@@ -188,29 +216,64 @@ pub const TABLE: &[Row] = &[
         "host_rewrite_header", "host_rewrite_path_regex", "auto_host_rewrite",
         "append_x_forwarded_host",
     ]),
-    row(Place::Action, Kept, &["retry_policy"]),
+    row(Place::Action, Inside(Place::RetryPolicy), &["retry_policy"]),
     row(Place::Action, Inside(Place::WeightedClusters), &["weighted_clusters"]),
     row(Place::Action, Inside(Place::HashPolicy), &["hash_policy"]),
-    row(Place::WeightedClusters, Apart, &["runtime_key_prefix", "header_name"]),
+    row(Place::WeightedClusters, Apart, &["runtime_key_prefix", "header_name", "total_weight"]),
     row(Place::WeightedClusters, Inside(Place::WeightedCluster), &["clusters"]),
     row(Place::WeightedCluster, Apart, &[
         "name", "weight", "host_rewrite_literal", "typed_per_filter_config",
     ]),
-    row(Place::HashPolicy, Kept, &["header", "query_parameter", "terminal"]),
+    // Not `refresh_cluster_on_retry`: a pinned route has only the cluster that was drawn first.
+    row(Place::RetryPolicy, Apart, &[
+        "retry_on", "num_retries", "per_try_timeout", "per_try_idle_timeout", "retry_back_off",
+        "rate_limited_retry_back_off", "retriable_status_codes", "retriable_headers",
+        "retriable_request_headers", "host_selection_retry_max_attempts",
+    ]),
+    row(Place::RetryPolicy, TypeIn(Place::RetryChoice), &["retry_priority", "retry_host_predicate"]),
+    row(Place::RetryChoice, ConfigIn(Place::RetryChoiceSettings), &[
+        "PreviousPrioritiesConfig", "PreviousHostsPredicate", "OmitCanaryHostsPredicate",
+        "OmitHostMetadataConfig",
+    ]),
+    row(Place::RetryChoiceSettings, Apart, &["update_frequency", "metadata_match"]),
+    row(Place::HashPolicy, Kept, &["terminal"]),
+    row(Place::HashPolicy, Inside(Place::HashInput), &["header", "query_parameter"]),
+    row(Place::HashInput, Kept, &["header_name", "regex_rewrite", "name"]),
     row(Place::HashPolicy, Inside(Place::HashCookie), &["cookie"]),
     row(Place::HashCookie, Kept, &["name", "path"]),
     // Envoy makes the cookie from the addresses of the client's connection.
     row(Place::HashCookie, Needs(Connection), &["ttl"]),
 
-    // Clusters
+    // Clusters. Of the fields of Envoy 1.40, these are left unknown:
+    // - `lb_subset_config`, `original_dst_lb_config` and `transport_socket_matcher` can choose by
+    //   the metadata or the state of the client's stream;
+    // - `filters`, `upstream_config` and `queuing_policies` take extensions that may read anything.
     row(Place::Cluster, Apart, &[
-        "name", "alt_stat_name", "load_assignment", "eds_cluster_config", "dns_lookup_family",
-        "dns_refresh_rate", "respect_dns_ttl", "connect_timeout", "upstream_connection_options",
-        "per_connection_buffer_limit_bytes", "health_checks", "circuit_breakers",
-        "outlier_detection", "common_lb_config", "least_request_lb_config", "ring_hash_lb_config",
-        "common_http_protocol_options", "http2_protocol_options",
+        "name", "metadata", "load_assignment", "eds_cluster_config", "wait_for_warm_on_init",
+        "cleanup_interval",
+        // Statistics
+        "alt_stat_name", "stats_matcher", "track_cluster_stats", "track_timeout_budgets",
+        "lrs_server", "lrs_report_endpoint_metrics",
+        // DNS
+        "dns_lookup_family", "dns_refresh_rate", "dns_failure_refresh_rate", "dns_jitter",
+        "respect_dns_ttl", "dns_resolvers", "use_tcp_for_dns_lookups", "dns_resolution_config",
+        "typed_dns_resolver_config",
+        // Health
+        "health_checks", "outlier_detection", "circuit_breakers", "ignore_health_on_host_removal",
+        "close_connections_on_host_health_failure",
+        // Connections
+        "connect_timeout", "upstream_connection_options", "upstream_bind_config",
+        "preconnect_policy", "max_requests_per_connection", "per_connection_buffer_limit_bytes",
+        "per_connection_buffer_high_watermark_timeout", "common_http_protocol_options",
+        "upstream_http_protocol_options", "http2_protocol_options",
         "typed_extension_protocol_options",
     ]),
+    row(Place::Cluster, Inside(Place::Balancer), &[
+        "load_balancing_policy", "common_lb_config", "round_robin_lb_config",
+        "least_request_lb_config", "ring_hash_lb_config", "maglev_lb_config",
+    ]),
+    row(Place::Cluster, Inside(Place::SocketMatch), &["transport_socket_matches"]),
+    row(Place::Cluster, TypeIn(Place::ClusterType), &["cluster_type"]),
     row(Place::Cluster, Inside(Place::Http1Options), &["http_protocol_options"]),
     row(Place::Cluster, ValueIn(Place::ClusterType), &["type", "protocol_selection"]),
     row(Place::Cluster, ValueIn(Place::LbPolicy), &["lb_policy"]),
@@ -218,11 +281,41 @@ pub const TABLE: &[Row] = &[
     row(Place::ClusterType, Kept, &[
         "STATIC", "STRICT_DNS", "LOGICAL_DNS", "EDS", "USE_CONFIGURED_PROTOCOL",
     ]),
+    row(Place::ClusterType, Apart, &["DnsCluster"]),
     row(Place::ClusterType, Needs(Connection), &["ORIGINAL_DST", "USE_DOWNSTREAM_PROTOCOL"]),
     row(Place::LbPolicy, Kept, &["ROUND_ROBIN", "LEAST_REQUEST", "RANDOM", "RING_HASH", "MAGLEV"]),
-    row(Place::TransportSocket, Apart, &["UpstreamTlsContext"]),
+    row(Place::BalancerType, ConfigIn(Place::Balancer), &[
+        "RoundRobin", "LeastRequest", "Random", "RingHash", "Maglev",
+        "ClientSideWeightedRoundRobin",
+    ]),
+    row(Place::Balancer, TypeIn(Place::BalancerType), &["typed_extension_config"]),
+    row(Place::Balancer, Inside(Place::HashPolicy), &["hash_policy"]),
+    row(Place::Balancer, Inside(Place::Balancer), &[
+        "policies", "slow_start_config", "consistent_hashing_lb_config", "locality_lb_config",
+        "zone_aware_lb_config", "locality_weighted_lb_config",
+    ]),
+    row(Place::Balancer, Apart, &[
+        "healthy_panic_threshold", "update_merge_window", "ignore_new_hosts_until_first_hc",
+        "close_connections_on_host_set_change", "override_host_status",
+        // Slow start, and least request
+        "slow_start_window", "aggression", "min_weight_percent", "choice_count",
+        "active_request_bias", "selection_method",
+        // Hashes
+        "minimum_ring_size", "maximum_ring_size", "hash_function", "table_size",
+        "use_hostname_for_hashing", "hash_balance_factor",
+        // Zones
+        "routing_enabled", "min_cluster_size", "fail_traffic_on_panic", "force_local_zone",
+        "locality_basis",
+        // Weights by the load that hosts report
+        "blackout_period", "weight_expiration_period", "weight_update_period",
+        "error_utilization_penalty", "metric_names_for_computing_utilization",
+    ]),
+    row(Place::SocketMatch, Apart, &["name", "match"]),
+    row(Place::SocketMatch, TypeIn(Place::TransportSocket), &["transport_socket"]),
+    row(Place::TransportSocket, Apart, &["UpstreamTlsContext", "RawBuffer"]),
     row(Place::ProtocolOptions, Apart, &[
         "common_http_protocol_options", "upstream_http_protocol_options", "http_filters",
+        "outlier_detection",
     ]),
     row(Place::ProtocolOptions, Inside(Place::Protocols), &["explicit_http_config", "auto_config"]),
     row(Place::Protocols, Apart, &["http2_protocol_options"]),
@@ -307,6 +400,15 @@ pub const TABLE: &[Row] = &[
     ]),
 ];
 
+/// The user vouches for anything unknown in one of these fields by the field's name, which files and
+/// scripts for 0.6.0 have.
+const VOUCHED_AS_A_WHOLE: &[&str] = &[
+    "cluster_type",
+    "early_header_mutation_extensions",
+    "load_balancing_policy",
+    "transport_socket_matches",
+];
+
 const HEADER_CHANGES: &[&str] = &[
     "request_headers_to_add",
     "request_headers_to_remove",
@@ -340,6 +442,10 @@ impl Place {
 }
 
 impl Entry {
+    pub(super) fn is_vouched_as_a_whole(self) -> bool {
+        VOUCHED_AS_A_WHOLE.contains(&self.name)
+    }
+
     fn matches(self, written: &str) -> bool {
         let text = self.name.trim_matches('*');
         let is_open_at_start = self.name.starts_with('*');

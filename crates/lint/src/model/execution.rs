@@ -3,7 +3,7 @@
 use idempotency::config::{Condition, Config};
 use idempotency_manifest::Manifest;
 
-use super::envoy::{Cluster, ConnectionManager, Listener};
+use super::envoy::{Address, Cluster, ConnectionManager, Listener};
 
 /// `execute_cluster` with `execute_if`, or an entry of `execute_else`.
 pub struct ExecutionTarget<'c> {
@@ -38,6 +38,19 @@ impl<'c> ExecutionTarget<'c> {
         }
 
         targets
+    }
+
+    /// The listener to which the cluster leads: an internal one, or that at its first address.
+    pub fn listener<'m>(&self, manifest: &'m Manifest) -> Option<Listener<'m>> {
+        let cluster = Cluster::named(manifest, self.cluster)?;
+        if let Some((name, _)) = cluster.internal_target() {
+            return Listener::named(manifest, name);
+        }
+
+        let address = cluster.endpoints().find_map(Address::to_text)?;
+        Listener::all(manifest).find(|listener| {
+            listener.address().and_then(Address::to_text).as_ref() == Some(&address)
+        })
     }
 
     /// The connection manager of the internal listener to which the cluster leads.

@@ -68,6 +68,11 @@ impl Automaton {
         self.0.next_state(state, byte)
     }
 
+    /// Bytes of one class lead to the same state, from any state.
+    pub fn class_of(&self, byte: u8) -> u8 {
+        self.0.byte_classes().get(byte)
+    }
+
     /// Whether the text that led to `state` matches if it ends there.
     pub fn is_match(&self, state: StateID) -> bool {
         self.0.is_match_state(self.0.next_eoi_state(state))

@@ -49,6 +49,22 @@ pub struct Printed {
     pub written_out: Vec<usize>,
 }
 
+/// Parses new items of a list, of which later ones may have aliases of anchors in earlier ones.
+/// They must be inserted in this order.
+pub fn parse_linked_items(texts: &[String]) -> Result<Vec<Part>, EditError> {
+    let mut list = String::from("items:");
+    for text in texts {
+        list += "\n- ";
+        list += &render::indent(text, 2);
+    }
+
+    let mut parsed = Part::parse(&list)?;
+    let items = parsed.list_mut("items").into_iter().zip(texts);
+    Ok(items
+        .map(|(item, text)| item.copy().with_text(text))
+        .collect())
+}
+
 impl Document {
     /// Parses one YAML or JSON document for editing. The text must be within the limits, as that of
     /// a [`File`](crate::File) with a manifest is.

@@ -1,5 +1,5 @@
-# These two tell the idempotency filter what the retry guard has seen of all attempts.
 - name: idempotency_retry_report
+  # This and the next one tell the idempotency filter what the retry guard has seen of all attempts.
   typed_config:
     "@type": type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua
     default_source_code:
@@ -42,6 +42,4 @@
     "@type": type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
     mutations:
       response_mutations:
-      - append:
-          append_action: OVERWRITE_IF_EXISTS_OR_ADD
-          header: { key: x-idempotency-ending, value: "%UPSTREAM_WIRE_BYTES_SENT% %RESPONSE_CODE_DETAILS%" }
+      - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-ending, value: "%UPSTREAM_WIRE_BYTES_SENT% %RESPONSE_CODE_DETAILS%" } }

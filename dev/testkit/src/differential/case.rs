@@ -18,6 +18,9 @@ pub struct Case {
     pub name: String,
     #[serde(default)]
     pub execution: Execution,
+    /// The first version of Envoy, of those that are tested, that has these settings.
+    #[serde(default)]
+    pub since_envoy: [u32; 3],
     /// Merges into `base.yaml`: lists grow, `null` removes a field, and `field!` replaces one.
     pub settings: Value,
     pub requests: Vec<Probe>,

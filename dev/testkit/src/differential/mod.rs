@@ -28,6 +28,7 @@ use self::comparison::Trial;
 use self::facts::Records;
 use self::scenario::scenarios;
 use self::site::Site;
+use crate::envoy::binary_version;
 use crate::{Envoy, Protocol, Request, Seen, eventually, send_once, unique_key};
 
 const DEFAULT_SEED: u64 = 1;
@@ -44,7 +45,14 @@ pub async fn assert_same_meaning(cli: &Path, module: &Path) {
     let wanted = std::env::var("MEANING_CASES").unwrap_or_default();
     println!("MEANING_SEED={seed}");
 
-    let mut cases = catalogue();
+    let version = binary_version();
+    let (mut cases, too_new): (Vec<_>, Vec<_>) = catalogue()
+        .into_iter()
+        .partition(|case| case.since_envoy <= version);
+    for case in too_new {
+        println!("this Envoy lacks the settings of `{}`", case.name);
+    }
+
     cases.retain(|case| case.name.contains(&wanted));
     assert!(!cases.is_empty(), "no case has `{wanted}` in its name");
 

@@ -41,13 +41,27 @@ pub enum Module {
     BeforeGuard,
 }
 
+/// Which listeners the shop makes `--into` give the retry guard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Guards {
+    /// Some routes ask for retries by headers.
+    Both,
+    /// The rules also have `trust_route_retries`.
+    BothWithTrust,
+    /// No route has such headers.
+    MainListener,
+    /// All rules are detached, too. Requests of the rule `inline` fall back, by a header that no
+    /// callout can carry.
+    Neither,
+}
+
 /// The services behind the routes.
 pub struct RetryingShop {
     origin: Origin,
     mirror: Origin,
     dead: Port,
     refusing: RefusingService,
-    trusts_retries: bool,
+    guards: Guards,
 }
 
 /// An HTTP/2 service that refuses streams on demand.
@@ -58,7 +72,7 @@ struct RefusingService {
 }
 
 impl RetryingShop {
-    pub async fn start(trusts_retries: bool) -> Self {
+    pub async fn start(guards: Guards) -> Self {
         let origin = Origin::start().await;
         origin.on(
             "/",
@@ -71,19 +85,60 @@ impl RetryingShop {
             mirror,
             dead: Port::new(),
             refusing: RefusingService::start(),
-            trusts_retries,
+            guards,
         }
+    }
+
+    fn trusts_retries(&self) -> bool {
+        self.guards == Guards::BothWithTrust
+    }
+
+    fn routes(&self) -> Vec<Value> {
+        let mut routes = routes();
+        if matches!(self.guards, Guards::MainListener | Guards::Neither) {
+            routes.retain(|route| !route.to_string().contains("x-envoy-"));
+        }
+        routes
+    }
+
+    /// Those of the named routes that this shop has.
+    fn existing<'n>(&self, names: impl IntoIterator<Item = &'n str>) -> Vec<&'n str> {
+        let table = json!(self.routes()).to_string();
+
+        let is_in_table = |name: &&str| table.contains(&format!("/{name}/"));
+        names.into_iter().filter(is_in_table).collect()
+    }
+
+    /// Checks that the result of `--into` has the guards which this shop is meant to test.
+    pub fn assert_guards(&self, protected: &Value) {
+        let has_lua = [0, 1].map(|index| {
+            let listener = &protected["static_resources"]["listeners"][index];
+            listener.to_string().contains("lua.v3.Lua")
+        });
+
+        let expected = match self.guards {
+            Guards::Both | Guards::BothWithTrust => [true, true],
+            Guards::MainListener => [true, false],
+            Guards::Neither => [false, false],
+        };
+        assert_eq!(has_lua, expected);
     }
 
     /// The plugin configuration.
     pub fn rules(&self) -> String {
         let mut rules = Vec::new();
 
-        for execution in RULES {
-            let lenient = format!("lenient-{execution}");
+        for name in RULES {
+            let lenient = format!("lenient-{name}");
+            let execution = if self.guards == Guards::Neither {
+                "detached"
+            } else {
+                name
+            };
+
             rules.push(json!({
-                "name": execution,
-                "match": {"path": {"prefix": format!("/{execution}/")}},
+                "name": name,
+                "match": {"path": {"prefix": format!("/{name}/")}},
                 "execution": execution,
             }));
             rules.push(json!({
@@ -95,7 +150,7 @@ impl RetryingShop {
             }));
         }
 
-        let defaults = json!({"scope": [{"header": "x-account-id"}], "trust_route_retries": self.trusts_retries});
+        let defaults = json!({"scope": [{"header": "x-account-id"}], "trust_route_retries": self.trusts_retries()});
         json!({"defaults": defaults, "rules": rules}).to_string()
     }
 
@@ -104,7 +159,7 @@ impl RetryingShop {
         let manager = json!({
             "@type": "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",
             "stat_prefix": "shop",
-            "route_config": {"virtual_hosts": [{"name": "shop", "domains": ["*"], "routes": routes()}]},
+            "route_config": {"virtual_hosts": [{"name": "shop", "domains": ["*"], "routes": self.routes()}]},
             "http_filters": [{
                 "name": "envoy.filters.http.router",
                 "typed_config": {"@type": "type.googleapis.com/envoy.extensions.filters.http.router.v3.Router"},
@@ -156,12 +211,17 @@ impl RetryingShop {
         for rule in RULES {
             // Such a module can't tell what several attempts have sent, so it blocks the key.
             let sees_attempts =
-                module == Module::Today || rule == "detached" || self.trusts_retries;
+                module == Module::Today || rule == "detached" || self.trusts_retries();
 
             self.assert_nothing_runs_twice(envoy, rule).await;
-            self.assert_failed_connections_are_retried(envoy, rule, sees_attempts)
-                .await;
             self.assert_a_reset_before_an_ejection_is_retained(envoy, rule)
+                .await;
+            if self.guards == Guards::Neither && rule == "inline" {
+                self.assert_a_single_attempt_blocks_no_key(envoy).await;
+                continue;
+            }
+
+            self.assert_failed_connections_are_retried(envoy, rule, sees_attempts)
                 .await;
             self.assert_refused_streams_block_no_key(envoy, rule, sees_attempts)
                 .await;
@@ -173,11 +233,9 @@ impl RetryingShop {
     }
 
     async fn assert_nothing_runs_twice(&self, envoy: &Envoy, rule: &str) {
-        for route in GUARDED_ROUTES
-            .into_iter()
-            .chain(SPLIT_ROUTES)
-            .chain(["http2", "http2-statuses"])
-        {
+        let routes = GUARDED_ROUTES.into_iter().chain(SPLIT_ROUTES);
+
+        for route in self.existing(routes.chain(["http2", "http2-statuses"])) {
             for (behaviour, expected) in [
                 ("ok", ([200, 200], 1)),
                 ("fails", ([500, 424], 1)),
@@ -208,6 +266,17 @@ impl RetryingShop {
         );
     }
 
+    async fn assert_a_single_attempt_blocks_no_key(&self, envoy: &Envoy) {
+        assert_eq!(
+            self.pay_twice(envoy, "/inline/down/ok").await,
+            ([503, 503], 0)
+        );
+
+        self.refusing.refuse(1);
+        let (statuses, _) = self.pay_twice(envoy, "/inline/refusing/ok").await;
+        assert_eq!((statuses, self.refusing.take_executions()), ([503, 200], 1));
+    }
+
     async fn assert_failed_connections_are_retried(
         &self,
         envoy: &Envoy,
@@ -215,7 +284,7 @@ impl RetryingShop {
         sees_attempts: bool,
     ) {
         // With trust, a route with unsafe conditions is split.
-        let routes: &[&str] = if self.trusts_retries {
+        let routes: &[&str] = if self.trusts_retries() {
             &["half-down-safe"]
         } else {
             &["half-down-safe", "half-down"]
@@ -271,10 +340,10 @@ impl RetryingShop {
         rule: &str,
         sees_attempts: bool,
     ) {
-        for route in ["refusing", "refusing-safe", "refusing-header"] {
+        for route in self.existing(["refusing", "refusing-safe", "refusing-header"]) {
             let path = format!("/{rule}/{route}/ok");
             let is_retried =
-                route == "refusing-safe" || (route == "refusing" && !self.trusts_retries);
+                route == "refusing-safe" || (route == "refusing" && !self.trusts_retries());
 
             self.refusing.refuse(1);
             let (statuses, _) = self.pay_twice(envoy, &path).await;
@@ -301,13 +370,13 @@ impl RetryingShop {
     }
 
     async fn assert_uncovered_requests_keep_their_retries(&self, envoy: &Envoy) {
-        for route in GUARDED_ROUTES.into_iter().chain(["http2"]) {
+        for route in self.existing(GUARDED_ROUTES.into_iter().chain(["http2"])) {
             for behaviour in ["fails", "resets"] {
                 // The path begins like that of a rule.
                 let (key, request) = new_payment(&format!("/inlined/{route}/{behaviour}"));
                 assert_has_no_trace_of_the_guard(&ask(envoy, Protocol::Http1, &request).await);
 
-                let runs = if self.trusts_retries { 1 } else { 3 };
+                let runs = if self.trusts_retries() { 1 } else { 3 };
                 assert_eq!(self.origin.executions_of(&key), runs, "{route} {behaviour}");
             }
         }
@@ -323,7 +392,10 @@ impl RetryingShop {
     /// Sends a payment and its retry. Returns their statuses, and how often the service ran.
     async fn pay_twice(&self, envoy: &Envoy, path: &str) -> ([u16; 2], usize) {
         let (key, request) = new_payment(path);
-        let request = request.header("x-condition", "envoy-ratelimited");
+        let mut request = request.header("x-condition", "envoy-ratelimited");
+        if self.guards == Guards::Neither && path.contains("inline/") {
+            request = request.header("x-name", b"Andr\xe9");
+        }
         let mut statuses = [0; 2];
 
         for status in &mut statuses {

@@ -76,7 +76,7 @@ pub struct Args {
     #[arg(long, value_name = "FILE")]
     pub module: Option<String>,
     /// Also skip the filter for paths that no rule covers, not only for safe methods. Don't use it if routes name a rule in
-    /// their metadata.
+    /// their metadata. `--into` decides this itself for the routes in its file.
     #[arg(long)]
     pub skip_uncovered: bool,
     /// Print a complete bootstrap.

@@ -29,7 +29,8 @@ use crate::output::Output;
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     destination::check(args)?;
 
-    let Loaded { json, config } = load(args, output)?;
+    let file = ConfigFile::read(&args.file, args.filter.as_deref())?;
+    let Loaded { json, config } = load(args, &file, output)?;
     if !config.execute_else.is_empty() {
         return Err(Failure::usage(format!(
             "{}: execute_else: `envoy-snippet` makes the execution listeners itself: remove this setting",
@@ -53,6 +54,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if let Some(path) = &args.into {
         let insertion = Insertion {
             filter,
+            written_settings: file.plugin.as_written(),
             store,
             listeners: &args.listener,
             vouched: &args.vouch_for,
@@ -121,16 +123,15 @@ fn parse_upstream(text: &str) -> Result<Address, Failure> {
 
 /// Loads the configuration that the filter gets, and warns of the settings that are left out.
 /// `--redis` puts the records into Redis, as it does for `run`.
-fn load(args: &Args, output: &Output) -> Result<Loaded, Failure> {
-    let file = ConfigFile::read(&args.file, args.filter.as_deref())?;
-    let settings = Settings::for_rules(&StoreArgs::default(), &file)?;
+fn load(args: &Args, file: &ConfigFile, output: &Output) -> Result<Loaded, Failure> {
+    let settings = Settings::for_rules(&StoreArgs::default(), file)?;
     output.warn_of(settings.warnings.iter().chain(&file.warning()));
 
     // With `--into`, or with `--redis` in place of its store, a file that doesn't load on its own is
     // completed below, as under `run`.
     let has_store_as_flag = !args.redis.is_empty() && file.plugin.lacks_store();
-    let can_complete = (args.into.is_some() && !names_server(&file)) || has_store_as_flag;
-    let loaded = match settings.load(&file) {
+    let can_complete = (args.into.is_some() && !names_server(file)) || has_store_as_flag;
+    let loaded = match settings.load(file) {
         Err(_) if can_complete => None,
         loaded => Some(loaded?),
     };
@@ -157,11 +158,11 @@ fn load(args: &Args, output: &Output) -> Result<Loaded, Failure> {
     if !moves_to_redis {
         return match loaded {
             Some(loaded) => Ok(loaded),
-            None => Ok(settings.complete(&file)?),
+            None => Ok(settings.complete(file)?),
         };
     }
     let store = redis_from_flags(args)?;
-    Ok(settings.with_store(store).complete(&file)?)
+    Ok(settings.with_store(store).complete(file)?)
 }
 
 /// Whether the file has the address of Redis for the native module, which `run` would refuse.

@@ -4,11 +4,14 @@ mod access_log;
 mod cors;
 mod coverage;
 mod fallback;
+mod guardless;
 mod meaning;
+mod process;
 mod protected;
 mod remedies;
 mod retries;
 mod running;
+mod skipping;
 mod storefront;
 mod text;
 mod tracing;
@@ -60,6 +63,13 @@ fn insert(rules: &str, bootstrap: &str, more: &[&str]) -> Ended {
 fn edit(text: &str, from: &str, to: &str) -> String {
     assert!(text.contains(from), "{from}");
     text.replacen(from, to, 1)
+}
+
+/// Lets a shop's table touch retries, so that both listeners get the retry guard.
+fn needing_guard(shop: &str) -> String {
+    let removal = "request_headers_to_remove: [x-envoy-max-retries]\n            virtual_hosts:";
+
+    edit(shop, "virtual_hosts:", removal)
 }
 
 /// The shop with a second listener, whose first route denies the payments.

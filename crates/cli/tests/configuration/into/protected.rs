@@ -30,6 +30,15 @@ pub fn shop(name: &str) -> String {
     files::read(format!("crates/cli/tests/configuration/into/shops/{name}"))
 }
 
+/// The connection manager of the listener for clients, which is the first, or of a later one.
+pub fn manager(bootstrap: &mut Value, listener: usize) -> &mut Value {
+    &mut bootstrap["static_resources"]["listeners"][listener]["filter_chains"][0]["filters"][0]["typed_config"]
+}
+
+pub fn first_host(bootstrap: &mut Value, listener: usize) -> &mut Value {
+    &mut manager(bootstrap, listener)["route_config"]["virtual_hosts"][0]
+}
+
 /// The result of `--into`.
 pub struct Protected {
     pub bootstrap: Value,
@@ -82,6 +91,13 @@ impl Protected {
     #[track_caller]
     pub fn assert_no_fallback(&self) {
         assert!(!self.messages.contains(RUNS_INLINE), "{}", self.messages);
+    }
+
+    /// Runs `validate` on the file as it is now.
+    pub fn validate(&self) -> Ended {
+        let scratch = Scratch::with_files(&[("envoy.json", &format!("{:#}", self.bootstrap))]);
+
+        run_in(scratch.path(), &["validate", "envoy.json"])
     }
 
     /// Gives a cluster this one endpoint, also in place of an internal listener.

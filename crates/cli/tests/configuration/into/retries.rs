@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use testkit::merge::value_of;
-use testkit::retrying_shop::{Module, RetryingShop};
+use testkit::retrying_shop::{Guards, Module, RetryingShop};
 use testkit::{
     Envoy, Origin, Port, Protocol, Reply, Request, ask, move_cluster, new_payment, unique_key,
 };
@@ -15,8 +15,8 @@ const PLAIN_SHOP: &str = include_str!("../../released/0.5.0/into-source.yaml");
 const INLINE_RULE: &str =
     "rules: [{ name: all, match: { path: { prefix: /payments } }, scope: shared }]";
 
-async fn assert_shop_is_protected(trusts_retries: bool, is_native: bool) {
-    let shop = RetryingShop::start(trusts_retries).await;
+async fn assert_shop_is_protected(guards: Guards, is_native: bool) {
+    let shop = RetryingShop::start(guards).await;
     let scratch = Scratch::new();
     let protected = if is_native {
         Protected::native(&scratch, &shop.rules(), &shop.bootstrap())
@@ -24,6 +24,7 @@ async fn assert_shop_is_protected(trusts_retries: bool, is_native: bool) {
         Protected::new(&shop.rules(), &shop.bootstrap(), &[])
     };
     protected.assert_no_fallback();
+    shop.assert_guards(&protected.bootstrap);
 
     // With one worker, an ejection applies to the very next attempt.
     let envoy = Envoy::shipped(protected.bootstrap)
@@ -43,17 +44,24 @@ async fn start(rules: &str, bootstrap: &str, flags: &[&str], origin: &Origin) ->
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_retry_runs_a_payment_twice_and_harmless_ones_stay() {
-    assert_shop_is_protected(false, false).await;
+    assert_shop_is_protected(Guards::Both, false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_retry_runs_a_payment_twice_without_the_guard() {
+    assert_shop_is_protected(Guards::MainListener, false).await;
+    assert_shop_is_protected(Guards::Neither, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_retry_runs_a_payment_twice_under_rules_that_trust_the_routes() {
-    assert_shop_is_protected(true, false).await;
+    assert_shop_is_protected(Guards::BothWithTrust, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_retry_runs_a_payment_twice_with_the_native_module() {
-    assert_shop_is_protected(false, true).await;
+    assert_shop_is_protected(Guards::Both, true).await;
+    assert_shop_is_protected(Guards::Neither, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use testkit::merge::value_of;
 
-use super::{RULES, SHOP, Scratch, edit, insert, with_public_listener};
+use super::{RULES, SHOP, Scratch, edit, insert, needing_guard, with_public_listener};
 use crate::records::command::{command, run};
 
 const ROUTER: &str = "          - name: envoy.filters.http.router";
@@ -109,6 +109,7 @@ fn a_route_is_split_only_where_the_guard_is_not_certain_and_the_message_says_why
         ),
         (&trusting, SHOP.to_owned(), "a rule has trust_route_retries"),
     ] {
+        let shop = needing_guard(&shop);
         let split = format!(
             "line {}: the route is split: its PATCH and POST",
             line_of(&shop, "- match: { prefix: / }")
@@ -140,9 +141,13 @@ fn the_guard_goes_in_front_of_the_routers_own_filters_however_the_router_is_writ
         (typed_struct.to_owned(), "/typed_config/value", None),
     ] {
         let protected = value_of(
-            &insert(RULES, &edit(SHOP, router_config, &router), &[])
-                .expect(0, "")
-                .out,
+            &insert(
+                RULES,
+                &edit(&needing_guard(SHOP), router_config, &router),
+                &[],
+            )
+            .expect(0, "")
+            .out,
         );
         let expected: Vec<_> = guard
             .into_iter()
@@ -205,7 +210,10 @@ fn every_line_stays_but_those_that_it_lists() {
             "local_reply_config",
             "local_reply_config has a first mapper",
         ),
-        (ROUTER, "the router has the retry guard"),
+        (
+            ROUTER,
+            "the router retries a request of an enforced rule only if",
+        ),
         (
             "- match: { prefix: / }",
             "a detached request has execute_timeout (2m) in place of the route's timeout (15s)",

@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 use testkit::merge::value_of;
 
-use super::{Scratch, insert};
+use super::protected::manager;
+use super::{Scratch, edit, insert, needing_guard};
 use crate::records::command::run;
 
 const SHOP: &str = include_str!("../../released/0.5.0/into-source.yaml");
@@ -21,12 +22,15 @@ const CODES: [&str; 5] = [
     "execute-http2",
 ];
 
+/// A file whose two listeners have the guard, and need it for `retry_on: 5xx`.
 fn protected() -> Value {
-    value_of(&insert(RULES, SHOP, &[]).expect(0, "").out)
-}
+    let protected = value_of(&insert(RULES, &needing_guard(SHOP), &[]).expect(0, "").out);
 
-fn manager(bootstrap: &mut Value, listener: usize) -> &mut Value {
-    &mut bootstrap["static_resources"]["listeners"][listener]["filter_chains"][0]["filters"][0]["typed_config"]
+    with_routes(protected, |route| {
+        if let Some(retry_on) = route.pointer_mut("/route/retry_policy/retry_on") {
+            *retry_on = json!("5xx");
+        }
+    })
 }
 
 fn router(bootstrap: &mut Value, listener: usize) -> &mut Value {
@@ -140,14 +144,8 @@ fn a_guard_that_is_incomplete_or_edited_in_either_listener_counts_as_none() {
         assert_findings(&without_bytes, &unguarded);
 
         let mut edited = protected();
-        let script = &mut router(&mut edited, listener)["upstream_http_filters"][1]["typed_config"]
-            ["default_source_code"];
-        script["inline_string"] = json!(
-            script["inline_string"]
-                .as_str()
-                .unwrap()
-                .replace("sent == \"0\"", "true")
-        );
+        let script = &mut router(&mut edited, listener)["upstream_http_filters"][1];
+        *script = value_of(&edit(&script.to_string(), "sent == ", "sent ~= "));
         assert_findings(&edited, &unguarded);
 
         // The first listener loses the guard's report, and the second its mark of a claim.

@@ -9,6 +9,8 @@ address:
 # Each running request has a connection here, which must not be refused for the clients' sake.
 ignore_global_conn_limit: true
 {%- endif %}
+# The main listener has admitted the request. To shed it here would block its key.
+bypass_overload_manager: true
 {%- if !vouched.is_empty() %}
 metadata: { filter_metadata: { {{ Pinning::NAMESPACE }}: { {{ Pinning::VOUCHED }}: {{ self.vouched_list() }} } } }
 {%- endif %}
@@ -29,8 +31,8 @@ filter_chains:
       stream_idle_timeout: {{ idle_timeout }}
       # It accepts all that the main listener has accepted, with the headers that filters have added since.
       max_request_headers_kb: 8192
-      common_http_protocol_options: { max_headers_count: 10000 }
-      http_protocol_options: { enable_trailers: true, allow_custom_methods: true }
+      common_http_protocol_options: { max_headers_count: 10000{% if keeps_connections %}, idle_timeout: 0s{% endif %} }
+      http_protocol_options: { enable_trailers: true{% if has_custom_methods %}, allow_custom_methods: true{% endif %} }
       # A truncated response shows when its connection closes.
       delayed_close_timeout: 0s
       {%- if is_pinned %}
@@ -43,6 +45,15 @@ filter_chains:
           allow_extension_to_set_address_as_trusted: true
       internal_address_config:
         cidr_ranges: [{ address_prefix: 0.0.0.0, prefix_len: 0 }, { address_prefix: "::", prefix_len: 0 }]
+      # Envoy derives :scheme from x-forwarded-proto here. execution_report puts that header back.
+      early_header_mutation_extensions:
+      - name: client_scheme
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.http.early_header_mutation.header_mutation.v3.HeaderMutation
+          mutations:
+          - remove: {{ Pinning::PROTO_HEADER }}
+          - append: { header: { key: {{ Pinning::PROTO_HEADER }}, value: "%REQ(x-forwarded-proto)%" } }
+          - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-forwarded-proto, value: "%REQ({{ Pinning::SCHEME_HEADER }})%" } }
       {%- endif %}
       {%- if !matches!(self.log_format, LogFormat::Off) %}
       access_log:
@@ -69,14 +80,15 @@ filter_chains:
             - remove: x-envoy-internal
             {%- if is_pinned %}
             - append: { header: { key: x-envoy-internal, value: "%REQ({{ Pinning::INTERNAL_HEADER }})%" } }
+            - remove: x-forwarded-proto
+            - append: { header: { key: x-forwarded-proto, value: "%REQ({{ Pinning::PROTO_HEADER }})%" } }
+            - remove: {{ Pinning::PROTO_HEADER }}
             # That of the hop. The router sets its own.
             - remove: x-envoy-expected-rq-timeout-ms
             {%- endif %}
             {%- if is_traced %}
             {%- for header in Tracing::HEADERS %}
-            - append:
-                append_action: OVERWRITE_IF_EXISTS_OR_ADD
-                header: { key: {{ header }}, value: "%REQ({{ Tracing::CARRIER_PREFIX }}{{ header }})%" }
+            - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: {{ header }}, value: "%REQ({{ Tracing::CARRIER_PREFIX }}{{ header }})%" } }
             - remove: {{ Tracing::CARRIER_PREFIX }}{{ header }}
             {%- endfor %}
             {%- endif %}
@@ -87,31 +99,23 @@ filter_chains:
             - remove: x-idempotency-execution-attempts
             - remove: x-idempotency-execution-redirected
             - remove: x-idempotency-execution-server
-            - append:
-                append_action: OVERWRITE_IF_EXISTS_OR_ADD
-                header: { key: x-idempotency-execution-details, value: "%RESPONSE_CODE_DETAILS%" }
-            - append:
-                append_action: OVERWRITE_IF_EXISTS_OR_ADD
-                header: { key: x-idempotency-execution-attempts, value: "%UPSTREAM_REQUEST_ATTEMPT_COUNT%" }
-            - append:
-                append_action: OVERWRITE_IF_EXISTS_OR_ADD
-                header: { key: x-idempotency-execution-redirected, value: "%REQ(x-envoy-original-url)%" }
-            - append:
-                append_action: OVERWRITE_IF_EXISTS_OR_ADD
-                header: { key: x-idempotency-execution-server, value: "%RESP(server)%" }
+            - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-details, value: "%RESPONSE_CODE_DETAILS%" } }
+            - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-attempts, value: "%UPSTREAM_REQUEST_ATTEMPT_COUNT%" } }
+            - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-redirected, value: "%REQ(x-envoy-original-url)%" } }
+            - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-server, value: "%RESP(server)%" } }
             {%- if has_retry_guard %}
             # What the retry guard knows of all attempts replaces what Envoy says of the last one.
-            - append:
-                append_action: OVERWRITE_IF_EXISTS_OR_ADD
-                header: { key: x-idempotency-execution-details, value: "%DYNAMIC_METADATA(idempotency_retry_guard:details)%" }
-            - append:
-                append_action: OVERWRITE_IF_EXISTS_OR_ADD
-                header: { key: x-idempotency-execution-attempts, value: "%DYNAMIC_METADATA(idempotency_retry_guard:attempts)%" }
+            - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-details, value: "%DYNAMIC_METADATA(idempotency_retry_guard:details)%" } }
+            {%- endif %}
+            {%- if has_retry_guard || is_pinned %}
+            - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-attempts, value: "%DYNAMIC_METADATA(idempotency_retry_guard:attempts)%" } }
             {%- endif %}
       # The filters that are behind the idempotency filter in the main listener follow here, but never that filter itself.
       {%- if has_retry_guard %}
       {{ RetryGuard::claimed_filter()|indent(6) }}
       {{ RetryGuard::report_filters()|indent(6) }}
+      {%- else if is_pinned %}
+      - {{ GuardFilter::SafeRetries|indent(8) }}
       {%- endif %}
       - name: envoy.filters.http.router
         typed_config:

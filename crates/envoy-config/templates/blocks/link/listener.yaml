@@ -4,6 +4,7 @@ name: {{ link.platform.listener_prefix() }}redis_proxy
 stat_prefix: idempotency_worker_link
 {%- endif %}
 internal_listener: {}
+bypass_overload_manager: true
 filter_chains:
 - filters:
   - name: envoy.filters.network.redis_proxy

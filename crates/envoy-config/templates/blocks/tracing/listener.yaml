@@ -1,6 +1,7 @@
 name: {{ Tracing::ECHO }}
 # Answers with the trace headers that it gets.
 internal_listener: {}
+bypass_overload_manager: true
 filter_chains:
 - filters:
   - name: envoy.filters.network.http_connection_manager

@@ -247,15 +247,9 @@ impl<'m> Cluster<'m> {
     }
 
     /// Whether Envoy is known to count the bytes sent to this cluster, which the retry guard relies
-    /// on. That excludes aggregate and composite clusters, a custom `upstream_config`, and HTTP/3.
+    /// on. A custom `upstream_config` may not.
     pub fn counts_sent_bytes(self) -> bool {
-        let cluster = &self.0.node;
-        let kind = self.custom_type().unwrap_or_default();
-        let is_made_of_others = kind.contains("aggregate") || kind.contains("composite");
-
-        !is_made_of_others
-            && cluster.get(UPSTREAM).is_none()
-            && !cluster.any(&|node| node.get("http3_protocol_options").is_some())
+        self.0.node.get(UPSTREAM).is_none()
     }
 
     pub fn follows_client_protocol(self) -> bool {

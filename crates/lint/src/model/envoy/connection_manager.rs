@@ -78,7 +78,10 @@ impl<'m> ConnectionManager<'m> {
         let is_trusting = config.enforced_rules().any(|rule| rule.trust_route_retries);
         let first = if is_trusting { 0 } else { position };
 
-        self.http_filters().into_iter().skip(first).collect()
+        let filters = self.http_filters().into_iter().skip(first);
+        filters
+            .filter(|filter| !filter.is_of_retry_guard())
+            .collect()
     }
 
     pub fn upgrades(self) -> impl Iterator<Item = Upgrade<'m>> {
@@ -188,6 +191,14 @@ impl<'m> ConnectionManager<'m> {
 
     pub fn accepts_only_http1(self) -> bool {
         self.0.manager.text_field("codec_type") == Some("HTTP1")
+    }
+
+    pub fn allows_custom_methods(self) -> Field<bool> {
+        Field::new(
+            &self.0.manager,
+            &["http_protocol_options", "allow_custom_methods"],
+        )
+        .flag()
     }
 
     /// The window of an HTTP/2 stream, in bytes.

@@ -67,6 +67,10 @@ impl<'m> Listener<'m> {
         self.0.node.get("internal_listener").is_some()
     }
 
+    pub fn bypasses_overload_manager(self) -> bool {
+        self.0.node.flag("bypass_overload_manager")
+    }
+
     pub fn is_inbound(self) -> Field<bool> {
         let direction = Field::new(&self.0.node, &["traffic_direction"]).read(Node::text);
         direction.map(|direction| direction == Some("INBOUND"))

@@ -77,10 +77,10 @@ impl<'m> Matcher<'m> {
         })
     }
 
-    /// What the tree tests, and its entries.
-    pub fn tree(self) -> Option<(Option<MatchInput<'m>>, Vec<TreeEntry<'m>>)> {
+    /// The entries of `matcher_tree`.
+    pub fn tree(self) -> Option<Vec<TreeEntry<'m>>> {
         let tree = self.0.get("matcher_tree")?;
-        Some((input(tree), tree_entries(tree).collect()))
+        Some(tree_entries(tree).collect())
     }
 
     pub fn on_no_match(self) -> Option<OnMatch<'m>> {
@@ -99,14 +99,14 @@ impl<'m> Matcher<'m> {
         })
     }
 
-    /// Each condition on the path at any depth, as a regular expression for the whole path.
-    pub fn path_conditions(self) -> Vec<(ConditionId<'m>, String)> {
-        let path_tests = find_all([self.0], |node| {
-            (input(node)?.request_header()? == ":path").then_some(node)
+    /// Each condition on a request header at any depth, as a regular expression for its whole value.
+    pub fn conditions_on(self, header: &str) -> Vec<(ConditionId<'m>, String)> {
+        let tests = find_all([self.0], |node| {
+            (input(node)?.request_header()? == header).then_some(node)
         });
 
         let mut found = Vec::new();
-        for test in path_tests {
+        for test in tests {
             if let Some(value) = value_match(test)
                 && let Some(regex) = value.to_regex()
             {
@@ -132,6 +132,11 @@ impl<'m> TreeEntry<'m> {
 impl<'m> OnMatch<'m> {
     pub fn nested_matcher(self) -> Option<Matcher<'m>> {
         self.0.get("matcher").map(Matcher)
+    }
+
+    /// The settings of its action.
+    pub(super) fn action(self) -> Option<&'m Node> {
+        self.0.at(&["action", "typed_config"])
     }
 
     /// Whether the action is `SkipFilter`, or has no type and so could be.
@@ -183,6 +188,16 @@ impl<'m> MatchInput<'m> {
         }
 
         header_name(config)
+    }
+
+    /// The key of the filter state that it reads as a whole.
+    pub(super) fn filter_state(self) -> Option<&'m str> {
+        let (kind, config) = typed_config(self.0)?;
+        if kind != "FilterStateInput" || config.get("field").is_some() {
+            return None;
+        }
+
+        config.text_field("key")
     }
 
     /// The header that it reads, of a request or a response.

@@ -43,16 +43,20 @@ macro_rules! view {
 }
 
 mod address;
+mod breakers;
 mod cluster;
 mod cluster_patch;
 mod connection_manager;
 mod cors;
+mod gate;
 mod grpc_lua;
+mod guard_need;
 mod http_filter;
 mod ids;
 mod listener;
 mod matcher;
 mod module;
+mod overload;
 pub(crate) mod path_rewrite;
 mod pinning;
 mod redis;
@@ -72,14 +76,16 @@ pub(super) use self::connection_manager::stream_window;
 pub use self::cors::is_cors_policy;
 pub use self::grpc_lua::contains_grpc_lua;
 pub(crate) use self::grpc_lua::without_comments;
+pub use self::guard_need::GuardNeed;
 pub use self::http_filter::HttpFilter;
 pub use self::listener::Listener;
 pub use self::matcher::{
     ConditionId, MatchInput, Matcher, OnMatch, Predicate, PredicateKind, StringMatcher,
 };
 pub use self::module::{ModuleLocation, ModuleSettings};
+pub use self::overload::OverloadManager;
 pub use self::redis::{DataSource, RedisProxy};
-pub use self::retry_guard::Guard;
+pub use self::retry_guard::{Guard, RetryControl};
 pub(crate) use self::retry_guard::{
     RETRY_HEADER_WORDS, has_single_attempt_mark, names_retry_header,
 };
@@ -90,6 +96,7 @@ pub use self::route::{
 pub use self::route_condition::{HeaderCondition, RouteCondition};
 pub use self::route_retries::{
     GuardGap, RATE_LIMITED, RefusedStreams, RetryHeader, RetryHeaderKind, RouteRetries,
+    safe_part_of,
 };
 pub use self::stats_matcher::{KeptStats, StatsMatcher};
 
@@ -200,6 +207,13 @@ pub fn enabled_settings(node: &Node, names: &[&'static str]) -> Vec<(&'static st
 pub(crate) fn is_on(setting: &Node) -> bool {
     let value = setting.to_json();
     !(value.is_null() || value == false || value.as_array().is_some_and(Vec::is_empty))
+}
+
+/// Whether a value of an enum is this one, by its name or its number.
+fn is_variant(value: &Node, name: &str, number: u64) -> bool {
+    let text = value.text().unwrap_or_default();
+
+    text.eq_ignore_ascii_case(name) || value.integer() == Some(number)
 }
 
 /// The type and the fields of an extension's configuration.

@@ -18,7 +18,7 @@ impl HttpFilter<'_> {
 
         self.is_of_retry_guard()
             || self.passes_context()
-            || self.carries_table_id()
+            || self.ungated().carries_table_id()
             || self.is_of_tracing()
             || self.writes_verdict()
             || self.mentions(NEEDS_BODY)
@@ -27,11 +27,13 @@ impl HttpFilter<'_> {
 
     /// Whether the filter replaces each header of the context, whatever the client has sent.
     pub fn passes_context(self) -> bool {
+        let filter = self.ungated();
+
         Pinning::CONTEXT.iter().all(|header| {
-            let is_removed = self
+            let is_removed = filter
                 .removed_request_headers()
                 .any(|name| name == header.name);
-            let mut added = self
+            let mut added = filter
                 .added_request_headers()
                 .filter(|added| added.name().is_some_and(|(name, _)| name == header.name));
 
@@ -62,19 +64,26 @@ impl HttpFilter<'_> {
 
     /// Whether the filter fetches the trace headers for a detached request.
     pub fn fetches_trace_headers(self) -> bool {
-        self.setting(&["default_source_code", "inline_string"])
+        self.ungated()
+            .setting(&["default_source_code", "inline_string"])
             .and_then(Node::text)
             .is_some_and(|script| script.trim_end().ends_with(Tracing::SCRIPT.trim_end()))
     }
 
     /// Whether the filter fetches the trace headers, or removes them from an inline request.
     pub fn is_of_tracing(self) -> bool {
-        let only_removes_them = self
+        let filter = self.ungated();
+        let only_removes_them = filter
             .removed_request_headers()
             .eq(Tracing::carriers().iter().map(String::as_str))
-            && self.added_request_headers().next().is_none();
+            && filter.added_request_headers().next().is_none();
 
         self.fetches_trace_headers() || only_removes_them
+    }
+
+    /// Files of 0.6.0 and the chart have these filters without a gate.
+    fn ungated(self) -> Self {
+        self.behind_skipping_gate().unwrap_or(self)
     }
 }
 

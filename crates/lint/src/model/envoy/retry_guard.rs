@@ -1,32 +1,60 @@
 //! Recognises the retry guard: the filters in and before the router that keep it from sending a
 //! claimed request twice. Only those that `envoy-snippet` writes count, with the same scripts.
 
-use envoy_config::blocks::RetryGuard;
-use idempotency::http::retry_guard::{CLAIMED_STATE, NAMESPACE, SINGLE_ATTEMPT};
+use envoy_config::blocks::{GuardFilter, RetryGuard};
+use idempotency::http::retry_guard::{
+    CLAIMED_STATE, MAX_RETRIES_HEADER, NAMESPACE, SINGLE_ATTEMPT,
+};
 use idempotency_manifest::Node;
+use serde_json::json;
 
 use super::connection_manager::ConnectionManager;
 use super::http_filter::HttpFilter;
 use super::route::Levels;
 
-/// One of the guard's filters.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum GuardPart {
-    /// Sets the filter state that marks a request as claimed. Only an execution listener has this
-    /// part; elsewhere the idempotency filter sets the state.
-    Claimed,
-    /// Tells the idempotency filter how the attempts ended.
-    ReportScript,
-    /// Puts how the attempts ended into a header for the report script.
-    Ending,
-    /// Puts the number of bytes sent so far into a header for the guard script.
-    BytesSent,
-    /// Stops an attempt if an earlier one may have reached the service.
-    GuardScript,
+/// What keeps the router of a connection manager from sending a claimed request twice.
+#[derive(Debug, Clone)]
+pub enum RetryControl<'m> {
+    Guard(Guard<'m>),
+    /// This filter forbids every retry.
+    SingleAttempt(HttpFilter<'m>),
+    /// The routes must retry only what has not run, since this filter reports that they do.
+    SafeRetries(HttpFilter<'m>),
+    None,
 }
 
-const BEFORE_ROUTER: [GuardPart; 2] = [GuardPart::ReportScript, GuardPart::Ending];
-const IN_ROUTER: [GuardPart; 2] = [GuardPart::BytesSent, GuardPart::GuardScript];
+impl<'m> RetryControl<'m> {
+    /// That of a manager which has the idempotency filter at `position`.
+    pub fn behind(manager: ConnectionManager<'m>, position: usize) -> Self {
+        let chain = manager.http_filters();
+        let behind = chain.get(position..).unwrap_or_default();
+        if let Some(guard) = Guard::in_chain(behind) {
+            return Self::Guard(guard);
+        }
+
+        // Any filter after it could change the header again.
+        match *behind {
+            [.., last, _router] if last.guard_part() == Some(GuardFilter::SingleAttempt) => {
+                Self::SingleAttempt(last)
+            }
+            _ => Self::None,
+        }
+    }
+
+    pub fn of_execution(manager: ConnectionManager<'m>) -> Self {
+        let mut chain = manager.http_filters().into_iter();
+
+        match chain.find(|filter| filter.guard_part() == Some(GuardFilter::SafeRetries)) {
+            Some(filter) => Self::SafeRetries(filter),
+            None => Guard::of_execution(manager).map_or(Self::None, Self::Guard),
+        }
+    }
+
+    /// Whether it stops retries that a route asks for.
+    pub const fn stops_retries(&self) -> bool {
+        matches!(self, Self::Guard(_) | Self::SingleAttempt(_))
+    }
+}
 
 /// The guard's filters in a connection manager.
 #[derive(Debug, Clone)]
@@ -35,19 +63,13 @@ pub struct Guard<'m> {
 }
 
 impl<'m> Guard<'m> {
-    /// Finds the guard behind the idempotency filter, which is at `position` in the manager's
-    /// chain.
-    pub fn behind(manager: ConnectionManager<'m>, position: usize) -> Option<Self> {
-        Self::in_chain(manager.http_filters().get(position..)?)
-    }
-
     /// The guard of an execution listener.
     pub fn of_execution(manager: ConnectionManager<'m>) -> Option<Self> {
         let chain = manager.http_filters();
-        let claimed = find_parts(&chain, &[GuardPart::Claimed])?;
+        let claimed = chain.iter().find(|filter| filter.marks_as_claimed())?;
 
         let mut guard = Self::in_chain(&chain)?;
-        guard.filters.extend(claimed);
+        guard.filters.push(*claimed);
         Some(guard)
     }
 
@@ -55,8 +77,11 @@ impl<'m> Guard<'m> {
     fn in_chain(chain: &[HttpFilter<'m>]) -> Option<Self> {
         let router = chain.last().filter(|last| last.is_router())?;
 
-        let mut filters = find_parts(chain, &BEFORE_ROUTER)?;
-        filters.extend(find_parts(&router.upstream_filters(), &IN_ROUTER)?);
+        let mut filters = find_parts(chain, &RetryGuard::BEFORE_ROUTER)?;
+        filters.extend(find_parts(
+            &router.upstream_filters(),
+            &RetryGuard::IN_ROUTER,
+        )?);
         Some(Self { filters })
     }
 
@@ -74,7 +99,7 @@ impl<'m> Guard<'m> {
 
 /// Whether a cluster's own `http_filters`, which replace those of the router, have the guard.
 pub fn is_guarded(upstream_filters: &[HttpFilter<'_>]) -> bool {
-    find_parts(upstream_filters, &IN_ROUTER).is_some()
+    find_parts(upstream_filters, &RetryGuard::IN_ROUTER).is_some()
 }
 
 /// Whether the metadata of a node, or the `filter_metadata` of a route, has the mark by which the
@@ -96,13 +121,13 @@ pub fn names_retry_header(route: &Node) -> bool {
 /// An `x-envoy-*` header with one of these in its name steers retries.
 pub const RETRY_HEADER_WORDS: [&str; 2] = ["retr", "per-try"];
 
-fn is_retry_header(name: &str) -> bool {
+pub(super) fn is_retry_header(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     name.starts_with("x-envoy-") && RETRY_HEADER_WORDS.iter().any(|word| name.contains(word))
 }
 
 /// Finds consecutive filters in `chain` that are exactly these parts, in this order.
-fn find_parts<'m>(chain: &[HttpFilter<'m>], parts: &[GuardPart]) -> Option<Vec<HttpFilter<'m>>> {
+fn find_parts<'m>(chain: &[HttpFilter<'m>], parts: &[GuardFilter]) -> Option<Vec<HttpFilter<'m>>> {
     let is_match = |filters: &&[HttpFilter<'m>]| {
         filters
             .iter()
@@ -114,31 +139,49 @@ fn find_parts<'m>(chain: &[HttpFilter<'m>], parts: &[GuardPart]) -> Option<Vec<H
 }
 
 impl<'m> HttpFilter<'m> {
-    /// Whether this is one of the guard's filters. Such a filter changes nothing that the service or the client sees, so most checks skip it.
+    /// Whether this is one of the guard's filters, or takes their place. Such a filter changes
+    /// nothing that the service or the client sees, so most checks skip it.
     pub fn is_of_retry_guard(self) -> bool {
-        self.guard_part().is_some()
+        self.guard_part().is_some() || self.marks_as_claimed()
     }
 
-    /// Identifies which of the guard's filters this is, by its exact script, header or filter
-    /// state.
-    fn guard_part(self) -> Option<GuardPart> {
-        match self.kind() {
-            "Lua" if self.has_script(RetryGuard::REPORT_SCRIPT) => Some(GuardPart::ReportScript),
-            "Lua" if self.has_script(RetryGuard::GUARD_SCRIPT) => Some(GuardPart::GuardScript),
-            "HeaderMutation" => match self.only_mutation()? {
+    /// Identifies the filter by its exact script, header or metadata.
+    fn guard_part(self) -> Option<GuardFilter> {
+        let gated = self.behind_claim_gate();
+        let filter = gated.unwrap_or(self);
+
+        match filter.kind() {
+            "Lua" if filter.has_script(RetryGuard::REPORT_SCRIPT) => {
+                Some(GuardFilter::ReportScript)
+            }
+            "Lua" if filter.has_script(RetryGuard::GUARD_SCRIPT) => Some(GuardFilter::GuardScript),
+            "HeaderMutation" => match filter.only_mutation()? {
                 ("request_mutations", "x-idempotency-sent", "%UPSTREAM_WIRE_BYTES_SENT%") => {
-                    Some(GuardPart::BytesSent)
+                    Some(GuardFilter::BytesSent)
                 }
                 (
                     "response_mutations",
                     "x-idempotency-ending",
                     "%UPSTREAM_WIRE_BYTES_SENT% %RESPONSE_CODE_DETAILS%",
-                ) => Some(GuardPart::Ending),
+                ) => Some(GuardFilter::Ending),
+                ("request_mutations", MAX_RETRIES_HEADER, "0") if gated.is_some() => {
+                    Some(GuardFilter::SingleAttempt)
+                }
                 _ => None,
             },
-            _ if self.marks_as_claimed() => Some(GuardPart::Claimed),
+            _ if self.reports_one_attempt() => Some(GuardFilter::SafeRetries),
             _ => None,
         }
+    }
+
+    fn reports_one_attempt(self) -> bool {
+        let Some([entry]) = self.setting(&["metadata"]).map(Node::items) else {
+            return false;
+        };
+
+        self.package() == Some("set_metadata")
+            && entry.text_field("metadata_namespace") == Some(NAMESPACE)
+            && entry.get("value").map(Node::to_json) == Some(json!({ "attempts": "1" }))
     }
 
     fn has_script(self, script: &str) -> bool {
@@ -149,6 +192,7 @@ impl<'m> HttpFilter<'m> {
         source.is_some_and(|source| source.trim() == script.trim())
     }
 
+    /// Only an execution listener has such a filter. Elsewhere the idempotency filter sets the state.
     fn marks_as_claimed(self) -> bool {
         self.filter_state_formats(&format!("wasm.{CLAIMED_STATE}"))
             .any(|value| value == "true")

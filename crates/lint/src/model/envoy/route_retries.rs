@@ -168,14 +168,8 @@ impl<'m> RouteRetries<'m> {
         if config.enforced_rules().any(|rule| rule.trust_route_retries) {
             return Some(GuardGap::TrustedRetries);
         }
-        if self.has_hedge_policy || self.header(RetryHeaderKind::Hedging).is_some() {
-            return Some(GuardGap::Hedging);
-        }
-        if self.limits_tries() || self.cluster_policies().any(RetryPolicy::limits_tries) {
-            return Some(GuardGap::PerTryTimeout);
-        }
-        if self.has_mirrors {
-            return Some(GuardGap::Mirrors);
+        if let Some(gap) = self.copying_gap() {
+            return Some(gap);
         }
         if self
             .all_conditions()
@@ -192,6 +186,18 @@ impl<'m> RouteRetries<'m> {
             return Some(GuardGap::UnseenCluster);
         };
         clusters.iter().copied().find_map(cluster_gap)
+    }
+
+    /// Finds a setting that ends or copies an attempt, whatever the conditions for retries are.
+    pub fn copying_gap(&self) -> Option<GuardGap> {
+        if self.has_hedge_policy || self.header(RetryHeaderKind::Hedging).is_some() {
+            return Some(GuardGap::Hedging);
+        }
+        if self.limits_tries() || self.cluster_policies().any(RetryPolicy::limits_tries) {
+            return Some(GuardGap::PerTryTimeout);
+        }
+
+        self.has_mirrors.then_some(GuardGap::Mirrors)
     }
 
     /// Classifies how the route retries a refused HTTP/2 stream. Clusters that speak only HTTP/1
@@ -301,6 +307,18 @@ impl GuardGap {
             Self::WronglyMarked => "the route's metadata says only_safe_resets",
         }
     }
+}
+
+/// Returns the conditions for those retries of `retry_on` that follow no execution.
+pub fn safe_part_of(retry_on: &str) -> String {
+    const EVERY_RESET: [&str; 3] = ["5xx", "gateway-error", "reset"];
+
+    let written: Vec<&str> = retry_on.split(',').map(str::trim).collect();
+    let retries_every_reset = EVERY_RESET.iter().any(|name| written.contains(name));
+
+    let mut safe = SAFE_RETRIES.to_vec();
+    safe.retain(|condition| retries_every_reset || written.contains(condition));
+    safe.join(",")
 }
 
 fn is_unsafe_reset(condition: &str) -> bool {

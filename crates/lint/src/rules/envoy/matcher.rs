@@ -3,15 +3,21 @@
 //! Envoy's `ExtensionWithMatcher` can skip the filter, which leaves requests unprotected and uncounted. This check runs the automata of
 //! the rule and of the matcher in lockstep over all paths.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
+use envoy_config::blocks::Uncovered;
 use idempotency::config::{Config, Rule};
-use idempotency_manifest::{Filter, Span};
+use idempotency_manifest::{Filter, Manifest, Span};
 use regex_automata::util::primitives::StateID;
 
 use crate::codes::Code;
-use crate::model::envoy::{ConditionId, MatchInput, Matcher, OnMatch, Predicate, PredicateKind};
+use crate::model::envoy::{
+    ConditionId, ConnectionManager, Matcher, OnMatch, Predicate, PredicateKind,
+};
 use crate::paths::automaton::{Automaton, TooComplex};
+use crate::paths::overlap::{Overlap, RuleSet};
+use crate::paths::route_table;
 use crate::paths::search::{MAX_STATES, rule_pattern};
 use crate::report::Report;
 
@@ -50,6 +56,55 @@ pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
             }
         };
         report.error(Code::MatcherSkips, at, message, ADVICE);
+    }
+}
+
+/// Reports the routes that take a rule or a claim to requests which the matcher may skip.
+pub fn check_routes(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
+    const GENERATE: &str = "print the matcher again with `idempotency envoy-snippet`";
+
+    let matcher = filter.matcher.as_ref().and_then(Matcher::from_extension);
+    let Some((matcher, (manager, _))) =
+        matcher.zip(ConnectionManager::containing(manifest, filter))
+    else {
+        return;
+    };
+
+    let skips_paths =
+        LazyCell::new(|| matches!(Search::new(matcher).skipped_path(".*", "POST"), Ok(Some(_))));
+    let mut inputs = matcher.inputs().into_iter();
+    let sees_redirects =
+        inputs.any(|input| input.request_header() == Some(Uncovered::REDIRECT_HEADER));
+    let rules = RuleSet::new(config);
+
+    for table in manager.possible_tables(manifest) {
+        route_table::walk(&table.node, config, |visited| {
+            let route = visited.route();
+            let is_covered = || visited.overlap(&rules) != Overlap::No;
+
+            if route.named_rule().is_some() && *skips_paths && is_covered() {
+                report.error(
+                    Code::MatcherSkips,
+                    (&table.path, route.span()),
+                    "this route names a rule, but the matcher skips the filter by path: a request may run unprotected",
+                    format!("{GENERATE}, without --skip-uncovered"),
+                );
+            }
+
+            if !sees_redirects
+                && let Some(span) = route
+                    .action()
+                    .and_then(|action| action.internal_redirect_span())
+                && is_covered()
+            {
+                report.warn(
+                    Code::MatcherSkips,
+                    (&table.path, span),
+                    "after this internal redirect, the matcher may skip the filter: the request loses its claim",
+                    GENERATE,
+                );
+            }
+        });
     }
 }
 
@@ -92,6 +147,7 @@ struct Search<'m> {
     conditions: Vec<(ConditionId<'m>, String)>,
     /// One for each condition; `None` if one is too large or of an unknown kind.
     automata: Option<Vec<Automaton>>,
+    method_conditions: Vec<(ConditionId<'m>, Automaton)>,
     /// The results by pattern and method.
     known: HashMap<(String, String), Option<String>>,
     /// How many states all searches have visited. A state with many conditions counts several
@@ -110,7 +166,7 @@ struct State {
 
 impl<'m> Search<'m> {
     fn new(matcher: Matcher<'m>) -> Self {
-        let conditions = matcher.path_conditions();
+        let conditions = matcher.conditions_on(":path");
         let is_supported = conditions.len() <= MAX_CONDITIONS && !matcher.has_custom_match();
         let automata = conditions
             .iter()
@@ -121,10 +177,18 @@ impl<'m> Search<'m> {
             None
         };
 
+        let method_conditions = matcher
+            .conditions_on(":method")
+            .into_iter()
+            .take(MAX_CONDITIONS)
+            .filter_map(|(id, pattern)| Some((id, Automaton::from_pattern(&pattern)?)))
+            .collect();
+
         Self {
             matcher,
             conditions,
             automata,
+            method_conditions,
             known: HashMap::new(),
             steps: 0,
         }
@@ -177,6 +241,7 @@ impl<'m> Search<'m> {
             in_query: false,
         };
 
+        let bytes = distinct_bytes(wanted, automata);
         let mut seen = BTreeSet::from([begin.clone()]);
         let mut open = VecDeque::from([(begin, "/".to_owned())]);
         while let Some((state, path)) = open.pop_front() {
@@ -187,6 +252,7 @@ impl<'m> Search<'m> {
                 .collect();
             let request = Request {
                 method,
+                method_conditions: &self.method_conditions,
                 conditions: &self.conditions,
                 met_conditions: &met_conditions,
             };
@@ -199,9 +265,7 @@ impl<'m> Search<'m> {
                 return Err(TooComplex);
             }
 
-            // Letters come first, so that the example path is readable.
-            let bytes = (b'a'..=b'~').chain(b'!'..b'a').chain(0x80..=0xff);
-            for byte in bytes.filter(|byte| *byte != b'#') {
+            for &byte in &bytes {
                 if let Some(next) = state.next(byte, wanted, automata)
                     && !seen.contains(&next)
                 {
@@ -213,6 +277,22 @@ impl<'m> Search<'m> {
 
         Ok(None)
     }
+}
+
+/// Lists the bytes of a path, but only one of those that all automata treat alike.
+fn distinct_bytes(wanted: &Automaton, automata: &[Automaton]) -> Vec<u8> {
+    let mut seen = BTreeSet::new();
+    let is_new = |byte: &u8| {
+        let classes: Vec<u8> = automata
+            .iter()
+            .map(|automaton| automaton.class_of(*byte))
+            .collect();
+        *byte == b'?' || seen.insert((wanted.class_of(*byte), classes))
+    };
+
+    // Letters come first, so that the example path is readable.
+    let bytes = (b'a'..=b'~').chain(b'!'..b'a').chain(0x80..=0xff);
+    bytes.filter(|byte| *byte != b'#').filter(is_new).collect()
 }
 
 impl State {
@@ -252,6 +332,7 @@ struct PossibleResults {
 /// A made-up request, of which only the method and the path are known.
 struct Request<'a> {
     method: &'a str,
+    method_conditions: &'a [(ConditionId<'a>, Automaton)],
     conditions: &'a [(ConditionId<'a>, String)],
     /// Which of the conditions the path meets.
     met_conditions: &'a [bool],
@@ -301,19 +382,14 @@ impl Request<'_> {
 
     /// Follows the entries of the matcher's tree. Returns whether matching is certain to end there.
     fn follow_tree(&self, matcher: Matcher<'_>, may_skip: &mut bool) -> bool {
-        let Some((input, mut entries)) = matcher.tree() else {
+        let Some(mut entries) = matcher.tree() else {
             return false;
         };
-        let value = input.and_then(|input| self.input_value(input));
         // The longest prefix wins.
         entries.sort_by_key(|entry| (entry.is_prefix, std::cmp::Reverse(entry.key.len())));
 
         for entry in entries {
-            let holds = match value {
-                Some(value) if entry.is_prefix => Some(value.starts_with(entry.key)),
-                Some(value) => Some(value == entry.key),
-                None => self.path_meets(entry.id()),
-            };
+            let holds = self.meets(entry.id());
             if self.follow_entry(holds, entry.on_match, may_skip) {
                 return true;
             }
@@ -354,13 +430,7 @@ impl Request<'_> {
     fn evaluate_predicate(&self, predicate: Predicate<'_>) -> Option<bool> {
         // One true part decides an "or", and one false part decides an "and".
         let (parts, deciding_value) = match predicate.kind()? {
-            PredicateKind::Single(input, condition) => {
-                let condition = condition?;
-                return self.path_meets(condition.id()).or_else(|| {
-                    let value = self.input_value(input?)?;
-                    Some(Automaton::from_pattern(&condition.to_regex()?)?.takes(value.as_bytes()))
-                });
-            }
+            PredicateKind::Single(_, condition) => return self.meets(condition?.id()),
             PredicateKind::Not(inner) => return self.evaluate_predicate(inner).map(|holds| !holds),
             PredicateKind::Or(parts) => (parts, true),
             PredicateKind::And(parts) => (parts, false),
@@ -376,17 +446,17 @@ impl Request<'_> {
         known.iter().all(Option::is_some).then_some(!deciding_value)
     }
 
-    /// Whether the request's path meets a condition. `None` if the condition is not about the path.
-    fn path_meets(&self, condition: ConditionId<'_>) -> Option<bool> {
+    /// Whether the request meets a condition. `None` if that is about neither method nor path.
+    fn meets(&self, condition: ConditionId<'_>) -> Option<bool> {
+        let mut on_method = self.method_conditions.iter();
+        if let Some((_, automaton)) = on_method.find(|(known, _)| *known == condition) {
+            return Some(automaton.takes(self.method.as_bytes()));
+        }
+
         let at = self
             .conditions
             .iter()
             .position(|(known, _)| *known == condition)?;
         self.met_conditions.get(at).copied()
-    }
-
-    /// The value of a matcher's input, which is known only for the method.
-    fn input_value(&self, input: MatchInput<'_>) -> Option<&str> {
-        (input.request_header() == Some(":method")).then_some(self.method)
     }
 }

@@ -9,6 +9,7 @@ pub mod host_settings;
 pub mod matcher;
 pub mod native;
 pub mod order;
+pub mod process;
 pub mod reroute;
 mod retries;
 mod rewrites;

@@ -8,8 +8,8 @@ use idempotency_manifest::{Filter, Manifest, Span};
 
 use crate::codes::Code;
 use crate::model::envoy::{
-    Cluster, ConnectionManager, Guard, GuardGap, HttpFilter, RefusedStreams, RetryHeaderKind,
-    RetryPolicy, RouteLevel, RouteRetries, SAFE_RETRIES,
+    Cluster, ConnectionManager, GuardGap, GuardNeed, HttpFilter, RefusedStreams, RetryControl,
+    RetryHeaderKind, RetryPolicy, RouteAction, RouteLevel, RouteRetries, SAFE_RETRIES,
 };
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table::VisitedRoute;
@@ -20,6 +20,7 @@ const ONLY_SAFE: &str = "allow only retry_on: connect-failure,refused-stream,res
                          trust_route_retries: true";
 const HEDGED: &str =
     "hedging sends a second request while the first still runs: both execute under one claim";
+const GENERATE: &str = "change the file without the filter, and generate this one again with `idempotency envoy-snippet --into`";
 const NO_HEADER: &str = "take this header out of covered routes";
 
 /// Checks the settings by which the router of one connection manager may send a request twice.
@@ -27,7 +28,8 @@ pub struct RetryCheck<'a> {
     manifest: &'a Manifest,
     filter: &'a Filter,
     config: &'a Config,
-    guard: Option<Guard<'a>>,
+    manager: Option<ConnectionManager<'a>>,
+    control: RetryControl<'a>,
     /// The filters whose headers reach the router.
     header_sources: Vec<HttpFilter<'a>>,
     is_execution_listener: bool,
@@ -46,11 +48,12 @@ struct Unguarded<'a> {
 impl<'a> RetryCheck<'a> {
     /// A check of the router in the filter's own chain.
     pub fn for_clients(manifest: &'a Manifest, filter: &'a Filter, config: &'a Config) -> Self {
-        let mut guard = None;
+        let place = ConnectionManager::containing(manifest, filter);
+        let mut control = RetryControl::None;
         let mut header_sources = Vec::new();
 
-        if let Some((manager, position)) = ConnectionManager::containing(manifest, filter) {
-            guard = Guard::behind(manager, position);
+        if let Some((manager, position)) = place {
+            control = RetryControl::behind(manager, position);
             header_sources = manager.retry_header_sources(position, config);
         }
 
@@ -58,7 +61,8 @@ impl<'a> RetryCheck<'a> {
             manifest,
             filter,
             config,
-            guard,
+            manager: place.map(|(manager, _)| manager),
+            control,
             header_sources,
             is_execution_listener: false,
         }
@@ -75,9 +79,26 @@ impl<'a> RetryCheck<'a> {
             manifest,
             filter,
             config,
-            guard: Guard::of_execution(execution),
+            manager: Some(execution),
+            control: RetryControl::of_execution(execution),
             header_sources: execution.http_filters(),
             is_execution_listener: true,
+        }
+    }
+
+    /// Reports what needs the retry guard in a manager that `--into` has written without it.
+    pub fn check_manager(&self, report: &mut Report) {
+        let Some(manager) = self.manager else { return };
+
+        let of_filters = match self.control {
+            RetryControl::SingleAttempt(filter) => need_of_switched_filter(filter, manager),
+            RetryControl::SafeRetries(_) => GuardNeed::of_filters(&manager.http_filters()),
+            RetryControl::Guard(_) | RetryControl::None => return,
+        };
+        let of_manager = GuardNeed::of_manager(self.manifest, manager, self.config);
+
+        if let Some(need) = of_filters.or(of_manager) {
+            report_need(&need, manager.path(), report);
         }
     }
 
@@ -98,19 +119,16 @@ impl<'a> RetryCheck<'a> {
             return;
         };
 
-        // With a guard, only enforced rules count: `envoy-snippet --into` always adds the guard,
-        // and leaves the routes of a shadow rule as they are.
-        let counts = |rule: &Rule| self.guard.is_none() || rule.mode == Mode::Enforce;
+        // `envoy-snippet --into` leaves the routes of a shadow rule as they are.
+        let stops_retries = self.control.stops_retries();
+        let counts = |rule: &Rule| !stops_retries || rule.mode == Mode::Enforce;
         let (overlap, _) = visited.find(rules, counts);
         if overlap == Overlap::No {
             return;
         }
 
-        let gap = self
-            .guard
-            .as_ref()
-            .and_then(|guard| self.find_guard_gap(guard, visited, &retries));
-        let is_guarded = self.guard.is_some() && gap.is_none();
+        let gap = self.find_gap(visited, &retries);
+        let is_guarded = stops_retries && gap.is_none();
         let unguarded = Unguarded {
             path,
             overlap: &overlap,
@@ -124,6 +142,7 @@ impl<'a> RetryCheck<'a> {
             self.check_unguarded_retries(&retries, &unguarded, report);
         }
 
+        self.check_pinned_clusters(action, path, report);
         for cluster in action
             .clusters()
             .filter_map(|name| Cluster::named(self.manifest, name))
@@ -147,11 +166,19 @@ impl<'a> RetryCheck<'a> {
         }
 
         let (usual, _) = visited.find(rules, |rule| self.usually_sends(rule));
-        if self.guard.is_some()
+        if matches!(self.control, RetryControl::Guard(_))
             && usual != Overlap::No
             && !visited.route().is_marked_for_safe_resets()
         {
             check_refused_streams(&retries, (path, visited.route().span()), report);
+        }
+    }
+
+    fn check_pinned_clusters(&self, action: RouteAction<'_>, path: &str, report: &mut Report) {
+        if let RetryControl::SafeRetries(_) = self.control
+            && let Some(need) = GuardNeed::of_clusters(self.manifest, action)
+        {
+            report_need(&need, path, report);
         }
     }
 
@@ -195,12 +222,20 @@ impl<'a> RetryCheck<'a> {
     }
 
     /// Returns why the retry guard doesn't cover the retries of a route, or `None` if it does.
-    fn find_guard_gap(
+    fn find_gap(
         &self,
-        guard: &Guard<'_>,
         visited: &VisitedRoute<'_, '_>,
         retries: &RouteRetries<'_>,
     ) -> Option<GuardGap> {
+        let guard = match &self.control {
+            RetryControl::Guard(guard) => guard,
+            RetryControl::SingleAttempt(_) if self.has_second_filter() => {
+                return Some(GuardGap::SecondFilter);
+            }
+            RetryControl::SingleAttempt(_) => return retries.copying_gap(),
+            RetryControl::SafeRetries(_) | RetryControl::None => return None,
+        };
+
         if !guard.applies_on(&visited.levels) {
             return Some(GuardGap::ChangedByRoute);
         }
@@ -274,7 +309,11 @@ impl<'a> RetryCheck<'a> {
             self.warn_of_untrusted_retries(unguarded, report);
         } else {
             let setting = format!("retry_on: {}", unsafe_conditions.join(","));
-            unguarded.report_resending(&setting, retry_on.span, ONLY_SAFE, report);
+            let advice = match self.control {
+                RetryControl::SingleAttempt(_) | RetryControl::SafeRetries(_) => GENERATE,
+                RetryControl::Guard(_) | RetryControl::None => ONLY_SAFE,
+            };
+            unguarded.report_resending(&setting, retry_on.span, advice, report);
         }
 
         if let Some(span) = policy.per_try_timeout_span() {
@@ -323,6 +362,10 @@ impl<'a> RetryCheck<'a> {
 
     /// Warns at the first rule that lacks `trust_route_retries` although the retries are safe.
     fn warn_of_untrusted_retries(&self, unguarded: &Unguarded<'_>, report: &mut Report) {
+        if let RetryControl::SafeRetries(_) = self.control {
+            return;
+        }
+
         let is_distrusting = |rule: &Rule| rule.mode != Mode::Off && !rule.trust_route_retries;
         let Some(index) = self
             .config
@@ -369,6 +412,36 @@ impl Unguarded<'_> {
             message,
             advice,
         );
+    }
+}
+
+/// Finds a way in which a request may pass the filter that forbids its retries.
+fn need_of_switched_filter(
+    filter: HttpFilter<'_>,
+    manager: ConnectionManager<'_>,
+) -> Option<GuardNeed> {
+    let has_route_setting = manager
+        .inline_routes()
+        .is_some_and(|table| filter.has_setting_below(table.node()));
+    if !has_route_setting && !filter.is_disabled_by_default().value {
+        return None;
+    }
+
+    let reason = "the filter that forbids retries is disabled, or a route has settings for it";
+    Some(GuardNeed::seen(reason, filter.span()))
+}
+
+fn report_need(need: &GuardNeed, path: &str, report: &mut Report) {
+    let at = (path, need.span);
+    let message = format!(
+        "the router has no retry guard, but {}: a request may run twice",
+        need.reason
+    );
+
+    if need.is_unseen {
+        report.warn(Code::RouteRetries, at, message, GENERATE);
+    } else {
+        report.error(Code::RouteRetries, at, message, GENERATE);
     }
 }
 

@@ -3,6 +3,7 @@
 use idempotency::config::Config;
 use idempotency_manifest::{Chain, Filter, Manifest, Placed};
 
+use super::matcher;
 use super::retries::RetryCheck;
 use crate::codes::Code;
 use crate::model::envoy::{Cluster, ConnectionManager, HttpFilter, Route, RouteTable};
@@ -23,6 +24,8 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         rules: &RuleSet::new(config),
         retries: RetryCheck::for_clients(manifest, filter, config),
     };
+    check.retries.check_manager(report);
+    matcher::check_routes(manifest, filter, config, report);
 
     if let Some(table) = manager.and_then(|(manager, _)| manager.routes(manifest)) {
         check.check_table((&table.node).into(), &table.path, report);
@@ -71,6 +74,7 @@ pub fn check_execution_table(
         rules,
         retries: RetryCheck::for_executions(manifest, filter, config, execution),
     };
+    check.retries.check_manager(report);
 
     let mut found = Report::default();
     detour.walk_execution(table, |visited| {

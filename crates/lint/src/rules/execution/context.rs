@@ -143,8 +143,8 @@ fn check_context_headers(detour: &Detour<'_>, report: &mut Report) {
         return;
     }
 
-    let context_filters = find_context_filters(&detour.earlier_filters());
-    let message = "idempotency_choose_route and idempotency_context are not right in front of the filter, so a detached \
+    let context_filters = find_context_filters(detour);
+    let message = "idempotency_context doesn't run right in front of the filter for each of its requests, so a detached \
                    request may take another route, or a client may choose its route and its address";
 
     for table in detour.main_tables() {
@@ -153,7 +153,9 @@ fn check_context_headers(detour: &Detour<'_>, report: &mut Report) {
                 filter.is_enabled(&visited.levels)
                     && filter.route_setting(&visited.levels).is_none()
             };
-            let is_in_effect = context_filters.is_some_and(|filters| filters.iter().all(applies));
+            let is_in_effect = context_filters
+                .as_ref()
+                .is_some_and(|filters| filters.iter().all(applies));
 
             if !is_in_effect {
                 add_error((&table.path, visited.route().span()), message);
@@ -162,13 +164,20 @@ fn check_context_headers(detour: &Detour<'_>, report: &mut Report) {
     }
 }
 
-/// Finds the filter that passes on the context, and the one before it that makes Envoy choose the
-/// route. A filter of the user behind them could change the route again.
-fn find_context_filters<'m>(filters_in_front: &[HttpFilter<'m>]) -> Option<[HttpFilter<'m>; 2]> {
-    let mut backwards = filters_in_front.iter().copied().rev();
+/// Finds the filter that passes on the context. Its gate makes Envoy choose the route, or else a
+/// header mutation before it. A filter of the user behind them could change the route again.
+fn find_context_filters<'m>(detour: &Detour<'m>) -> Option<Vec<HttpFilter<'m>>> {
+    let (main, position) = detour.main?;
+    let own_entry = *main.http_filters().get(position)?;
+    let mut backwards = detour.earlier_filters().into_iter().rev();
 
     let context = backwards
-        .find(|filter| filter.passes_context() || filter.may_reroute() && !filter.is_generated())?;
+        .find(|filter| filter.passes_context() || filter.may_reroute() && !filter.is_generated())
+        .filter(|filter| filter.passes_context())?;
+    if !context.is_header_mutation() {
+        return context.is_gated_like(own_entry).then(|| vec![context]);
+    }
+
     let choice = backwards.next()?;
-    (context.passes_context() && choice.is_header_mutation()).then_some([choice, context])
+    choice.is_header_mutation().then(|| vec![choice, context])
 }

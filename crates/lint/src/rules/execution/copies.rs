@@ -65,6 +65,7 @@ fn effects(levels: &Levels<'_>, later_filters: &[HttpFilter<'_>]) -> Vec<Value> 
 
     let mut effect = route_effect(levels, later_filters);
     remove_field(&mut effect, "/0/0/route", "weightedClusters");
+    remove_field(&mut effect, "/0/0/route", "priority");
     remove_field(&mut effect, "/0/1", "requireTls");
     let path = route
         .rewrites_matched_path()

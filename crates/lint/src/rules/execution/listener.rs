@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use envoy_config::blocks::covers_custom_method;
 use envoy_config::client_limit;
 use idempotency::config::{Config, InFlight, Rule};
 use idempotency::http::retry_guard;
@@ -73,6 +74,9 @@ fn check_target(
     };
     check_loop(manifest, manager, report);
     check_report_headers(manager, report);
+    if cluster.speaks_only_http1() {
+        check_methods(manager, config, report);
+    }
 
     // One configuration may serve several chains, each with an execution listener for its routes.
     let detour = Detour::new(manifest, filter, config, manager, target.conditions);
@@ -246,6 +250,19 @@ fn check_cluster(name: &str, cluster: Cluster<'_>, report: &mut Report) {
             (cluster.path(), has_breakers.span),
             format!("{name} has Envoy's default circuit breakers, which are too low for requests that wait as long as the service works"),
             "raise max_connections, max_pending_requests and max_requests; limits.detached_bytes bounds what runs",
+        );
+    }
+}
+
+fn check_methods(manager: ConnectionManager<'_>, config: &Config, report: &mut Report) {
+    let allowed = manager.allows_custom_methods();
+
+    if covers_custom_method(config) && !allowed.value {
+        report.warn(
+            Code::ExecuteListener,
+            (manager.path(), allowed.span),
+            "a detached rule has a method that the execution listener refuses: its key is blocked although nothing ran",
+            "set allow_custom_methods: true in that listener's http_protocol_options",
         );
     }
 }

@@ -12,6 +12,7 @@ use super::routes_and_filters::has_same_config;
 use crate::codes::Code;
 use crate::model::envoy::{
     ConnectionManager, HttpFilter, Levels, Route, RouteTable, SAFE_RETRIES, VirtualHost,
+    safe_part_of,
 };
 use crate::paths::route_table::VisitedRoute;
 use crate::report::Report;
@@ -152,12 +153,16 @@ fn has_stale_retries(original: &Levels<'_>, copy: &Levels<'_>) -> bool {
         return false;
     }
 
-    let is_narrowed = copy.text_field("retry_on") == Some(&SAFE_RETRIES.join(","));
+    let safe_part = safe_part_of(original.text_field("retry_on").unwrap_or_default());
+    let retry_on = copy.text_field("retry_on").unwrap_or_default();
+    let is_narrowed = retry_on == safe_part || retry_on == SAFE_RETRIES.join(",");
     if is_narrowed {
         original.remove("retry_on");
         copy.remove("retry_on");
     }
-    original.to_json() != copy.to_json()
+
+    let has_settings = !original.members().is_empty() || !copy.members().is_empty();
+    has_settings && original.to_json() != copy.to_json()
 }
 
 fn retry_policy(levels: &Levels<'_>) -> Node {
@@ -194,6 +199,7 @@ pub fn check_manager(detour: &Detour<'_>, report: &mut Report) {
 fn stale_manager_setting(detour: &Detour<'_>, main: ConnectionManager<'_>) -> Option<&'static str> {
     const SCHEME: &str = "scheme_header_transformation";
     const SERVER: &str = "server_header_transformation";
+    const NAME: &str = "server_name";
     let execution = detour.execution;
 
     if field(main.node(), SCHEME) != field(execution.node(), SCHEME) {
@@ -202,6 +208,9 @@ fn stale_manager_setting(detour: &Detour<'_>, main: ConnectionManager<'_>) -> Op
     let server = main.node().text_field(SERVER).unwrap_or("PASS_THROUGH");
     if execution.node().text_field(SERVER) != Some(server) {
         return Some(SERVER);
+    }
+    if server == "APPEND_IF_ABSENT" && field(main.node(), NAME) != field(execution.node(), NAME) {
+        return Some(NAME);
     }
     if users_local_replies(main) != users_local_replies(execution) {
         return Some("local_reply_config");

@@ -45,9 +45,12 @@ fn is_kept(row: &Row) -> bool {
         Class::Needs(source) | Class::NeedsBehind(source) => {
             matches!(source, Source::Connection | Source::EarlierState)
         }
-        Class::Kept | Class::Apart | Class::Inside(_) | Class::ValueIn(_) | Class::TypeIn(_) => {
-            false
-        }
+        Class::Kept
+        | Class::Apart
+        | Class::Inside(_)
+        | Class::ValueIn(_)
+        | Class::TypeIn(_)
+        | Class::ConfigIn(_) => false,
     };
 
     !counts_anywhere && !is_lost
@@ -81,7 +84,7 @@ impl Used {
             if FIRST_BEHIND.contains(&package(filter)) {
                 place = Place::FilterBehind;
             }
-            self.name(place, package(filter));
+            self.configured(place, package(filter), filter);
         }
 
         let router = &filters.last().unwrap()["typed_config"];
@@ -148,14 +151,27 @@ impl Used {
                 Some(Class::ValueIn(inner)) => {
                     self.name(inner, value.as_str().unwrap());
                 }
-                Some(Class::TypeIn(inner)) => self.extension(inner, value),
+                Some(Class::TypeIn(inner)) => {
+                    self.extension(inner, value);
+                    for item in items(value) {
+                        self.extension(inner, item);
+                    }
+                }
                 Some(_) | None => {}
             }
         }
     }
 
     fn extension(&mut self, place: Place, extension: &Value) {
-        self.name(place, type_url(extension).rsplit('.').next().unwrap());
+        let kind = type_url(extension).rsplit('.').next().unwrap();
+        self.configured(place, kind, extension);
+    }
+
+    /// Notes an extension under this name, and follows the table into its settings.
+    fn configured(&mut self, place: Place, name: &str, extension: &Value) {
+        if let Some(Class::ConfigIn(inner)) = self.name(place, name) {
+            self.fields(inner, &extension["typed_config"]);
+        }
     }
 
     fn name(&mut self, place: Place, name: &str) -> Option<Class> {

@@ -181,11 +181,20 @@
   - { headers: { accept-encoding: gzip }, shows: ["client: content-encoding: gzip"] }
   - shows: ["client: body paid"]
 
-- name: grpc_web
+- name: grpc_web and statistics of gRPC
   different_if_detached: ["service: content-length:"]
   claims: [all]
   settings:
-    filters: [{ name: grpc_web, typed_config: { "@type": $HTTP.grpc_web.v3.GrpcWeb } }]
+    filters:
+    - { name: grpc_web, typed_config: { "@type": $HTTP.grpc_web.v3.GrpcWeb } }
+    - name: all_methods
+      typed_config: { "@type": $HTTP.grpc_stats.v3.FilterConfig, stats_for_all_methods: true, emit_filter_state: true }
+    - name: some_methods
+      typed_config:
+        "@type": $HTTP.grpc_stats.v3.FilterConfig
+        individual_method_stats_allowlist: { services: [{ name: payments.Shop, method_names: [Pay] }] }
+        replace_dots_in_grpc_service_name: true
+    router: { suppress_grpc_request_failure_code_stats: true }
     cluster: { http2_protocol_options: {} }
     route:
       response_headers_to_add: [{ header: { key: x-grpc, value: "%GRPC_STATUS%" } }]

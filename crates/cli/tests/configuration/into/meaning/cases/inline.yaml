@@ -112,6 +112,33 @@
   - { path: /payments/lost, execution: inline, shows: ["service: x-protocol: HTTP/1.1"] }
   - shows: ["runs on a"]
 
+- name: a retry that draws its cluster anew
+  since_envoy: [1, 40, 0]
+  execution: inline
+  claims: [all]
+  settings:
+    action:
+      cluster: null
+      weighted_clusters: { clusters: [{ name: $NAME, weight: 1 }, { name: $NAME-other, weight: 1 }] }
+      retry_policy: { retry_on: connect-failure, num_retries: 40, retry_back_off: { base_interval: 0.001s }, refresh_cluster_on_retry: true }
+    other_cluster:
+      load_assignment: { endpoints!: [{ lb_endpoints: [{ endpoint: $ENDPOINT(dead) }] }] }
+  requests:
+  - shows: ["client: status 201"]
+
+- name: an aggregate cluster, whose members may have any setting
+  execution: inline
+  claims: [all]
+  settings:
+    cluster:
+      load_assignment: null
+      lb_policy: CLUSTER_PROVIDED
+      cluster_type:
+        name: envoy.clusters.aggregate
+        typed_config: { "@type": $EXT.clusters.aggregate.v3.ClusterConfig, clusters: [$NAME-other] }
+  requests:
+  - shows: ["runs on b"]
+
 - name: an unknown filter
   execution: inline
   settings:

@@ -160,6 +160,35 @@
   requests:
   - shows: ["client: server: shop"]
 
+- name: a server name for responses without one
+  claims: [all]
+  settings:
+    manager: { server_name: edge, server_header_transformation: APPEND_IF_ABSENT }
+    route: { response_headers_to_remove: [server] }
+  requests:
+  - shows: ["client: server: edge"]
+  - { path: /payments/decoy, shows: ["client: server: shop"] }
+
+- name: a scheme that differs from x-forwarded-proto
+  claims: [all]
+  settings:
+    route:
+      request_headers_to_add: [{ header: { key: x-scheme, value: "(%REQ(:SCHEME)%)" } }]
+  requests:
+  - { protocol: HTTP/2, headers: { x-forwarded-proto: https }, shows: ["x-scheme: (http)", "x-forwarded-proto: https"] }
+  - { headers: { x-forwarded-proto: https }, shows: ["x-scheme: (https)"] }
+
+- name: early changes of headers
+  settings:
+    manager:
+      early_header_mutation_extensions:
+      - name: early
+        typed_config:
+          "@type": $EXT.http.early_header_mutation.header_mutation.v3.HeaderMutation
+          mutations: [{ remove: x-unwanted }, { append: { header: { key: x-early, value: "%PROTOCOL%" } } }]
+  requests:
+  - { protocol: HTTP/2, headers: { x-unwanted: "1" }, shows: ["service: x-early: HTTP/2"], lacks: [x-unwanted] }
+
 - name: limits and timeouts of the listener
   settings:
     manager:

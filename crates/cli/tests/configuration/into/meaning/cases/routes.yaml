@@ -55,6 +55,7 @@
 
 - name: routes that Envoy answers
   settings:
+    table: { max_direct_response_body_size_bytes: 100 }
     routes:
     - { match: { prefix: /payments/old }, redirect: { path_redirect: /payments, response_code: PERMANENT_REDIRECT } }
     - { match: { prefix: /payments/closed }, direct_response: { status: 410, body: { inline_string: closed } } }
@@ -133,12 +134,41 @@
   requests:
   - shows: ["client: status 201"]
 
+- name: retries on another host
+  claims: [all]
+  settings:
+    action:
+      retry_policy:
+        retry_on: connect-failure,retriable-status-codes,retriable-headers
+        num_retries: 1
+        retry_back_off: { base_interval: 0.001s }
+        rate_limited_retry_back_off: { reset_headers: [{ name: retry-after }] }
+        retriable_status_codes: [409]
+        retriable_headers: [{ name: x-again, present_match: true }]
+        retriable_request_headers: [{ name: x-probe, present_match: true }]
+        host_selection_retry_max_attempts: 100
+        retry_host_predicate:
+        - { name: previous, typed_config: { "@type": $EXT.retry.host.previous_hosts.v3.PreviousHostsPredicate } }
+        - { name: canary, typed_config: { "@type": $EXT.retry.host.omit_canary_hosts.v3.OmitCanaryHostsPredicate } }
+        - name: old
+          typed_config:
+            "@type": $EXT.retry.host.omit_host_metadata.v3.OmitHostMetadataConfig
+            metadata_match: { filter_metadata: { envoy.lb: { old: true } } }
+    cluster:
+      load_assignment:
+        endpoints!: [{ lb_endpoints: [{ endpoint: $ENDPOINT(dead), load_balancing_weight: 9 }, { endpoint: $ENDPOINT(a) }] }]
+  requests:
+  - shows: ["client: status 201"]
+
 - name: hedging and mirrors
   claims: [retries, attempts]
   settings:
     table: { request_mirror_policies: [{ cluster: mirror }] }
     host: { request_mirror_policies: [{ cluster: mirror }], hedge_policy: { hedge_on_per_try_timeout: true } }
-    action: { request_mirror_policies: [{ cluster: mirror }], hedge_policy: { hedge_on_per_try_timeout: true } }
+    action:
+      request_mirror_policies: [{ cluster: mirror }]
+      hedge_policy: { hedge_on_per_try_timeout: true }
+      retry_policy: { retry_on: connect-failure, per_try_timeout: 14s, per_try_idle_timeout: 14s }
   requests:
   - shows: ["client: status 201"]
 
@@ -152,6 +182,7 @@
       cluster: null
       weighted_clusters:
         runtime_key_prefix: canary
+        total_weight: 2
         clusters:
         - name: $NAME
           weight: 1
@@ -208,5 +239,5 @@
   claims: [hosts]
   settings:
     action: { hash_policy: [{ connection_properties: { source_ip: true } }] }
-    cluster: { lb_policy: MAGLEV, load_assignment: *both_hosts }
+    cluster: { lb_policy: MAGLEV, maglev_lb_config: { table_size: 101 }, load_assignment: *both_hosts }
   requests: [{ source: 127.0.0.11 }, { source: 127.0.0.12 }, { source: 127.0.0.13 }, { source: 127.0.0.14 }, { source: 127.0.0.15 }]

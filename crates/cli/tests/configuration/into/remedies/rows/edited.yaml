@@ -47,7 +47,7 @@
   mend: [["stream_idle_timeout: 30s", "stream_idle_timeout: 121s"]]
 - says: "[filter-order]"
   remedy: put authentication and authorization before the idempotency filter
-  mistake: [["- name: idempotency_retry_report", "- { name: rbac, typed_config: { '@type': $HTTP.rbac.v3.RBAC } }\n          - name: idempotency_retry_report"]]
+  mistake: [["- name: idempotency_once", "- { name: rbac, typed_config: { '@type': $HTTP.rbac.v3.RBAC } }\n          - name: idempotency_once"]]
   then: { filters: "- { name: rbac, typed_config: { '@type': $HTTP.rbac.v3.RBAC } }" }
 - says: "[matcher-skips]"
   remedy: --skip-uncovered
@@ -99,7 +99,7 @@
   remedy: put the reader right before the filter
   mistake:
   - ['"rules": [', '"body_from": "reader", "rules": [']
-  - ["- name: idempotency_retry_report", "- { name: reader, typed_config: { '@type': $HTTP.wasm.v3.Wasm, config: { root_id: idempotency, vm_config: { vm_id: second, code: { local: { filename: a.wasm } } }, configuration: { '@type': type.googleapis.com/google.protobuf.StringValue, value: '{\"role\": \"body_reader\"}' } } } }\n          - name: idempotency_retry_report"]
+  - ["- name: idempotency_once", "- { name: reader, typed_config: { '@type': $HTTP.wasm.v3.Wasm, config: { root_id: idempotency, vm_config: { vm_id: second, code: { local: { filename: a.wasm } } }, configuration: { '@type': type.googleapis.com/google.protobuf.StringValue, value: '{\"role\": \"body_reader\"}' } } } }\n          - name: idempotency_once"]
   then: *reader
 - says: "[reader-selection]"
   remedy: let the reader select the same workloads and routes as the filter
@@ -136,7 +136,7 @@
 # The execution listener
 - says: "[execute-circuit-breakers]"
   remedy: raise max_connections, max_pending_requests and max_requests
-  mistake: [["thresholds:", "per_host_thresholds:"]]
+  mistake: [["thresholds:\n      - { max", "per_host_thresholds:\n      - { max"]]
 - says: "[execute-cluster]"
   remedy: print it with `idempotency envoy-snippet`
   mistake: [['"execute_cluster": "idempotency-execute"', '"execute_cluster": "nobody"']]
@@ -151,7 +151,7 @@
   mistake: [[ALWAYS_FORWARD_ONLY, SANITIZE]]
 - says: "[execute-filters]"
   remedy: put it in front of the idempotency filter
-  mistake: [["- name: idempotency_retry_report", "- { name: envoy.filters.http.buffer }\n          - name: idempotency_retry_report"]]
+  mistake: [["- name: idempotency_once", "- { name: envoy.filters.http.buffer }\n          - name: idempotency_once"]]
   then: { filters: "- { name: envoy.filters.http.buffer }" }
 - says: "[execute-http2]"
   remedy: generate the execution listener and its cluster again
@@ -161,7 +161,7 @@
   mistake: [["server_listener_name: idempotency_execute", "server_listener_name: nobody"]]
 - says: "[execute-loop]"
   remedy: remove it there
-  mistake: [["- name: idempotency_claimed", "- { name: second, typed_config: { '@type': $HTTP.wasm.v3.Wasm, config: { root_id: idempotency, vm_config: { vm_id: second, code: { local: { filename: a.wasm } } }, configuration: { '@type': type.googleapis.com/google.protobuf.StringValue, value: '{\"store\": {\"shared_data\": {}}, \"rules\": [{\"name\": \"b\", \"scope\": \"shared\"}]}' } } } }\n          - name: idempotency_claimed"]]
+  mistake: [["- name: idempotency_attempts", "- { name: second, typed_config: { '@type': $HTTP.wasm.v3.Wasm, config: { root_id: idempotency, vm_config: { vm_id: second, code: { local: { filename: a.wasm } } }, configuration: { '@type': type.googleapis.com/google.protobuf.StringValue, value: '{\"store\": {\"shared_data\": {}}, \"rules\": [{\"name\": \"b\", \"scope\": \"shared\"}]}' } } } }\n          - name: idempotency_attempts"]]
 - says: "[execute-report]"
   remedy: begin the chain with execution_report
   mistake: [["key: x-idempotency-execution-attempts", "key: x-attempts"]]
@@ -212,7 +212,7 @@
   mistake: [["server_listener_name: idempotency_redis_proxy", "server_listener_name: nobody"]]
 - says: "[redis-link-old]"
   remedy: replace that listener
-  mistake: [["- name: idempotency_retry_report", "- { name: hold, typed_config: { '@type': $HTTP.wasm.v3.Wasm, config: { root_id: idempotency, vm_config: { vm_id: second, code: { local: { filename: a.wasm } } }, configuration: { '@type': type.googleapis.com/google.protobuf.StringValue, value: '{\"role\": \"request_end_hold\"}' } } } }\n          - name: idempotency_retry_report"]]
+  mistake: [["- name: idempotency_once", "- { name: hold, typed_config: { '@type': $HTTP.wasm.v3.Wasm, config: { root_id: idempotency, vm_config: { vm_id: second, code: { local: { filename: a.wasm } } }, configuration: { '@type': type.googleapis.com/google.protobuf.StringValue, value: '{\"role\": \"request_end_hold\"}' } } } }\n          - name: idempotency_once"]]
 - says: "[redis-link-tcp]"
   remedy: take upstream_config from the cluster redis-link
   mistake: [[tcp.v3.TcpConnectionPoolProto, http.v3.HttpConnectionPoolProto]]

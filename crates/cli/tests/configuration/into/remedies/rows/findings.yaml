@@ -97,6 +97,7 @@
   remedy: remove header_prefix, or the listener's internal_address_config
   given: { root: "header_prefix: x-shop", manager: "internal_address_config: { unix_sockets: true }" }
   then: { manager: "" }
+  remains: &breakers [default circuit breakers]
 - says: "[mirroring]"
   remedy: take the mirror out
   given: { protocol: &mirror "typed_extension_protocol_options: { $OPTIONS: { common_http_protocol_options: { idle_timeout: 4s }, request_mirror_policies: [{ cluster: other }] } }" }
@@ -153,6 +154,7 @@
   remedy: let a rule cover the paths that JSON clients send
   given: { filters: "- { name: json, typed_config: { '@type': $HTTP.grpc_json_transcoder.v3.GrpcJsonTranscoder, services: [shop.Payments] } }", covers: *methods }
   then: { covers: "match: { path: { prefix: /payments } }" }
+  remains: *breakers
 
 # Direct execution
 - says: "[direct-caller]"
@@ -174,6 +176,7 @@
   remedy: use another execution
   given: { execution: *direct, protocol: *not_internal, root: "header_prefix: x-shop" }
   then: { execution: *detached }
+  remains: *breakers
 - says: "[direct-skips]"
   remedy: 'use "execution": "detached"'
   given: { execution: *direct, protocol: *not_internal, action: "host_rewrite_literal: shop.test" }

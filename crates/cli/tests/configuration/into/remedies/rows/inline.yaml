@@ -106,24 +106,29 @@
 # With a header_prefix, the execution listener chooses the route again.
 - says: the route depends on expect
   remedy: choose the route by something else
-  given: { root: &again "header_prefix: x-shop", match: "match: { prefix: /, headers: [{ name: expect }] }" }
+  given:
+    root: &again "header_prefix: x-shop"
+    cluster: &breakers "circuit_breakers: { thresholds: [{ max_connections: 100000, max_requests: 100000 }] }"
+    match: "match: { prefix: /, headers: [{ name: expect }] }"
   then: { match: "match: { prefix: /, headers: [{ name: x-tenant }] }" }
 - says: the route depends on x-user, which JwtAuthentication changes
   remedy: set clear_route_cache in that filter
   given:
     root: *again
+    cluster: *breakers
     match: "match: { prefix: /, headers: [{ name: x-user }] }"
     filters: "- { name: jwt, typed_config: { '@type': $HTTP.jwt_authn.v3.JwtAuthentication, providers: { login: { claim_to_headers: [{ header_name: x-user, claim_name: sub }] } } } }"
   then:
     filters: "- { name: jwt, typed_config: { '@type': $HTTP.jwt_authn.v3.JwtAuthentication, providers: { login: { clear_route_cache: true, claim_to_headers: [{ header_name: x-user, claim_name: sub }] } } } }"
 - says: because of `require_tls`
   remedy: "use require_tls: ALL"
-  given: { root: *again, host: "require_tls: EXTERNAL_ONLY" }
+  given: { root: *again, cluster: *breakers, host: "require_tls: EXTERNAL_ONLY" }
   then: { host: "require_tls: ALL" }
 - says: draws this chance anew
   remedy: give that filter its settings in the virtual host
   given:
     root: *again
+    cluster: *breakers
     filters: "- { name: rbac, typed_config: { '@type': $HTTP.rbac.v3.RBAC } }"
     target: "weighted_clusters: { clusters: [{ name: shop, weight: 1, typed_per_filter_config: { rbac: { '@type': $HTTP.rbac.v3.RBACPerRoute } } }, { name: other, weight: 1 }] }"
   then:

@@ -1,0 +1,92 @@
+//! Files without the retry guard on a real Envoy, and what happens if one lacks it wrongly.
+
+use serde_json::{Value, json};
+use testkit::envoy::config::endpoints;
+use testkit::merge::value_of;
+use testkit::{Envoy, Origin, Reply, new_payment};
+
+use super::protected::{DETACHED_RULE, Protected, first_host, logged_lines, send, shop};
+
+/// A shop with an access log, whose one route inherits retries.
+fn retrying_shop() -> Value {
+    let mut source = value_of(&shop("logging.yaml"));
+
+    let host = first_host(&mut source, 0);
+    host["retry_policy"] = json!({"retry_on": "5xx", "num_retries": 2});
+    host["routes"] = json!([{"match": {"prefix": "/"}, "route": {"cluster": "shop"}}]);
+    source
+}
+
+fn protect(source: &Value) -> Protected {
+    Protected::new(DETACHED_RULE, &source.to_string(), &[])
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_log_names_the_host_that_crashed_and_each_host_gets_its_share() {
+    let crashing = Origin::start().await;
+    crashing.respond("/payments", Reply::hang_up());
+    let healthy = Origin::start().await;
+
+    let mut source = retrying_shop();
+    source["static_resources"]["clusters"][0]["load_assignment"]["endpoints"] =
+        endpoints(&[crashing.addr(), healthy.addr()]);
+    let envoy = Envoy::shipped(protect(&source).bootstrap)
+        .native(false)
+        .start()
+        .await;
+
+    for _ in 0..10 {
+        let (key, request) = new_payment("/payments");
+        send(&envoy, &request.header("x-label", "paid")).await;
+        assert_eq!(
+            crashing.executions_of(&key) + healthy.executions_of(&key),
+            1
+        );
+    }
+
+    let mut failures = logged_lines(&envoy, "paid").await;
+    failures.retain(|line| line.starts_with("503 UC"));
+    assert_eq!(failures, vec![format!("503 UC {}", crashing.addr()); 5]);
+}
+
+/// Lets a listener's routes ask for retries, in an unusual spelling.
+fn ask_for_retries(bootstrap: &mut Value, listener: usize) {
+    let host = first_host(bootstrap, listener);
+
+    host["request_headers_to_add"] =
+        json!([{"header": {"key": "X-Envoy-Retry-On", "value": "5xx"}}]);
+    host["request_headers_to_remove"] = json!(["X-Envoy-Max-Retries"]);
+}
+
+/// How often a payment that fails runs: if it is detached, and if it falls back to inline.
+async fn runs_of_failures(protected: Protected) -> Vec<usize> {
+    let service = Origin::start().await;
+    service.respond("/", Reply::status(500));
+    let envoy = protected.start(&service).await;
+
+    let mut runs = Vec::new();
+    for path in ["/payments", "/static/../payments"] {
+        let (key, request) = new_payment(path);
+        send(&envoy, &request).await;
+        runs.push(service.executions_of(&key));
+    }
+    runs
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_guard_that_is_wrongly_left_out_charges_again_and_is_reported() {
+    let mut source = retrying_shop();
+
+    let mut planted = protect(&source);
+    planted.validate().expect(0, "");
+    for listener in [0, 1] {
+        ask_for_retries(&mut planted.bootstrap, listener);
+    }
+    planted
+        .validate()
+        .expect(1, "the router has no retry guard");
+    assert_eq!(runs_of_failures(planted).await, [3, 3]);
+
+    ask_for_retries(&mut source, 0);
+    assert_eq!(runs_of_failures(protect(&source)).await, [1, 1]);
+}

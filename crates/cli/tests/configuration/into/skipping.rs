@@ -1,0 +1,206 @@
+//! Uncovered requests skip our filters, and no covered one does.
+
+use serde_json::{Value, json};
+use testkit::merge::value_of;
+use testkit::{Envoy, Origin, Reply, Request, new_payment};
+
+use super::protected::{DETACHED_RULE, Protected, first_host, manager, send, shop};
+
+const HTTP: &str = "type.googleapis.com/envoy.extensions.filters.http";
+/// The key is in the body, so that no header takes a request to the module.
+const KEY_IN_BODY: &str = "  key: { from: [{ body: /id }] }\n";
+
+/// A shop whose routes retry. Those given stand in front of one for all paths.
+fn shop_with(routes: &[Value]) -> Value {
+    let mut source = value_of(&shop("logging.yaml"));
+
+    let host = first_host(&mut source, 0);
+    host["retry_policy"] = json!({"retry_on": "5xx", "num_retries": 2});
+    host["routes"] = json!([routes, &[route("/")]].concat());
+    source
+}
+
+fn route(prefix: &str) -> Value {
+    json!({"match": {"prefix": prefix}, "route": {"cluster": "shop"}})
+}
+
+fn protect(source: &Value, flags: &[&str]) -> Protected {
+    Protected::new(
+        &format!("{DETACHED_RULE}{KEY_IN_BODY}"),
+        &source.to_string(),
+        flags,
+    )
+}
+
+fn payment(path: &str) -> Request {
+    Request::post(path)
+        .account("alice")
+        .json(&json!({"id": testkit::unique_key()}))
+}
+
+/// Sends a request twice. Returns the statuses, and how often the service ran `path` meanwhile.
+async fn send_twice(
+    envoy: &Envoy,
+    request: &Request,
+    service: &Origin,
+    path: &str,
+) -> ([u16; 2], usize) {
+    let runs = || service.executions(|seen| seen.path == path);
+    let before = runs();
+
+    let statuses = [
+        send(envoy, request).await.status,
+        send(envoy, request).await.status,
+    ];
+    (statuses, runs() - before)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_uncovered_request_runs_none_of_our_filters_and_loses_our_headers() {
+    let inline_rule =
+        "rules: [{ name: all, match: { path: { prefix: /payments } }, scope: shared }]";
+
+    for rules in [DETACHED_RULE, inline_rule] {
+        let service = Origin::start().await;
+        let protected = Protected::new(rules, &shop_with(&[]).to_string(), &[]);
+        let envoy = protected.start(&service).await;
+        let gated = async || {
+            envoy
+                .stat("http.shop.composite.filter_delegation_success")
+                .await
+        };
+        let bypassed = async |reason| {
+            envoy
+                .stat(&format!("wasmcustom.idempotency.bypassed.{reason}"))
+                .await
+        };
+
+        for request in [
+            Request::get("/payments").key("a"),
+            Request::post("/search?q=%20"),
+        ] {
+            let forged = request.header("x-idempotency-attempt", "2");
+            assert!(send(&envoy, &forged).await.ran());
+        }
+        assert_eq!((gated().await, bypassed("not_covered").await), (0, 0));
+        assert_eq!(
+            service.executions(|seen| seen.header("x-idempotency-attempt").is_none()),
+            2
+        );
+
+        send(&envoy, &new_payment("/search").1).await;
+        assert_eq!(bypassed("key_ignored").await, 1);
+
+        for path in ["/PAYMENTS", "//payments", "/x/../payments", "/%70ayments"] {
+            let keyless = Request::post(path).account("alice");
+            assert_eq!(
+                send_twice(&envoy, &keyless, &service, path).await,
+                ([400, 400], 0)
+            );
+        }
+
+        send(&envoy, &new_payment("/payments").1).await;
+        assert!(gated().await > 0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_claim_survives_an_internal_redirect_to_an_uncovered_request() {
+    let mut redirecting = route("/payments");
+    redirecting["route"]["internal_redirect_policy"] =
+        json!({"redirect_response_codes": [303, 307]});
+
+    let service = Origin::start().await;
+    let redirect =
+        |status, path| Reply::status(status).header("location", format!("http://shop.test{path}"));
+    service.respond("/payments/moved", redirect(307, "/v2/pay"));
+    service.respond("/v2/pay", Reply::status(500));
+    service.respond("/payments/done", redirect(303, "/receipt"));
+    service.respond("/receipt", Reply::ok("paid"));
+    let envoy = protect(&shop_with(&[redirecting]), &["--skip-uncovered"])
+        .start(&service)
+        .await;
+
+    let moved = send_twice(&envoy, &payment("/payments/moved"), &service, "/v2/pay").await;
+    assert_eq!(moved, ([500, 424], 1));
+    let done = send_twice(
+        &envoy,
+        &payment("/payments/done"),
+        &service,
+        "/payments/done",
+    )
+    .await;
+    assert_eq!(done, ([200, 200], 1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_path_is_skipped_if_a_route_names_a_rule() {
+    let mut naming = route("/refunds");
+    naming["metadata"] = json!({"filter_metadata": {"idempotency": {"rule": "payments"}}});
+
+    let mut edited = protect(&shop_with(&[route("/refunds")]), &[]);
+    first_host(&mut edited.bootstrap, 0)["routes"][0] = naming.clone();
+    edited.validate().expect(1, "this route names a rule");
+
+    let service = Origin::start().await;
+    service.respond("/refunds", Reply::ok("refunded"));
+    let envoy = protect(&shop_with(&[naming]), &["--skip-uncovered"])
+        .start(&service)
+        .await;
+
+    let refund = send_twice(&envoy, &payment("/refunds"), &service, "/refunds").await;
+    assert_eq!(refund, ([200, 200], 1));
+}
+
+/// Each case defeats a cheaper way to skip the module.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn neither_a_filter_in_front_nor_a_routes_matcher_loses_the_module() {
+    let script = "function envoy_on_request(handle)
+  if handle:headers():get('x-legacy') then
+    handle:headers():replace(':method', 'POST')
+    handle:headers():replace(':path', '/payments')
+  end
+end";
+    let rewriting = json!({"name": "legacy", "typed_config": {
+        "@type": format!("{HTTP}.lua.v3.Lua"),
+        "default_source_code": {"inline_string": script},
+    }});
+    let mut source = shop_with(&[route("/payments/own"), route("/payments")]);
+    manager(&mut source, 0)["http_filters"]
+        .as_array_mut()
+        .unwrap()
+        .insert(0, rewriting);
+
+    let other_action = json!({"name": "other", "typed_config": {
+        "@type": format!("{HTTP}.composite.v3.ExecuteFilterAction"),
+        "typed_config": {"name": "other", "typed_config": {"@type": format!("{HTTP}.header_mutation.v3.HeaderMutation")}},
+    }});
+    let mut protected = protect(&source, &[]);
+    first_host(&mut protected.bootstrap, 0)["routes"][0]["typed_per_filter_config"] = json!({"idempotency": {
+        "@type": "type.googleapis.com/envoy.extensions.common.matching.v3.ExtensionWithMatcherPerRoute",
+        "xds_matcher": {"on_no_match": {"action": other_action}},
+    }});
+
+    let service = Origin::start().await;
+    service.respond("/", Reply::status(500));
+    let envoy = protected.start(&service).await;
+
+    for (request, path) in [
+        // With the module disabled on the routes of other methods and paths.
+        (
+            payment("/payments").method("GET").header("x-legacy", "1"),
+            "/payments",
+        ),
+        (payment("/old").header("x-legacy", "1"), "/payments"),
+        // With the module in a composite filter.
+        (payment("/payments/own"), "/payments/own"),
+        // With the filter that forbids retries behind the module in one `filter_chain`.
+        (
+            payment("/payments").header("x-name", b"Andr\xe9"),
+            "/payments",
+        ),
+    ] {
+        let outcome = send_twice(&envoy, &request, &service, path).await;
+        assert_eq!(outcome, ([500, 424], 1), "{request:?}");
+    }
+}

@@ -1,0 +1,2 @@
+- {{ self.0[0]|indent(2) }}
+- {{ self.0[1]|indent(2) }}

@@ -1,0 +1,166 @@
+//! Gives detached requests a circuit breaker of their own in the service's cluster.
+//!
+//! They outlive their clients, so one caller could fill the breaker that all requests share. Envoy
+//! keeps a connection pool, limits and a count of retries for each priority of routes. A breaker
+//! that the user has set must go on counting every request, so `validate` only warns of a low one.
+
+use std::collections::{BTreeSet, HashSet};
+
+use envoy_config::blocks::Pinning;
+use idempotency_lint::envoy::{RouteAction, find_all};
+use idempotency_manifest::edit::{Document, EditError, Part};
+use idempotency_manifest::{Manifest, Placed};
+
+use super::{MANAGER, runtime};
+use crate::diagnostic::{Diagnostic, require_editable};
+use crate::listeners::is_in_bootstrap;
+use crate::metadata::field_or_empty;
+use crate::report::Report;
+use crate::routes::TABLE;
+use crate::warnings::Harm;
+
+const BREAKERS: &str = "circuit_breakers";
+/// The filter's `limits.detached_bytes` is the real limit.
+const THRESHOLD: &str = "{ priority: HIGH, max_connections: 100000, max_pending_requests: 100000, \
+                         max_requests: 100000 }";
+
+/// Gives the pinned routes `priority: HIGH` where their cluster leaves that to us, and raises its
+/// threshold. Warns where detached requests stay under Envoy's default breakers.
+pub fn separate(
+    manifest: &Manifest,
+    root: &mut Part,
+    listeners: &mut [Document],
+    report: &mut Report,
+) -> Result<(), EditError> {
+    let mut pinned = Vec::new();
+    for listener in listeners {
+        let Some(table) = listener.root.find_mut(&format!("{MANAGER}.{TABLE}")) else {
+            continue;
+        };
+
+        if table.get("name").and_then(Part::text).as_deref() == Some(Pinning::TABLE_NAME) {
+            pinned.extend(actions(table));
+        } else {
+            warn_of_whole_table(manifest, table, report);
+        }
+    }
+
+    let taken = clusters_at_high_priority(manifest);
+    let mut raised = HashSet::new();
+    for cluster in clusters_of(manifest, &mut pinned) {
+        if has_breakers(cluster) || runtime::sets_breakers(manifest, cluster.name()) {
+            continue;
+        }
+
+        if taken.contains(cluster.name()) || !is_in_bootstrap(&cluster.path) {
+            report.warnings.add(Harm::Failures, [warning(cluster)]);
+        } else {
+            raise(cluster, root, report)?;
+            raised.insert(cluster.name());
+        }
+    }
+
+    let high = Part::parse("HIGH")?;
+    for action in pinned {
+        // A pinned route has at most one cluster, also if that is a weighted one.
+        if matches!(&cluster_names(action)[..], [name] if raised.contains(name.as_str())) {
+            action.set("priority", high.clone());
+        }
+    }
+    Ok(())
+}
+
+fn raise(cluster: &Placed, root: &mut Part, report: &mut Report) -> Result<(), EditError> {
+    let part = require_editable(root.find_mut(&cluster.path), cluster.node.span())?;
+    field_or_empty(part, BREAKERS)?.push("thresholds", Part::parse(THRESHOLD)?);
+
+    let message = format!(
+        "{} gets a circuit breaker for priority HIGH, so that detached requests don't take the \
+         connections of others",
+        cluster.name()
+    );
+    report
+        .changes
+        .push(Diagnostic::at(cluster.node.line, message));
+    Ok(())
+}
+
+/// A listener that chooses the route again also has the routes that no rule covers. So the harm is
+/// certain only if none of their clusters has breakers.
+fn warn_of_whole_table(manifest: &Manifest, table: &mut Part, report: &mut Report) {
+    let clusters = clusters_of(manifest, &mut actions(table));
+
+    if !clusters.iter().copied().any(has_breakers) {
+        let warnings = clusters.into_iter().map(warning);
+        report.warnings.add(Harm::Failures, warnings);
+    }
+}
+
+fn warning(cluster: &Placed) -> Diagnostic {
+    Diagnostic {
+        line: is_in_bootstrap(&cluster.path).then_some(cluster.node.line),
+        message: format!(
+            "{} has Envoy's default circuit breakers: one caller's detached requests can fill \
+             them, so that all others wait or fail\n  -> if it gets detached requests, raise \
+             max_connections and max_requests in its {BREAKERS}",
+            cluster.name()
+        ),
+    }
+}
+
+/// A cluster that is made of others has their breakers.
+fn has_breakers(cluster: &Placed) -> bool {
+    let members = cluster.node.get("cluster_type");
+
+    cluster.node.get(BREAKERS).is_some()
+        || members.is_some_and(|kind| kind.any(&|node| node.get("clusters").is_some()))
+}
+
+/// The clusters to which one of the user's routes leads with `priority: HIGH`.
+fn clusters_at_high_priority(manifest: &Manifest) -> HashSet<&str> {
+    let tables = manifest.routes.iter().map(|table| &table.node);
+    let mut actions = find_all(tables, |node| node.get("route").map(RouteAction::from));
+    actions.retain(|action| action.has_high_priority());
+
+    if actions.iter().all(|action| action.names_all_clusters()) {
+        actions
+            .into_iter()
+            .flat_map(RouteAction::clusters)
+            .collect()
+    } else {
+        manifest.clusters.iter().map(Placed::name).collect()
+    }
+}
+
+fn actions(table: &mut Part) -> Vec<&mut Part> {
+    table
+        .list_mut("virtual_hosts")
+        .into_iter()
+        .flat_map(|host| host.list_mut("routes"))
+        .filter_map(|route| route.get_mut("route"))
+        .collect()
+}
+
+fn clusters_of<'m>(manifest: &'m Manifest, actions: &mut [&mut Part]) -> Vec<&'m Placed> {
+    let names: BTreeSet<String> = actions
+        .iter_mut()
+        .flat_map(|action| cluster_names(action))
+        .collect();
+
+    names
+        .iter()
+        .filter_map(|name| manifest.cluster(name))
+        .collect()
+}
+
+fn cluster_names(action: &mut Part) -> Vec<String> {
+    let Some(weighted) = action.get_mut("weighted_clusters") else {
+        return Vec::from_iter(action.get("cluster").and_then(Part::text));
+    };
+
+    weighted
+        .list_mut("clusters")
+        .iter()
+        .filter_map(|cluster| cluster.get("name")?.text())
+        .collect()
+}

@@ -1,0 +1,49 @@
+//! Lets a pinned route retry only what has not run.
+//!
+//! This ignores the rules' modes: after an update to shadow mode, open connections still send
+//! claimed requests to the new execution listener.
+
+use idempotency_lint::envoy::safe_part_of;
+use idempotency_manifest::edit::{EditError, Part};
+
+pub const RETRY_POLICY: &str = "retry_policy";
+pub const NO_RETRIES: &str = "{ num_retries: 0 }";
+/// They ignore the conditions for retries.
+const COPYING: [&str; 2] = ["hedge_policy", "request_mirror_policies"];
+const LIMITS_OF_TRIES: [&str; 2] = ["per_try_timeout", "per_try_idle_timeout"];
+
+/// Removes all that a route could inherit from the copy of its virtual host or its table.
+pub fn remove_policies(level: &mut Part) {
+    level.remove(RETRY_POLICY);
+    for name in COPYING {
+        level.remove(name);
+    }
+}
+
+/// Gives the copy of a route a policy of its own, with the safe part of the one that it had in
+/// `host`.
+pub fn narrow(route: &mut Part, host: &Part) -> Result<(), EditError> {
+    let Some(action) = route.get_mut("route") else {
+        return Ok(());
+    };
+
+    let mut policy = match action.get(RETRY_POLICY).or(host.get(RETRY_POLICY)) {
+        Some(policy)
+            if LIMITS_OF_TRIES
+                .iter()
+                .all(|name| policy.get(name).is_none()) =>
+        {
+            policy.copy()
+        }
+        Some(_) => Part::parse(NO_RETRIES)?.copy(),
+        None => Part::parse("{}")?.copy(),
+    };
+    if let Some(retry_on) = policy.get("retry_on") {
+        let safe_part = safe_part_of(&retry_on.text().unwrap_or_default());
+        policy.set("retry_on", Part::from_text(&safe_part));
+    }
+
+    remove_policies(action);
+    action.set(RETRY_POLICY, policy);
+    Ok(())
+}

@@ -1,0 +1,97 @@
+//! Decides which requests of a connection manager skip our filters.
+
+use envoy_config::blocks::Uncovered;
+use idempotency::http::header_names::REMOVED;
+use idempotency_lint::envoy::ConnectionManager;
+use idempotency_lint::meaning::{Change, Effects};
+use idempotency_lint::route_table::{self, VisitedRoute};
+use idempotency_manifest::edit::{EditError, Part};
+
+use crate::detachment::Inputs;
+
+/// Paths count only if nothing takes a rule or a claim to another path. With `trusts_unseen_routes`,
+/// the user says so of the routes that are not in the file.
+pub fn uncovered(
+    inputs: Inputs<'_>,
+    manager: ConnectionManager<'_>,
+    position: usize,
+    trusts_unseen_routes: bool,
+) -> Uncovered {
+    let knows_routes = has_all_routes(manager) || trusts_unseen_routes;
+
+    if knows_routes && !names_rule(inputs, manager) && !may_hide_redirect(inputs, manager, position)
+    {
+        Uncovered::by_method_and_path(inputs.config)
+    } else {
+        Uncovered::BY_METHOD
+    }
+}
+
+/// Whether a route may name a rule, which then covers every unsafe method.
+pub fn may_name_rule(inputs: Inputs<'_>, manager: ConnectionManager<'_>) -> bool {
+    inputs.config.route_metadata && (!has_all_routes(manager) || names_rule(inputs, manager))
+}
+
+/// Lets the manager remove the module's own headers and the `carriers` from every request, which
+/// a filter can't do for those that skip it.
+pub fn remove_own_headers(manager: &mut Part, carriers: &[String]) -> Result<(), EditError> {
+    let names = REMOVED
+        .into_iter()
+        .chain(carriers.iter().map(String::as_str));
+
+    let mut text = include_str!("../parts/own-headers.yaml").to_owned() + "  mutations:";
+    for name in names {
+        text += "\n  - remove: ";
+        text += name;
+    }
+
+    manager.push("early_header_mutation_extensions", Part::parse(&text)?);
+    Ok(())
+}
+
+fn has_all_routes(manager: ConnectionManager<'_>) -> bool {
+    manager
+        .inline_routes()
+        .is_some_and(|table| !table.has_discovered_hosts())
+}
+
+/// Metadata that the module can't read counts too, since it must refuse those requests.
+fn names_rule(inputs: Inputs<'_>, manager: ConnectionManager<'_>) -> bool {
+    any_route(inputs, manager, |visited| {
+        let metadata = visited.route().metadata();
+        metadata.is_some_and(|metadata| !metadata.is_off() || metadata.rule().value.is_some())
+    })
+}
+
+/// Whether the matcher may not learn of an internal redirect, because its header has another name,
+/// or a filter in front may remove it.
+fn may_hide_redirect(inputs: Inputs<'_>, manager: ConnectionManager<'_>, position: usize) -> bool {
+    let mut in_front = manager.http_filters();
+    in_front.truncate(position);
+    let may_lack_header = inputs.manifest.header_prefix.is_some()
+        || Effects::of_filters(inputs.manifest, manager, &in_front)
+            .iter()
+            .any(|effects| effects.of_header(Uncovered::REDIRECT_HEADER) != Change::No);
+
+    let redirects = |visited: &VisitedRoute<'_, '_>| {
+        let action = visited.route().action();
+        action.is_some_and(|action| action.internal_redirect_span().is_some())
+    };
+    may_lack_header && (!has_all_routes(manager) || any_route(inputs, manager, redirects))
+}
+
+fn any_route(
+    inputs: Inputs<'_>,
+    manager: ConnectionManager<'_>,
+    test: impl Fn(&VisitedRoute<'_, '_>) -> bool,
+) -> bool {
+    let mut is_found = false;
+
+    for table in manager.possible_tables(inputs.manifest) {
+        route_table::walk(&table.node, inputs.config, |visited| {
+            is_found |= test(visited)
+        });
+    }
+
+    is_found
+}

@@ -1,0 +1,195 @@
+//! Where `insert` leaves the retry guard out, and that `validate` finds an edit which needs it.
+
+use idempotency_insert::Inserted;
+use idempotency_lint::{Code, findings};
+use idempotency_manifest::File;
+use serde_json::{Value, json};
+
+use crate::harness::{
+    detached, first_route, http1, manager, protect, protect_vouching, routes, shop,
+};
+
+const SAFE_CONDITIONS: &str = "connect-failure,refused-stream,reset-before-request";
+
+/// Changes the listener with this index, or the whole bootstrap.
+type Edit = fn(&mut Value, usize);
+
+const NEEDING_GUARD: [Edit; 7] = [
+    |file, listener| first_route(file, listener)["request_headers_to_add"] = asking(),
+    |file, listener| {
+        host(file, listener)["requestHeadersToRemove"] = json!(["X-ENVOY-MAX-RETRIES"])
+    },
+    |file, listener| manager(file, listener)["route_config"]["request_headers_to_add"] = asking(),
+    |file, listener| {
+        let cluster = json!({"name": "shop", "weight": 1, "request_headers_to_add": asking()});
+        first_route(file, listener)["route"] =
+            json!({"weighted_clusters": {"clusters": [cluster]}});
+    },
+    // Only a path such as /static/../payments takes a claim there.
+    |file, listener| {
+        let route = json!({"match": {"prefix": "/static"}, "route": {"cluster": "shop"}, "request_headers_to_add": asking()});
+        host(file, listener)["routes"]
+            .as_array_mut()
+            .unwrap()
+            .insert(0, route);
+    },
+    |file, _| {
+        const OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
+        file["static_resources"]["clusters"][0]["typed_extension_protocol_options"] = json!({OPTIONS: {
+            "@type": format!("type.googleapis.com/{OPTIONS}"),
+            "explicit_http_config": {"http_protocol_options": {}},
+            "retry_policy": {"retry_on": "5xx"},
+        }});
+    },
+    |file, _| file["header_prefix"] = json!("x-edge"),
+];
+
+fn asking() -> Value {
+    json!([{"header": {"key": "X-Envoy-Retry-On", "value": "5xx"}}])
+}
+
+fn host(bootstrap: &mut Value, listener: usize) -> &mut Value {
+    &mut manager(bootstrap, listener)["route_config"]["virtual_hosts"][0]
+}
+
+fn retrying_shop() -> Value {
+    shop(&json!({"retry_on": "5xx"}), &http1())
+}
+
+/// Whether the listener for clients and the execution listener have the guard.
+fn guards(inserted: &Inserted) -> [bool; 2] {
+    let mut bootstrap: Value = serde_json::from_str(&inserted.text).unwrap();
+
+    [0, 1].map(|listener| {
+        manager(&mut bootstrap, listener)
+            .to_string()
+            .contains("lua.v3.Lua")
+    })
+}
+
+fn is_reported(edit: impl FnOnce(&mut Value)) -> bool {
+    let inserted = protect(&retrying_shop(), detached()).unwrap();
+    let mut bootstrap: Value = serde_json::from_str(&inserted.text).unwrap();
+    edit(&mut bootstrap);
+
+    let file = File {
+        name: "envoy.json".to_owned(),
+        bytes: bootstrap.to_string().into_bytes(),
+    };
+    findings(file)
+        .unwrap()
+        .iter()
+        .any(|finding| finding.code == Code::RouteRetries)
+}
+
+#[test]
+fn only_a_route_that_runs_inline_gives_the_listener_for_clients_a_guard() {
+    let mut source = retrying_shop();
+    assert_eq!(
+        guards(&protect(&source, detached()).unwrap()),
+        [false, false]
+    );
+
+    let header = json!({"header": {"key": "x-protocol", "value": "%PROTOCOL%"}});
+    first_route(&mut source, 0)["request_headers_to_add"] = json!([header]);
+    assert_eq!(
+        guards(&protect(&source, detached()).unwrap()),
+        [true, false]
+    );
+}
+
+#[test]
+fn all_that_can_touch_retries_keeps_the_guard_in_both_listeners() {
+    let unseen: [Edit; 2] = [
+        |file, _| first_route(file, 0)["route"]["cluster"] = json!("elsewhere"),
+        |file, _| first_route(file, 0)["route"]["new_field"] = json!(true),
+    ];
+
+    for (index, edit) in NEEDING_GUARD.into_iter().chain(unseen).enumerate() {
+        let mut source = retrying_shop();
+        edit(&mut source, 0);
+
+        let vouched = ["retry_policy", "elsewhere", "new_field"];
+        let inserted = protect_vouching(&source, detached(), &vouched).unwrap();
+        assert_eq!(guards(&inserted), [true, true], "edit {index}");
+    }
+
+    let mut trusting = detached();
+    trusting["trust_route_retries"] = json!(true);
+    assert_eq!(
+        guards(&protect(&retrying_shop(), trusting).unwrap()),
+        [true, true]
+    );
+}
+
+#[test]
+fn validate_finds_a_later_edit_that_needs_the_guard() {
+    let script_before_router: Edit = |file, listener| {
+        let filters = manager(file, listener)["http_filters"]
+            .as_array_mut()
+            .unwrap();
+        filters.insert(filters.len() - 1, json!({"name": "envoy.filters.http.lua"}));
+    };
+
+    assert!(!is_reported(|_| {}));
+    for (index, edit) in NEEDING_GUARD
+        .into_iter()
+        .chain([script_before_router])
+        .enumerate()
+    {
+        for listener in [0, 1] {
+            assert!(
+                is_reported(|file| edit(file, listener)),
+                "edit {index} in listener {listener}"
+            );
+        }
+    }
+
+    assert!(is_reported(
+        |file| first_route(file, 1)["route"]["retry_policy"]["retry_on"] = json!("5xx")
+    ));
+    assert!(is_reported(
+        |file| host(file, 0)["typed_per_filter_config"] =
+            json!({"idempotency_once": {"disabled": true}})
+    ));
+    assert!(is_reported(|file| {
+        let other_state = file.to_string().replace("idempotency.claimed", "claimed");
+        *file = serde_json::from_str(&other_state).unwrap();
+    }));
+}
+
+#[test]
+fn a_pinned_route_retries_only_the_safe_part_of_its_policy() {
+    for (written, pinned) in [
+        ("gateway-error", SAFE_CONDITIONS),
+        ("retriable-4xx, connect-failure", "connect-failure"),
+        ("unavailable", ""),
+    ] {
+        let source = shop(&json!({"retry_on": written, "num_retries": 4}), &http1());
+
+        let inserted = protect(&source, detached()).unwrap();
+
+        let expected = json!({"retry_on": pinned, "num_retries": 4});
+        assert_eq!(routes(&inserted, 1)[0]["route"]["retry_policy"], expected);
+    }
+}
+
+#[test]
+fn a_pinned_route_inherits_nothing_that_copies_a_request_in_any_mode() {
+    let mut source = shop(&Value::Null, &http1());
+    host(&mut source, 0)["retry_policy"] = json!({"retry_on": "5xx", "per_try_timeout": "1s"});
+    host(&mut source, 0)["hedge_policy"] = json!({"hedge_on_per_try_timeout": true});
+    manager(&mut source, 0)["route_config"]["request_mirror_policies"] =
+        json!([{"cluster": "shop"}]);
+
+    for mode in ["enforce", "shadow"] {
+        let mut rule = detached();
+        rule["mode"] = json!(mode);
+        let mut protected = serde_json::from_str(&protect(&source, rule).unwrap().text).unwrap();
+
+        let table = manager(&mut protected, 1)["route_config"].to_string();
+        for word in ["5xx", "per_try", "hedge", "mirror"] {
+            assert!(!table.contains(word), "{mode}: {table}");
+        }
+    }
+}
