@@ -2,15 +2,18 @@
 
 ##@ Measure
 
-# Only the sections `builds`, `console`, `failure`, `mesh`, `run` and `verdicts` need the CLI, and they need no native module.
 comma := ,
 BENCH_SECTIONS = $(subst $(comma), ,$(or $(SECTIONS),mesh others))
-BENCH_NEEDS = $(if $(filter builds console failure mesh run verdicts,$(BENCH_SECTIONS)),cli) $(if $(filter-out builds console failure mesh run,$(BENCH_SECTIONS)),setup-webdis) \
-    $(if $(filter-out builds console failure mesh run verdicts,$(BENCH_SECTIONS)),native)
+# These sections need the CLI, and no native module. In two of them, NEW_COMMAND replaces it.
+BENCH_OF_CLI = builds console failure mesh release run verdicts
+BENCH_NEEDS = $(if $(filter $(filter-out $(if $(NEW_COMMAND),failure release),$(BENCH_OF_CLI)),$(BENCH_SECTIONS)),cli) \
+    $(if $(filter-out $(filter-out verdicts,$(BENCH_OF_CLI)),$(BENCH_SECTIONS)),setup-webdis) \
+    $(if $(filter-out $(BENCH_OF_CLI),$(BENCH_SECTIONS)),native)
 
 .PHONY: bench
-bench: setup setup-redis build $(BENCH_NEEDS) ## run the benchmarks; SECTIONS=cpu,redis,detached,run,builds,scale,console,failure,mesh,grpc,body,grid,shards,peers,verdicts,growth,memory,callgrind ROUNDS=5 SECONDS_EACH=1 FULL=1 OLD=FILE OLD_COMMAND=FILE STATIC_COMMAND=FILE SUBJECTS=a,b WITHOUT=peer
+bench: setup setup-redis build $(BENCH_NEEDS) ## run the benchmarks; SECTIONS=cpu,redis,detached,run,builds,release,scale,console,failure,mesh,grpc,body,grid,shards,peers,verdicts,growth,memory,callgrind ROUNDS=5 SECONDS_EACH=1 FULL=1 OLD=FILE OLD_COMMAND=FILE NEW_COMMAND=FILE STATIC_COMMAND=FILE SUBJECTS=a,b WITHOUT=peer
 	@$(if $(filter redis others,$(BENCH_SECTIONS)),scripts/build-releases.sh)
+	@$(if $(OLD_COMMAND),,$(if $(filter release,$(BENCH_SECTIONS)),scripts/build-releases.sh 0.6.0))
 	@cargo build --quiet --locked --profile optimized --package idempotency-bench
 	@mkdir -p target/bench; floor() { rustc --edition 2024 --target wasm32-wasip1 --crate-type cdylib -O -C panic=abort -C strip=symbols "$${@:2}" dev/bench/floor/filter.rs -o "target/bench/$$1.wasm"; }; \
 	    floor filter_that_does_nothing; floor filter_that_holds --cfg holds; floor filter_that_reads --cfg reads; floor filter_that_calls --cfg calls

@@ -34,6 +34,7 @@ pub const ALL: &[(&str, Measure)] = &[
     ("detached", detached::measure),
     ("run", run::measure),
     ("builds", run::builds::measure),
+    ("release", run::release::measure),
     ("scale", scale::measure),
     ("console", console::measure),
     ("failure", console::failure::measure),

@@ -1,4 +1,5 @@
-//! Other builds of the command beside `dist/idempotency`: an earlier one under few connections and after `--into`, and static ones as the store service.
+//! Other builds of the command beside `dist/idempotency`: an earlier one under few connections,
+//! and static ones as the store service.
 
 use std::path::{Path, PathBuf};
 
@@ -9,10 +10,9 @@ use testkit::files::project;
 use testkit::scratch::Scratch;
 
 use super::database::Database;
-use super::inserted::Coverage;
 use super::instance::{Instance, Rule};
 use super::served::Served;
-use super::{Contender, compare, inserted};
+use super::{Contender, compare};
 use crate::load::{Expected, Keys, Setting, Subject};
 use crate::turns::take_turns;
 use crate::{Bench, Fallible, text};
@@ -37,8 +37,6 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     };
     let new_and_old = builds("new", &[("old", "OLD_COMMAND")]);
     let on_sqlite = under_few_connections(bench, &new_and_old)?;
-    let uncovered = inserted::measure(bench, &new_and_old, Coverage::Uncovered)?;
-    let covered = inserted::measure(bench, &new_and_old, Coverage::Covered)?;
     let served = as_service(
         bench,
         &builds(
@@ -49,9 +47,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
             ],
         ),
     )?;
-    Ok(
-        json!({ "settings": [on_sqlite], "uncovered_after_into": uncovered, "covered_after_into": covered, "served": served }),
-    )
+    Ok(json!({ "settings": [on_sqlite], "served": served }))
 }
 
 fn on_file(bench: &Bench, name: &str, command: &Path) -> Fallible<(Instance, Database)> {

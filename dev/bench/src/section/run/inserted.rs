@@ -1,75 +1,104 @@
-//! What `envoy-snippet --into` costs a POST on a route that retries, with and without a rule that covers it.
+//! A shop's Envoy, with retries and an access log, before and after `envoy-snippet --into`.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
-use serde_json::Value;
-use testkit::files::{project, read};
+use testkit::files::read;
 use testkit::merge::value_of;
 use testkit::scratch::Scratch;
 use testkit::{Envoy, move_cluster};
 
-use crate::load::{Content, Counter, Expected, Keys, Setting, Subject};
-use crate::turns::take_turns;
-use crate::{Bench, Fallible, upstream, wait};
+use crate::load::{Content, Counter, Expected, Keys, Subject};
+use crate::{Bench, Fallible, records, upstream, wait};
 
 const SHOP: &str = "crates/cli/tests/released/0.5.0/into-source.yaml";
+const ACCESS_LOG: &str = r#"access_log:
+          - name: stdout
+            typed_config:
+              "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StdoutAccessLog
+              log_format:
+                text_format_source:
+                  inline_string: "%REQ(:METHOD)% %REQ(:PATH)% %RESPONSE_CODE% %UPSTREAM_HOST%\n"
+          "#;
 
-/// Whether the detached rule covers the measured requests.
-#[derive(Clone, Copy)]
-pub enum Coverage {
-    Covered,
-    Uncovered,
+/// The name of the shop without the filter.
+const PLAIN: &str = "plain";
+
+pub struct Shop {
+    pub payments: Subject,
+    envoy: Envoy,
 }
 
-impl Coverage {
-    fn rules(self) -> String {
-        let prefix = match self {
-            Self::Covered => upstream::PAYMENT,
-            Self::Uncovered => "/refunds",
-        };
-
-        format!(
-            "rules: [{{ name: orders, match: {{ path: {{ prefix: {prefix} }} }}, scope: shared, execution: detached }}]"
-        )
+impl Shop {
+    pub fn plain(bench: &Bench) -> Self {
+        Self::start(bench, PLAIN, &own_file())
     }
 
-    const fn keys(self) -> Keys {
-        match self {
-            Self::Covered => Keys::New,
-            Self::Uncovered => Keys::Absent,
+    /// Runs the file and the module of `command`, with a rule that has this `execution`.
+    pub fn protected(bench: &Bench, name: &str, command: &Path, execution: &str) -> Fallible<Self> {
+        let scratch = Scratch::new();
+        let module = scratch.path().join("idempotency.wasm");
+        output_of(Command::new(command).arg("module").arg(&module))?;
+
+        let bootstrap = output_of(
+            Command::new(command)
+                .args([
+                    "envoy-snippet",
+                    &scratch.put("rules.yaml", &rules(execution)),
+                ])
+                .args(["--into", &scratch.put("envoy.yaml", &own_file())])
+                .arg("--module")
+                .arg(&module),
+        )?;
+        Ok(Self::start(bench, name, &bootstrap))
+    }
+
+    /// Checks that payments are stored and have this `execution`. Others would look cheap.
+    pub fn check_protection(&self, execution: &str) -> Fallible<()> {
+        records::check_replay(&self.payments)?;
+
+        let is_detached = wait(self.envoy.metric("detached")) > 0;
+        if is_detached != (execution == "detached") {
+            return Err(format!("{}: payments don't run {execution}", self.payments.name).into());
         }
+        Ok(())
+    }
+
+    fn start(bench: &Bench, name: &str, bootstrap: &str) -> Self {
+        let mut bootstrap = value_of(bootstrap);
+        move_cluster(&mut bootstrap, "shop", bench.upstream);
+        let envoy = wait(Envoy::shipped(bootstrap).native(false).workers(1).start());
+
+        let payments = Subject {
+            name: name.to_owned(),
+            against: PLAIN.to_owned(),
+            port: envoy.addr().port(),
+            path: upstream::PAYMENT.to_owned(),
+            method: "POST",
+            keys: Keys::New,
+            expected: Expected::Executions,
+            counter: Counter::Upstream,
+            headers: String::new(),
+            content: Content::Text,
+            replay_mark: None,
+            processes: vec![envoy.pid()],
+            servers: Vec::new(),
+        };
+        Self { payments, envoy }
     }
 }
 
-/// Measures the file that each build writes, against the user's own file.
-pub fn measure(bench: &Bench, builds: &[(&str, PathBuf)], coverage: Coverage) -> Fallible<Value> {
-    let scratch = Scratch::new();
-    let rules = scratch.put("rules.yaml", &coverage.rules());
-    let mut envoys = vec![("plain", start(bench, &read(SHOP)))];
-
-    for (name, command) in builds {
-        let module = scratch.path().join(format!("{name}.wasm"));
-        envoys.push((name, start(bench, &insert(command, &module, &rules)?)));
-    }
-
-    let subjects: Vec<Subject> = envoys
-        .iter()
-        .map(|(name, envoy)| subject(name, envoy, coverage.keys()))
-        .collect();
-    Ok(take_turns(&subjects, Setting::USUAL, bench.effort)?.json())
+fn own_file() -> String {
+    read(SHOP).replace("http_filters:", &format!("{ACCESS_LOG}http_filters:"))
 }
 
-/// Writes the build's own module to `module`, and returns the bootstrap that loads it.
-fn insert(command: &Path, module: &Path, rules: &str) -> Fallible<String> {
-    output_of(Command::new(command).arg("module").arg(module))?;
-
-    output_of(
-        Command::new(command)
-            .args(["envoy-snippet", rules, "--into"])
-            .arg(project(SHOP))
-            .arg("--module")
-            .arg(module),
+/// The store evicts, so that a long measurement can't fill it.
+fn rules(execution: &str) -> String {
+    format!(
+        "store: {{ shared_data: {{ when_full: evict_completed }} }}
+defaults: {{ scope: shared, execution: {execution} }}
+rules: [{{ name: payments, match: {{ path: {{ prefix: {} }} }} }}]",
+        upstream::PAYMENT
     )
 }
 
@@ -80,29 +109,4 @@ fn output_of(command: &mut Command) -> Fallible<String> {
     }
 
     Ok(String::from_utf8(output.stdout)?)
-}
-
-fn start(bench: &Bench, bootstrap: &str) -> Envoy {
-    let mut bootstrap = value_of(bootstrap);
-    move_cluster(&mut bootstrap, "shop", bench.upstream);
-
-    wait(Envoy::shipped(bootstrap).native(false).workers(1).start())
-}
-
-fn subject(name: &str, envoy: &Envoy, keys: Keys) -> Subject {
-    Subject {
-        name: name.to_owned(),
-        against: "plain".to_owned(),
-        port: envoy.addr().port(),
-        path: upstream::PAYMENT.to_owned(),
-        method: "POST",
-        keys,
-        expected: Expected::Executions,
-        counter: Counter::Upstream,
-        headers: String::new(),
-        content: Content::Text,
-        replay_mark: None,
-        processes: vec![envoy.pid()],
-        servers: Vec::new(),
-    }
 }

@@ -94,11 +94,16 @@ impl Instance {
         })
     }
 
+    /// The IDs of Envoy's processes.
+    pub fn envoy(&self) -> Vec<u32> {
+        children(self.process.pid())
+    }
+
     pub fn spent(&self) -> Spent {
         let pid = self.process.pid();
         let [service, engine] = [SERVICE_THREAD, ENGINE_THREAD].map(|name| of_thread(pid, name));
         Spent {
-            envoy: children(pid).into_iter().map(cpu_time).sum(),
+            envoy: self.envoy().into_iter().map(cpu_time).sum(),
             command: cpu_time(pid).saturating_sub(service + engine),
             service,
             engine,

@@ -5,6 +5,7 @@ mod by_hand;
 mod database;
 mod inserted;
 mod instance;
+pub mod release;
 mod served;
 mod spent;
 mod steady;
