@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use idempotency::config::SAFE_METHODS;
+use idempotency::http::header_names::REMOVED;
 use testkit::files::read;
 use testkit::{
     End, Origin, RawOrigin, RawReply, Reply, Request, Response, Seen, new_payment, refusal,
@@ -200,6 +202,24 @@ async fn assert_covered(origin: &RawOrigin, running: &Running) {
     );
 }
 
+async fn assert_own_headers_are_removed(origin: &RawOrigin, running: &Running) {
+    for method in SAFE_METHODS.into_iter().chain(["PUT"]) {
+        let key = unique_key();
+        let request = Request::new(method, "/response/old").key(&key);
+        let forged = REMOVED
+            .iter()
+            .fold(request, |request, name| request.header(name, "2"));
+
+        assert_eq!(running.ask(&forged).await.status, 200, "{method}");
+
+        let runs = origin.runs_of(&key);
+        assert_eq!(runs.len(), 1, "{method}");
+        for name in REMOVED {
+            assert_eq!(runs[0].header(name), None, "{method}");
+        }
+    }
+}
+
 async fn assert_framing_is_checked(origin: &RawOrigin, running: &Running) {
     let before = origin.requests().len();
     for rest in [
@@ -243,6 +263,7 @@ async fn the_service_and_the_client_see_the_same_with_and_without_run() {
         );
         assert_eq!(origin.requests().pop().unwrap().authority, upstream);
         assert_covered(&origin, running).await;
+        assert_own_headers_are_removed(&origin, running).await;
         assert_framing_is_checked(&origin, running).await;
     }
     for (sent, normalized) in SPELLINGS {

@@ -27,7 +27,7 @@ pub use self::clusters::Redis;
 pub use self::jwt::{Jwt, Keys};
 pub use self::key::ForwardedKey;
 pub use self::listener::{Trust, forwarded_names, has_peer_as_caller};
-use self::routes::{Limit, RoutesFile};
+use self::routes::{Limit, Requests, Route, RoutesFile};
 use crate::address::Address;
 use crate::blocks::{
     Admin, Bootstrap, Endpoints, FilterFile, Node, Plugin, Scalar, Seconds, Store, Vm, WasmFilter,
@@ -155,24 +155,29 @@ impl Run {
     /// Renders the routes of the listener for clients. The service has `timeout` to begin its
     /// response.
     pub fn routes(&self, timeout: Duration, idle: Duration) -> String {
-        let mut limits = Vec::new();
-        if self.is_transparent {
-            limits.push(Limit::NoneIfUncovered);
-        }
-        limits.push(Limit::UntilResponse(Seconds::Millis(timeout)));
+        let limit = Limit::UntilResponse(Seconds::Millis(timeout));
+        let mut routes = if self.is_transparent {
+            vec![
+                Route::new(Requests::Safe, Limit::Unlimited),
+                Route::new(Requests::Passed, Limit::Unlimited),
+            ]
+        } else {
+            vec![Route::new(Requests::Safe, limit)]
+        };
+        routes.push(Route::new(Requests::All, limit));
 
-        self.routes_file(routes::INGRESS, limits, idle)
+        self.routes_file(routes::INGRESS, routes, idle)
     }
 
     /// The routes of the execution listener.
     pub fn execution_routes(&self, execute_timeout: Duration, idle: Duration) -> String {
         let limit = Limit::Whole(Seconds::Millis(route_timeout(execute_timeout)));
-        self.routes_file(routes::EXECUTION, vec![limit], idle)
+        let route = Route::new(Requests::All, limit);
+        self.routes_file(routes::EXECUTION, vec![route], idle)
     }
 
-    /// Renders a route table with a route for each of `limits`. With gRPC, each is preceded by one
-    /// for gRPC calls.
-    fn routes_file(&self, name: &'static str, limits: Vec<Limit>, idle: Duration) -> String {
+    /// Renders a route table. With gRPC, each route is preceded by one for gRPC calls.
+    fn routes_file(&self, name: &'static str, routes: Vec<Route>, idle: Duration) -> String {
         let grpc_flags: &[bool] = if self.has_grpc() {
             &[true, false]
         } else {
@@ -184,7 +189,7 @@ impl Run {
             upstream: &self.upstream,
             forwarded_key: self.forwarded_key.as_ref(),
             protocols: grpc_flags,
-            limits,
+            routes,
             idle: Seconds::Millis(idle),
         }
         .to_string()

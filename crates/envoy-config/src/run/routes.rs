@@ -1,6 +1,8 @@
 //! The routes of `run`'s two listeners.
 
 use askama::Template;
+use idempotency::config::SAFE_METHODS;
+use idempotency::http::header_names::REMOVED;
 
 use super::key::ForwardedKey;
 use crate::address::Address;
@@ -20,18 +22,41 @@ pub struct RoutesFile<'a> {
     pub forwarded_key: Option<&'a ForwardedKey>,
     /// Whether a route is for gRPC calls, in the order of the routes.
     pub protocols: &'static [bool],
-    pub limits: Vec<Limit>,
+    pub routes: Vec<Route>,
     pub idle: Seconds,
 }
 
+pub struct Route {
+    pub requests: Requests,
+    pub limit: Limit,
+}
+
+/// Which requests a route takes.
+pub enum Requests {
+    /// Those with a safe method, which no rule can cover. They skip the module.
+    ///
+    /// Envoy chooses the filters by a request's first route. So no filter of `run` may change a
+    /// method, and no route may follow a redirect.
+    Safe,
+    /// Those that the filter has let pass.
+    Passed,
+    All,
+}
+
 /// How long the service may take.
+#[derive(Clone, Copy)]
 pub enum Limit {
-    /// No limit, once the filter has let the request pass.
-    NoneIfUncovered,
+    Unlimited,
     /// The time until the response begins.
     UntilResponse(Seconds),
     /// The time until the response ends.
     Whole(Seconds),
+}
+
+impl Route {
+    pub const fn new(requests: Requests, limit: Limit) -> Self {
+        Self { requests, limit }
+    }
 }
 
 /// Makes a listener get the route table `name` from the file at `path`. Nothing is read here.

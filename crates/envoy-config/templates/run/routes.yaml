@@ -24,24 +24,34 @@ resources:
     {%- endfor %}
     {%- endif %}
     routes:
-    {%- for limit in limits %}
+    {%- for route in routes %}
     {%- for is_grpc in protocols %}
     - match:
         prefix: /
         {%- if *is_grpc %}
         grpc: {}
         {%- endif %}
-        {%- if let Limit::NoneIfUncovered = limit %}
+        {%- match route.requests %}
+        {%- when Requests::Safe %}
+        headers: [ { name: ":method", string_match: { safe_regex: { regex: "{{ SAFE_METHODS.join("|") }}" } } } ]
+      typed_per_filter_config:
+        {%- for name in ["idempotency", "verdict", "reroute"] %}
+        {{ name }}: { "@type": type.googleapis.com/envoy.config.route.v3.FilterConfig, disabled: true }
+        {%- endfor %}
+      # As the module does for other requests.
+      request_headers_to_remove: [{{ REMOVED.join(", ") }}]
+        {%- when Requests::Passed %}
         filter_state: [ { key: idempotency.verdict, string_match: { safe_regex: { regex: '-?|(bypassed|shadow)\..*' } } } ]
-        {%- endif %}
+        {%- when Requests::All %}
+        {%- endmatch %}
       route:
         cluster: {% if *is_grpc %}payments-grpc{% else %}payments{% endif %}
         {%- if *is_hostless || upstream.is_tls %}
         # A service with TLS answers to the name in its certificate, and HTTP/1.1 needs a host.
         host_rewrite_literal: {{ Scalar::json(upstream.authority().as_str()) }}
         {%- endif %}
-        {%- match limit %}
-        {%- when Limit::NoneIfUncovered %}
+        {%- match route.limit %}
+        {%- when Limit::Unlimited %}
         timeout: 0s
         idle_timeout: 0s
         {%- when Limit::UntilResponse(timeout) %}
