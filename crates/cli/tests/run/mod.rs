@@ -10,6 +10,7 @@ mod forwarded_key;
 mod forwarding;
 mod grpc;
 mod init;
+mod kept_connections;
 mod key_age;
 mod late;
 mod mistakes;

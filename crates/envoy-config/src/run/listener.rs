@@ -97,6 +97,12 @@ pub fn execution(run: &Run) -> Execution {
         log_format: LogFormat::Json,
         routes: routes::from_file(EXECUTION, &run.paths.execution_routes),
         has_retry_guard: false,
+        // Calls reach the service over HTTP/2, where a 204 or 304 can go on after its head. On the
+        // hop it has ended by then, so its reset would hit the connection's next request. A reload
+        // can't add the first rule for calls.
+        keeps_connections: !run.config.protects_grpc(),
+        // A reload may add a rule for any method. `run` doesn't show Envoy's warning.
+        has_custom_methods: true,
         // These two only change a request's headers, before any filter sees them.
         vouched: vec![
             "early_header_mutation_extensions".to_owned(),

@@ -1,0 +1,239 @@
+//! `run` reuses its connections to the execution listener. If one closed as a request arrives, a
+//! key that never ran would be blocked.
+
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use testkit::client::h1::encode;
+use testkit::grpc::new_call;
+use testkit::{
+    Barrier, Origin, PATIENCE, Protocol, Reply, Request, Tls, eventually, new_payment, send_once,
+    unique_key,
+};
+use tokio::task::spawn_blocking;
+
+use super::running::{Running, url};
+use crate::configuration::{Scratch, read};
+
+const CLIENTS: usize = 8;
+const PAYMENTS_BETWEEN_CHANGES: u64 = 100;
+const REQUESTS: &str = "cluster.idempotency-execute.upstream_rq_total";
+const CONNECTIONS: &str = "cluster.idempotency-execute.upstream_cx_total";
+const CLOSED: &str = "cluster.idempotency-execute.upstream_cx_destroy";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_key_runs_once_through_reloads_renewals_and_a_stop() {
+    let shop = Shop::new().await;
+    let mut running = shop.start().await;
+    let clients: Vec<_> = (0..CLIENTS)
+        .map(|_| shop.connect(&running))
+        .map(|client| spawn_blocking(|| client.pay_until_refused()))
+        .collect();
+
+    for version in 1..=2 {
+        wait_for_payments(&running).await;
+        shop.write(version);
+        eventually("the rules and the certificate are new", async || {
+            ["reloaded", "renewed"].map(|name| running.events(name).len()) == [version; 2]
+        })
+        .await;
+    }
+
+    // These are admitted before the stop, and executed during it.
+    let mut late: Vec<_> = (0..CLIENTS)
+        .map(|_| (shop.connect(&running), unique_key()))
+        .collect();
+    for (client, key) in &mut late {
+        client.send_head(key);
+    }
+    let (mut last, last_key) = late.pop().unwrap();
+    wait_for_payments(&running).await;
+    running.signal(libc::SIGTERM);
+
+    let mut keys = Vec::new();
+    let mut refused = Vec::new();
+    for client in clients {
+        keys.extend(client.await.unwrap());
+        refused.extend(keys.last().cloned());
+    }
+    for (mut client, key) in late {
+        assert_eq!(client.send_body(), 200);
+        keys.push(key);
+    }
+
+    assert!(stat(&running, CONNECTIONS).await < PAYMENTS_BETWEEN_CHANGES);
+    assert_eq!(stat(&running, CLOSED).await, 0);
+    assert_eq!(last.send_body(), 200);
+    keys.push(last_key);
+    assert_eq!(running.exit_code().await, Some(0));
+
+    let running = shop.start().await;
+    let mut client = shop.connect(&running);
+    for key in &refused {
+        assert_eq!(client.pay(key).unwrap(), 200);
+    }
+    for key in &keys {
+        assert_eq!(shop.origin.executions_of(key), 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_payment_waits_behind_a_call_whose_204_has_not_ended() {
+    let origin = Origin::start().await;
+    let arguments = ["--scope", "shared", "--grpc", "--timeout", "10m"];
+    let running = Running::start(&url(&origin), &arguments).await;
+    let reply = Reply::status(204).no_content_length().wait(&Barrier::new());
+    origin.respond("/shop.Payments/Pay", reply);
+
+    // One connection, so that one worker gets both.
+    let mut client = testkit::Client::connect(running.addr, Protocol::Http2).await;
+    let (call_key, call) = new_call("/shop.Payments/Pay");
+    let (key, payment) = new_payment("/pay");
+    client.send(&call).await.unwrap();
+    let response = client.send(&payment).await;
+
+    assert_eq!(origin.executions_of(&call_key), 1);
+    assert_eq!(origin.executions_of(&key), 1);
+    assert!(response.unwrap().ran());
+}
+
+/// A service, and the files of a `run` with TLS whose records outlive it.
+struct Shop {
+    origin: Origin,
+    scratch: Scratch,
+    certificates: [Tls; 2],
+}
+
+impl Shop {
+    async fn new() -> Self {
+        let shop = Self {
+            origin: Origin::start().await,
+            scratch: Scratch::new(),
+            certificates: ["DNS:localhost"; 2].map(Tls::new),
+        };
+
+        shop.write(0);
+        shop
+    }
+
+    /// Each version has another filter, other routes in both listeners, and another certificate.
+    fn write(&self, version: usize) {
+        let tls = &self.certificates[version % 2];
+        let rules = format!(
+            "rules: [{{ name: pay, scope: shared, execution: detached, execute_timeout: {}s }}]",
+            30 + version
+        );
+
+        for (name, text) in [
+            ("rules.yaml", rules),
+            ("chain.pem", read(tls.certificate())),
+            ("key.pem", read(tls.key())),
+        ] {
+            let draft = self.scratch.put("draft", &text);
+            std::fs::rename(draft, self.scratch.path().join(name)).unwrap();
+        }
+    }
+
+    async fn start(&self) -> Running {
+        let arguments = "--config rules.yaml --store ./records.db --tls-cert chain.pem \
+                         --tls-key key.pem --admin 127.0.0.1:0 --json";
+        let arguments: Vec<_> = arguments.split(' ').collect();
+
+        Running::start_with(&url(&self.origin), &arguments, |command| {
+            command.current_dir(self.scratch.path());
+        })
+        .await
+    }
+
+    fn connect(&self, running: &Running) -> Client {
+        let mut roots = RootCertStore::empty();
+        for tls in &self.certificates {
+            let certificate = CertificateDer::from_pem_file(tls.certificate()).unwrap();
+            roots.add(certificate).unwrap();
+        }
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let config = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+
+        let tls = ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap();
+        let socket = TcpStream::connect(running.addr).unwrap();
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        Client(BufReader::new(StreamOwned::new(tls, socket)))
+    }
+}
+
+/// A blocking client of HTTP/1.1 over TLS.
+struct Client(BufReader<StreamOwned<ClientConnection, TcpStream>>);
+
+impl Client {
+    /// Returns its keys. All but the last have got 200.
+    fn pay_until_refused(mut self) -> Vec<String> {
+        let mut keys = Vec::new();
+        loop {
+            let key = unique_key();
+            let status = self.pay(&key);
+            keys.push(key);
+            if !matches!(status, Ok(200)) {
+                return keys;
+            }
+        }
+    }
+
+    fn pay(&mut self, key: &str) -> io::Result<u16> {
+        self.send(&encode(&Request::payment(key)))
+    }
+
+    /// Returns once Envoy has read the head of a payment whose body is one byte.
+    fn send_head(&mut self, key: &str) {
+        let request = Request::payment(key).header("expect", "100-continue");
+        let mut bytes = encode(&request.body("1"));
+        bytes.pop();
+        assert_eq!(self.send(&bytes).unwrap(), 100);
+    }
+
+    fn send_body(&mut self) -> u16 {
+        self.send(b"1").unwrap()
+    }
+
+    /// Returns the status of the next response.
+    fn send(&mut self, bytes: &[u8]) -> io::Result<u16> {
+        self.0.get_mut().write_all(bytes)?;
+
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            if self.0.read_line(&mut head)? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+
+        let length = head
+            .lines()
+            .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+        self.0.read_exact(&mut vec![0; length.unwrap_or(0)])?;
+        Ok(head.split(' ').nth(1).unwrap().parse().unwrap())
+    }
+}
+
+async fn wait_for_payments(running: &Running) {
+    let goal = stat(running, REQUESTS).await + PAYMENTS_BETWEEN_CHANGES;
+    eventually("payments", async || stat(running, REQUESTS).await >= goal).await;
+}
+
+async fn stat(running: &Running, name: &str) -> u64 {
+    let address = read(running.folder().unwrap().join("admin-address"));
+    let admin: SocketAddr = address.trim().parse().unwrap();
+    let request = Request::get(&format!("/stats?filter={name}$"));
+    let line = send_once(admin, Protocol::Http1, &request)
+        .await
+        .unwrap()
+        .text();
+
+    line.rsplit(' ').next().unwrap().trim().parse().unwrap()
+}
