@@ -2,15 +2,11 @@
 
 {{/* The enforced rules, each a `pathMatch` with hosts, methods and trustsRetries, as JSON. */}}
 {{- define "idempotency.enforcedRules" -}}
-{{- $config := include "idempotency.filter" . | fromJson }}
 {{- $rules := list }}
-{{- range $config.rules }}
-  {{- $rule := merge (deepCopy .) $config.defaults }}
-  {{- if not (has (toString $rule.mode) (list "off" "shadow")) }}
-    {{- $match := $rule.match | default dict }}
-    {{- $own := include "idempotency.pathMatch" ($match.path | default dict) | fromJson }}
-    {{- $_ := set $own "trustsRetries" (dig "trust_route_retries" $config.defaults.trust_route_retries .) }}
-    {{- $rules = append $rules (merge $own (dict "hosts" $match.hosts "methods" ($match.methods | default (list "POST" "PATCH")))) }}
+{{- range include "idempotency.coverageRules" . | fromJsonArray }}
+  {{- if not (has .mode (list "off" "shadow")) }}
+    {{- $path := include "idempotency.pathMatch" .path | fromJson }}
+    {{- $rules = append $rules (merge $path (pick . "hosts" "methods" "trustsRetries")) }}
   {{- end }}
 {{- end }}
 {{- toJson $rules }}

@@ -1,4 +1,4 @@
-{{/* Reads from the filter's rules what _coverage.tpl needs of them. */}}
+{{/* Reads from the filter's rules what the backstop and the checks need of them. */}}
 
 {{/* The rules with their defaults, as JSON. A malformed one is left to `validate`, which says what is wrong with it. */}}
 {{- define "idempotency.coverageRules" -}}
@@ -15,6 +15,7 @@
       "methods" ($match.methods | default (list "POST" "PATCH") | toStrings)
       "hosts" ($match.hosts | default list | toStrings)
       "path" ($match.path | default dict)
+      "trustsRetries" $rule.trust_route_retries
       "keyHeaders" (compact $headers | uniq | toStrings)
       "passesWithoutHeader" (and (eq (toString $rule.missing_key) "pass") (not (has nil $headers)))
       "passesGrpc" (eq (toString $rule.grpc) "pass")
@@ -54,7 +55,7 @@
 {{- $groups := list }}
 {{- $previous := dict }}
 {{- range include "idempotency.coverageRules" . | fromJsonArray }}
-  {{- $settings := omit . "name" "path" }}
+  {{- $settings := omit . "name" "path" "trustsRetries" }}
   {{- if not (deepEqual $settings $previous) }}
     {{- $groups = append $groups (merge (dict "names" list "paths" list) $settings) }}
   {{- end }}
