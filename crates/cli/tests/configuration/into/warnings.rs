@@ -63,7 +63,7 @@ fn each_cause_comes_once_and_the_most_harmful_one_last() {
         ("idle_timeout: 4s", "idle_timeout: 0s"),
         (
             "    load_assignment:",
-            "    lb_subset_config: {}\n    wait_for_warm_on_init: true\n    load_assignment:",
+            "    lb_subset_config: {}\n    upstream_config: {}\n    load_assignment:",
         ),
         (
             "routes:\n",
@@ -80,7 +80,7 @@ fn each_cause_comes_once_and_the_most_harmful_one_last() {
             "[idle-connections]",
             SCOPE,
             STORE,
-            "runs inline because of `lb_subset_config` and `wait_for_warm_on_init`, as do the routes at line",
+            "runs inline because of `lb_subset_config` and `upstream_config`, as do the routes at line",
         ],
     );
 }

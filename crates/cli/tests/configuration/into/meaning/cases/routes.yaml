@@ -168,7 +168,7 @@
     action:
       request_mirror_policies: [{ cluster: mirror }]
       hedge_policy: { hedge_on_per_try_timeout: true }
-      retry_policy: { retry_on: connect-failure, per_try_timeout: 14s, per_try_idle_timeout: 14s }
+      retry_policy: { retry_on: connect-failure, num_retries: 0, per_try_timeout: 14s, per_try_idle_timeout: 14s }
   requests:
   - shows: ["client: status 201"]
 
