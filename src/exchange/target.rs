@@ -2,7 +2,8 @@
 
 use crate::config::{Condition, Config, Execution, Rule};
 use crate::http::header_names::{
-    ATTEMPTS_HEADER, DETAILS_HEADER, REDIRECTED_HEADER, ROUTE_ID_HEADER, SERVICE_TIME_HEADER,
+    ATTEMPTS_HEADER, DETAILS_HEADER, NO_BYTES_SENT, REDIRECTED_HEADER, ROUTE_ID_HEADER,
+    SERVICE_TIME_HEADER,
 };
 use crate::http::headers::{HeaderBlock, RequestHead};
 use crate::http::portable::is_portable;
@@ -134,10 +135,19 @@ impl<'a> Report<'a> {
             });
         }
 
+        let code_details = reported(headers, DETAILS_HEADER)?;
+        if has_given_up_unsent(code_details, headers) {
+            // The retry guard reports the same.
+            return Some(Self {
+                code_details: b"nothing_sent",
+                attempts: Some(0),
+            });
+        }
+
         let attempts = reported(headers, ATTEMPTS_HEADER)
             .and_then(|value| std::str::from_utf8(value).ok()?.parse().ok());
         Some(Self {
-            code_details: reported(headers, DETAILS_HEADER)?,
+            code_details,
             attempts,
         })
     }
@@ -151,6 +161,15 @@ impl<'a> Report<'a> {
     pub fn is_from_own_filter(self) -> bool {
         self.code_details.starts_with(b"idempotency_")
     }
+}
+
+/// Whether the router has given up before it sent a byte, as when its time ends in the queue of a
+/// circuit breaker. Its details alone would say that the request may have run.
+fn has_given_up_unsent(code_details: &[u8], headers: &HeaderBlock) -> bool {
+    let has_given_up =
+        code_details.starts_with(b"upstream_") || code_details == b"response_timeout";
+
+    has_given_up && headers.lines(ATTEMPTS_HEADER).nth(1) == Some(NO_BYTES_SENT)
 }
 
 /// Returns the value of a report header, unless it is empty or a hyphen, which Envoy writes for a

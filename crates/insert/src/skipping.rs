@@ -63,15 +63,10 @@ fn names_rule(inputs: Inputs<'_>, manager: ConnectionManager<'_>) -> bool {
     })
 }
 
-/// Whether the matcher may not learn of an internal redirect, because its header has another name,
-/// or a filter in front may remove it.
+/// Whether a route may redirect a request internally without the matcher's knowledge.
 fn may_hide_redirect(inputs: Inputs<'_>, manager: ConnectionManager<'_>, position: usize) -> bool {
-    let mut in_front = manager.http_filters();
-    in_front.truncate(position);
-    let may_lack_header = inputs.manifest.header_prefix.is_some()
-        || Effects::of_filters(inputs.manifest, manager, &in_front)
-            .iter()
-            .any(|effects| effects.of_header(Uncovered::REDIRECT_HEADER) != Change::No);
+    let may_lack_header =
+        Effects::on_redirect_header(inputs.manifest, manager, position) != Change::No;
 
     let redirects = |visited: &VisitedRoute<'_, '_>| {
         let action = visited.route().action();

@@ -38,7 +38,7 @@ use crate::rules::change::against;
 use crate::rules::config::{module_path, presence, rules as config_rules};
 use crate::rules::envoy::{
     bypass, changed_requests, client_choices, hidden_metrics, host_settings, matcher, native,
-    order, process, reroute, routes,
+    order, process, reroute, routes, skipped_routes,
 };
 use crate::rules::execution::{direct, listener};
 use crate::rules::redis::{link, password, service};
@@ -222,6 +222,7 @@ fn check_group(set: &Set, group: &Group, completed: Option<&LoadedConfig>) -> Re
         host_settings::check(manifest, filter, &config, &mut report);
         order::check(manifest, filter, &config, &mut report);
         matcher::check(filter, &config, &mut report);
+        skipped_routes::check(manifest, filter, &config, &mut report);
         routes::check(manifest, filter, &config, &mut report);
         reroute::check(manifest, filter, &config, &mut report);
         changed_requests::check(manifest, filter, &config, &mut report);

@@ -49,9 +49,14 @@ fn skipping(filters: &mut [Value], header: &str, value: &str) {
     wrapped["name"] = json!("lua");
     wrapped["typed_config"]["extension_config"] =
         filters[1]["typed_config"]["extension_config"].take();
-    let tree = &mut wrapped["typed_config"]["xds_matcher"]["matcher_tree"];
-    tree["input"]["typed_config"]["header_name"] = json!(header);
-    tree["exact_match_map"]["map"] = json!({value: tree["exact_match_map"]["map"]["GET"]});
+
+    let matcher = &mut wrapped["typed_config"]["xds_matcher"];
+    let skip = &matcher["matcher_list"]["matchers"][0]["on_match"];
+    let input = json!({"name": "header", "typed_config": {
+        "@type": "type.googleapis.com/envoy.type.matcher.v3.HttpRequestHeaderMatchInput",
+        "header_name": header,
+    }});
+    *matcher = json!({"matcher_tree": {"input": input, "exact_match_map": {"map": {value: skip}}}});
     filters[1] = wrapped;
 }
 

@@ -38,7 +38,7 @@ pub struct Execution {
     /// Whether its requests bring their trace headers in carriers.
     pub is_traced: bool,
     /// Whether a connection serves one request after another. That is safe only if nothing drains
-    /// the listener.
+    /// the listener, and the service speaks HTTP/1.1.
     pub keeps_connections: bool,
     /// Whether it has `allow_custom_methods`, of which Envoy warns at each start.
     pub has_custom_methods: bool,

@@ -153,6 +153,10 @@ fn validate_finds_a_later_edit_that_needs_the_guard() {
             json!({"idempotency_once": {"disabled": true}})
     ));
     assert!(is_reported(|file| {
+        let early = &mut manager(file, 1)["early_header_mutation_extensions"][0];
+        early["typed_config"]["mutations"] = json!([{"append": asking()[0]}]);
+    }));
+    assert!(is_reported(|file| {
         let other_state = file.to_string().replace("idempotency.claimed", "claimed");
         *file = serde_json::from_str(&other_state).unwrap();
     }));

@@ -1,5 +1,6 @@
 //! What an HTTP filter may do to a request before the next filter sees it.
 
+use envoy_config::blocks::Uncovered;
 use idempotency_manifest::{Manifest, Node, Placed};
 
 use super::lua_writes::LuaWrites;
@@ -91,6 +92,26 @@ impl<'m> Effects<'m> {
             .filter(|filter| !filter.is_generated() && !own_entries.contains(&filter.node()))
             .filter_map(|filter| Self::new(*filter, &tables))
             .collect()
+    }
+
+    /// Whether a matcher at `position` may not learn of an internal redirect, because its header has
+    /// another name, or a filter in front removes it.
+    pub fn on_redirect_header(
+        manifest: &Manifest,
+        manager: ConnectionManager<'m>,
+        position: usize,
+    ) -> Change {
+        let mut in_front = manager.http_filters();
+        in_front.truncate(position);
+
+        let by_prefix = match manifest.header_prefix {
+            Some(_) => Change::Unseen,
+            None => Change::No,
+        };
+        Self::of_filters(manifest, manager, &in_front)
+            .iter()
+            .map(|effects| effects.of_header(Uncovered::REDIRECT_HEADER))
+            .fold(by_prefix, Change::max)
     }
 
     fn new(filter: HttpFilter<'m>, tables: &[Placed]) -> Option<Self> {

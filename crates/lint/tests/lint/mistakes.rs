@@ -283,8 +283,8 @@ const MISTAKES: &[Mistake] = &[
     ),
     (
         "detached",
-        "value: \"%RESPONSE_CODE_DETAILS%\" }",
-        "value: \"%RESPONSE_CODE_DETAILS%\" }\n                - remove: x",
+        "value: \"%RESPONSE_CODE_DETAILS%\" } }",
+        "value: \"%RESPONSE_CODE_DETAILS%\" } }\n                - remove: x",
         "",
         "",
     ),

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use testkit::envoy::config::endpoints;
 use testkit::merge::value_of;
-use testkit::{Envoy, Origin, Reply, new_payment};
+use testkit::{Envoy, Origin, Port, Reply, new_payment};
 
 use super::protected::{DETACHED_RULE, Protected, first_host, logged_lines, send, shop};
 
@@ -47,6 +47,33 @@ async fn the_log_names_the_host_that_crashed_and_each_host_gets_its_share() {
     let mut failures = logged_lines(&envoy, "paid").await;
     failures.retain(|line| line.starts_with("503 UC"));
     assert_eq!(failures, vec![format!("503 UC {}", crashing.addr()); 5]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_timeout_blocks_the_key_only_if_the_request_was_sent() {
+    let service = Origin::start().await;
+    let barrier = service.hold("/payments");
+    let closed = Port::new();
+
+    let mut source = value_of(&shop("logging.yaml"));
+    first_host(&mut source, 0)["retry_policy"] = json!({"retry_on": "5xx", "num_retries": 1000});
+    let rules = DETACHED_RULE.replace("2m", "2s");
+    let mut protected = Protected::new(&rules, &source.to_string(), &[]);
+    protected.redirect("unreachable", closed.addr());
+    let envoy = protected.start(&service).await;
+
+    for (path, retry_status, runs) in [("/payments/unreachable", 504, 0), ("/payments", 424, 1)] {
+        let (key, request) = new_payment(path);
+        let first = send(&envoy, &request).await;
+        let retry = send(&envoy, &request).await;
+
+        assert_eq!(
+            (first.status, retry.status, service.executions_of(&key)),
+            (504, retry_status, runs)
+        );
+        assert_eq!(first.header("x-idempotency-execution-attempts"), None);
+    }
+    barrier.open();
 }
 
 /// Lets a listener's routes ask for retries, in an unusual spelling.

@@ -60,20 +60,28 @@ async fn an_uncovered_request_runs_none_of_our_filters_and_loses_our_headers() {
     let inline_rule =
         "rules: [{ name: all, match: { path: { prefix: /payments } }, scope: shared }]";
 
+    // The module removes this header from each request that it sees.
+    let mark = json!({"append": {"header": {"key": "idempotency-protection", "value": "skipped"}}});
+    let marking = json!({"name": "marking", "typed_config": {
+        "@type": format!("{HTTP}.header_mutation.v3.HeaderMutation"),
+        "mutations": {"request_mutations": [mark]},
+    }});
+    let mut source = shop_with(&[]);
+    manager(&mut source, 0)["http_filters"]
+        .as_array_mut()
+        .unwrap()
+        .insert(0, marking);
+
     for rules in [DETACHED_RULE, inline_rule] {
         let service = Origin::start().await;
-        let protected = Protected::new(rules, &shop_with(&[]).to_string(), &[]);
+        let protected = Protected::new(rules, &source.to_string(), &[]);
         let envoy = protected.start(&service).await;
         let gated = async || {
             envoy
                 .stat("http.shop.composite.filter_delegation_success")
                 .await
         };
-        let bypassed = async |reason| {
-            envoy
-                .stat(&format!("wasmcustom.idempotency.bypassed.{reason}"))
-                .await
-        };
+        let skipped = || service.executions(|seen| seen.header("idempotency-protection").is_some());
 
         for request in [
             Request::get("/payments").key("a"),
@@ -82,14 +90,17 @@ async fn an_uncovered_request_runs_none_of_our_filters_and_loses_our_headers() {
             let forged = request.header("x-idempotency-attempt", "2");
             assert!(send(&envoy, &forged).await.ran());
         }
-        assert_eq!((gated().await, bypassed("not_covered").await), (0, 0));
+        assert_eq!((gated().await, skipped()), (0, 2));
         assert_eq!(
             service.executions(|seen| seen.header("x-idempotency-attempt").is_none()),
             2
         );
 
         send(&envoy, &new_payment("/search").1).await;
-        assert_eq!(bypassed("key_ignored").await, 1);
+        let ignored = envoy
+            .stat("wasmcustom.idempotency.bypassed.key_ignored")
+            .await;
+        assert_eq!((ignored, skipped()), (1, 2));
 
         for path in ["/PAYMENTS", "//payments", "/x/../payments", "/%70ayments"] {
             let keyless = Request::post(path).account("alice");
@@ -152,6 +163,30 @@ async fn no_path_is_skipped_if_a_route_names_a_rule() {
     assert_eq!(refund, ([200, 200], 1));
 }
 
+#[test]
+fn validate_finds_an_edit_by_which_a_covered_request_skips_the_module() {
+    let mut redirecting = route("/payments");
+    redirecting["route"]["internal_redirect_policy"] = json!({});
+    let mut edited = protect(&shop_with(&[redirecting]), &[]);
+    assert!(!edited.validate().out.contains("matcher-skips"));
+
+    let hiding = json!({"name": "hiding", "typed_config": {
+        "@type": format!("{HTTP}.header_mutation.v3.HeaderMutation"),
+        "mutations": {"request_mutations": [{"remove": "x-envoy-original-url"}]},
+    }});
+    manager(&mut edited.bootstrap, 0)["http_filters"]
+        .as_array_mut()
+        .unwrap()
+        .insert(0, hiding);
+    first_host(&mut edited.bootstrap, 0)["typed_per_filter_config"] =
+        json!({"idempotency": {"xds_matcher": {"on_no_match": {"action": {"name": "skip"}}}}});
+
+    edited
+        .validate()
+        .expect(0, "the request loses its claim")
+        .expect(0, "this route's own matcher");
+}
+
 /// Each case defeats a cheaper way to skip the module.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn neither_a_filter_in_front_nor_a_routes_matcher_loses_the_module() {
@@ -173,7 +208,7 @@ end";
 
     let other_action = json!({"name": "other", "typed_config": {
         "@type": format!("{HTTP}.composite.v3.ExecuteFilterAction"),
-        "typed_config": {"name": "other", "typed_config": {"@type": format!("{HTTP}.header_mutation.v3.HeaderMutation")}},
+        "typed_config": {"name": "other", "typed_config": {"@type": format!("{HTTP}.fault.v3.HTTPFault")}},
     }});
     let mut protected = protect(&source, &[]);
     first_host(&mut protected.bootstrap, 0)["routes"][0]["typed_per_filter_config"] = json!({"idempotency": {

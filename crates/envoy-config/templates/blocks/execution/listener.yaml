@@ -110,6 +110,9 @@ filter_chains:
             {%- if has_retry_guard || is_pinned %}
             - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-attempts, value: "%DYNAMIC_METADATA(idempotency_retry_guard:attempts)%" } }
             {%- endif %}
+            {%- if is_pinned && !has_retry_guard %}
+            - append: { header: { key: x-idempotency-execution-attempts, value: "bytes=%UPSTREAM_WIRE_BYTES_SENT%" } }
+            {%- endif %}
       # The filters that are behind the idempotency filter in the main listener follow here, but never that filter itself.
       {%- if has_retry_guard %}
       {{ RetryGuard::claimed_filter()|indent(6) }}

@@ -59,6 +59,13 @@ impl GuardNeed {
         }
     }
 
+    /// Looks at all that an execution listener does to a request before its router.
+    pub fn of_execution(manager: ConnectionManager<'_>) -> Option<Self> {
+        let early_mutations = manager.node().get("early_header_mutation_extensions");
+
+        Self::of_filters(&manager.http_filters()).or_else(|| Self::of_headers(early_mutations?))
+    }
+
     /// Looks at the filters that a detached request passes after its claim.
     pub fn of_filters(filters: &[HttpFilter<'_>]) -> Option<Self> {
         let mut of_user = filters.iter().filter(|filter| !filter.is_generated());
@@ -87,6 +94,11 @@ impl GuardNeed {
             let Some(cluster) = Cluster::named(manifest, name) else {
                 return Some(Self::of_unseen_cluster(name, action.span()));
             };
+
+            if !cluster.counts_sent_bytes() {
+                let reason = format!("it is unknown how the cluster {name} sends requests");
+                return Some(Self::seen(&reason, cluster.span()));
+            }
 
             let reason = format!("the cluster {name} has a retry_policy");
             Some(Self::seen(&reason, cluster.retry_policy()?.span()))

@@ -3,21 +3,15 @@
 //! Envoy's `ExtensionWithMatcher` can skip the filter, which leaves requests unprotected and uncounted. This check runs the automata of
 //! the rule and of the matcher in lockstep over all paths.
 
-use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
-use envoy_config::blocks::Uncovered;
 use idempotency::config::{Config, Rule};
-use idempotency_manifest::{Filter, Manifest, Span};
+use idempotency_manifest::{Filter, Span};
 use regex_automata::util::primitives::StateID;
 
 use crate::codes::Code;
-use crate::model::envoy::{
-    ConditionId, ConnectionManager, Matcher, OnMatch, Predicate, PredicateKind,
-};
+use crate::model::envoy::{ConditionId, Matcher, OnMatch, Predicate, PredicateKind};
 use crate::paths::automaton::{Automaton, TooComplex};
-use crate::paths::overlap::{Overlap, RuleSet};
-use crate::paths::route_table;
 use crate::paths::search::{MAX_STATES, rule_pattern};
 use crate::report::Report;
 
@@ -59,53 +53,14 @@ pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
     }
 }
 
-/// Reports the routes that take a rule or a claim to requests which the matcher may skip.
-pub fn check_routes(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    const GENERATE: &str = "print the matcher again with `idempotency envoy-snippet`";
+/// Whether the matcher skips a POST on some path.
+pub fn skips_paths(matcher: Matcher<'_>) -> bool {
+    matches!(Search::new(matcher).skipped_path(".*", "POST"), Ok(Some(_)))
+}
 
-    let matcher = filter.matcher.as_ref().and_then(Matcher::from_extension);
-    let Some((matcher, (manager, _))) =
-        matcher.zip(ConnectionManager::containing(manifest, filter))
-    else {
-        return;
-    };
-
-    let skips_paths =
-        LazyCell::new(|| matches!(Search::new(matcher).skipped_path(".*", "POST"), Ok(Some(_))));
-    let mut inputs = matcher.inputs().into_iter();
-    let sees_redirects =
-        inputs.any(|input| input.request_header() == Some(Uncovered::REDIRECT_HEADER));
-    let rules = RuleSet::new(config);
-
-    for table in manager.possible_tables(manifest) {
-        route_table::walk(&table.node, config, |visited| {
-            let route = visited.route();
-            let is_covered = || visited.overlap(&rules) != Overlap::No;
-
-            if route.named_rule().is_some() && *skips_paths && is_covered() {
-                report.error(
-                    Code::MatcherSkips,
-                    (&table.path, route.span()),
-                    "this route names a rule, but the matcher skips the filter by path: a request may run unprotected",
-                    format!("{GENERATE}, without --skip-uncovered"),
-                );
-            }
-
-            if !sees_redirects
-                && let Some(span) = route
-                    .action()
-                    .and_then(|action| action.internal_redirect_span())
-                && is_covered()
-            {
-                report.warn(
-                    Code::MatcherSkips,
-                    (&table.path, span),
-                    "after this internal redirect, the matcher may skip the filter: the request loses its claim",
-                    GENERATE,
-                );
-            }
-        });
-    }
+/// Whether the matcher may skip a request of the rule, or is too complex to tell.
+pub fn may_skip_rule(matcher: Matcher<'_>, rule: &Rule) -> bool {
+    !matches!(Search::new(matcher).skipped_request(rule), Ok(None))
 }
 
 /// Finds the first rule whose requests the matcher of an instance may skip. Returns the matcher's

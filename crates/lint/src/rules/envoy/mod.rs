@@ -14,3 +14,4 @@ pub mod reroute;
 mod retries;
 mod rewrites;
 pub mod routes;
+pub mod skipped_routes;

@@ -92,7 +92,7 @@ impl<'a> RetryCheck<'a> {
 
         let of_filters = match self.control {
             RetryControl::SingleAttempt(filter) => need_of_switched_filter(filter, manager),
-            RetryControl::SafeRetries(_) => GuardNeed::of_filters(&manager.http_filters()),
+            RetryControl::SafeRetries(_) => GuardNeed::of_execution(manager),
             RetryControl::Guard(_) | RetryControl::None => return,
         };
         let of_manager = GuardNeed::of_manager(self.manifest, manager, self.config);

@@ -3,7 +3,6 @@
 use idempotency::config::Config;
 use idempotency_manifest::{Chain, Filter, Manifest, Placed};
 
-use super::matcher;
 use super::retries::RetryCheck;
 use crate::codes::Code;
 use crate::model::envoy::{Cluster, ConnectionManager, HttpFilter, Route, RouteTable};
@@ -25,7 +24,6 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         retries: RetryCheck::for_clients(manifest, filter, config),
     };
     check.retries.check_manager(report);
-    matcher::check_routes(manifest, filter, config, report);
 
     if let Some(table) = manager.and_then(|(manager, _)| manager.routes(manifest)) {
         check.check_table((&table.node).into(), &table.path, report);

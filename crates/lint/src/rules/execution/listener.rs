@@ -10,7 +10,7 @@ use idempotency_manifest::{Filter, Host, Manifest, Placed};
 
 use super::{context, copies, routes_and_filters};
 use crate::codes::Code;
-use crate::model::envoy::{Address, Cluster, ConnectionManager, Field, HttpFilter, Listener};
+use crate::model::envoy::{Cluster, ConnectionManager, Field, HttpFilter, Listener};
 use crate::model::execution::ExecutionTarget;
 use crate::report::Report;
 use crate::rules::detour::Detour;
@@ -62,7 +62,7 @@ fn check_target(
     };
     check_cluster(name, cluster, report);
 
-    let Some(listener) = find_listener_or_report(manifest, name, cluster, report) else {
+    let Some(listener) = find_listener_or_report(manifest, target, cluster, report) else {
         return;
     };
 
@@ -132,10 +132,11 @@ fn check_client_timeouts(main: ConnectionManager<'_>, config: &Config, report: &
 /// Reports if it is missing, or if the bootstrap lacks the extension for internal listeners.
 fn find_listener_or_report<'a>(
     manifest: &'a Manifest,
-    name: &str,
+    target: &ExecutionTarget<'_>,
     cluster: Cluster<'_>,
     report: &mut Report,
 ) -> Option<Listener<'a>> {
+    let name = target.cluster;
     if let Some((target, span)) = cluster.internal_target() {
         let at = (cluster.path(), span);
         link::check_extension(manifest, at, report);
@@ -151,21 +152,13 @@ fn find_listener_or_report<'a>(
         return listener;
     }
 
-    let listener = socket_listener(manifest, cluster);
+    let listener = target.listener(manifest);
     if listener.is_none() {
         let at = (cluster.path(), cluster.span());
         let message = format!("{name} leads to no listener of this file");
         report.add_missing(manifest, Code::ExecuteListener, at, message, SEE);
     }
     listener
-}
-
-/// The listener at the address of the cluster's first endpoint that has one.
-fn socket_listener<'a>(manifest: &'a Manifest, cluster: Cluster<'_>) -> Option<Listener<'a>> {
-    let address = cluster.endpoints().find_map(Address::to_text)?;
-
-    Listener::all(manifest)
-        .find(|listener| listener.address().and_then(Address::to_text).as_ref() == Some(&address))
 }
 
 /// Reports the routes of the execution listener whose timeout is not below `execute_timeout`. The
