@@ -29,6 +29,7 @@ const LAYERS: &[&str] = &[
 const CRATES: &[&str] = &[
     "envoy-config",
     "manifest",
+    "model",
     "grpc",
     "transport",
     "redis-client",

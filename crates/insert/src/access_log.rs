@@ -5,8 +5,8 @@
 //! it has answered with the execution's own response, which proves that the other line exists.
 
 use envoy_config::snippet::{Entries, has_direct_rule};
-use idempotency_lint::meaning::Hop;
 use idempotency_manifest::edit::{EditError, Part};
+use idempotency_model::meaning::Hop;
 
 use crate::diagnostic::Diagnostic;
 

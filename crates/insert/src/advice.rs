@@ -2,10 +2,10 @@
 
 use envoy_config::scope_parts;
 use idempotency::config::{Config, OnAbandoned, Rule, ScopePart};
-use idempotency_lint::envoy::{ConnectionManager, RouteTable};
-use idempotency_lint::meaning::{Change, Effects};
 use idempotency_manifest::Manifest;
 use idempotency_manifest::edit::Part;
+use idempotency_model::envoy::{ConnectionManager, RouteTable};
+use idempotency_model::meaning::{Change, Effects};
 
 use crate::diagnostic::Diagnostic;
 use crate::warnings::{Harm, Warnings};

@@ -6,10 +6,10 @@ use envoy_config::blocks::{Gate, Passes, Pinning, SkipList, Uncovered};
 use envoy_config::scope_parts;
 use envoy_config::snippet::Entries;
 use idempotency::config::{Config, Rule, ScopePart};
-use idempotency_lint::envoy::{ConnectionManager, HttpFilter};
-use idempotency_lint::meaning::is_movable_limit;
 use idempotency_manifest::InputError;
 use idempotency_manifest::edit::{Part, parse_linked_items};
+use idempotency_model::envoy::{ConnectionManager, HttpFilter};
+use idempotency_model::meaning::is_movable_limit;
 use serde_json::{Map, Value, json};
 
 use crate::detachment::{Inputs, has_room_for_condition};

@@ -6,11 +6,11 @@ use std::collections::{HashMap, HashSet};
 
 use envoy_config::snippet::has_direct_rule;
 use idempotency::config::{Config, Rule};
-use idempotency_lint::envoy::{ConnectionManager, HttpFilter, RouteTable};
-use idempotency_lint::meaning::{Difference, Hop, RouteChecker, Routing};
-use idempotency_lint::overlap::{Overlap, RuleSet};
-use idempotency_lint::route_table::{self, RoutePosition, VisitedRoute};
 use idempotency_manifest::{Manifest, Span};
+use idempotency_model::envoy::{ConnectionManager, HttpFilter, RouteTable};
+use idempotency_model::meaning::{Difference, Hop, RouteChecker, Routing};
+use idempotency_model::paths::overlap::{Overlap, RuleSet};
+use idempotency_model::paths::route_table::{self, RoutePosition, VisitedRoute};
 use serde_json::Value;
 
 /// The decision for one connection manager.

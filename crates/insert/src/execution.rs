@@ -12,7 +12,7 @@ use crate::chain::FILTERS;
 use crate::detachment::Detachment;
 use crate::diagnostic::{Error, require_editable};
 use crate::metadata::field_or_empty;
-use crate::report::Report;
+use crate::notices::Notices;
 use crate::routes::{Routes, TABLE};
 use crate::{guard, pinning};
 
@@ -157,7 +157,7 @@ impl ExecutionListener {
         table_id: Option<&str>,
         routes: &Routes,
         features: Features,
-        report: &mut Report,
+        notices: &mut Notices,
     ) -> Result<Self, Error> {
         let original = detachment.hop.execution;
 
@@ -169,7 +169,7 @@ impl ExecutionListener {
         let mut filters = Vec::new();
         let mut pinned_table = None;
         if let Some(table_id) = table_id {
-            settings.extend(copy_route_source(manager, routes, report)?);
+            settings.extend(copy_route_source(manager, routes, notices)?);
 
             for filter in [TableIdFilter::Require(table_id), TableIdFilter::Remove] {
                 filters.push(Part::parse(&filter.to_string())?);
@@ -180,7 +180,7 @@ impl ExecutionListener {
                 pinning::empty_table()?
             } else {
                 let marked = require_editable(manager.get(TABLE), original.span())?;
-                pinning::pinned_table(marked, pinned, routes, report)?
+                pinning::pinned_table(marked, pinned, routes, notices)?
             };
             settings.push((TABLE, pinning::without_ids(&table, pinned)));
             pinned_table = Some(table);
@@ -262,11 +262,11 @@ fn copy_settings(manager: &Part, names: &[&'static str]) -> Vec<(&'static str, P
 fn copy_route_source(
     manager: &Part,
     routes: &Routes,
-    report: &mut Report,
+    notices: &mut Notices,
 ) -> Result<Vec<(&'static str, Part)>, Error> {
     let mut sources = copy_settings(manager, &ROUTE_SOURCES);
     if let Some((TABLE, table)) = sources.first_mut() {
-        routes.adapt_to_execution(table, report)?;
+        routes.adapt_to_execution(table, notices)?;
     }
 
     Ok(sources)

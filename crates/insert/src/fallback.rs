@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use idempotency::config::{Config, Mode, OnAbandoned, OnFailure, Rule};
-use idempotency_lint::meaning::Difference;
 use idempotency_manifest::{InputError, Loaded};
+use idempotency_model::meaning::Difference;
 use serde_json::{Map, Value};
 
 use crate::detachment::{Fallback, Inputs};

@@ -1,7 +1,7 @@
 //! Decides which routers of a connection manager and its execution listener need the retry guard.
 
-use idempotency_lint::envoy::{Cluster, GuardNeed, RouteAction};
-use idempotency_lint::route_table;
+use idempotency_model::envoy::{Cluster, GuardNeed, RouteAction};
+use idempotency_model::paths::route_table;
 
 use crate::detachment::{Detachment, Inputs};
 use crate::listeners::is_in_bootstrap;

@@ -33,10 +33,10 @@ mod guard_plan;
 mod limits;
 mod listeners;
 mod metadata;
+mod notices;
 mod obsolete;
 mod pinning;
 mod protector;
-mod report;
 mod resources;
 mod route_plan;
 mod routes;
@@ -51,15 +51,15 @@ mod warnings;
 use envoy_config::blocks::Store;
 use envoy_config::snippet::Entries;
 use idempotency_lint::Code;
-use idempotency_lint::envoy::ConnectionManager;
 use idempotency_manifest::edit::Document;
 use idempotency_manifest::{File, Loaded, Node};
+use idempotency_model::envoy::ConnectionManager;
 
 use self::detachment::{Detachment, Inputs};
 pub use self::diagnostic::{Diagnostic, Error};
 use self::execution::Executions;
+use self::notices::Notices;
 use self::protector::Protector;
-use self::report::Report;
 use self::warnings::{Harm, Warnings};
 
 /// What to add, and where.
@@ -103,8 +103,8 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         is_native: insertion.filter.is_native,
         vouched: insertion.vouched,
     };
-    let mut report = Report::default();
-    let inline_rules = report_fallbacks(inputs, &managers, &mut report.warnings)?;
+    let mut notices = Notices::default();
+    let inline_rules = report_fallbacks(inputs, &managers, &mut notices.warnings)?;
 
     let changed_plugin: Loaded;
     let mut filter = insertion.filter;
@@ -123,7 +123,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         filter,
         written_settings: insertion.written_settings,
         executions: Executions::default(),
-        report: &mut report,
+        notices: &mut notices,
     };
     let executions = protector.protect(&managers, &mut document.root)?;
     resources::add(
@@ -131,13 +131,13 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         &mut document.root,
         executions,
         insertion.store.as_ref(),
-        &mut report,
+        &mut notices,
     )?;
 
-    let Report {
+    let Notices {
         mut changes,
         mut warnings,
-    } = report;
+    } = notices;
     let printed = document.print()?;
     for line in &printed.written_out {
         changes.push(Diagnostic::at(

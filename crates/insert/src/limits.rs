@@ -3,8 +3,8 @@
 use envoy_config::snippet::{idle_timeout, longest_silence};
 use envoy_config::{buffer_limit, largest_body};
 use idempotency::config::Config;
-use idempotency_lint::envoy::{ConnectionManager, Field};
 use idempotency_manifest::edit::Part;
+use idempotency_model::envoy::{ConnectionManager, Field};
 
 use crate::diagnostic::{Diagnostic, Error, require_editable};
 

@@ -1,7 +1,7 @@
 //! Chooses the connection managers that get the filter.
 
-use idempotency_lint::envoy::{ConnectionManager, Listener};
 use idempotency_manifest::{Host, Manifest};
+use idempotency_model::envoy::{ConnectionManager, Listener};
 
 use crate::diagnostic::{Diagnostic, Error};
 

@@ -3,14 +3,14 @@
 use std::collections::HashSet;
 
 use envoy_config::blocks::Pinning;
-use idempotency_lint::envoy::RouteCondition;
-use idempotency_lint::meaning::Hop;
 use idempotency_manifest::edit::{EditError, Part};
+use idempotency_model::envoy::RouteCondition;
+use idempotency_model::meaning::Hop;
 use serde_json::json;
 
 use crate::detachment::PinnedRoute;
 use crate::diagnostic::Error;
-use crate::report::Report;
+use crate::notices::Notices;
 use crate::routes::Routes;
 use crate::{metadata, safe_retries};
 
@@ -51,7 +51,7 @@ pub fn pinned_table(
     marked: &Part,
     pinned: &[PinnedRoute],
     routes: &Routes,
-    report: &mut Report,
+    notices: &mut Notices,
 ) -> Result<Part, Error> {
     let mut source = marked.copy();
     let mut table = marked.copy();
@@ -81,7 +81,7 @@ pub fn pinned_table(
         }
 
         for PinnedRoute { position, id } in *of_host {
-            let mut route = routes.for_execution(*position, source_host, report)?;
+            let mut route = routes.for_execution(*position, source_host, notices)?;
             safe_retries::narrow(&mut route, source_host)?;
             // Routes share an ID only if their copies are the same.
             if !copied_ids.insert(id) {

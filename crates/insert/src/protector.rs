@@ -2,16 +2,16 @@
 
 use envoy_config::blocks::{Pinning, TableIdFilter, Tracing, covers_custom_method};
 use envoy_config::snippet::Entries;
-use idempotency_lint::envoy::ConnectionManager;
 use idempotency_manifest::Node;
 use idempotency_manifest::edit::Part;
+use idempotency_model::envoy::ConnectionManager;
 
 use crate::chain::{self, Detached};
 use crate::detachment::{Detachment, Inputs};
 use crate::diagnostic::{Diagnostic, Error, require_editable};
 use crate::execution::{ExecutionListener, ExecutionParts, Executions, Features, ListenerIndex};
 use crate::guard_plan::Guarded;
-use crate::report::Report;
+use crate::notices::Notices;
 use crate::route_plan::Planner;
 use crate::routes::{Routes, TABLE};
 use crate::{access_log, advice, cors, guard, limits, pinning, settings, skipping, tracing};
@@ -22,7 +22,7 @@ pub struct Protector<'a> {
     pub filter: Entries<'a>,
     pub written_settings: &'a Node,
     pub executions: Executions,
-    pub report: &'a mut Report,
+    pub notices: &'a mut Notices,
 }
 
 /// A connection manager that is adapted to the filter, and doesn't have it yet.
@@ -100,10 +100,10 @@ impl Protector<'_> {
         );
         let routes = Routes::new(&planner, config);
 
-        limits::raise(manager, config, root, &mut self.report.changes)?;
+        limits::raise(manager, config, root, &mut self.notices.changes)?;
         let part = require_editable(root.find_mut(manager.path()), manager.span())?;
-        cors::extend_policies(config, part, &mut self.report.changes)?;
-        cors::warn_of_unedited(manifest, manager, config, &mut self.report.warnings);
+        cors::extend_policies(config, part, &mut self.notices.changes)?;
+        cors::warn_of_unedited(manifest, manager, config, &mut self.notices.warnings);
 
         // The execution listener copies the manager before its routes and filters change.
         let detached = match &detachment {
@@ -111,17 +111,17 @@ impl Protector<'_> {
             None => None,
         };
 
-        routes.adapt_to_clients(part, self.report)?;
+        routes.adapt_to_clients(part, self.notices)?;
         self.control_retries(manager, part, &guarded)?;
-        chain::provide_claims(manager, config, part, &mut self.report.changes)?;
-        chain::exempt_own_replies(manager, part, &mut self.report.changes)?;
+        chain::provide_claims(manager, config, part, &mut self.notices.changes)?;
+        chain::exempt_own_replies(manager, part, &mut self.notices.changes)?;
 
         advice::warn_of_listener(
             manifest,
             manager,
             position,
             config,
-            &mut self.report.warnings,
+            &mut self.notices.warnings,
         );
         Ok(Adapted {
             manager,
@@ -180,10 +180,10 @@ impl Protector<'_> {
             table_id.as_deref(),
             routes,
             features,
-            self.report,
+            self.notices,
         )?;
         if detachment.has_detached_route() {
-            access_log::skip_executed(hop, self.filter, manager, &mut self.report.changes)?;
+            access_log::skip_executed(hop, self.filter, manager, &mut self.notices.changes)?;
         }
 
         Ok((self.executions.add(listener), detached))
@@ -204,7 +204,7 @@ impl Protector<'_> {
 
         if let Some(router) = manager.http_filters().last() {
             let change = Diagnostic::at(router.span().line, guarded.describe());
-            self.report.changes.push(change);
+            self.notices.changes.push(change);
         }
 
         Ok(())

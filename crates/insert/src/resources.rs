@@ -11,7 +11,7 @@ use idempotency_manifest::{Manifest, Placed, Span};
 use crate::diagnostic::{Diagnostic, Error, require_editable};
 use crate::execution::ExecutionParts;
 use crate::listeners::is_in_bootstrap;
-use crate::report::Report;
+use crate::notices::Notices;
 
 const EXTENSIONS: &str = "bootstrap_extensions";
 /// Where each of our HTTP listeners has its connection manager.
@@ -25,21 +25,21 @@ pub fn add(
     root: &mut Part,
     executions: ExecutionParts,
     store: Option<&Store>,
-    report: &mut Report,
+    notices: &mut Notices,
 ) -> Result<(), Error> {
     let ExecutionParts {
         mut listeners,
         mut clusters,
     } = executions;
     if !listeners.is_empty() {
-        breakers::separate(manifest, root, &mut listeners, report)?;
+        breakers::separate(manifest, root, &mut listeners, notices)?;
         overload::stop_idle_timers(manifest, &mut listeners)?;
-        overload::count_only_clients(manifest, root, report)?;
+        overload::count_only_clients(manifest, root, notices)?;
     }
 
     if let Some(Store::Link(link)) = store {
         listeners.push(Document::parse(&link.listener().to_string())?);
-        runtime::keep_link_open(manifest, root, report)?;
+        runtime::keep_link_open(manifest, root, notices)?;
     }
     if let Some(store) = store {
         clusters.extend(Part::parse_items(&store.to_string())?);

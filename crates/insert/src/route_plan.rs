@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use envoy_config::largest_body;
 use idempotency::config::{Config, Mode, PathMatcher, Rule};
-use idempotency_lint::envoy::{
+use idempotency_manifest::{Manifest, Span};
+use idempotency_model::envoy::{
     ConnectionManager, GuardGap, HttpFilter, RefusedStreams, RouteAction, RouteLevel, RouteRetries,
 };
-use idempotency_lint::meaning::Effects;
-use idempotency_lint::overlap::{Overlap, RuleSet};
-use idempotency_lint::route_table::{self, RoutePosition, VisitedRoute};
-use idempotency_manifest::{Manifest, Span};
+use idempotency_model::meaning::Effects;
+use idempotency_model::paths::overlap::{Overlap, RuleSet};
+use idempotency_model::paths::route_table::{self, RoutePosition, VisitedRoute};
 
 use crate::detachment::Detachment;
 

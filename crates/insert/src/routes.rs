@@ -9,15 +9,15 @@ use std::time::Duration;
 use envoy_config::blocks::Seconds;
 use envoy_config::{buffer_limit, route_timeout};
 use idempotency::config::{Config, Mode, SAFE_METHODS, shown};
-use idempotency_lint::envoy::{RouteLevel, SAFE_RETRIES};
-use idempotency_lint::route_table::RoutePosition;
 use idempotency_manifest::Span;
 use idempotency_manifest::edit::Part;
+use idempotency_model::envoy::{RouteLevel, SAFE_RETRIES};
+use idempotency_model::paths::route_table::RoutePosition;
 use serde_json::json;
 
 use crate::diagnostic::{Diagnostic, Error, require_editable};
 use crate::guard;
-use crate::report::Report;
+use crate::notices::Notices;
 use crate::route_plan::{Fault, Plan, Planner, Resets, Takes};
 use crate::safe_retries::{NO_RETRIES, RETRY_POLICY};
 use crate::warnings::Harm;
@@ -60,17 +60,19 @@ impl Routes {
 
     /// Applies the plans to the route table of the listener for clients, and reports each change.
     /// Routes of shadow rules only get a warning.
-    pub fn adapt_to_clients(&self, manager: &mut Part, report: &mut Report) -> Result<(), Error> {
+    pub fn adapt_to_clients(&self, manager: &mut Part, notices: &mut Notices) -> Result<(), Error> {
         for plan in self.plans_from_last() {
             let table = require_editable(manager.get_mut(TABLE), plan.span)?;
             self.apply(plan, host_of(plan, table)?)?;
 
             let messages = [self.describe_split(plan), self.describe_resets(plan)];
             for message in messages.into_iter().flatten() {
-                report.changes.push(Diagnostic::at(plan.span.line, message));
+                notices
+                    .changes
+                    .push(Diagnostic::at(plan.span.line, message));
             }
             let warning = plan.shortening_warning(&plan.direct_timeouts);
-            report.warnings.add(Harm::Failures, warning);
+            notices.warnings.add(Harm::Failures, warning);
         }
 
         for plan in &self.shadow_plans {
@@ -84,14 +86,14 @@ impl Routes {
                 plan.losses()
             );
             let warning = Diagnostic::at(plan.span.line, message);
-            report.warnings.add(Harm::Failures, [warning]);
+            notices.warnings.add(Harm::Failures, [warning]);
         }
 
         Ok(())
     }
 
     /// Applies the plans to the copy of the whole table by which an execution listener chooses again.
-    pub fn adapt_to_execution(&self, table: &mut Part, report: &mut Report) -> Result<(), Error> {
+    pub fn adapt_to_execution(&self, table: &mut Part, notices: &mut Notices) -> Result<(), Error> {
         // The listener for clients has already stripped these headers. Any that are present now
         // were set by its filters, and must stay.
         table.remove("internal_only_headers");
@@ -103,7 +105,7 @@ impl Routes {
 
         for plan in self.plans_from_last() {
             let host = host_of(plan, table)?;
-            adapt_timeouts_and_resets(plan, host, report)?;
+            adapt_timeouts_and_resets(plan, host, notices)?;
 
             // This table must get the same copies of routes as that of the listener for clients.
             self.apply(plan, host)?;
@@ -118,14 +120,14 @@ impl Routes {
         &self,
         position: RoutePosition,
         host: &mut Part,
-        report: &mut Report,
+        notices: &mut Notices,
     ) -> Result<Part, Error> {
         if let Some(plan) = execution_plan(&self.shadow_plans, position) {
             set_execution_timeout(plan, host)?;
         }
 
         if let Some(plan) = execution_plan(&self.plans, position) {
-            adapt_timeouts_and_resets(plan, host, report)?;
+            adapt_timeouts_and_resets(plan, host, notices)?;
 
             let route = route_of(plan, host)?;
             if plan.resets == Resets::Marked {
@@ -309,7 +311,7 @@ impl Routes {
 
 impl Plan {
     /// Tells the user that `limit` replaces the route's timeout, and warns where that shortens a request's time.
-    fn report_timeout(&self, limit: Duration, report: &mut Report) {
+    fn report_timeout(&self, limit: Duration, notices: &mut Notices) {
         let line = self.span.line;
         let new_timeout = shown(limit);
         let old_timeout = if self.timeout_seconds > 0.0 {
@@ -328,9 +330,9 @@ impl Plan {
         let message = format!(
             "a detached request has execute_timeout ({new_timeout}) in place of the route's timeout ({old_timeout}){other_limits}"
         );
-        report.changes.push(Diagnostic::at(line, message));
+        notices.changes.push(Diagnostic::at(line, message));
         let warning = self.shortening_warning(&self.execute_timeouts);
-        report.warnings.add(Harm::Failures, warning);
+        notices.warnings.add(Harm::Failures, warning);
 
         for (execute_timeout, rule) in &self.execute_timeouts {
             if *execute_timeout > limit {
@@ -339,7 +341,7 @@ impl Plan {
                      the rules the same execute_timeout, or let no route take the paths of both"
                 );
                 let warning = Diagnostic::at(line, message);
-                report.warnings.add(Harm::Failures, [warning]);
+                notices.warnings.add(Harm::Failures, [warning]);
             }
         }
     }
@@ -412,10 +414,10 @@ fn route_of<'p>(plan: &Plan, host: &'p mut Part) -> Result<&'p mut Part, Error> 
 fn adapt_timeouts_and_resets(
     plan: &Plan,
     host: &mut Part,
-    report: &mut Report,
+    notices: &mut Notices,
 ) -> Result<(), Error> {
     if let Some(limit) = set_execution_timeout(plan, host)? {
-        plan.report_timeout(limit, report);
+        plan.report_timeout(limit, notices);
     }
 
     if let Resets::Narrowed { is_by_header, .. } = plan.resets {

@@ -3,8 +3,8 @@
 //! This ignores the rules' modes: after an update to shadow mode, open connections still send
 //! claimed requests to the new execution listener.
 
-use idempotency_lint::envoy::safe_part_of;
 use idempotency_manifest::edit::{EditError, Part};
+use idempotency_model::envoy::safe_part_of;
 
 pub const RETRY_POLICY: &str = "retry_policy";
 pub const NO_RETRIES: &str = "{ num_retries: 0 }";

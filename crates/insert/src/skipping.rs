@@ -2,10 +2,10 @@
 
 use envoy_config::blocks::Uncovered;
 use idempotency::http::header_names::REMOVED;
-use idempotency_lint::envoy::ConnectionManager;
-use idempotency_lint::meaning::{Change, Effects};
-use idempotency_lint::route_table::{self, VisitedRoute};
 use idempotency_manifest::edit::{EditError, Part};
+use idempotency_model::envoy::ConnectionManager;
+use idempotency_model::meaning::{Change, Effects};
+use idempotency_model::paths::route_table::{self, VisitedRoute};
 
 use crate::detachment::Inputs;
 

@@ -1,10 +1,10 @@
 //! The user's file, as far as Envoy reads it.
 
 use idempotency::config::Config;
-use idempotency_lint::envoy::ConnectionManager;
-use idempotency_lint::overlap::{Overlap, RuleSet};
-use idempotency_lint::route_table;
 use idempotency_manifest::{File, FileKind, InputError};
+use idempotency_model::envoy::ConnectionManager;
+use idempotency_model::paths::overlap::{Overlap, RuleSet};
+use idempotency_model::paths::route_table;
 
 use crate::diagnostic::{Diagnostic, Error};
 

@@ -7,21 +7,16 @@
 //! 1. [`idempotency_manifest`] reads the files as a *set*. Both have Kubernetes resources, so they form one *group*, whose
 //!    *manifest* lists its filters, routes and other parts.
 //! 2. `loader` gives the plugin configuration to the filter's own loader.
-//! 3. The *rules* in `rules/` look at the manifest through `model/`. These are checks, not the `rules` of a plugin
-//!    configuration. One of them asks `paths/` whether the route takes requests that the filter covers.
+//! 3. The *rules* in `rules/` look at the manifest through [`idempotency_model`]. These are checks, not the `rules` of a plugin
+//!    configuration. One of them asks it whether the route takes requests that the filter covers.
 //! 4. It does, so the rule adds a *finding* to the group's *report*: an error with the [`Code`] `route-retries`, the line
 //!    of the retries, a message and advice.
 //! 5. `report/` drops the findings that `--allow` names, and writes the others under their files.
-//!
-//! [`envoy`], [`meaning`], [`overlap`] and [`route_table`] are public for the crate that changes a bootstrap by the same knowledge.
 //!
 //! A new kind of finding needs a row in `codes.rs`, and a rule that reports it. [`explain`] prints such a row.
 
 mod codes;
 mod loader;
-pub mod meaning;
-mod model;
-mod paths;
 mod report;
 mod rules;
 mod run_store;
@@ -46,8 +41,6 @@ use crate::rules::{control_planes, envoy_gateway, grpc, istio, reader};
 
 pub use crate::codes::Code;
 pub use crate::loader::{ConfigLoader, LoadedConfig};
-pub use crate::model::envoy;
-pub use crate::paths::{overlap, route_table};
 pub use crate::report::allow::{allowed_warnings, is_allowed};
 pub use crate::report::explain::{Explanation, UnknownCode, explain};
 pub use crate::report::print::Styles;

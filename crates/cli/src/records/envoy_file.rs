@@ -7,7 +7,7 @@
 use std::path::PathBuf;
 
 use idempotency::config::{RedisConfig, ServerConfig};
-use idempotency_lint::envoy::{Address, Cluster, DataSource, Listener};
+use idempotency_model::envoy::{Address, Cluster, DataSource, Listener};
 use idempotency_manifest::{File, Loaded, Manifest, Node};
 use idempotency_options::{Client, ConfigFile, Given, Settings, Store, StoreArgs, StoreOptions};
 

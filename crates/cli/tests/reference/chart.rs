@@ -1,6 +1,6 @@
 //! The linter's lists in the Helm chart.
 
-use idempotency_lint::meaning::chart_lists;
+use idempotency_model::meaning::chart_lists;
 
 use crate::page;
 

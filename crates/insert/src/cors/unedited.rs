@@ -1,8 +1,8 @@
 //! Warns of CORS that `--into` doesn't edit: fixed headers, scripts, and policies outside the bootstrap's route table.
 
 use idempotency::config::Config;
-use idempotency_lint::envoy::{ConnectionManager, is_cors_policy};
 use idempotency_manifest::{Manifest, Node};
+use idempotency_model::envoy::{ConnectionManager, is_cors_policy};
 
 use super::HeaderList;
 use crate::diagnostic::Diagnostic;

@@ -7,15 +7,15 @@
 use std::collections::{BTreeSet, HashSet};
 
 use envoy_config::blocks::Pinning;
-use idempotency_lint::envoy::{RouteAction, find_all};
 use idempotency_manifest::edit::{Document, EditError, Part};
 use idempotency_manifest::{Manifest, Placed};
+use idempotency_model::envoy::{RouteAction, find_all};
 
 use super::{MANAGER, runtime};
 use crate::diagnostic::{Diagnostic, require_editable};
 use crate::listeners::is_in_bootstrap;
 use crate::metadata::field_or_empty;
-use crate::report::Report;
+use crate::notices::Notices;
 use crate::routes::TABLE;
 use crate::warnings::Harm;
 
@@ -30,7 +30,7 @@ pub fn separate(
     manifest: &Manifest,
     root: &mut Part,
     listeners: &mut [Document],
-    report: &mut Report,
+    notices: &mut Notices,
 ) -> Result<(), EditError> {
     let mut pinned = Vec::new();
     for listener in listeners {
@@ -41,7 +41,7 @@ pub fn separate(
         if table.get("name").and_then(Part::text).as_deref() == Some(Pinning::TABLE_NAME) {
             pinned.extend(actions(table));
         } else {
-            warn_of_whole_table(manifest, table, report);
+            warn_of_whole_table(manifest, table, notices);
         }
     }
 
@@ -53,9 +53,9 @@ pub fn separate(
         }
 
         if taken.contains(cluster.name()) || !is_in_bootstrap(&cluster.path) {
-            report.warnings.add(Harm::Failures, [warning(cluster)]);
+            notices.warnings.add(Harm::Failures, [warning(cluster)]);
         } else {
-            raise(cluster, root, report)?;
+            raise(cluster, root, notices)?;
             raised.insert(cluster.name());
         }
     }
@@ -70,7 +70,7 @@ pub fn separate(
     Ok(())
 }
 
-fn raise(cluster: &Placed, root: &mut Part, report: &mut Report) -> Result<(), EditError> {
+fn raise(cluster: &Placed, root: &mut Part, notices: &mut Notices) -> Result<(), EditError> {
     let part = require_editable(root.find_mut(&cluster.path), cluster.node.span())?;
     field_or_empty(part, BREAKERS)?.push("thresholds", Part::parse(THRESHOLD)?);
 
@@ -79,7 +79,7 @@ fn raise(cluster: &Placed, root: &mut Part, report: &mut Report) -> Result<(), E
          connections of others",
         cluster.name()
     );
-    report
+    notices
         .changes
         .push(Diagnostic::at(cluster.node.line, message));
     Ok(())
@@ -87,12 +87,12 @@ fn raise(cluster: &Placed, root: &mut Part, report: &mut Report) -> Result<(), E
 
 /// A listener that chooses the route again also has the routes that no rule covers. So the harm is
 /// certain only if none of their clusters has breakers.
-fn warn_of_whole_table(manifest: &Manifest, table: &mut Part, report: &mut Report) {
+fn warn_of_whole_table(manifest: &Manifest, table: &mut Part, notices: &mut Notices) {
     let clusters = clusters_of(manifest, &mut actions(table));
 
     if !clusters.iter().copied().any(has_breakers) {
         let warnings = clusters.into_iter().map(warning);
-        report.warnings.add(Harm::Failures, warnings);
+        notices.warnings.add(Harm::Failures, warnings);
     }
 }
 

@@ -1,13 +1,13 @@
 //! Keeps executions out of the limits that `bypass_overload_manager` doesn't lift.
 
-use idempotency_lint::envoy::OverloadManager;
 use idempotency_manifest::Manifest;
 use idempotency_manifest::edit::{Document, EditError, Part};
+use idempotency_model::envoy::OverloadManager;
 
 use super::{MANAGER, runtime};
 use crate::diagnostic::Diagnostic;
 use crate::metadata::field_or_empty;
-use crate::report::Report;
+use crate::notices::Notices;
 use crate::warnings::Harm;
 
 const KEY: &str = "overload.global_downstream_max_connections";
@@ -36,7 +36,7 @@ pub fn stop_idle_timers(manifest: &Manifest, listeners: &mut [Document]) -> Resu
 pub fn count_only_clients(
     manifest: &Manifest,
     root: &mut Part,
-    report: &mut Report,
+    notices: &mut Notices,
 ) -> Result<(), EditError> {
     let Some(value) = runtime::static_value(manifest, KEY) else {
         return Ok(());
@@ -53,7 +53,7 @@ pub fn count_only_clients(
              so fewer clients fit\n  -> set the limit with {MONITOR} in overload_manager"
         );
         let warning = Diagnostic::at(value.line, message);
-        report.warnings.add(Harm::Failures, [warning]);
+        notices.warnings.add(Harm::Failures, [warning]);
         return Ok(());
     };
 
@@ -67,6 +67,6 @@ pub fn count_only_clients(
         "a resource monitor takes over the limit of {limit} connections, since {KEY} would count \
          detached requests too"
     );
-    report.changes.push(Diagnostic::at(value.line, message));
+    notices.changes.push(Diagnostic::at(value.line, message));
     Ok(())
 }

@@ -2,13 +2,13 @@
 //! Redis after each reply.
 
 use envoy_config::blocks::LINK_RUNTIME;
-use idempotency_lint::envoy::Listener;
 use idempotency_manifest::edit::{EditError, Part};
 use idempotency_manifest::{Manifest, Node, Span};
+use idempotency_model::envoy::Listener;
 
 use crate::diagnostic::{Diagnostic, require_editable};
 use crate::listeners::is_in_bootstrap;
-use crate::report::Report;
+use crate::notices::Notices;
 use crate::warnings::Harm;
 
 const RUNTIME: &str = "layered_runtime";
@@ -24,7 +24,7 @@ const HARM: &str = "a draining Envoy closes the filter's link to Redis, and some
 pub fn keep_link_open(
     manifest: &Manifest,
     root: &mut Part,
-    report: &mut Report,
+    notices: &mut Notices,
 ) -> Result<(), EditError> {
     if let Some(value) = static_value(manifest, KEY) {
         if value.integer() != Some(0) {
@@ -32,7 +32,7 @@ pub fn keep_link_open(
                 line: Some(value.line),
                 message: format!("{HARM}\n  -> set {KEY} to 0"),
             };
-            report.warnings.add(Harm::Failures, [warning]);
+            notices.warnings.add(Harm::Failures, [warning]);
         }
         return Ok(());
     }
@@ -49,12 +49,12 @@ pub fn keep_link_open(
                  the connections of your own redis_proxy open"
             ),
         };
-        report.warnings.add(Harm::Failures, [warning]);
+        notices.warnings.add(Harm::Failures, [warning]);
         return Ok(());
     }
 
     add_layer(root)?;
-    report.changes.push(Diagnostic::general(format!(
+    notices.changes.push(Diagnostic::general(format!(
         "{RUNTIME} sets {KEY} to 0, so that no redis_proxy closes its connections while Envoy drains"
     )));
     Ok(())

@@ -15,6 +15,7 @@ mod summary;
 use std::collections::{BTreeSet, HashSet};
 
 use idempotency_manifest::{Manifest, Span};
+use idempotency_model::paths::overlap::Overlap;
 
 pub use self::finding::{Finding, Resource, Severity};
 pub use self::summary::FilterSummary;
@@ -30,6 +31,25 @@ pub struct Report {
 }
 
 impl Report {
+    /// Adds a problem that matters only for covered requests: as an error if they meet it, and as a
+    /// warning if they may.
+    pub fn add_if_covered(
+        &mut self,
+        overlap: &Overlap,
+        code: Code,
+        at: (&str, Span),
+        message: impl Into<String>,
+        advice: impl Into<String>,
+    ) {
+        match overlap {
+            Overlap::No => {}
+            Overlap::Maybe(why) => {
+                self.warn(code, at, format!("{}; {why}", message.into()), advice)
+            }
+            Overlap::Yes => self.error(code, at, message, advice),
+        }
+    }
+
     fn add(
         &mut self,
         severity: Severity,

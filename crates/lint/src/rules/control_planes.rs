@@ -5,14 +5,14 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Host, Manifest};
+use idempotency_model::gateway::Attachment;
+use idempotency_model::istio::{Extension, Proxies};
+use idempotency_model::kubernetes::Index;
+use idempotency_model::reach::Reach;
 
 use super::mesh::bypass::{self, Protection};
 use super::mesh::{rewrites, route_tables};
 use super::{envoy_gateway, istio, mesh};
-use crate::model::gateway::Attachment;
-use crate::model::istio::{Extension, Proxies};
-use crate::model::kubernetes::Index;
-use crate::model::reach::Reach;
 use crate::report::Report;
 
 /// Runs the checks of Istio or Envoy Gateway for each filter that is not in one of Envoy's chains.

@@ -3,12 +3,12 @@
 pub mod change;
 pub mod config;
 pub mod control_planes;
-mod detour;
 pub mod envoy;
 pub mod envoy_gateway;
 pub mod execution;
 pub mod grpc;
 pub mod istio;
+mod listener_pair;
 pub mod mesh;
 pub mod reader;
 pub mod redis;

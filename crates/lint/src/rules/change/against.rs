@@ -5,11 +5,11 @@ use std::path::PathBuf;
 
 use idempotency::config::{self, Config};
 use idempotency_manifest::{Filter, Host, InputError, Manifest, Set, Span};
+use idempotency_model::envoy::{ConnectionManager, HttpFilter};
 
 use super::site::Site;
 use super::{Change, Deployment, Kind, Version, listener};
 use crate::codes::Code;
-use crate::model::envoy::{ConnectionManager, HttpFilter};
 use crate::report::{Finding, Report, Severity};
 use crate::rules::change;
 use crate::run_store::{CompareRunStores, RunFile, RunStoreChange};

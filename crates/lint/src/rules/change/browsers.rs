@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use idempotency_manifest::{Manifest, Node};
+use idempotency_model::envoy::{ConnectionManager, find_all, is_cors_policy};
 
 use super::rule::key_headers;
 use super::site::Site;
 use crate::codes::Code;
-use crate::model::envoy::{ConnectionManager, find_all, is_cors_policy};
 use crate::report::Report;
 
 /// Warns if a CORS policy of `manager` refuses the header of a key, which all of the old one allow.

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Host, Manifest, filter_name, namespace};
+use idempotency_model::envoy::{Cluster, ConnectionManager, Listener, ModuleSettings, RouteTable};
+use idempotency_model::kubernetes::Resource;
 use idempotency_redis_client::RedisUrl;
 
 use super::{Change, Kind, Version};
-use crate::model::envoy::{Cluster, ConnectionManager, Listener, ModuleSettings, RouteTable};
-use crate::model::kubernetes::Resource;
 use crate::run_store::RunStoreChange;
 
 /// How a filter is deployed. What the files don't show is empty.

@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use envoy_config::scope_parts;
 use idempotency::config::{AuthorityPart, Config, ScopePart};
 use idempotency_manifest::Node;
+use idempotency_model::envoy::{RouteTable, find_all};
+use idempotency_model::meaning::{Area, Change, Effects};
 
 use super::rule::key_headers;
 use super::site::Site;
 use crate::codes::Code;
-use crate::meaning::{Area, Change, Effects};
-use crate::model::envoy::{RouteTable, find_all};
 use crate::report::Report;
 
 const PATH_SETTINGS: [&str; 4] = [

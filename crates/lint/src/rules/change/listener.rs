@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use idempotency::config::{Mode, Rule};
 use idempotency_manifest::{Manifest, Span};
+use idempotency_model::envoy::ConnectionManager;
+use idempotency_model::paths::overlap::RuleSet;
+use idempotency_model::paths::route_table;
 
 use super::rule::price_of_inline;
 use super::site::Site;
 use super::{browsers, inputs};
 use crate::codes::Code;
-use crate::model::envoy::ConnectionManager;
-use crate::paths::overlap::RuleSet;
-use crate::paths::route_table;
 use crate::report::Report;
 
 /// How a route treats the requests of an enforced rule.

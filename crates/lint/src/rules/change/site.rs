@@ -2,8 +2,7 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::Manifest;
-
-use crate::model::envoy::{ConnectionManager, HttpFilter};
+use idempotency_model::envoy::{ConnectionManager, HttpFilter};
 
 /// A filter in its connection manager.
 #[derive(Clone, Copy)]

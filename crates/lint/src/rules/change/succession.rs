@@ -11,10 +11,10 @@ use std::rc::Rc;
 use idempotency::config::{HostPattern, Mode, PathMatcher, Rule};
 use idempotency::http::authority::{Authority, split_port};
 use idempotency::request::policy::{Coverage, RouteOverride, decide_coverage};
+use idempotency_model::paths::automaton::TooComplex;
+use idempotency_model::paths::combinations::{self, Budget, Pattern};
 
 use super::{Change, Kind, Version, rule};
-use crate::paths::automaton::TooComplex;
-use crate::paths::combinations::{self, Budget, Pattern};
 
 /// The limit on the steps of one comparison. 10,000 rules with a path or a host each take a small part of them.
 const MAX_STEPS: usize = 100_000_000;

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use idempotency_manifest::{Filter, Group, Manifest, Set, Span};
+use idempotency_model::envoy::{ModuleLocation, ModuleSettings};
 
 use crate::codes::Code;
-use crate::model::envoy::{ModuleLocation, ModuleSettings};
 use crate::report::Report;
 
 /// Where Envoy looks for a native module that is given by name.

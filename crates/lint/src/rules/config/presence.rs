@@ -5,10 +5,10 @@
 use std::collections::HashMap;
 
 use idempotency_manifest::{Filter, Group, Host, Manifest, Set, Span, namespace};
+use idempotency_model::envoy::ConnectionManager;
+use idempotency_model::kubernetes::Resource;
 
 use crate::codes::Code;
-use crate::model::envoy::ConnectionManager;
-use crate::model::kubernetes::Resource;
 use crate::report::Report;
 
 /// The kinds whose absence no other check would notice.

@@ -6,15 +6,15 @@ use std::time::UNIX_EPOCH;
 use idempotency::clock::UnixTime;
 use idempotency::config::{Config, HostPattern, Matcher, Rule};
 use idempotency_manifest::{Filter, Manifest};
+use idempotency_model::envoy::ConnectionManager;
+use idempotency_model::meaning::{Change, Effects};
+use idempotency_model::paths::automaton::TooComplex;
+use idempotency_model::paths::path_set::PathSet;
+use idempotency_model::paths::route_table::Destinations;
+use idempotency_model::paths::trie::{Hosts, Trie};
 
 use super::path_mistakes::{self, PathMistake};
 use crate::codes::Code;
-use crate::meaning::{Change, Effects};
-use crate::model::envoy::ConnectionManager;
-use crate::paths::automaton::TooComplex;
-use crate::paths::path_set::PathSet;
-use crate::paths::route_table::Destinations;
-use crate::paths::trie::{Hosts, Trie};
 use crate::report::Report;
 
 /// Warns of rules with a mistyped method or path, and of those that get no requests because an

@@ -2,14 +2,14 @@
 
 use idempotency::config::{Config, Rule};
 use idempotency_manifest::{Filter, Host, Manifest, Node, Placed, Span};
+use idempotency_model::envoy::{BUFFER, ConnectionManager, Field, RouteLevel, RouteTable, WINDOW};
+use idempotency_model::gateway::{ClientTrafficPolicy, EnvoyPatchPolicy};
+use idempotency_model::istio::{ConfigPatch, EnvoyFilter, PatchContent, Selection};
+use idempotency_model::kubernetes::{Kind as _, Resource};
+use idempotency_model::paths::overlap::{Overlap, RuleSet};
+use idempotency_model::paths::route_table;
 
 use crate::codes::Code;
-use crate::model::envoy::{BUFFER, ConnectionManager, Field, RouteLevel, RouteTable, WINDOW};
-use crate::model::gateway::{ClientTrafficPolicy, EnvoyPatchPolicy};
-use crate::model::istio::{ConfigPatch, EnvoyFilter, PatchContent, Selection};
-use crate::model::kubernetes::{Kind as _, Resource};
-use crate::paths::overlap::{Overlap, RuleSet};
-use crate::paths::route_table;
 use crate::report::Report;
 
 /// Envoy Gateway's default for the listener's buffer.
@@ -291,8 +291,7 @@ fn report_too_small(
     overlap: &Overlap,
     report: &mut Report,
 ) {
-    overlap.report(
-        report,
+    report.add_if_covered(overlap,
         Code::BufferLimit,
         at,
         format!(

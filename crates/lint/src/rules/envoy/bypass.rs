@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Manifest};
+use idempotency_model::envoy::{Cluster, ConnectionManager, Listener, RouteTable};
+use idempotency_model::meaning::{Change, Effects};
+use idempotency_model::paths::overlap::{Overlap, RuleSet};
+use idempotency_model::paths::route_table;
 
 use super::rewrites;
 use crate::codes::Code;
-use crate::meaning::{Change, Effects};
-use crate::model::envoy::{Cluster, ConnectionManager, Listener, RouteTable};
-use crate::paths::overlap::{Overlap, RuleSet};
-use crate::paths::route_table;
 use crate::report::Report;
 
 const ADVICE: &str = "give it the filter with the same rules and store, as `--into` does for each --listener, or keep \

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use idempotency::config::{AuthorityPart, BodyPart, Config, KeyPart, PathMatcher, Rule};
 use idempotency_manifest::{Filter, Manifest, Span};
+use idempotency_model::envoy::{ConnectionManager, RouteTable};
+use idempotency_model::meaning::{Area, Change, Effects};
 
 use crate::codes::Code;
-use crate::meaning::{Area, Change, Effects};
-use crate::model::envoy::{ConnectionManager, RouteTable};
 use crate::report::Report;
 
 const ACCEPT: &str =

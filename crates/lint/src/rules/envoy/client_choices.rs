@@ -2,9 +2,9 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Manifest};
+use idempotency_model::envoy::{ConnectionManager, RouteTable};
 
 use crate::codes::Code;
-use crate::model::envoy::{ConnectionManager, RouteTable};
 use crate::report::Report;
 
 /// Reports the headers by which a client can choose one of the filter's clusters, or ask for

@@ -2,10 +2,10 @@
 
 use idempotency::metrics::{Counter, Gauge, Histogram};
 use idempotency_manifest::{Filter, Manifest, Span};
+use idempotency_model::envoy::{KeptStats, ModuleSettings, StatsMatcher};
+use idempotency_model::paths::automaton::Automaton;
 
 use crate::codes::Code;
-use crate::model::envoy::{KeptStats, ModuleSettings, StatsMatcher};
-use crate::paths::automaton::Automaton;
 use crate::report::Report;
 
 /// Envoy's own statistics of a Wasm plugin, behind `wasm.NAME.`.

@@ -2,12 +2,12 @@
 
 use idempotency::config::{BodyFrom, BodyPart, Config, PathMatcher, Rule};
 use idempotency_manifest::{Filter, Host, Manifest};
+use idempotency_model::envoy::{ConnectionManager, Field, HttpFilter, ModuleSettings};
+use idempotency_model::gateway::EnvoyPatchPolicy;
+use idempotency_model::kubernetes::resources;
 
 use super::buffers;
 use crate::codes::Code;
-use crate::model::envoy::{ConnectionManager, Field, HttpFilter, ModuleSettings};
-use crate::model::gateway::EnvoyPatchPolicy;
-use crate::model::kubernetes::resources;
 use crate::report::Report;
 use crate::spelling::did_you_mean;
 

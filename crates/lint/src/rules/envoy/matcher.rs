@@ -7,12 +7,12 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use idempotency::config::{Config, Rule};
 use idempotency_manifest::{Filter, Span};
+use idempotency_model::envoy::{ConditionId, Matcher, OnMatch, Predicate, PredicateKind};
+use idempotency_model::paths::automaton::{Automaton, TooComplex};
+use idempotency_model::paths::search::{MAX_STATES, rule_pattern};
 use regex_automata::util::primitives::StateID;
 
 use crate::codes::Code;
-use crate::model::envoy::{ConditionId, Matcher, OnMatch, Predicate, PredicateKind};
-use crate::paths::automaton::{Automaton, TooComplex};
-use crate::paths::search::{MAX_STATES, rule_pattern};
 use crate::report::Report;
 
 const ADVICE: &str = "skip safe methods only, or print the matcher with `idempotency envoy-snippet --skip-uncovered`";

@@ -5,10 +5,10 @@ use idempotency::request::native_attributes::{
     CLAIMS_FORMAT, CLAIMS_STATE, needs_claims, unreadable,
 };
 use idempotency_manifest::{Filter, Manifest};
+use idempotency_model::envoy::{Cluster, ConnectionManager, ModuleSettings};
+use idempotency_model::execution::ExecutionTarget;
 
 use crate::codes::Code;
-use crate::model::envoy::{Cluster, ConnectionManager, ModuleSettings};
-use crate::model::execution::ExecutionTarget;
 use crate::report::Report;
 
 /// The message and the advice that `validate` and `envoy-snippet` share.

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use idempotency::config::{Config, Rule, Scope, ScopePart, StoreConfig};
 use idempotency_manifest::{Filter, Manifest, Span};
+use idempotency_model::envoy::{ConnectionManager, HttpFilter, ModuleSettings};
+use idempotency_model::meaning::Hop;
+use idempotency_model::paths::overlap::Overlap;
 
 use crate::codes::Code;
-use crate::meaning::Hop;
-use crate::model::envoy::{ConnectionManager, HttpFilter, ModuleSettings};
-use crate::paths::overlap::Overlap;
 use crate::report::Report;
 
 /// Authentication and authorization filters. They must come first, so that a revoked caller gets no replay.
@@ -200,8 +200,7 @@ fn check_jwt_claims(
         .iter()
         .any(|entry| entry.kind() == "JwtAuthentication")
     {
-        overlap.report(
-            report,
+        report.add_if_covered(&overlap,
             Code::ScopeJwt,
             at,
             "a scope needs a verified claim, but no jwt_authn filter is in front of this one: every covered request is refused with 400",
@@ -215,8 +214,7 @@ fn check_jwt_claims(
         .flat_map(|entry| entry.jwt_payload_keys())
         .collect();
     for key in wanted.difference(&provided) {
-        overlap.report(
-            report,
+        report.add_if_covered(&overlap,
             Code::ScopeJwt,
             at,
             format!("no provider of jwt_authn has payload_in_metadata: {key}, which the scope's metadata_key names"),

@@ -5,10 +5,10 @@ use std::collections::HashSet;
 
 use idempotency::config::{Config, MIN_EXECUTION_BYTES, StoreConfig};
 use idempotency_manifest::Manifest;
+use idempotency_model::envoy::{Cluster, ConnectionManager, Listener, OverloadManager, RouteTable};
+use idempotency_model::execution::ExecutionTarget;
 
 use crate::codes::Code;
-use crate::model::envoy::{Cluster, ConnectionManager, Listener, OverloadManager, RouteTable};
-use crate::model::execution::ExecutionTarget;
 use crate::report::Report;
 
 const MIB: u64 = 1 << 20;

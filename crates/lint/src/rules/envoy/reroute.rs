@@ -2,10 +2,10 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Manifest, Placed};
+use idempotency_model::envoy::{ConnectionManager, HttpFilter, RouteTable, contains_grpc_lua};
+use idempotency_model::paths::route_table::{self, VisitedRoute};
 
 use crate::codes::Code;
-use crate::model::envoy::{ConnectionManager, HttpFilter, RouteTable, contains_grpc_lua};
-use crate::paths::route_table::{self, VisitedRoute};
 use crate::report::Report;
 
 pub const REMEDY: &str = "put an envoy.filters.http.header_mutation without mutations right before the idempotency filter";

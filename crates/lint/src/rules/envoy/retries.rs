@@ -5,14 +5,14 @@
 
 use idempotency::config::{Config, Mode, Rule};
 use idempotency_manifest::{Filter, Manifest, Span};
-
-use crate::codes::Code;
-use crate::model::envoy::{
+use idempotency_model::envoy::{
     Cluster, ConnectionManager, GuardGap, GuardNeed, HttpFilter, RefusedStreams, RetryControl,
     RetryHeaderKind, RetryPolicy, RouteAction, RouteLevel, RouteRetries, SAFE_RETRIES,
 };
-use crate::paths::overlap::{Overlap, RuleSet};
-use crate::paths::route_table::VisitedRoute;
+use idempotency_model::paths::overlap::{Overlap, RuleSet};
+use idempotency_model::paths::route_table::VisitedRoute;
+
+use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::resending::MIRRORED;
 
@@ -351,9 +351,7 @@ impl<'a> RetryCheck<'a> {
                 }
                 RetryHeaderKind::PerTryTimeout => warn_of_per_try_timeout(header.name, at, report),
                 RetryHeaderKind::Hedging => {
-                    unguarded
-                        .overlap
-                        .report(report, Code::Hedging, at, HEDGED, NO_HEADER)
+                    report.add_if_covered(unguarded.overlap, Code::Hedging, at, HEDGED, NO_HEADER)
                 }
                 RetryHeaderKind::MaxRetries => {}
             }
@@ -405,8 +403,8 @@ impl Unguarded<'_> {
             );
         }
 
-        self.overlap.report(
-            report,
+        report.add_if_covered(
+            self.overlap,
             Code::RouteRetries,
             (self.path, span),
             message,
@@ -455,8 +453,8 @@ fn check_hedging_and_mirrors(
         && hedge.sends_copies()
     {
         let advice = "take hedge_policy out of covered routes";
-        unguarded.overlap.report(
-            report,
+        report.add_if_covered(
+            unguarded.overlap,
             Code::Hedging,
             (unguarded.path, hedge.span()),
             HEDGED,

@@ -7,13 +7,13 @@ use std::collections::{BTreeSet, HashMap};
 
 use idempotency::config::{Config, PathMatcher, Rule};
 use idempotency_manifest::Manifest;
+use idempotency_model::envoy::path_rewrite::PathRewrite;
+use idempotency_model::envoy::{Cluster, ConnectionManager, Route};
+use idempotency_model::paths::path_set::PathSet;
+use idempotency_model::paths::route_index::{RouteIndex, matched_path, takes};
+use idempotency_model::paths::route_table::{self, VisitedRoute};
 
 use crate::codes::Code;
-use crate::model::envoy::path_rewrite::PathRewrite;
-use crate::model::envoy::{Cluster, ConnectionManager, Route};
-use crate::paths::path_set::PathSet;
-use crate::paths::route_index::{RouteIndex, matched_path, takes};
-use crate::paths::route_table::{self, VisitedRoute};
 use crate::report::Report;
 
 /// Warns of each such route to one of the `protected` clusters.

@@ -2,15 +2,15 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::{Chain, Filter, Manifest, Placed};
+use idempotency_model::envoy::{Cluster, ConnectionManager, HttpFilter, Route, RouteTable};
+use idempotency_model::istio::PatchContent;
+use idempotency_model::paths::overlap::{Overlap, RuleSet};
+use idempotency_model::paths::route_table::{self, VisitedRoute};
 
 use super::retries::RetryCheck;
 use crate::codes::Code;
-use crate::model::envoy::{Cluster, ConnectionManager, HttpFilter, Route, RouteTable};
-use crate::model::istio::PatchContent;
-use crate::paths::overlap::{Overlap, RuleSet};
-use crate::paths::route_table::{self, VisitedRoute};
 use crate::report::Report;
-use crate::rules::detour::Detour;
+use crate::rules::listener_pair::ListenerPair;
 
 /// Checks the route table of the filter's chain. If the files don't show it, checks every table and
 /// patch that belongs to no other chain.
@@ -53,18 +53,18 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 
 /// Checks a table of the execution listener.
 pub fn check_execution_table(
-    detour: &Detour<'_>,
+    pair: &ListenerPair<'_>,
     filter: &Filter,
     table: &Placed,
     report: &mut Report,
 ) {
-    let Detour {
+    let ListenerPair {
         manifest,
         config,
         ref rules,
         execution,
         ..
-    } = *detour;
+    } = *pair;
     let check = Check {
         manifest,
         config,
@@ -75,7 +75,7 @@ pub fn check_execution_table(
     check.retries.check_manager(report);
 
     let mut found = Report::default();
-    detour.walk_execution(table, |visited| {
+    pair.walk_execution(table, |visited| {
         check.check_route(
             visited,
             &format!("{}{}", table.path, visited.path),

@@ -5,13 +5,13 @@ use std::cell::LazyCell;
 use envoy_config::blocks::Uncovered;
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Manifest};
+use idempotency_model::envoy::{ConnectionManager, HttpFilter, Matcher, RouteAction};
+use idempotency_model::meaning::{Change, Effects};
+use idempotency_model::paths::overlap::{Overlap, RuleSet};
+use idempotency_model::paths::route_table::{self, VisitedRoute};
 
 use super::matcher::{may_skip_rule, skips_paths};
 use crate::codes::Code;
-use crate::meaning::{Change, Effects};
-use crate::model::envoy::{ConnectionManager, HttpFilter, Matcher, RouteAction};
-use crate::paths::overlap::{Overlap, RuleSet};
-use crate::paths::route_table::{self, VisitedRoute};
 use crate::report::Report;
 
 const GENERATE: &str = "print the matcher again with `idempotency envoy-snippet`";

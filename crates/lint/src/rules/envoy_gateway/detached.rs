@@ -2,14 +2,14 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::Node;
-
-use crate::codes::Code;
-use crate::model::execution::ExecutionTarget;
-use crate::model::gateway::{
+use idempotency_model::execution::ExecutionTarget;
+use idempotency_model::gateway::{
     Attachment, BackendTrafficPolicy, ClientTrafficPolicy, HttpRoute, ProxySettings, SecurityPolicy,
 };
-use crate::model::kubernetes::Index;
-use crate::paths::overlap::{Overlap, RuleSet};
+use idempotency_model::kubernetes::Index;
+use idempotency_model::paths::overlap::{Overlap, RuleSet};
+
+use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::mesh::detached::{INLINE, check_resource};
 use crate::rules::mesh::matches::{http_rule_may_take, target_overlap};

@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 
 use idempotency::config::Config;
 use idempotency_manifest::Filter;
+use idempotency_model::gateway::{Attachment, EnvoyProxy, Gate, Merging, ProxySettings};
+use idempotency_model::kubernetes::{Index, Location};
 
 use crate::codes::Code;
-use crate::model::gateway::{Attachment, EnvoyProxy, Gate, Merging, ProxySettings};
-use crate::model::kubernetes::{Index, Location};
 use crate::report::Report;
 use crate::rules::mesh::severity::error_unless;
 

@@ -2,9 +2,9 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::Filter;
+use idempotency_model::gateway::{Attachment, Gate, Level, SecurityPolicy};
+use idempotency_model::kubernetes::Index;
 
-use crate::model::gateway::{Attachment, Gate, Level, SecurityPolicy};
-use crate::model::kubernetes::Index;
 use crate::report::Report;
 use crate::rules::mesh::jwt::{CODE, REFUSED, metadata_key_locations};
 use crate::rules::mesh::severity::error_unless;

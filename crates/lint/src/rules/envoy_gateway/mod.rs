@@ -17,13 +17,13 @@ mod unread;
 
 use idempotency::config::Config;
 use idempotency_manifest::Filter;
+use idempotency_model::gateway::{Attachment, EnvoyExtensionPolicy, ProxySettings};
+use idempotency_model::kubernetes::Index;
+use idempotency_model::reach::Reach;
 
 use super::envoy::hidden_metrics;
 use super::grpc;
 use super::mesh::{drain, hosts, routes};
-use crate::model::gateway::{Attachment, EnvoyExtensionPolicy, ProxySettings};
-use crate::model::kubernetes::Index;
-use crate::model::reach::Reach;
 use crate::report::Report;
 
 pub use self::patch_names::check as check_patch_names;

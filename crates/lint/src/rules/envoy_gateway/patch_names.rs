@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use idempotency_manifest::Manifest;
+use idempotency_model::gateway::{EnvoyExtensionPolicy, EnvoyPatchPolicy, GatewayClass, JsonPatch};
+use idempotency_model::kubernetes::{Kind, resources};
 
 use crate::codes::Code;
-use crate::model::gateway::{EnvoyExtensionPolicy, EnvoyPatchPolicy, GatewayClass, JsonPatch};
-use crate::model::kubernetes::{Kind, resources};
 use crate::report::Report;
 
 pub fn check(manifest: &Manifest, report: &mut Report) {

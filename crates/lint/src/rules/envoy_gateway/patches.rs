@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::codes::Code;
-use crate::model::envoy::{BUFFER, WINDOW};
-use crate::model::gateway::{
+use idempotency_model::envoy::{BUFFER, WINDOW};
+use idempotency_model::gateway::{
     Attachment, ClientTrafficPolicy, EnvoyPatchPolicy, Gateway, GatewayClass, Listener, Merging,
 };
-use crate::model::kubernetes::{Index, Kind};
+use idempotency_model::kubernetes::{Index, Kind};
+
+use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::mesh::severity::error_unless;
 

@@ -2,13 +2,13 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::Filter;
-
-use crate::codes::Code;
-use crate::model::gateway::{
+use idempotency_model::gateway::{
     Attachment, EnvoyExtensionPolicy, ExtensionList, Level, Neighbour, Target,
 };
-use crate::model::kubernetes::Index;
-use crate::paths::overlap::{Overlap, RuleSet};
+use idempotency_model::kubernetes::Index;
+use idempotency_model::paths::overlap::{Overlap, RuleSet};
+
+use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::mesh::matches::target_overlap;
 use crate::rules::mesh::severity::error_unless;

@@ -2,9 +2,9 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::Filter;
+use idempotency_model::gateway::{Attachment, EnvoyProxy, ProxySettings};
+use idempotency_model::kubernetes::Index;
 
-use crate::model::gateway::{Attachment, EnvoyProxy, ProxySettings};
-use crate::model::kubernetes::Index;
 use crate::report::Report;
 use crate::rules::mesh::replicas::{self, SeveralPods};
 

@@ -1,8 +1,9 @@
 //! Names what may matter in Envoy Gateway's resources, and no check reads.
 
-use crate::model::gateway::known_fields::ENVOY_GATEWAY;
-use crate::model::gateway::{EnvoyExtensionPolicy, EnvoyPatchPolicy, EnvoyProxy};
-use crate::model::kubernetes::{Index, Kind};
+use idempotency_model::gateway::known_fields::ENVOY_GATEWAY;
+use idempotency_model::gateway::{EnvoyExtensionPolicy, EnvoyPatchPolicy, EnvoyProxy};
+use idempotency_model::kubernetes::{Index, Kind};
+
 use crate::report::Report;
 use crate::rules::mesh::unread::{list_foreign_api, list_unchecked, list_unchecked_settings};
 

@@ -1,24 +1,24 @@
 //! Reports what a detached request needs from the listener for clients, and the execution listener lacks.
 
 use idempotency_manifest::Span;
+use idempotency_model::envoy::{ConnectionManager, HttpFilter, RouteTable};
+use idempotency_model::meaning::{Difference, RouteChecker, Routing, Verdict};
 
 use crate::codes::Code;
-use crate::meaning::{Difference, RouteChecker, Routing, Verdict};
-use crate::model::envoy::{ConnectionManager, HttpFilter, RouteTable};
 use crate::report::Report;
-use crate::rules::detour::Detour;
+use crate::rules::listener_pair::ListenerPair;
 
 const INLINE: &str = "give the rule \"execution\": \"inline\"";
 const GENERATE: &str = "generate the file again with `idempotency envoy-snippet --into`";
 
-pub fn check(detour: &Detour<'_>, report: &mut Report) {
-    check_forwarding(detour, report);
-    check_context_headers(detour, report);
+pub fn check(pair: &ListenerPair<'_>, report: &mut Report) {
+    check_forwarding(pair, report);
+    check_context_headers(pair, report);
 
-    let vouched = detour.execution.vouched_names();
-    for difference in differences(detour) {
+    let vouched = pair.execution.vouched_names();
+    for difference in differences(pair) {
         // A mesh's resources show neither its filters nor its clusters, so all would be unknown.
-        let is_hidden_by_mesh = detour.main.is_none() && !difference.is_lost();
+        let is_hidden_by_mesh = pair.main.is_none() && !difference.is_lost();
 
         if !is_hidden_by_mesh && !difference.is_vouched_for(&vouched) {
             add(&difference, report);
@@ -26,16 +26,16 @@ pub fn check(detour: &Detour<'_>, report: &mut Report) {
     }
 }
 
-fn differences(detour: &Detour<'_>) -> Vec<Difference> {
-    let hop = detour.hop();
+fn differences(pair: &ListenerPair<'_>) -> Vec<Difference> {
+    let hop = pair.hop();
     let mut found = Vec::new();
 
     match hop.routing {
         Routing::Pinned { .. } => {
             let mut has_detached_route = false;
-            for table in detour.main_tables() {
+            for table in pair.main_tables() {
                 let checker = RouteChecker::new(&hop, &table);
-                detour.walk_pinned(&table, |visited| {
+                pair.walk_pinned(&table, |visited| {
                     has_detached_route = true;
                     found.extend(checker.differences(visited));
                 });
@@ -46,16 +46,16 @@ fn differences(detour: &Detour<'_>) -> Vec<Difference> {
             }
         }
         Routing::Repeated => {
-            if detour.tables.is_empty() {
-                found.extend(Difference::of_route_source(detour.execution));
+            if pair.tables.is_empty() {
+                found.extend(Difference::of_route_source(pair.execution));
             }
 
-            for table in &detour.tables {
+            for table in &pair.tables {
                 let routes = RouteTable::from(&table.node);
                 found.extend(Difference::of_internal_only_headers(routes, &table.path));
 
                 let checker = RouteChecker::new(&hop, table);
-                detour.walk(table, |visited| found.extend(checker.differences(visited)));
+                pair.walk(table, |visited| found.extend(checker.differences(visited)));
             }
         }
     }
@@ -102,11 +102,11 @@ fn add(difference: &Difference, report: &mut Report) {
 }
 
 /// Reports settings of the execution listener that change the forwarding headers.
-fn check_forwarding(detour: &Detour<'_>, report: &mut Report) {
-    let execution = detour.execution;
+fn check_forwarding(pair: &ListenerPair<'_>, report: &mut Report) {
+    let execution = pair.execution;
 
     let forwarding = execution.client_certificate_details();
-    let has_certificates = detour
+    let has_certificates = pair
         .main
         .is_some_and(|(main, _)| main.client_certificate_details().value != "SANITIZE");
     if has_certificates && forwarding.value != "ALWAYS_FORWARD_ONLY" {
@@ -130,8 +130,8 @@ fn check_forwarding(detour: &Detour<'_>, report: &mut Report) {
 }
 
 /// Reports an execution listener that trusts the headers of the context, where a client could set them.
-fn check_context_headers(detour: &Detour<'_>, report: &mut Report) {
-    let execution = detour.execution;
+fn check_context_headers(pair: &ListenerPair<'_>, report: &mut Report) {
+    let execution = pair.execution;
     let mut add_error =
         |at: (&str, Span), message: &str| report.error(Code::ExecuteContext, at, message, GENERATE);
 
@@ -143,12 +143,12 @@ fn check_context_headers(detour: &Detour<'_>, report: &mut Report) {
         return;
     }
 
-    let context_filters = find_context_filters(detour);
+    let context_filters = find_context_filters(pair);
     let message = "idempotency_context doesn't run right in front of the filter for each of its requests, so a detached \
                    request may take another route, or a client may choose its route and its address";
 
-    for table in detour.main_tables() {
-        detour.walk_pinned(&table, |visited| {
+    for table in pair.main_tables() {
+        pair.walk_pinned(&table, |visited| {
             let applies = |filter: &HttpFilter<'_>| {
                 filter.is_enabled(&visited.levels)
                     && filter.route_setting(&visited.levels).is_none()
@@ -166,10 +166,10 @@ fn check_context_headers(detour: &Detour<'_>, report: &mut Report) {
 
 /// Finds the filter that passes on the context. Its gate makes Envoy choose the route, or else a
 /// header mutation before it. A filter of the user behind them could change the route again.
-fn find_context_filters<'m>(detour: &Detour<'m>) -> Option<Vec<HttpFilter<'m>>> {
-    let (main, position) = detour.main?;
+fn find_context_filters<'m>(pair: &ListenerPair<'m>) -> Option<Vec<HttpFilter<'m>>> {
+    let (main, position) = pair.main?;
     let own_entry = *main.http_filters().get(position)?;
-    let mut backwards = detour.earlier_filters().into_iter().rev();
+    let mut backwards = pair.earlier_filters().into_iter().rev();
 
     let context = backwards
         .find(|filter| filter.passes_context() || filter.may_reroute() && !filter.is_generated())

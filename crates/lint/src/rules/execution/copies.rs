@@ -2,17 +2,17 @@
 
 use envoy_config::blocks::Pinning;
 use idempotency_manifest::Placed;
+use idempotency_model::envoy::{HttpFilter, Levels, Route};
 use serde_json::{Value, json};
 
 use super::routes_and_filters::route_effect;
 use super::stale::{self, ADVICE, Originals};
 use crate::codes::Code;
-use crate::model::envoy::{HttpFilter, Levels, Route};
 use crate::report::Report;
-use crate::rules::detour::Detour;
+use crate::rules::listener_pair::ListenerPair;
 
-pub fn check(detour: &Detour<'_>, report: &mut Report) {
-    let Some(table) = detour.execution.pinned_routes() else {
+pub fn check(pair: &ListenerPair<'_>, report: &mut Report) {
+    let Some(table) = pair.execution.pinned_routes() else {
         return;
     };
 
@@ -21,26 +21,26 @@ pub fn check(detour: &Detour<'_>, report: &mut Report) {
             let message = "this route of the execution listener takes requests that the listener for clients gave another route";
             report.error(
                 Code::ExecuteRoutes,
-                (detour.execution.path(), route.span()),
+                (pair.execution.path(), route.span()),
                 message,
                 ADVICE,
             );
         }
     }
 
-    for main_table in detour.main_tables() {
-        check_originals(detour, &main_table, report);
+    for main_table in pair.main_tables() {
+        check_originals(pair, &main_table, report);
     }
-    stale::check_manager(detour, report);
+    stale::check_manager(pair, report);
 }
 
 /// Compares each detached route in a table of the listener for clients with its copies.
-fn check_originals(detour: &Detour<'_>, table: &Placed, report: &mut Report) {
-    let later_filters = detour.later_filters();
-    let originals = Originals::new(detour, table);
+fn check_originals(pair: &ListenerPair<'_>, table: &Placed, report: &mut Report) {
+    let later_filters = pair.later_filters();
+    let originals = Originals::new(pair, table);
 
-    detour.walk_pinned(table, |visited| {
-        let copies = detour.copies_of(visited.route());
+    pair.walk_pinned(table, |visited| {
+        let copies = pair.copies_of(visited.route());
         let copied: Vec<Value> = copies
             .iter()
             .flat_map(|copy| effects(&copy.levels, &later_filters))

@@ -5,16 +5,16 @@
 
 use idempotency::config::{Config, Mode};
 use idempotency_manifest::{Filter, Host, Manifest, Placed, Span};
-
-use crate::codes::Code;
-use crate::model::envoy::{
+use idempotency_model::envoy::{
     Cluster, ConnectionManager, Destination, Field, HttpFilter, Route, RouteAction, RouteTable,
 };
-use crate::model::gateway::HttpRoute;
-use crate::model::istio::{PatchContent, VirtualService};
-use crate::model::kubernetes::{Kind as _, Resource};
-use crate::paths::overlap::{Overlap, RuleSet};
-use crate::paths::route_table;
+use idempotency_model::gateway::HttpRoute;
+use idempotency_model::istio::{PatchContent, VirtualService};
+use idempotency_model::kubernetes::{Kind as _, Resource};
+use idempotency_model::paths::overlap::{Overlap, RuleSet};
+use idempotency_model::paths::route_table;
+
+use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::envoy::reroute::{self, Rerouting};
 use crate::rules::mesh::matches::{http_rule_may_take, istio_route_may_take};
@@ -247,8 +247,7 @@ impl Check<'_> {
     /// caller.
     fn check_cluster(&mut self, name: &str, cluster: Cluster<'_>) {
         if let Some((choice, span)) = cluster.host_choice() {
-            self.overlap.report(
-                self.report,
+            self.report.add_if_covered(&self.overlap,
                 Code::DirectTarget,
                 (cluster.path(), span),
                 format!("{name} takes its host from the request ({choice}): a direct execution fails, or goes where the client says"),
@@ -259,8 +258,7 @@ impl Check<'_> {
         self.report_skipped(cluster.subsets(), cluster.path());
 
         if let Some(span) = cluster.proxy_protocol() {
-            self.overlap.report(
-                self.report,
+            self.report.add_if_covered(&self.overlap,
                 Code::DirectCaller,
                 (cluster.path(), span),
                 format!("{name} sends the PROXY protocol, and a direct execution has no client's connection: the service is not told the caller's address"),
@@ -269,8 +267,7 @@ impl Check<'_> {
         }
 
         if !removes_internal_header(cluster) {
-            self.overlap.report(
-                self.report,
+            self.report.add_if_covered(&self.overlap,
                 Code::DirectCaller,
                 (cluster.path(), cluster.span()),
                 format!("Envoy adds x-envoy-internal: true to a direct execution, so the service of {name} takes every client for an internal one"),
@@ -281,8 +278,8 @@ impl Check<'_> {
 
     fn report_cluster_choices(&mut self, choices: Vec<(&str, Span)>, path: &str) {
         for (name, span) in choices {
-            self.overlap.report(
-                self.report,
+            self.report.add_if_covered(
+                &self.overlap,
                 Code::DirectTarget,
                 (path, span),
                 format!("with {name}, a client can choose the cluster of a direct execution"),
@@ -295,8 +292,8 @@ impl Check<'_> {
     /// between an error and a warning.
     fn report_skipped(&mut self, settings: Vec<(&str, Span)>, path: &str) {
         for (name, span) in settings {
-            self.overlap.report(
-                self.report,
+            self.report.add_if_covered(
+                &self.overlap,
                 Code::DirectSkips,
                 (path, span),
                 format!("a direct execution skips {name}"),

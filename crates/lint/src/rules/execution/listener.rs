@@ -7,14 +7,14 @@ use envoy_config::client_limit;
 use idempotency::config::{Config, InFlight, Rule};
 use idempotency::http::retry_guard;
 use idempotency_manifest::{Filter, Host, Manifest, Placed};
+use idempotency_model::envoy::{Cluster, ConnectionManager, Field, HttpFilter, Listener};
+use idempotency_model::execution::ExecutionTarget;
 
 use super::{context, copies, routes_and_filters};
 use crate::codes::Code;
-use crate::model::envoy::{Cluster, ConnectionManager, Field, HttpFilter, Listener};
-use crate::model::execution::ExecutionTarget;
 use crate::report::Report;
-use crate::rules::detour::Detour;
 use crate::rules::envoy::routes;
+use crate::rules::listener_pair::ListenerPair;
 use crate::rules::redis::link;
 use crate::spelling::did_you_mean;
 
@@ -79,11 +79,11 @@ fn check_target(
     }
 
     // One configuration may serve several chains, each with an execution listener for its routes.
-    let detour = Detour::new(manifest, filter, config, manager, target.conditions);
-    if detour.main.is_some_and(|(main, _)| target.excludes(main)) {
+    let pair = ListenerPair::new(manifest, filter, config, manager, target.conditions);
+    if pair.main.is_some_and(|(main, _)| target.excludes(main)) {
         return;
     }
-    check_tables(&detour, filter, report);
+    check_tables(&pair, filter, report);
 
     let longest = config
         .rules_through_listener()
@@ -97,16 +97,16 @@ fn check_target(
         "Envoy then cancels the execution",
         report,
     );
-    routes_and_filters::check(&detour, report);
-    copies::check(&detour, report);
-    context::check(&detour, report);
+    routes_and_filters::check(&pair, report);
+    copies::check(&pair, report);
+    context::check(&pair, report);
 }
 
 /// Checks each route table of the execution listener.
-fn check_tables(detour: &Detour<'_>, filter: &Filter, report: &mut Report) {
-    for table in &detour.tables {
-        check_route_timeouts(table, detour, report);
-        routes::check_execution_table(detour, filter, table, report);
+fn check_tables(pair: &ListenerPair<'_>, filter: &Filter, report: &mut Report) {
+    for table in &pair.tables {
+        check_route_timeouts(table, pair, report);
+        routes::check_execution_table(pair, filter, table, report);
     }
 }
 
@@ -163,15 +163,15 @@ fn find_listener_or_report<'a>(
 
 /// Reports the routes of the execution listener whose timeout is not below `execute_timeout`. The
 /// route must time out first, or the outcome of the execution is unknown.
-fn check_route_timeouts(table: &Placed, detour: &Detour<'_>, report: &mut Report) {
-    let Detour { config, rules, .. } = detour;
+fn check_route_timeouts(table: &Placed, pair: &ListenerPair<'_>, report: &mut Report) {
+    let ListenerPair { config, rules, .. } = pair;
     let seconds = |rule: &Rule| rule.execute_timeout().unwrap_or_default().as_secs_f64();
     let shortest = config
         .rules_through_listener()
         .map(seconds)
         .fold(f64::INFINITY, f64::min);
 
-    detour.walk_execution(table, |visited| {
+    pair.walk_execution(table, |visited| {
         let Some(action) = visited.route().action() else {
             return;
         };
@@ -186,7 +186,7 @@ fn check_route_timeouts(table: &Placed, detour: &Detour<'_>, report: &mut Report
         // An execution listener in a mesh may copy Istio's routes, which have no timeout and serve
         // all rules. That is not reported.
         let is_copied_from_istio =
-            timeout == 0.0 && detour.main.is_none() && !detour.conditions.is_empty();
+            timeout == 0.0 && pair.main.is_none() && !pair.conditions.is_empty();
         if !outlasts(shortest) || is_copied_from_istio {
             return;
         }
@@ -196,8 +196,7 @@ fn check_route_timeouts(table: &Placed, detour: &Detour<'_>, report: &mut Report
             || format!("{shortest} s"),
             |rule| format!("{} s of rule {}", seconds(rule), rule.name),
         );
-        overlap.report(
-            report,
+        report.add_if_covered(&overlap,
             Code::ExecuteTimeout,
             (&table.path, span),
             format!(

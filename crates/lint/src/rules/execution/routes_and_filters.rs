@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use idempotency::config::camel_case;
 use idempotency_manifest::{Node, Placed, Span};
+use idempotency_model::envoy::{ConnectionManager, HttpFilter, Levels, RouteTable};
+use idempotency_model::paths::overlap::Overlap;
+use idempotency_model::paths::trie::Hosts;
 use serde_json::{Map, Value, json};
 
 use crate::codes::Code;
-use crate::model::envoy::{ConnectionManager, HttpFilter, Levels, RouteTable};
-use crate::paths::overlap::Overlap;
-use crate::paths::trie::Hosts;
 use crate::report::Report;
-use crate::rules::detour::Detour;
+use crate::rules::listener_pair::ListenerPair;
 
 /// Settings that decide neither who the caller is nor what they reach, and the lists that are compared by their items.
 const UNCOMPARED: [&str; 21] = [
@@ -41,24 +41,24 @@ const ADVICE: &str = "give each listener an execution listener with its own rout
 
 /// Reports the filters that the execution listener lacks, and the first route in which it differs
 /// from the clients' listener.
-pub fn check(detour: &Detour<'_>, report: &mut Report) {
-    let Some((main, _)) = detour.main else { return };
-    check_filters(detour, main, report);
+pub fn check(pair: &ListenerPair<'_>, report: &mut Report) {
+    let Some((main, _)) = pair.main else { return };
+    check_filters(pair, main, report);
 
     // `copies` compares those.
-    if detour.execution.pinned_routes().is_some() {
+    if pair.execution.pinned_routes().is_some() {
         return;
     }
 
-    let main_table = main.routes(detour.manifest);
-    let execution_table = detour.execution.routes(detour.manifest);
+    let main_table = main.routes(pair.manifest);
+    let execution_table = pair.execution.routes(pair.manifest);
     let (Some(main_table), Some(execution_table)) = (main_table, execution_table) else {
-        check_route_source(detour, main, report);
+        check_route_source(pair, main, report);
         return;
     };
 
-    let main_routes = routes_by_host(detour, &main_table);
-    let execution_routes = routes_by_host(detour, &execution_table);
+    let main_routes = routes_by_host(pair, &main_table);
+    let execution_routes = routes_by_host(pair, &execution_table);
     let at = if let Some(span) = first_unmatched(&main_routes, &execution_routes) {
         (main_table.path.as_str(), span)
     } else if let Some(span) = first_unmatched(&execution_routes, &main_routes) {
@@ -85,19 +85,19 @@ pub fn check(detour: &Detour<'_>, report: &mut Report) {
 
 /// Reports that the two listeners get their routes from different sources. That is all that can be
 /// compared if the files lack one of the tables.
-fn check_route_source(detour: &Detour<'_>, main: ConnectionManager<'_>, report: &mut Report) {
-    if main.is_bare_list() || main.has_route_source_of(detour.execution) {
+fn check_route_source(pair: &ListenerPair<'_>, main: ConnectionManager<'_>, report: &mut Report) {
+    if main.is_bare_list() || main.has_route_source_of(pair.execution) {
         return;
     }
 
-    let overlap = if detour.manifest.is_closed {
+    let overlap = if pair.manifest.is_closed {
         Overlap::Yes
     } else {
         Overlap::Maybe("the files don't have both tables".to_owned())
     };
     let at = (main.path(), main.route_source_span());
     let message = "the execution listener has its routes from elsewhere, so a detached request may reach what this listener denies";
-    overlap.report(report, Code::ExecuteRoutes, at, message, ADVICE);
+    report.add_if_covered(&overlap, Code::ExecuteRoutes, at, message, ADVICE);
 }
 
 /// The first of `routes` that `counterparts` lacks at the same position of the same host.
@@ -118,10 +118,10 @@ fn first_unmatched(routes: &RoutesByHost, counterparts: &RoutesByHost) -> Option
 
 /// Reports each filter behind the idempotency filter that the execution listener doesn't have with
 /// the same settings.
-fn check_filters(detour: &Detour<'_>, main: ConnectionManager<'_>, report: &mut Report) {
-    let execution_filters = detour.execution.http_filters();
+fn check_filters(pair: &ListenerPair<'_>, main: ConnectionManager<'_>, report: &mut Report) {
+    let execution_filters = pair.execution.http_filters();
 
-    for later in detour.later_filters() {
+    for later in pair.later_filters() {
         let is_plain_router = later.is_router() && later.upstream_filters_of_user().is_empty();
 
         if !is_plain_router
@@ -178,17 +178,17 @@ impl ComparedRoute {
 }
 
 /// Collects the routes that detached requests may take, in a form that can be compared.
-fn routes_by_host(detour: &Detour<'_>, table: &Placed) -> RoutesByHost {
-    let methods: BTreeSet<&str> = detour
+fn routes_by_host(pair: &ListenerPair<'_>, table: &Placed) -> RoutesByHost {
+    let methods: BTreeSet<&str> = pair
         .config
         .rules_through_listener()
         .flat_map(|rule| &rule.matcher.methods)
         .map(String::as_str)
         .collect();
-    let filters = detour.later_filters();
+    let filters = pair.later_filters();
 
     let mut by_host = RoutesByHost::new();
-    detour.walk(table, |visited| {
+    pair.walk(table, |visited| {
         let route = visited.route();
         let condition = route.condition();
         let taken: Vec<&&str> = methods
@@ -207,7 +207,7 @@ fn routes_by_host(detour: &Detour<'_>, table: &Placed) -> RoutesByHost {
         push_route(by_host.entry(domains).or_default(), compared_route);
     });
 
-    add_hosts_without_routes(detour, table, &mut by_host);
+    add_hosts_without_routes(pair, table, &mut by_host);
     by_host
 }
 
@@ -226,10 +226,10 @@ fn push_route(routes: &mut Vec<ComparedRoute>, route: ComparedRoute) {
 
 /// Adds a placeholder for each host of the rules that has no route for detached requests. Such a
 /// host answers them with 404, while the other table may pass them to a different host.
-fn add_hosts_without_routes(detour: &Detour<'_>, table: &Placed, by_host: &mut RoutesByHost) {
+fn add_hosts_without_routes(pair: &ListenerPair<'_>, table: &Placed, by_host: &mut RoutesByHost) {
     for host in RouteTable::from(&table.node).virtual_hosts() {
         let hosts = Hosts::new(host.domains());
-        let mut rules = detour.config.rules_through_listener();
+        let mut rules = pair.config.rules_through_listener();
         if rules.any(|rule| Hosts::from_rule(&rule.matcher.hosts).overlap(&hosts)) {
             let placeholder = ComparedRoute {
                 condition: Value::Null,

@@ -6,17 +6,17 @@ use std::collections::HashMap;
 use envoy_config::blocks::Pinning;
 use idempotency::http::retry_guard;
 use idempotency_manifest::{Node, Placed};
+use idempotency_model::envoy::{
+    ConnectionManager, HttpFilter, Levels, Route, RouteTable, SAFE_RETRIES, VirtualHost,
+    safe_part_of,
+};
+use idempotency_model::paths::route_table::VisitedRoute;
 use serde_json::{Value, json};
 
 use super::routes_and_filters::has_same_config;
 use crate::codes::Code;
-use crate::model::envoy::{
-    ConnectionManager, HttpFilter, Levels, Route, RouteTable, SAFE_RETRIES, VirtualHost,
-    safe_part_of,
-};
-use crate::paths::route_table::VisitedRoute;
 use crate::report::Report;
-use crate::rules::detour::{Detour, RouteCopy};
+use crate::rules::listener_pair::{ListenerPair, RouteCopy};
 
 pub(super) const ADVICE: &str = "change the file without the filter, and generate this one again with `idempotency envoy-snippet --into`";
 
@@ -30,7 +30,7 @@ pub struct Originals<'m> {
 }
 
 impl<'m> Originals<'m> {
-    pub fn new(detour: &Detour<'m>, table: &'m Placed) -> Self {
+    pub fn new(pair: &ListenerPair<'m>, table: &'m Placed) -> Self {
         let mut last_routes = HashMap::new();
         let hosts = RouteTable::from(&table.node).hosts_with_paths();
         for (host_index, (_, host)) in hosts.enumerate() {
@@ -40,9 +40,9 @@ impl<'m> Originals<'m> {
         }
 
         Self {
-            main: detour.main.map(|(main, _)| main),
+            main: pair.main.map(|(main, _)| main),
             table_path: &table.path,
-            upstream_filters: detour
+            upstream_filters: pair
                 .later_filters()
                 .into_iter()
                 .flat_map(HttpFilter::upstream_filters_of_user)
@@ -177,9 +177,9 @@ fn retry_policy(levels: &Levels<'_>) -> Node {
 
 /// Compares the settings and the filters that a pinned execution listener has from its manager for
 /// clients.
-pub fn check_manager(detour: &Detour<'_>, report: &mut Report) {
-    let Some((main, _)) = detour.main else { return };
-    let has_copies = detour
+pub fn check_manager(pair: &ListenerPair<'_>, report: &mut Report) {
+    let Some((main, _)) = pair.main else { return };
+    let has_copies = pair
         .execution
         .pinned_routes()
         .is_some_and(|table| table.has_routes());
@@ -187,7 +187,7 @@ pub fn check_manager(detour: &Detour<'_>, report: &mut Report) {
         return;
     }
 
-    if let Some(name) = stale_manager_setting(detour, main) {
+    if let Some(name) = stale_manager_setting(pair, main) {
         let message = format!(
             "the execution listener differs from this one in {name}, and a detached request gets that of the execution listener"
         );
@@ -196,11 +196,14 @@ pub fn check_manager(detour: &Detour<'_>, report: &mut Report) {
     }
 }
 
-fn stale_manager_setting(detour: &Detour<'_>, main: ConnectionManager<'_>) -> Option<&'static str> {
+fn stale_manager_setting(
+    pair: &ListenerPair<'_>,
+    main: ConnectionManager<'_>,
+) -> Option<&'static str> {
     const SCHEME: &str = "scheme_header_transformation";
     const SERVER: &str = "server_header_transformation";
     const NAME: &str = "server_name";
-    let execution = detour.execution;
+    let execution = pair.execution;
 
     if field(main.node(), SCHEME) != field(execution.node(), SCHEME) {
         return Some(SCHEME);
@@ -219,7 +222,7 @@ fn stale_manager_setting(detour: &Detour<'_>, main: ConnectionManager<'_>) -> Op
         return Some("access_log");
     }
 
-    let later_filters = detour.later_filters();
+    let later_filters = pair.later_filters();
     let copied_filters = execution.http_filters();
     if router_settings(&later_filters) != router_settings(&copied_filters) {
         return Some("the router's settings");

@@ -2,11 +2,11 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::Manifest;
+use idempotency_model::envoy::{ConnectionManager, HttpFilter, contains_grpc_lua};
+use idempotency_model::paths::overlap::{Overlap, RuleSet};
+use idempotency_model::paths::route_table;
 
 use super::lua::{self, Fault, RulePredicate};
-use crate::model::envoy::{ConnectionManager, HttpFilter, contains_grpc_lua};
-use crate::paths::overlap::{Overlap, RuleSet};
-use crate::paths::route_table;
 use crate::rules::envoy::matcher;
 
 /// Finds why calls of `rules` don't pass the Lua filter right behind the idempotency filter, which

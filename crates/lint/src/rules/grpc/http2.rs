@@ -2,12 +2,12 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::Manifest;
+use idempotency_model::envoy::{Cluster, ConnectionManager};
+use idempotency_model::execution::ExecutionTarget;
+use idempotency_model::paths::overlap::{Overlap, RuleSet};
+use idempotency_model::paths::route_table;
 
 use crate::codes::Code;
-use crate::model::envoy::{Cluster, ConnectionManager};
-use crate::model::execution::ExecutionTarget;
-use crate::paths::overlap::{Overlap, RuleSet};
-use crate::paths::route_table;
 use crate::report::Report;
 
 const CODE: Code = Code::GrpcHttp2;
@@ -110,8 +110,8 @@ fn report_http1(cluster: Cluster<'_>, overlap: &Overlap, report: &mut Report) {
         "{} speaks HTTP/1.1, so the gRPC calls that go there fail",
         cluster.name()
     );
-    overlap.report(
-        report,
+    report.add_if_covered(
+        overlap,
         CODE,
         (cluster.path(), cluster.protocol_span()),
         message,

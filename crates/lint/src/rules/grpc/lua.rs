@@ -3,9 +3,9 @@
 use idempotency::config::{Config, Mode, Rule};
 use idempotency::http::header_names::NEEDS_BODY;
 use idempotency_manifest::{Filter, Span};
+use idempotency_model::envoy::{MatchInput, Matcher, Predicate, PredicateKind};
 
 use crate::codes::Code;
-use crate::model::envoy::{MatchInput, Matcher, Predicate, PredicateKind};
 use crate::report::Report;
 
 /// Selects the rules that a search is about.

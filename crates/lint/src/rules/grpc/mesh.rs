@@ -4,12 +4,12 @@ use std::cmp::Ordering;
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Host, Manifest};
+use idempotency_model::envoy::contains_grpc_lua;
+use idempotency_model::gateway::{EnvoyExtensionPolicy, ExtensionList, ProxySettings};
+use idempotency_model::istio::{ConfigPatch, EnvoyFilter, Extension, Operation, TrafficExtension};
+use idempotency_model::kubernetes::{Resource, resources};
 
 use super::lua::{self, Fault};
-use crate::model::envoy::contains_grpc_lua;
-use crate::model::gateway::{EnvoyExtensionPolicy, ExtensionList, ProxySettings};
-use crate::model::istio::{ConfigPatch, EnvoyFilter, Extension, Operation, TrafficExtension};
-use crate::model::kubernetes::{Resource, resources};
 use crate::report::Report;
 
 const ELSEWHERE: &str = "it may be in a file that was not given";

@@ -12,9 +12,9 @@ mod transcoder;
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Host, Manifest};
+use idempotency_model::envoy::ConnectionManager;
 
 use crate::codes::Code;
-use crate::model::envoy::ConnectionManager;
 use crate::report::Report;
 
 pub use self::mesh::check_envoy_gateway;

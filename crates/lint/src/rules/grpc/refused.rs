@@ -1,10 +1,10 @@
 //! Finds rules that refuse gRPC where the configuration around them is made for it.
 
 use idempotency::config::{Config, Mode, Rule, Unprotectable};
+use idempotency_model::envoy::ConnectionManager;
+use idempotency_model::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
 
 use crate::codes::Code;
-use crate::model::envoy::ConnectionManager;
-use crate::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
 use crate::report::Report;
 
 pub const ADVICE: &str = "set grpc: protect in the rule, or give the calls that need no key a rule with mode: \"off\" in front of it";

@@ -5,9 +5,9 @@
 
 use idempotency::config::{Config, Rule};
 use idempotency_manifest::{Manifest, Node};
+use idempotency_model::envoy::{ConnectionManager, HttpFilter, RouteTable, find_all};
 
 use crate::codes::Code;
-use crate::model::envoy::{ConnectionManager, HttpFilter, RouteTable, find_all};
 use crate::report::Report;
 
 const MOVE_BEHIND: &str =

@@ -1,15 +1,19 @@
 //! Finds the extensions that a detached request would skip under Istio, and the ports that would get another protocol.
 
 use idempotency::config::Config;
-
-use crate::codes::Code;
-use crate::meaning::mesh_table::{ALSO_LOST_IN_WAYPOINT, LAST_FILTERS, LOST_IN_SIDECAR};
-use crate::model::gateway::{Gateway, GatewayClass};
-use crate::model::istio::{
+use idempotency_model::gateway::{Gateway, GatewayClass};
+use idempotency_model::istio::{
     ConfigPatch, Context, DestinationRule, EnvoyFilter, Extension, Operation, Proxies, Proxy,
     TrafficExtension, WasmPlugin,
 };
-use crate::model::kubernetes::{Index, Kind, Location, Resource, Service, may_be_same_namespace};
+use idempotency_model::kubernetes::{
+    Index, Kind, Location, Resource, Service, may_be_same_namespace,
+};
+use idempotency_model::meaning::mesh_table::{
+    ALSO_LOST_IN_WAYPOINT, LAST_FILTERS, LOST_IN_SIDECAR,
+};
+
+use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::mesh::detached::{INLINE, report_needs};
 

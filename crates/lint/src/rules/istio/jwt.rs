@@ -2,9 +2,9 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::Filter;
+use idempotency_model::istio::{Proxies, RequestAuthentication};
+use idempotency_model::kubernetes::Index;
 
-use crate::model::istio::{Proxies, RequestAuthentication};
-use crate::model::kubernetes::Index;
 use crate::report::Report;
 use crate::rules::mesh::jwt::{CODE, REFUSED, metadata_key_locations};
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use idempotency_manifest::{Filter, Host, Manifest};
-
-use crate::codes::Code;
-use crate::model::istio::{
+use idempotency_model::istio::{
     ConfigPatch, Context, EnvoyFilter, Mode, Proxies, Proxy, network_type_span,
 };
-use crate::model::kubernetes::resources;
+use idempotency_model::kubernetes::resources;
+
+use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::mesh::targets::UNPROTECTED;
 

@@ -16,11 +16,11 @@ mod waypoint;
 
 use idempotency::config::Config;
 use idempotency_manifest::Filter;
+use idempotency_model::istio::{Extension, Proxies};
+use idempotency_model::kubernetes::Index;
+use idempotency_model::reach::Reach;
 
 use super::mesh::{drain, hosts, routes};
-use crate::model::istio::{Extension, Proxies};
-use crate::model::kubernetes::Index;
-use crate::model::reach::Reach;
 use crate::report::Report;
 
 pub use self::listeners::check_waypoint_context;

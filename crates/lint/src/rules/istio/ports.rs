@@ -1,7 +1,8 @@
 //! Finds Services whose ports Istio gives no HTTP filters, because they are declared as another protocol.
 
+use idempotency_model::kubernetes::Service;
+
 use crate::codes::Code;
-use crate::model::kubernetes::Service;
 use crate::report::Report;
 
 pub const NEVER: &str = "its requests never meet the filter";

@@ -2,9 +2,9 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::Filter;
+use idempotency_model::istio::{DestinationRule, Proxies, Proxy};
+use idempotency_model::kubernetes::Index;
 
-use crate::model::istio::{DestinationRule, Proxies, Proxy};
-use crate::model::kubernetes::Index;
 use crate::report::Report;
 use crate::rules::mesh::replicas::{self, SeveralPods};
 

@@ -1,9 +1,10 @@
 //! Finds a `selector` or a `workloadSelector` that matches no proxy.
 
+use idempotency_model::gateway::Gateway;
+use idempotency_model::istio::{Proxies, Proxy, VirtualService, gateway_name, reaches};
+use idempotency_model::kubernetes::Index;
+
 use crate::codes::Code;
-use crate::model::gateway::Gateway;
-use crate::model::istio::{Proxies, Proxy, VirtualService, gateway_name, reaches};
-use crate::model::kubernetes::Index;
 use crate::report::Report;
 use crate::rules::mesh::severity::error_unless;
 use crate::rules::mesh::targets::{UNPROTECTED, report_namespace};

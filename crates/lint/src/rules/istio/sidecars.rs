@@ -1,9 +1,10 @@
 //! Checks that the pods of a selector have a sidecar that reads their requests as HTTP.
 
+use idempotency_model::istio::{NoSidecar, Proxies, Proxy};
+use idempotency_model::kubernetes::{Index, Service};
+
 use super::ports;
 use crate::codes::Code;
-use crate::model::istio::{NoSidecar, Proxies, Proxy};
-use crate::model::kubernetes::{Index, Service};
 use crate::report::Report;
 use crate::rules::mesh::severity::error_unless;
 use crate::rules::mesh::targets::UNPROTECTED;

@@ -1,9 +1,10 @@
 //! Finds `targetRefs` that Istio attaches nothing to.
 
+use idempotency_model::gateway::{Gateway, GatewayClass};
+use idempotency_model::istio::{EnvoyFilter, Extension, IstioGateway};
+use idempotency_model::kubernetes::{Index, Kind};
+
 use crate::codes::Code;
-use crate::model::gateway::{Gateway, GatewayClass};
-use crate::model::istio::{EnvoyFilter, Extension, IstioGateway};
-use crate::model::kubernetes::{Index, Kind};
 use crate::report::Report;
 use crate::rules::mesh::targets::{UNPROTECTED, check_target};
 

@@ -1,8 +1,9 @@
 //! Names what may matter in Istio's resources, and no check reads.
 
-use crate::model::istio::Proxies;
-use crate::model::istio::known_fields::{LOADER, NETWORKING};
-use crate::model::kubernetes::Index;
+use idempotency_model::istio::Proxies;
+use idempotency_model::istio::known_fields::{LOADER, NETWORKING};
+use idempotency_model::kubernetes::Index;
+
 use crate::report::Report;
 use crate::rules::mesh::unread::{
     list_foreign_api, list_unchecked, list_unchecked_settings, list_unknown_fields,

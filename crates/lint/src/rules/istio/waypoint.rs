@@ -2,14 +2,14 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::Filter;
+use idempotency_model::gateway::Gateway;
+use idempotency_model::istio::{
+    Proxies, Proxy, REFERENCED_SERVICES, USE_CANARY, WAYPOINT_FOR, parse_outbound_cluster,
+};
+use idempotency_model::kubernetes::{Index, Kind, Service, may_be_same_namespace};
 
 use super::ports::{self, NEVER};
 use crate::codes::Code;
-use crate::model::gateway::Gateway;
-use crate::model::istio::{
-    Proxies, Proxy, REFERENCED_SERVICES, USE_CANARY, WAYPOINT_FOR, parse_outbound_cluster,
-};
-use crate::model::kubernetes::{Index, Kind, Service, may_be_same_namespace};
 use crate::report::Report;
 
 const CODE: Code = Code::Bypassed;

@@ -4,14 +4,14 @@
 
 use idempotency::config::{Config, Rule};
 use idempotency_manifest::Filter;
+use idempotency_model::gateway::{EnvoyExtensionPolicy, ExtensionList, Level, Listener, Neighbour};
+use idempotency_model::kubernetes::{ById, Id, Index, is_same_id};
+use idempotency_model::paths::overlap::RuleSet;
+use idempotency_model::reach::Reach;
 
 use super::entries::{Entry, Source};
 use super::hosts;
 use crate::codes::Code;
-use crate::model::gateway::{EnvoyExtensionPolicy, ExtensionList, Level, Listener, Neighbour};
-use crate::model::kubernetes::{ById, Id, Index, is_same_id};
-use crate::model::reach::Reach;
-use crate::paths::overlap::RuleSet;
 use crate::report::Report;
 
 /// A filter, and the proxies that have it.

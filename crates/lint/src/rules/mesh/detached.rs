@@ -4,13 +4,13 @@
 //! clients' listener. The execution listener has neither.
 
 use idempotency_manifest::{Node, Span};
+use idempotency_model::gateway::{Route, RouteRule};
+use idempotency_model::istio::{DestinationRule, VirtualRoute, VirtualService};
+use idempotency_model::kubernetes::{Index, Resource};
+use idempotency_model::meaning::unknown_commands;
 
 use super::unread::list_unchecked;
 use crate::codes::Code;
-use crate::meaning::unknown_commands;
-use crate::model::gateway::{Route, RouteRule};
-use crate::model::istio::{DestinationRule, VirtualRoute, VirtualService};
-use crate::model::kubernetes::{Index, Resource};
 use crate::report::Report;
 
 pub const INLINE: &str = "or let the rule run inline";

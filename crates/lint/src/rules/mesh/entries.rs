@@ -3,14 +3,14 @@
 
 use idempotency::config::{Config, Rule};
 use idempotency_manifest::Span;
+use idempotency_model::gateway::{GrpcRoute, HttpRoute, Route, RouteRule, effective_hostnames};
+use idempotency_model::istio::{VirtualMatch, VirtualRoute, VirtualService};
+use idempotency_model::kubernetes::{Id, Index, Kind, Location, Resource, Service};
+use idempotency_model::paths::overlap::{Overlap, RouteMatch, RuleSet};
+use idempotency_model::reach::{Reach, Usage};
 
 use super::matches::{call_matches, call_prefixes, matches, overlap};
 use super::shadowing::RulePaths;
-use crate::model::gateway::{GrpcRoute, HttpRoute, Route, RouteRule, effective_hostnames};
-use crate::model::istio::{VirtualMatch, VirtualRoute, VirtualService};
-use crate::model::kubernetes::{Id, Index, Kind, Location, Resource, Service};
-use crate::model::reach::{Reach, Usage};
-use crate::paths::overlap::{Overlap, RouteMatch, RuleSet};
 
 /// An entry of a `VirtualService`'s `http`, or a rule of an `HTTPRoute` or a `GRPCRoute`.
 pub struct Entry<'m> {

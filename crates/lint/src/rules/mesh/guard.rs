@@ -5,18 +5,18 @@
 //! runs inline, since the control plane's router has no guard.
 
 use idempotency::config::{Config, Mode, Rule};
+use idempotency_model::envoy::{Guard, GuardGap};
+use idempotency_model::execution::ExecutionTarget;
+use idempotency_model::gateway::{
+    Attachment, EnvoyPatchPolicy, EnvoyProxy, GrpcRoute, HttpRoute, JsonPatch, ProxySettings,
+};
+use idempotency_model::istio::{ConfigPatch, Context, EnvoyFilter, Proxies, service_of_host};
+use idempotency_model::kubernetes::{Id, Index, is_same_id};
+use idempotency_model::paths::overlap::{Overlap, RuleSet};
+use idempotency_model::reach::Reach;
 
 use super::matches::{http_rule_may_take, target_overlap};
 use super::older_module;
-use crate::model::envoy::{Guard, GuardGap};
-use crate::model::execution::ExecutionTarget;
-use crate::model::gateway::{
-    Attachment, EnvoyPatchPolicy, EnvoyProxy, GrpcRoute, HttpRoute, JsonPatch, ProxySettings,
-};
-use crate::model::istio::{ConfigPatch, Context, EnvoyFilter, Proxies, service_of_host};
-use crate::model::kubernetes::{Id, Index, is_same_id};
-use crate::model::reach::Reach;
-use crate::paths::overlap::{Overlap, RuleSet};
 
 /// The retry guard of a gateway.
 pub struct GatewayGuard<'a> {

@@ -2,9 +2,9 @@
 
 use idempotency::config::{Config, HostPattern, Mode, PathMatcher, Rule};
 use idempotency_manifest::Filter;
+use idempotency_model::paths::overlap::{Overlap, RouteMatch, RuleSet};
 
 use crate::codes::Code;
-use crate::paths::overlap::{Overlap, RouteMatch, RuleSet};
 use crate::report::Report;
 
 pub const CODE: Code = Code::RuleHosts;

@@ -1,53 +1,11 @@
 //! Turns the conditions of a mesh's routes into sets of requests, and compares those with the filter's rules.
 
-use crate::model::gateway::{GrpcRoute, HttpRoute, PathType, Route, RouteRule, RuleMatch, Target};
-use crate::model::istio::{VirtualMatch, VirtualRoute};
-use crate::model::kubernetes::Index;
-use crate::model::reach::Usage;
-use crate::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
+use idempotency_model::gateway::{GrpcRoute, HttpRoute, Route, RouteRule, RuleMatch, Target};
+use idempotency_model::istio::VirtualRoute;
+use idempotency_model::kubernetes::Index;
+use idempotency_model::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
+
 use crate::rules::grpc::refused::ANY_METHOD;
-
-impl From<Usage> for Overlap {
-    fn from(usage: Usage) -> Self {
-        match usage {
-            Usage::No => Self::No,
-            Usage::Maybe(why) => Self::Maybe(why),
-            Usage::Yes => Self::Yes,
-        }
-    }
-}
-
-impl<'m> From<VirtualMatch<'m>> for RouteMatch<'m> {
-    fn from(condition: VirtualMatch<'m>) -> Self {
-        let path = (condition.exact_path().map(RoutePath::Exact))
-            .or_else(|| condition.path_prefix().map(RoutePath::Prefix))
-            .or_else(|| condition.path_regex().map(RoutePath::Regex));
-
-        Self {
-            path: path.unwrap_or_default(),
-            ignores_case: condition.ignores_case(),
-            methods: Vec::from_iter(condition.method()),
-            hosts: Vec::new(),
-        }
-    }
-}
-
-impl<'m> From<RuleMatch<'m>> for RouteMatch<'m> {
-    fn from(condition: RuleMatch<'m>) -> Self {
-        let path = match condition.path_type() {
-            PathType::Prefix => RoutePath::Segments(condition.path()),
-            PathType::Exact => RoutePath::Exact(condition.path()),
-            PathType::Regex => RoutePath::Regex(condition.path()),
-            PathType::Other(name) => RoutePath::Unknown(name),
-        };
-
-        Self {
-            path,
-            methods: Vec::from_iter(condition.method()),
-            ..Self::default()
-        }
-    }
-}
 
 /// Turns each condition of a route into the set of requests that it takes on `hosts`. A route
 /// without conditions takes every request of its hosts.

@@ -2,11 +2,11 @@
 
 use idempotency::config::RedisConfig;
 use idempotency_manifest::{Filter, Host, Manifest, Span};
+use idempotency_model::gateway::Backend;
+use idempotency_model::istio::{EnvoyFilter, parse_outbound_cluster};
+use idempotency_model::kubernetes::Resource;
 
 use crate::codes::Code;
-use crate::model::gateway::Backend;
-use crate::model::istio::{EnvoyFilter, parse_outbound_cluster};
-use crate::model::kubernetes::Resource;
 use crate::report::Report;
 
 pub const USE_SERVICE: &str = "an ordinary cluster of the mesh reaches Redis with store.redis.service (docs/deploy/store-service.md) or store.redis.gateway; only a patch can add the Redis listener";

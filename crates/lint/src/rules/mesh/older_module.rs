@@ -2,9 +2,8 @@
 //! mark `single_attempt`. A digest shows no version.
 
 use idempotency_manifest::Node;
-
-use crate::model::envoy::find_all;
-use crate::model::reach::Reach;
+use idempotency_model::envoy::find_all;
+use idempotency_model::reach::Reach;
 
 /// The first minor version whose module forbids the retries of an inline request.
 const FIRST_WITH_GUARD: u32 = 6;

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use idempotency::config::{Config, StoreConfig};
 use idempotency_manifest::Filter;
+use idempotency_model::kubernetes::{Autoscaler, ById, Index, Resource, Scaling, Workload};
 
 use super::severity::error_unless;
 use crate::codes::Code;
-use crate::model::kubernetes::{Autoscaler, ById, Index, Resource, Scaling, Workload};
 use crate::report::Report;
 
 /// Why a proxy has several pods, and why that may be uncertain.

@@ -1,11 +1,11 @@
 //! Checks the retries and mirrors in the route resources of Istio and Envoy Gateway.
 
 use idempotency_manifest::{Node, Span};
+use idempotency_model::envoy::{GuardGap, RATE_LIMITED, SAFE_RETRIES, names_retry_header};
+use idempotency_model::gateway::{BackendTrafficPolicy, Retry, RouteRule};
+use idempotency_model::istio::VirtualRoute;
 
 use crate::codes::Code;
-use crate::model::envoy::{GuardGap, RATE_LIMITED, SAFE_RETRIES, names_retry_header};
-use crate::model::gateway::{BackendTrafficPolicy, Retry, RouteRule};
-use crate::model::istio::VirtualRoute;
 use crate::rules::resending::{MIRROR_ADVICE, MIRRORED};
 
 const CODE: Code = Code::RouteRetries;

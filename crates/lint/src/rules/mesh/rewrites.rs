@@ -4,16 +4,16 @@
 //! `/payments` therefore runs payments unprotected. The chart's `_check-rewrites.tpl` does the same.
 
 use idempotency::config::{PathMatcher, Rule};
+use idempotency_model::gateway::{HttpRoute, RuleMatch};
+use idempotency_model::istio::{VirtualMatch, VirtualRoute, VirtualService};
+use idempotency_model::kubernetes::{ById, Id, Index, is_same_id};
+use idempotency_model::paths::overlap::{RouteMatch, RoutePath, RuleSet};
+use idempotency_model::rewrite::{Rewrite, regex_beginning};
 
 use super::bypass::Protection;
 use super::entries::{Entry, Source};
 use super::matches::matches;
 use crate::codes::Code;
-use crate::model::gateway::{HttpRoute, RuleMatch};
-use crate::model::istio::{VirtualMatch, VirtualRoute, VirtualService};
-use crate::model::kubernetes::{ById, Id, Index, is_same_id};
-use crate::model::rewrite::{Rewrite, regex_beginning};
-use crate::paths::overlap::{RouteMatch, RoutePath, RuleSet};
 use crate::report::Report;
 
 /// One path in lower case, or all that begin with it.

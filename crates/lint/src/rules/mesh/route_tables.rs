@@ -3,15 +3,15 @@
 //! Nothing fails with such a table. The requests take another one, and run inline.
 
 use idempotency::config::Config;
+use idempotency_model::execution::ExecutionTarget;
+use idempotency_model::gateway::{Gateway, Listener, Merging};
+use idempotency_model::istio::{IstioGateway, Server, VirtualService};
+use idempotency_model::kubernetes::{Index, Location, Resource, is_same_id};
+use idempotency_model::paths::overlap::RuleSet;
+use idempotency_model::reach::Reach;
 
 use super::entries::{Entry, Source};
 use crate::codes::Code;
-use crate::model::execution::ExecutionTarget;
-use crate::model::gateway::{Gateway, Listener, Merging};
-use crate::model::istio::{IstioGateway, Server, VirtualService};
-use crate::model::kubernetes::{Index, Location, Resource, is_same_id};
-use crate::model::reach::Reach;
-use crate::paths::overlap::RuleSet;
 use crate::report::Report;
 
 const ADVICE: &str = "name the route table that clients reach, in the chart as routeTable: docs/reference/chart.md lists the names";

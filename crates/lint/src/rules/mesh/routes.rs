@@ -4,6 +4,14 @@ use std::cell::LazyCell;
 use std::time::Duration;
 
 use idempotency::config::Config;
+use idempotency_model::envoy::{GuardGap, names_retry_header};
+use idempotency_model::gateway::{
+    BackendTrafficPolicy, GrpcRoute, HttpRoute, Route, RuleMatch, effective_hostnames,
+};
+use idempotency_model::istio::{VirtualMatch, VirtualService};
+use idempotency_model::kubernetes::{ById, Id, Index, Location, Resource};
+use idempotency_model::paths::overlap::{Overlap, RouteMatch, RuleSet};
+use idempotency_model::reach::Reach;
 
 use super::guard::GatewayGuard;
 use super::matches::{call_matches, call_prefixes, matches, overlap, target_overlap};
@@ -12,14 +20,6 @@ use super::severity::error_unless;
 use super::shadowing::{RulePaths, prefix};
 use super::{detached, hosts};
 use crate::codes::Code;
-use crate::model::envoy::{GuardGap, names_retry_header};
-use crate::model::gateway::{
-    BackendTrafficPolicy, GrpcRoute, HttpRoute, Route, RuleMatch, effective_hostnames,
-};
-use crate::model::istio::{VirtualMatch, VirtualService};
-use crate::model::kubernetes::{ById, Id, Index, Location, Resource};
-use crate::model::reach::Reach;
-use crate::paths::overlap::{Overlap, RouteMatch, RuleSet};
 use crate::report::Report;
 use crate::rules::grpc::refused;
 

@@ -2,8 +2,7 @@
 //! spellings.
 
 use idempotency::config::{Config, PathMatcher};
-
-use crate::paths::overlap::{RouteMatch, RoutePath};
+use idempotency_model::paths::overlap::{RouteMatch, RoutePath};
 
 /// What the paths of all active rules have in common.
 pub struct RulePaths<'c> {

@@ -1,7 +1,8 @@
 //! Checks that the target of a policy or a plugin exists, in the right namespace.
 
+use idempotency_model::kubernetes::{Index, Resource};
+
 use crate::codes::Code;
-use crate::model::kubernetes::{Index, Resource};
 use crate::report::Report;
 use crate::spelling::did_you_mean;
 

@@ -1,9 +1,10 @@
 //! Names the fields that may decide whether a proxy exists, which hosts it serves or which settings it takes, and that no check reads.
 
-use crate::meaning::mesh_table::KNOWN_FIELDS;
-use crate::model::gateway::known_fields::GATEWAY_API;
-use crate::model::gateway::{Gateway, GatewayClass, GrpcRoute, HttpRoute};
-use crate::model::kubernetes::{Index, Kind, KnownFields, Resource, Service};
+use idempotency_model::gateway::known_fields::GATEWAY_API;
+use idempotency_model::gateway::{Gateway, GatewayClass, GrpcRoute, HttpRoute};
+use idempotency_model::kubernetes::{Index, Kind, KnownFields, Resource, Service};
+use idempotency_model::meaning::mesh_table::KNOWN_FIELDS;
+
 use crate::report::Report;
 
 /// Lists as unchecked the unknown fields, foreign controllers and parameters, and unusual route

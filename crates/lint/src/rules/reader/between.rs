@@ -1,9 +1,9 @@
 //! Knows what each kind of filter does to a request on its way from the reader to the idempotency filter.
 
 use idempotency_manifest::Span;
+use idempotency_model::envoy::HttpFilter;
 
 use crate::codes::Code;
-use crate::model::envoy::HttpFilter;
 use crate::report::Report;
 
 /// A filter between the reader and the idempotency filter.

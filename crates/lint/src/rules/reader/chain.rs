@@ -2,12 +2,12 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Manifest, Node, Span};
+use idempotency_model::envoy::{ConnectionManager, HttpFilter, Levels, Matcher};
+use idempotency_model::paths::overlap::{Overlap, RuleSet};
+use idempotency_model::paths::route_table;
 
 use super::between::{Between, Effect};
 use super::position::ReaderPosition;
-use crate::model::envoy::{ConnectionManager, HttpFilter, Levels, Matcher};
-use crate::paths::overlap::{Overlap, RuleSet};
-use crate::paths::route_table;
 use crate::rules::envoy::matcher;
 
 /// Works out where a reader is relative to the filter in one chain, and whether it gets all of the

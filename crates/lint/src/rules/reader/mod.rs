@@ -13,11 +13,11 @@ use std::collections::BTreeSet;
 
 use idempotency::config::{BodyFrom, Config};
 use idempotency_manifest::{Filter, Host, Manifest};
+use idempotency_model::kubernetes::Resource;
 
 use self::position::ReaderPosition;
 use super::envoy::host_settings;
 use crate::codes::Code;
-use crate::model::kubernetes::Resource;
 use crate::report::Report;
 
 const REFUSED: &str = "covered requests with a body are refused";

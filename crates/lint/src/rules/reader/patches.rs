@@ -1,12 +1,12 @@
 //! Compares a reader and a filter that the patches of Istio's `EnvoyFilter`s insert.
 
 use idempotency_manifest::{Filter, Manifest, Node};
+use idempotency_model::istio::{ConfigPatch, EnvoyFilter, Extension, Operation, Selection};
+use idempotency_model::kubernetes::resources;
 
 use super::between::{Between, Effect};
 use super::plugins::selection_mismatch;
 use super::position::ReaderPosition;
-use crate::model::istio::{ConfigPatch, EnvoyFilter, Extension, Operation, Selection};
-use crate::model::kubernetes::resources;
 
 const ADVICE: &str = "insert both before the router in one EnvoyFilter, the reader first";
 

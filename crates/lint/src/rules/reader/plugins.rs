@@ -7,12 +7,12 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use idempotency_manifest::{Filter, Manifest};
+use idempotency_model::gateway::{EnvoyExtensionPolicy, ExtensionList};
+use idempotency_model::istio::{Extension, TrafficExtension, WasmPlugin};
+use idempotency_model::kubernetes::resources;
 
 use super::between::Between;
 use super::position::ReaderPosition;
-use crate::model::gateway::{EnvoyExtensionPolicy, ExtensionList};
-use crate::model::istio::{Extension, TrafficExtension, WasmPlugin};
-use crate::model::kubernetes::resources;
 
 /// Compares two `WasmPlugin`s or `TrafficExtension`s.
 pub fn istio_position(

@@ -6,11 +6,11 @@
 
 use idempotency::config::RedisConfig;
 use idempotency_manifest::{Filter, Host, Manifest, Span};
-
-use crate::codes::Code;
-use crate::model::envoy::{
+use idempotency_model::envoy::{
     Address, Cluster, ConnectionManager, HttpFilter, Listener, RedisProxy, RouteTable, VirtualHost,
 };
+
+use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::mesh::names;
 use crate::spelling::did_you_mean;

@@ -1,9 +1,9 @@
 //! Checks the credentials for Redis, which Envoy sends byte for byte.
 
 use idempotency_manifest::{File, Group, Set, Span, limits};
+use idempotency_model::envoy::{Cluster, DataSource};
 
 use crate::codes::Code;
-use crate::model::envoy::{Cluster, DataSource};
 use crate::report::Report;
 
 /// Reports Redis credentials that begin with a byte order mark or end with a newline. It reads the

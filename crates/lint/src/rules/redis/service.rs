@@ -2,13 +2,13 @@
 
 use idempotency::config::{RedisConfig, ServiceConfig};
 use idempotency_manifest::{Filter, Host, Manifest};
+use idempotency_model::envoy::{Cluster, ModuleSettings};
+use idempotency_model::gateway::backend_service;
+use idempotency_model::istio::{DestinationRule, parse_outbound_cluster};
+use idempotency_model::kubernetes::{Service, ServicePort, resources};
 
 use super::link;
 use crate::codes::Code;
-use crate::model::envoy::{Cluster, ModuleSettings};
-use crate::model::gateway::backend_service;
-use crate::model::istio::{DestinationRule, parse_outbound_cluster};
-use crate::model::kubernetes::{Service, ServicePort, resources};
 use crate::report::Report;
 use crate::rules::mesh::names as mesh;
 

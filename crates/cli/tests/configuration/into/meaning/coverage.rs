@@ -1,6 +1,6 @@
 //! Each setting that the table keeps occurs in a case that stays detached.
 
-use idempotency_lint::meaning::table::{Class, Place, Row, Source, TABLE};
+use idempotency_model::meaning::table::{Class, Place, Row, Source, TABLE};
 use serde_json::Value;
 use testkit::differential::case::{Execution, catalogue};
 use testkit::differential::scenario::Scenario;

@@ -3,7 +3,7 @@
 mod row;
 
 use idempotency_lint::Code;
-use idempotency_lint::meaning::remedy;
+use idempotency_model::meaning::remedy;
 use testkit::files::files;
 
 use self::row::{FOLDER, Generated, Row, Told};

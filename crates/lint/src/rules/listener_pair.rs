@@ -1,0 +1,173 @@
+//! The two listeners of a detached request. It goes from the clients' listener, which
+//! has the filter, through the execution listener to the service.
+
+use std::collections::HashMap;
+
+use envoy_config::blocks::Pinning;
+use idempotency::config::{Condition, Config};
+use idempotency_manifest::{Filter, Manifest, Placed};
+use idempotency_model::envoy::{ConnectionManager, HttpFilter, Levels, Route};
+use idempotency_model::meaning::{Hop, Routing};
+use idempotency_model::paths::overlap::{Overlap, RuleSet};
+use idempotency_model::paths::route_table::{self, VisitedRoute};
+
+pub struct ListenerPair<'m> {
+    pub manifest: &'m Manifest,
+    pub config: &'m Config,
+    /// The rules that use the execution listener.
+    pub rules: RuleSet<'m>,
+    /// The manager that has the filter, and the filter's position in it.
+    pub main: Option<(ConnectionManager<'m>, usize)>,
+    pub execution: ConnectionManager<'m>,
+    /// What a request must meet to go to this execution listener.
+    pub conditions: &'m [Condition],
+    /// The route tables that the execution listener may have.
+    pub tables: Vec<Placed>,
+    copies_by_id: HashMap<&'m str, Vec<RouteCopy<'m>>>,
+}
+
+/// A route of a pinned execution listener.
+pub struct RouteCopy<'m> {
+    pub levels: Levels<'m>,
+    /// Its place below the table.
+    pub path: String,
+}
+
+impl<'m> ListenerPair<'m> {
+    pub fn new(
+        manifest: &'m Manifest,
+        filter: &Filter,
+        config: &'m Config,
+        execution: ConnectionManager<'m>,
+        conditions: &'m [Condition],
+    ) -> Self {
+        Self {
+            manifest,
+            config,
+            rules: RuleSet::filtered(config, |rule| {
+                rule.execute_timeout().is_some() && !rule.is_direct
+            }),
+            main: ConnectionManager::containing(manifest, filter),
+            execution,
+            conditions,
+            tables: execution.possible_tables(manifest),
+            copies_by_id: copies_by_id(execution),
+        }
+    }
+
+    pub fn hop(&self) -> Hop<'m> {
+        let main = self.main.map(|(main, _)| main);
+        let routing = match main.filter(|_| self.execution.pinned_routes().is_some()) {
+            Some(main) if self.execution.reads_client_header() => Routing::pinned_behind(main),
+            Some(_) => Routing::Pinned {
+                has_client_address: false,
+            },
+            None => Routing::Repeated,
+        };
+
+        Hop {
+            manifest: self.manifest,
+            main,
+            execution: self.execution,
+            filters_in_front: self.earlier_filters(),
+            filters_behind: self.execution.http_filters(),
+            routing,
+        }
+    }
+
+    /// The route tables that the listener for clients may have.
+    pub fn main_tables(&self) -> Vec<Placed> {
+        self.main
+            .map(|(main, _)| main.possible_tables(self.manifest))
+            .unwrap_or_default()
+    }
+
+    /// Visits the detached routes in one of [`Self::main_tables`].
+    pub fn walk_pinned(&self, table: &Placed, mut visit: impl FnMut(&VisitedRoute<'_, '_>)) {
+        self.walk(table, |visited| {
+            if !visited.route().lacks_detached_mark(self.conditions) {
+                visit(visited);
+            }
+        });
+    }
+
+    /// Finds the routes of a pinned execution listener that take the requests of this one.
+    pub fn copies_of(&self, route: Route<'_>) -> &[RouteCopy<'m>] {
+        route
+            .pinned_id()
+            .and_then(|id| self.copies_by_id.get(id))
+            .map_or(&[], Vec::as_slice)
+    }
+
+    /// Visits the routes of one of the execution listener's tables. A pinned copy doesn't show which
+    /// requests it takes, so it has those of its original.
+    pub fn walk_execution(&self, table: &Placed, mut visit: impl FnMut(&VisitedRoute<'_, '_>)) {
+        if self.hop().routing == Routing::Repeated {
+            return route_table::walk(&table.node, self.config, visit);
+        }
+
+        for main_table in self.main_tables() {
+            self.walk_pinned(&main_table, |original| {
+                for copy in self.copies_of(original.route()) {
+                    visit(&original.copied_to(copy.levels, copy.path.clone()));
+                }
+            });
+        }
+    }
+
+    pub fn earlier_filters(&self) -> Vec<HttpFilter<'m>> {
+        let Some((main, position)) = self.main else {
+            return Vec::new();
+        };
+
+        main.http_filters().into_iter().take(position).collect()
+    }
+
+    /// The filters behind the idempotency filter, including the router.
+    pub fn later_filters(&self) -> Vec<HttpFilter<'m>> {
+        let Some((main, position)) = self.main else {
+            return Vec::new();
+        };
+
+        main.http_filters().into_iter().skip(position + 1).collect()
+    }
+
+    /// Visits the routes that a detached request may take. An uncertain match counts, because the
+    /// client chooses the spelling of its path. The routes that `idempotency run` adds for requests
+    /// which the filter lets pass are left out.
+    pub fn walk(&self, table: &Placed, mut visit: impl FnMut(&VisitedRoute<'_, '_>)) {
+        let entry = self
+            .main
+            .and_then(|(main, position)| main.http_filters().get(position).copied());
+
+        route_table::walk(&table.node, self.config, |visited| {
+            if visited.runs(entry)
+                && !visited.route().reads_verdict()
+                && visited.overlap(&self.rules) != Overlap::No
+            {
+                visit(visited);
+            }
+        });
+    }
+}
+
+/// Groups the routes of a pinned execution listener by the ID that they require.
+fn copies_by_id(execution: ConnectionManager<'_>) -> HashMap<&str, Vec<RouteCopy<'_>>> {
+    let mut copies: HashMap<_, Vec<_>> = HashMap::new();
+    let Some(table) = execution.pinned_routes() else {
+        return copies;
+    };
+
+    for (host_path, host) in table.hosts_with_paths() {
+        for (route_path, copy) in host.routes_with_paths() {
+            if let Some(id) = copy.required_value(Pinning::ROUTE_ID_HEADER) {
+                copies.entry(id).or_default().push(RouteCopy {
+                    levels: [copy.node(), host.node(), table.node()],
+                    path: format!("{host_path}{route_path}"),
+                });
+            }
+        }
+    }
+
+    copies
+}

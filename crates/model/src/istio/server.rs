@@ -1,0 +1,76 @@
+//! The servers of Istio's own `Gateway`, and the route tables that Istio makes of them.
+
+use idempotency_manifest::Node;
+
+use super::networking::IstioGateway;
+use crate::gateway::hosts_overlap;
+use crate::kubernetes::{Location, may_be_same_namespace};
+
+/// An entry of `servers`.
+#[derive(Clone, Copy)]
+pub struct Server<'m> {
+    pub gateway: IstioGateway<'m>,
+    node: &'m Node,
+}
+
+impl<'m> Server<'m> {
+    pub fn from_gateway(gateway: IstioGateway<'m>) -> impl Iterator<Item = Self> {
+        let servers = gateway.spec_list("servers").iter();
+        servers.map(move |node| Self { gateway, node })
+    }
+
+    pub fn location(self) -> Location<'m> {
+        (self.gateway.path(), self.node.span())
+    }
+
+    /// Whether the server answers every request with a redirect to HTTPS.
+    pub fn redirects(self) -> bool {
+        self.is_plain_http()
+            && self
+                .node
+                .get("tls")
+                .is_some_and(|tls| tls.flag("httpsRedirect"))
+    }
+
+    /// The hosts that the server has in common with a `VirtualService`, as that writes them.
+    pub fn shared_hosts(self, hosts: &[&'m str]) -> Vec<&'m str> {
+        // A server's host may begin with `NAMESPACE/`.
+        let entries = self.node.list("hosts").iter().filter_map(Node::text);
+        let own_hosts: Vec<&str> = entries.filter_map(|host| host.rsplit('/').next()).collect();
+
+        let mut shared = hosts.to_vec();
+        shared.retain(|host| own_hosts.iter().any(|own| hosts_overlap(own, host)));
+        shared
+    }
+
+    /// Whether the server's routes are in the table of this name. That of a plain server has the
+    /// pod's port, so this only holds if the gateway's Service doesn't change the number.
+    pub fn has_table(self, table: &str) -> bool {
+        let port = self.node.at(&["port", "number"]).and_then(Node::integer);
+        let port = port.unwrap_or_default();
+        let table = match self.node.text_field("bind") {
+            Some(address) => table.strip_suffix(&format!(".{address}")).unwrap_or(table),
+            None => table,
+        };
+
+        if self.is_plain_http() {
+            return table == format!("http.{port}");
+        }
+
+        let port_name = self.node.at(&["port", "name"]).and_then(Node::text);
+        let prefix = format!(
+            "https.{port}.{}.{}.",
+            port_name.unwrap_or_default(),
+            self.gateway.name()
+        );
+        table
+            .strip_prefix(&prefix)
+            .is_some_and(|namespace| may_be_same_namespace(namespace, self.gateway.namespace()))
+    }
+
+    pub fn is_plain_http(self) -> bool {
+        let protocol = self.node.at(&["port", "protocol"]).and_then(Node::text);
+        let protocol = protocol.unwrap_or_default().to_ascii_uppercase();
+        ["HTTP", "HTTP2", "GRPC", "GRPC-WEB"].contains(&protocol.as_str())
+    }
+}
