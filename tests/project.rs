@@ -1,4 +1,4 @@
-//! The make targets name what is missing, and no test is left out of the build.
+//! The make targets name what is missing, no test is left out of the build, and tests share one kit.
 
 #![allow(
     clippy::disallowed_names,
@@ -138,5 +138,31 @@ fn each_file_with_a_test_is_a_target_or_a_module() {
             "no `mod` names {}",
             path.display()
         );
+    }
+}
+
+#[test]
+fn the_folders_of_the_commands_tests_share_code_only_through_the_testkit() {
+    let root = Path::new("crates/cli/tests");
+    let main = read(root.join("main.rs"));
+
+    for path in files(root, "rs") {
+        let text = read(&path);
+        for banned in ["CARGO_BIN_EXE", "#[path"] {
+            assert!(!text.contains(banned), "{path:?} has {banned}");
+        }
+
+        // Any other folder is a program of its own, which can't reach its neighbours.
+        let inner = path.strip_prefix(root).unwrap();
+        let folder = inner.iter().next().unwrap().display();
+        if !main.contains(&format!("mod {folder};")) {
+            continue;
+        }
+
+        let depth = inner.iter().count() - usize::from(path.ends_with("mod.rs"));
+        let text = text.replace(&format!("crate::{folder}::"), "");
+        for to_root in ["crate::", &format!("\nuse {}", "super::".repeat(depth))] {
+            assert!(!text.contains(to_root), "{path:?} imports another folder");
+        }
     }
 }

@@ -10,19 +10,15 @@
 )]
 
 use std::net::TcpStream;
-use std::process::Command;
 
 use tempfile::TempDir;
+use testkit::cli::{Running, command};
 use testkit::merge::value_of;
 use testkit::process::run;
 use testkit::scratch::Scratch;
 use testkit::table::{SHORT_TIMES, Table};
-use testkit::{
-    Envoy, Origin, Port, Process, Redis, Wasm, envoy, eventually, move_cluster, new_payment,
-    unique_key,
-};
+use testkit::{Envoy, Origin, Port, Redis, Wasm, envoy, eventually, move_cluster, new_payment};
 
-const COMMAND: &str = env!("CARGO_BIN_EXE_idempotency");
 const RETRYING_SHOP: &str = include_str!("released/0.5.0/into-source.yaml");
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -78,8 +74,7 @@ async fn the_table_holds_in_a_users_own_envoy() {
     let shop = RETRYING_SHOP.replace("prefix: /search", "prefix: /hangs");
     let scratch = Scratch::with_files(&[("idempotency.yaml", &rules), ("envoy.yaml", &shop)]);
 
-    let mut into = Command::new(COMMAND);
-    into.args([
+    let mut into = command(&[
         "envoy-snippet",
         "idempotency.yaml",
         "--into",
@@ -99,7 +94,7 @@ async fn the_table_holds_in_a_users_own_envoy() {
 
 /// The command, in a folder with its file.
 struct Shop {
-    process: Process,
+    running: Running,
     port: Port,
     folder: TempDir,
 }
@@ -108,8 +103,7 @@ impl Shop {
     /// `store` replaces that line of the file.
     async fn open(store: &str) -> (Self, Table, Origin) {
         let (folder, port, service) = (tempfile::tempdir().unwrap(), Port::new(), Port::new());
-        let mut init = Command::new(COMMAND);
-        init.args([
+        let mut init = command(&[
             "init",
             "--scope",
             "header:x-account-id",
@@ -134,7 +128,7 @@ impl Shop {
         .unwrap();
         let (shop, table) = (
             Self {
-                process: start(&folder).await,
+                running: start(&folder).await,
                 port,
                 folder,
             },
@@ -145,29 +139,20 @@ impl Shop {
     }
 
     async fn crash(&mut self) {
-        self.process.kill();
+        self.running.process.kill();
         eventually("Envoy ends", async || {
             TcpStream::connect(self.port.addr()).is_err()
         })
         .await;
-        self.process = start(&self.folder).await;
+        self.running = start(&self.folder).await;
     }
 }
 
-async fn start(folder: &TempDir) -> Process {
-    let mut command = Command::new(COMMAND);
-    // A command that is killed leaves its temporary files behind.
+async fn start(folder: &TempDir) -> Running {
+    let mut command = command(&["run", "--json"]);
     command
-        .args(["run", "--json"])
         .current_dir(folder)
         .env_clear()
-        .env("TMPDIR", folder.path())
         .env("ENVOY_PATH", envoy::binary());
-    let mut process = Process::start(command, folder.path().join(unique_key()));
-    eventually("the command listens", async || {
-        assert!(process.exited().is_none(), "{}", process.output());
-        !process.events("listening").is_empty()
-    })
-    .await;
-    process
+    Running::from_command(command).await
 }

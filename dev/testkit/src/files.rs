@@ -57,3 +57,11 @@ pub fn files(path: impl AsRef<Path>, extension: &str) -> Vec<PathBuf> {
         .flat_map(|name| files(path.join(name), extension))
         .collect()
 }
+
+/// The file of this name that the guide to Envoy tells its reader to save.
+pub fn saved(name: &str) -> String {
+    let guide = read("docs/deploy/envoy.md");
+    let mark = format!("<!-- test: save {name} -->\n```yaml\n");
+    let (_, rest) = guide.split_once(&mark).unwrap();
+    rest.split("```").next().unwrap().to_owned()
+}

@@ -9,6 +9,7 @@
     reason = "real processes run in real time; tests need no more than `new` and `next`"
 )]
 
+pub mod cli;
 pub mod client;
 mod command;
 pub mod differential;
@@ -22,6 +23,7 @@ pub mod prometheus;
 pub mod provided;
 pub mod redis_store;
 mod stores;
+pub mod storm;
 mod upstream;
 pub mod wait;
 

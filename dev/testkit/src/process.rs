@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::wait::{PATIENCE, PAUSE};
+use crate::wait::{PATIENCE, PAUSE, poll_until};
 
 const LOG_TAIL: usize = 60;
 
@@ -156,15 +156,37 @@ impl Process {
         Ok(String::from_utf8_lossy(&std::fs::read(&self.log)?).into_owned())
     }
 
-    /// The events of this name that a command with `--json` has printed.
-    pub fn events(&self, name: &str) -> Vec<Value> {
-        let output = self.output();
-        let events = output
+    /// The lines that a command with `--json` has printed.
+    pub fn objects(&self) -> Vec<Value> {
+        self.output()
             .lines()
-            .filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        events
-            .filter(|event| event.get("event").is_some_and(|event| event == name))
+            .filter_map(|line| serde_json::from_str(line).ok())
             .collect()
+    }
+
+    pub fn events(&self, name: &str) -> Vec<Value> {
+        let mut objects = self.objects();
+        objects.retain(|object| object["event"] == name);
+        objects
+    }
+
+    pub async fn wait_object(&self, what: &str, is_it: impl Fn(&Value) -> bool) -> Value {
+        poll_until(PATIENCE, what, async || {
+            self.objects().into_iter().find(&is_it)
+        })
+        .await
+    }
+
+    pub async fn wait_event(&self, name: &str) -> Value {
+        self.wait_object(name, |object| object["event"] == name)
+            .await
+    }
+
+    /// Waits for its end; `None` if a signal ended it.
+    pub async fn exit_code(&mut self) -> Option<i32> {
+        poll_until(PATIENCE, "the command ends", async || self.exited())
+            .await
+            .code()
     }
 }
 

@@ -37,3 +37,9 @@ pub async fn installed(name: &str) -> String {
     let name = name.to_owned();
     blocking(move || tool(&name).display().to_string()).await
 }
+
+/// A number from the environment, such as a seed.
+pub fn variable(name: &str) -> Option<u64> {
+    let text = std::env::var(name).ok().filter(|text| !text.is_empty())?;
+    Some(text.parse().expect(name))
+}

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use testkit::cli::Running;
 use testkit::{Barrier, Client, Origin, PATIENCE, Pending, Protocol, Request, Response};
 
 /// The seconds that `run` gives Envoy to end, after the drain.
@@ -31,4 +32,15 @@ impl Held {
         assert!(response.ran(), "{response:?}");
         response
     }
+}
+
+/// Sends SIGTERM to `run` alone, and returns the most seconds that it says it will wait for a running request.
+pub async fn begin_stop(running: &mut Running) -> u64 {
+    running.process.terminate();
+    running.wait_output(" s at most").await;
+    assert_eq!(running.process.exited(), None);
+
+    let output = running.output();
+    let (before, _) = output.split_once(" s at most").unwrap();
+    before.rsplit(' ').next().unwrap().parse().unwrap()
 }

@@ -1,11 +1,12 @@
 //! deploy/run/sidecar.yaml: its container's command runs here, with the file of its ConfigMap.
 
 use serde_json::Value;
+use testkit::cli::Running;
 use testkit::process::run;
 use testkit::{Origin, Port, Protocol, Redis, Request, documents_of, send_once, unique_key};
 
-use crate::command::{Run, command, replaced, shipped};
-use crate::drain::{ENVOY_END, Held};
+use crate::command::{command, replaced, shipped};
+use crate::drain::{ENVOY_END, Held, begin_stop};
 
 #[tokio::test]
 async fn the_sidecar_answers_its_probes_and_stops_within_its_grace_period() {
@@ -71,7 +72,7 @@ async fn the_sidecar_answers_its_probes_and_stops_within_its_grace_period() {
         )
     }));
     start.env(container["env"][1]["name"].as_str().unwrap(), "sesame");
-    let mut sidecar = Run::start(start, folder.path()).await;
+    let mut sidecar = Running::spawn(start).await;
 
     let probe = async |probe: &Value| {
         let request = Request::get(probe["path"].as_str().unwrap());
@@ -106,7 +107,7 @@ async fn the_sidecar_answers_its_probes_and_stops_within_its_grace_period() {
     assert_eq!(origin.requests().len(), 1);
 
     let held = Held::begin(&origin, http.addr(), &payment()).await;
-    let drain = sidecar.begin_stop().await;
+    let drain = begin_stop(&mut sidecar).await;
     assert_eq!([probe(readiness).await, probe(liveness).await], [503, 200]);
     let pause = container["lifecycle"]["preStop"]["sleep"]["seconds"]
         .as_u64()

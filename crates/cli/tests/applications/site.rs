@@ -4,18 +4,19 @@ use reqwest::header::HeaderMap;
 use reqwest::{Certificate, Client, RequestBuilder};
 use serde_json::Value;
 use tempfile::TempDir;
+use testkit::cli::Running;
 use testkit::process::run;
 use testkit::{PATIENCE, Port, Tls};
 
 use crate::application::Application;
-use crate::command::{Run, command};
+use crate::command::command;
 use crate::nginx::Nginx;
 
 pub struct Site<'a> {
     pub application: &'a Application,
     pub nginx: Nginx,
     pub client: Client,
-    _run: Run,
+    _run: Running,
     /// That of `run`.
     pub port: Port,
     folder: TempDir,
@@ -43,7 +44,7 @@ impl<'a> Site<'a> {
             "/api/",
         ];
         run(command(folder.path(), &init).args(options));
-        let running = Run::start(command(folder.path(), &["run"]), folder.path()).await;
+        let running = Running::spawn(command(folder.path(), &["run"])).await;
         let nginx = Nginx::shipped(&tls, port.addr()).await;
         // Another test may have installed it.
         let _ = rustls::crypto::ring::default_provider().install_default();

@@ -3,12 +3,13 @@
 use std::path::Path;
 use std::process::Command;
 
+use testkit::cli::{Cli, Running};
 use testkit::envoy::binary;
 use testkit::process::run;
 use testkit::{Origin, Port, Protocol, Request, send_once, unique_key};
 
-use crate::command::{BINARY, Run, command, replaced, shipped};
-use crate::drain::{ENVOY_END, Held};
+use crate::command::{command, replaced, shipped};
+use crate::drain::{ENVOY_END, Held, begin_stop};
 
 #[test]
 fn the_unit_is_valid_and_hardened() {
@@ -85,7 +86,7 @@ async fn the_units_command_serves_and_its_stop_loses_no_result() {
     )
     .args(["--store", store]));
 
-    let mut service = Run::start(exec_start(&unit), root).await;
+    let mut service = Running::spawn(exec_start(&unit)).await;
     let files = || {
         std::fs::read_dir(root.join("run/idempotency"))
             .unwrap()
@@ -95,7 +96,7 @@ async fn the_units_command_serves_and_its_stop_loses_no_result() {
     let request = Request::payment(unique_key());
     let held = Held::begin(&origin, port.addr(), &request).await;
     assert_eq!(values(&unit, "KillMode"), ["mixed"]);
-    let drain = service.begin_stop().await;
+    let drain = begin_stop(&mut service).await;
     assert!(
         values(&unit, "TimeoutStopSec")[0].parse::<u64>().unwrap() > drain + ENVOY_END,
         "{drain}"
@@ -103,8 +104,7 @@ async fn the_units_command_serves_and_its_stop_loses_no_result() {
     let first = held.finish().await;
     assert_eq!((service.exit_code().await, files()), (Some(0), 0));
 
-    std::fs::remove_file(root.join("run.log")).unwrap();
-    let _restarted = Run::start(exec_start(&unit), root).await;
+    let _restarted = Running::spawn(exec_start(&unit)).await;
     assert!(
         send_once(port.addr(), Protocol::Http1, &request)
             .await
@@ -117,7 +117,7 @@ async fn the_units_command_serves_and_its_stop_loses_no_result() {
 fn unit() -> String {
     replaced(
         &shipped("idempotency.service"),
-        &[("/usr/local/bin/idempotency", BINARY)],
+        &[("/usr/local/bin/idempotency", Cli::path())],
     )
 }
 

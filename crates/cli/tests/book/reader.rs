@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tempfile::TempDir;
+use testkit::cli::Cli;
 use testkit::envoy::binary;
 use testkit::files::{project, read};
 use testkit::postgres::Postgres;
@@ -237,7 +238,7 @@ impl Reader {
             .env("PYTHONPATH", &tools)
             .env("NODE_PATH", &tools);
         shell
-            .env("REAL_COMMAND", env!("CARGO_BIN_EXE_idempotency"))
+            .env("REAL_COMMAND", Cli::path())
             .env("ENVOY_PATH", binary());
         shell.env(
             "CHART",

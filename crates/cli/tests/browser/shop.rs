@@ -5,6 +5,7 @@ use std::process::Command;
 
 use serde_json::json;
 use tempfile::NamedTempFile;
+use testkit::cli::Cli;
 use testkit::console::Console;
 use testkit::*;
 
@@ -70,7 +71,7 @@ impl Shop {
     }
 
     pub fn console_on(&self, redis: SocketAddr, arguments: &[&str]) -> Console {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_idempotency"));
+        let mut command = Command::new(Cli::path());
         command.env_clear().args([
             "console",
             "--redis",

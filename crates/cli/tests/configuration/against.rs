@@ -1,9 +1,8 @@
 //! The arguments of `validate --against`, and standard input on either side.
 
+use testkit::cli::{Cli, run};
 use testkit::manifests::edit;
-
-use super::Scratch;
-use crate::records::command::{run, run_with};
+use testkit::scratch::Scratch;
 
 #[test]
 fn a_finding_has_its_line_and_the_safe_way_and_can_be_allowed() {
@@ -11,11 +10,9 @@ fn a_finding_has_its_line_and_the_safe_way_and_can_be_allowed() {
     let scratch = Scratch::new();
     let file = scratch.put("old.yaml", old);
     let validate = |new: &str, more: &[&str]| {
-        run_with(
-            &[&["validate", "-", "--against", &file], more].concat(),
-            new.as_bytes(),
-            |_| {},
-        )
+        Cli::new(&[&["validate", "-", "--against", &file], more].concat())
+            .input(new.as_bytes())
+            .run()
     };
     let reordered = edit(old, "x-a }, { header: x-b", "x-b }, { header: x-a");
     validate(&reordered, &[])
@@ -26,12 +23,10 @@ fn a_finding_has_its_line_and_the_safe_way_and_can_be_allowed() {
         .expect(1, "list the parts in their old order");
     validate(&format!("{old}  namespace: new\n"), &[]).expect(1, "at most 48h (failed_ttl)");
     validate(&reordered, &["--allow", "changed-scope"]).expect(0, "");
-    run_with(
-        &["validate", &file, "--against", "-"],
-        reordered.as_bytes(),
-        |_| {},
-    )
-    .expect(1, "changed-scope");
+    Cli::new(&["validate", &file, "--against", "-"])
+        .input(reordered.as_bytes())
+        .run()
+        .expect(1, "changed-scope");
     run(&["validate", "-", "--against", "-"]).expect(2, "standard input");
     run(&["validate", &file, "--against", "absent.yaml"]).expect(2, "absent.yaml");
 }

@@ -3,16 +3,15 @@
 use std::net::SocketAddr;
 
 use serde_json::{Value, json};
+use testkit::cli::{Running, run_in};
 use testkit::merge::value_of;
+use testkit::scratch::Scratch;
+use testkit::shipped::manager;
 use testkit::table::{SHORT_TIMES, Table};
 use testkit::{
     Envoy, Origin, Protocol, Request, Wasm, all_at_once, move_cluster, send_once, unique_key,
     unusual,
 };
-
-use super::Scratch;
-use crate::records::command::run_in;
-use crate::run::running::Running;
 
 const SHOP: &str = include_str!("../released/0.5.0/into-source.yaml");
 const PAYERS: usize = 8;
@@ -98,7 +97,7 @@ async fn the_table_holds_in_a_users_file_whose_routes_retry() {
     let mut shop = value_of(SHOP);
     move_cluster(&mut shop, "shop", origin.addr());
     unusual::relax_listener(&mut shop);
-    let manager = &mut shop["static_resources"]["listeners"][0]["filter_chains"][0]["filters"][0]["typed_config"];
+    let manager = manager(&mut shop, 0);
     manager["route_config"]["virtual_hosts"][0]["routes"] = retrying_routes();
 
     let scratch = Scratch::with_files(&[

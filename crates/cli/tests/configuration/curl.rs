@@ -1,9 +1,8 @@
 //! `explain` explains the request that curl would send, or names the part that it can't read.
 
 use serde_json::{Value, json};
-
-use super::Scratch;
-use crate::records::command::{Ended, run};
+use testkit::cli::{Ended, run};
+use testkit::scratch::Scratch;
 
 fn explain(more: &[&str]) -> Ended {
     let headers = [
@@ -33,89 +32,26 @@ fn claim(more: &[&str]) -> Value {
 
 #[test]
 fn a_command_is_read_as_bash_and_curl_read_it() {
-    for (rest, path, header, body) in [
-        (
-            r#"a.test/p --data-raw $'{"n":"O\'Neil\u0021\r\n\\"}'"#,
-            "/p",
-            None,
-            "{\"n\":\"O'Neil!\r\n\\\"}",
-        ),
-        (
-            r"a.test/p -d $'\x41\101\u00e9\xc3\xa9\q' -H $'x-note: \u0021'",
-            "/p",
-            Some("x-note: !"),
-            "AAéé\\q",
-        ),
-        (
-            "a.test/p \\\r\n -d 'a\\\nb'\"c\\\nd\" # e",
-            "/p",
-            None,
-            "a\\\nbcd",
-        ),
-        (
-            r#"a.test/p -d "\$a \"b\" \c 5$"'$HOME'"#,
-            "/p",
-            None,
-            r#"$a "b" \c 5$$HOME"#,
-        ),
-        (
-            r#"a.test/p -J --output-dir out -d $"a b""#,
-            "/p",
-            None,
-            "a b",
-        ),
-        (
-            "a.test/p --oauth2-bearer t -u a:b -d 1",
-            "/p",
-            Some("authorization: Bearer t"),
-            "1",
-        ),
-        (
-            "a.test/p -e 'http://b.test/;auto' -d 1",
-            "/p",
-            Some("referer: http://b.test/"),
-            "1",
-        ),
-        (
-            "a.test/p?a=%C3%A9&b=2 -d c=3&d=4",
-            "/p?a=%C3%A9&b=2",
-            None,
-            "c=3&d=4",
-        ),
-        (
-            r"'http://a.test:80/p?f\[a\]=\{b\}' -d 1",
-            "/p?f[a]={b}",
-            None,
-            "1",
-        ),
-        (
-            "-g 'a.test/p?f={b}' -d 1 --tlsv1.2 --connect-to ::b.test:",
-            "/p?f={b}",
-            None,
-            "1",
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        (r#"a.test/p --data-raw $'{"n":"O\'Neil\u0021\r\n\\"}'"#, "/p", None, "{\"n\":\"O'Neil!\r\n\\\"}"),
+        (r"a.test/p -d $'\x41\101\u00e9\xc3\xa9\q' -H $'x-note: \u0021'", "/p", Some("x-note: !"), "AAéé\\q"),
+        ("a.test/p \\\r\n -d 'a\\\nb'\"c\\\nd\" # e", "/p", None, "a\\\nbcd"),
+        (r#"a.test/p -d "\$a \"b\" \c 5$"'$HOME'"#, "/p", None, r#"$a "b" \c 5$$HOME"#),
+        (r#"a.test/p -J --output-dir out -d $"a b""#, "/p", None, "a b"),
+        ("a.test/p --oauth2-bearer t -u a:b -d 1", "/p", Some("authorization: Bearer t"), "1"),
+        ("a.test/p -e 'http://b.test/;auto' -d 1", "/p", Some("referer: http://b.test/"), "1"),
+        ("a.test/p?a=%C3%A9&b=2 -d c=3&d=4", "/p?a=%C3%A9&b=2", None, "c=3&d=4"),
+        (r"'http://a.test:80/p?f\[a\]=\{b\}' -d 1", "/p?f[a]={b}", None, "1"),
+        ("-g 'a.test/p?f={b}' -d 1 --tlsv1.2 --connect-to ::b.test:", "/p?f={b}", None, "1"),
         ("a.test/x/../p/./q/..?a=/../ -d 1", "/p/?a=/../", None, "1"),
         ("a.test/x/../p --path-as-is -d 1", "/x/../p", None, "1"),
-        (
-            "http://a:b@a.test/p -d 1",
-            "/p",
-            Some("authorization: Basic YTpi"),
-            "1",
-        ),
-        (
-            "a.test/p -A one -H 'User-Agent: two' -H 'x-note:' -d 1",
-            "/p",
-            Some("user-agent: two"),
-            "1",
-        ),
+        ("http://a:b@a.test/p -d 1", "/p", Some("authorization: Basic YTpi"), "1"),
+        ("a.test/p -A one -H 'User-Agent: two' -H 'x-note:' -d 1", "/p", Some("user-agent: two"), "1"),
         ("a.test/p -H 'x-note;' -d 1", "/p", Some("x-note:"), "1"),
-        (
-            "a.test/p --data-urlencode 'a=~* é'",
-            "/p",
-            None,
-            "a=~%2A+%C3%A9",
-        ),
-    ] {
+        ("a.test/p --data-urlencode 'a=~* é'", "/p", None, "a=~%2A+%C3%A9"),
+    ];
+    for (rest, path, header, body) in rows {
         let mut plain = vec![
             "--authority=a.test",
             "--path",

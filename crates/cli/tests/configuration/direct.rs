@@ -1,11 +1,11 @@
 //! `envoy-snippet`, `validate` and `explain` for direct execution.
 
 use serde_json::{Value, json};
+use testkit::cli::run;
 use testkit::deep_merge;
+use testkit::files::read;
 use testkit::merge::value_of;
-
-use super::Scratch;
-use crate::records::command::run;
+use testkit::scratch::Scratch;
 
 const MANAGER: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
 
@@ -92,94 +92,32 @@ fn what_a_direct_execution_skips_or_a_client_could_steer_is_an_error() {
         let cluster = patched(json!({"name": "payments", "weight": 1}), "", &own);
         json!({"weighted_clusters": {"clusters": [cluster]}})
     };
-    for (pointer, patch, code) in [
+    #[rustfmt::skip]
+    let rows = [
         (&*action, json!({"prefix_rewrite": "/v2/"}), "direct-skips"),
-        (
-            &action,
-            json!({"hostRewriteLiteral": "inner"}),
-            "direct-skips",
-        ),
+        (&action, json!({"hostRewriteLiteral": "inner"}), "direct-skips"),
         (&action, json!({"auto_host_rewrite": true}), "direct-skips"),
-        (
-            &action,
-            json!({"internal_redirect_policy": {}}),
-            "direct-skips",
-        ),
-        (
-            &action,
-            weighted(json!({"request_headers_to_add": added})),
-            "direct-skips",
-        ),
-        (
-            &action,
-            weighted(json!({"host_rewrite_literal": "inner"})),
-            "direct-skips",
-        ),
-        (
-            &route,
-            json!({"request_headers_to_remove": ["x-admin"]}),
-            "direct-skips",
-        ),
-        (
-            &host,
-            json!({"request_headers_to_add": added}),
-            "direct-skips",
-        ),
-        (
-            &table,
-            json!({"response_headers_to_remove": ["x-debug"]}),
-            "direct-skips",
-        ),
-        (
-            &action,
-            json!({"cluster_header": "x-cluster"}),
-            "direct-target",
-        ),
-        (
-            &action,
-            weighted(json!({"cluster_header": "x-cluster"})),
-            "direct-target",
-        ),
-        (
-            &action,
-            json!({"weighted_clusters": {"header_name": "x-dice"}}),
-            "direct-target",
-        ),
+        (&action, json!({"internal_redirect_policy": {}}), "direct-skips"),
+        (&action, weighted(json!({"request_headers_to_add": added})), "direct-skips"),
+        (&action, weighted(json!({"host_rewrite_literal": "inner"})), "direct-skips"),
+        (&route, json!({"request_headers_to_remove": ["x-admin"]}), "direct-skips"),
+        (&host, json!({"request_headers_to_add": added}), "direct-skips"),
+        (&table, json!({"response_headers_to_remove": ["x-debug"]}), "direct-skips"),
+        (&action, json!({"cluster_header": "x-cluster"}), "direct-target"),
+        (&action, weighted(json!({"cluster_header": "x-cluster"})), "direct-target"),
+        (&action, json!({"weighted_clusters": {"header_name": "x-dice"}}), "direct-target"),
         (cluster, json!({"type": "ORIGINAL_DST"}), "direct-target"),
         (cluster, json!({"lb_policy": "RING_HASH"}), "direct-target"),
-        (
-            cluster,
-            json!({"cluster_type": {"name": "envoy.clusters.dynamic_forward_proxy"}}),
-            "direct-target",
-        ),
+        (cluster, json!({"cluster_type": {"name": "envoy.clusters.dynamic_forward_proxy"}}), "direct-target"),
         (&options, json!({"http_filters": []}), "direct-caller"),
-        (
-            &options,
-            json!({"retry_policy": {"retry_on": "5xx"}}),
-            "route-retries",
-        ),
-        (
-            MANAGER,
-            json!({"stream_idle_timeout": "30s"}),
-            "stream-idle-timeout",
-        ),
+        (&options, json!({"retry_policy": {"retry_on": "5xx"}}), "route-retries"),
+        (MANAGER, json!({"stream_idle_timeout": "30s"}), "stream-idle-timeout"),
         ("", json!({"header_prefix": "x-acme"}), "direct-prefix"),
-        (
-            cluster,
-            json!({"lb_subset_config": {"fallback_policy": "ANY_ENDPOINT"}}),
-            "direct-skips",
-        ),
-        (
-            cluster,
-            json!({"transport_socket": proxied}),
-            "direct-caller",
-        ),
-        (
-            cluster,
-            json!({"transport_socket_matches": [{"transport_socket": proxied}]}),
-            "direct-caller",
-        ),
-    ] {
+        (cluster, json!({"lb_subset_config": {"fallback_policy": "ANY_ENDPOINT"}}), "direct-skips"),
+        (cluster, json!({"transport_socket": proxied}), "direct-caller"),
+        (cluster, json!({"transport_socket_matches": [{"transport_socket": proxied}]}), "direct-caller"),
+    ];
+    for (pointer, patch, code) in rows {
         assert_eq!(
             findings(&[&patched(file.clone(), pointer, &patch)]),
             [format!("error {code}")],
@@ -263,7 +201,7 @@ fn later_filters_and_earlier_ones_that_change_the_route_are_errors() {
 
 #[test]
 fn route_metadata_behind_a_filter_that_changes_the_route_is_an_error() {
-    let inline: Value = value_of(&super::read("envoy/embedded.yaml"));
+    let inline: Value = value_of(&read("envoy/embedded.yaml"));
     let pointer = format!("{MANAGER}/http_filters");
     let router = http_filter("Router", &json!({}));
     let filters = inline.pointer(&pointer).unwrap().as_array().unwrap();
@@ -274,7 +212,7 @@ fn route_metadata_behind_a_filter_that_changes_the_route_is_an_error() {
     let bare = own["typed_config"].get("extension_config").unwrap_or(own);
     let [lua, tagging, mutation] =
         ["Lua", "IPTagging", "HeaderMutation"].map(|kind| http_filter(kind, &json!({})));
-    let with_metadata: Value = value_of(&super::read("envoy/recipes/apis.yaml"));
+    let with_metadata: Value = value_of(&read("envoy/recipes/apis.yaml"));
     let mut shipped = with_metadata
         .pointer(&pointer)
         .unwrap()
@@ -282,39 +220,17 @@ fn route_metadata_behind_a_filter_that_changes_the_route_is_an_error() {
         .unwrap()
         .clone();
     shipped.insert(0, lua.clone());
-    for (metadata, filters, expected) in [
-        (
-            json!({"idempotency": {"off": true}}),
-            json!([lua, bare, router]),
-            &["error route-stale"][..],
-        ),
-        (
-            json!({"idempotency": {"rule": "payments"}}),
-            json!([lua, bare, router]),
-            &["error route-stale"],
-        ),
-        (
-            json!({"idempotency": {"off": true}}),
-            json!([lua, mutation, bare, router]),
-            &[],
-        ),
-        (
-            json!({"idempotency": {"off": true}}),
-            json!([tagging, bare, router]),
-            &["error route-stale"],
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        (json!({"idempotency": {"off": true}}), json!([lua, bare, router]), &["error route-stale"][..]),
+        (json!({"idempotency": {"rule": "payments"}}), json!([lua, bare, router]), &["error route-stale"]),
+        (json!({"idempotency": {"off": true}}), json!([lua, mutation, bare, router]), &[]),
+        (json!({"idempotency": {"off": true}}), json!([tagging, bare, router]), &["error route-stale"]),
         (json!({"idempotency": {"off": true}}), json!(shipped), &[]),
-        (
-            json!({"idempotency": {"off": true}}),
-            json!([bare, router]),
-            &[],
-        ),
-        (
-            json!({"other": {"off": true}}),
-            json!([lua, bare, router]),
-            &[],
-        ),
-    ] {
+        (json!({"idempotency": {"off": true}}), json!([bare, router]), &[]),
+        (json!({"other": {"off": true}}), json!([lua, bare, router]), &[]),
+    ];
+    for (metadata, filters, expected) in rows {
         let route = format!("{MANAGER}/route_config/virtual_hosts/0/routes/0");
         let mut file = patched(
             inline.clone(),
@@ -330,7 +246,7 @@ fn route_metadata_behind_a_filter_that_changes_the_route_is_an_error() {
 
 #[test]
 fn a_route_without_protection_that_a_client_selects_and_a_filter_can_leave_is_found() {
-    let inline: Value = value_of(&super::read("envoy/embedded.yaml"));
+    let inline: Value = value_of(&read("envoy/embedded.yaml"));
     let pointer = format!("{MANAGER}/http_filters");
     let own = inline.pointer(&pointer).unwrap()[0].clone();
     let [lua, mutation, router] =
@@ -340,23 +256,17 @@ fn a_route_without_protection_that_a_client_selects_and_a_filter_can_leave_is_fo
         let setting = json!({"@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "disabled": true});
         json!({"typed_per_filter_config": {filter["name"].as_str().unwrap(): setting}})
     };
-    for (settings, filters, is_found) in [
+    #[rustfmt::skip]
+    let rows = [
         (off.clone(), json!([own, lua, router]), true),
         (off.clone(), json!([lua, mutation, own, router]), false),
-        (
-            patched(off.clone(), "", &without(&mutation)),
-            json!([lua, mutation, own, router]),
-            true,
-        ),
-        (
-            patched(off.clone(), "", &without(&lua)),
-            json!([own, lua, router]),
-            false,
-        ),
+        (patched(off.clone(), "", &without(&mutation)), json!([lua, mutation, own, router]), true),
+        (patched(off.clone(), "", &without(&lua)), json!([own, lua, router]), false),
         (without(&own), json!([lua, mutation, own, router]), true),
         (without(&own), json!([own, router]), false),
         (json!({}), json!([own, lua, router]), false),
-    ] {
+    ];
+    for (settings, filters, is_found) in rows {
         for headers in [
             json!([]),
             json!([{"name": "x-internal", "present_match": true}]),

@@ -1,9 +1,9 @@
 //! The commands that make the execution listener themselves refuse `execute_else`.
 
 use serde_json::json;
-
-use super::{Scratch, read};
-use crate::records::command::run;
+use testkit::cli::run;
+use testkit::files::read;
+use testkit::scratch::Scratch;
 
 #[test]
 fn only_the_commands_that_make_the_listener_refuse_further_ones() {

@@ -1,9 +1,8 @@
 //! Tests of `explain`. `snippet.rs` checks its record output against Redis.
 
 use serde_json::{Value, json};
-
-use super::Scratch;
-use crate::records::command::run;
+use testkit::cli::run;
+use testkit::scratch::Scratch;
 
 const PLUGIN: &str = r#"{
     "store": {"redis": {"cluster": "redis-link", "key_prefix": "pay:"}},
@@ -67,22 +66,14 @@ fn the_rule_that_covers_and_the_reasons_of_the_others_are_told() {
 #[test]
 fn what_passes_and_what_is_refused_is_told_with_its_reason() {
     let account = ["-H", "x-account-id: a"];
-    for (arguments, code, kind, why) in [
-        (
-            &["--path", "/x", "-X", "GET"][..],
-            0,
-            "bypassed",
-            "safe_method",
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        (&["--path", "/x", "-X", "GET"][..], 0, "bypassed", "safe_method"),
         (&["--path", "/x"], 0, "bypassed", "no_key"),
-        (
-            &["--path", "/passes", "-H", "content-type: application/grpc"],
-            0,
-            "bypassed",
-            "grpc",
-        ),
+        (&["--path", "/passes", "-H", "content-type: application/grpc"], 0, "bypassed", "grpc"),
         (&["--path", "/x", "--route-off"], 0, "bypassed", "route_off"),
-    ] {
+    ];
+    for (arguments, code, kind, why) in rows {
         let told = explain(code, &[arguments, &account].concat());
         assert_eq!(
             (&told["verdict"]["kind"], &told["verdict"]["why"]),
@@ -90,48 +81,17 @@ fn what_passes_and_what_is_refused_is_told_with_its_reason() {
             "{arguments:?}"
         );
     }
-    for (arguments, status, kind) in [
-        (
-            &["--path", "/orders", "--authority", "a.example.com"][..],
-            400,
-            "missing-key",
-        ),
-        (
-            &["--path", "/x", "-H", "Idempotency-Key: a,b"],
-            400,
-            "invalid-key",
-        ),
-        (
-            &["--path", "/x", "-H", "Idempotency-Key: a"],
-            400,
-            "invalid-scope",
-        ),
-        (
-            &[
-                "--path",
-                "/x",
-                "-H",
-                "Idempotency-Key: a",
-                "-H",
-                "x-account-id: a",
-                "--data",
-                "12345",
-            ],
-            413,
-            "payload-too-large",
-        ),
-        (
-            &["--path", "/x", "-H", "content-type: application/grpc"],
-            415,
-            "grpc-not-protected",
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        (&["--path", "/orders", "--authority", "a.example.com"][..], 400, "missing-key"),
+        (&["--path", "/x", "-H", "Idempotency-Key: a,b"], 400, "invalid-key"),
+        (&["--path", "/x", "-H", "Idempotency-Key: a"], 400, "invalid-scope"),
+        (&["--path", "/x", "-H", "Idempotency-Key: a", "-H", "x-account-id: a", "--data", "12345"], 413, "payload-too-large"),
+        (&["--path", "/x", "-H", "content-type: application/grpc"], 415, "grpc-not-protected"),
         (&["--path", "/x", "-X", "post"], 400, "invalid-request"),
-        (
-            &["--path", "/x", "--route-rule", "nobody"],
-            500,
-            "misconfigured",
-        ),
-    ] {
+        (&["--path", "/x", "--route-rule", "nobody"], 500, "misconfigured"),
+    ];
+    for (arguments, status, kind) in rows {
         let told = explain(1, arguments);
         let reply = &told["verdict"]["reply"];
         assert_eq!(

@@ -1,9 +1,8 @@
 //! `explain` of gRPC calls.
 
 use serde_json::{Value, json};
+use testkit::cli::{Config, Ended, run};
 use testkit::grpc::{field, frame};
-
-use crate::records::command::{Config, Ended, run};
 
 fn explain(flags: &[&str], body: &[u8]) -> Ended {
     let from = json!([{"header": "idempotency-key"}, {"protobuf": 2}]);
@@ -68,26 +67,13 @@ fn a_call_is_shown_with_its_key_its_fingerprint_and_the_statuses_of_grpc() {
 
 #[test]
 fn a_refused_call_is_shown_with_its_grpc_status_and_the_cause() {
-    for (body, name, kind, why) in [
-        (
-            frame(field(1, "no key")),
-            "INVALID_ARGUMENT",
-            "missing-key",
-            "field 2",
-        ),
-        (
-            call(["a", "b"]).repeat(2),
-            "UNIMPLEMENTED",
-            "grpc-not-protected",
-            "second message",
-        ),
-        (
-            field(2, "without the prefix"),
-            "INVALID_ARGUMENT",
-            "invalid-request",
-            "gRPC message",
-        ),
-    ] {
+    #[rustfmt::skip]
+    let rows = [
+        (frame(field(1, "no key")), "INVALID_ARGUMENT", "missing-key", "field 2"),
+        (call(["a", "b"]).repeat(2), "UNIMPLEMENTED", "grpc-not-protected", "second message"),
+        (field(2, "without the prefix"), "INVALID_ARGUMENT", "invalid-request", "gRPC message"),
+    ];
+    for (body, name, kind, why) in rows {
         let told = explain(&["--json"], &body).expect(1, "").json();
         let reply = &told["verdict"]["reply"];
         assert_eq!(

@@ -1,11 +1,11 @@
 //! The command and the filter read files as people write them, or name the cause and the line.
 
 use serde_json::{Value, json};
+use testkit::cli::{Cli, Ended, run};
+use testkit::files::read;
 use testkit::manifests::{PLUGIN_JSON as JSON, PLUGIN_YAML as YAML, indented};
+use testkit::scratch::Scratch;
 use testkit::{Envoy, Protocol, Request, ask, unique_key};
-
-use super::{Scratch, read};
-use crate::records::command::{Ended, run, run_with};
 
 fn on_file(command: &[&str], name: &str, content: impl AsRef<[u8]>) -> Ended {
     let scratch = Scratch::new();
@@ -40,33 +40,20 @@ fn every_form_of_a_configuration_gives_the_filter_the_same_settings() {
         plugin
     };
     let expected: Value = serde_json::from_str(JSON).unwrap();
-    for (name, text) in [
-        (
-            "plugin.json",
-            format!("\u{feff}{}", JSON.replace('\n', "\r\n")),
-        ),
-        (
-            "plugin.json",
-            JSON.replacen('{', "{ \"$schema\": \"schema.json\",", 1),
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        ("plugin.json", format!("\u{feff}{}", JSON.replace('\n', "\r\n"))),
+        ("plugin.json", JSON.replacen('{', "{ \"$schema\": \"schema.json\",", 1)),
         ("plugin.json", JSON.replace("  ", "\t")),
         ("plugin.yaml", YAML.to_owned()),
-        (
-            "plugin",
-            format!("\u{feff}---\n{YAML}---\n").replace('\n', "\r\n"),
-        ),
+        ("plugin", format!("\u{feff}---\n{YAML}---\n").replace('\n', "\r\n")),
         ("plugin.yml", YAML.replace(": ", ":\t")),
         ("flow.yaml", JSON.replace('"', "")),
         ("map.yaml", config_map("plugin.json", JSON)),
         ("map.yaml", config_map("plugin.yaml", YAML)),
-        (
-            "list.yaml",
-            format!(
-                "kind: List\nitems:\n  -\n{}",
-                indented(&config_map("plugin.yaml", YAML))
-            ),
-        ),
-    ] {
+        ("list.yaml", format!("kind: List\nitems:\n  -\n{}", indented(&config_map("plugin.yaml", YAML)))),
+    ];
+    for (name, text) in rows {
         assert_eq!(given_to_the_filter(name, &text), expected, "{text}");
     }
 }
@@ -109,103 +96,30 @@ fn a_syntax_error_names_its_cause_and_its_line() {
             .map(|byte| if byte == b'x' { 0xe4 } else { byte })
             .collect::<Vec<_>>()
     };
-    for (name, content, line, cause) in [
-        (
-            "a.json",
-            format!("// Payments\n{JSON}").into_bytes(),
-            1,
-            "JSON has no comments",
-        ),
-        (
-            "a.json",
-            format!("/* Pay\nments */\n{JSON}").into(),
-            1,
-            "JSON has no comments",
-        ),
-        (
-            "a.json",
-            JSON.replace("true", "True").into(),
-            4,
-            "in lower case",
-        ),
-        (
-            "a.json",
-            JSON.replace("\"store\"", "“store”").into(),
-            2,
-            "typographic quote",
-        ),
-        (
-            "a.json",
-            JSON.replace("\"store\"", "store").into(),
-            2,
-            "quotes around each name",
-        ),
-        (
-            "a.json",
-            JSON.replace("  \"rules", "\u{a0}\"rules").into(),
-            3,
-            "no-break space",
-        ),
-        (
-            "a.json",
-            format!("```json\n{JSON}```").into(),
-            1,
-            "code fence",
-        ),
-        (
-            "a.json",
-            JSON.replace("true", "NaN").into(),
-            4,
-            "finite numbers",
-        ),
-        (
-            "a.json",
-            JSON.replace("\"no\"", r#""\\\ud83d\ude00""#).into(),
-            4,
-            "rules[0].name",
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        ("a.json", format!("// Payments\n{JSON}").into_bytes(), 1, "JSON has no comments"),
+        ("a.json", format!("/* Pay\nments */\n{JSON}").into(), 1, "JSON has no comments"),
+        ("a.json", JSON.replace("true", "True").into(), 4, "in lower case"),
+        ("a.json", JSON.replace("\"store\"", "“store”").into(), 2, "typographic quote"),
+        ("a.json", JSON.replace("\"store\"", "store").into(), 2, "quotes around each name"),
+        ("a.json", JSON.replace("  \"rules", "\u{a0}\"rules").into(), 3, "no-break space"),
+        ("a.json", format!("```json\n{JSON}```").into(), 1, "code fence"),
+        ("a.json", JSON.replace("true", "NaN").into(), 4, "finite numbers"),
+        ("a.json", JSON.replace("\"no\"", r#""\\\ud83d\ude00""#).into(), 4, "rules[0].name"),
         ("a.json", latin1(JSON), 4, "as UTF-8"),
         ("a.json", utf16(JSON.to_owned()), 1, "UTF-16"),
         ("a.yaml", utf16(format!("\u{feff}{YAML}")), 1, "UTF-16"),
         ("a.yaml", latin1(YAML), 7, "as UTF-8"),
         ("a.yaml", YAML.replace('#', "//").into(), 1, "begins with #"),
-        (
-            "a.yaml",
-            YAML.replace("  shared", "\tshared").into(),
-            3,
-            "a tab",
-        ),
-        (
-            "a.yaml",
-            YAML.replace("    scope", "\tscope").into(),
-            6,
-            "a tab",
-        ),
-        (
-            "a.yaml",
-            YAML.replace("    namespace", "  \tnamespace").into(),
-            8,
-            "a tab",
-        ),
-        (
-            "a.yaml",
-            YAML.replace("  shared", "\u{a0}\u{a0}shared").into(),
-            3,
-            "no-break space",
-        ),
-        (
-            "a.yaml",
-            YAML.replace("- header", "-\u{a0}header").into(),
-            7,
-            "no-break space",
-        ),
-        (
-            "a.yaml",
-            YAML.replace("namespace: ", "namespace:\u{a0}").into(),
-            8,
-            "no-break space",
-        ),
-    ] {
+        ("a.yaml", YAML.replace("  shared", "\tshared").into(), 3, "a tab"),
+        ("a.yaml", YAML.replace("    scope", "\tscope").into(), 6, "a tab"),
+        ("a.yaml", YAML.replace("    namespace", "  \tnamespace").into(), 8, "a tab"),
+        ("a.yaml", YAML.replace("  shared", "\u{a0}\u{a0}shared").into(), 3, "no-break space"),
+        ("a.yaml", YAML.replace("- header", "-\u{a0}header").into(), 7, "no-break space"),
+        ("a.yaml", YAML.replace("namespace: ", "namespace:\u{a0}").into(), 8, "no-break space"),
+    ];
+    for (name, content, line, cause) in rows {
         for command in ["validate", "envoy-snippet"] {
             let ended = on_file(&[command], name, &content);
             let said = format!("{}{}", ended.out, ended.err);
@@ -244,13 +158,10 @@ fn a_password_that_envoy_would_send_with_a_newline_is_an_error() {
     }
     check("inline_bytes: aHVudGVyMgo=").expect(1, "the value ends with a newline");
     check("filename: in-the-container.txt").expect(0, "");
-    let validated = run_with(
-        &["validate", "-"],
-        read("envoy/redis-tls.yaml").as_bytes(),
-        |command| {
-            command.env("REDIS_PASSWORD", "hunter2\n");
-        },
-    );
+    let validated = Cli::new(&["validate", "-"])
+        .input(read("envoy/redis-tls.yaml").as_bytes())
+        .env("REDIS_PASSWORD", "hunter2\n")
+        .run();
     assert!(
         !validated
             .expect(0, "REDIS_PASSWORD ends with a newline")

@@ -2,11 +2,12 @@
 
 use envoy_config::lua_source;
 use serde_json::{Value, json};
+use testkit::cli::run;
 use testkit::documents_of;
 use testkit::manifests::{FILTER, READER, buffer, edit, plugin, policy, resource};
+use testkit::scratch::Scratch;
 
-use super::{Cases, Scratch};
-use crate::records::command::run;
+use super::Cases;
 
 const MANAGER: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
 

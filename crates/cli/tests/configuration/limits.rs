@@ -3,9 +3,8 @@
 use std::os::unix::process::CommandExt as _;
 
 use serde_json::json;
-
-use super::Scratch;
-use crate::records::command::{Ended, run_with};
+use testkit::cli::{Cli, Ended};
+use testkit::scratch::Scratch;
 
 const PLUGIN: &str = "store: {redis: {cluster: redis}}\nrules: [{name: a, scope: shared}]\n";
 const SIZE: &str = "the limit of 64 MiB";
@@ -14,21 +13,24 @@ const DEPTH: &str = "the limit of 100 levels";
 
 /// Runs the command with 1 GB of address space.
 fn run(arguments: &[&str], input: &str) -> Ended {
-    run_with(arguments, input.as_bytes(), |command| {
-        let limit = libc::rlimit {
-            rlim_cur: 1_000_000_000,
-            rlim_max: 1_000_000_000,
-        };
-        // SAFETY: `setrlimit` is one system call, which is safe between fork and exec.
-        unsafe {
-            command.pre_exec(
-                move || match libc::setrlimit(libc::RLIMIT_AS, &raw const limit) {
-                    0 => Ok(()),
-                    _ => Err(std::io::Error::last_os_error()),
-                },
-            );
-        }
-    })
+    Cli::new(arguments)
+        .input(input.as_bytes())
+        .with(|command| {
+            let limit = libc::rlimit {
+                rlim_cur: 1_000_000_000,
+                rlim_max: 1_000_000_000,
+            };
+            // SAFETY: `setrlimit` is one system call, which is safe between fork and exec.
+            unsafe {
+                command.pre_exec(move || {
+                    match libc::setrlimit(libc::RLIMIT_AS, &raw const limit) {
+                        0 => Ok(()),
+                        _ => Err(std::io::Error::last_os_error()),
+                    }
+                });
+            }
+        })
+        .run()
 }
 
 /// Each level repeats the one before it ten times.
@@ -95,20 +97,14 @@ fn an_input_of_many_small_parts_is_refused_before_they_fill_the_memory() {
     run(&["explain", &plugin, "--har", "-"], &values).expect(2, VALUES);
 
     let large = scratch.put("large", &"a".repeat(1 << 20));
-    for (options, input, limit) in [
+    #[rustfmt::skip]
+    let rows = [
         ("--json @-".to_owned(), values, VALUES),
         ("-d @-".to_owned(), "a=&".repeat(1_000_000), VALUES),
-        (
-            "-d a -H @-".to_owned(),
-            "a:b\n".repeat(10_001),
-            "the limit of 10000 headers",
-        ),
-        (
-            format!("--data-binary @{large} ").repeat(65),
-            String::new(),
-            SIZE,
-        ),
-    ] {
+        ("-d a -H @-".to_owned(), "a:b\n".repeat(10_001), "the limit of 10000 headers"),
+        (format!("--data-binary @{large} ").repeat(65), String::new(), SIZE),
+    ];
+    for (options, input, limit) in rows {
         let curl = format!("curl http://127.0.0.1:1/ {options}");
         run(&["verify", "--dry-run", "--curl", &curl], &input).expect(2, limit);
     }
@@ -127,20 +123,13 @@ fn a_password_and_a_key_set_have_limits_of_their_own() {
         &format!(r#"{{"keys": [{}0]}}"#, "0,".repeat(20 << 20)),
     );
     let start = "run --upstream http://127.0.0.1:1 --listen 127.0.0.1:0 --scope";
-    for (rest, limit) in [
-        (
-            "shared --redis 127.0.0.1:1 --redis-password-file /dev/zero",
-            "the limit of 64 KiB",
-        ),
-        (
-            "shared --store postgres://a@127.0.0.1:1/a --store-password-file /dev/zero",
-            "the limit of 64 KiB",
-        ),
-        (
-            &format!("jwt:sub --jwt-issuer a --jwt-audience b --jwks {keys}"),
-            "the limit of 4 MiB",
-        ),
-    ] {
+    #[rustfmt::skip]
+    let rows = [
+        ("shared --redis 127.0.0.1:1 --redis-password-file /dev/zero", "the limit of 64 KiB"),
+        ("shared --store postgres://a@127.0.0.1:1/a --store-password-file /dev/zero", "the limit of 64 KiB"),
+        (&format!("jwt:sub --jwt-issuer a --jwt-audience b --jwks {keys}"), "the limit of 4 MiB"),
+    ];
+    for (rest, limit) in rows {
         run(
             &format!("{start} {rest}").split(' ').collect::<Vec<_>>(),
             "",

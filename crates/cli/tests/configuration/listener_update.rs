@@ -2,12 +2,11 @@
 //! detached requests reach the new execution listener.
 
 use serde_json::{Value, json};
+use testkit::cli::run_in;
 use testkit::envoy::config::cluster;
 use testkit::merge::value_of;
+use testkit::scratch::Scratch;
 use testkit::{Client, Envoy, Origin, Protocol, Wasm, ask, new_payment, refusal, replace_text};
-
-use super::Scratch;
-use crate::records::command::run_in;
 
 const RULES: &str = "store: { shared_data: {} }
 execute_cluster: idempotency-execute

@@ -1,9 +1,9 @@
 //! `validate` accepts the matcher of `envoy-snippet --skip-uncovered`.
 
 use serde_json::{Value, json};
-
-use super::{Scratch, read};
-use crate::records::command::run;
+use testkit::cli::run;
+use testkit::files::read;
+use testkit::scratch::Scratch;
 
 #[test]
 fn the_matcher_of_the_snippet_skips_nothing_that_a_rule_covers() {

@@ -1,9 +1,11 @@
 //! `envoy-snippet` prints the way to the store service, and `validate` finds mistakes in it.
 
+use testkit::cli::run;
+use testkit::files::read;
 use testkit::manifests::{FILTER, edit, with_redis};
+use testkit::scratch::Scratch;
 
-use super::{Cases, Scratch, read};
-use crate::records::command::run;
+use super::Cases;
 
 #[test]
 fn the_snippet_has_the_store_service_and_the_reader_and_its_cluster_needs_http2() {

@@ -31,12 +31,11 @@ mod usage;
 mod validate;
 mod wrong_files;
 
-pub use testkit::files::read;
-pub use testkit::scratch::Scratch;
+use std::process::Command;
 
+use testkit::cli::run;
+use testkit::envoy::binary;
 use testkit::findings::Validator;
-
-use crate::records::command::run;
 
 type Cases = testkit::findings::Cases<ByCommand>;
 
@@ -48,4 +47,12 @@ impl Validator for ByCommand {
         arguments.extend(files.iter().map(String::as_str));
         run(&arguments).out
     }
+}
+
+/// Envoy on a file as the command has printed it.
+fn envoy_on(file: &str) -> Command {
+    let mut command = Command::new(binary());
+    command.args(["--disable-hot-restart", "--concurrency", "1"]);
+    command.args(["-l", "warning", "-c", file]);
+    command
 }

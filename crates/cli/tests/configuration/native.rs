@@ -1,12 +1,10 @@
 //! `envoy-snippet` and `validate` for the native module.
 
-use std::process::Command;
-
 use serde_json::{Value, json};
+use testkit::cli::run;
+use testkit::files::read;
+use testkit::scratch::Scratch;
 
-use super::{Scratch, read};
-use crate::records::command::run;
-use testkit::envoy::binary;
 use testkit::{Origin, Port, Process, Protocol, Redis, Request, native, send_once, unique_key};
 
 fn detached_on(redis: Value) -> String {
@@ -64,24 +62,14 @@ fn what_the_native_module_cannot_do_is_found() {
         .find(|line| line.contains("\"shared_data\""))
         .unwrap()
         .trim();
-    for (from, to, code) in [
+    #[rustfmt::skip]
+    let rows = [
         (store, r#""redis": { "cluster": "link" }"#, "redis-url"),
-        (
-            r#""header": "x-account-id""#,
-            r#""property": ["destination", "port"]"#,
-            "native-attribute",
-        ),
-        (
-            r#""lock_ttl": "60s""#,
-            r#""key": { "from": [{ "property": ["metadata", "id"] }] }"#,
-            "native-attribute",
-        ),
-        (
-            "  name: idempotency\n",
-            "  module: { remote: { sha256: a } }\n",
-            "remote-module",
-        ),
-    ] {
+        (r#""header": "x-account-id""#, r#""property": ["destination", "port"]"#, "native-attribute"),
+        (r#""lock_ttl": "60s""#, r#""key": { "from": [{ "property": ["metadata", "id"] }] }"#, "native-attribute"),
+        ("  name: idempotency\n", "  module: { remote: { sha256: a } }\n", "remote-module"),
+    ];
+    for (from, to, code) in rows {
         assert_eq!(errors(&right.replacen(from, to, 1)), [code], "{to}");
     }
 }
@@ -128,19 +116,13 @@ async fn a_request_runs_once_through_the_native_snippet() {
         &format!("--admin-port={}", admin.number()),
     ]);
     let file = scratch.put("envoy.yaml", &printed.expect(0, "").out);
-    let mut command = Command::new(binary());
-    command.args([
-        "--disable-hot-restart",
-        "--concurrency",
-        "1",
-        "-l",
-        "warning",
-        "-c",
-        &file,
-    ]);
-    let _envoy = Process::serving(command, scratch.0.path().join("log"), port.addr())
-        .await
-        .unwrap();
+    let _envoy = Process::serving(
+        super::envoy_on(&file),
+        scratch.0.path().join("log"),
+        port.addr(),
+    )
+    .await
+    .unwrap();
     let key = unique_key();
     for is_replay in [false, true] {
         let answer = send_once(port.addr(), Protocol::Http1, &Request::payment(&key))

@@ -3,8 +3,8 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 
-use super::Scratch;
-use crate::records::command::{Ended, run_in};
+use testkit::cli::{Ended, run_in};
+use testkit::scratch::Scratch;
 
 const SHOP: &str = include_str!("into/shop.yaml");
 const RULES: &str = "store: { shared_data: {} }\nrules: [{ name: all, scope: shared }]\n";

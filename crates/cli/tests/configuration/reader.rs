@@ -1,9 +1,8 @@
 //! The subcommands tell the body reader from the filter.
 
+use testkit::cli::run;
 use testkit::manifests::{FILTER, READER, edit, plugin, policy};
-
-use super::Scratch;
-use crate::records::command::run;
+use testkit::scratch::Scratch;
 
 #[test]
 fn a_readers_configuration_is_valid_and_never_taken_for_the_filter() {

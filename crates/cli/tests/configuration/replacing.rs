@@ -1,11 +1,10 @@
 //! `envoy-snippet` compares its result with the file that it replaces, and says how it was made.
 
 use serde_json::{Value, json};
+use testkit::cli::{Ended, run_in};
 use testkit::merge::value_of;
+use testkit::scratch::Scratch;
 use testkit::{Wasm, process};
-
-use super::Scratch;
-use crate::records::command::{Ended, run_in};
 
 const SHOP: &str = include_str!("into/shop.yaml");
 const RULES: &str = "store: { shared_data: {} }

@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 
 use idempotency::config::{Config, load, parse_duration};
 use serde_json::{Map, Value, json};
+use testkit::cli::run;
 use testkit::config_cases;
-
-use crate::records::command::run;
 
 fn schema() -> Value {
     run(&["schema"]).expect(0, "").json()

@@ -1,11 +1,11 @@
 //! `validate` takes paths, places of `--allow` and modules from its working directory and its environment.
 
 use serde_json::json;
+use testkit::cli::{Cli, Ended, run_in};
+use testkit::files::read;
 use testkit::findings;
 use testkit::manifests::{edit, retrying_routes as routes, wasm_plugin as filter};
-
-use super::{Scratch, read};
-use crate::records::command::{Ended, run_in, run_with};
+use testkit::scratch::Scratch;
 
 fn validate(scratch: &Scratch, arguments: &str) -> Ended {
     run_in(
@@ -43,13 +43,10 @@ fn retries_are_reported_in_their_own_file_however_the_files_are_given() {
             "{paths}"
         );
     }
-    let piped = run_with(
-        &["validate", "--json", "m/filter.yaml", "-"],
-        routes("pay").as_bytes(),
-        |command| {
-            command.current_dir(scratch.path());
-        },
-    );
+    let piped = Cli::new(&["validate", "--json", "m/filter.yaml", "-"])
+        .input(routes("pay").as_bytes())
+        .current_dir(scratch.path())
+        .run();
     assert_eq!(all(&piped, "findings"), ["-:7 error/route-retries"]);
     assert_eq!(piped.json()["files"][0]["filters"][0]["path"], "spec");
     assert!(
@@ -140,15 +137,10 @@ fn a_missing_module_is_a_note_unless_it_is_required() {
         ("b.yaml", &read("envoy/native.yaml")),
     ]);
     let validate = |flag: &str| {
-        run_with(
-            &["validate", "--json", flag, "a.yaml", "b.yaml"],
-            b"",
-            |command| {
-                command
-                    .current_dir(scratch.path())
-                    .env("ENVOY_DYNAMIC_MODULES_SEARCH_PATH", "lib");
-            },
-        )
+        Cli::new(&["validate", "--json", flag, "a.yaml", "b.yaml"])
+            .current_dir(scratch.path())
+            .env("ENVOY_DYNAMIC_MODULES_SEARCH_PATH", "lib")
+            .run()
     };
     let ended = validate("--strict").expect(0, "dist/idempotency.wasm does not exist");
     assert_eq!(

@@ -3,9 +3,9 @@
 use std::process::Command;
 
 use serde_json::json;
+use testkit::cli::run;
+use testkit::scratch::Scratch;
 
-use super::Scratch;
-use crate::records::command::run;
 use testkit::envoy::binary;
 use testkit::{
     Origin, Port, Process, Protocol, Redis, Request, Wasm, new_payment, send_once, unique_key,
@@ -98,38 +98,17 @@ fn the_vm_gets_the_variables_that_the_plugin_names() {
 fn an_envoy_takes_every_topology() {
     let password = Scratch::new();
     let secret = password.put("password", "sesame");
-    for (store, detached, more) in [
+    #[rustfmt::skip]
+    let rows = [
         ("embedded", false, &[][..]),
         ("embedded", true, &["--upstream", "payments.internal:80"]),
         ("gateway", true, &["--redis", "rest.internal:443", "--tls"]),
         ("service", false, &["--store-service", "127.0.0.1:9000"]),
         ("redis", true, &["--redis", "10.0.0.1:6380"]),
-        (
-            "redis",
-            false,
-            &[
-                "--topology",
-                "redis-cluster",
-                "--redis",
-                "a.internal:6379",
-                "--redis",
-                "b.internal:6379",
-            ],
-        ),
-        (
-            "redis",
-            false,
-            &[
-                "--redis",
-                "redis.internal:6379",
-                "--tls",
-                "--password-file",
-                &secret,
-                "--user",
-                "idem",
-            ],
-        ),
-    ] {
+        ("redis", false, &["--topology", "redis-cluster", "--redis", "a.internal:6379", "--redis", "b.internal:6379"]),
+        ("redis", false, &["--redis", "redis.internal:6379", "--tls", "--password-file", &secret, "--user", "idem"]),
+    ];
+    for (store, detached, more) in rows {
         let scratch = Scratch::new();
         let file = whole(&scratch, &plugin(store, detached), more);
         let output = Command::new(binary())
@@ -201,17 +180,9 @@ async fn a_request_goes_through_the_snippet_and_its_record_has_the_explained_key
     let file = whole(&scratch, &plugin("redis", true), &places);
 
     let (envoy, log) = (port.addr(), scratch.0.path().join("log"));
-    let mut command = Command::new(binary());
-    command.args([
-        "--disable-hot-restart",
-        "--concurrency",
-        "1",
-        "-l",
-        "warning",
-        "-c",
-        &file,
-    ]);
-    let _envoy = Process::serving(command, &log, envoy).await.unwrap();
+    let _envoy = Process::serving(super::envoy_on(&file), &log, envoy)
+        .await
+        .unwrap();
 
     let (key, request) = new_payment("/pay?b=2&a=1");
     let first = send_once(envoy, Protocol::BOTH[0], &request).await.unwrap();
@@ -349,17 +320,9 @@ async fn only_paths_that_no_spelling_makes_a_covered_one_skip_the_filter() {
     ];
     let file = whole(&scratch, plugin, &places);
     let (envoy, log) = (port.addr(), scratch.0.path().join("log"));
-    let mut command = Command::new(binary());
-    command.args([
-        "--disable-hot-restart",
-        "--concurrency",
-        "1",
-        "-l",
-        "warning",
-        "-c",
-        &file,
-    ]);
-    let _envoy = Process::serving(command, &log, envoy).await.unwrap();
+    let _envoy = Process::serving(super::envoy_on(&file), &log, envoy)
+        .await
+        .unwrap();
     for (path, executions, skips) in [
         ("/other", 2, true),
         ("/other/a.b?c=%2F", 2, true),

@@ -3,10 +3,9 @@
 use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
+use testkit::cli::Cli;
+use testkit::scratch::Scratch;
 use testkit::{PATIENCE, wait_until};
-
-use super::Scratch;
-use crate::records::command::run_with;
 
 /// A case replaces one of the marks. The others get their value of `DEFAULTS`.
 const LISTENER: &str = r#"{
@@ -218,7 +217,10 @@ fn envoy(file: &str) -> Command {
 
 /// The codes and messages of the findings, in the order of the alphabet.
 fn findings(listener: &str) -> Vec<String> {
-    let report = run_with(&["validate", "--json", "-"], listener.as_bytes(), |_| {}).json();
+    let report = Cli::new(&["validate", "--json", "-"])
+        .input(listener.as_bytes())
+        .run()
+        .json();
     let found = report["files"][0]["findings"]
         .as_array()
         .unwrap_or_else(|| panic!("{report}: {listener}"));
@@ -268,7 +270,9 @@ fn a_merge_key_is_refused_as_envoy_refuses_it() {
         !verdict.status.success() && String::from_utf8_lossy(&verdict.stderr).contains("'<<'"),
         "{verdict:?}"
     );
-    run_with(&["validate", "-"], text.as_bytes(), |_| {})
+    Cli::new(&["validate", "-"])
+        .input(text.as_bytes())
+        .run()
         .expect(2, "line 4: Envoy has no merge keys");
 }
 
@@ -281,6 +285,8 @@ fn a_field_in_both_spellings_is_refused() {
             "failure_policy: FAIL_RELOAD, failurePolicy: FAIL_OPEN"
         )
     );
-    run_with(&["validate", "-"], text.as_bytes(), |_| {})
+    Cli::new(&["validate", "-"])
+        .input(text.as_bytes())
+        .run()
         .expect(2, "failure_policy and failurePolicy are one field");
 }

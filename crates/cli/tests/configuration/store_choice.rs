@@ -5,9 +5,9 @@
 use std::fmt::Write as _;
 
 use testkit::Port;
-
-use super::{Scratch, read};
-use crate::records::command::{Ended, run_with};
+use testkit::cli::{Cli, Ended};
+use testkit::files::read;
+use testkit::scratch::Scratch;
 
 const PLACES: [&str; 3] = ["flag", "variable", "file"];
 /// Each ends by itself, since no store exists. The console needs a store, so `run` also ends without one.
@@ -114,14 +114,16 @@ fn each_flag_variable_and_file_mean_the_store_that_they_meant_in_0_4_0() {
                     .split(' ')
                     .chain(flags.iter().map(String::as_str))
                     .collect();
-                let ended = run_with(&arguments, b"", |command| {
-                    command
-                        .current_dir(scratch.path())
-                        .env("ENVOY_PATH", testkit::envoy::binary());
-                    for (name, url) in stores.options(1, variables) {
-                        command.env(format!("IDEMPOTENCY_{}_URL", name.to_uppercase()), url);
-                    }
-                });
+                let ended = Cli::new(&arguments)
+                    .with(|command| {
+                        command
+                            .current_dir(scratch.path())
+                            .env("ENVOY_PATH", testkit::envoy::binary());
+                        for (name, url) in stores.options(1, variables) {
+                            command.env(format!("IDEMPOTENCY_{}_URL", name.to_uppercase()), url);
+                        }
+                    })
+                    .run();
                 write!(table, " | {}", stores.meant(&ended)).unwrap();
             }
             table.push('\n');

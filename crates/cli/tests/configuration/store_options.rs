@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use testkit::cli::{command, run, run_in};
+use testkit::files::read;
+use testkit::scratch::Scratch;
 use testkit::{
     Envoy, Operator, Origin, PATIENCE, Port, Process, Protocol, Redis, ask, first_payment,
     new_payment, poll_until, unique_key,
 };
-
-use super::Scratch;
-use crate::records::command::{command, run, run_in};
 
 const RULES: &str = "rules: [{ name: pay, scope: shared }]\n";
 /// Only a store in memory has this figure.
@@ -19,41 +19,18 @@ const RECORD: &str = "idem:00000000000000000000000000000000000000000000000000000
 /// The arguments, and what shows that the last option had an effect or got a warning. REDIS runs, and nothing listens at NOWHERE.
 type Case = (&'static str, &'static str);
 
+#[rustfmt::skip]
 const OF_EVERY_CLIENT: &[Case] = &[
     ("--store missing/own.db", "own.db"),
-    (
-        "--store postgres://u@NOWHERE/d --store-password-file no-password",
-        "no-password",
-    ),
-    (
-        "--redis REDIS --store-password-file no-password",
-        "no-password",
-    ),
-    (
-        "--redis REDIS --redis-password-file no-password",
-        "no-password",
-    ),
-    (
-        "--redis REDIS --redis-password-file password --store-password-file password",
-        "--store-password-file: has no effect",
-    ),
-    (
-        "--redis REDIS --redis-password-file password --redis-user nobody",
-        "check --redis-user",
-    ),
+    ("--store postgres://u@NOWHERE/d --store-password-file no-password", "no-password"),
+    ("--redis REDIS --store-password-file no-password", "no-password"),
+    ("--redis REDIS --redis-password-file no-password", "no-password"),
+    ("--redis REDIS --redis-password-file password --store-password-file password", "--store-password-file: has no effect"),
+    ("--redis REDIS --redis-password-file password --redis-user nobody", "check --redis-user"),
     ("--redis redis://REDIS/1 --cluster", "database 0"),
-    (
-        "--redis rediss://REDIS --redis-ca no-authority",
-        "no-authority",
-    ),
-    (
-        "--redis rediss://REDIS --redis-client-key password --redis-client-cert no-certificate",
-        "no-certificate",
-    ),
-    (
-        "--redis rediss://REDIS --redis-client-cert password --redis-client-key no-key",
-        "no-key",
-    ),
+    ("--redis rediss://REDIS --redis-ca no-authority", "no-authority"),
+    ("--redis rediss://REDIS --redis-client-key password --redis-client-cert no-certificate", "no-certificate"),
+    ("--redis rediss://REDIS --redis-client-cert password --redis-client-key no-key", "no-key"),
     ("--redis REDIS --store-limit 1MiB", "not for Redis"),
     ("--redis-user nobody --store own.db", "need its address"),
 ];
@@ -73,152 +50,48 @@ const OF_RUN: &[Case] = &[
     ),
     ("--config both.yaml", "store.shared_data: has no effect"),
 ];
+#[rustfmt::skip]
 const OF_FILES: &[Case] = &[
-    (
-        "init - --upstream NOWHERE --store own.db",
-        "store: \"own.db\"",
-    ),
-    (
-        "init - --upstream NOWHERE --store-limit 3MiB",
-        "store_limit: \"3MiB\"",
-    ),
-    (
-        "init - --upstream NOWHERE --redis REDIS --store-password-file own",
-        "store_password_file: \"own\"",
-    ),
-    (
-        "init - --upstream NOWHERE --redis REDIS --redis-password-file own",
-        "redis_password_file: \"own\"",
-    ),
-    (
-        "init - --upstream NOWHERE --redis REDIS --redis-user own",
-        "redis_user: \"own\"",
-    ),
-    (
-        "init - --upstream NOWHERE --redis REDIS --cluster",
-        "cluster: true",
-    ),
-    (
-        "init - --upstream NOWHERE --redis REDIS --redis-ca own",
-        "redis_ca: \"own\"",
-    ),
-    (
-        "init - --upstream NOWHERE --redis REDIS --redis-client-cert one --redis-client-key own",
-        "redis_client_key: \"own\"",
-    ),
-    (
-        "init - --upstream NOWHERE --redis REDIS --sentinel primary",
-        "can't ask Sentinels",
-    ),
-    (
-        "IDEMPOTENCY_STORE_URL=own.db init - --upstream NOWHERE",
-        "IDEMPOTENCY_STORE_URL: has no effect",
-    ),
+    ("init - --upstream NOWHERE --store own.db", "store: \"own.db\""),
+    ("init - --upstream NOWHERE --store-limit 3MiB", "store_limit: \"3MiB\""),
+    ("init - --upstream NOWHERE --redis REDIS --store-password-file own", "store_password_file: \"own\""),
+    ("init - --upstream NOWHERE --redis REDIS --redis-password-file own", "redis_password_file: \"own\""),
+    ("init - --upstream NOWHERE --redis REDIS --redis-user own", "redis_user: \"own\""),
+    ("init - --upstream NOWHERE --redis REDIS --cluster", "cluster: true"),
+    ("init - --upstream NOWHERE --redis REDIS --redis-ca own", "redis_ca: \"own\""),
+    ("init - --upstream NOWHERE --redis REDIS --redis-client-cert one --redis-client-key own", "redis_client_key: \"own\""),
+    ("init - --upstream NOWHERE --redis REDIS --sentinel primary", "can't ask Sentinels"),
+    ("IDEMPOTENCY_STORE_URL=own.db init - --upstream NOWHERE", "IDEMPOTENCY_STORE_URL: has no effect"),
     ("validate --json memory.yaml --redis REDIS", NO_TABLE),
     ("validate --json memory.yaml --store own.db", NO_TABLE),
     ("validate envoy.yaml --redis REDIS", "--redis has no effect"),
-    (
-        "validate --strict login.yaml --store own.db",
-        "run.redis_user: has no effect",
-    ),
-    (
-        "validate both.yaml",
-        "has no effect, because run.store names the store",
-    ),
-    (
-        "explain --path /payments -H idempotency-key:0123456789abcdef memory.yaml --store own.db",
-        "database key",
-    ),
-    (
-        "explain --path /payments -H idempotency-key:0123456789abcdef memory.yaml --redis REDIS",
-        "Redis key",
-    ),
-    (
-        "explain --path /payments envoy.yaml --store own.db",
-        "--store has no effect",
-    ),
-    (
-        "explain --path /payments both.yaml",
-        "store.shared_data: has no effect",
-    ),
-    (
-        "explain --path /payments limit.yaml",
-        "its store is left out: --store-limit",
-    ),
-    (
-        "IDEMPOTENCY_REDIS_URL=REDIS explain --path /payments login.yaml",
-        "IDEMPOTENCY_REDIS_URL: has no effect",
-    ),
-    (
-        "list --config both.yaml",
-        "store.shared_data: has no effect",
-    ),
-    (
-        "list --config login.yaml --redis REDIS",
-        "run.redis_user: has no effect",
-    ),
-    (
-        "envoy-snippet memory.yaml --redis redis.test:6379",
-        "redis.test",
-    ),
-    (
-        "envoy-snippet memory.yaml --redis one.test:6379,two.test:6379",
-        "envoy.clusters.redis",
-    ),
-    (
-        "envoy-snippet envoy.yaml --redis redis.test:6379",
-        "redis.test",
-    ),
-    (
-        "envoy-snippet both.yaml --redis redis.test:6379",
-        "redis.test",
-    ),
-    (
-        "envoy-snippet memory.yaml --redis redis.test:6379 --host native",
-        "store.redis.url",
-    ),
-    (
-        "envoy-snippet memory.yaml --redis redis.test:6379 --tls --ca own.pem",
-        "own.pem",
-    ),
-    (
-        "envoy-snippet memory.yaml --redis redis.test:6379 --password-file own --user someone",
-        "someone",
-    ),
-    (
-        "envoy-snippet memory.yaml --redis redis.test:6379 --topology redis-cluster",
-        "envoy.clusters.redis",
-    ),
-    (
-        "envoy-snippet memory.yaml --redis redis.test:6379 --topology embedded",
-        "--redis has no effect",
-    ),
+    ("validate --strict login.yaml --store own.db", "run.redis_user: has no effect"),
+    ("validate both.yaml", "has no effect, because run.store names the store"),
+    ("explain --path /payments -H idempotency-key:0123456789abcdef memory.yaml --store own.db", "database key"),
+    ("explain --path /payments -H idempotency-key:0123456789abcdef memory.yaml --redis REDIS", "Redis key"),
+    ("explain --path /payments envoy.yaml --store own.db", "--store has no effect"),
+    ("explain --path /payments both.yaml", "store.shared_data: has no effect"),
+    ("explain --path /payments limit.yaml", "its store is left out: --store-limit"),
+    ("IDEMPOTENCY_REDIS_URL=REDIS explain --path /payments login.yaml", "IDEMPOTENCY_REDIS_URL: has no effect"),
+    ("list --config both.yaml", "store.shared_data: has no effect"),
+    ("list --config login.yaml --redis REDIS", "run.redis_user: has no effect"),
+    ("envoy-snippet memory.yaml --redis redis.test:6379", "redis.test"),
+    ("envoy-snippet memory.yaml --redis one.test:6379,two.test:6379", "envoy.clusters.redis"),
+    ("envoy-snippet envoy.yaml --redis redis.test:6379", "redis.test"),
+    ("envoy-snippet both.yaml --redis redis.test:6379", "redis.test"),
+    ("envoy-snippet memory.yaml --redis redis.test:6379 --host native", "store.redis.url"),
+    ("envoy-snippet memory.yaml --redis redis.test:6379 --tls --ca own.pem", "own.pem"),
+    ("envoy-snippet memory.yaml --redis redis.test:6379 --password-file own --user someone", "someone"),
+    ("envoy-snippet memory.yaml --redis redis.test:6379 --topology redis-cluster", "envoy.clusters.redis"),
+    ("envoy-snippet memory.yaml --redis redis.test:6379 --topology embedded", "--redis has no effect"),
     ("envoy-snippet memory.yaml --tls", "--tls has no effect"),
-    (
-        "envoy-snippet memory.yaml --ca own.pem",
-        "--ca has no effect",
-    ),
-    (
-        "envoy-snippet memory.yaml --password-file own --user someone",
-        "--user has no effect",
-    ),
-    (
-        "envoy-snippet native.yaml --redis redis.test:6379",
-        "--redis has no effect",
-    ),
-    (
-        "envoy-snippet native.yaml --topology redis",
-        "--topology has no effect",
-    ),
-    (
-        "envoy-snippet both.yaml --store-service store.test:9000",
-        "store.test",
-    ),
+    ("envoy-snippet memory.yaml --ca own.pem", "--ca has no effect"),
+    ("envoy-snippet memory.yaml --password-file own --user someone", "--user has no effect"),
+    ("envoy-snippet native.yaml --redis redis.test:6379", "--redis has no effect"),
+    ("envoy-snippet native.yaml --topology redis", "--topology has no effect"),
+    ("envoy-snippet both.yaml --store-service store.test:9000", "store.test"),
     ("envoy-snippet login.yaml", "the field `run` is left out"),
-    (
-        "IDEMPOTENCY_REDIS_URL=REDIS envoy-snippet memory.yaml",
-        "IDEMPOTENCY_REDIS_URL: has no effect",
-    ),
+    ("IDEMPOTENCY_REDIS_URL=REDIS envoy-snippet memory.yaml", "IDEMPOTENCY_REDIS_URL: has no effect"),
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -251,7 +124,7 @@ async fn each_option_of_the_store_has_an_effect_or_a_warning_in_each_subcommand(
         "limit.yaml",
         &with_run("redis: \"127.0.0.1:1\", store_limit: 1MiB"),
     );
-    scratch.put("envoy.yaml", &super::read("envoy/minimal.yaml"));
+    scratch.put("envoy.yaml", &read("envoy/minimal.yaml"));
     let readers = [
         "list".to_owned(),
         format!("inspect {RECORD}"),
@@ -413,34 +286,24 @@ fn against_compares_where_the_store_is_and_not_how_it_is_written() {
         "redis: \"redis://one.test:6379\"",
         "store: \"postgres://u@one.test/d\"",
     );
-    for (old, new, moved) in [
+    #[rustfmt::skip]
+    let rows = [
         (redis, "redis: \"redis://two.test:6379\"", Some("run.redis")),
         (redis, "redis: \"redis://one.test:6380\"", Some("run.redis")),
         (redis, "store: \"redis://two.test\"", Some("run.store")),
         (redis, "store: records.db", Some("run.store")),
         ("store: records.db", redis, Some("run.redis")),
         ("store: records.db", "store: other.db", Some("run.store")),
-        (
-            postgres,
-            "store: \"postgres://u@one.test/other\"",
-            Some("run.store"),
-        ),
-        (
-            postgres,
-            "store: \"postgres://other@one.test/d\"",
-            Some("run.store"),
-        ),
+        (postgres, "store: \"postgres://u@one.test/other\"", Some("run.store")),
+        (postgres, "store: \"postgres://other@one.test/d\"", Some("run.store")),
         (redis, "redis: \"ONE.test:6379\"", None),
         (redis, "store: \"rediss://one.test\"", None),
         ("store: records.db", "store: ./records.db", None),
         ("store: records.db", &absolute, None),
         ("store: ../records.db", "store: records.db", None),
-        (
-            postgres,
-            "store: \"postgresql://u@one.test:5432/d?sslmode=require\"",
-            None,
-        ),
-    ] {
+        (postgres, "store: \"postgresql://u@one.test:5432/d?sslmode=require\"", None),
+    ];
+    for (old, new, moved) in rows {
         for (name, store) in [("old/idempotency.yaml", old), ("idempotency.yaml", new)] {
             scratch.put(
                 name,

@@ -1,12 +1,11 @@
 //! The table of unusual requests and responses, through the bootstraps that `envoy-snippet` prints.
 
 use serde_json::Value;
+use testkit::cli::run_in;
 use testkit::merge::value_of;
+use testkit::scratch::Scratch;
 use testkit::unusual::{RULES, Service, assert_like_plain_envoy};
 use testkit::{Envoy, Protocol, Wasm, move_cluster};
-
-use super::Scratch;
-use crate::records::command::run_in;
 
 /// A user's file whose listener and cluster accept more than Envoy's defaults do.
 const LENIENT_SHOP: &str = r#"static_resources:

@@ -1,7 +1,7 @@
 //! What every subcommand has in common.
 
-use super::Scratch;
-use crate::records::command::{command, run};
+use testkit::cli::{command, run};
+use testkit::scratch::Scratch;
 
 #[test]
 fn a_wrong_argument_is_a_usage_error_and_help_is_none() {

@@ -2,11 +2,10 @@
 
 use idempotency_lint::Code;
 use serde_json::json;
+use testkit::cli::{Cli, run};
 use testkit::config_cases;
 use testkit::files::read;
-
-use super::Scratch;
-use crate::records::command::{run, run_with};
+use testkit::scratch::Scratch;
 
 #[test]
 fn a_file_without_the_filter_and_standard_input() {
@@ -18,7 +17,10 @@ fn a_file_without_the_filter_and_standard_input() {
     ])
     .expect(1, "no-filter");
     let text = &config_cases::named("minimal").input;
-    run_with(&["validate", "-"], text.as_bytes(), |_| {}).expect(0, "found 1 filter");
+    Cli::new(&["validate", "-"])
+        .input(text.as_bytes())
+        .run()
+        .expect(0, "found 1 filter");
 }
 
 #[test]

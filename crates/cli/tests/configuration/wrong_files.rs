@@ -1,7 +1,7 @@
 //! A file that isn't the one needed: the message says what it is, and what to do.
 
-use super::Scratch;
-use crate::records::command::{Ended, run_in};
+use testkit::cli::{Ended, run_in};
+use testkit::scratch::Scratch;
 
 const SHOP: &str = include_str!("into/shop.yaml");
 const RULES: &str = "store: { shared_data: {} }\nrules: [{ name: all, scope: shared }]\n";
@@ -36,52 +36,22 @@ fn with_first_filter(entry: &str) -> String {
 fn a_file_that_is_no_bootstrap_is_named() {
     let deployment = "kind: Deployment\nmetadata: { name: a }\n";
 
-    for (text, kind, advice) in [
-        (
-            config_map(SHOP),
-            "in its entry envoy.yaml",
-            "save that entry",
-        ),
-        (
-            format!("{deployment}---\n{}", config_map(SHOP)),
-            "a ConfigMap",
-            "save that entry",
-        ),
-        (
-            config_map("static_resources:\n  {{ .Values.a }}\n  b: c"),
-            "placeholders",
-            "fill them in",
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        (config_map(SHOP), "in its entry envoy.yaml", "save that entry"),
+        (format!("{deployment}---\n{}", config_map(SHOP)), "a ConfigMap", "save that entry"),
+        (config_map("static_resources:\n  {{ .Values.a }}\n  b: c"), "placeholders", "fill them in"),
         (xds("listener.v3.Listener"), "(LDS)", "leave out --into"),
         (xds("route.v3.RouteConfiguration"), "(RDS)", "starts from"),
         (xds("cluster.v3.Cluster"), "(CDS)", "starts from"),
-        (
-            r#"{"configs": [{"@type": "a.BootstrapConfigDump"}]}"#.to_owned(),
-            "/config_dump",
-            "starts from",
-        ),
-        (
-            "kind: VirtualService\napiVersion: networking.istio.io/v1".to_owned(),
-            "(VirtualService)",
-            "Helm chart",
-        ),
-        (
-            "kind: EnvoyProxy\napiVersion: gateway.envoyproxy.io/v1alpha1".to_owned(),
-            "(EnvoyProxy)",
-            "Helm chart",
-        ),
-        (
-            "kind: Secret\napiVersion: v1".to_owned(),
-            "Secret",
-            "decode",
-        ),
+        (r#"{"configs": [{"@type": "a.BootstrapConfigDump"}]}"#.to_owned(), "/config_dump", "starts from"),
+        ("kind: VirtualService\napiVersion: networking.istio.io/v1".to_owned(), "(VirtualService)", "Helm chart"),
+        ("kind: EnvoyProxy\napiVersion: gateway.envoyproxy.io/v1alpha1".to_owned(), "(EnvoyProxy)", "Helm chart"),
+        ("kind: Secret\napiVersion: v1".to_owned(), "Secret", "decode"),
         (deployment.to_owned(), "(Deployment)", "with -c"),
-        (
-            "services: { envoy: {} }".to_owned(),
-            "without static_resources",
-            "with -c",
-        ),
-    ] {
+        ("services: { envoy: {} }".to_owned(), "without static_resources", "with -c"),
+    ];
+    for (text, kind, advice) in rows {
         with_file(&text, INTO).expect(4, kind).expect(4, advice);
         with_file(&text, EXPLAIN).expect(2, kind);
     }

@@ -1,10 +1,9 @@
 //! The guards: the token, `Host`, `Origin`, the CSRF token, and the headers that restrict a browser.
 
+use testkit::cli::Config;
+use testkit::cli::on_call::{OnCall, RELEASE, console};
 use testkit::operator::{Page, encoded, path_of};
 use testkit::{Console, Operator, RedisServer, Request};
-
-use super::on_call::{OnCall, RELEASE, console};
-use crate::records::command::Config;
 
 const ASSETS: [&str; 3] = ["/console.css", "/console.js", "/icon.svg"];
 const STEPS: [&str; 3] = ["preview", "edit", "change"];
@@ -59,23 +58,16 @@ async fn every_page_asset_and_form_needs_the_token() {
                 ..stranger.clone()
             }
         };
-        for (refused, says) in [
+        #[rustfmt::skip]
+        let rows = [
             (stranger.clone(), "needs its token"),
-            (
-                with(request, "cookie", &format!("{name}=")),
-                "needs its token",
-            ),
-            (
-                with(request, "cookie", &format!("{name}={token}")),
-                "needs its token",
-            ),
-            (
-                with(request, "cookie", &cookie[..cookie.len() - 1]),
-                "needs its token",
-            ),
+            (with(request, "cookie", &format!("{name}=")), "needs its token"),
+            (with(request, "cookie", &format!("{name}={token}")), "needs its token"),
+            (with(request, "cookie", &cookie[..cookie.len() - 1]), "needs its token"),
             (with_token(""), "token is wrong"),
             (with_token(&token[1..]), "token is wrong"),
-        ] {
+        ];
+        for (refused, says) in rows {
             let page = operator.send(&refused).await.expect(401, says);
             assert_restricted(&page, "no-referrer");
             assert_eq!(page.response.header("set-cookie"), None);

@@ -2,8 +2,7 @@
 
 use serde_json::json;
 use testkit::RedisServer;
-
-use crate::records::command::{Config, run, run_with};
+use testkit::cli::{Cli, Config, run};
 
 #[test]
 fn a_wrong_argument_is_named() {
@@ -20,7 +19,8 @@ fn a_wrong_argument_is_named() {
         config.put("short", b"s3cret-s3cret-s\n"),
         config.put("words", b"s3cret s3cret s3cret"),
     );
-    for (arguments, says) in [
+    #[rustfmt::skip]
+    let rows = [
         (&["--token-file", &short][..], "at least 16"),
         (&["--token-file", &words], "one word"),
         (&["--token-file", &missing], "missing"),
@@ -29,27 +29,16 @@ fn a_wrong_argument_is_named() {
         (&["--config", &missing], "missing"),
         (&["--config", &broken], "rules"),
         (&["--config", &embedded], "shared_data"),
-        (
-            &["--config", &file, "--key-prefix", "a:"],
-            "cannot be used with",
-        ),
+        (&["--config", &file, "--key-prefix", "a:"], "cannot be used with"),
         (&["--filter", "a"], "--config"),
-        (
-            &["--admin", &format!("https://{taken}")],
-            "expected http://HOST:PORT",
-        ),
-        (
-            &["--admin", &format!("http://ann:s3cret@{taken}")],
-            "expected http://HOST:PORT",
-        ),
-        (
-            &["--trace-url", "javascript:{trace_id}"],
-            "expected http:// or https://",
-        ),
+        (&["--admin", &format!("https://{taken}")], "expected http://HOST:PORT"),
+        (&["--admin", &format!("http://ann:s3cret@{taken}")], "expected http://HOST:PORT"),
+        (&["--trace-url", "javascript:{trace_id}"], "expected http:// or https://"),
         (&["--allow-host", "console.internal:8080"], "without a port"),
         (&["--audit-log", &missing], "--audit-log"),
         (&["--timeout", "0s"], "--timeout"),
-    ] {
+    ];
+    for (arguments, says) in rows {
         let ended = run(&[&["console", "--redis", &url], arguments].concat()).expect(2, says);
         assert!(!ended.err.contains("s3cret"), "{ended:?}");
     }
@@ -60,7 +49,9 @@ fn a_wrong_argument_is_named() {
         let arguments = [
             "console", "--redis", &url, "--listen", &taken, "--config", pipe,
         ];
-        run_with(&arguments, &std::fs::read(&file).unwrap(), |_| {})
+        Cli::new(&arguments)
+            .input(&std::fs::read(&file).unwrap())
+            .run()
             .expect(2, "name a regular file");
     }
 }

@@ -2,10 +2,10 @@
 
 use serde_json::json;
 use testkit::RedisServer;
+use testkit::cli::on_call::{OnCall, console};
 use testkit::operator::{Form, Page};
 
 use super::labels::labelled;
-use super::on_call::{OnCall, console};
 
 const SIGNED: [(&str, &str); 2] = [("by", "ann"), ("note", "outage 7")];
 

@@ -3,10 +3,9 @@
 use idempotency::store::{ClaimReply, Write};
 use serde_json::{Value, json};
 use testkit::RedisServer;
+use testkit::cli::on_call::{FORGET, OnCall, RELEASE, RESOLVE};
+use testkit::cli::{Config, run};
 use testkit::record::{LEASE, LIFE, claim, claim_ref, completion, failure};
-
-use super::on_call::{FORGET, OnCall, RELEASE, RESOLVE};
-use crate::records::command::{Config, run};
 
 const CHANGED: &str = "The record has changed meanwhile";
 
@@ -183,29 +182,14 @@ async fn a_mistake_is_named_keeps_what_was_typed_and_changes_nothing() {
     );
     let grpc = |kind, body| [("kind", kind), ("status", ""), ("body", body)];
     let mut wrong = Vec::new();
-    for (key, fields, says) in [
-        (
-            &http,
-            &[("status", "500")][..],
-            "Status: 500 is not one that rule \"payments\" replays",
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        (&http, &[("status", "500")][..], "Status: 500 is not one that rule \"payments\" replays"),
         (&http, &[("status", "")], "Status: expected a number"),
         (&http, &[("status", "70000")], "Status: expected a number"),
-        (
-            &http,
-            &[("status", "204")],
-            "Body: a response with status 204 has none",
-        ),
-        (
-            &http,
-            &[("headers", "no colon")],
-            "Headers: expected 'name: value'",
-        ),
-        (
-            &http,
-            &[("trailers", "x-sum: 7"), ("body", "")],
-            "Trailers: Envoy can't send them without a body",
-        ),
+        (&http, &[("status", "204")], "Body: a response with status 204 has none"),
+        (&http, &[("headers", "no colon")], "Headers: expected 'name: value'"),
+        (&http, &[("trailers", "x-sum: 7"), ("body", "")], "Trailers: Envoy can't send them without a body"),
         (&http, &[("body", &long)], "max_response_body_bytes"),
         (&http, &[("base64", "on")], "Body: expected base64"),
         (&http, &[("by", " ")], "Who and Why: both are needed"),
@@ -215,30 +199,15 @@ async fn a_mistake_is_named_keeps_what_was_typed_and_changes_nothing() {
         (&http, &[("action", "delete")], "Choose to resolve"),
         (&call, &[], "gRPC status: choose one, or plain HTTP"),
         (&call, &grpc("OK", "{}"), "not binary protobuf"),
-        (
-            &call,
-            &grpc("OK", "CgVwYXktNw=="),
-            "Body: this looks like base64",
-        ),
+        (&call, &grpc("OK", "CgVwYXktNw=="), "Body: this looks like base64"),
         // This is also protobuf, twice the field 13.
         (&call, &grpc("OK", "hAhA"), "Body: this looks like base64"),
         (&call, &grpc("UNAVAILABLE", ""), "grpc_replay_statuses"),
-        (
-            &call,
-            &grpc("NOT_FOUND", "gone"),
-            "give its text in gRPC message",
-        ),
-        (
-            &call,
-            &[("kind", "OK"), ("status", "404"), ("body", "")],
-            "Status: only plain HTTP has one",
-        ),
-        (
-            &call,
-            &[("kind", "http"), ("grpc_message", "gone")],
-            "gRPC message: plain HTTP has none",
-        ),
-    ] {
+        (&call, &grpc("NOT_FOUND", "gone"), "give its text in gRPC message"),
+        (&call, &[("kind", "OK"), ("status", "404"), ("body", "")], "Status: only plain HTTP has one"),
+        (&call, &[("kind", "http"), ("grpc_message", "gone")], "gRPC message: plain HTTP has none"),
+    ];
+    for (key, fields, says) in rows {
         let mut form = operator.form(key, &RESOLVE).await.with(fields);
         for step in ["preview", "change"] {
             let page = operator.submit(&form.clone().to(step)).await;

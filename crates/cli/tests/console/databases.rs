@@ -2,12 +2,12 @@
 
 use idempotency::record::row::Request;
 use serde_json::json;
+use testkit::cli::command;
+use testkit::cli::database::{Database, claim, fail};
+use testkit::cli::on_call::OnCall;
 use testkit::record::{LEASE, LIFE};
 
 use super::batch::preview_all;
-use super::on_call::OnCall;
-use crate::records::command::command;
-use crate::records::databases::database::{Database, claim, fail};
 
 #[tokio::test]
 async fn a_search_in_sqlite_reads_the_open_records_first() {

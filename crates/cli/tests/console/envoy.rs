@@ -6,10 +6,9 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use idempotency::http::grpc::Code;
 use serde_json::{Value, json};
+use testkit::cli::on_call::{FORGET, OnCall, RELEASE, RESOLVE};
+use testkit::cli::{Config, run};
 use testkit::*;
-
-use super::on_call::{FORGET, OnCall, RELEASE, RESOLVE};
-use crate::records::command::{Config, run};
 
 /// The rules `usual`, `custom` and `calls`. No lease is renewed during the test.
 fn plugin(format: &str) -> Value {

@@ -7,11 +7,9 @@ use idempotency::store::Write;
 use idempotency_records::locate::store_keys;
 use serde_json::{Value, json};
 use testkit::RedisServer;
+use testkit::cli::on_call::{OnCall, RELEASE, RESOLVE, console};
+use testkit::cli::{Config, seal};
 use testkit::record::{LIFE, PREFIX, claim_ref};
-
-use super::on_call::{OnCall, RELEASE, RESOLVE, console};
-use crate::records::command::Config;
-use crate::records::seal;
 
 const MAY_EXIST: &str = "so the record may exist";
 

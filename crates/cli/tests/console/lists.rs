@@ -4,11 +4,10 @@ use idempotency::record::Reason;
 use idempotency::store::Write;
 use serde_json::json;
 use testkit::RedisServer;
+use testkit::cli::Config;
+use testkit::cli::on_call::{OnCall, RELEASE};
 use testkit::operator::path_of;
 use testkit::record::{LIFE, claim_ref};
-
-use super::on_call::{OnCall, RELEASE};
-use crate::records::command::Config;
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
@@ -148,20 +147,12 @@ async fn each_kind_of_search_lists_all_its_matches() {
             make_older(&redis, key, 10 * at as u64);
         }
         let instance = "urn:envoy-idempotency:records/eb19260d";
-        for (text, matches) in [
+        #[rustfmt::skip]
+        let rows = [
             (instance, &[0, 1][..]),
-            (
-                &json!({"status": 424, "instance": instance}).to_string(),
-                &[0, 1],
-            ),
-            (
-                "424 idempotency_failed failed rule=payments attempt=0 key=eb19260d /pay",
-                &[0, 1],
-            ),
-            (
-                "POST /pay 424 failed 17ms rule=payments record=eb19260d request_id=req-9",
-                &[0, 1],
-            ),
+            (&json!({"status": 424, "instance": instance}).to_string(), &[0, 1]),
+            ("424 idempotency_failed failed rule=payments attempt=0 key=eb19260d /pay", &[0, 1]),
+            ("POST /pay 424 failed 17ms rule=payments record=eb19260d request_id=req-9", &[0, 1]),
             ("record=eb19260d", &[0, 1]),
             ("key=eb19260d", &[0, 1]),
             (" EB19 ", &[0, 1, 2]),
@@ -170,7 +161,8 @@ async fn each_kind_of_search_lists_all_its_matches() {
             ("req-7", &[0, 2]),
             (TRACE, &[0, 3]),
             (&format!("00-{TRACE}-00f067aa0ba902b7-01"), &[0, 3]),
-        ] {
+        ];
+        for (text, matches) in rows {
             let expected: Vec<String> = matches.iter().map(|at| keys[*at].clone()).collect();
             assert_eq!(
                 operator

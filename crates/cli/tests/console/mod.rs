@@ -8,6 +8,5 @@ mod databases;
 mod envoy;
 mod labels;
 mod lists;
-pub mod on_call;
 mod record;
 mod stores;

@@ -10,11 +10,9 @@ use idempotency::record::encryption::Protection;
 use idempotency::store::Write;
 use serde_json::json;
 use testkit::RedisServer;
+use testkit::cli::on_call::{OnCall, RELEASE, RESOLVE, console};
+use testkit::cli::{Config, seal};
 use testkit::record::{LIFE, claim_ref, name, response};
-
-use super::on_call::{OnCall, RELEASE, RESOLVE, console};
-use crate::records::command::Config;
-use crate::records::seal;
 
 const MARKUP: &str = "</textarea>\"'><script>alert(1)</script>";
 
@@ -48,35 +46,17 @@ async fn each_state_has_its_time_line_and_only_the_changes_that_it_allows() {
         let (running, cut) = (redis.in_flight(1), complete(&redis, 6, vec![9]));
         let long = complete(&redis, 5, compress(response("ü".repeat(70_000).as_bytes())));
         let (unknown, forget) = (&["resolve", "release"][..], &["forget"][..]);
-        for (key, says, next_retry, actions) in [
+        #[rustfmt::skip]
+        let rows = [
             (&running, "The lease ends", "409 in-flight", &[][..]),
-            (
-                &redis.abandoned(2),
-                "ended without an outcome",
-                "With retain, the default of detached",
-                unknown,
-            ),
-            (
-                &redis.failed(3),
-                "responded with an error",
-                "424 failed",
-                unknown,
-            ),
-            (
-                &redis.completed(4, b"paid"),
-                "location: /payments/pay-1 paid",
-                "status 201",
-                forget,
-            ),
+            (&redis.abandoned(2), "ended without an outcome", "With retain, the default of detached", unknown),
+            (&redis.failed(3), "responded with an error", "424 failed", unknown),
+            (&redis.completed(4, b"paid"), "location: /payments/pay-1 paid", "status 201", forget),
             (&long, "The body is longer", "status 200", forget),
             (&cut, "can't be read", "503 store-unavailable", forget),
-            (
-                &foreign,
-                "nor a compact record",
-                "503 store-unavailable",
-                &[],
-            ),
-        ] {
+            (&foreign, "nor a compact record", "503 store-unavailable", &[]),
+        ];
+        for (key, says, next_retry, actions) in rows {
             let page = operator
                 .record(key)
                 .await

@@ -1,12 +1,11 @@
 //! A Redis that is down, loses a reply or denies a change, and a cluster.
 
 use serde_json::json;
+use testkit::cli::Config;
+use testkit::cli::on_call::{FORGET, OnCall, RELEASE, RESOLVE, console};
 use testkit::record::{FORMATS, claim_ref, name};
+use testkit::redis_cluster::three_primaries;
 use testkit::{PATIENCE, Protocol, Redis, RedisServer, eventually, poll_until, send_once};
-
-use super::on_call::{FORGET, OnCall, RELEASE, RESOLVE, console};
-use crate::records::command::Config;
-use crate::records::ways::cluster;
 
 const DOWN: &str = "Redis is not available";
 
@@ -166,7 +165,7 @@ async fn a_read_only_user_sees_everything_and_a_denied_change_is_not_audited() {
 
 #[tokio::test]
 async fn each_primary_of_a_cluster_is_counted_searched_and_changed() {
-    let (mut nodes, config) = (cluster(), Config::payments(json!({})));
+    let (mut nodes, config) = (three_primaries(), Config::payments(json!({})));
     let mut keys: [Vec<String>; 3] = Default::default();
     for number in 0..30 {
         let slot = testkit::redis_cluster::slot_of(name(&claim_ref(number, 1)).as_bytes());

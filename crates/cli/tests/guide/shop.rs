@@ -9,13 +9,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 use tempfile::TempDir;
+use testkit::cli::{Running, url};
 use testkit::files::project;
 use testkit::{Origin, Port, Process, Request, Response, poll_until};
 use tokio::sync::{Mutex, watch};
 
 use super::network::{Backend, Gates, Routes, load_balancer};
 use super::provider::Provider;
-use crate::run::running::{Running, url};
 
 pub const SECRET: &[u8] = b"a secret of this test, and no more";
 /// The time in which each client must have its final answer.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
+use testkit::cli::run_in;
 use testkit::{
     Barrier, PATIENCE, Request, Response, Rng, all_at_once, eventually, poll_until, refusal,
 };
@@ -11,7 +12,6 @@ use tokio::time::sleep;
 
 use super::network::Point::{self, *};
 use super::shop::{FINAL_WITHIN, Shop, is_final};
-use crate::records::command::run_in;
 
 const PAYMENTS: usize = 200;
 const STEADY: usize = 0;

@@ -4,14 +4,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use testkit::cli::{Running, command, has_ended, url};
+use testkit::scratch::Scratch;
 use testkit::store_service::{CLUSTER, service_cluster};
 use testkit::{Envoy, Origin, Relay, StoreService, eventually};
 
 use super::clients::{Clients, RULES};
 use super::store::Store;
-use crate::configuration::Scratch;
-use crate::records::command::command;
-use crate::run::running::{Running, has_ended, url};
 
 /// Half the default, so that the keys of a killed Envoy end sooner. No fault lasts as long.
 pub const LEASE: Duration = Duration::from_secs(30);
@@ -40,11 +39,11 @@ enum Instances {
 
 /// A reload is a longer life of the records.
 fn rules(reloads: u64) -> Value {
-    let rule = |name| {
+    let rule = |name: String| {
         json!({"name": name, "match": {"path": {"prefix": format!("/{name}")}}, "scope": "shared", "on_abandoned": name,
             "lock_ttl": format!("{}s", LEASE.as_secs()), "record_ttl": format!("{}h", 24 + reloads)})
     };
-    RULES.into_iter().map(rule).collect()
+    RULES.iter().map(|it| rule(it.name())).collect()
 }
 
 async fn service(store: &impl Store) -> StoreService {
@@ -58,9 +57,7 @@ async fn service(store: &impl Store) -> StoreService {
         .args(store.options())
         .env_clear()
         .envs(store.environment());
-    let service = StoreService::spawn(command).await;
-    service.wait_ready().await;
-    service
+    StoreService::ready(command).await
 }
 
 impl Proxies {
@@ -168,7 +165,7 @@ impl Proxies {
         }
     }
 
-    pub async fn kill(&mut self, number: usize, clients: &Clients<'_>) {
+    pub async fn kill(&mut self, number: usize, clients: &Clients) {
         match &mut self.instances {
             Instances::Run(instances) => {
                 let envoy = instances[number].envoy();
@@ -181,7 +178,7 @@ impl Proxies {
     }
 
     /// Waits for the end of a process that was stopped or killed, and starts another.
-    pub async fn replace(&mut self, number: usize, store: &impl Store, clients: &Clients<'_>) {
+    pub async fn replace(&mut self, number: usize, store: &impl Store, clients: &Clients) {
         match &mut self.instances {
             Instances::Run(instances) => {
                 assert!(matches!(
@@ -204,7 +201,7 @@ impl Proxies {
     }
 
     /// The link needs a restart for that. A store service reads the file again.
-    pub async fn take_new_password(&mut self, store: &impl Store, clients: &Clients<'_>) {
+    pub async fn take_new_password(&mut self, store: &impl Store, clients: &Clients) {
         if let Instances::Run(_) = self.instances {
             for number in 0..2 {
                 self.stop(number);

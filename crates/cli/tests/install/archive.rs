@@ -4,12 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use testkit::cli::Cli;
 use testkit::envoy::binary;
 use testkit::files::{files, project, read};
 use testkit::process::run;
 
 use super::machine::Machine;
-use crate::records::command::BINARY;
 
 /// The folders of the repository, and those of a release.
 const FOLDERS: [&str; 10] = [
@@ -31,7 +31,10 @@ async fn the_archive_and_the_wheel_protect_a_service_and_need_nothing_outside_th
     let commands = machine.path("commands");
     fs::create_dir(&commands).unwrap();
     let command = commands.join(format!("idempotency-linux-{}", std::env::consts::ARCH));
-    run(Command::new("strip").arg(BINARY).arg("-o").arg(command));
+    run(Command::new("strip")
+        .arg(Cli::path())
+        .arg("-o")
+        .arg(command));
     run(Command::new("python3")
         .arg(project("scripts/dist.py"))
         .args(["pack", "--wasm", env!("EMBEDDED_MODULE"), "--commands"])

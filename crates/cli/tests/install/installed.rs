@@ -19,7 +19,7 @@ use testkit::files::project;
 use testkit::process::run;
 use testkit::provided::installed;
 
-use crate::machine::Machine;
+use self::machine::Machine;
 
 /// Without `envoy`, the machine has no other than that of the installation, and can download none.
 async fn assert_works(machine: &Machine, command: &Path, envoy: Option<PathBuf>) {

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use testkit::Origin;
+use testkit::cli::Cli;
 use testkit::files::read;
 use testkit::process::run;
 
 use super::machine::Machine;
 use super::stand_in;
-use crate::records::command::BINARY;
 
 fn link(program: &Path, at: &Path) {
     fs::create_dir_all(at.parent().unwrap()).unwrap();
@@ -45,7 +45,7 @@ fn installed_as_a_tool(machine: &Machine) -> PathBuf {
     );
     fs::create_dir(machine.path("tool")).unwrap();
     // A file that this process has written could still be open in a child of another test, and then can't be executed.
-    run(Command::new("cp").arg(BINARY).arg(&program));
+    run(Command::new("cp").arg(Cli::path()).arg(&program));
     link(&program, &on_path);
     on_path
 }
@@ -58,7 +58,7 @@ fn pinned() -> String {
 async fn the_envoy_of_func_e_protects_a_service() {
     let machine = with_func_e();
     link(&testkit::envoy::binary(), &in_func_e(&machine, &pinned()));
-    machine.assert_protects(BINARY, None).await;
+    machine.assert_protects(Cli::path(), None).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -112,7 +112,7 @@ async fn the_envoy_beside_a_link_to_the_program_is_found() {
     let origin = Origin::start().await;
     let installed = machine.path("environment/idempotency");
     let on_path = machine.path("bin/idempotency");
-    link(Path::new(BINARY), &installed);
+    link(Path::new(Cli::path()), &installed);
     link(Path::new("../environment/idempotency"), &on_path);
     let mark = envoy(machine.path("environment/envoy"), &pinned()).with_extension("started");
 
@@ -130,7 +130,7 @@ async fn without_a_usable_envoy_one_sentence_says_what_to_do() {
     let old = envoy(machine.path("bin/envoy"), "1.35.9");
     let complaint = |variables: &[(&str, &str)]| {
         let output = machine
-            .run(BINARY, origin.addr())
+            .run(Cli::path(), origin.addr())
             .envs(variables.iter().copied())
             .output()
             .unwrap();

@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tempfile::TempDir;
+use testkit::cli::Running;
 use testkit::process::run;
-use testkit::{Origin, PATIENCE, Port, Process, Protocol, new_payment, poll_until, send_once};
+use testkit::{Origin, Port, Protocol, new_payment, send_once};
 
 pub struct Machine {
     root: TempDir,
@@ -92,12 +93,7 @@ impl Machine {
         let origin = Origin::start().await;
         let mut command = self.run(program, origin.addr());
         command.envs(envoy_path.map(|path| ("ENVOY_PATH", path)));
-        let mut process = Process::start(command, self.path("log"));
-        poll_until(PATIENCE, "the command listens", async || {
-            assert_eq!(process.exited(), None);
-            process.log_tail().contains("listening on").then_some(())
-        })
-        .await;
+        let mut running = Running::spawn(command).await;
 
         let (key, request) = new_payment("/payments");
         let send = async || {
@@ -112,9 +108,8 @@ impl Machine {
         );
         assert_eq!(origin.executions_of(&key), 1);
 
-        process.terminate();
-        let status = poll_until(PATIENCE, "the command ends", async || process.exited()).await;
-        assert!(status.success(), "{status}");
+        running.process.terminate();
+        assert_eq!(running.exit_code().await, Some(0));
         assert_eq!(
             fs::read_dir(self.path("empty")).unwrap().count(),
             0,

@@ -4,8 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
 use testkit::Wasm;
-
-use crate::records::command::{command, run_in};
+use testkit::cli::{command, run_in};
 
 #[test]
 fn the_module_is_that_of_make_build_and_replaces_only_a_module() {

@@ -107,38 +107,16 @@ fn validate_finds_the_lua_filter_and_only_a_grpc_rule_gets_one() {
 #[test]
 fn values_that_would_break_calls_or_run_them_twice_are_refused() {
     let unsafe_retries = json!({"istio": {"hasSafeRetries": false}});
-    for (target, more, advice) in [
-        (
-            "istio-gateway",
-            unsafe_retries.clone(),
-            "set `istio.hasSafeRetries`",
-        ),
-        (
-            "istio-waypoint",
-            unsafe_retries,
-            "set `istio.hasSafeRetries`",
-        ),
-        (
-            "istio-gateway",
-            json!({"detachedDirect": [SERVICE]}),
-            "set `istio.grpcServices`",
-        ),
-        (
-            "istio-gateway",
-            json!({"istio": {"grpcServices": [SERVICE]}}),
-            "add it to `detachedDirect`",
-        ),
-        (
-            "istio-sidecar",
-            json!({"grpcRoutes": ["payments"]}),
-            "remove `grpcRoutes`",
-        ),
-        (
-            "envoy-gateway",
-            json!({"grpcRoutes": ["a"], "filter": {"defaults": {"grpc": "reject"}}}),
-            "to protect: without",
-        ),
-    ] {
+    #[rustfmt::skip]
+    let rows = [
+        ("istio-gateway", unsafe_retries.clone(), "set `istio.hasSafeRetries`"),
+        ("istio-waypoint", unsafe_retries, "set `istio.hasSafeRetries`"),
+        ("istio-gateway", json!({"detachedDirect": [SERVICE]}), "set `istio.grpcServices`"),
+        ("istio-gateway", json!({"istio": {"grpcServices": [SERVICE]}}), "add it to `detachedDirect`"),
+        ("istio-sidecar", json!({"grpcRoutes": ["payments"]}), "remove `grpcRoutes`"),
+        ("envoy-gateway", json!({"grpcRoutes": ["a"], "filter": {"defaults": {"grpc": "reject"}}}), "to protect: without"),
+    ];
+    for (target, more, advice) in rows {
         assert_refused(
             helm::render(target, &values(Role::Gateway, &more).to_string()),
             advice,

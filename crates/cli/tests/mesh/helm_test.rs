@@ -6,11 +6,12 @@ use std::process::{Command, Output};
 
 use serde_json::{Value, json};
 
+use testkit::cli::Cli;
 use testkit::mesh::{Proxy, Role};
 use testkit::mesh_site::{HOST, Site};
 
 use crate::dry_run::helm::{TARGETS, helm, output, resources};
-use crate::release::{COMMAND, Release};
+use crate::release::Release;
 
 #[test]
 fn the_pod_calls_as_a_client_does_and_no_policy_or_plugin_selects_it() {
@@ -154,7 +155,7 @@ async fn the_wait_understands_the_statistics_of_a_real_envoy() {
         let release = Release::install(Role::Gateway, json!({"enabled": enabled})).await;
         let proxy = release.pod().await;
 
-        let mut command = Command::new(COMMAND);
+        let mut command = Command::new(Cli::path());
         let timeout = if enabled { "60s" } else { "3s" };
         command.args(["wait-for-proxies", "--interval=50ms", "--timeout", timeout]);
         command.arg(proxy.admin_addr().to_string());
@@ -255,7 +256,7 @@ fn run(values: &Value, secret: &[(&str, &str)]) -> Output {
         .unwrap()
         .iter()
         .map(|argument| argument.as_str().unwrap());
-    Command::new(COMMAND)
+    Command::new(Cli::path())
         .args(arguments)
         .env_clear()
         .current_dir(&folder)

@@ -4,6 +4,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
+use testkit::cli::Cli;
 use testkit::mesh::{self, Proxy, Role};
 use testkit::mesh_site::{Site, secret, workload};
 use testkit::store_service::StoreService;
@@ -11,7 +12,6 @@ use testkit::{Redis, Wasm, all_at_once, deep_merge, eventually};
 
 use crate::dry_run::helm::{helm, output};
 
-pub const COMMAND: &str = env!("CARGO_BIN_EXE_idempotency");
 const PASSWORD: &str = "of-redis";
 const TOKEN: &str = "the-token-that-the-proxies-present";
 /// The drain time lets the proxies learn that a pod is leaving. Here they know it before SIGTERM, so the pods that stop needn't wait.
@@ -131,7 +131,7 @@ impl Release {
                     _ => argument.as_str().unwrap().to_owned(),
                 },
             );
-        let mut command = Command::new(COMMAND);
+        let mut command = Command::new(Cli::path());
         command.args(arguments).env_clear();
         command.envs(
             self.site

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use serde_json::Value;
+use testkit::cli::Cli;
 
 use crate::dry_run::helm::{output, tool};
 
@@ -21,7 +22,7 @@ fn plugin(spec: &str, rule: &str) -> String {
 fn findings(resource: &str) -> Vec<String> {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, resource).unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_idempotency"));
+    let mut command = Command::new(Cli::path());
     let ended = command
         .args(["validate", "--json"])
         .arg(file.path())

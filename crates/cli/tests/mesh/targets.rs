@@ -4,12 +4,13 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
+use testkit::cli::Cli;
 use testkit::mesh::{self, Proxy, Role};
 use testkit::mesh_site::{SERVICE, payment, workload};
 use testkit::{Protocol, ask, ask_until_decided, eventually, unique_key};
 
 use crate::helm_test;
-use crate::release::{COMMAND, Release, render};
+use crate::release::{Release, render};
 
 async fn keeps_the_guarantee(role: Role) {
     let mut release = Release::install(role, json!({})).await;
@@ -112,7 +113,7 @@ async fn a_detached_request_keeps_the_path_that_the_policies_have_seen() {
 pub fn assert_valid(role: Role, values: &Value, flags: &[&str]) {
     let file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
     std::fs::write(&file, render(role, values)).unwrap();
-    let ended = Command::new(COMMAND)
+    let ended = Command::new(Cli::path())
         .args(["validate", "--strict"])
         .args(flags)
         .arg(file.path())

@@ -6,12 +6,12 @@ use std::time::Duration;
 use idempotency::record::codec::StoredResponse;
 use idempotency::store::{ClaimReply, Write, WriteReply};
 use serde_json::{Value, json};
+use testkit::cli::{Cli, Config, Ended, run};
 
-use crate::records::command::{Config, run, run_with};
 use testkit::RedisServer;
 use testkit::record::{LEASE, LIFE, claim_for, claim_ref, completion, failure};
 
-fn forget(redis: &RedisServer, key: &str, more: &[&str]) -> crate::records::command::Ended {
+fn forget(redis: &RedisServer, key: &str, more: &[&str]) -> Ended {
     let url = redis.url();
     run(&[&["forget", "--redis", &url, "--redis-key", key], more].concat())
 }
@@ -55,19 +55,17 @@ fn nothing_is_changed_unless_somebody_confirms() {
         &key,
     ];
     run(&[&resolve[..], &["--release"]].concat()).expect(5, "--yes");
-    run_with(
-        &[&resolve[..], &["--status", "201"]].concat(),
-        b"yes\n",
-        |_| {},
-    )
-    .expect(5, "--yes");
+    Cli::new(&[&resolve[..], &["--status", "201"]].concat())
+        .input(b"yes\n")
+        .run()
+        .expect(5, "--yes");
     for (answer, code) in [("no", 5), ("y", 5), ("", 5)] {
-        let asking =
-            crate::records::command::ask(&["forget", "--redis", &url, "--redis-key", &key]);
+        let asking = Cli::new(&["forget", "--redis", &url, "--redis-key", &key]).ask();
         asking.answer(answer).expect(code, "not confirmed");
     }
     assert_eq!(redis.record(&key), before);
-    crate::records::command::ask(&["forget", "--redis", &url, "--redis-key", &key])
+    Cli::new(&["forget", "--redis", &url, "--redis-key", &key])
+        .ask()
         .answer("yes")
         .expect(0, "Removed");
     assert_eq!(redis.record(&key), "");
@@ -102,16 +100,22 @@ fn several_records_are_changed_after_one_question() {
                 });
             }
         };
-        run_with(&resolve, listed.as_bytes(), without_terminal).expect(5, "--yes");
+        Cli::new(&resolve)
+            .input(listed.as_bytes())
+            .with(without_terminal)
+            .run()
+            .expect(5, "--yes");
         let dry = [&resolve[..], &["--dry-run"]].concat();
-        run_with(&dry, listed.as_bytes(), without_terminal).expect(0, "nothing was changed");
+        Cli::new(&dry)
+            .input(listed.as_bytes())
+            .with(without_terminal)
+            .run()
+            .expect(0, "nothing was changed");
         assert!(made.iter().all(|key| !redis.record(key).is_empty()));
 
-        let done = run_with(
-            &[&resolve[..], &["--yes", "--json"]].concat(),
-            listed.as_bytes(),
-            |_| {},
-        );
+        let done = Cli::new(&[&resolve[..], &["--yes", "--json"]].concat())
+            .input(listed.as_bytes())
+            .run();
         let done = done
             .expect(4, "2 of 3 records changed")
             .expect(4, "the request may still be running");
@@ -163,26 +167,24 @@ fn what_this_version_cannot_read_it_does_not_touch() {
     let before = redis.record(&key);
     forget(&redis, &key, &["--yes", "--force"]).expect(4, "unreadable");
     let url = redis.url();
+    release_at(&url, &key).expect(4, "unreadable");
+    assert_eq!(redis.record(&key), before);
+}
+
+fn release_at(url: &str, key: &str) -> Ended {
     run(&[
         "resolve",
         "--release",
         "--yes",
         "--redis",
-        &url,
+        url,
         "--redis-key",
-        &key,
+        key,
     ])
-    .expect(4, "unreadable");
-    assert_eq!(redis.record(&key), before);
 }
 
 /// Resolves with status 201 and a body under one rule, `payments`.
-fn resolve(
-    redis: &RedisServer,
-    key: &str,
-    patch: Value,
-    more: &[&str],
-) -> crate::records::command::Ended {
+fn resolve(redis: &RedisServer, key: &str, patch: Value, more: &[&str]) -> Ended {
     let config = Config::payments(patch);
     let (url, file) = (redis.url(), config.file());
     let body = config.put("body", b"{\"id\":\"pay-1\"}");
@@ -301,16 +303,7 @@ fn a_released_record_lets_the_retry_run() {
             assert_eq!(again, Ok(ClaimReply::Claimed { attempt: 1 }));
         }
         let key = redis.completed(2, b"");
-        run(&[
-            "resolve",
-            "--release",
-            "--yes",
-            "--redis",
-            &url,
-            "--redis-key",
-            &key,
-        ])
-        .expect(4, "the service's own response");
+        release_at(&url, &key).expect(4, "the service's own response");
     }
 }
 
@@ -434,13 +427,11 @@ fn a_body_comes_from_standard_input_too() {
             "--body",
             "-",
         ];
-        run_with(&arguments, b"paid", |_| {}).expect(2, "--yes");
-        run_with(
-            &[&arguments[..], &["--yes"]].concat(),
-            b"\x00paid\xff",
-            |_| {},
-        )
-        .expect(0, "Resolved");
+        Cli::new(&arguments).input(b"paid").run().expect(2, "--yes");
+        Cli::new(&[&arguments[..], &["--yes"]].concat())
+            .input(b"\x00paid\xff")
+            .run()
+            .expect(0, "Resolved");
         let Ok(ClaimReply::Completed { response, .. }) =
             redis.claim(&claim_for(&claim_ref(1, 2), Duration::from_secs(1)))
         else {
@@ -517,12 +508,10 @@ fn the_instance_of_a_refusal_selects_its_record() {
                 key
             );
         }
-        run_with(
-            &["forget", "-", "--yes", "--redis", &url],
-            instance.as_bytes(),
-            |_| {},
-        )
-        .expect(0, "1 of 1");
+        Cli::new(&["forget", "-", "--yes", "--redis", &url])
+            .input(instance.as_bytes())
+            .run()
+            .expect(0, "1 of 1");
         assert_eq!(redis.record(&key), "");
         run(&["inspect", &instance, "--redis", &url]).expect(1, "no record's key begins with");
     }
@@ -540,12 +529,10 @@ fn a_number_in_a_table_on_standard_input_selects_no_record() {
     let redis = RedisServer::start();
     let key = failed_at(&redis, "12345678");
     let lines = b"1234  3 h  failed\n12345678  3 h  failed\n1234567\n";
-    run_with(
-        &["forget", "-", "--yes", "--redis", &redis.url()],
-        lines,
-        |_| {},
-    )
-    .expect(4, "none of these");
+    Cli::new(&["forget", "-", "--yes", "--redis", &redis.url()])
+        .input(lines)
+        .run()
+        .expect(4, "none of these");
     assert_ne!(redis.record(&key), "");
 }
 
@@ -556,12 +543,17 @@ fn a_batch_takes_one_scan_and_skips_only_its_ambiguous_lines() {
             .map(|digits| failed_at(&redis, digits));
         let forget = ["forget", "-", "--yes", "--redis", &redis.url()];
         let lines = b"aaaaaaaa\nbbbbbbbb\nurn:envoy-idempotency:records/cccccccc0\ndddddddd\n";
-        run_with(&forget, lines, |_| {})
+        Cli::new(&forget)
+            .input(lines)
+            .run()
             .expect(4, "aaaaaaaa: several records")
             .expect(4, "2 of 4 records changed");
         let statistics = format!("{:?}", redis.command(&["INFO", "commandstats"]));
         assert!(statistics.contains("cmdstat_scan:calls=1,"), "{statistics}");
-        run_with(&forget, b"aaaaaaaa", |_| {}).expect(4, "none of these");
+        Cli::new(&forget)
+            .input(b"aaaaaaaa")
+            .run()
+            .expect(4, "none of these");
         assert_eq!(
             made.map(|key| redis.record(&key).is_empty()),
             [false, false, true, true]
@@ -588,12 +580,10 @@ fn standard_input_cannot_have_both_the_records_and_the_body() {
         &config.file(),
     ];
     for body in ["-", "/dev/stdin"] {
-        run_with(
-            &[&resolve[..], &["--body", body]].concat(),
-            key.as_bytes(),
-            |_| {},
-        )
-        .expect(2, "used for the records");
+        Cli::new(&[&resolve[..], &["--body", body]].concat())
+            .input(key.as_bytes())
+            .run()
+            .expect(2, "used for the records");
     }
     assert_eq!(redis.record(&key), before);
 }
@@ -608,7 +598,9 @@ fn a_record_is_resolved_by_the_rule_that_it_names() {
             let place = [
                 "resolve", record, "--yes", "--redis", &url, "--config", &file, "--status", "201",
             ];
-            run_with(&[&place[..], more].concat(), input.as_bytes(), |_| {})
+            Cli::new(&[&place[..], more].concat())
+                .input(input.as_bytes())
+                .run()
         };
         let (key, instance) = failed_under(&redis, 1, "payments");
         let (renamed, _) = failed_under(&redis, 2, "renamed");

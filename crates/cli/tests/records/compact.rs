@@ -6,9 +6,8 @@ use idempotency::store::Write;
 use idempotency::store::redis::compact::{HEAD_BYTES, MAX_NOTE_BYTES};
 use serde_json::json;
 use testkit::RedisServer;
+use testkit::cli::{Cli, Config, Ended, run};
 use testkit::record::{LIFE, claim_ref, name, response};
-
-use crate::records::command::{Config, Ended, run, run_with};
 
 fn redis() -> RedisServer {
     RedisServer::start().writing(RecordFormat::Compact)
@@ -127,13 +126,9 @@ fn a_missing_right_is_named_and_hashes_need_none_of_the_new_ones() {
     };
     let (url, file) = (redis.url(), config.file());
     let operate = |arguments: &[&str]| {
-        run_with(
-            &[arguments, &["--redis", &url, "--redis-user", "operator"]].concat(),
-            b"",
-            |command| {
-                command.env("REDIS_PASSWORD", "pass");
-            },
-        )
+        Cli::new(&[arguments, &["--redis", &url, "--redis-user", "operator"]].concat())
+            .env("REDIS_PASSWORD", "pass")
+            .run()
     };
     let resolve = |key: &str| {
         operate(&[

@@ -1,9 +1,8 @@
 //! Counts upstream executions through a real Envoy after `idempotency` has changed a record.
 
 use serde_json::{Value, json};
-use testkit::*;
-
-use super::command::{self, Config, Ended};
+use testkit::cli::{self, Config, Ended};
+use testkit::{refusal, *};
 
 /// One plugin configuration, for the Envoys and for the command.
 fn plugin(rule: Value) -> Value {
@@ -62,11 +61,11 @@ impl Operator {
             &request[..],
         ]
         .concat();
-        command::run(&[&[verb], &place[..], more].concat())
+        cli::run(&[&[verb], &place[..], more].concat())
     }
 
     fn list(&self, state: &str) -> Vec<Value> {
-        command::run(&["list", "--json", "--redis", &self.url, "--state", state])
+        cli::run(&["list", "--json", "--redis", &self.url, "--state", state])
             .expect(0, "")
             .lines()
     }
@@ -89,10 +88,6 @@ impl Operator {
 }
 
 const BODY: &[u8] = b"{\"id\":\"pay-7\"}";
-
-fn refusal(status: u16, kind: &str) -> (u16, Option<String>) {
-    (status, Some(kind.to_owned()))
-}
 
 /// Every Envoy and protocol gets the operator's answer, and nothing runs for it.
 async fn assert_resolved(envoys: &[&Envoy], origin: &Origin, key: &str, request: &Request) {

@@ -1,11 +1,10 @@
 //! With `--config` alone, the record commands connect to the Redis of an Envoy file, as Envoy does.
 
 use serde_json::{Value, json};
+use testkit::cli::{Cli, Ended, run, run_in};
+use testkit::redis_cluster::three_primaries;
 use testkit::scratch::Scratch;
 use testkit::{RedisServer, Tls, move_cluster, shipped};
-
-use super::command::{Ended, run, run_in, run_with};
-use super::ways::cluster;
 
 const PASSWORD: &str = "s3cret";
 const RULES: &str = "rules: [{ name: payments, scope: [{ header: x-account-id }] }]\n";
@@ -33,9 +32,7 @@ fn generate_with_login(redis: &RedisServer) -> (Scratch, String) {
 }
 
 fn run_with_variable(arguments: &[&str], name: &str, value: &str) -> Ended {
-    run_with(arguments, b"", |command| {
-        command.env(name, value);
-    })
+    Cli::new(arguments).env(name, value).run()
 }
 
 fn redis_cluster_of(bootstrap: &mut Value) -> &mut Value {
@@ -140,7 +137,7 @@ fn the_tls_of_the_file_is_used_with_its_ca_and_its_certificate() {
 
 #[test]
 fn a_redis_cluster_and_the_native_modules_url_are_followed() {
-    let nodes = cluster();
+    let nodes = three_primaries();
     let (_scratch, file) = generate(&["--topology=redis-cluster", "--redis", &nodes[0].url()]);
     let before = nodes[1].command(&["INFO", "commandstats"]);
     run(&["list", "--config", &file]).expect(0, "0 of 0");

@@ -3,11 +3,10 @@
 use idempotency::record::codec::ResponseEncoder;
 use idempotency::store::Write;
 use serde_json::{Value, json};
+use testkit::cli::{Config, Ended, run};
 use testkit::grpc::{self, field, frame};
 use testkit::record::{LIFE, claim_ref};
 use testkit::{Envoy, Origin, Pace, Redis, RedisServer, Reply, linked, plugin_with};
-
-use super::command::{Config, Ended, run};
 
 fn resolve(redis: &RedisServer, config: &Config, record: &str, answer: &[&str]) -> Ended {
     let place = [
@@ -85,78 +84,26 @@ fn an_answer_that_the_client_could_not_read_is_not_stored() {
         calls.put("framed", &frame(field(1, "pay-7"))),
     );
     let before = redis.record(&record);
-    for (answer, says) in [
-        (
-            &["--status", "201"][..],
-            "Use --grpc-status, or add --plain-http",
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        (&["--status", "201"][..], "Use --grpc-status, or add --plain-http"),
         (&["--grpc-status", "OK"], "OK needs the response's message"),
-        (
-            &["--grpc-status", "OK", "--data", "{\"id\":7}"],
-            "not binary protobuf",
-        ),
-        (
-            &["--grpc-status", "OK", "--body", &framed],
-            "leave out its first 5 bytes",
-        ),
-        (
-            &[
-                "--grpc-status",
-                "OK",
-                "--data",
-                "",
-                "-H",
-                "content-type: text/plain",
-            ],
-            "content-type of a call",
-        ),
-        (
-            &["--grpc-status", "NOT_FOUND", "--data", "gone"],
-            "give its text in --grpc-message",
-        ),
-        (
-            &["--grpc-status", "UNAVAILABLE"],
-            "see its grpc_replay_statuses",
-        ),
+        (&["--grpc-status", "OK", "--data", "{\"id\":7}"], "not binary protobuf"),
+        (&["--grpc-status", "OK", "--body", &framed], "leave out its first 5 bytes"),
+        (&["--grpc-status", "OK", "--data", "", "-H", "content-type: text/plain"], "content-type of a call"),
+        (&["--grpc-status", "NOT_FOUND", "--data", "gone"], "give its text in --grpc-message"),
+        (&["--grpc-status", "UNAVAILABLE"], "see its grpc_replay_statuses"),
         (&["--grpc-status", "FINE"], "expected one of OK, CANCELLED"),
-        (
-            &["--grpc-status", "5", "--trailer", "grpc-status: 0"],
-            "give it with --grpc-status",
-        ),
-        (
-            &["--grpc-status", "5", "--trailer", "x-bin: {}"],
-            "expected base64",
-        ),
-        (
-            &["--grpc-status", "5", "--trailer", "x"],
-            "--trailer: expected 'name: value'",
-        ),
-        (
-            &["--status", "201", "--plain-http", "--trailer", "x-sum: 7"],
-            "--trailer: Envoy can't send them",
-        ),
-        (
-            &[
-                "--status",
-                "204",
-                "--plain-http",
-                "--data",
-                "",
-                "--trailer",
-                "x-sum: 7",
-            ],
-            "without a body",
-        ),
-        (
-            &["--grpc-status", "5", "--status", "404"],
-            "cannot be used with",
-        ),
+        (&["--grpc-status", "5", "--trailer", "grpc-status: 0"], "give it with --grpc-status"),
+        (&["--grpc-status", "5", "--trailer", "x-bin: {}"], "expected base64"),
+        (&["--grpc-status", "5", "--trailer", "x"], "--trailer: expected 'name: value'"),
+        (&["--status", "201", "--plain-http", "--trailer", "x-sum: 7"], "--trailer: Envoy can't send them"),
+        (&["--status", "204", "--plain-http", "--data", "", "--trailer", "x-sum: 7"], "without a body"),
+        (&["--grpc-status", "5", "--status", "404"], "cannot be used with"),
         (&["--grpc-status", "5", "--release"], "cannot be used with"),
-        (
-            &["--status", "404", "--plain-http", "--grpc-message", "gone"],
-            "cannot be used with",
-        ),
-    ] {
+        (&["--status", "404", "--plain-http", "--grpc-message", "gone"], "cannot be used with"),
+    ];
+    for (answer, says) in rows {
         resolve(&redis, &calls, &record, answer).expect(2, says);
     }
     resolve(&redis, &plain, &record, &["--grpc-status", "5"])

@@ -6,8 +6,8 @@ use idempotency::config::RecordFormat;
 use idempotency::store::ClaimReply;
 use idempotency::store::redis::Fault;
 use serde_json::{Value, json};
+use testkit::cli::{Config, run};
 
-use crate::records::command::{Config, run};
 use testkit::record::{LEASE, claim_for, claim_ref, name};
 use testkit::{PATIENCE, RedisServer, wait_until};
 
@@ -196,22 +196,11 @@ fn rule_scope_and_key_lead_to_one_place_each() {
         alice.starts_with("idem:") && alice.len() == 5 + 64,
         "{alice}"
     );
+    #[rustfmt::skip]
     let same = [
         // Quoted and bare keys are equal, and header names are case-insensitive.
-        &[
-            "--rule",
-            "payments",
-            "--scope",
-            "X-Account-Id=alice",
-            "--key",
-            "\"order-1\"",
-        ][..],
-        &[
-            "--scope-file",
-            &format!("x-account-id={}", plain.put("alice", b"alice\n")),
-            "--key",
-            "order-1",
-        ],
+        &["--rule", "payments", "--scope", "X-Account-Id=alice", "--key", "\"order-1\""][..],
+        &["--scope-file", &format!("x-account-id={}", plain.put("alice", b"alice\n")), "--key", "order-1"],
     ];
     for arguments in same {
         assert_eq!(place(&redis, &plain, arguments), alice);

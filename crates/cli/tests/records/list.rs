@@ -1,8 +1,8 @@
 //! Records found by scanning.
 
 use serde_json::json;
+use testkit::cli::{Cli, Config, Ended, run};
 
-use crate::records::command::{Config, Ended, run, run_watched, run_with};
 use testkit::RedisServer;
 use testkit::record::{FORMATS, claim_ref, name};
 
@@ -124,9 +124,7 @@ fn a_user_of_an_acl_needs_the_rights_that_are_documented_and_no_more() {
     let url = redis.url();
     let as_reader = |arguments: &[&str]| {
         let arguments = [arguments, &["--redis", &url, "--redis-user", "reader"]].concat();
-        run_with(&arguments, b"", |command| {
-            command.env("REDIS_PASSWORD", "pass");
-        })
+        Cli::new(&arguments).env("REDIS_PASSWORD", "pass").run()
     };
     let found = as_reader(&["list", "--json"]).expect(0, "");
     assert_eq!(keys(&found), [key.as_str()]);
@@ -219,10 +217,10 @@ fn records_are_chosen_and_counted_by_rule_and_reason() {
     .expect(0, "orders")
     .expect(0, "4bf9");
     // The environment names Redis too.
-    run_with(&["list"], b"", |command| {
-        command.env("IDEMPOTENCY_REDIS_URL", &url);
-    })
-    .expect(0, "3 of 3 records");
+    Cli::new(&["list"])
+        .env("IDEMPOTENCY_REDIS_URL", &url)
+        .run()
+        .expect(0, "3 of 3 records");
 }
 
 #[test]
@@ -289,7 +287,8 @@ mod longest {
             assert!(read_only.contains(&name), "{name}");
         }
         // Progress goes to the terminal, not into the pipe.
-        let watched = run_watched(&["list", "--redis", &redis.url(), "--state", "failed"])
+        let watched = Cli::new(&["list", "--redis", &redis.url(), "--state", "failed"])
+            .run_watched()
             .expect(0, "of about 100001 keys");
         assert_eq!(watched.out.lines().count(), 1 + MANY / 1000 + 1);
         assert!(!found.err.contains('\r'), "{}", found.err);

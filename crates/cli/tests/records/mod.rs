@@ -2,9 +2,8 @@
 //! filter's own operations made.
 
 mod changes;
-pub mod command;
 mod compact;
-pub mod databases;
+mod databases;
 mod envoy;
 mod envoy_file;
 mod grpc;
@@ -14,6 +13,6 @@ mod races;
 mod recommended;
 mod ring;
 mod rows;
-pub mod seal;
+mod seal;
 mod search;
-pub mod ways;
+mod ways;

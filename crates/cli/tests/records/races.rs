@@ -5,8 +5,8 @@ use std::time::Duration;
 use idempotency::config::RecordFormat;
 use idempotency::store::{ClaimReply, Write, WriteReply};
 use serde_json::json;
+use testkit::cli::{Cli, Config, run};
 
-use crate::records::command::{Config, ask, run};
 use testkit::RedisServer;
 use testkit::record::{LEASE, LIFE, claim_for, claim_ref, completion, failure};
 
@@ -28,7 +28,7 @@ fn changed_meanwhile(
         for (number, change) in changes.into_iter().enumerate() {
             let key = make(&redis, number as u64);
             let place = ["--redis", &url, "--config", &file, "--redis-key", &key];
-            let asking = ask(&[change, &place[..]].concat());
+            let asking = Cli::new(&[change, &place[..]].concat()).ask();
             meanwhile(&redis, number as u64, &key);
             let (left, ttl) = (redis.record(&key), redis.command(&["PEXPIRETIME", &key]));
             asking.answer("yes").expect(6, says);
@@ -167,7 +167,8 @@ fn nothing_happened() {
         {
             let key = redis.failed(number as u64);
             let place = ["--redis", &url, "--config", &file, "--redis-key", &key];
-            ask(&[change, &place[..]].concat())
+            Cli::new(&[change, &place[..]].concat())
+                .ask()
                 .answer("yes")
                 .expect(0, "");
             let claimed = redis.claim(&claim_for(

@@ -1,21 +1,12 @@
 //! The record commands with the files that the guide for your own Envoy generates, and with those of `envoy/`.
 
 use serde_json::Value;
-use testkit::files::{files, read};
+use testkit::cli::{run, run_in};
+use testkit::files::{files, read, saved};
 use testkit::scratch::Scratch;
 use testkit::*;
 
-use super::command::{run, run_in};
-
 const GUIDE: &str = "docs/deploy/envoy.md";
-
-/// The file that the guide tells its reader to save under this name.
-fn saved(name: &str) -> String {
-    let guide = read(GUIDE);
-    let mark = format!("<!-- test: save {name} -->\n```yaml\n");
-    let (_, rest) = guide.split_once(&mark).unwrap();
-    rest.split("```").next().unwrap().to_owned()
-}
 
 /// The output of `--into` for the guide's listener and a copy of it with this retry policy.
 fn with_two_listeners(retries: &str) -> String {

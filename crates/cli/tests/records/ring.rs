@@ -3,17 +3,16 @@
 
 use idempotency::store::redis::ring::CAPACITY;
 use serde_json::{Value, json};
+use testkit::cli::on_call::{OnCall, RELEASE};
+use testkit::cli::settle::service::{Service, noticed, paid};
+use testkit::cli::settle::settling::Settling;
+use testkit::cli::settle::stock::Record;
+use testkit::cli::{Cli, Config, Ended, run};
 use testkit::hints::{append, owner_of, ring_name};
 use testkit::operator::{encoded, path_of};
 use testkit::record::{PREFIX, claim_ref, name};
+use testkit::redis_cluster::three_primaries;
 use testkit::{RedisServer, eventually};
-
-use super::command::{Config, Ended, run, run_with};
-use super::ways::cluster;
-use crate::console::on_call::{OnCall, RELEASE};
-use crate::settle::service::{Service, noticed, paid};
-use crate::settle::settling::Settling;
-use crate::settle::stock::Record;
 
 /// Enough keys for early matches in the CLI.
 const LARGE: u32 = 12_000;
@@ -24,7 +23,9 @@ struct Servers(Vec<RedisServer>);
 impl Servers {
     fn one_and_cluster() -> impl Iterator<Item = Self> {
         let one = || vec![RedisServer::start()];
-        [one, cluster].into_iter().map(|start| Self(start()))
+        [one, three_primaries]
+            .into_iter()
+            .map(|start| Self(start()))
     }
 
     fn all(&self) -> Vec<&RedisServer> {
@@ -305,7 +306,10 @@ async fn all_digits_of_a_record_need_no_scan() {
         let lines = format!("{} {}\n", digits(&keys[1]), digits(&keys[2]));
         let url = servers.url();
         let forget = [&["forget", "-", "--yes", "--redis", &url], servers.flags()].concat();
-        run_with(&forget, lines.as_bytes(), |_| {}).expect(0, "2 of 2 records changed");
+        Cli::new(&forget)
+            .input(lines.as_bytes())
+            .run()
+            .expect(0, "2 of 2 records changed");
     }
 }
 

@@ -1,8 +1,7 @@
 //! The names of records on standard input, as people, programs and spreadsheets write them.
 
 use testkit::RedisServer;
-
-use super::command::{Ended, run, run_with};
+use testkit::cli::{Cli, Ended, run};
 
 const SHORT_ID: &str = "eb19260d";
 
@@ -22,7 +21,7 @@ fn fill_in(template: &str, key: &str) -> String {
 
 fn forget(redis: &RedisServer, input: &[u8]) -> Ended {
     let arguments = ["forget", "-", "--yes", "--redis", &redis.url()];
-    let ended = run_with(&arguments, input, |_| {});
+    let ended = Cli::new(&arguments).input(input).run();
     assert!(!ended.err.contains("no record"), "{ended:?}");
     ended
 }

@@ -6,32 +6,18 @@ use idempotency::record::encryption::Protection;
 use idempotency::store::Write;
 use serde_json::json;
 use testkit::RedisServer;
+use testkit::cli::seal::{key, protected};
+use testkit::cli::{Cli, Ended, run};
 use testkit::record::{LIFE, claim_ref, response};
-
-use crate::records::command::{Config, Ended, run, run_with};
 
 const CARD: &str = "card 4111";
 
-pub fn key(name: &str) -> Option<String> {
-    Some(format!("0{}", &name[name.len() - 1..]).repeat(32))
-}
-
-/// One rule, and the variables `KEY_a` and `KEY_b`.
-pub fn protected() -> Config {
-    Config::whole(json!({
-        "store": {"redis": {"cluster": "redis-link"}},
-        "protect": {"keys": [{"id": "2026-12", "env": "KEY_a"}], "seal_with": "2026-12", "hash_key_env": "KEY_b"},
-        "rules": [{"name": "payments", "match": {"methods": ["POST"]}, "scope": "shared"}],
-    }))
-}
-
 fn with_keys(arguments: &[&str], keys: &[&str]) -> Ended {
-    run_with(arguments, b"", |command| {
-        command
-            .env_remove("KEY_a")
-            .env_remove("KEY_b")
-            .envs(keys.iter().map(|name| (name, key(name).unwrap())));
-    })
+    Cli::new(arguments)
+        .env_remove("KEY_a")
+        .env_remove("KEY_b")
+        .envs(keys.iter().map(|name| (name, key(name).unwrap())))
+        .run()
 }
 
 #[test]

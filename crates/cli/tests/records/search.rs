@@ -13,11 +13,9 @@ use idempotency::store::redis::script::{Call, Scripts};
 use idempotency::store::{ClaimRef, Write};
 use serde_json::{Value, json};
 use testkit::RedisServer;
+use testkit::cli::database::{self, Database};
+use testkit::cli::{Cli, Config, Ended, seal};
 use testkit::record::{self, LEASE, LIFE, PREFIX, claim_ref, name};
-
-use super::command::{Config, Ended, run_with};
-use super::databases::database::{self, Database};
-use super::seal;
 
 /// What could steer a terminal, or turn the text around.
 const HIDDEN: [char; 8] = [
@@ -132,10 +130,12 @@ impl Store<'_> {
             Self::Redis(redis) => ("--redis", redis.url()),
             Self::Database(database) => ("--store", database.address.clone()),
         };
-        run_with(&[arguments, &[option, &address]].concat(), b"", |command| {
-            command.env_remove("KEY_a").env_remove("KEY_b");
-            command.envs(keys.iter().map(|name| (name, seal::key(name).unwrap())));
-        })
+        Cli::new(&[arguments, &[option, &address]].concat())
+            .with(|command| {
+                command.env_remove("KEY_a").env_remove("KEY_b");
+                command.envs(keys.iter().map(|name| (name, seal::key(name).unwrap())));
+            })
+            .run()
     }
 
     /// The output of `list --object` for these clues.
@@ -359,15 +359,9 @@ fn a_key_with_its_caller_needs_no_labels(store: &Store<'_>) {
     store
         .run(&["list", "--find", "key=k-9", "--find", "caller=carol"])
         .expect(1, "With --config");
+    #[rustfmt::skip]
     let inspect = [
-        &[
-            "inspect",
-            "--show-body",
-            "--find",
-            "key=k-9",
-            "--find",
-            "caller=carol",
-        ],
+        &["inspect", "--show-body", "--find", "key=k-9", "--find", "caller=carol"],
         &with_config[..],
     ];
     store.run(&inspect.concat()).expect(0, "\npaid\n");

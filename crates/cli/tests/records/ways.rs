@@ -3,11 +3,12 @@
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use testkit::cli::{Cli, Config, run};
+use testkit::redis_cluster::three_primaries;
 
-use crate::records::command::{Config, run, run_with};
 use testkit::record::{FORMATS, LEASE, claim_for, claim_ref, failure, name};
 use testkit::redis::{PRIMARY, Sentinel};
-use testkit::{PATIENCE, Port, RedisServer, Tls, wait_until};
+use testkit::{Port, RedisServer, Tls};
 
 #[test]
 fn a_redis_that_is_gone_or_silent_is_no_answer() {
@@ -47,8 +48,7 @@ fn a_redis_that_is_gone_or_silent_is_no_answer() {
 fn redis_killed_before_the_write_is_no_success() {
     let mut redis = RedisServer::start();
     let key = redis.failed(1);
-    let asking =
-        crate::records::command::ask(&["forget", "--redis", &redis.url(), "--redis-key", &key]);
+    let asking = Cli::new(&["forget", "--redis", &redis.url(), "--redis-key", &key]).ask();
     redis.kill();
     asking.answer("yes").expect(3, "inspect the record again");
 }
@@ -60,11 +60,13 @@ fn a_password_comes_from_the_environment_or_a_file_and_is_never_printed() {
     let config = Config::payments(json!({}));
     let with = |password: Option<&str>, more: &[&str]| {
         let arguments = [&["list", "--redis", &url], more].concat();
-        let ended = run_with(&arguments, b"", |command| {
-            if let Some(password) = password {
-                command.env("REDIS_PASSWORD", password);
-            }
-        });
+        let ended = Cli::new(&arguments)
+            .with(|command| {
+                if let Some(password) = password {
+                    command.env("REDIS_PASSWORD", password);
+                }
+            })
+            .run();
         assert!(!format!("{ended:?}").contains("s3cret"), "{ended:?}");
         ended
     };
@@ -154,64 +156,23 @@ async fn sentinels_lead_to_the_primary_while_one_of_them_is_down() {
         &format!("{down},redis://{}", redis.addr()),
     ])
     .expect(3, "several URLs without --sentinel");
-    run_with(
-        &[
-            "forget",
-            "--yes",
-            "--sentinel",
-            PRIMARY,
-            "--redis-key",
-            &key,
-        ],
-        b"",
-        |command| {
-            command.env("IDEMPOTENCY_REDIS_URL", format!("{down},{up}"));
-        },
-    )
+    Cli::new(&[
+        "forget",
+        "--yes",
+        "--sentinel",
+        PRIMARY,
+        "--redis-key",
+        &key,
+    ])
+    .env("IDEMPOTENCY_REDIS_URL", format!("{down},{up}"))
+    .run()
     .expect(0, "Removed");
     assert_eq!(redis.ask(&["EXISTS", &key]).await, "0");
 }
 
-/// Three primaries and no replica.
-pub fn cluster() -> Vec<RedisServer> {
-    let buses: Vec<Port> = (0..3).map(|_| Port::new()).collect();
-    let node = |bus: &Port| {
-        let options =
-            "--cluster-enabled yes --cluster-node-timeout 2000 --cluster-require-full-coverage no";
-        let bus = bus.number().to_string();
-        RedisServer::start_with(
-            &options
-                .split(' ')
-                .chain(["--cluster-port", &bus])
-                .collect::<Vec<_>>(),
-        )
-    };
-    let nodes: Vec<RedisServer> = buses.iter().map(node).collect();
-    let ranges = [(0, 5460), (5461, 10922), (10923, 16383)];
-    for ((node, bus), (first, last)) in nodes.iter().zip(&buses).zip(ranges) {
-        node.command(&[
-            "CLUSTER",
-            "ADDSLOTSRANGE",
-            &first.to_string(),
-            &last.to_string(),
-        ]);
-        let (port, bus) = (node.addr().port().to_string(), bus.number().to_string());
-        nodes[0].command(&["CLUSTER", "MEET", "127.0.0.1", &port, &bus]);
-    }
-    for node in &nodes {
-        wait_until(PATIENCE, "the cluster is whole", || {
-            let info = node.command(&["CLUSTER", "INFO"]);
-            let is_whole =
-                info.contains("cluster_state:ok") && info.contains("cluster_known_nodes:3");
-            (is_whole && info.contains("cluster_slots_ok:16384")).then_some(())
-        });
-    }
-    nodes
-}
-
 #[test]
 fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
-    let mut nodes = cluster();
+    let mut nodes = three_primaries();
     let mut made = Vec::new();
     for number in 0..60 {
         let claim_ref = claim_ref(number, 1);
@@ -287,7 +248,7 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
 
 #[test]
 fn a_cluster_with_a_primary_that_is_gone_is_no_list() {
-    let mut nodes = cluster();
+    let mut nodes = three_primaries();
     let slot = |number: u64| -> u16 {
         nodes[0]
             .command(&["CLUSTER", "KEYSLOT", &name(&claim_ref(number, 1))])
@@ -345,10 +306,10 @@ fn every_subcommand_reads_an_address_and_a_password_file_alike() {
             "--scope",
             "shared",
         ];
-        run_with(&[&start[..], &options].concat(), b"", |command| {
-            command.env("ENVOY_PATH", "/nowhere/envoy");
-        })
-        .expect(2, "ENVOY_PATH is /nowhere/envoy");
+        Cli::new(&[&start[..], &options].concat())
+            .env("ENVOY_PATH", "/nowhere/envoy")
+            .run()
+            .expect(2, "ENVOY_PATH is /nowhere/envoy");
     }
 }
 
@@ -367,7 +328,10 @@ fn a_batch_of_bare_digits_needs_no_connection_for_each_name() {
     let before = connections_received(&redis);
 
     let forget = ["forget", "-", "--yes", "--redis", &redis.url()];
-    run_with(&forget, names.join("\n").as_bytes(), |_| {}).expect(4, "no record");
+    Cli::new(&forget)
+        .input(names.join("\n").as_bytes())
+        .run()
+        .expect(4, "no record");
 
     assert!(connections_received(&redis) - before < 10);
 }

@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::BINARY;
+use testkit::cli::Cli;
+
 use crate::page::{self, code_list, item, nested_item, paragraph, words};
 
 /// How far `--help` indents the description of a flag.
@@ -68,7 +69,7 @@ fn the_page_is_current() {
 }
 
 fn output(arguments: &[&str]) -> String {
-    let output = Command::new(BINARY)
+    let output = Command::new(Cli::path())
         .env_clear()
         .args(arguments)
         .output()

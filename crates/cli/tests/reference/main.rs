@@ -16,5 +16,3 @@ mod findings;
 mod metrics;
 mod page;
 mod refusals;
-
-const BINARY: &str = env!("CARGO_BIN_EXE_idempotency");

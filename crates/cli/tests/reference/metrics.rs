@@ -6,9 +6,9 @@ use std::net::TcpListener;
 use idempotency::config;
 use idempotency::metrics::{Counter, Gauge, Histogram, names_by_rule};
 use testkit::StoreService;
+use testkit::cli::Cli;
 use testkit::files::read;
 
-use crate::BINARY;
 use crate::page::{self, Entry, code_list, item, paragraph};
 
 #[tokio::test]
@@ -70,8 +70,11 @@ fn by_rule() -> Entry {
 async fn of_the_store_service() -> Vec<Entry> {
     // The service has all its metrics before its store has answered.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let service =
-        StoreService::spawn(StoreService::command(BINARY, silent.local_addr().unwrap())).await;
+    let service = StoreService::spawn(StoreService::command(
+        Cli::path(),
+        silent.local_addr().unwrap(),
+    ))
+    .await;
     exposed(&service.admin_get("/metrics").await.text())
 }
 

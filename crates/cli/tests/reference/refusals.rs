@@ -119,19 +119,12 @@ fn section(problem: &Problem) -> Entry {
         Some(value) => format!("with `{name}: {value}`"),
         None => format!("without `{name}`"),
     };
+    #[rustfmt::skip]
     let parts = [
         format!("## `{}`\n\n", problem.kind()),
         paragraph(&format!("{}.", problem.title())),
-        item(&format!(
-            "HTTP: {}, {}",
-            http.status,
-            wait(&http, "Retry-After", 1)
-        )),
-        item(&format!(
-            "gRPC: `{}`, {}",
-            problem.grpc_code(),
-            wait(&grpc, "grpc-retry-pushback-ms", 1000)
-        )),
+        item(&format!("HTTP: {}, {}", http.status, wait(&http, "Retry-After", 1))),
+        item(&format!("gRPC: `{}`, {}", problem.grpc_code(), wait(&grpc, "grpc-retry-pushback-ms", 1000))),
     ];
     (problem.kind().to_owned(), parts.concat())
 }

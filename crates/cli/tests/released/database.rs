@@ -1,7 +1,5 @@
 //! Two modules share a database behind the store service. `make compat` makes one of them that of a release.
 
-use std::process::Command;
-
 use idempotency_sql_store::{Location, Purpose};
 use serde_json::json;
 use testkit::store_service::{CLUSTER, on_service, service_cluster};
@@ -13,12 +11,7 @@ use crate::build::{Build, SECRETS, sealing};
 const H1: Protocol = Protocol::Http1;
 
 async fn serve(store: &str) -> StoreService {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_idempotency"));
-    command.env_clear().args(["serve-store", "--store", store]);
-    command.args(["--listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0"]);
-    let service = StoreService::spawn(command).await;
-    service.wait_ready().await;
-    service
+    StoreService::ready(StoreService::command_on(store)).await
 }
 
 /// Its records are sealed, and it may have 64 of them.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
+use testkit::cli::Cli;
 use testkit::files::{project, read};
 
 use crate::build::{Build, SECRETS, VERSIONS, released};
@@ -150,7 +151,7 @@ impl Output {
 /// A build's command in `folder`. `line` has its arguments, quoted as in a shell.
 pub fn prepared(build: Build, folder: &Path, line: &str) -> Command {
     let program = match build {
-        Build::Today => PathBuf::from(env!("CARGO_BIN_EXE_idempotency")),
+        Build::Today => PathBuf::from(Cli::path()),
         Build::Released(version) => released(version, "idempotency"),
     };
     let mut command = Command::new(program);

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use testkit::Envoy;
+use testkit::cli::Cli;
 use testkit::merge::value_of;
 use testkit::retrying_shop::{Guards, Module, RetryingShop};
 use testkit::scratch::Scratch;
@@ -23,7 +24,7 @@ async fn no_retry_runs_a_payment_twice_with_the_module_of_0_5_0() {
             ("envoy.json", &shop.bootstrap()),
         ]);
 
-        let output = Command::new(env!("CARGO_BIN_EXE_idempotency"))
+        let output = Command::new(Cli::path())
             .args([
                 "envoy-snippet",
                 "rules.json",

@@ -6,13 +6,13 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use serde_json::{Value, json};
+use testkit::cli::Running;
 use testkit::*;
 
 use crate::build::{Build, VERSIONS, compact, labelled, sealing};
-use crate::dump;
 use crate::fixture::{Facts, assert_kept, command, fixture, fixture_file, prepared};
 use crate::records::{EXACT, Setup};
-use crate::serving::Serving;
+use crate::{dump, serving};
 
 /// A UUIDv7 of 2022, which is older than any store's memory.
 const OLD_KEY: &str = "017f22e2-79b0-7cc3-98c4-dc0c0c07398f";
@@ -166,13 +166,13 @@ async fn marked_compact_records_and_their_ring_are_read_as_the_release_read_them
 }
 
 /// Starts `run` on the SQLite file in `folder`. PostgreSQL has the same bytes in its rows.
-fn start_on_file(build: Build, folder: &Path, origin: &Origin) -> Serving {
+async fn start_on_file(build: Build, folder: &Path, origin: &Origin) -> Running {
     std::fs::write(folder.join("plugin.json"), plugin().to_string()).unwrap();
     let line = format!(
         "run --config plugin.json --upstream http://{} --listen 127.0.0.1:0 --store {SQLITE_FILE}",
         origin.addr()
     );
-    Serving::start(build, folder, &line)
+    serving::start_run(build, folder, &line).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -181,12 +181,12 @@ async fn marked_rows_are_read_as_the_release_read_them() {
     let record = async |build| {
         let folder = tempfile::tempdir().unwrap();
         let origin = start_origin().await;
-        let run = start_on_file(build, folder.path(), &origin);
-        send_each(run.address().await, &origin).await;
+        let mut run = start_on_file(build, folder.path(), &origin).await;
+        send_each(run.addr, &origin).await;
         wait_until_stored(build, folder.path(), &store).await;
 
         // An orderly stop moves SQLite's log into the file.
-        run.describe("run", &mut Facts::new()).await;
+        serving::stop(&mut run.process, "run", &mut Facts::new()).await;
         std::fs::read(folder.path().join(SQLITE_FILE)).unwrap()
     };
 
@@ -196,11 +196,11 @@ async fn marked_rows_are_read_as_the_release_read_them() {
             let folder = tempfile::tempdir().unwrap();
             dump::restore_sqlite(&released, &folder.path().join(SQLITE_FILE));
             let origin = start_origin().await;
-            let run = start_on_file(build, folder.path(), &origin);
+            let mut run = start_on_file(build, folder.path(), &origin).await;
 
-            let mut facts = send_each(run.address().await, &origin).await;
+            let mut facts = send_each(run.addr, &origin).await;
             describe_records(build, folder.path(), &store, &mut facts);
-            run.describe("run", &mut facts).await;
+            serving::stop(&mut run.process, "run", &mut facts).await;
             facts
         };
         assert!(assert_kept(version, "marks-sqlite-read", &[], observe).await > 50);

@@ -48,7 +48,7 @@ pub const EXACT: [&str; 20] = [
     "labels",
 ];
 
-fn request(case: &str) -> Request {
+pub fn request(case: &str) -> Request {
     Request::post(&format!("/{case}"))
         .key(case)
         .body("amount=1")

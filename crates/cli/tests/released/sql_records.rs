@@ -4,14 +4,14 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
+use testkit::cli::Running;
 use testkit::files::read;
 use testkit::*;
 
 use crate::build::Build;
-use crate::dump;
 use crate::fixture::{Facts, assert_kept, command, fixture_file};
-use crate::records::EXACT;
-use crate::serving::Serving;
+use crate::records::{EXACT, request};
+use crate::{dump, serving};
 
 /// Each is the path and the key of a request, and says what its record holds.
 const CASES: [&str; 6] = [
@@ -22,12 +22,6 @@ const CASES: [&str; 6] = [
     "released",
     "abandoned",
 ];
-
-fn request(case: &str) -> Request {
-    Request::post(&format!("/{case}"))
-        .key(case)
-        .body("amount=1")
-}
 
 /// It takes several parts, and can't be compressed.
 fn large_body() -> Vec<u8> {
@@ -61,14 +55,14 @@ impl Site {
         }
     }
 
-    async fn run(&self, build: Build, origin: &Origin) -> (Serving, SocketAddr) {
+    async fn run(&self, build: Build, origin: &Origin) -> (Running, SocketAddr) {
         let line = format!(
             "run --upstream http://{} --listen 127.0.0.1:0 --store {}",
             origin.addr(),
             self.store
         );
-        let run = Serving::start(build, self.folder.path(), &line);
-        let address = run.address().await;
+        let run = serving::start_run(build, self.folder.path(), &line).await;
+        let address = run.addr;
         (run, address)
     }
 
@@ -123,17 +117,17 @@ impl Site {
         run.process.kill();
 
         // An orderly stop moves SQLite's log into the file.
-        let (run, addr) = self.run(build, &origin).await;
+        let (mut run, addr) = self.run(build, &origin).await;
         eventually("the lease ends", async || {
             send(addr, &request("abandoned")).await.status == 424
         })
         .await;
-        run.describe("run", &mut Facts::new()).await;
+        serving::stop(&mut run.process, "run", &mut Facts::new()).await;
     }
 
     async fn observe(&self, build: Build) -> Facts {
         let origin = Origin::start().await;
-        let (run, addr) = self.run(build, &origin).await;
+        let (mut run, addr) = self.run(build, &origin).await;
         let mut facts = Facts::new();
         for case in CASES {
             let retry = poll_until(PATIENCE, "an answer but in-flight", async || {
@@ -175,7 +169,7 @@ impl Site {
         ] {
             self.command(build, line).describe(line, &EXACT, &mut facts);
         }
-        run.describe("run", &mut facts).await;
+        serving::stop(&mut run.process, "run", &mut facts).await;
         facts
     }
 }

@@ -6,7 +6,7 @@ use testkit::*;
 
 use crate::build::{Build, VERSIONS, labelled};
 use crate::fixture::{Facts, assert_kept, command, describe, fixture, prepared};
-use crate::serving::Serving;
+use crate::serving;
 
 const RULES: &str = "\
 store: { redis: { timeout: 8s } }
@@ -136,14 +136,15 @@ async fn run_verify_and_the_console_print_the_released_members() {
             origin.addr(),
             admin.addr()
         );
-        let run = Serving::start(
+        let mut run = serving::start_run(
             build,
             folder,
             &format!("run {places} {store} --config rules.yaml --console"),
-        );
-        let listening = run.event("listening").await;
+        )
+        .await;
+        let listening = run.process.wait_event("listening").await;
         let url = listening["url"].as_str().unwrap();
-        let addr = url.trim_start_matches("http://").parse().unwrap();
+        let addr = run.addr;
 
         let (key, failing) = new_payment("/pay/fail");
         send_once(addr, Protocol::Http1, &failing).await.unwrap();
@@ -160,7 +161,7 @@ async fn run_verify_and_the_console_print_the_released_members() {
                 &[("action", "resolve"), ("status", "201"), ("body", "paid")],
             )
             .await;
-        run.event("audit").await;
+        run.process.wait_event("audit").await;
         send_once(
             addr,
             Protocol::Http2,
@@ -168,7 +169,8 @@ async fn run_verify_and_the_console_print_the_released_members() {
         )
         .await
         .unwrap();
-        run.wait("a call", |object| object["grpc_status"].is_string())
+        run.process
+            .wait_object("a call", |object| object["grpc_status"].is_string())
             .await;
 
         let curl = format!("curl {url}/pay -H idempotency-key:1 -H x-account-id:alice -d amount=1");
@@ -193,31 +195,28 @@ async fn run_verify_and_the_console_print_the_released_members() {
         );
 
         rules(&RULES.replace("x-account-id", "x-tenant"));
-        run.event("reload_failed").await;
+        run.process.wait_event("reload_failed").await;
         rules(&RULES.replace("name: pay,", "name: pay, mode: shadow,"));
-        run.event("reloaded").await;
-        run.event("warning").await;
-        run.describe("run", &mut facts).await;
+        run.process.wait_event("reloaded").await;
+        run.process.wait_event("warning").await;
+        serving::stop(&mut run.process, "run", &mut facts).await;
 
-        let console = Serving::start(
+        let mut console = serving::start(
             build,
             folder,
             &format!("console {store} --listen 127.0.0.1:0"),
         );
-        console.event("console").await;
-        console.describe("console", &mut facts).await;
+        console.wait_event("console").await;
+        serving::stop(&mut console, "console", &mut facts).await;
 
         let nowhere = Port::new();
         let line = format!(
             "run {places} --scope shared --redis redis://{} --password-file password",
             nowhere.addr()
         );
-        let mut unreachable = Serving::start(build, folder, &line);
-        poll_until(PATIENCE, "the command gives up", async || {
-            unreachable.process.exited()
-        })
-        .await;
-        unreachable.describe("run without Redis", &mut facts).await;
+        let mut unreachable = serving::start(build, folder, &line);
+        unreachable.exit_code().await;
+        serving::stop(&mut unreachable, "run without Redis", &mut facts).await;
         facts
     };
     for version in &VERSIONS[2..] {
@@ -235,9 +234,9 @@ async fn the_store_service_has_the_released_members_paths_and_metrics() {
             "serve-store --redis redis://{} {addresses} --drain-time 100ms",
             redis.addr()
         );
-        let service = Serving::start(build, folder.path(), &line);
+        let mut service = serving::start(build, folder.path(), &line);
         let printed = service
-            .wait("its address", |object| object["admin_listen"].is_string())
+            .wait_object("its address", |object| object["admin_listen"].is_string())
             .await;
         let admin = printed["admin_listen"].as_str().unwrap().parse().unwrap();
         let get = async |path| {
@@ -249,7 +248,7 @@ async fn the_store_service_has_the_released_members_paths_and_metrics() {
             eventually(path, async || get(path).await.status == 200).await;
         }
         describe_metrics(&get("/metrics").await.text(), &mut facts);
-        service.describe("serve-store", &mut facts).await;
+        serving::stop(&mut service, "serve-store", &mut facts).await;
         facts
     };
     for version in &VERSIONS[2..] {
@@ -270,8 +269,8 @@ async fn settle_has_the_released_members_and_metrics() {
             origin.addr()
         );
         let line = format!("settle {places} --config plugin.json --admin-listen 127.0.0.1:0");
-        let settle = Serving::start(build, folder.path(), &line);
-        let admin = settle.event("settle").await["admin_listen"]
+        let mut settle = serving::start(build, folder.path(), &line);
+        let admin = settle.wait_event("settle").await["admin_listen"]
             .as_str()
             .unwrap()
             .parse()
@@ -292,7 +291,7 @@ async fn settle_has_the_released_members_and_metrics() {
             .filter(|line| line.starts_with("# TYPE "))
             .map(str::to_owned)
             .collect();
-        settle.describe("settle", &mut facts).await;
+        serving::stop(&mut settle, "settle", &mut facts).await;
         facts
     };
     for version in &VERSIONS[3..] {

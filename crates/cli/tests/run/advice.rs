@@ -2,11 +2,10 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
+use testkit::cli::{Running, url};
 use testkit::envoy::binary;
+use testkit::scratch::Scratch;
 use testkit::{End, Origin, RawOrigin, RawReply, Reply, Request, eventually, new_payment};
-
-use super::running::{Running, url};
-use crate::configuration::Scratch;
 
 fn times(running: &Running, text: &str) -> usize {
     running.output().matches(text).count()
@@ -43,23 +42,15 @@ rules:
         "--json",
     ];
     let running = Running::start(&url(&origin), &options).await;
-    for (path, credentials, says, count) in [
+    #[rustfmt::skip]
+    let rows = [
         ("/form/steady", "", "which its replay will lack", 0),
         ("/api", "Bearer s3cret", "", 0),
-        (
-            "/form/laravel",
-            "",
-            "gives the scope's cookie a new value",
-            1,
-        ),
-        (
-            "/api",
-            "AWS4-HMAC-SHA256 Credential=a, Signature=s3cret",
-            "sign each request anew",
-            2,
-        ),
+        ("/form/laravel", "", "gives the scope's cookie a new value", 1),
+        ("/api", "AWS4-HMAC-SHA256 Credential=a, Signature=s3cret", "sign each request anew", 2),
         ("/traced", "", "new in each token or request", 3),
-    ] {
+    ];
+    for (path, credentials, says, count) in rows {
         let (key, request) = new_payment(path);
         let request = request
             .header("cookie", "session=s3cret")

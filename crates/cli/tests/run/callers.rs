@@ -6,12 +6,11 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine as _};
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair, KeyPair as _};
 use serde_json::{Value, json};
+use testkit::cli::{Running, url};
+use testkit::scratch::Scratch;
 use testkit::{
     Origin, Port, Protocol, Reply, Request, deep_merge, eventually, new_payment, refusal, send_once,
 };
-
-use super::running::{Running, url};
-use crate::configuration::Scratch;
 
 const CLAIMS: [&str; 6] = [
     "--scope",

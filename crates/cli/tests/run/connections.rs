@@ -3,10 +3,9 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
+use testkit::cli::{Running, after_script, url};
+use testkit::scratch::Scratch;
 use testkit::{Origin, PATIENCE, Protocol, Request, Tls, eventually, new_payment, send_once};
-
-use super::running::{Running, after_script, url};
-use crate::configuration::Scratch;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_limit_of_connections_follows_the_open_files_and_gets_a_line() {

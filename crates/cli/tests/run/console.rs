@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use testkit::cli::{Running, url};
+use testkit::scratch::Scratch;
 use testkit::{Operator, Origin, Redis, Reply, eventually, new_payment, refusal};
-
-use super::running::{Running, url};
-use crate::configuration::Scratch;
 
 const FIRST: &str = "\
 store: { redis: { key_prefix: 'shop:', timeout: 8s } }

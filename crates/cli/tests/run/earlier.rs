@@ -3,12 +3,10 @@
 use std::process::Command;
 
 use serde_json::{Value, json};
+use testkit::cli::{Cli, Running, command, url};
 use testkit::envoy::binary;
+use testkit::scratch::Scratch;
 use testkit::{Origin, Postgres, Redis, RedisCluster, new_payment};
-
-use super::running::{Running, url};
-use crate::configuration::Scratch;
-use crate::records::command::{command, run_with};
 
 const WARNING: &str = "may have live records of an earlier configuration";
 const NOT_NOTED: &str = "the configuration can't be noted in the store";
@@ -111,7 +109,10 @@ async fn assert_a_slip_is_named(store: &str) -> Service {
 }
 
 fn assert_lists_one_record(shop: &Service) {
-    let listed = run_with(&["list"], b"", |command| shop.prepare(command)).expect(0, "completed");
+    let listed = Cli::new(&["list"])
+        .with(|command| shop.prepare(command))
+        .run()
+        .expect(0, "completed");
     let names = listed.out.lines().filter(|line| line.starts_with("idem:"));
     assert_eq!(names.count(), 1, "{listed:?}");
 }

@@ -2,22 +2,20 @@
 
 use std::path::Path;
 
+use testkit::cli::{Cli, Ended, Running, run_in, url};
+use testkit::files::read;
+use testkit::scratch::Scratch;
 use testkit::{Origin, Redis, RedisServer, Reply, Request, Tls, new_payment, refusal};
-
-use super::running::{Running, url};
-use crate::configuration::{Scratch, read};
-use crate::records::command::{Ended, run_in, run_with};
 
 const USING: &str = "using idempotency.yaml in this folder";
 const RULES: &str = "rules: [{ name: pay, scope: [{ header: x-user }] }]\n";
 
 /// `run` without an Envoy, which it looks for after all its checks.
 fn start(folder: &Path, arguments: &[&str]) -> Ended {
-    run_with(&[&["run"], arguments].concat(), b"", |command| {
-        command
-            .current_dir(folder)
-            .env("ENVOY_PATH", "/nowhere/envoy");
-    })
+    Cli::new(&[&["run"], arguments].concat())
+        .current_dir(folder)
+        .env("ENVOY_PATH", "/nowhere/envoy")
+        .run()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -260,116 +258,38 @@ fn validate_and_run_find_the_same_mistakes() {
         "rules: [{ name: a, scope: [{ jwt_claim: sub, metadata_key: k }] }]",
     );
     let scope = |part: &str| format!("rules: [{{ name: a, scope: [{part}] }}]");
-    for (run, rules, mistake) in [
-        (
-            "tls_cert: chain, tls_key: key, trusted_proxy: [10.0.0.0/8, '::1'], timeout: 2m",
-            RULES,
-            "",
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        ("tls_cert: chain, tls_key: key, trusted_proxy: [10.0.0.0/8, '::1'], timeout: 2m", RULES, ""),
         (&format!("{tokens} keys"), claim, ""),
-        (
-            "admin_listen: 0",
-            "rules: [{ name: a, scope: [{ header: x-user }], execution: detached, max_request_body_bytes: 8MiB }]",
-            "",
-        ),
-        (
-            "tls-cert: chain",
-            RULES,
-            "run.tls-cert: unknown field, did you mean tls_cert?",
-        ),
+        ("admin_listen: 0", "rules: [{ name: a, scope: [{ header: x-user }], execution: detached, max_request_body_bytes: 8MiB }]", ""),
+        ("tls-cert: chain", RULES, "run.tls-cert: unknown field, did you mean tls_cert?"),
         ("tls_cert: chain", RULES, "run.tls_key: missing"),
-        (
-            "tls_cert: chain, tls_key: other",
-            RULES,
-            "sub/other: it is not the key",
-        ),
-        (
-            "tls_cert: key, tls_key: key",
-            RULES,
-            "expected certificates as PEM",
-        ),
+        ("tls_cert: chain, tls_key: other", RULES, "sub/other: it is not the key"),
+        ("tls_cert: key, tls_key: key", RULES, "expected certificates as PEM"),
         ("trusted_proxy: [none, 10.0.0.1]", RULES, "stands alone"),
-        (
-            "trusted_proxy: 10.0.0.0/33",
-            RULES,
-            "run.trusted_proxy: expected an IP address",
-        ),
-        (
-            "timeout: 30",
-            RULES,
-            "run.timeout: expected a number and a unit",
-        ),
-        (
-            "timeout: 1m, execute_timeout: 5s",
-            RULES,
-            "run.execute_timeout: got 5s, expected at least",
-        ),
-        (
-            "timeout: 5s, execute_timeout: 1m",
-            "rules: [{ name: a, scope: [{ header: x-user }], execution: detached }]",
-            "",
-        ),
+        ("trusted_proxy: 10.0.0.0/33", RULES, "run.trusted_proxy: expected an IP address"),
+        ("timeout: 30", RULES, "run.timeout: expected a number and a unit"),
+        ("timeout: 1m, execute_timeout: 5s", RULES, "run.execute_timeout: got 5s, expected at least"),
+        ("timeout: 5s, execute_timeout: 1m", "rules: [{ name: a, scope: [{ header: x-user }], execution: detached }]", ""),
         ("transparent: ", RULES, "run.transparent: expected a value"),
-        (
-            "redis: 'redis://:sesame@127.0.0.1'",
-            RULES,
-            "run.redis: a password doesn't belong",
-        ),
+        ("redis: 'redis://:sesame@127.0.0.1'", RULES, "run.redis: a password doesn't belong"),
         ("redis_user: a", RULES, "need its address"),
         ("console: true", RULES, "run.console: it can't read"),
-        (
-            "settle: 'http://127.0.0.1:1/'",
-            RULES,
-            "run.settle: it can't read",
-        ),
-        (
-            "store: a.db, settle: 'http://me:sesame@127.0.0.1:1/'",
-            RULES,
-            "run.settle: expected a URL without a user",
-        ),
-        (
-            "store: a.db, settle: 'http://localhost:0/'",
-            RULES,
-            "run.settle: http://localhost:0 is the listener",
-        ),
+        ("settle: 'http://127.0.0.1:1/'", RULES, "run.settle: it can't read"),
+        ("store: a.db, settle: 'http://me:sesame@127.0.0.1:1/'", RULES, "run.settle: expected a URL without a user"),
+        ("store: a.db, settle: 'http://localhost:0/'", RULES, "run.settle: http://localhost:0 is the listener"),
         ("jwks: keys", claim, "run.jwt_issuer: missing"),
-        (
-            &format!("{tokens} 'http://keys.test/'"),
-            claim,
-            "the network could replace the keys",
-        ),
-        (
-            &format!("{tokens} chain"),
-            claim,
-            "expected a JSON Web Key Set",
-        ),
-        (
-            &format!("{tokens} keys"),
-            RULES,
-            "no token would be checked",
-        ),
+        (&format!("{tokens} 'http://keys.test/'"), claim, "the network could replace the keys"),
+        (&format!("{tokens} chain"), claim, "expected a JSON Web Key Set"),
+        (&format!("{tokens} keys"), RULES, "no token would be checked"),
         ("timeout: 1s", claim, "no token is verified"),
-        (
-            "timeout: 1s",
-            &scope("{ peer_certificate: subject }"),
-            "asks no client for a certificate",
-        ),
-        (
-            "timeout: 1s",
-            &scope("{ header: x-envoy-peer }"),
-            "removes the x-envoy-* headers",
-        ),
-        (
-            "timeout: 1s",
-            &scope("{ property: [filter_state, user] }"),
-            "no filter of `run` sets",
-        ),
-        (
-            "timeout: 1s",
-            &format!("store: {{ redis: {{}} }}\n{RULES}"),
-            "add --redis URL",
-        ),
-    ] {
+        ("timeout: 1s", &scope("{ peer_certificate: subject }"), "asks no client for a certificate"),
+        ("timeout: 1s", &scope("{ header: x-envoy-peer }"), "removes the x-envoy-* headers"),
+        ("timeout: 1s", &scope("{ property: [filter_state, user] }"), "no filter of `run` sets"),
+        ("timeout: 1s", &format!("store: {{ redis: {{}} }}\n{RULES}"), "add --redis URL"),
+    ];
+    for (run, rules, mistake) in rows {
         scratch.put(
             "sub/a.yaml",
             &format!("run: {{ upstream: 127.0.0.1:1, listen: 0, {run} }}\n{rules}"),
@@ -453,15 +373,10 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
         assert!(!init(options).expect(2, mistake).err.contains("sesame"));
     }
     run("init - --listen 80").expect(2, "--upstream: missing");
-    let ended = run_with(
-        &["init", "-", "--upstream", "127.0.0.1:8080"],
-        b"",
-        |command| {
-            command
-                .env("IDEMPOTENCY_REDIS_URL", "redis://:sesame@127.0.0.1")
-                .env("REDIS_PASSWORD", "sesame");
-        },
-    );
+    let ended = Cli::new(&["init", "-", "--upstream", "127.0.0.1:8080"])
+        .env("IDEMPOTENCY_REDIS_URL", "redis://:sesame@127.0.0.1")
+        .env("REDIS_PASSWORD", "sesame")
+        .run();
     assert!(!ended.expect(0, "records.db").out.contains("sesame"));
 }
 

@@ -1,11 +1,9 @@
 //! `run --forward-key-as`.
 
+use testkit::cli::{Running, run, run_in, url};
 use testkit::grpc::new_call;
+use testkit::scratch::Scratch;
 use testkit::{Origin, Protocol, Request, new_payment, send_once, unique_key};
-
-use super::running::{Running, url};
-use crate::configuration::Scratch;
-use crate::records::command::{run, run_in};
 
 const RULES: &str = "\
 defaults: { scope: [{ header: x-account-id }], fingerprint: { authority: host } }

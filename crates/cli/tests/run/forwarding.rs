@@ -1,9 +1,8 @@
 //! Which forwarding headers reach the service.
 
+use testkit::cli::{Running, url};
+use testkit::scratch::Scratch;
 use testkit::{Origin, Request, Seen, new_payment, unique_key};
-
-use super::running::{Running, url};
-use crate::configuration::Scratch;
 
 const SENT: [(&str, &str); 7] = [
     ("x-forwarded-for", "203.0.113.7, 10.0.0.1"),

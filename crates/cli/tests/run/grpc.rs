@@ -1,12 +1,10 @@
 //! `idempotency run --grpc`.
 
+use testkit::cli::{Running, run, url};
 use testkit::grpc::{self, new_call};
 use testkit::{
     Behaviour, Client, Origin, PATIENCE, Protocol, Reply, Request, new_payment, send_once,
 };
-
-use super::running::{Running, url};
-use crate::records::command::run;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_runs_once_also_if_its_client_leaves_and_plain_http_still_works() {

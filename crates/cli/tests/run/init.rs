@@ -1,7 +1,8 @@
 //! `idempotency init` writes a file that every subcommand takes.
 
-use crate::configuration::{Scratch, read};
-use crate::records::command::{run, run_in};
+use testkit::cli::{run, run_in};
+use testkit::files::read;
+use testkit::scratch::Scratch;
 
 #[test]
 fn the_file_is_short_and_valid_alone_and_in_a_bootstrap() {
@@ -194,54 +195,26 @@ fn the_routes_of_the_bootstrap_allow_the_time_that_the_file_says() {
 #[test]
 fn only_upstream_turns_on_late_answers_and_labels_and_no_recipe_labels_its_key() {
     let scratch = Scratch::new();
-    for (options, expected) in [
+    #[rustfmt::skip]
+    let rows = [
         ("", "execute_timeout: 30s, wait_timeout: 30s"),
-        (
-            "--execute-timeout 10s",
-            "execute_timeout: 10s, wait_timeout: 10s",
-        ),
-        (
-            "--execute-timeout 5m",
-            "execute_timeout: 5m, respond_timeout: 30s, wait_timeout: 30s",
-        ),
-        (
-            "--upstream UP",
-            "execute_timeout: 2m, respond_timeout: 30s, wait_timeout: 30s, labels: [method, path, key]",
-        ),
+        ("--execute-timeout 10s", "execute_timeout: 10s, wait_timeout: 10s"),
+        ("--execute-timeout 5m", "execute_timeout: 5m, respond_timeout: 30s, wait_timeout: 30s"),
+        ("--upstream UP", "execute_timeout: 2m, respond_timeout: 30s, wait_timeout: 30s, labels: [method, path, key]"),
         (
             "--upstream UP --timeout 5m --labels error,caller --labels error",
             "execute_timeout: 10m, respond_timeout: 5m, wait_timeout: 5m, labels: [caller, error]",
         ),
-        (
-            "--upstream UP --timeout 5s --execute-timeout 5s",
-            "execute_timeout: 5s, wait_timeout: 5s, labels: [method, path, key]",
-        ),
-        (
-            "--upstream UP --timeout 1h",
-            "execute_timeout: 1h, wait_timeout: 5m, labels: [method, path, key]",
-        ),
-        (
-            "--upstream UP --inline",
-            "wait_timeout: 30s, labels: [method, path, key]",
-        ),
+        ("--upstream UP --timeout 5s --execute-timeout 5s", "execute_timeout: 5s, wait_timeout: 5s, labels: [method, path, key]"),
+        ("--upstream UP --timeout 1h", "execute_timeout: 1h, wait_timeout: 5m, labels: [method, path, key]"),
+        ("--upstream UP --inline", "wait_timeout: 30s, labels: [method, path, key]"),
         ("--recipe slack", "execute_timeout: 30s"),
-        (
-            "--recipe slack --timeout 2s --execute-timeout 1m",
-            "execute_timeout: 1m, respond_timeout: 2s",
-        ),
-        (
-            "--upstream UP --recipe paypal-ipn",
-            "labels: [method, path], execute_timeout: 2m, respond_timeout: 1m",
-        ),
-        (
-            "--upstream UP --recipe checkout --labels error",
-            "labels: [error], execute_timeout: 2m, respond_timeout: 30s",
-        ),
-        (
-            "--upstream UP --recipe github",
-            "labels: [method, path], wait_timeout: 8s",
-        ),
-    ] {
+        ("--recipe slack --timeout 2s --execute-timeout 1m", "execute_timeout: 1m, respond_timeout: 2s"),
+        ("--upstream UP --recipe paypal-ipn", "labels: [method, path], execute_timeout: 2m, respond_timeout: 1m"),
+        ("--upstream UP --recipe checkout --labels error", "labels: [error], execute_timeout: 2m, respond_timeout: 30s"),
+        ("--upstream UP --recipe github", "labels: [method, path], wait_timeout: 8s"),
+    ];
+    for (options, expected) in rows {
         let line = format!("init - {}", options.replace("UP", "127.0.0.1:1"));
         let yaml = run(&line.split_whitespace().collect::<Vec<_>>())
             .expect(0, "")
@@ -258,38 +231,19 @@ fn only_upstream_turns_on_late_answers_and_labels_and_no_recipe_labels_its_key()
         );
         run(&["validate", "--strict", &scratch.put("own.yaml", &yaml)]).expect(0, "ok, rule");
     }
-    for (line, mistake) in [
-        (
-            "init - --timeout 1m --execute-timeout 5s",
-            "--execute-timeout: got 5s, expected at least the timeout of 1m",
-        ),
-        (
-            "run --upstream 127.0.0.1:1 --scope shared --timeout 1m --execute-timeout 5s",
-            "--execute-timeout: got 5s",
-        ),
-        (
-            "init - --inline --execute-timeout 1m",
-            "cannot be used with",
-        ),
-        (
-            "init - --recipe mcp --execute-timeout 1m",
-            "recipes are inline",
-        ),
-        (
-            "init - --recipe stripe --labels path,key",
-            "can hold a token",
-        ),
-        (
-            "init - --recipe checkout --labels caller",
-            "can hold a token",
-        ),
-        (
-            "init - --labels order",
-            "expected method, path, key, caller or error",
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        ("init - --timeout 1m --execute-timeout 5s", "--execute-timeout: got 5s, expected at least the timeout of 1m"),
+        ("run --upstream 127.0.0.1:1 --scope shared --timeout 1m --execute-timeout 5s", "--execute-timeout: got 5s"),
+        ("init - --inline --execute-timeout 1m", "cannot be used with"),
+        ("init - --recipe mcp --execute-timeout 1m", "recipes are inline"),
+        ("init - --recipe stripe --labels path,key", "can hold a token"),
+        ("init - --recipe checkout --labels caller", "can hold a token"),
+        ("init - --labels order", "expected method, path, key, caller or error"),
         ("run --config own.yaml --labels key", "cannot be used with"),
         ("run --labels key", "edit its rules"),
-    ] {
+    ];
+    for (line, mistake) in rows {
         run(&line.split(' ').collect::<Vec<_>>()).expect(2, mistake);
     }
 }

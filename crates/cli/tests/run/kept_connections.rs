@@ -8,16 +8,16 @@ use std::sync::Arc;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use testkit::cli::{Running, url};
 use testkit::client::h1::encode;
+use testkit::files::read;
 use testkit::grpc::new_call;
+use testkit::scratch::Scratch;
 use testkit::{
     Barrier, Origin, PATIENCE, Protocol, Reply, Request, Tls, eventually, new_payment, send_once,
     unique_key,
 };
 use tokio::task::spawn_blocking;
-
-use super::running::{Running, url};
-use crate::configuration::{Scratch, read};
 
 const CLIENTS: usize = 8;
 const PAYMENTS_BETWEEN_CHANGES: u64 = 100;

@@ -3,10 +3,9 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
+use testkit::cli::{Running, url};
+use testkit::scratch::Scratch;
 use testkit::{Origin, PATIENCE, Redis, Request, Response, poll_until};
-
-use super::running::{Running, url};
-use crate::configuration::Scratch;
 
 pub struct Payment {
     key: String,

@@ -1,11 +1,10 @@
 //! A request that outlasts its client's time limit, and the id by which it is found.
 
 use serde_json::Value;
+use testkit::cli::{Running, run_in, url};
+use testkit::files::read;
+use testkit::scratch::Scratch;
 use testkit::{Origin, PATIENCE, Reply, Request, Response, new_payment, poll_until, refusal};
-
-use super::running::{Running, url};
-use crate::configuration::{Scratch, read};
-use crate::records::command::run_in;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn with_the_file_of_init_a_slow_payment_is_replayed_and_a_failed_one_has_one_id_everywhere() {

@@ -3,10 +3,9 @@
 use std::net::TcpListener;
 
 use serde_json::{Value, json};
+use testkit::cli::{Cli, Ended};
+use testkit::scratch::Scratch;
 use testkit::{Port, RedisServer};
-
-use crate::configuration::Scratch;
-use crate::records::command::{Ended, run_with};
 
 /// Runs the command without an Envoy, and with defaults for the options that are not given.
 fn run(arguments: &[&str], password: &str) -> Ended {
@@ -22,11 +21,10 @@ fn run(arguments: &[&str], password: &str) -> Ended {
             || (default[0] == "--scope" && arguments.contains(&"--config"));
         all.extend(default.iter().filter(|_| !is_replaced));
     }
-    run_with(&[&all, arguments].concat(), b"", |command| {
-        command
-            .env("ENVOY_PATH", "/nowhere/envoy")
-            .env("REDIS_PASSWORD", password);
-    })
+    Cli::new(&[&all, arguments].concat())
+        .env("ENVOY_PATH", "/nowhere/envoy")
+        .env("REDIS_PASSWORD", password)
+        .run()
 }
 
 #[test]
@@ -48,126 +46,33 @@ fn each_mistake_gets_one_line_without_a_secret() {
     );
     let native = r#"{"store": {"redis": {"url": "redis://127.0.0.1"}}, "rules": [{"name": "a", "scope": "shared"}]}"#;
     let native = scratch.put("native.json", native);
-    for (arguments, password, code, advice) in [
+    #[rustfmt::skip]
+    let rows = [
         (&[][..], "", 2, "ENVOY_PATH"),
-        (
-            &["--listen", &busy],
-            "",
-            2,
-            "choose another port with --listen",
-        ),
-        (
-            &["--admin", &busy],
-            "",
-            2,
-            "choose another port with --admin",
-        ),
-        (
-            &["--listen", &free, "--upstream", &free],
-            "",
-            2,
-            "choose another --listen",
-        ),
-        (
-            &["--upstream", "http://idem:sesame@127.0.0.1"],
-            "",
-            2,
-            "leave out the user and the password",
-        ),
-        (
-            &["--upstream", "http://127.0.0.1/api"],
-            "",
-            2,
-            "leave out the path",
-        ),
-        (
-            &["--upstream", "ftp://127.0.0.1"],
-            "",
-            2,
-            "expected HOST:PORT, http://",
-        ),
-        (
-            &["--scope", "header:two words"],
-            "",
-            2,
-            "--scope: got \"two words\"",
-        ),
-        (
-            &["--redis", &redis],
-            "sesame",
-            3,
-            "the password is refused: check",
-        ),
+        (&["--listen", &busy], "", 2, "choose another port with --listen"),
+        (&["--admin", &busy], "", 2, "choose another port with --admin"),
+        (&["--listen", &free, "--upstream", &free], "", 2, "choose another --listen"),
+        (&["--upstream", "http://idem:sesame@127.0.0.1"], "", 2, "leave out the user and the password"),
+        (&["--upstream", "http://127.0.0.1/api"], "", 2, "leave out the path"),
+        (&["--upstream", "ftp://127.0.0.1"], "", 2, "expected HOST:PORT, http://"),
+        (&["--scope", "header:two words"], "", 2, "--scope: got \"two words\""),
+        (&["--redis", &redis], "sesame", 3, "the password is refused: check"),
         (&["--redis", &redis], "", 3, "set REDIS_PASSWORD"),
         (&["--redis", &free], "", 3, "whether Redis runs"),
-        (
-            &["--redis", &with_password],
-            "",
-            2,
-            "put it into REDIS_PASSWORD",
-        ),
-        (
-            &["--redis", "idem:sesame@127.0.0.1:1"],
-            "",
-            2,
-            "expected HOST:PORT, redis://",
-        ),
-        (
-            &["--redis", &format!("{redis}/2")],
-            "other",
-            2,
-            "only use database 0",
-        ),
-        (
-            &[
-                "--redis",
-                &redis,
-                "--redis-password-file",
-                &scratch.put("empty", "\n"),
-            ],
-            "",
-            2,
-            "is empty",
-        ),
-        (
-            &["--redis", "unix:///redis.sock"],
-            "",
-            2,
-            "expected HOST:PORT, redis://",
-        ),
-        (
-            &["--redis", &redis, "--sentinel", "main"],
-            "",
-            2,
-            "can't ask Sentinels",
-        ),
-        (
-            &["--redis", &redis, "--redis", &redis],
-            "",
-            2,
-            "give one address",
-        ),
+        (&["--redis", &with_password], "", 2, "put it into REDIS_PASSWORD"),
+        (&["--redis", "idem:sesame@127.0.0.1:1"], "", 2, "expected HOST:PORT, redis://"),
+        (&["--redis", &format!("{redis}/2")], "other", 2, "only use database 0"),
+        (&["--redis", &redis, "--redis-password-file", &scratch.put("empty", "\n")], "", 2, "is empty"),
+        (&["--redis", "unix:///redis.sock"], "", 2, "expected HOST:PORT, redis://"),
+        (&["--redis", &redis, "--sentinel", "main"], "", 2, "can't ask Sentinels"),
+        (&["--redis", &redis, "--redis", &redis], "", 2, "give one address"),
         (&["--redis-user", "idem"], "", 2, "add --redis URL"),
-        (
-            &["--console"],
-            "",
-            2,
-            "--console: it can't read the records in Envoy's memory: add --store records.db",
-        ),
-        (
-            &["--redis", &redis, "--console", &busy],
-            "other",
-            2,
-            "choose another port with --console",
-        ),
+        (&["--console"], "", 2, "--console: it can't read the records in Envoy's memory: add --store records.db"),
+        (&["--redis", &redis, "--console", &busy], "other", 2, "choose another port with --console"),
         (&["--config", &repeated], "", 2, "line 1: rules[0].name"),
-        (
-            &["--config", &native],
-            "",
-            2,
-            "name the server with --redis URL",
-        ),
-    ] {
+        (&["--config", &native], "", 2, "name the server with --redis URL"),
+    ];
+    for (arguments, password, code, advice) in rows {
         let ended = run(arguments, password).expect(code, advice);
         assert!(
             ended.out.is_empty() && ended.err.lines().count() == 1,
@@ -239,12 +144,12 @@ fn a_filter_that_envoy_rejects_ends_the_start_with_the_reason() {
     let config =
         br#"{"protect": {"keys": [{"id": "a", "env": "KEY"}], "seal_with": "a", "hash_key_env": "HASH_KEY"},
         "rules": [{"name": "a", "scope": "shared"}]}"#;
-    let ended = run_with(&arguments, config, |command| {
-        command
-            .env("ENVOY_PATH", testkit::envoy::binary())
-            .env("KEY", "sesame")
-            .env("HASH_KEY", "sesame");
-    });
+    let ended = Cli::new(&arguments)
+        .input(config)
+        .env("ENVOY_PATH", testkit::envoy::binary())
+        .env("KEY", "sesame")
+        .env("HASH_KEY", "sesame")
+        .run();
     let ended = ended.expect(2, "Envoy did not load the filter");
     assert!(
         !ended.err.contains("1.36"),

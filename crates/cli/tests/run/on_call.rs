@@ -2,11 +2,9 @@
 
 use idempotency::record::{Owner, row};
 use idempotency_sql_store::{Key, Location, execute};
+use testkit::cli::{Cli, Running, run_in, url};
+use testkit::scratch::Scratch;
 use testkit::{Origin, PATIENCE, Reply, Request, new_payment, refusal};
-
-use super::running::{Running, url};
-use crate::configuration::Scratch;
-use crate::records::command::{run_in, run_with};
 
 async fn failed(running: &Running, path: &str) -> (String, Request, String) {
     let (key, payment) = new_payment(path);
@@ -91,10 +89,11 @@ async fn a_list_is_changed_whole_or_not_at_all() {
         ];
         let digits = &all[1].2.rsplit('/').next().unwrap()[..8];
         let names = [before, &all[0].2, between, digits, between, digits].concat();
-        run_with(&["forget", "-", "--yes"], names.as_bytes(), |command| {
-            command.current_dir(scratch.path());
-        })
-        .expect(code, "");
+        Cli::new(&["forget", "-", "--yes"])
+            .input(names.as_bytes())
+            .current_dir(scratch.path())
+            .run()
+            .expect(code, "");
         for (key, payment, _) in &all {
             running.ask(payment).await;
             assert_eq!(

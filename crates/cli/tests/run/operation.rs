@@ -7,14 +7,13 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 use serde_json::json;
+use testkit::cli::{Running, run_in, url};
+use testkit::files::read;
+use testkit::scratch::Scratch;
 use testkit::{
     Client, End, H1, Origin, Protocol, RawOrigin, RawReply, Reply, Request, Tls, eventually,
     new_payment, send_once,
 };
-
-use super::running::{Running, url};
-use crate::configuration::{Scratch, read};
-use crate::records::command::run_in;
 
 /// The protocol that the server chooses, if it has this certificate.
 fn handshake(addr: SocketAddr, tls: &Tls) -> Option<Vec<u8>> {

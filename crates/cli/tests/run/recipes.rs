@@ -5,12 +5,10 @@ use std::collections::BTreeSet;
 use envoy_config::recipe;
 use idempotency_manifest::File;
 use serde_json::json;
+use testkit::cli::{Running, run, url};
 use testkit::files::files;
+use testkit::scratch::Scratch;
 use testkit::{Origin, Request};
-
-use super::running::{Running, url};
-use crate::configuration::Scratch;
-use crate::records::command::run;
 
 fn init(options: &str) -> Vec<&str> {
     ["init", "-"]
@@ -87,67 +85,25 @@ fn the_store_has_room_for_the_recipes_own_time() {
 
 #[test]
 fn options_apply_unless_they_contradict_a_recipe() {
-    for (options, code, said) in [
-        (
-            "--recipe checkout --scope header:x-shop",
-            0,
-            r#"scope: [{ header: "x-shop" }, { property: "#,
-        ),
-        (
-            "--recipe stripe --recipe iceberg --scope authorization",
-            0,
-            "scope: [{ authorization: true }]",
-        ),
-        (
-            "--recipe mcp --scope shared --inline",
-            0,
-            "scope: [{ constant: shared }]",
-        ),
-        (
-            "--recipe github --recipe checkout --timeout 5s",
-            0,
-            "execute_timeout: 5s",
-        ),
-        (
-            "--recipe checkout --on-abandoned takeover",
-            0,
-            "30s\n  on_abandoned: takeover\n",
-        ),
-        (
-            "--recipe stripe --on-abandoned retain",
-            2,
-            "--on-abandoned: the recipe stripe",
-        ),
-        (
-            "--recipe stripe --scope shared",
-            2,
-            "--scope: a recipe for webhooks has",
-        ),
-        (
-            "--recipe stripe --record-ttl 1h",
-            2,
-            "--record-ttl: the recipe stripe keeps records for at least",
-        ),
-        (
-            "--recipe checkout --inline",
-            2,
-            "--inline: the recipe checkout is detached",
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        ("--recipe checkout --scope header:x-shop", 0, r#"scope: [{ header: "x-shop" }, { property: "#),
+        ("--recipe stripe --recipe iceberg --scope authorization", 0, "scope: [{ authorization: true }]"),
+        ("--recipe mcp --scope shared --inline", 0, "scope: [{ constant: shared }]"),
+        ("--recipe github --recipe checkout --timeout 5s", 0, "execute_timeout: 5s"),
+        ("--recipe checkout --on-abandoned takeover", 0, "30s\n  on_abandoned: takeover\n"),
+        ("--recipe stripe --on-abandoned retain", 2, "--on-abandoned: the recipe stripe"),
+        ("--recipe stripe --scope shared", 2, "--scope: a recipe for webhooks has"),
+        ("--recipe stripe --record-ttl 1h", 2, "--record-ttl: the recipe stripe keeps records for at least"),
+        ("--recipe checkout --inline", 2, "--inline: the recipe checkout is detached"),
         ("--recipe slack --timeout 5s", 0, "execute_timeout: 5s"),
-        (
-            "--recipe slack --inline --timeout 5s",
-            2,
-            "give it to `idempotency run`",
-        ),
-        (
-            "--recipe mcp --timeout 5s",
-            2,
-            "give it to `idempotency run`",
-        ),
+        ("--recipe slack --inline --timeout 5s", 2, "give it to `idempotency run`"),
+        ("--recipe mcp --timeout 5s", 2, "give it to `idempotency run`"),
         ("--recipe adyen --rate 10", 2, "lower it"),
         ("--recipe strpie", 2, "a similar value exists: 'stripe'"),
         ("--recipe none", 2, "possible values: stripe, github"),
-    ] {
+    ];
+    for (options, code, said) in rows {
         run(&init(options)).expect(code, said);
     }
 }

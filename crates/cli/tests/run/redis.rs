@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use serde_json::json;
+use testkit::cli::{Running, has_ended, run, url};
+use testkit::scratch::Scratch;
 use testkit::{
     Client, Origin, Protocol, Redis, RedisCluster, Relay, Request, eventually, new_payment,
 };
 use tokio::net::TcpStream;
-
-use super::running::{Running, has_ended, url};
-use crate::configuration::Scratch;
-use crate::records::command::run;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {

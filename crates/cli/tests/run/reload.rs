@@ -1,10 +1,9 @@
 //! `run --config` follows its file.
 
 use serde_json::Value;
+use testkit::cli::{Running, url};
+use testkit::scratch::Scratch;
 use testkit::{Client, Origin, PATIENCE, Protocol, Request, new_payment, poll_until, refusal};
-
-use super::running::{Running, url};
-use crate::configuration::Scratch;
 
 /// It has no `store`, `execute_cluster` or `execute_timeout`, which the command provides.
 const FIRST: &str = "\
@@ -72,29 +71,16 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
         .wait_output("rule refund: it is no longer enforced")
         .await;
 
-    for (text, reason) in [
-        (
-            second.replace("in_flight", "in_fligth"),
-            "line 1: defaults.in_fligth: unknown field",
-        ),
-        (
-            second.replace("x-account-id", "x-tenant"),
-            "rule pay would get another scope",
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        (second.replace("in_flight", "in_fligth"), "line 1: defaults.in_fligth: unknown field"),
+        (second.replace("x-account-id", "x-tenant"), "rule pay would get another scope"),
         (second[..40].to_owned(), "idempotency.yaml"),
-        (
-            format!("{second}store: {{ shared_data: {{}} }}"),
-            "max_records would lose the records",
-        ),
-        (
-            format!("{second}store: {{ redis: {{}} }}"),
-            "add --redis URL",
-        ),
-        (
-            second.replace("45s", "45s, max_request_body_bytes: 4000000"),
-            "restart the command",
-        ),
-    ] {
+        (format!("{second}store: {{ shared_data: {{}} }}"), "max_records would lose the records"),
+        (format!("{second}store: {{ redis: {{}} }}"), "add --redis URL"),
+        (second.replace("45s", "45s, max_request_body_bytes: 4000000"), "restart the command"),
+    ];
+    for (text, reason) in rows {
         let failed = answer(&running, "reload_failed", || write(&text)).await;
         assert!(
             failed["error"].as_str().unwrap().contains(reason),

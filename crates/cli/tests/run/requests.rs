@@ -5,17 +5,15 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
+use testkit::cli::{Running, has_ended, run, url};
 use testkit::files::project;
+use testkit::scratch::Scratch;
 use testkit::{
     Barrier, Client, H1, Origin, PATIENCE, Port, Protocol, Reply, Request, eventually, new_payment,
     process, refusal,
 };
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
-
-use super::running::{Running, has_ended, url};
-use crate::configuration::Scratch;
-use crate::records::command::run;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_stripe_sdk_times_out_and_gets_the_result_of_the_one_execution() {

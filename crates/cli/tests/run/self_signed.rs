@@ -2,11 +2,9 @@
 
 use std::process::Command;
 
+use testkit::cli::{Running, run, url};
+use testkit::scratch::Scratch;
 use testkit::{Origin, Port, RedisServer, Tls, process};
-
-use super::running::{Running, url};
-use crate::configuration::Scratch;
-use crate::records::command::run;
 
 struct Files {
     certificate: String,

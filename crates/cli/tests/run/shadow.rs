@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use serde_json::Value;
+use testkit::cli::{Running, run, url};
+use testkit::scratch::Scratch;
 use testkit::{Behaviour, Operator, Origin, Redis, Reply, eventually, new_payment};
-
-use super::running::{Running, url};
-use crate::configuration::Scratch;
-use crate::records::command::run;
 
 const RULES: &str = "\
 defaults: { scope: [{ header: x-account-id }], labels: [key] }

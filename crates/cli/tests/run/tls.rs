@@ -4,12 +4,13 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex, mpsc};
 
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned, SupportedProtocolVersion};
+use testkit::cli::Running;
+use testkit::files::read;
+use testkit::scratch::Scratch;
 use testkit::{Redis, Tls, new_payment};
-
-use super::running::Running;
-use crate::configuration::{Scratch, read};
 
 /// A service with TLS whose certificate can be changed.
 struct Service {
@@ -104,23 +105,10 @@ async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secr
         scratch.put("password", "sesame\n"),
     );
     let (certificate, key) = (of_redis.certificate(), of_redis.key());
+    #[rustfmt::skip]
     let arguments = [
-        [
-            "--scope",
-            "header:x-account-id",
-            "--redis",
-            &address,
-            "--redis-password-file",
-            &password,
-        ],
-        [
-            "--redis-ca",
-            &certificate,
-            "--redis-client-cert",
-            &certificate,
-            "--redis-client-key",
-            &key,
-        ],
+        ["--scope", "header:x-account-id", "--redis", &address, "--redis-password-file", &password],
+        ["--redis-ca", &certificate, "--redis-client-cert", &certificate, "--redis-client-key", &key],
     ];
     let authority = format!("localhost:{}", service.port);
     let arguments = [arguments.as_flattened(), &["--console"]].concat();

@@ -4,53 +4,32 @@ use std::time::Duration;
 
 use idempotency::config::SAFE_METHODS;
 use idempotency::http::header_names::REMOVED;
+use testkit::cli::{Running, send_raw, url};
 use testkit::files::read;
+use testkit::scratch::Scratch;
 use testkit::{
     End, Origin, RawOrigin, RawReply, Reply, Request, Response, Seen, new_payment, refusal,
     unique_key,
 };
 
-use super::running::{Running, send_raw, url};
-use crate::configuration::Scratch;
-
 type Lines = Vec<(String, Vec<u8>)>;
 
 /// What ordinary clients and proxies send: a start line, and what follows `Host`.
+#[rustfmt::skip]
 const ORDINARY: &[(&str, &str)] = &[
-    (
-        "GET /plain?a=1&b=%2F%20+ HTTP/1.1",
-        "Accept: */*\r\nCookie: a=1; b=2\r\n\r\n",
-    ),
+    ("GET /plain?a=1&b=%2F%20+ HTTP/1.1", "Accept: */*\r\nCookie: a=1; b=2\r\n\r\n"),
     ("GET /old HTTP/1.0", "Connection: close\r\n\r\n"),
     ("POST /login HTTP/1.0", "Content-Length: 3\r\n\r\na=b"),
     ("GET /projects/group%2Fname/files/a%5Cb%2f HTTP/1.1", "\r\n"),
-    (
-        "PUT /file;v=1 HTTP/1.1",
-        "Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n1\r\nc\r\n0\r\n\r\n",
-    ),
+    ("PUT /file;v=1 HTTP/1.1", "Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n1\r\nc\r\n0\r\n\r\n"),
     ("GET /search HTTP/1.1", "Content-Length: 2\r\n\r\n{}"),
     ("GET /query?a[]=1&b={\"c\":\"d|e^\"} HTTP/1.1", "\r\n"),
-    (
-        "QUERY /new-method HTTP/1.1",
-        "Content-Type: text/plain\r\nContent-Length: 1\r\n\r\nq",
-    ),
-    (
-        "PROPFIND /dav/ HTTP/1.1",
-        "Depth: 1\r\nX_Under_Score: 1\r\nX-Empty:\r\nX-Name: Jürgen\r\n\r\n",
-    ),
-    (
-        "GET /apache HTTP/1.1",
-        "Upgrade: TLS/1.2\r\nConnection: Upgrade\r\n\r\n",
-    ),
-    (
-        "GET /java HTTP/1.1",
-        "Upgrade: h2c\r\nConnection: Upgrade\r\n\r\n",
-    ),
+    ("QUERY /new-method HTTP/1.1", "Content-Type: text/plain\r\nContent-Length: 1\r\n\r\nq"),
+    ("PROPFIND /dav/ HTTP/1.1", "Depth: 1\r\nX_Under_Score: 1\r\nX-Empty:\r\nX-Name: Jürgen\r\n\r\n"),
+    ("GET /apache HTTP/1.1", "Upgrade: TLS/1.2\r\nConnection: Upgrade\r\n\r\n"),
+    ("GET /java HTTP/1.1", "Upgrade: h2c\r\nConnection: Upgrade\r\n\r\n"),
     ("GET /nginx HTTP/1.1", "Connection: upgrade\r\n\r\n"),
-    (
-        "DELETE /twice HTTP/1.1",
-        "X-Tag: a\r\nX-Tag: b\r\nAuthorization: Bearer forged\r\n\r\n",
-    ),
+    ("DELETE /twice HTTP/1.1", "X-Tag: a\r\nX-Tag: b\r\nAuthorization: Bearer forged\r\n\r\n"),
     ("GET /response/redirect HTTP/1.1", "\r\n"),
     ("GET /response/old HTTP/1.1", "\r\n"),
     ("GET /response/cookies HTTP/1.1", "\r\n"),

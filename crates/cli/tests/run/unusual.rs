@@ -4,11 +4,10 @@ use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
 use testkit::Protocol;
+use testkit::cli::Running;
 use testkit::merge::value_of;
+use testkit::scratch::Scratch;
 use testkit::unusual::{RULES, Service, assert_like_plain_envoy};
-
-use super::running::Running;
-use crate::configuration::Scratch;
 
 /// `run` starts one worker for each processor that it may use.
 fn keep_on_one_processor(command: &mut Command) {

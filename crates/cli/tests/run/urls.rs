@@ -2,10 +2,9 @@
 
 use std::process::Command;
 
+use testkit::cli::{Ended, run};
+use testkit::scratch::Scratch;
 use testkit::{Wasm, process};
-
-use crate::configuration::Scratch;
-use crate::records::command::{Ended, run};
 
 const PLUGIN: &str = r#"{"store": {"redis": {"cluster": "link"}}, "rules": [{"name": "p", "scope": [{"header": "x-account-id"}]}]}"#;
 
@@ -32,19 +31,11 @@ fn without_command(ended: &Ended) -> Vec<&str> {
 fn a_url_means_what_its_parts_mean_as_options() {
     let scratch = Scratch::new();
     let file = &scratch.put("password", "sesame");
-    for (url, options) in [
-        (
-            &["--redis", "redis://redis.test/0"][..],
-            &["--redis", "redis.test:6379"][..],
-        ),
-        (
-            &["--upstream", "http://api.test/"],
-            &["--upstream", "api.test:80"],
-        ),
-        (
-            &["--upstream", "http://[::1]:81"],
-            &["--upstream", "[::1]:81"],
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        (&["--redis", "redis://redis.test/0"][..], &["--redis", "redis.test:6379"][..]),
+        (&["--upstream", "http://api.test/"], &["--upstream", "api.test:80"]),
+        (&["--upstream", "http://[::1]:81"], &["--upstream", "[::1]:81"]),
         (
             &[
                 "--redis",
@@ -62,7 +53,8 @@ fn a_url_means_what_its_parts_mean_as_options() {
                 file,
             ],
         ),
-    ] {
+    ];
+    for (url, options) in rows {
         let ended = snippet(&scratch, url).expect(0, "");
         let with_options = snippet(&scratch, options).expect(0, "");
         assert_eq!(without_command(&ended), without_command(&with_options));

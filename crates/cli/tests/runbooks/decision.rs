@@ -1,11 +1,11 @@
 //! One record that needs a decision is enough for an alert.
 
 use serde_json::json;
+use testkit::cli::{Running, url};
 use testkit::prometheus::{History, Prometheus};
 use testkit::*;
 
 use super::{Played, all_fire, pay, run_first_command, watch};
-use crate::run::running::{Running, url};
 
 pub const ALERT: Played = (
     "IdempotencyRecordNeedsDecision",

@@ -10,12 +10,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use testkit::cli::Cli;
 use testkit::envoy::config::FilterSpec;
+use testkit::files::read;
 use testkit::prometheus::{History, Prometheus};
 use testkit::*;
-
-use crate::configuration::read;
-use crate::records::command::BINARY;
 
 /// An alert, its runbook, and the exit code and output of the runbook's first command during the fault.
 type Played = (&'static str, &'static str, i32, &'static str);
@@ -23,128 +22,48 @@ type Played = (&'static str, &'static str, i32, &'static str);
 /// The alerts' lookback window in these tests.
 const WINDOW: Duration = Duration::from_secs(6);
 
+#[rustfmt::skip]
 const REQUESTS: [Played; 9] = [
     decision::ALERT,
     ("IdempotencyAbandonedRecords", "abandoned-records", 0, ""),
     ("IdempotencyClaimsLost", "claims-lost", 0, "ATTEMPT"),
-    (
-        "IdempotencyFailedRecordsRising",
-        "failed-records",
-        0,
-        "failed status",
-    ),
-    (
-        "IdempotencyMismatches",
-        "mismatches",
-        0,
-        "a body of 1 bytes",
-    ),
-    (
-        "IdempotencyCallersUnknown",
-        "callers-unknown",
-        1,
-        "x-account-id",
-    ),
-    (
-        "IdempotencyRouteMisconfigured",
-        "route-misconfigured",
-        1,
-        "route-rule",
-    ),
+    ("IdempotencyFailedRecordsRising", "failed-records", 0, "failed status"),
+    ("IdempotencyMismatches", "mismatches", 0, "a body of 1 bytes"),
+    ("IdempotencyCallersUnknown", "callers-unknown", 1, "x-account-id"),
+    ("IdempotencyRouteMisconfigured", "route-misconfigured", 1, "route-rule"),
     ("IdempotencyKeysIgnored", "keys-ignored", 1, "rule"),
-    (
-        "IdempotencyBodyNotReadable",
-        "body-not-readable",
-        1,
-        "stop-iteration",
-    ),
+    ("IdempotencyBodyNotReadable", "body-not-readable", 1, "stop-iteration"),
 ];
 
+#[rustfmt::skip]
 const OUTAGE: [Played; 2] = [
-    (
-        "IdempotencyUnprotectedRequests",
-        "unprotected-requests",
-        3,
-        "nothing accepts connections there",
-    ),
-    (
-        "IdempotencyStoreUnreachable",
-        "store-unreachable",
-        3,
-        "nothing accepts connections there",
-    ),
+    ("IdempotencyUnprotectedRequests", "unprotected-requests", 3, "nothing accepts connections there"),
+    ("IdempotencyStoreUnreachable", "store-unreachable", 3, "nothing accepts connections there"),
 ];
 
+#[rustfmt::skip]
 const PROCESS: [Played; 7] = [
-    (
-        "IdempotencyStoreFull",
-        "store-full",
-        1,
-        "new keys per second",
-    ),
-    (
-        "IdempotencyRecordsEvicted",
-        "records-evicted",
-        0,
-        "new keys per second",
-    ),
-    (
-        "IdempotencyExecutionUnavailable",
-        "execution-unavailable",
-        1,
-        "execute-cluster",
-    ),
-    (
-        "IdempotencyVmFailed",
-        "vm-failed",
-        0,
-        "vm_reload_success: 1",
-    ),
-    (
-        "IdempotencyFilterAbsent",
-        "vm-failed",
-        0,
-        "remote_load_fetch_failures: 1",
-    ),
-    (
-        "IdempotencyInternalErrors",
-        "internal-errors",
-        0,
-        "found 1 filter",
-    ),
+    ("IdempotencyStoreFull", "store-full", 1, "new keys per second"),
+    ("IdempotencyRecordsEvicted", "records-evicted", 0, "new keys per second"),
+    ("IdempotencyExecutionUnavailable", "execution-unavailable", 1, "execute-cluster"),
+    ("IdempotencyVmFailed", "vm-failed", 0, "vm_reload_success: 1"),
+    ("IdempotencyFilterAbsent", "vm-failed", 0, "remote_load_fetch_failures: 1"),
+    ("IdempotencyInternalErrors", "internal-errors", 0, "found 1 filter"),
     ("IdempotencyOverShare", "over-share", 0, "payments"),
 ];
 
+#[rustfmt::skip]
 const REDIS: [Played; 4] = [
     ("IdempotencyStoreSlow", "store-slow", 0, ""),
     ("IdempotencyConflictStorm", "conflict-storm", 0, "payments"),
-    (
-        "IdempotencyRedisEvicts",
-        "redis-evicts",
-        0,
-        "maxmemory_policy:allkeys-lru",
-    ),
-    (
-        "IdempotencyRecordsUnreadable",
-        "records-unreadable",
-        0,
-        "completed",
-    ),
+    ("IdempotencyRedisEvicts", "redis-evicts", 0, "maxmemory_policy:allkeys-lru"),
+    ("IdempotencyRecordsUnreadable", "records-unreadable", 0, "completed"),
 ];
 
+#[rustfmt::skip]
 const LOSSES: [Played; 2] = [
-    (
-        "IdempotencyRedisCanLoseRecords",
-        "redis-loses-records",
-        0,
-        "aof_enabled:0",
-    ),
-    (
-        "IdempotencyRedisLostRecords",
-        "redis-loses-records",
-        0,
-        "uptime_in_seconds",
-    ),
+    ("IdempotencyRedisCanLoseRecords", "redis-loses-records", 0, "aof_enabled:0"),
+    ("IdempotencyRedisLostRecords", "redis-loses-records", 0, "uptime_in_seconds"),
 ];
 
 const WRITES: [Played; 2] = [
@@ -223,7 +142,10 @@ fn run_first_command(runbook: &str, envoy: &Envoy, redis: &Redis, code: i32, say
     std::fs::copy(envoy.configuration(), folder.path().join("envoy.yaml")).unwrap();
     let path = format!(
         "{}:{}",
-        std::path::Path::new(BINARY).parent().unwrap().display(),
+        std::path::Path::new(Cli::path())
+            .parent()
+            .unwrap()
+            .display(),
         env!("PATH")
     );
     let output = Command::new("sh")
@@ -435,7 +357,10 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
     let resolve = "idempotency list --state failed --json | idempotency resolve --release --redis-key - --yes";
     let path = format!(
         "{}:{}",
-        std::path::Path::new(BINARY).parent().unwrap().display(),
+        std::path::Path::new(Cli::path())
+            .parent()
+            .unwrap()
+            .display(),
         env!("PATH")
     );
     let url = format!("redis://{}", redis.addr());

@@ -4,28 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::json;
+use testkit::cli::settle::service::{Service, noticed, paid};
+use testkit::cli::settle::settling::Settling;
+use testkit::cli::settle::stock::Record;
+use testkit::cli::{Config, run};
 use testkit::prometheus::{History, Prometheus};
 use testkit::{RawOrigin, RawReply, Redis, eventually};
 
 use super::{Played, first_command, hasty_rules};
-use crate::records::command::{Config, run};
-use crate::settle::service::{Service, noticed, paid};
-use crate::settle::settling::Settling;
-use crate::settle::stock::Record;
 
+#[rustfmt::skip]
 pub const ALERTS: [Played; 2] = [
-    (
-        "IdempotencyRecordsStayOpen",
-        "open-records",
-        0,
-        "caller=secret-caller-1",
-    ),
-    (
-        "IdempotencySettleWithoutStore",
-        "open-records",
-        3,
-        "nothing accepts connections there",
-    ),
+    ("IdempotencyRecordsStayOpen", "open-records", 0, "caller=secret-caller-1"),
+    ("IdempotencySettleWithoutStore", "open-records", 3, "nothing accepts connections there"),
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,11 +4,12 @@ use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 
 use serde_json::json;
+use testkit::cli::Cli;
 use testkit::envoy::config::cluster;
 use testkit::store_service::{CLUSTER, on_service, service_cluster};
 use testkit::*;
 
-use super::{BINARY, TOKEN};
+use super::TOKEN;
 
 const REPLIES: &str = "commands_total{outcome=\"reply\"}";
 
@@ -34,7 +35,7 @@ async fn envoy(origin: &Origin, name: &str, instances: &[SocketAddr]) -> Envoy {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_envoys_share_a_redis_cluster_by_any_cluster_name_and_through_a_sidecar() {
     let (redis, origin) = tokio::join!(RedisCluster::start(&[]), Origin::start());
-    let service = StoreService::start(BINARY, redis.addrs()[0]).await;
+    let service = StoreService::start(redis.addrs()[0]).await;
     let istio = format!(
         "outbound|9000||{}.{}.svc.cluster.local",
         "s".repeat(63),
@@ -135,7 +136,7 @@ async fn under_load(envoy: &Envoy, origin: &Origin, event: impl Future<Output = 
 async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_nothing() {
     let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
     let start =
-        async |arguments| StoreService::start_with(BINARY, redis.addr(), arguments, &[]).await;
+        async |arguments| StoreService::start_with(Cli::path(), redis.addr(), arguments, &[]).await;
     let mut drained = start(&["--drain-time", "100ms"]).await;
     let restless = start(&["--max-connection-age", "300ms"]).await;
     // An instance that begins behind the relay stands for the successor of the one that has stopped.
@@ -194,8 +195,8 @@ async fn the_filter_leaves_an_instance_that_has_lost_redis_and_stores_its_result
     let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
     let relay = Relay::to(redis.addr()).await;
     let (cut_off, healthy) = tokio::join!(
-        StoreService::start(BINARY, relay.addr()),
-        StoreService::start(BINARY, redis.addr())
+        StoreService::start(relay.addr()),
+        StoreService::start(redis.addr())
     );
     let mut plugin = on_service(default_plugin(), CLUSTER, Pace::STEADY);
     plugin["store"]["redis"]["streams"] = json!(4);
@@ -241,7 +242,8 @@ async fn the_filter_leaves_an_instance_that_has_lost_redis_and_stores_its_result
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_misconfigured_filter_runs_nothing_and_its_log_names_the_cause() {
     let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
-    let service = StoreService::start_with(BINARY, redis.addr(), &[], &[(TOKEN, "s3cret")]).await;
+    let service =
+        StoreService::start_with(Cli::path(), redis.addr(), &[], &[(TOKEN, "s3cret")]).await;
     let filter = |name: &str, pace, change| {
         let mut plugin = on_service(default_plugin(), CLUSTER, pace);
         plugin["store"]["redis"]["service"]["token_env"] = json!("RIGHT");
@@ -253,28 +255,13 @@ async fn a_misconfigured_filter_runs_nothing_and_its_log_names_the_cause() {
             .into();
         filter
     };
+    #[rustfmt::skip]
     let cases = [
-        (
-            "wrong",
-            json!({"service": {"token_env": "WRONG"}}),
-            "refuses the token",
-        ),
-        (
-            "none",
-            json!({"service": {"token_env": null}}),
-            "requires a token",
-        ),
-        (
-            "prefix",
-            json!({"key_prefix": "other:"}),
-            "must begin with the store service's --key-prefix",
-        ),
+        ("wrong", json!({"service": {"token_env": "WRONG"}}), "refuses the token"),
+        ("none", json!({"service": {"token_env": null}}), "requires a token"),
+        ("prefix", json!({"key_prefix": "other:"}), "must begin with the store service's --key-prefix"),
         ("http1", json!({"cluster": "http1"}), "an HTTP/2 cluster"),
-        (
-            "elsewhere",
-            json!({"cluster": "elsewhere"}),
-            "is not the store service",
-        ),
+        ("elsewhere", json!({"cluster": "elsewhere"}), "is not the store service"),
     ];
     // An Envoy without a route for the stream, such as a waypoint.
     let elsewhere = Envoy::builder()
@@ -348,7 +335,7 @@ async fn a_large_response_is_replayed_while_the_replica_is_down() {
     let (redis, origin) =
         tokio::join!(testkit::replicated::Replicated::start(&[]), Origin::start());
     let service =
-        StoreService::start_with(BINARY, redis.addr(), &["--min-replicas", "1"], &[]).await;
+        StoreService::start_with(Cli::path(), redis.addr(), &["--min-replicas", "1"], &[]).await;
     let envoy = envoy(&origin, CLUSTER, &[service.addr()]).await;
     let (barrier, (key, request)) = (Barrier::new(), new_payment("/large"));
     origin.respond(

@@ -4,5 +4,4 @@ mod envoy;
 mod postgres;
 mod process;
 
-const BINARY: &str = env!("CARGO_BIN_EXE_idempotency");
 const TOKEN: &str = "IDEMPOTENCY_STORE_TOKEN";

@@ -3,28 +3,8 @@
 use std::process::Command;
 
 use testkit::postgres::sql;
+use testkit::scratch::Scratch;
 use testkit::{Postgres, StoreService, Tls, all_at_once, eventually};
-
-use super::BINARY;
-use crate::configuration::Scratch;
-
-fn command(store: &str) -> Command {
-    let mut command = Command::new(BINARY);
-    command.env_clear().args([
-        "serve-store",
-        "--listen=127.0.0.1:0",
-        "--admin-listen=127.0.0.1:0",
-        "--store",
-        store,
-    ]);
-    command
-}
-
-async fn ready(command: Command) -> StoreService {
-    let service = StoreService::spawn(command).await;
-    service.wait_ready().await;
-    service
-}
 
 async fn wait_log(service: &StoreService, text: &str) {
     eventually(text, async || service.log_text().contains(text)).await;
@@ -46,7 +26,8 @@ async fn of_instances_that_start_at_once_one_creates_the_tables_and_none_does_so
     let postgres = Postgres::start();
     for round in 0..3 {
         let url = postgres.create_database(&format!("round_{round}"));
-        let services = all_at_once((0..6).map(|_| ready(command(&url)))).await;
+        let services =
+            all_at_once((0..6).map(|_| StoreService::ready(StoreService::command_on(&url)))).await;
         let logs: Vec<_> = services.iter().map(StoreService::log_text).collect();
         assert_eq!(
             logs.concat().matches("in a new table").count(),
@@ -56,7 +37,7 @@ async fn of_instances_that_start_at_once_one_creates_the_tables_and_none_does_so
         assert_eq!(sql(&url, "SELECT count(*) FROM idempotency_v1.clock"), "1");
     }
 
-    let service = ready(command(&postgres.url())).await;
+    let service = StoreService::ready(StoreService::command_on(&postgres.url())).await;
     postgres.sql("DROP SCHEMA idempotency_v1 CASCADE");
     wait_log(&service, "it has no table idempotency_v1.records").await;
     assert_eq!(
@@ -70,18 +51,22 @@ async fn of_instances_that_start_at_once_one_creates_the_tables_and_none_does_so
 async fn it_waits_for_a_server_that_is_down_and_then_names_its_risks() {
     let mut postgres = Postgres::start_with(&["fsync=off"]);
     postgres.kill();
-    let service = unready(command(&postgres.url()), "Connection refused").await;
+    let service = unready(
+        StoreService::command_on(&postgres.url()),
+        "Connection refused",
+    )
+    .await;
     postgres.restart();
     service.wait_ready().await;
     wait_log(&service, "it has fsync off").await;
 
     let standby = postgres.standby();
     wait_log(
-        &ready(command(&postgres.url())).await,
+        &StoreService::ready(StoreService::command_on(&postgres.url())).await,
         "its standbys are asynchronous",
     )
     .await;
-    let service = unready(command(&standby.url()), "it is a standby").await;
+    let service = unready(StoreService::command_on(&standby.url()), "it is a standby").await;
     standby.sql("SELECT pg_promote()");
     service.wait_ready().await;
 }
@@ -96,7 +81,7 @@ async fn a_user_with_a_password_and_few_rights_works_after_the_printed_sql() {
     postgres.sql("CREATE USER \"the-shop\" PASSWORD 's3cret'");
     postgres.restart();
     let as_shop = |database: &str| {
-        command(&format!(
+        StoreService::command_on(&format!(
             "postgres://the-shop@{}/{database}",
             postgres.addr()
         ))
@@ -114,14 +99,18 @@ async fn a_user_with_a_password_and_few_rights_works_after_the_printed_sql() {
         "{said}"
     );
     postgres.sql(said.split_once("\n\n").unwrap().1);
-    let first = ready(with_variable("postgres")).await;
+    let first = StoreService::ready(with_variable("postgres")).await;
 
     // A schema of its own is enough for the user to create the tables.
     sql(
         &postgres.create_database("own"),
         "CREATE SCHEMA idempotency_v1 AUTHORIZATION \"the-shop\"",
     );
-    wait_log(&ready(with_variable("own")).await, "in a new table").await;
+    wait_log(
+        &StoreService::ready(with_variable("own")).await,
+        "in a new table",
+    )
+    .await;
 
     let mut with_file = as_shop("postgres");
     with_file.args([
@@ -155,17 +144,17 @@ async fn tls_verifies_the_authority_and_the_name() {
     postgres.restart();
     let port = postgres.addr().port();
     let at = |host: &str, options: &str| {
-        command(&format!(
+        StoreService::command_on(&format!(
             "postgres://postgres@{host}:{port}/postgres?hostaddr=127.0.0.1&{options}"
         ))
     };
     let [trusted, untrusted] =
         [&own, &other].map(|tls| format!("sslrootcert={}", tls.certificate()));
 
-    ready(at("db.test", &trusted)).await;
-    ready(at("wrong.test", &format!("{trusted}&sslmode=verify-ca"))).await;
-    ready(at("wrong.test", "sslmode=require")).await;
-    ready(at("127.0.0.1", "")).await;
+    StoreService::ready(at("db.test", &trusted)).await;
+    StoreService::ready(at("wrong.test", &format!("{trusted}&sslmode=verify-ca"))).await;
+    StoreService::ready(at("wrong.test", "sslmode=require")).await;
+    StoreService::ready(at("127.0.0.1", "")).await;
     unready(at("db.test", ""), "sslrootcert=FILE").await;
     unready(at("db.test", &untrusted), "sslrootcert=FILE").await;
     unready(

@@ -2,13 +2,13 @@
 
 use idempotency::store::redis::SCRIPTS;
 use idempotency::store::redis::service::{PATH, status};
+use testkit::cli::Cli;
 use testkit::redis::{PRIMARY, Sentinel};
 use testkit::replicated::Replicated;
+use testkit::scratch::Scratch;
 use testkit::{Port, Redis, ServiceStream, StoreService, Tls, eventually};
 
-use super::{BINARY, TOKEN};
-use crate::configuration::Scratch;
-use crate::records::command::run_with;
+use super::TOKEN;
 
 fn claim(key: &str) -> Vec<&str> {
     let call = [
@@ -40,34 +40,19 @@ fn a_mistake_at_the_start_is_a_usage_error() {
     );
     // The port is taken, so not even a broken check would listen beyond loopback.
     let everywhere = taken.replace("127.0.0.1", "0.0.0.0");
+    #[rustfmt::skip]
     let cases: [(&[&str], &str, &str); 6] = [
-        (
-            &["--listen", &everywhere],
-            "",
-            "set IDEMPOTENCY_STORE_TOKEN, or give --no-token",
-        ),
-        (
-            &["--listen", "127.0.0.1:0", "--no-token"],
-            "s3cret",
-            "leave out one of the two",
-        ),
+        (&["--listen", &everywhere], "", "set IDEMPOTENCY_STORE_TOKEN, or give --no-token"),
+        (&["--listen", "127.0.0.1:0", "--no-token"], "s3cret", "leave out one of the two"),
         (&["--listen", "127.0.0.1:0"], "s3cret\n", "final newline"),
         (&["--listen", "9000"], "", "--listen"),
         (&["--listen", &taken], "", "in use"),
-        (
-            &["--listen", "127.0.0.1:0", "--drain-time", "soon"],
-            "",
-            "a number and a unit",
-        ),
+        (&["--listen", "127.0.0.1:0", "--drain-time", "soon"], "", "a number and a unit"),
     ];
     for (arguments, token, says) in cases {
-        let ended = run_with(
-            &[&["serve-store", "--redis", &url], arguments].concat(),
-            b"",
-            |command| {
-                command.env(TOKEN, token);
-            },
-        );
+        let ended = Cli::new(&[&["serve-store", "--redis", &url], arguments].concat())
+            .env(TOKEN, token)
+            .run();
         assert!(!ended.expect(2, says).err.contains("s3cret"));
     }
 }
@@ -79,7 +64,7 @@ async fn a_stream_needs_one_of_the_tokens_and_none_is_logged() {
         (TOKEN, "s3cret-one"),
         ("IDEMPOTENCY_STORE_SECOND_TOKEN", "s3cret-two"),
     ];
-    let service = StoreService::start_with(BINARY, redis.addr(), &[], &env).await;
+    let service = StoreService::start_with(Cli::path(), redis.addr(), &[], &env).await;
     let refusal = async |value| {
         ServiceStream::open(service.addr(), PATH, &[("authorization", value)])
             .await
@@ -126,7 +111,7 @@ async fn a_stream_needs_one_of_the_tokens_and_none_is_logged() {
 async fn it_is_ready_from_the_first_answer_of_redis_also_in_a_later_outage() {
     let mut redis = Redis::start().await;
     redis.kill();
-    let service = StoreService::spawn(StoreService::command(BINARY, redis.addr())).await;
+    let service = StoreService::spawn(StoreService::command(Cli::path(), redis.addr())).await;
     let status = async |path| service.admin_get(path).await.status;
     assert_eq!(
         [
@@ -150,7 +135,7 @@ async fn it_is_ready_from_the_first_answer_of_redis_also_in_a_later_outage() {
 async fn after_sigterm_it_is_not_ready_and_takes_streams_for_the_drain_time() {
     let redis = Redis::start().await;
     let mut service =
-        StoreService::start_with(BINARY, redis.addr(), &["--drain-time", "1h"], &[]).await;
+        StoreService::start_with(Cli::path(), redis.addr(), &["--drain-time", "1h"], &[]).await;
     service.process.terminate();
     eventually("it is not ready", async || {
         service.admin_get("/readyz").await.status == 503
@@ -164,7 +149,7 @@ async fn after_sigterm_it_is_not_ready_and_takes_streams_for_the_drain_time() {
 async fn a_filter_that_does_not_leave_cannot_keep_it_from_stopping() {
     let redis = Redis::start().await;
     let mut service =
-        StoreService::start_with(BINARY, redis.addr(), &["--drain-time", "0s"], &[]).await;
+        StoreService::start_with(Cli::path(), redis.addr(), &["--drain-time", "0s"], &[]).await;
     let mut stream = ServiceStream::greeted(service.addr()).await;
     service.process.terminate();
     assert_eq!(stream.reply().await.as_deref(), Ok("+GOAWAY\r\n"));
@@ -176,7 +161,7 @@ async fn a_filter_that_does_not_leave_cannot_keep_it_from_stopping() {
 async fn with_min_replicas_a_claim_is_granted_only_when_a_replica_has_it() {
     let redis = Replicated::start(&[]).await;
     let arguments = ["--min-replicas", "1", "--key-prefix", "own:"];
-    let service = StoreService::start_with(BINARY, redis.addr(), &arguments, &[]).await;
+    let service = StoreService::start_with(Cli::path(), redis.addr(), &arguments, &[]).await;
     assert!(
         ServiceStream::greeted(service.addr())
             .await
@@ -206,7 +191,7 @@ async fn it_reaches_redis_through_a_sentinel_and_with_tls() {
         ("idem:sentinel", [&plain, "--sentinel", PRIMARY]),
         ("idem:tls", [&secure, "--redis-ca", &tls.certificate()]),
     ] {
-        let mut command = std::process::Command::new(BINARY);
+        let mut command = std::process::Command::new(Cli::path());
         command.env_clear().args([
             "serve-store",
             "--listen",
@@ -255,7 +240,7 @@ async fn it_is_never_ready_on_a_redis_that_would_refuse_each_claim() {
         (no_evalsha.addr(), &[], "not_allowed"),
         (other_keys.addr(), &[], "not_allowed"),
     ] {
-        let mut command = StoreService::command(BINARY, address);
+        let mut command = StoreService::command(Cli::path(), address);
         command.args(arguments);
         let service = StoreService::spawn(command).await;
         eventually(cause, async || {
@@ -273,32 +258,22 @@ async fn it_is_never_ready_on_a_redis_that_would_refuse_each_claim() {
     }
 
     let only_hashes = without("-set -setrange -getrange -strlen").await;
-    let service = StoreService::start(BINARY, only_hashes.addr()).await;
+    let service = StoreService::start(only_hashes.addr()).await;
     assert!(service.log_text().contains("can't write compact records"));
     assert_eq!(only_hashes.ask(&["DBSIZE"]).await, "0");
 }
 
 #[tokio::test]
 async fn a_redis_that_can_lose_records_is_named_before_any_request() {
-    for (arguments, says, gauge) in [
-        (
-            "--appendonly no",
-            "it has appendonly off",
-            "redis_without_aof",
-        ),
-        (
-            "--appendonly yes --maxmemory 1gb --maxmemory-policy volatile-lru",
-            "it evicts records",
-            "redis_evicting",
-        ),
-        (
-            "--rename-command INFO secret",
-            "whether it evicts records is unknown",
-            "redis_eviction_unknown",
-        ),
-    ] {
+    #[rustfmt::skip]
+    let rows = [
+        ("--appendonly no", "it has appendonly off", "redis_without_aof"),
+        ("--appendonly yes --maxmemory 1gb --maxmemory-policy volatile-lru", "it evicts records", "redis_evicting"),
+        ("--rename-command INFO secret", "whether it evicts records is unknown", "redis_eviction_unknown"),
+    ];
+    for (arguments, says, gauge) in rows {
         let redis = Redis::start_with(&arguments.split(' ').collect::<Vec<_>>()).await;
-        let service = StoreService::start(BINARY, redis.addr()).await;
+        let service = StoreService::start(redis.addr()).await;
         eventually(gauge, async || service.metric(gauge).await == 1).await;
         let log = service.log_text();
         assert!(
@@ -320,7 +295,7 @@ async fn each_new_connection_reads_the_password_file() {
         "--redis-password-file",
         &scratch.put("password", "first\n"),
     ];
-    let service = StoreService::start_with(BINARY, redis.addr(), &arguments, &[]).await;
+    let service = StoreService::start_with(Cli::path(), redis.addr(), &arguments, &[]).await;
     scratch.put("password", "second\n");
     redis
         .ask(&["ACL", "SETUSER", "filter", "resetpass", ">second"])

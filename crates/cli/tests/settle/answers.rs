@@ -5,13 +5,11 @@ use std::sync::Arc;
 use idempotency::config;
 use idempotency::record::encryption::{LabelPart, Protection};
 use serde_json::{Value, json};
+use testkit::cli::settle::service::{CONTROL, PAID, Service, noticed, paid, with_control};
+use testkit::cli::settle::settling::Settling;
+use testkit::cli::settle::stock::{Is, Record, Stock, name_of, number_of};
+use testkit::cli::{Cli, Config, seal};
 use testkit::{End, RawReply, RedisServer, rule_for};
-
-use super::service::{CONTROL, PAID, Service, noticed, paid, with_control};
-use super::settling::Settling;
-use super::stock::{Is, Record, Stock, name_of, number_of};
-use crate::records::command::{Config, run_with};
-use crate::records::seal;
 
 const COMPLETE: &str = "outcome=complete";
 /// This record is released, and fails again, while its first question is under way.
@@ -80,146 +78,42 @@ fn cases() -> Vec<(Record, RawReply, Ends)> {
         )
     };
     let same: fn(&mut Record) = |_| {};
+    #[rustfmt::skip]
     let cases: Vec<(fn(&mut Record), RawReply, Ends)> = vec![
-        (
-            same,
-            with_control(201, COMPLETE, &many, PAID.as_bytes()),
-            Ends::Completed,
-        ),
+        (same, with_control(201, COMPLETE, &many, PAID.as_bytes()), Ends::Completed),
         (|it| it.is = Is::Abandoned, paid(), Ends::Completed),
-        (
-            |it| it.rule = "calls",
-            call("0", b"\x0a\x02ok"),
-            Ends::Completed,
-        ),
+        (|it| it.rule = "calls", call("0", b"\x0a\x02ok"), Ends::Completed),
         (|it| it.rule = "calls", call("5", b""), Ends::Completed),
-        (
-            same,
-            raw("transfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"),
-            Ends::Completed,
-        ),
-        (
-            same,
-            with_control(402, COMPLETE, &[], &[b'x'; 1024]),
-            Ends::Completed,
-        ),
+        (same, raw("transfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"), Ends::Completed),
+        (same, with_control(402, COMPLETE, &[], &[b'x'; 1024]), Ends::Completed),
         (same, with_control(204, COMPLETE, &[], b""), Ends::Completed),
         (|it| it.rule = "takeover", paid(), Ends::Completed),
-        (
-            |it| {
-                *it = Record {
-                    rule: "shared",
-                    ..Record::scoped(None, it.number)
-                }
-            },
-            paid(),
-            Ends::Completed,
-        ),
+        (|it| { *it = Record { rule: "shared",..Record::scoped(None, it.number) } }, paid(), Ends::Completed),
         (same, noticed(), Ends::Open("")),
-        (
-            same,
-            RawReply::whole(201, &[], PAID.as_bytes()),
-            Ends::Open(""),
-        ),
-        (
-            same,
-            RawReply::whole(404, &[], b"secret"),
-            Ends::Open("has answered 404"),
-        ),
-        (
-            same,
-            RawReply::whole(307, &[("location", b"/elsewhere")], b""),
-            Ends::Open("has answered 307"),
-        ),
-        (
-            same,
-            RawReply::reset_before_response(),
-            Ends::Open("no answer from http://127.0.0.1:"),
-        ),
-        (
-            same,
-            with_control(404, "outcome=release", &[], b""),
-            Ends::Open("outcome=release is never obeyed"),
-        ),
-        (
-            same,
-            with_control(200, "outcome=fail", &[], b""),
-            Ends::Open(""),
-        ),
-        (
-            same,
-            with_control(201, "outcome=complete, ttl=x", &[], b""),
-            Ends::Open("is malformed"),
-        ),
-        (
-            same,
-            with_control(201, "outcome=complete, response=omit", &[], b"secret"),
-            Ends::Open("response=omit"),
-        ),
-        (
-            same,
-            with_control(503, COMPLETE, &[], b""),
-            Ends::Open("503 is not one that rule \"payments\" replays"),
-        ),
-        (
-            same,
-            with_control(500, COMPLETE, &[], b""),
-            Ends::Open("500 is not one that"),
-        ),
-        (
-            same,
-            with_control(201, COMPLETE, &[], &[b'x'; 1025]),
-            Ends::Open("larger than max_response_body_bytes"),
-        ),
-        (
-            same,
-            with_control(201, COMPLETE, &[("x-a", b"\xff")], b""),
-            Ends::Open("not UTF-8"),
-        ),
+        (same, RawReply::whole(201, &[], PAID.as_bytes()), Ends::Open("")),
+        (same, RawReply::whole(404, &[], b"secret"), Ends::Open("has answered 404")),
+        (same, RawReply::whole(307, &[("location", b"/elsewhere")], b""), Ends::Open("has answered 307")),
+        (same, RawReply::reset_before_response(), Ends::Open("no answer from http://127.0.0.1:")),
+        (same, with_control(404, "outcome=release", &[], b""), Ends::Open("outcome=release is never obeyed")),
+        (same, with_control(200, "outcome=fail", &[], b""), Ends::Open("")),
+        (same, with_control(201, "outcome=complete, ttl=x", &[], b""), Ends::Open("is malformed")),
+        (same, with_control(201, "outcome=complete, response=omit", &[], b"secret"), Ends::Open("response=omit")),
+        (same, with_control(503, COMPLETE, &[], b""), Ends::Open("503 is not one that rule \"payments\" replays")),
+        (same, with_control(500, COMPLETE, &[], b""), Ends::Open("500 is not one that")),
+        (same, with_control(201, COMPLETE, &[], &[b'x'; 1025]), Ends::Open("larger than max_response_body_bytes")),
+        (same, with_control(201, COMPLETE, &[("x-a", b"\xff")], b""), Ends::Open("not UTF-8")),
         (same, raw("content-length: 9\r\n\r\nsecret"), Ends::Open("")),
-        (
-            same,
-            raw("transfer-encoding: chunked\r\n\r\n6\r\nsecret\r\n"),
-            Ends::Open(""),
-        ),
+        (same, raw("transfer-encoding: chunked\r\n\r\n6\r\nsecret\r\n"), Ends::Open("")),
         (same, raw("\r\nsecret"), Ends::Open("it may be cut off")),
-        (
-            same,
-            call("0", b""),
-            Ends::Open("doesn't protect gRPC calls"),
-        ),
-        (
-            |it| it.rule = "calls",
-            paid(),
-            Ends::Open("needs the status 200 and a valid grpc-status"),
-        ),
-        (
-            |it| it.rule = "removed",
-            paid(),
-            Ends::Open("names no rule of this configuration"),
-        ),
-        (
-            |it| it.labels = r#"{"key":"secret"}"#.into(),
-            paid(),
-            Ends::Open("lacks its key or its caller"),
-        ),
-        (
-            |it| it.labels = r#"{"caller":"secret"}"#.into(),
-            paid(),
-            Ends::Open(""),
-        ),
+        (same, call("0", b""), Ends::Open("doesn't protect gRPC calls")),
+        (|it| it.rule = "calls", paid(), Ends::Open("needs the status 200 and a valid grpc-status")),
+        (|it| it.rule = "removed", paid(), Ends::Open("names no rule of this configuration")),
+        (|it| it.labels = r#"{"key":"secret"}"#.into(), paid(), Ends::Open("lacks its key or its caller")),
+        (|it| it.labels = r#"{"caller":"secret"}"#.into(), paid(), Ends::Open("")),
         (|it| it.labels.clear(), paid(), Ends::Open("")),
         (|it| it.is = Is::Running, paid(), Ends::NotAsked),
-        (
-            |it| (it.is, it.rule) = (Is::Abandoned, "takeover"),
-            paid(),
-            Ends::NotAsked,
-        ),
-        (
-            |it| (it.is, it.rule) = (Is::Abandoned, "removed"),
-            paid(),
-            Ends::NotAsked,
-        ),
+        (|it| (it.is, it.rule) = (Is::Abandoned, "takeover"), paid(), Ends::NotAsked),
+        (|it| (it.is, it.rule) = (Is::Abandoned, "removed"), paid(), Ends::NotAsked),
         (|it| it.rule = "shadow", paid(), Ends::NotAsked),
         (|it| it.rule = "off", paid(), Ends::NotAsked),
     ];
@@ -453,8 +347,5 @@ async fn under_protect_labels_are_opened_and_the_answer_is_sealed() {
         "--redis-key",
         &name,
     ];
-    run_with(&reveal, b"", |command| {
-        command.envs(keys);
-    })
-    .expect(0, PAID);
+    Cli::new(&reveal).envs(keys).run().expect(0, PAID);
 }

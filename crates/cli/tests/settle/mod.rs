@@ -2,15 +2,12 @@
 
 mod answers;
 mod operation;
-pub mod service;
-pub mod settling;
-pub mod stock;
 mod under_run;
 
 mod redis {
     use testkit::RedisServer;
+    use testkit::cli::settle::stock::Stock;
 
-    use super::stock::Stock;
     use super::{answers, operation};
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -41,7 +38,7 @@ mod redis {
 
 mod sqlite {
     use super::answers;
-    use super::stock::Stock;
+    use testkit::cli::settle::stock::Stock;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn only_a_whole_answer_completes_a_record() {
@@ -53,8 +50,8 @@ mod sqlite {
 
 mod postgres {
     use testkit::Postgres;
+    use testkit::cli::settle::stock::Stock;
 
-    use super::stock::Stock;
     use super::{answers, operation};
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,14 +6,12 @@ use std::time::{Duration, Instant};
 
 use idempotency::config::RecordFormat;
 use serde_json::json;
+use testkit::cli::settle::service::{SECRET, Service, noticed, paid};
+use testkit::cli::settle::settling::Settling;
+use testkit::cli::settle::stock::{FLOOD, Is, Record, Stock, name_of, number_of};
+use testkit::cli::{Cli, Config, run, seal};
 use testkit::process::heed_hangups;
 use testkit::{Process, RawReply, RedisServer, eventually};
-
-use super::service::{SECRET, Service, noticed, paid};
-use super::settling::Settling;
-use super::stock::{FLOOD, Is, Record, Stock, name_of, number_of};
-use crate::records::command::{Config, run, run_with};
-use crate::records::seal;
 
 pub fn payments() -> Config {
     Config::payments(json!({"labels": ["key", "caller"]}))
@@ -282,35 +280,17 @@ async fn a_mistake_ends_it_at_the_start_and_no_error_repeats_a_secret() {
         "run": {"upstream": "127.0.0.1:1", "listen": listen.replace("127.0.0.1", "0.0.0.0")},
         "rules": [{"name": "payments", "scope": "shared"}],
     }));
-    for (url, secret, config, says) in [
+    #[rustfmt::skip]
+    let rows = [
         (&*url, "", &plain, "IDEMPOTENCY_SETTLE_SECRET is not set"),
         (&url, "hunter2", &plain, "is not whsec_ and base64"),
-        (
-            &url,
-            "whsec_hunter20",
-            &plain,
-            "needs at least 24 random bytes",
-        ),
-        (
-            &url.replace("//", "//me:hunter2@"),
-            SECRET,
-            &plain,
-            "--url: expected a URL without a user or a password",
-        ),
-        (
-            &url.replace("http://", "ftp://"),
-            SECRET,
-            &plain,
-            "--url: expected a URL with http://",
-        ),
-        (
-            &url,
-            SECRET,
-            &protected,
-            "the environment variable KEY_a has no key",
-        ),
+        (&url, "whsec_hunter20", &plain, "needs at least 24 random bytes"),
+        (&url.replace("//", "//me:hunter2@"), SECRET, &plain, "--url: expected a URL without a user or a password"),
+        (&url.replace("http://", "ftp://"), SECRET, &plain, "--url: expected a URL with http://"),
+        (&url, SECRET, &protected, "the environment variable KEY_a has no key"),
         (&url, SECRET, &of_run, "is the listener of `run`"),
-    ] {
+    ];
+    for (url, secret, config, says) in rows {
         let arguments = [
             "settle",
             "--url",
@@ -320,9 +300,9 @@ async fn a_mistake_ends_it_at_the_start_and_no_error_repeats_a_secret() {
             "--config",
             &config.file(),
         ];
-        let ended = run_with(&arguments, b"", |command| {
-            command.env("IDEMPOTENCY_SETTLE_SECRET", secret);
-        });
+        let ended = Cli::new(&arguments)
+            .env("IDEMPOTENCY_SETTLE_SECRET", secret)
+            .run();
         let ended = ended.expect(2, says);
         assert!(
             ended.out.is_empty()

@@ -1,14 +1,13 @@
 //! `run --settle`, from `init` to the stop.
 
 use serde_json::json;
+use testkit::cli::settle::service::{CONTROL, PAID, SECRET, Service, with_control};
+use testkit::cli::settle::settling::value_of;
+use testkit::cli::{Cli, Running, run_in, url};
 use testkit::envoy::binary;
+use testkit::files::read;
+use testkit::scratch::Scratch;
 use testkit::{Origin, RawReply, Reply, eventually, new_payment, refusal};
-
-use super::service::{CONTROL, PAID, SECRET, Service, with_control};
-use super::settling::value_of;
-use crate::configuration::{Scratch, read};
-use crate::records::command::{run_in, run_with};
-use crate::run::running::{Running, url};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_retry_gets_the_answer_of_the_service_once_the_rule_has_its_labels() {
@@ -50,12 +49,11 @@ async fn a_retry_gets_the_answer_of_the_service_once_the_rule_has_its_labels() {
     .expect(0, "wrote");
     let file = scratch.path().join("idempotency.yaml");
     let arguments = ["--config", file.to_str().unwrap(), "--json"];
-    run_with(&[&["run"], &arguments[..]].concat(), b"", |command| {
-        command
-            .env("ENVOY_PATH", binary())
-            .env_remove("IDEMPOTENCY_SETTLE_SECRET");
-    })
-    .expect(2, "--settle: IDEMPOTENCY_SETTLE_SECRET is not set");
+    Cli::new(&[&["run"], &arguments[..]].concat())
+        .env("ENVOY_PATH", binary())
+        .env_remove("IDEMPOTENCY_SETTLE_SECRET")
+        .run()
+        .expect(2, "--settle: IDEMPOTENCY_SETTLE_SECRET is not set");
 
     let mut running = Running::start_with(&upstream, &arguments, |command| {
         command.env("IDEMPOTENCY_SETTLE_SECRET", SECRET);

@@ -1,5 +1,7 @@
 //! The design of the shop: what the operator wants, the two files that say so, and what follows for a payment.
 
+use testkit::manifests::edit;
+
 const SHOP: &str = include_str!("shop.yaml");
 const RULES: &str = include_str!("rules.yaml");
 
@@ -158,10 +160,4 @@ fn back_office() -> String {
         .replace("shop", "office")
         .replace("10000", "10001")
         .replace("ledger", "refunds")
-}
-
-#[track_caller]
-pub fn edit(text: &str, from: &str, to: &str) -> String {
-    assert!(text.contains(from), "{from}");
-    text.replacen(from, to, 1)
 }

@@ -5,13 +5,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use testkit::files::read;
+use testkit::manifests::edit;
 use testkit::{
     Client, PATIENCE, Protocol, Request, eventually, move_cluster, native, send_once, shipped,
     unique_key,
 };
 use tokio::time::{sleep, timeout};
 
-use super::design::{Design, edit};
+use super::design::Design;
 use super::manual;
 use super::proxy::{Proxy, Resources};
 use super::recording::Recording;

@@ -18,6 +18,7 @@ mod workplace;
 use std::time::Duration;
 
 use testkit::Rng;
+use testkit::provided::variable;
 
 use self::audit::Version;
 use self::clients::Clients;
@@ -26,7 +27,6 @@ use self::plan::Step;
 use self::proxy::{Proxy, Resources};
 use self::recording::Recording;
 use self::workplace::{Prepared, Workplace};
-use crate::history::variable;
 
 struct Shop {
     clients: Clients,

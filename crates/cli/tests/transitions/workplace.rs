@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use testkit::cli::run_in;
 use testkit::scratch::Scratch;
 use testkit::{Behaviour, Origin, Redis, Reply, Seen, Wasm};
 
@@ -11,7 +12,6 @@ use super::audit::Run;
 use super::design::{Design, Mode, Service};
 use super::plan::Operation;
 use super::recording::Recording;
-use crate::records::command::run_in;
 
 /// What `--into` of 0.6.0 made of `shop.yaml` and `rules.yaml`, with `--redis 127.0.0.1:6390` and
 /// the module below.

@@ -1,13 +1,13 @@
 //! The filter in Envoy: set up well, and in the ways that leave a service unprotected.
 
 use serde_json::json;
+use testkit::cli::{Running, url};
+use testkit::scratch::Scratch;
 use testkit::verify::{Service, curl};
 use testkit::{Envoy, Reply, default_routes, rule_for, with_execution};
 
 use super::command;
 use super::rules::recipe;
-use crate::configuration::Scratch;
-use crate::run::running::{Running, url};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {

@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 
 use serde_json::json;
+use testkit::cli::{Config, run};
 use testkit::grpc::{field, frame};
 use testkit::verify::{Service, WORK};
 use testkit::{Behaviour, Envoy, Origin, Reply, rule_for, unique_key};
 
 use super::command;
-use crate::records::command::{Config, run};
 
 const UNTIMED: &str = "--skip=hang-up,race";
 
@@ -152,22 +152,16 @@ async fn what_is_no_unary_call_is_not_sent() {
     let [good, bare, stream] = calls
         .each_ref()
         .map(|call| call.curl(server.addr(), "/shop.Payments/Create"));
-    for (curl, flag, says) in [
+    #[rustfmt::skip]
+    let rows = [
         (bare, UNTIMED, "give one message behind its prefix"),
         (stream, UNTIMED, "second message"),
         (format!("{good} --http1.1"), UNTIMED, "gRPC needs HTTP/2"),
-        (
-            format!("{good} -H 'host: shop.test'"),
-            UNTIMED,
-            "use --resolve",
-        ),
-        (
-            good.replace("application/grpc", "application/grpc-web"),
-            UNTIMED,
-            "gRPC-Web is not read",
-        ),
+        (format!("{good} -H 'host: shop.test'"), UNTIMED, "use --resolve"),
+        (good.replace("application/grpc", "application/grpc-web"), UNTIMED, "gRPC-Web is not read"),
         (good.clone(), "--key-field=1", "send it in metadata"),
-    ] {
+    ];
+    for (curl, flag, says) in rows {
         run(&["verify", "--yes", "--curl", &curl, flag]).expect(2, says);
     }
     run(&["verify", "--dry-run", "--curl", &good])

@@ -8,8 +8,7 @@ mod rules;
 mod transport;
 
 use serde_json::Value;
-
-use crate::records::command::run;
+use testkit::cli::run;
 
 /// Runs the command, and asserts that it states its bound.
 fn command(curl: &str, more: &[&str]) -> (i32, Value) {

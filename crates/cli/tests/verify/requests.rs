@@ -1,17 +1,18 @@
 //! What is sent, when it is sent, and what is shown of it.
 
+use testkit::cli::{Cli, run};
+use testkit::files::read;
+use testkit::scratch::Scratch;
 use testkit::verify::curl;
 use testkit::{Behaviour, Origin, Port, Reply};
-
-use crate::configuration::{Scratch, read};
-use crate::records::command::{ask, run, run_watched, run_with};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
     let origin = Origin::start().await;
     let request = curl(origin.addr(), "/");
     run(&["verify", "--curl", &request]).expect(5, "at most 35 executions");
-    ask(&["verify", "--curl", &request])
+    Cli::new(&["verify", "--curl", &request])
+        .ask()
         .answer("no")
         .expect(5, "not confirmed");
     run(&["verify", "--curl", &request, "--dry-run"]).expect(0, "up to 20 times");
@@ -47,20 +48,22 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
     ])
     .expect(3, "Nothing was sent");
     assert_eq!(origin.requests().len(), 0);
-    ask(&["verify", "--curl", &request])
+    Cli::new(&["verify", "--curl", &request])
+        .ask()
         .answer("yes")
         .expect(1, "Likely cause");
     assert_eq!(origin.requests().len(), 2);
 
     run(&["verify", "--yes", "--curl", &curl(closed.addr(), "/")]).expect(3, "refused");
     origin.hold("/held");
-    run_watched(&[
+    Cli::new(&[
         "verify",
         "--yes",
         "--timeout=1s",
         "--curl",
         &curl(origin.addr(), "/held"),
     ])
+    .run_watched()
     .expect(3, "checking retry")
     .expect(3, "--timeout");
     origin.respond("/huge", Reply::ok(vec![b'a'; 9 << 20]));
@@ -76,10 +79,10 @@ async fn the_request_is_sent_as_curl_sends_it_but_never_with_its_own_key() {
             "request",
             &format!("curl -sSL \\\n http://{}{rest}\n", origin.addr()),
         );
-        run_with(&[&["verify", "--yes"], more].concat(), b"", |command| {
-            command.env("IDEMPOTENCY_VERIFY_CURL", format!("@{file}"));
-        })
-        .expect(1, "ran again");
+        Cli::new(&[&["verify", "--yes"], more].concat())
+            .env("IDEMPOTENCY_VERIFY_CURL", format!("@{file}"))
+            .run()
+            .expect(1, "ran again");
         let seen = origin.requests().pop().unwrap();
         assert!(
             !format!(

@@ -1,10 +1,10 @@
 //! Where a run must stop, refuse or hold back, because its requests are real.
 
+use testkit::cli::run;
 use testkit::verify::{Run, Service, curl, mock};
 use testkit::{Behaviour, Reply};
 
 use super::command;
-use crate::records::command::run;
 
 const MARKER: &str = "--replay-header=x-seen-before";
 const NO_CHANGES: &str = "--skip=other-body,other-query";

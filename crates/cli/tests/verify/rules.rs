@@ -1,12 +1,12 @@
 //! With `--config`, the checks expect what the request's rule promises.
 
 use serde_json::json;
+use testkit::cli::run;
+use testkit::scratch::Scratch;
 use testkit::verify::{Service, curl};
 use testkit::{Behaviour, Reply};
 
 use super::command;
-use crate::configuration::Scratch;
-use crate::records::command::run;
 
 pub fn recipe(scratch: &Scratch, name: &str) -> String {
     scratch.put(

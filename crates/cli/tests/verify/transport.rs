@@ -1,11 +1,11 @@
 //! TLS, HTTP/2, redirects and proxies.
 
 use serde_json::json;
+use testkit::cli::Cli;
 use testkit::verify::{Service, curl};
 use testkit::{Envoy, Origin, Reply, Tls};
 
 use super::command;
-use crate::records::command::run_with;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_is_verified_and_each_request_has_its_own_connection() {
@@ -64,22 +64,17 @@ async fn neither_a_redirect_nor_the_environment_sends_the_request_elsewhere() {
     let url = format!("http://{}/", elsewhere.addr());
     origin.respond("/", Reply::status(307).header("location", &url));
     let verify = |options: &str| {
-        run_with(
-            &[
-                "verify",
-                "--yes",
-                "--curl",
-                &format!("{} {options}", curl(origin.addr(), "/")),
-            ],
-            b"",
-            |command| {
-                command
-                    .env("http_proxy", &url)
-                    .env("ALL_PROXY", &url)
-                    .env_remove("no_proxy")
-                    .env_remove("NO_PROXY");
-            },
-        )
+        Cli::new(&[
+            "verify",
+            "--yes",
+            "--curl",
+            &format!("{} {options}", curl(origin.addr(), "/")),
+        ])
+        .env("http_proxy", &url)
+        .env("ALL_PROXY", &url)
+        .env_remove("no_proxy")
+        .env_remove("NO_PROXY")
+        .run()
     };
     verify("-L --retry 3").expect(1, "No redirect is followed");
     assert_eq!(

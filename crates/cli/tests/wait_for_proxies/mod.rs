@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::records::command::{Ended, run};
+use testkit::cli::{Ended, run};
 
 const READY: &str = "\
 # TYPE idempotency_detached counter
@@ -79,29 +79,18 @@ fn it_fails_while_a_listener_lacks_its_backstop() {
 #[test]
 fn at_the_deadline_it_says_what_each_proxy_lacks() {
     let oversized = format!("{READY}{}", "#\n".repeat(3 << 20));
+    #[rustfmt::skip]
     let changes = [
         ("idempotency_detached{} 0", "", "it has no metrics"),
         ("v8_active{} 3", "v8_active{} 0", "it runs no Wasm VM"),
         ("warming{} 0", "warming{} 1", "a listener is still"),
-        (
-            "ners_draining{} 0",
-            "ners_draining{} 1",
-            "an earlier listener",
-        ),
-        (
-            "ains_draining{} 0",
-            "ains_draining{} 2",
-            "an earlier filter chain",
-        ),
+        ("ners_draining{} 0", "ners_draining{} 1", "an earlier listener"),
+        ("ains_draining{} 0", "ains_draining{} 2", "an earlier filter chain"),
         ("listeners_warming", "other", "it lacks"),
         ("listeners_draining", "other", "it lacks"),
         ("chains_draining", "other", "it lacks"),
         ("warming{} 0", "warming{} NaN", "it lacks"),
-        (
-            READY,
-            &oversized,
-            "its statistics can't be read (more than 4 MiB)",
-        ),
+        (READY, &oversized, "its statistics can't be read (more than 4 MiB)"),
     ];
     let mut cases: Vec<_> = changes
         .iter()

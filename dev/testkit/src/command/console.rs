@@ -1,21 +1,19 @@
 //! Runs `idempotency console`, and reads what it prints.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::process::Process;
-
-const LOG: &str = "log";
+use crate::wait::{PATIENCE, wait_until};
 
 /// A console that serves. It is killed when dropped.
 pub struct Console {
     pub process: Process,
     url: String,
-    dir: TempDir,
+    _dir: TempDir,
 }
 
 impl Console {
@@ -23,14 +21,20 @@ impl Console {
     pub fn start(mut command: Command) -> Console {
         command.arg("--json");
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let log = dir.path().join(LOG);
-        let printed = || Some(events(&log, "console").first()?["url"].as_str()?.to_owned());
-        let mut process = Process::start(command, &log);
-        process
-            .wait_ready(|| printed().is_some())
-            .unwrap_or_else(|log| panic!("{log}"));
-        let url = printed().expect("an address");
-        Console { process, url, dir }
+        let mut process = Process::start(command, dir.path().join("log"));
+        let url = wait_until(PATIENCE, "the console listens", || {
+            assert!(process.exited().is_none(), "{}", process.output());
+            Some(
+                process.events("console").first()?["url"]
+                    .as_str()?
+                    .to_owned(),
+            )
+        });
+        Console {
+            process,
+            url,
+            _dir: dir,
+        }
     }
 
     /// The printed address, which has the token unless that comes from a file.
@@ -48,19 +52,11 @@ impl Console {
 
     /// The audit lines so far.
     pub fn audit_lines(&self) -> Vec<Value> {
-        events(&self.dir.path().join(LOG), "audit")
+        self.process.events("audit")
     }
 
     /// Standard output and standard error so far.
     pub fn output(&self) -> String {
-        std::fs::read_to_string(self.dir.path().join(LOG)).expect("the log")
+        self.process.output()
     }
-}
-
-fn events(log: &Path, name: &str) -> Vec<Value> {
-    let text = std::fs::read(log).expect("the log");
-    let lines = text
-        .split(|byte| *byte == b'\n')
-        .filter_map(|line| serde_json::from_slice(line).ok());
-    lines.filter(|line: &Value| line["event"] == name).collect()
 }

@@ -39,8 +39,8 @@ const MAX_DRAWS: usize = 200;
 /// A span that is missing after this time shows as a difference.
 const SPAN_PATIENCE: Duration = Duration::from_secs(20);
 
-/// Runs all cases, with `cli` for `--into` and `module` in the protected Envoy.
-pub async fn assert_same_meaning(cli: &Path, module: &Path) {
+/// Runs all cases, with `module` in the protected Envoy.
+pub async fn assert_same_meaning(module: &Path) {
     let seed = std::env::var("MEANING_SEED").map_or(DEFAULT_SEED, |seed| seed.parse().unwrap());
     let wanted = std::env::var("MEANING_CASES").unwrap_or_default();
     println!("MEANING_SEED={seed}");
@@ -71,7 +71,7 @@ pub async fn assert_same_meaning(cli: &Path, module: &Path) {
     }
 
     run_before(&site, bootstrap.clone(), &mut trials).await;
-    let protected = site.protect(&bootstrap, &scenarios, cli, module);
+    let protected = site.protect(&bootstrap, &scenarios, module);
     run_after(&site, protected, &mut trials).await;
 
     let records = Records::read(&site);

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::case::{FOLDER, load};
 use super::scenario::Scenario;
 use super::services::Services;
+use crate::cli::Cli;
 use crate::merge::value_of;
 use crate::scratch::Scratch;
 use crate::{Port, Tls};
@@ -79,16 +80,10 @@ impl Site {
     }
 
     /// Returns what `--into` makes of the bootstrap.
-    pub fn protect(
-        &self,
-        bootstrap: &Value,
-        scenarios: &[Scenario],
-        cli: &Path,
-        module: &Path,
-    ) -> Value {
+    pub fn protect(&self, bootstrap: &Value, scenarios: &[Scenario], module: &Path) -> Value {
         self.folder.put("envoy.json", &format!("{bootstrap:#}"));
 
-        let mut command = Command::new(cli);
+        let mut command = Command::new(Cli::path());
         command
             .current_dir(self.folder.path())
             .args(["envoy-snippet", "rules.yaml", "--into", "envoy.json"])

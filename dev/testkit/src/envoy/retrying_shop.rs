@@ -486,49 +486,26 @@ fn routes() -> Vec<Value> {
     );
     statuses["retry_policy"]["retriable_status_codes"] = json!([500, 503]);
 
+    #[rustfmt::skip]
     let mut routes = vec![
         route("policy", retrying("shop", "5xx,reset,retriable-4xx"), &[]),
         route("header", json!({"cluster": "shop"}), &retry_headers),
         route("weighted", weighted, &[]),
         route("per-try", per_try, &[]),
         route("hedged", json!({"cluster": "shop"}), &hedge_headers),
-        route(
-            "rate-limited",
-            retrying("shop", "envoy-ratelimited,5xx"),
-            &[],
-        ),
-        route(
-            "rate-limited-header",
-            json!({"cluster": "shop"}),
-            &[("x-envoy-retry-on", "envoy-ratelimited")],
-        ),
-        route(
-            "computed",
-            json!({"cluster": "shop"}),
-            &[("x-envoy-retry-on", "%REQ(x-condition)%")],
-        ),
-        route(
-            "own-filters",
-            retrying("own-filters", "reset"),
-            &retry_headers,
-        ),
+        route("rate-limited", retrying("shop", "envoy-ratelimited,5xx"), &[]),
+        route("rate-limited-header", json!({"cluster": "shop"}), &[("x-envoy-retry-on", "envoy-ratelimited")]),
+        route("computed", json!({"cluster": "shop"}), &[("x-envoy-retry-on", "%REQ(x-condition)%")]),
+        route("own-filters", retrying("own-filters", "reset"), &retry_headers),
         route("mirrored", mirrored, &[]),
         route("http2", retrying("http2", "5xx"), &[]),
         route("http2-statuses", statuses, &[]),
         route("half-down", retrying("half-down", "5xx"), &[]),
-        route(
-            "half-down-safe",
-            retrying("half-down", SAFE_CONDITIONS),
-            &[],
-        ),
+        route("half-down-safe", retrying("half-down", SAFE_CONDITIONS), &[]),
         route("down", retrying("down", SAFE_CONDITIONS), &[]),
         route("refusing", retrying("refusing", "5xx"), &[]),
         route("refusing-safe", retrying("refusing", SAFE_CONDITIONS), &[]),
-        route(
-            "refusing-header",
-            json!({"cluster": "refusing"}),
-            &retry_headers,
-        ),
+        route("refusing-header", json!({"cluster": "refusing"}), &retry_headers),
     ];
 
     for rule in RULES {

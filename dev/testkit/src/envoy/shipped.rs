@@ -62,3 +62,9 @@ fn lead_cluster(bootstrap: &mut Value, name: &str, addrs: &[SocketAddr]) {
     );
     *endpoints = crate::envoy::config::endpoints(addrs)[0]["lb_endpoints"].take();
 }
+
+/// The HTTP connection manager of the listener with this index.
+pub fn manager(bootstrap: &mut Value, listener: usize) -> &mut Value {
+    let listener = &mut bootstrap["static_resources"]["listeners"][listener];
+    &mut listener["filter_chains"][0]["filters"][0]["typed_config"]
+}

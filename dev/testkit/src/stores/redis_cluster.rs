@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use crate::port::Port;
 use crate::record::NoAttributes;
-use crate::wait::{PATIENCE, eventually, poll_until};
-use crate::{Redis, all_at_once, unique_key};
+use crate::wait::{PATIENCE, eventually, poll_until, wait_until};
+use crate::{Redis, RedisServer, all_at_once, unique_key};
 
 pub const SHARDS: usize = 3;
 pub const SLOTS: usize = 16_384;
@@ -261,4 +261,41 @@ fn has_slot(line: &str, slot: usize) -> bool {
             let (first, last) = word.split_once('-').unwrap_or((word, word));
             (first.parse().unwrap()..=last.parse().unwrap()).contains(&slot)
         })
+}
+
+/// A cluster without replicas, for tests that block.
+pub fn three_primaries() -> Vec<RedisServer> {
+    let buses: Vec<Port> = (0..3).map(|_| Port::new()).collect();
+    let node = |bus: &Port| {
+        let options =
+            "--cluster-enabled yes --cluster-node-timeout 2000 --cluster-require-full-coverage no";
+        let bus = bus.number().to_string();
+        RedisServer::start_with(
+            &options
+                .split(' ')
+                .chain(["--cluster-port", &bus])
+                .collect::<Vec<_>>(),
+        )
+    };
+    let nodes: Vec<RedisServer> = buses.iter().map(node).collect();
+    let ranges = [(0, 5460), (5461, 10922), (10923, 16383)];
+    for ((node, bus), (first, last)) in nodes.iter().zip(&buses).zip(ranges) {
+        node.command(&[
+            "CLUSTER",
+            "ADDSLOTSRANGE",
+            &first.to_string(),
+            &last.to_string(),
+        ]);
+        let (port, bus) = (node.addr().port().to_string(), bus.number().to_string());
+        nodes[0].command(&["CLUSTER", "MEET", "127.0.0.1", &port, &bus]);
+    }
+    for node in &nodes {
+        wait_until(PATIENCE, "the cluster is whole", || {
+            let info = node.command(&["CLUSTER", "INFO"]);
+            let is_whole =
+                info.contains("cluster_state:ok") && info.contains("cluster_known_nodes:3");
+            (is_whole && info.contains("cluster_slots_ok:16384")).then_some(())
+        });
+    }
+    nodes
 }

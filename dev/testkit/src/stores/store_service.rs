@@ -7,6 +7,7 @@ use std::process::{Command, ExitStatus};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::cli;
 use crate::envoy::config::{cluster, endpoints};
 use crate::link::Pace;
 use crate::process::{Process, blocking};
@@ -27,9 +28,9 @@ pub struct StoreService {
 }
 
 impl StoreService {
-    /// Starts the command `binary` on free ports, and waits until it is ready.
-    pub async fn start(binary: impl AsRef<Path>, redis: SocketAddr) -> StoreService {
-        StoreService::start_with(binary, redis, &[], &[]).await
+    /// Starts it on free ports, and waits until it is ready.
+    pub async fn start(redis: SocketAddr) -> StoreService {
+        StoreService::start_with(cli::Cli::path(), redis, &[], &[]).await
     }
 
     /// Like `start`, with further arguments and environment variables.
@@ -41,9 +42,23 @@ impl StoreService {
     ) -> StoreService {
         let mut command = StoreService::command(binary, redis);
         command.args(arguments).envs(env.iter().copied());
+        StoreService::ready(command).await
+    }
+
+    /// Starts a whole command that has `--admin-listen`, and waits until it is ready.
+    pub async fn ready(command: Command) -> StoreService {
         let service = StoreService::spawn(command).await;
         service.wait_ready().await;
         service
+    }
+
+    /// Like `command`, for any value of `--store`.
+    pub fn command_on(store: &str) -> Command {
+        let mut command = cli::command(&["serve-store", "--store", store]);
+        command
+            .env_clear()
+            .args(["--listen=127.0.0.1:0", "--admin-listen=127.0.0.1:0"]);
+        command
     }
 
     /// The command for an instance on free ports, with an empty environment.

@@ -1,5 +1,7 @@
 //! A payment has its line in the user's access log.
 
+use testkit::manifests::edit;
+use testkit::scratch::Scratch;
 use testkit::{
     Barrier, Behaviour, Envoy, Origin, PATIENCE, Port, Protocol, Reply, Request, ask, new_payment,
     unique_key,
@@ -8,7 +10,6 @@ use testkit::{
 use super::protected::{
     DETACHED_RULE, Protected, detached_requests, logged_lines, retry, send, send_and_leave, shop,
 };
-use super::{Scratch, edit};
 
 const TWO_LINES: &str = "a detached request has two lines in this log";
 

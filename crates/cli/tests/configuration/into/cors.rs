@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use testkit::merge::value_of;
+use testkit::shipped::manager;
 use testkit::{Origin, Reply, Request, unique_key};
 
 use super::protected::{Protected, send};
@@ -16,8 +17,7 @@ const UNEDITED: &str = "a browser may be unable";
 /// The shop with these fields in its manager, which has no filter but the router and `filter`.
 fn shop(filter: Option<Value>, routes: &Value) -> String {
     let mut bootstrap = value_of(SHOP);
-    let manager = &mut bootstrap["static_resources"]["listeners"][0]["filter_chains"][0]["filters"]
-        [0]["typed_config"];
+    let manager = manager(&mut bootstrap, 0);
 
     let router = manager["http_filters"].as_array_mut().unwrap().pop();
     manager["http_filters"] = filter.into_iter().chain(router).collect();

@@ -1,12 +1,14 @@
 //! A rule that covers less than it seems to gets a warning, whose advice leads to one execution.
 
 use serde_json::{Value, json};
+use testkit::cli::run_in;
+use testkit::manifests::edit;
 use testkit::merge::value_of;
+use testkit::scratch::Scratch;
 use testkit::{Origin, Request, unique_key};
 
+use super::insert;
 use super::protected::{DETACHED_RULE, Protected, send, shop};
-use super::{Scratch, edit, insert};
-use crate::records::command::run_in;
 
 const PLAIN: &str = "static_resources:
   listeners:

@@ -1,12 +1,13 @@
 //! A route that isn't known to keep its meaning runs inline, and is still protected.
 
 use serde_json::Value;
+use testkit::manifests::edit;
+use testkit::scratch::Scratch;
 use testkit::{Envoy, Origin, Reply, Request, assert_runs_once, new_payment, unique_key};
 
 use super::protected::{
     DETACHED_RULE, Protected, RUNS_INLINE, detached_requests, retry, send, send_and_leave, shop,
 };
-use super::{Scratch, edit};
 
 /// Asserts that a payment's result is replayed after its client has left.
 async fn assert_outlives_client(envoy: &Envoy, service: &Origin, path: &str) {

@@ -20,9 +20,9 @@ mod validating;
 mod warnings;
 
 use testkit::Wasm;
-
-use super::Scratch;
-use crate::records::command::{Ended, run_in};
+use testkit::cli::{Ended, run_in};
+use testkit::manifests::edit;
+use testkit::scratch::Scratch;
 
 const SHOP: &str = include_str!("shop.yaml");
 const RULES: &str = "defaults:
@@ -57,12 +57,6 @@ fn insert(rules: &str, bootstrap: &str, more: &[&str]) -> Ended {
     );
     assert!(ended.code == 0 || ended.out.is_empty(), "{ended:#?}");
     ended
-}
-
-#[track_caller]
-fn edit(text: &str, from: &str, to: &str) -> String {
-    assert!(text.contains(from), "{from}");
-    text.replacen(from, to, 1)
 }
 
 /// Lets a shop's table touch retries, so that both listeners get the retry guard.

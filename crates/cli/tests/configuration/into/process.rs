@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 use testkit::merge::{deep_merge, value_of};
+use testkit::scratch::Scratch;
 use testkit::{
     Envoy, Origin, Protocol, Request, Running, assert_replayed, assert_runs_once, eventually,
 };
 
-use super::Scratch;
 use super::protected::{Protected, retry, send, wait_until_idle};
 
 const PLAIN_SHOP: &str = include_str!("../../released/0.5.0/into-source.yaml");

@@ -3,15 +3,17 @@
 use std::net::SocketAddr;
 
 use serde_json::Value;
+use testkit::cli::{Ended, run_in};
 use testkit::envoy::config::endpoints;
 use testkit::merge::value_of;
+use testkit::scratch::Scratch;
+use testkit::shipped::manager;
 use testkit::{
     Barrier, Behaviour, Envoy, Origin, PATIENCE, Protocol, Reply, Request, Response, ask,
     ask_until_decided, begin, eventually, files, native, unique_key,
 };
 
-use super::{Scratch, insert};
-use crate::records::command::{Ended, run_in};
+use super::insert;
 
 /// What each warning of a fallback says.
 pub const RUNS_INLINE: &str = "runs inline";
@@ -28,11 +30,6 @@ const DEFAULT_SOCKET: &str = "/tmp/idempotency-execute.sock";
 /// Reads a file of `shops/`.
 pub fn shop(name: &str) -> String {
     files::read(format!("crates/cli/tests/configuration/into/shops/{name}"))
-}
-
-/// The connection manager of the listener for clients, which is the first, or of a later one.
-pub fn manager(bootstrap: &mut Value, listener: usize) -> &mut Value {
-    &mut bootstrap["static_resources"]["listeners"][listener]["filter_chains"][0]["filters"][0]["typed_config"]
 }
 
 pub fn first_host(bootstrap: &mut Value, listener: usize) -> &mut Value {

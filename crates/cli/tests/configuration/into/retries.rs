@@ -1,14 +1,17 @@
 //! The retry guard on a real Envoy.
 
 use serde_json::{Value, json};
+use testkit::manifests::edit;
 use testkit::merge::value_of;
 use testkit::retrying_shop::{Guards, Module, RetryingShop};
+use testkit::scratch::Scratch;
+use testkit::shipped::manager;
 use testkit::{
     Envoy, Origin, Port, Protocol, Reply, Request, ask, move_cluster, new_payment, unique_key,
 };
 
+use super::insert;
 use super::protected::Protected;
-use super::{Scratch, edit, insert};
 
 /// A shop without authentication, whose one route retries.
 const PLAIN_SHOP: &str = include_str!("../../released/0.5.0/into-source.yaml");
@@ -111,7 +114,7 @@ async fn a_shadow_rule_changes_no_route_and_stops_no_retry() {
 async fn the_target_of_an_internal_redirect_is_not_retried() {
     let origin = Origin::start().await;
     let mut shop = value_of(PLAIN_SHOP);
-    let manager = &mut shop["static_resources"]["listeners"][0]["filter_chains"][0]["filters"][0]["typed_config"];
+    let manager = manager(&mut shop, 0);
     for route in manager["route_config"]["virtual_hosts"][0]["routes"]
         .as_array_mut()
         .unwrap()
@@ -173,8 +176,7 @@ async fn a_later_filter_cannot_use_the_exception_for_refused_streams() {
         "default_source_code": {"inline_string": script},
     }});
     let mut protected = value_of(&inserted.out);
-    let manager = &mut protected["static_resources"]["listeners"][0]["filter_chains"][0]["filters"]
-        [0]["typed_config"];
+    let manager = manager(&mut protected, 0);
     manager["http_filters"]
         .as_array_mut()
         .unwrap()

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use serde_json::Value;
+use testkit::manifests::edit;
 use testkit::merge::value_of;
 use testkit::table::{SHORT_TIMES, Table};
 use testkit::{
@@ -10,7 +11,7 @@ use testkit::{
     new_payment, send_once,
 };
 
-use super::{RULES, SHOP, edit, insert, with_public_listener};
+use super::{RULES, SHOP, insert, with_public_listener};
 
 /// Alice's token for the key in `shop.yaml`.
 pub const ALICE: &str = "Bearer eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9.eyJpc3MiOiJpc3N1ZXIiLCJzdWIiOiJhbGljZSIsImp0aSI6IjEifQ.GNNND2t8bsN6-dLlO5ojtUhcpzIK3XTFG1QmK1HQq1w";

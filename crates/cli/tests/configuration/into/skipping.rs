@@ -2,9 +2,10 @@
 
 use serde_json::{Value, json};
 use testkit::merge::value_of;
+use testkit::shipped::manager;
 use testkit::{Envoy, Origin, Reply, Request, new_payment};
 
-use super::protected::{DETACHED_RULE, Protected, first_host, manager, send, shop};
+use super::protected::{DETACHED_RULE, Protected, first_host, send, shop};
 
 const HTTP: &str = "type.googleapis.com/envoy.extensions.filters.http";
 /// The key is in the body, so that no header takes a request to the module.

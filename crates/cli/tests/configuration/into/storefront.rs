@@ -4,16 +4,18 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use testkit::cli::run;
+use testkit::manifests::edit;
 use testkit::merge::value_of;
+use testkit::scratch::Scratch;
 use testkit::{
     End, Envoy, H1, Origin, Port, RawOrigin, RawReply, Redis, Reply, Request, Tls, new_payment,
     unique_key,
 };
 
+use super::RULES;
 use super::protected::{Protected, detached_requests, logged_lines, send, shop};
 use super::running::{ALICE, assert_table, table_rules};
-use super::{RULES, Scratch, edit};
-use crate::records::command::run;
 
 /// The address from which `tls-client.yaml` connects.
 const CLIENT_ADDRESS: &str = "127.0.0.7";

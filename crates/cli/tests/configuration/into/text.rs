@@ -1,10 +1,13 @@
 //! What the command prints, and what it refuses.
 
 use serde_json::Value;
+use testkit::cli::{command, run};
+use testkit::manifests::edit;
 use testkit::merge::value_of;
+use testkit::scratch::Scratch;
+use testkit::shipped::manager;
 
-use super::{RULES, SHOP, Scratch, edit, insert, needing_guard, with_public_listener};
-use crate::records::command::{command, run};
+use super::{RULES, SHOP, insert, needing_guard, with_public_listener};
 
 const ROUTER: &str = "          - name: envoy.filters.http.router";
 const LAST_ROUTE: &str = "- match: { prefix: / }\n                route: *shop";
@@ -26,13 +29,9 @@ fn line_of(text: &str, words: &str) -> usize {
     text.lines().position(|line| line.contains(words)).unwrap() + 1
 }
 
-fn manager(bootstrap: &Value, listener: usize) -> &Value {
-    &bootstrap["static_resources"]["listeners"][listener]["filter_chains"][0]["filters"][0]["typed_config"]
-}
-
 /// The names of a listener's filters, without those of the retry guard.
 fn filter_names(bootstrap: &str, listener: usize) -> Vec<String> {
-    let filters = manager(&value_of(bootstrap), listener)["http_filters"].clone();
+    let filters = manager(&mut value_of(bootstrap), listener)["http_filters"].clone();
     let name = |filter: &Value| {
         filter["name"]
             .as_str()
@@ -80,35 +79,17 @@ fn a_route_is_split_only_where_the_guard_is_not_certain_and_the_message_says_why
     let own_filters = "typed_extension_protocol_options: { envoy.extensions.upstreams.http.v3.HttpProtocolOptions: { http_filters: [{ name: envoy.filters.http.upstream_codec }] } }";
     let trusting = edit(RULES, "defaults:", "defaults:\n  trust_route_retries: true");
 
-    for (rules, shop, reason) in [
+    #[rustfmt::skip]
+    let rows = [
         (RULES, with_try_limit(SHOP), "each try has a time limit"),
         (RULES, on_route(hedge_header), "the route hedges"),
-        (
-            RULES,
-            edit(SHOP, "retry_on: 5xx", "retry_on: envoy-ratelimited"),
-            "envoy-ratelimited, which",
-        ),
-        (
-            RULES,
-            edit(SHOP, "{ cluster: shop }", "{ cluster: from-cds }"),
-            "the file doesn't show how",
-        ),
-        (
-            RULES,
-            edit(
-                SHOP,
-                "    load_assignment:",
-                &format!("    {own_filters}\n    load_assignment:"),
-            ),
-            "the route's cluster has http_filters",
-        ),
-        (
-            RULES,
-            format!("header_prefix: x-shop\n{SHOP}"),
-            "the bootstrap has a header_prefix",
-        ),
+        (RULES, edit(SHOP, "retry_on: 5xx", "retry_on: envoy-ratelimited"), "envoy-ratelimited, which"),
+        (RULES, edit(SHOP, "{ cluster: shop }", "{ cluster: from-cds }"), "the file doesn't show how"),
+        (RULES, edit(SHOP, "    load_assignment:", &format!("    {own_filters}\n    load_assignment:")), "the route's cluster has http_filters"),
+        (RULES, format!("header_prefix: x-shop\n{SHOP}"), "the bootstrap has a header_prefix"),
         (&trusting, SHOP.to_owned(), "a rule has trust_route_retries"),
-    ] {
+    ];
+    for (rules, shop, reason) in rows {
         let shop = needing_guard(&shop);
         let split = format!(
             "line {}: the route is split: its PATCH and POST",
@@ -140,7 +121,7 @@ fn the_guard_goes_in_front_of_the_routers_own_filters_however_the_router_is_writ
         ),
         (typed_struct.to_owned(), "/typed_config/value", None),
     ] {
-        let protected = value_of(
+        let mut protected = value_of(
             &insert(
                 RULES,
                 &edit(&needing_guard(SHOP), router_config, &router),
@@ -156,7 +137,7 @@ fn the_guard_goes_in_front_of_the_routers_own_filters_however_the_router_is_writ
             .collect();
 
         for listener in [0, 1] {
-            let router = manager(&protected, listener)["http_filters"]
+            let router = manager(&mut protected, listener)["http_filters"]
                 .as_array()
                 .unwrap()
                 .last()
@@ -200,30 +181,17 @@ fn every_line_stays_but_those_that_it_lists() {
         "{}",
         ended.out
     );
-    for (place, says) in [
-        (
-            "32768",
-            "per_connection_buffer_limit_bytes is 2097152, not 32768",
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        ("32768", "per_connection_buffer_limit_bytes is 2097152, not 32768"),
         ("10s", "stream_idle_timeout is 130s, not 10s"),
-        (
-            "local_reply_config",
-            "local_reply_config has a first mapper",
-        ),
-        (
-            ROUTER,
-            "the router retries a request of an enforced rule only if",
-        ),
-        (
-            "- match: { prefix: / }",
-            "a detached request has execute_timeout (2m) in place of the route's timeout (15s)",
-        ),
-        (
-            "allow_headers",
-            "CORS also allows the header idempotency-key",
-        ),
+        ("local_reply_config", "local_reply_config has a first mapper"),
+        (ROUTER, "the router retries a request of an enforced rule only if"),
+        ("- match: { prefix: / }", "a detached request has execute_timeout (2m) in place of the route's timeout (15s)"),
+        ("allow_headers", "CORS also allows the header idempotency-key"),
         ("login:", "the provider login has payload_in_metadata: jwt"),
-    ] {
+    ];
+    for (place, says) in rows {
         let said = format!("changed: envoy.yaml: line {}: {says}", line_of(SHOP, place));
         assert!(ended.err.contains(&said), "{said}\n{}", ended.err);
     }
@@ -318,7 +286,10 @@ fn several_listeners_need_a_choice_and_each_gets_its_own_routes() {
     let one = insert(RULES, &both, &["--listener", "10001"])
         .expect(0, "")
         .out;
-    assert_eq!(manager(&value_of(&one), 0), manager(&value_of(&both), 0));
+    assert_eq!(
+        manager(&mut value_of(&one), 0),
+        manager(&mut value_of(&both), 0)
+    );
     assert!(filter_names(&one, 1).contains(&"idempotency".to_owned()));
     let alike = both.replace(
         "              - { match: { prefix: /payments }, direct_response: { status: 403 } }\n",
@@ -401,37 +372,15 @@ fn what_would_lose_its_meaning_runs_inline_or_is_refused_with_its_line_and_a_rem
             .expect(0, remedy);
     }
 
-    for (text, place, remedy) in [
+    #[rustfmt::skip]
+    let rows = [
         (cluster(retries), "retry_on: reset", "allow only retry_on"),
-        (
-            edit(SHOP, "stream_idle_timeout: 10s", upgrade),
-            "websocket",
-            "remove filters",
-        ),
-        (
-            edit(SHOP, "issuer: issuer", "payload_in_metadata: own"),
-            "payload_in_metadata",
-            "set metadata_key: own",
-        ),
-        (
-            edit(
-                SHOP,
-                "providers:",
-                "providers:\n                other: { issuer: other }",
-            ),
-            "other:",
-            "jwt_claim: iss",
-        ),
-        (
-            edit(
-                SHOP,
-                "  - name: shop\n    load",
-                "  - name: idempotency-execute\n    load",
-            ),
-            "idempotency-execute",
-            "rename yours",
-        ),
-    ] {
+        (edit(SHOP, "stream_idle_timeout: 10s", upgrade), "websocket", "remove filters"),
+        (edit(SHOP, "issuer: issuer", "payload_in_metadata: own"), "payload_in_metadata", "set metadata_key: own"),
+        (edit(SHOP, "providers:", "providers:\n                other: { issuer: other }"), "other:", "jwt_claim: iss"),
+        (edit(SHOP, "  - name: shop\n    load", "  - name: idempotency-execute\n    load"), "idempotency-execute", "rename yours"),
+    ];
+    for (text, place, remedy) in rows {
         insert(RULES, &text, &[])
             .expect(4, &format!("envoy.yaml: line {}: ", line_of(&text, place)))
             .expect(4, remedy);

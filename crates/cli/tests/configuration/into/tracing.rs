@@ -1,8 +1,8 @@
 //! A payment is in its trace, with OpenTelemetry and with Zipkin.
 
+use testkit::manifests::edit;
 use testkit::{Envoy, Origin, Port, Reply, Request, Seen, eventually, new_payment, unique_key};
 
-use super::edit;
 use super::protected::{
     DETACHED_RULE, Protected, detached_requests, logged_lines, retry, send, send_and_leave, shop,
 };

@@ -4,9 +4,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 use testkit::grpc::{field, frame};
+use testkit::manifests::edit;
 use testkit::{Barrier, Behaviour, Origin, PATIENCE, Protocol, Reply, Request, begin, unique_key};
 
-use super::edit;
 use super::protected::{DETACHED_RULE, Protected, detached_requests, retry, shop, wait_until_idle};
 
 const METHOD_PATH: &str = "/shop.Payments/Create";

@@ -1,11 +1,13 @@
 //! What `validate` says of a file with the retry guard that its user has edited since.
 
 use serde_json::{Value, json};
+use testkit::cli::run;
+use testkit::manifests::edit;
 use testkit::merge::value_of;
+use testkit::scratch::Scratch;
+use testkit::shipped::manager;
 
-use super::protected::manager;
-use super::{Scratch, edit, insert, needing_guard};
-use crate::records::command::run;
+use super::{insert, needing_guard};
 
 const SHOP: &str = include_str!("../../released/0.5.0/into-source.yaml");
 const FILE_OF_0_5_0: &str = include_str!("../../released/0.5.0/into.yaml");

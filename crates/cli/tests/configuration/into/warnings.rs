@@ -1,21 +1,14 @@
 //! Which warnings `--into` prints and in which order, and what the remedy for a rate limit does on a real Envoy.
 
-use testkit::files::read;
+use testkit::files::saved;
+use testkit::manifests::edit;
 use testkit::{Origin, new_payment};
 
+use super::insert;
 use super::protected::{DETACHED_RULE, Protected, detached_requests, send};
-use super::{edit, insert};
 
 const ROUTER: &str = "          - name: envoy.filters.http.router";
 const ACTION: &str = "                  cluster: shop";
-
-/// The file that the guide tells its reader to save under this name.
-fn saved(name: &str) -> String {
-    let guide = read("docs/deploy/envoy.md");
-    let mark = format!("<!-- test: save {name} -->\n```yaml\n");
-    let (_, rest) = guide.split_once(&mark).unwrap();
-    rest.split("```").next().unwrap().to_owned()
-}
 
 /// The warnings under the guide's rules. The text must have them in the order of the JSON.
 fn warnings(bootstrap: &str) -> Vec<String> {

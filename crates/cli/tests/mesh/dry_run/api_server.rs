@@ -13,28 +13,13 @@ use testkit::{Port, Process, unique_key};
 use super::helm::{helm, output, tool};
 
 /// The kinds that get a definition without a schema, unless `MESH_CRDS` names a folder with the real ones.
+#[rustfmt::skip]
 const KINDS: [(&str, &str, &[&str]); 6] = [
-    (
-        "extensions.istio.io",
-        "v1alpha1",
-        &["WasmPlugin", "TrafficExtension"],
-    ),
+    ("extensions.istio.io", "v1alpha1", &["WasmPlugin", "TrafficExtension"]),
     ("networking.istio.io", "v1alpha3", &["EnvoyFilter"]),
-    (
-        "networking.istio.io",
-        "v1",
-        &["DestinationRule", "Gateway", "Sidecar", "VirtualService"],
-    ),
-    (
-        "security.istio.io",
-        "v1",
-        &["AuthorizationPolicy", "PeerAuthentication"],
-    ),
-    (
-        "gateway.networking.k8s.io",
-        "v1",
-        &["Gateway", "GatewayClass", "GRPCRoute", "HTTPRoute"],
-    ),
+    ("networking.istio.io", "v1", &["DestinationRule", "Gateway", "Sidecar", "VirtualService"]),
+    ("security.istio.io", "v1", &["AuthorizationPolicy", "PeerAuthentication"]),
+    ("gateway.networking.k8s.io", "v1", &["Gateway", "GatewayClass", "GRPCRoute", "HTTPRoute"]),
     (
         "gateway.envoyproxy.io",
         "v1alpha1",

@@ -3,11 +3,11 @@
 use std::process::Command;
 
 use serde_json::{Value, json};
+use testkit::cli::Cli;
 
 use super::api_server::ApiServer;
 use super::helm::{assert_refused, output};
 use super::routes::{POLICIES, server_with_release};
-use crate::release::COMMAND;
 
 const TARGET: &str = "envoy-gateway";
 const HTTP: &str = "default/eg/http";
@@ -56,7 +56,7 @@ fn the_notes_name_the_gaps(server: &ApiServer) {
     }
     let chart = server.render(TARGET, &complete).unwrap();
     output(
-        Command::new(COMMAND).args(["validate", "--strict", "-"]),
+        Command::new(Cli::path()).args(["validate", "--strict", "-"]),
         &chart,
     )
     .unwrap();

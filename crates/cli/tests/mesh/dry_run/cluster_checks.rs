@@ -45,73 +45,23 @@ pub fn istio(server: &ApiServer) {
         ),
         secret("default", "redis", "password"),
     ]);
-    for (target, values, advice) in [
-        (
-            "istio-gateway",
-            r#"{"selector": {"istio": "ingress"}}"#,
-            "nothing would be protected",
-        ),
-        (
-            "istio-gateway",
-            r#"{"serviceAccounts": ["other"]}"#,
-            "add istio-ingressgateway-service-account to",
-        ),
-        (
-            "istio-sidecar",
-            r#"{"target": "istio-gateway", "hosts": ["*"]}"#,
-            "set `target` to istio-sidecar",
-        ),
-        (
-            "istio-gateway",
-            r#"{"detachedDirect": ["pay.default.svc.cluster.local"]}"#,
-            "there is no Service",
-        ),
-        (
-            "istio-sidecar",
-            r#"{"selector": {"app": "outside"}}"#,
-            "the pod outside has no istio-proxy",
-        ),
-        (
-            "istio-sidecar",
-            r#"{"store": {"tokenSecret": {"name": "t"}}}"#,
-            "variable IDEMPOTENCY_STORE_TOKEN",
-        ),
-        (
-            "istio-sidecar",
-            r#"{"redis": {"passwordSecret": {"key": "other"}}}"#,
-            "Secret redis with the key other",
-        ),
-        (
-            "istio-sidecar",
-            super::ON_POSTGRES,
-            "Secret db with the key secret",
-        ),
-        (
-            "istio-gateway",
-            r#"{"module": {"url": "file:///module/a.wasm"}}"#,
-            "has no volume with /module/a.wasm",
-        ),
-        (
-            "istio-waypoint",
-            r#"{"services": ["pay"]}"#,
-            "has no Service pay",
-        ),
-        (
-            "istio-gateway",
-            r#"{"imagePullSecret": "pull"}"#,
-            "Secret pull with the key .dockerconfigjson",
-        ),
-        (
-            "istio-waypoint",
-            r#"{"services": ["headless"]}"#,
-            "is headless",
-        ),
-        (
-            "istio-waypoint",
-            "{}",
-            "label it istio.io/use-waypoint=waypoint",
-        ),
-    ] {
+    #[rustfmt::skip]
+    let rows = [
+        ("istio-gateway", r#"{"selector": {"istio": "ingress"}}"#, "nothing would be protected"),
+        ("istio-gateway", r#"{"serviceAccounts": ["other"]}"#, "add istio-ingressgateway-service-account to"),
+        ("istio-sidecar", r#"{"target": "istio-gateway", "hosts": ["*"]}"#, "set `target` to istio-sidecar"),
+        ("istio-gateway", r#"{"detachedDirect": ["pay.default.svc.cluster.local"]}"#, "there is no Service"),
+        ("istio-sidecar", r#"{"selector": {"app": "outside"}}"#, "the pod outside has no istio-proxy"),
+        ("istio-sidecar", r#"{"store": {"tokenSecret": {"name": "t"}}}"#, "variable IDEMPOTENCY_STORE_TOKEN"),
+        ("istio-sidecar", r#"{"redis": {"passwordSecret": {"key": "other"}}}"#, "Secret redis with the key other"),
+        ("istio-sidecar", super::ON_POSTGRES, "Secret db with the key secret"),
+        ("istio-gateway", r#"{"module": {"url": "file:///module/a.wasm"}}"#, "has no volume with /module/a.wasm"),
+        ("istio-waypoint", r#"{"services": ["pay"]}"#, "has no Service pay"),
+        ("istio-gateway", r#"{"imagePullSecret": "pull"}"#, "Secret pull with the key .dockerconfigjson"),
+        ("istio-waypoint", r#"{"services": ["headless"]}"#, "is headless"),
+        ("istio-waypoint", "{}", "label it istio.io/use-waypoint=waypoint"),
+    ];
+    for (target, values, advice) in rows {
         assert_refused(server.render(target, values), advice);
     }
     let waypoint_for = |traffic: &str| {

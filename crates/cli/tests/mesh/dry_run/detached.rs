@@ -3,12 +3,12 @@
 use std::process::Command;
 
 use serde_json::{Value, json};
+use testkit::cli::Cli;
 
 use super::ON_POSTGRES;
 use super::api_server::ApiServer;
 use super::helm::{assert_refused, output, render, resources};
 use super::values::validated;
-use crate::release::COMMAND;
 
 const TARGETS: [&str; 4] = [
     "istio-sidecar",
@@ -46,7 +46,7 @@ fn cases(target: &str) -> Vec<(String, Option<(&'static str, &'static str)>)> {
 pub fn validate(manifests: &str, allowed: &[&str]) -> (bool, String) {
     let file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
     std::fs::write(&file, manifests).unwrap();
-    let ended = Command::new(COMMAND)
+    let ended = Command::new(Cli::path())
         .args(["validate", "--strict"])
         .args(allowed.iter().map(|finding| format!("--allow={finding}")))
         .arg(file.path())
@@ -150,40 +150,18 @@ fn envoy_gateways_overload_manager_spares_the_execution_listener() {
 #[test]
 fn values_that_would_detach_nothing_or_load_no_module_are_refused() {
     let file = r#"{"module": {"url": "file:///module/idempotency.wasm"}}"#;
-    for (target, values, advice) in [
-        (
-            "istio-waypoint",
-            r#"{"detached": true, "routeTable": "http.80"}"#,
-            "remove `routeTable`",
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        ("istio-waypoint", r#"{"detached": true, "routeTable": "http.80"}"#, "remove `routeTable`"),
         ("istio-gateway", r#"{"detached": true}"#, "set `routeTable`"),
-        (
-            "envoy-gateway",
-            r#"{"detached": true}"#,
-            "such as default/eg/http",
-        ),
-        (
-            "istio-sidecar",
-            r#"{"detached": true, "routeTable": "http.80"}"#,
-            "remove `routeTable`",
-        ),
-        (
-            "istio-gateway",
-            r#"{"detached": true, "detachedDirect": ["a.b.c"]}"#,
-            "remove `detachedDirect`",
-        ),
-        (
-            "istio-sidecar",
-            r#"{"filter": {"execute_if": []}}"#,
-            "remove `filter.execute_if`",
-        ),
+        ("envoy-gateway", r#"{"detached": true}"#, "such as default/eg/http"),
+        ("istio-sidecar", r#"{"detached": true, "routeTable": "http.80"}"#, "remove `routeTable`"),
+        ("istio-gateway", r#"{"detached": true, "detachedDirect": ["a.b.c"]}"#, "remove `detachedDirect`"),
+        ("istio-sidecar", r#"{"filter": {"execute_if": []}}"#, "remove `filter.execute_if`"),
         ("envoy-gateway", file, "can't load a file"),
-        (
-            "istio-gateway",
-            r#"{"module": {"url": "file://idempotency.wasm"}}"#,
-            "as file:///PATH",
-        ),
-    ] {
+        ("istio-gateway", r#"{"module": {"url": "file://idempotency.wasm"}}"#, "as file:///PATH"),
+    ];
+    for (target, values, advice) in rows {
         assert_refused(render(target, values), advice);
     }
 }
@@ -202,7 +180,7 @@ fn the_record_commands_take_the_stores_credentials_from_the_file_in_its_pods() {
             .find(|it| it["kind"] == "Deployment")
             .unwrap()["spec"]["template"];
         let address = &pod["spec"]["containers"][0]["env"][0];
-        let mut list = Command::new(COMMAND);
+        let mut list = Command::new(Cli::path());
         list.args(["list", "--config", "-"])
             .env_clear()
             .env("REDIS_PASSWORD", "unused");

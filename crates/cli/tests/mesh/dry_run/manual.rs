@@ -3,13 +3,13 @@
 use std::process::Command;
 
 use serde_json::json;
+use testkit::cli::Cli;
 use testkit::files::read;
 use testkit::merge::value_of;
 use testkit::mesh::Role;
 
 use super::helm::{TARGETS, output, render, resources};
 use super::values::validated;
-use crate::release::COMMAND;
 use crate::targets::assert_valid;
 
 #[test]
@@ -35,7 +35,7 @@ fn the_values_for_webhooks_give_the_recipe_with_a_takeover() {
         "/hooks/stripe",
         "-",
     ];
-    let file = output(Command::new(COMMAND).args(arguments), "").unwrap();
+    let file = output(Command::new(Cli::path()).args(arguments), "").unwrap();
     let recipe = value_of(&file)["rules"][0].take();
     assert_eq!(recipe["on_abandoned"], "takeover");
 
@@ -62,7 +62,7 @@ fn the_values_pass_the_guides_check_with_their_allowed_warnings() {
 fn the_gitops_pipeline_passes_without_the_filter_unless_that_was_lost() {
     let validate = |chart: &str| {
         output(
-            Command::new(COMMAND).args(["validate", "--strict", "-"]),
+            Command::new(Cli::path()).args(["validate", "--strict", "-"]),
             chart,
         )
     };

@@ -3,12 +3,12 @@
 use std::process::Command;
 
 use serde_json::{Value, json};
+use testkit::cli::Cli;
 use testkit::deep_merge;
 
 use super::api_server::ApiServer;
 use super::detached::validate;
 use super::helm::{assert_refused, output, render};
-use crate::release::COMMAND;
 
 const CASES: &str = include_str!("routes.txt");
 const CREATE: [&str; 4] = ["create", "--validate=false", "-f", "-"];
@@ -225,7 +225,7 @@ fn validate_accepts_the_chart_with_several_tables_a_log_and_traces() {
 
         let chart = render(case.target, &case.values_with("detachedLog", json!(true))).unwrap();
         output(
-            Command::new(COMMAND).args(["validate", "--strict", "-"]),
+            Command::new(Cli::path()).args(["validate", "--strict", "-"]),
             &chart,
         )
         .unwrap();

@@ -3,12 +3,12 @@
 use std::process::Command;
 
 use serde_json::{Value, json};
+use testkit::cli::Cli;
 use testkit::files::read;
 use testkit::{deep_merge, documents_of};
 
 use super::ON_POSTGRES;
 use super::helm::{CHART, TARGETS, assert_refused, example, output, render, resources};
-use crate::release::COMMAND;
 
 #[test]
 fn the_chart_has_the_version_of_the_workspace() {
@@ -150,7 +150,7 @@ fn the_scope_takes_each_part_that_the_filter_knows() {
         names
     };
     let of_chart = read(format!("{CHART}/values.schema.json"));
-    let of_filter = output(Command::new(COMMAND).arg("schema"), "").unwrap();
+    let of_filter = output(Command::new(Cli::path()).arg("schema"), "").unwrap();
     assert_eq!(
         parts(&of_chart, ""),
         parts(&of_filter, "/properties/defaults")
@@ -202,22 +202,15 @@ fn a_module_at_an_address_needs_no_registry_password() {
     );
     assert_eq!(pulled[0]["wasm"][1]["code"]["image"]["tls"], tls);
 
-    for (module, advice) in [
+    #[rustfmt::skip]
+    let rows = [
         (json!({"url": url}), "set `module.sha256`"),
         (json!({"sha256": sum}), "set `module.url`"),
-        (
-            json!({"url": url, "sha256": sum, "tag": "0.3.0"}),
-            "remove `module.tag`",
-        ),
-        (
-            json!({"url": "http://files.example/a.wasm", "sha256": sum}),
-            "with https://",
-        ),
-        (
-            json!({"url": "https://a:b@files.example/a.wasm", "sha256": sum}),
-            "without a password",
-        ),
-    ] {
+        (json!({"url": url, "sha256": sum, "tag": "0.3.0"}), "remove `module.tag`"),
+        (json!({"url": "http://files.example/a.wasm", "sha256": sum}), "with https://"),
+        (json!({"url": "https://a:b@files.example/a.wasm", "sha256": sum}), "without a password"),
+    ];
+    for (module, advice) in rows {
         assert_refused(
             render("envoy-gateway", &json!({"module": module}).to_string()),
             advice,
@@ -263,104 +256,42 @@ fn with_ipv6_the_store_listens_where_its_sidecar_connects() {
 fn values_that_would_protect_less_than_they_seem_to_are_refused_with_advice() {
     let [gateway, sidecar, waypoint, envoy_gateway] = TARGETS;
     let direct = r#"{"detachedDirect": ["payments.default.svc.cluster.local"]}"#;
-    for (target, values, advice) in [
+    #[rustfmt::skip]
+    let rows = [
         (gateway, r#"{"target": ""}"#, "set `target`"),
         (gateway, r#"{"target": "istio"}"#, "istio-waypoint"),
         (gateway, r#"{"path": "/payments"}"#, "'path' not allowed"),
         (gateway, r#"{"paths": ["/payments/*"]}"#, "/paths/0"),
-        (
-            gateway,
-            r#"{"paths": ["/payments/:id/capture"]}"#,
-            "end it before the parameter",
-        ),
-        (
-            gateway,
-            r#"{"paths": ["/payments/{id}"]}"#,
-            "end it before the parameter",
-        ),
-        (
-            gateway,
-            r#"{"hosts": ["payments.example.com:8443"]}"#,
-            "remove the port",
-        ),
-        (
-            gateway,
-            r#"{"filter": {"rules": [{"name": "a", "match": {"hosts": ["a:80"]}}]}}"#,
-            "remove the port",
-        ),
-        (
-            gateway,
-            &json!({"module": {"tag": "0.1.0", "digest": digest()}}).to_string(),
-            "remove `module.tag`",
-        ),
-        (
-            gateway,
-            r#"{"redis": {"password": "p"}}"#,
-            "'password' not allowed",
-        ),
-        (
-            gateway,
-            r#"{"filter": {"defaults": {"onAbandoned": "takeover"}}}"#,
-            "onAbandoned",
-        ),
+        (gateway, r#"{"paths": ["/payments/:id/capture"]}"#, "end it before the parameter"),
+        (gateway, r#"{"paths": ["/payments/{id}"]}"#, "end it before the parameter"),
+        (gateway, r#"{"hosts": ["payments.example.com:8443"]}"#, "remove the port"),
+        (gateway, r#"{"filter": {"rules": [{"name": "a", "match": {"hosts": ["a:80"]}}]}}"#, "remove the port"),
+        (gateway, &json!({"module": {"tag": "0.1.0", "digest": digest()}}).to_string(), "remove `module.tag`"),
+        (gateway, r#"{"redis": {"password": "p"}}"#, "'password' not allowed"),
+        (gateway, r#"{"filter": {"defaults": {"onAbandoned": "takeover"}}}"#, "onAbandoned"),
         (gateway, r#"{"registry": ""}"#, "set `registry`"),
         (gateway, r#"{"redis": {"url": ""}}"#, "set `redis.url`"),
         (gateway, r#"{"scope": []}"#, "set `scope`"),
         (gateway, r#"{"paths": []}"#, "set `paths`"),
         (gateway, r#"{"hosts": []}"#, "set `hosts`"),
         (gateway, r#"{"gateway": "public"}"#, "remove `selector`"),
-        (
-            gateway,
-            r#"{"filter": {"store": {"shared_data": {}}}}"#,
-            "may only have `redis`",
-        ),
-        (
-            gateway,
-            r#"{"filter": {"body_from": "envoy"}}"#,
-            "remove `filter.body_from`",
-        ),
-        (
-            gateway,
-            r#"{"filter": {"defaults": {"execution": "detached_direct"}}}"#,
-            "only with `detached` or `detachedDirect`",
-        ),
-        (
-            gateway,
-            r#"{"filter": {"defaults": {"max_request_body_bytes": "4 MiB"}}}"#,
-            "`bufferBytes` above 4194304",
-        ),
+        (gateway, r#"{"filter": {"store": {"shared_data": {}}}}"#, "may only have `redis`"),
+        (gateway, r#"{"filter": {"body_from": "envoy"}}"#, "remove `filter.body_from`"),
+        (gateway, r#"{"filter": {"defaults": {"execution": "detached_direct"}}}"#, "only with `detached` or `detachedDirect`"),
+        (gateway, r#"{"filter": {"defaults": {"max_request_body_bytes": "4 MiB"}}}"#, "`bufferBytes` above 4194304"),
         (sidecar, r#"{"selector": null}"#, "set `selector`"),
-        (
-            sidecar,
-            r#"{"store": {"podLabels": {"app": "payments"}}}"#,
-            "matches the store's own pods",
-        ),
-        (
-            sidecar,
-            r#"{"verify": {"podLabels": {"app": "payments"}}}"#,
-            "would count as one of the proxies",
-        ),
-        (
-            sidecar,
-            r#"{"verify": {"args": ["--dry-run"]}}"#,
-            "would pass without a request",
-        ),
+        (sidecar, r#"{"store": {"podLabels": {"app": "payments"}}}"#, "matches the store's own pods"),
+        (sidecar, r#"{"verify": {"podLabels": {"app": "payments"}}}"#, "would count as one of the proxies"),
+        (sidecar, r#"{"verify": {"args": ["--dry-run"]}}"#, "would pass without a request"),
         (sidecar, r#"{"hosts": ["payments"]}"#, "remove `hosts`"),
-        (
-            waypoint,
-            r#"{"filter": {"rules": [{"name": "a", "match": {"hosts": ["a"]}}]}}"#,
-            "remove `hosts`",
-        ),
+        (waypoint, r#"{"filter": {"rules": [{"name": "a", "match": {"hosts": ["a"]}}]}}"#, "remove `hosts`"),
         (waypoint, r#"{"services": []}"#, "set `services`"),
-        (
-            envoy_gateway,
-            r#"{"store": {"tokenSecret": {"name": ""}}}"#,
-            "set `store.tokenSecret.name`",
-        ),
+        (envoy_gateway, r#"{"store": {"tokenSecret": {"name": ""}}}"#, "set `store.tokenSecret.name`"),
         (sidecar, direct, "remove `detachedDirect`"),
         (waypoint, direct, "remove `detachedDirect`"),
         (envoy_gateway, direct, "remove `detachedDirect`"),
-    ] {
+    ];
+    for (target, values, advice) in rows {
         assert_refused(render(target, values), advice);
     }
     let error = render(gateway, r#"{"redis": {"url": "redis://:hunter2@redis"}}"#).unwrap_err();
@@ -430,35 +361,19 @@ fn with_postgresql_the_store_gets_its_files_and_the_filter_time_for_a_flush() {
 #[test]
 fn a_second_store_or_a_password_in_the_url_of_postgresql_is_refused() {
     let url = |url| json!({"postgres": {"url": url}});
-    for (change, advice) in [
-        (
-            json!({"redis": {"url": "redis://redis"}}),
-            "remove `redis.url`",
-        ),
-        (
-            json!({"redis": {"minReplicas": 1}}),
-            "remove `redis.minReplicas`",
-        ),
-        (
-            json!({"redis": {"passwordSecret": {"name": "redis"}}}),
-            "remove `redis.passwordSecret`",
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        (json!({"redis": {"url": "redis://redis"}}), "remove `redis.url`"),
+        (json!({"redis": {"minReplicas": 1}}), "remove `redis.minReplicas`"),
+        (json!({"redis": {"passwordSecret": {"name": "redis"}}}), "remove `redis.passwordSecret`"),
         (json!({"postgres": {"sizeLimit": "50"}}), "sizeLimit"),
         (url(""), "set `postgres.url`"),
         (url("records.db"), "begin `postgres.url` with postgres://"),
-        (
-            url("postgres://shop:hunter2/x@db/payments"),
-            "set `postgres.passwordSecret.name`",
-        ),
-        (
-            url("postgres://shop@db/payments?password=hunter2"),
-            "set `postgres.passwordSecret.name`",
-        ),
-        (
-            url("postgres://shop@db/payments?sslrootcert=ca.crt"),
-            "set `postgres.caSecret`",
-        ),
-    ] {
+        (url("postgres://shop:hunter2/x@db/payments"), "set `postgres.passwordSecret.name`"),
+        (url("postgres://shop@db/payments?password=hunter2"), "set `postgres.passwordSecret.name`"),
+        (url("postgres://shop@db/payments?sslrootcert=ca.crt"), "set `postgres.caSecret`"),
+    ];
+    for (change, advice) in rows {
         let error = render("istio-gateway", &on_postgres(&change)).unwrap_err();
         assert!(
             error.contains(advice) && !error.contains("hunter2"),
@@ -496,6 +411,6 @@ pub fn validated(resources: &[Value]) -> Result<Value, String> {
     let filter = job["metadata"]["annotations"]["envoy-idempotency/filter"]
         .as_str()
         .unwrap();
-    output(Command::new(COMMAND).args(arguments).arg("-"), filter)?;
+    output(Command::new(Cli::path()).args(arguments).arg("-"), filter)?;
     Ok(serde_json::from_str(filter).unwrap())
 }

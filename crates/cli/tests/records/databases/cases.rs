@@ -6,15 +6,14 @@ use idempotency::record::Reason;
 use idempotency::record::row::{Reply, Request, Writer};
 use idempotency::store::Write;
 use serde_json::{Value, json};
+use testkit::cli::database::{Database, claim, complete, fail, writer};
+use testkit::cli::on_call::{FORGET, OnCall, RELEASE, RESOLVE};
+use testkit::cli::{Cli, Config, Ended, Running, command, run, run_in, seal, url};
 use testkit::record::{LEASE, LIFE, claim_ref, name, response};
+use testkit::scratch::Scratch;
 use testkit::{Operator, Origin, RedisServer, new_payment, refusal};
 
-use super::database::{Database, claim, complete, fail, writer};
-use crate::configuration::Scratch;
-use crate::console::on_call::{FORGET, OnCall, RELEASE, RESOLVE};
-use crate::records::command::{Config, Ended, ask, command, run, run_in, run_with};
-use crate::records::{seal, search};
-use crate::run::running::{Running, url};
+use crate::records::search;
 
 fn keys(ended: &Ended) -> Vec<String> {
     let mut keys: Vec<_> = ended
@@ -198,24 +197,16 @@ pub fn changes_are_fenced(address: &str) {
         lock_ttl: LEASE,
         life: LIFE,
     };
-    for (number, meanwhile, why) in [
+    #[rustfmt::skip]
+    let rows = [
         (3, renew, "its lease was renewed"),
-        (
-            4,
-            claim(2, Duration::ZERO),
-            "no longer the one that was shown",
-        ),
+        (4, claim(2, Duration::ZERO), "no longer the one that was shown"),
         (5, complete(b"late"), "no longer the one that was shown"),
-        (
-            6,
-            Request::Release {
-                owner: writer().owner,
-            },
-            "the record is gone",
-        ),
-    ] {
+        (6, Request::Release { owner: writer().owner }, "the record is gone"),
+    ];
+    for (number, meanwhile, why) in rows {
         let name = database.abandoned(number);
-        let asking = ask(&database.arguments(&[&resolve[..], &[&name]].concat()));
+        let asking = Cli::new(&database.arguments(&[&resolve[..], &[&name]].concat())).ask();
         database.execute(&name, meanwhile);
         asking.answer("yes").expect(6, why);
         assert_eq!(
@@ -245,7 +236,9 @@ pub fn changes_are_fenced(address: &str) {
 
     let failed = [0xaaaa_aaaa << 32, 0xbbbb_bbbb << 32].map(|number| database.failed(number));
     let release = database.arguments(&["resolve", "--yes", "--release", "-"]);
-    run_with(&release, b"aaaaaaaa\nbbbbbbbb\ncccccccc\n", |_| {})
+    Cli::new(&release)
+        .input(b"aaaaaaaa\nbbbbbbbb\ncccccccc\n")
+        .run()
         .expect(4, "2 of 3 records changed");
     for name in &failed {
         assert_eq!(
@@ -256,13 +249,9 @@ pub fn changes_are_fenced(address: &str) {
 
     let (config, name) = (seal::protected(), database.failed(8));
     let with_keys = |arguments: &[&str]| {
-        run_with(
-            &database.arguments(&[arguments, &["--config", &config.file(), &name]].concat()),
-            b"",
-            |command| {
-                command.envs(["KEY_a", "KEY_b"].map(|name| (name, seal::key(name).unwrap())));
-            },
-        )
+        Cli::new(&database.arguments(&[arguments, &["--config", &config.file(), &name]].concat()))
+            .envs(["KEY_a", "KEY_b"].map(|name| (name, seal::key(name).unwrap())))
+            .run()
     };
     with_keys(&["resolve", "--yes", "--status", "201", "--data", "card 4111"])
         .expect(0, "Resolved");
@@ -324,27 +313,13 @@ pub async fn the_console_serves_many_records(address: &str, kind: &str) {
 
     let stale = operator.preview(&failed, &RELEASE).await;
     let completed = name(&claim_ref(10, 1));
+    #[rustfmt::skip]
     let pages = [
-        operator
-            .change(&failed, &RESOLVE)
-            .await
-            .expect(200, "Resolved"),
-        operator
-            .submit(&stale)
-            .await
-            .expect(409, "changed meanwhile"),
-        operator
-            .change(&abandoned, &RELEASE)
-            .await
-            .expect(200, "Released"),
-        operator
-            .change(&completed, &FORGET)
-            .await
-            .expect(200, "Removed"),
-        operator
-            .search("record=ffff")
-            .await
-            .expect(200, "No record matches"),
+        operator.change(&failed, &RESOLVE).await.expect(200, "Resolved"),
+        operator.submit(&stale).await.expect(409, "changed meanwhile"),
+        operator.change(&abandoned, &RELEASE).await.expect(200, "Released"),
+        operator.change(&completed, &FORGET).await.expect(200, "Removed"),
+        operator.search("record=ffff").await.expect(200, "No record matches"),
     ];
     assert!(pages.iter().all(|page| !page.html.contains("Redis")));
     assert_eq!(

@@ -1,7 +1,6 @@
 //! The record commands and the console on an SQLite file, and on PostgreSQL.
 
 mod cases;
-pub mod database;
 
 mod sqlite {
     use tempfile::TempDir;
@@ -49,7 +48,7 @@ mod postgres {
     use testkit::Postgres;
 
     use super::cases;
-    use super::database::Database;
+    use testkit::cli::database::Database;
 
     #[test]
     fn records_look_as_in_redis_and_changes_are_fenced() {

@@ -1,9 +1,9 @@
 //! A primary with a synchronous standby.
 
+use testkit::cli::run;
 use testkit::{Postgres, new_payment};
 
 use super::shop::Shop;
-use crate::records::command::run;
 
 const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
 

@@ -1,10 +1,10 @@
 //! A single server in trouble: new keys get 503, nothing is lost, and service resumes.
 
+use testkit::cli::{Running, url};
 use testkit::postgres::PgBouncer;
 use testkit::{Client, Origin, Postgres, Protocol, Reply, Rng, all_at_once, new_payment};
 
 use super::shop::Shop;
-use crate::run::running::{Running, url};
 
 /// Functions that stand before the server's own in the search path, and add `fake.jump` to its time.
 const FAKE_CLOCK: &str = "CREATE SCHEMA fake;

@@ -7,11 +7,11 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use idempotency_sql_store::{Location, Purpose};
+use testkit::cli::{Cli, Ended, run_in};
+use testkit::files::read;
 use testkit::postgres::program;
+use testkit::scratch::Scratch;
 use testkit::{PATIENCE, Postgres, Tls, process};
-
-use crate::configuration::{Scratch, read};
-use crate::records::command::{Ended, run_in, run_with};
 
 /// As in PostgreSQL's manual: `own` is self-signed, and `old` is signed by `root` as X.509 version 1.
 const CERTIFICATES: &str = r#"
@@ -72,58 +72,26 @@ fn urls_and_certificates_mean_what_they_do_to_psql() {
     } else {
         Connect
     };
+    #[rustfmt::skip]
     let of_own = vec![
         (with("sslmode=require"), Connect),
-        (
-            at("db.test", "sslmode=verify-full&sslrootcert=own.crt"),
-            Connect,
-        ),
-        (
-            at("wrong.test", "sslmode=verify-full&sslrootcert=own.crt"),
-            Refuse,
-        ),
-        (
-            at("wrong.test", "sslmode=verify-ca&sslrootcert=own.crt"),
-            Connect,
-        ),
-        (
-            at("db.test", "sslmode=verify-ca&sslrootcert=other.crt"),
-            Refuse,
-        ),
-        (
-            at("db.test", "sslmode=require&sslrootcert=other.crt"),
-            Refuse,
-        ),
-        (
-            at("db.test", "sslmode=verify-full&sslrootcert=system"),
-            Refuse,
-        ),
+        (at("db.test", "sslmode=verify-full&sslrootcert=own.crt"), Connect),
+        (at("wrong.test", "sslmode=verify-full&sslrootcert=own.crt"), Refuse),
+        (at("wrong.test", "sslmode=verify-ca&sslrootcert=own.crt"), Connect),
+        (at("db.test", "sslmode=verify-ca&sslrootcert=other.crt"), Refuse),
+        (at("db.test", "sslmode=require&sslrootcert=other.crt"), Refuse),
+        (at("db.test", "sslmode=verify-full&sslrootcert=system"), Refuse),
         (with("sslmode=prefer&sslrootcert=other.crt"), Connect),
         (with("ssl=true"), Connect),
-        (
-            with("target_session_attrs=primary&gssencmode=disable&client_encoding=UTF8"),
-            Connect,
-        ),
-        (
-            with("keepalives=1&keepalives_idle=5&keepalives_count=3&tcp_user_timeout=9000"),
-            Connect,
-        ),
-        (
-            with("application_name=a&options=-c%20geqo%3Doff&ssl_min_protocol_version=TLSv1.2"),
-            Connect,
-        ),
-        (
-            with("ssl_min_protocol_version=TLSv1.3"),
-            Differ("ssl_min_protocol_version: only"),
-        ),
+        (with("target_session_attrs=primary&gssencmode=disable&client_encoding=UTF8"), Connect),
+        (with("keepalives=1&keepalives_idle=5&keepalives_count=3&tcp_user_timeout=9000"), Connect),
+        (with("application_name=a&options=-c%20geqo%3Doff&ssl_min_protocol_version=TLSv1.2"), Connect),
+        (with("ssl_min_protocol_version=TLSv1.3"), Differ("ssl_min_protocol_version: only")),
         (with("sslcrl=none.crl"), Differ("unknown option `sslcrl`")),
         (with("gssencmode=require"), Refuse),
         (with("channel_binding=require"), Refuse),
         (with("target_session_attrs=standby"), Refuse),
-        (
-            format!("{silent},127.0.0.1:{port}/postgres?connect_timeout=2"),
-            Connect,
-        ),
+        (format!("{silent},127.0.0.1:{port}/postgres?connect_timeout=2"), Connect),
     ];
     let of_version_1 = vec![
         (with("sslmode=require"), Connect),
@@ -213,9 +181,9 @@ fn serve_with(tls: &Tls, settings: &[&str]) -> Postgres {
 }
 
 fn list(url: &str, variables: &[(&str, &str)]) -> Ended {
-    run_with(&["list", "--store", url], b"", |command| {
-        command.envs(variables.iter().copied());
-    })
+    Cli::new(&["list", "--store", url])
+        .envs(variables.iter().copied())
+        .run()
 }
 
 #[test]

@@ -4,12 +4,11 @@ use std::cell::Cell;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use testkit::cli::{Running, url};
 use testkit::{
     Client, Origin, PATIENCE, Postgres, Protocol, Request, Response, all_at_once, new_payment,
     poll_until,
 };
-
-use crate::run::running::{Running, url};
 
 const KEYS: usize = 10_000;
 const CRASHES: usize = 3;

@@ -4,11 +4,12 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use serde_json::json;
+use testkit::files::read;
 use testkit::postgres::program;
+use testkit::scratch::Scratch;
 use testkit::{Origin, Postgres, eventually, process};
 
 use super::shop::Shop;
-use crate::configuration::{Scratch, read};
 use crate::run::key_age::{Payment, start};
 
 /// The command of the manual that begins so, for this server.

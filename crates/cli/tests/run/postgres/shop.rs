@@ -1,8 +1,7 @@
 //! One instance of `run`, and the payments that went through it.
 
+use testkit::cli::{Running, url};
 use testkit::{Origin, PATIENCE, Request, Response, new_payment, poll_until};
-
-use crate::run::running::{Running, url};
 
 pub struct Shop {
     pub origin: Origin,

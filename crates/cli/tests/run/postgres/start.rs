@@ -1,8 +1,7 @@
 //! What stops `run` before it starts Envoy.
 
 use testkit::Postgres;
-
-use crate::records::command::{Ended, run_with};
+use testkit::cli::{Cli, Ended};
 
 fn refused(store: &str, says: &str) -> Ended {
     let start = [
@@ -13,9 +12,7 @@ fn refused(store: &str, says: &str) -> Ended {
         "--store",
         store,
     ];
-    let ended = run_with(&start, b"", |command| {
-        command.env("PGPASSWORD", "wrong-s3cret");
-    });
+    let ended = Cli::new(&start).env("PGPASSWORD", "wrong-s3cret").run();
     assert!(
         ended.code != 0 && ended.err.contains(says),
         "expected {says:?}: {ended:?}"

@@ -4,12 +4,12 @@ use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
+use testkit::cli::disk::{DAY, Disk, Knob, STALL};
+use testkit::cli::{Running, url};
 use testkit::{Origin, PATIENCE, eventually, new_payment, poll_until};
 use tokio::time::timeout;
 
-use super::disk::{DAY, Disk, Knob};
 use super::{Paid, kill};
-use crate::run::running::{Running, url};
 
 /// Well below the store's timeout, after which the filter stops waiting.
 const A_WHILE: Duration = Duration::from_millis(300);
@@ -165,11 +165,7 @@ async fn a_disk_in_trouble_gives_503_and_loses_nothing() {
             "its disk fails, or has become read-only",
         ),
         (Knob::Flush, libc::EIO, "its disk fails"),
-        (
-            Knob::Flush,
-            super::disk::STALL,
-            "is a flush or a standby stalled?",
-        ),
+        (Knob::Flush, STALL, "is a flush or a standby stalled?"),
     ] {
         // A request that is running keeps its result for the end of the fault.
         let path = format!("/running/{value}/");

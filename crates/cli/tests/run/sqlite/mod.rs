@@ -1,6 +1,5 @@
 //! `run --store FILE`: what was acknowledged survives, and a file in trouble gives 503.
 
-pub mod disk;
 mod faults;
 mod refusals;
 mod restarts;
@@ -9,9 +8,8 @@ mod room;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use testkit::cli::{Running, has_ended};
 use testkit::{Origin, Request, Response, eventually, new_payment};
-
-use super::running::{Running, has_ended};
 
 /// A payment that was answered.
 struct Paid {

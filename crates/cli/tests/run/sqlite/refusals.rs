@@ -8,12 +8,12 @@ use std::process::Command;
 use idempotency_sql_store::{Location, Purpose};
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
+use testkit::cli::{after_script, command};
+use testkit::files::read;
+use testkit::scratch::Scratch;
 use testkit::{PATIENCE, Process, wait_until};
 
 use super::contents;
-use crate::configuration::{Scratch, read};
-use crate::records::command::command;
-use crate::run::running::after_script;
 
 pub const RUN: &[&str] = &[
     "run",
@@ -179,23 +179,16 @@ fn a_password_is_refused_and_not_repeated() {
 #[test]
 fn an_unknown_option_of_a_url_is_named_without_a_value() {
     let scratch = Scratch::new();
-    for (options, says) in [
-        (
-            "sslmode=disable&connect_timeout=1&colour=sesame",
-            "--store: unknown option `colour`: expected",
-        ),
-        (
-            "sslpassword=sesame",
-            "--store: unknown option `sslpassword`: expected",
-        ),
-        (
-            "connect_timeout=sesame",
-            "--store: connect_timeout: this value is not supported",
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        ("sslmode=disable&connect_timeout=1&colour=sesame", "--store: unknown option `colour`: expected"),
+        ("sslpassword=sesame", "--store: unknown option `sslpassword`: expected"),
+        ("connect_timeout=sesame", "--store: connect_timeout: this value is not supported"),
         ("sesame&colour", "--store: expected"),
         ("password:sesame=", "--store: expected"),
         ("password=open&sesame=", "--store: expected"),
-    ] {
+    ];
+    for (options, says) in rows {
         let output = refused(
             scratch.path(),
             RUN,

@@ -3,14 +3,14 @@
 use std::os::unix::fs::MetadataExt as _;
 
 use serde_json::json;
+use testkit::cli::disk::{DAY, Disk, Knob};
+use testkit::cli::{Running, run_in, url};
+use testkit::files::read;
+use testkit::scratch::Scratch;
 use testkit::{Origin, PATIENCE, Redis, Reply, Rng, eventually, new_payment, poll_until};
 
-use super::disk::{DAY, Disk, Knob};
 use super::refusals::{RUN, refused};
 use super::{Paid, contents, kill, stop};
-use crate::configuration::{Scratch, read};
-use crate::records::command::run_in;
-use crate::run::running::{Running, url};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_payment_is_replayed_after_a_kill_and_only_one_process_has_the_file() {
@@ -237,7 +237,7 @@ async fn an_edit_that_hides_the_records_is_named_before_a_restart_and_after_it()
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let running = Running::init(scratch.path(), &url(&origin), &["--store-limit", "8MiB"]).await;
     let paid = Paid::at(&running, "/pay").await;
-    let before = crate::configuration::read(scratch.path().join("idempotency.yaml"));
+    let before = read(scratch.path().join("idempotency.yaml"));
     let edited = before
         .replace("8MiB", "9MiB")
         .replace("defaults:\n", "defaults:\n  namespace: other\n");

@@ -1,12 +1,12 @@
 //! A limit counts what is in use, and one caller reaches its share before the others feel it.
 
 use rusqlite::Connection;
+use testkit::cli::{Running, after_script, url};
+use testkit::scratch::Scratch;
 use testkit::{Origin, Reply, Request, Rng, all_at_once, unique_key};
 
 use super::Paid;
 use super::refusals::create;
-use crate::configuration::Scratch;
-use crate::run::running::{Running, after_script, url};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_that_once_filled_its_volume_has_room_and_the_limit_follows_the_volume() {

@@ -330,30 +330,17 @@ fn heads() -> Vec<Case> {
         ));
     }
 
-    for (name, bytes) in [
+    #[rustfmt::skip]
+    let rows = [
         ("status 204", "HTTP/1.1 204 No Content\r\n\r\n"),
-        (
-            "status 204 and length 0",
-            "HTTP/1.1 204 No Content\r\ncontent-length: 0\r\n\r\n",
-        ),
-        (
-            "status 304",
-            "HTTP/1.1 304 Not Modified\r\netag: \"1\"\r\n\r\n",
-        ),
-        (
-            "no content-type",
-            "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok",
-        ),
+        ("status 204 and length 0", "HTTP/1.1 204 No Content\r\ncontent-length: 0\r\n\r\n"),
+        ("status 304", "HTTP/1.1 304 Not Modified\r\netag: \"1\"\r\n\r\n"),
+        ("no content-type", "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"),
         ("no status line", "this is not HTTP\r\n\r\n"),
-        (
-            "two lengths",
-            "HTTP/1.1 200 OK\r\ncontent-length: 2\r\ncontent-length: 3\r\n\r\nok",
-        ),
-        (
-            "an unknown coding",
-            "HTTP/1.1 200 OK\r\ntransfer-encoding: gzip\r\n\r\nok",
-        ),
-    ] {
+        ("two lengths", "HTTP/1.1 200 OK\r\ncontent-length: 2\r\ncontent-length: 3\r\n\r\nok"),
+        ("an unknown coding", "HTTP/1.1 200 OK\r\ntransfer-encoding: gzip\r\n\r\nok"),
+    ];
+    for (name, bytes) in rows {
         cases.push(Case::raw_response(name, bytes, End::KeepOpen));
     }
 
@@ -382,29 +369,14 @@ fn framings() -> Vec<Case> {
         "1".repeat(200_000)
     );
 
+    #[rustfmt::skip]
     let mut cases = vec![
         Case::raw_response("a large body", large, End::KeepOpen),
-        Case::raw_response(
-            "chunks",
-            format!("{chunked}1\r\no\r\n1;a=b\r\nk\r\n0\r\n\r\n"),
-            End::KeepOpen,
-        ),
+        Case::raw_response("chunks", format!("{chunked}1\r\no\r\n1;a=b\r\nk\r\n0\r\n\r\n"), End::KeepOpen),
         Case::raw_response("no chunk", format!("{chunked}0\r\n\r\n"), End::KeepOpen),
-        Case::raw_response(
-            "trailers",
-            format!("{chunked}2\r\nok\r\n0\r\nx-sum: 1\r\n\r\n"),
-            End::KeepOpen,
-        ),
-        Case::raw_response(
-            "a body up to the close",
-            format!("{head}\r\nok"),
-            End::Close,
-        ),
-        Case::raw_response(
-            "HTTP/1.0",
-            format!("{}\r\nok", head.replace("1.1", "1.0")),
-            End::Close,
-        ),
+        Case::raw_response("trailers", format!("{chunked}2\r\nok\r\n0\r\nx-sum: 1\r\n\r\n"), End::KeepOpen),
+        Case::raw_response("a body up to the close", format!("{head}\r\nok"), End::Close),
+        Case::raw_response("HTTP/1.0", format!("{}\r\nok", head.replace("1.1", "1.0")), End::Close),
         Case::raw_response("no byte", "", End::Close),
         Case::raw_response("half a head", head, End::Close),
     ];

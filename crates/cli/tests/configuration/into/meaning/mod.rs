@@ -2,13 +2,9 @@
 
 mod coverage;
 
-use std::path::Path;
-
 use testkit::{Wasm, differential};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_service_the_client_the_log_and_the_tracer_see_the_same_as_before() {
-    let cli = Path::new(env!("CARGO_BIN_EXE_idempotency"));
-
-    differential::assert_same_meaning(cli, &Wasm::Dist.path()).await;
+    differential::assert_same_meaning(&Wasm::Dist.path()).await;
 }

@@ -8,11 +8,10 @@ use std::path::Path;
 
 use serde::Deserialize;
 use serde_json::Value;
+use testkit::cli::run_in;
 use testkit::files::read;
 use testkit::merge::value_of;
 use testkit::scratch::Scratch;
-
-use crate::records::command::run_in;
 
 pub const FOLDER: &str = "crates/cli/tests/configuration/into/remedies";
 /// How often a line of a slot is repeated if it has `$N`, which is then its number.

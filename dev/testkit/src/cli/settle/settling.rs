@@ -5,10 +5,10 @@ use std::process::Command;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use testkit::{PATIENCE, Process, Protocol, Request, eventually, poll_until, send_once};
 
 use super::service::{SECRET, Service};
-use crate::records::command::{Config, command};
+use crate::cli::{Config, command};
+use crate::{PATIENCE, Process, Protocol, Request, eventually, poll_until, send_once};
 
 pub struct Settling {
     process: Process,

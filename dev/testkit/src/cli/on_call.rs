@@ -4,9 +4,9 @@ use std::ops::Deref;
 use std::process::Command;
 
 use serde_json::Value;
-use testkit::{Console, Operator};
 
-use crate::records::command::command;
+use super::command;
+use crate::{Console, Operator};
 
 pub const RELEASE: [(&str, &str); 1] = [("action", "release")];
 pub const FORGET: [(&str, &str); 1] = [("action", "forget")];

@@ -7,9 +7,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ring::hmac;
 use serde_json::Value;
-use testkit::{RawOrigin, RawReply, Seen, eventually};
 
 use super::stock::number_of;
+use crate::{RawOrigin, RawReply, Seen, eventually};
 
 pub const SECRET: &str = "whsec_c2VjcmV0LW9mLXRoZS10ZXN0cy13aXRoLTMyLWJ5dGU=";
 pub const CONTROL: &str = "x-idempotency-control";

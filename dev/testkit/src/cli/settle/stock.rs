@@ -14,11 +14,11 @@ use idempotency::store::{Claim, ClaimRef};
 use idempotency_records::locate::store_keys;
 use idempotency_sql_store::{Key, Location, Purpose, execute};
 use serde_json::{Value, json};
-use testkit::record::{LEASE, LIFE, claim_ref, failure, name};
-use testkit::{PATIENCE, RedisServer};
 use tokio::task::block_in_place;
 
-use crate::records::command::run;
+use crate::cli::run;
+use crate::record::{LEASE, LIFE, claim_ref, failure, name};
+use crate::{PATIENCE, RedisServer};
 
 /// A caller with many records.
 pub const FLOOD: &str = "secret-flood";

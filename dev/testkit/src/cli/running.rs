@@ -6,18 +6,18 @@ use std::process::Command;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use testkit::envoy::binary;
-use testkit::{
+
+use super::{Cli, command, run_in};
+use crate::envoy::binary;
+use crate::{
     Client, H1, Operator, Origin, PATIENCE, Pending, Process, Protocol, Request, Response,
     eventually, poll_until, send_once,
 };
 
-use crate::records::command::{BINARY, command, run_in};
-
 pub struct Running {
     pub addr: SocketAddr,
-    process: Process,
-    /// It has the command's output, and is its TMPDIR.
+    pub process: Process,
+    /// It has the command's output, and is the TMPDIR of `from_command`.
     directory: TempDir,
 }
 
@@ -53,30 +53,40 @@ impl Running {
         Self::from_command(command).await
     }
 
+    /// Gives the command a TMPDIR, since one that is killed leaves its temporary files behind.
     pub async fn from_command(mut command: Command) -> Self {
         let directory = tempfile::tempdir().unwrap();
         command.env("TMPDIR", directory.path());
-        let process = Process::start(command, directory.path().join("output"));
-        let mut running = Self {
-            addr: ([127, 0, 0, 1], 0).into(),
-            process,
-            directory,
-        };
-        running.addr = poll_until(PATIENCE, "the command listens", async || {
-            assert!(running.process.exited().is_none(), "{}", running.output());
-            let url = match running.events("listening").first() {
-                Some(event) => event["url"].as_str()?.to_owned(),
-                None => running
-                    .output()
-                    .split_once('\n')?
-                    .0
-                    .strip_prefix("listening on ")?
-                    .to_owned(),
+        let running = Self::listening(command, directory).await;
+
+        let is_json = !running.events("listening").is_empty();
+        assert!(is_json || running.output().starts_with("listening on "));
+        running
+    }
+
+    /// Starts the command with exactly the environment that it has.
+    pub async fn spawn(command: Command) -> Self {
+        Self::listening(command, tempfile::tempdir().unwrap()).await
+    }
+
+    async fn listening(command: Command, directory: TempDir) -> Self {
+        let mut process = Process::start(command, directory.path().join("output"));
+        let addr = poll_until(PATIENCE, "the command listens", async || {
+            assert!(process.exited().is_none(), "{}", process.output());
+            let output = process.output();
+            let events = process.events("listening");
+            let url = match events.first() {
+                Some(event) => event["url"].as_str()?,
+                None => output.split_once("listening on ")?.1.split_once('\n')?.0,
             };
             url.split_once("://")?.1.parse().ok()
         })
         .await;
-        running
+        Self {
+            addr,
+            process,
+            directory,
+        }
     }
 
     pub fn output(&self) -> String {
@@ -173,9 +183,7 @@ impl Running {
 
     /// Waits for the command's end; `None` if a signal ended it.
     pub async fn exit_code(&mut self) -> Option<i32> {
-        poll_until(PATIENCE, "the command ends", async || self.process.exited())
-            .await
-            .code()
+        self.process.exit_code().await
     }
 }
 
@@ -202,7 +210,7 @@ pub fn after_script(folder: &Path, script: &str, arguments: &[&str]) -> Command 
         "sh",
         "-ec",
         &format!("{script}; exec \"$0\" \"$@\""),
-        BINARY,
+        Cli::path(),
     ]);
     command
         .args(arguments)

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use rusqlite::Connection;
-use testkit::{PATIENCE, eventually};
 
-use crate::configuration::Scratch;
+use crate::scratch::Scratch;
+use crate::{PATIENCE, eventually};
 
 /// The value of a knob that makes the call wait. A positive one is its errno.
 pub const STALL: i32 = -1;
@@ -33,7 +33,7 @@ impl Disk {
     pub fn new() -> Self {
         let scratch = Scratch::new();
         let source = scratch.put("disk.c", include_str!("disk.c"));
-        testkit::process::run(
+        crate::process::run(
             Command::new("cc")
                 .current_dir(scratch.path())
                 .args(["-shared", "-fPIC", "-o", "disk.so", &source]),

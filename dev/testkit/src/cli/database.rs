@@ -9,10 +9,10 @@ use idempotency::record::{ClaimTerms, Provenance, Reason};
 use idempotency::request::fingerprint::FINGERPRINT_VERSION;
 use idempotency::store::ClaimRef;
 use idempotency_sql_store::{Batches, Job, Key, Location, Purpose, execute};
-use testkit::PATIENCE;
-use testkit::record::{LEASE, LIFE, claim_ref, name, response};
 
-use crate::records::command::{Ended, run};
+use super::{Ended, run};
+use crate::PATIENCE;
+use crate::record::{LEASE, LIFE, claim_ref, name, response};
 
 pub struct Database {
     /// The value of `--store`.
