@@ -1,4 +1,7 @@
 //! Requests the claim of an exchange, waits for it, and handles each reply of the store.
+//!
+//! A request runs only under a claim whose lease still holds, or unprotected by
+//! `on_store_error: allow`. A claim that may have been granted but goes unused is released.
 
 use std::time::Duration;
 
@@ -177,8 +180,7 @@ impl Claiming {
         State::Claiming(claiming)
     }
 
-    /// Handles the store's answer to the claim. With `on_store_error: allow`, the request runs
-    /// unprotected if the store is unavailable and has not answered it before, unless its key is too old.
+    /// Handles the store's answer to the claim.
     pub fn on_answered(
         self,
         answer: Result<ClaimReply, StoreError>,
@@ -188,7 +190,7 @@ impl Claiming {
             return self.release_after_close(&answer, cx);
         }
 
-        let is_store_reached = self.has_seen_record || answer.is_ok();
+        let may_run_unprotected = self.may_run_unprotected(&answer, cx);
         let answer = match answer {
             // A claim that was granted too late may have been taken over.
             Ok(ClaimReply::Claimed { .. })
@@ -208,11 +210,7 @@ impl Claiming {
 
         match answer {
             Ok(reply) => self.on_reply(reply, fingerprint, cx),
-            Err(StoreError::Unavailable)
-                if cx.env.config.on_store_error == OnStoreError::Allow
-                    && !is_store_reached
-                    && !self.request.may_be_forgotten(cx) =>
-            {
+            Err(_) if may_run_unprotected => {
                 cx.count(Counter::StoreErrors);
                 cx.count(Counter::Unprotected);
                 let claim = self.request.claim_ref(fingerprint, 1);
@@ -220,6 +218,19 @@ impl Claiming {
             }
             Err(error) => self.on_store_error(error, fingerprint, cx),
         }
+    }
+
+    /// Whether `on_store_error: allow` lets the request run without a claim. It doesn't if there is
+    /// a sign of an earlier execution: a record, or a key that is older than the store's memory.
+    fn may_run_unprotected(
+        &self,
+        answer: &Result<ClaimReply, StoreError>,
+        cx: &StepContext<'_>,
+    ) -> bool {
+        matches!(answer, Err(StoreError::Unavailable))
+            && cx.env.config.on_store_error == OnStoreError::Allow
+            && !self.has_seen_record
+            && !self.request.may_be_forgotten(cx)
     }
 
     /// Returns the fingerprint of the record in `answer`, if it is a form of this request's.

@@ -1,4 +1,6 @@
 //! Forwards a claimed request, and follows it until its response begins.
+//!
+//! Once any part of the request has gone on, a stream that closes leaves the outcome unknown.
 
 use super::lease::{Handover, Lease};
 use super::reading::reserve_chunk;
@@ -178,7 +180,8 @@ impl Forwarded {
             held_back,
             ..
         } = self;
-        if held_back.is_some() {
+        let is_unsent = held_back.is_some();
+        if is_unsent {
             return lease.end_stream(Outcome::NotSent, None, false, cx);
         }
 

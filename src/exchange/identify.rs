@@ -73,9 +73,9 @@ pub(super) fn start_hasher(
     rule: &Rc<Rule>,
     head: &RequestHead<'_>,
     is_call: bool,
-    unread: Option<&PartialIdentity>,
+    partial_identity: Option<&PartialIdentity>,
 ) -> FingerprintHasher {
-    let head_values = unread.map(|unread| Rc::clone(&unread.head));
+    let head_values = partial_identity.map(|partial_identity| Rc::clone(&partial_identity.head));
     FingerprintHasher::start_with(rule, head, is_call, head_values)
 }
 
@@ -126,8 +126,8 @@ pub(super) fn identify(
     }
 
     let key = StoreKey::under(rule, &scope, &client_key);
-    let unread = head_values.map(|head| PartialIdentity { scope, head });
-    Ok((Identity { client_key, key }, unread))
+    let partial_identity = head_values.map(|head| PartialIdentity { scope, head });
+    Ok((Identity { client_key, key }, partial_identity))
 }
 
 /// Returns the request's scope, which identifies its caller, or the refusal if it has no valid one.

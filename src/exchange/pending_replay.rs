@@ -43,7 +43,7 @@ impl Request {
     /// Sends a replay. One with gRPC messages has to wait in the worker, so it needs a reservation
     /// and is refused without one.
     pub fn send_replay(&self, reply: LocalReply, cx: &mut StepContext<'_>) -> State {
-        if reply.fallback.is_none() {
+        if !reply.has_grpc_messages() {
             cx.count(Counter::Replayed);
         } else {
             let bytes = reply.content.len() as u64;

@@ -37,7 +37,7 @@ pub(super) struct Reading {
     pub body: Body,
     request: Request,
     /// Set if the key may be in the body.
-    unread: Option<PartialIdentity>,
+    partial_identity: Option<PartialIdentity>,
     hasher: FingerprintHasher,
     /// Set for a gRPC call, which is hashed at its end.
     call: Option<OpenCall>,
@@ -64,7 +64,7 @@ pub(super) fn on_head(
     }
 
     let is_call = is_call(&rule, head.headers);
-    let (identity, unread) = match identify(&rule, head, is_call, cx) {
+    let (identity, partial_identity) = match identify(&rule, head, is_call, cx) {
         Ok(identified) => identified,
         Err(why) => {
             count_ignored_key(&why, &rule, head, cx);
@@ -78,14 +78,14 @@ pub(super) fn on_head(
         return cx.reject(rejection, &rule);
     }
 
-    let hasher = start_hasher(&rule, head, is_call, unread.as_ref());
+    let hasher = start_hasher(&rule, head, is_call, partial_identity.as_ref());
     let labels = cx
         .env
         .stores_labels(&rule)
         .then(|| Box::new(LabelReader::start(&rule, head, is_call)));
     let request = Request::new(rule, identity, owner, head, end, cx);
     if end || !hasher.takes_body() {
-        return finish_and_claim(request, unread, hasher, labels, cx);
+        return finish_and_claim(request, partial_identity, hasher, labels, cx);
     }
 
     let takes_whole_body =
@@ -99,7 +99,7 @@ pub(super) fn on_head(
     State::Reading(Box::new(Reading {
         body,
         request,
-        unread,
+        partial_identity,
         hasher,
         call: is_call.then(OpenCall::default),
         labels,
@@ -159,7 +159,7 @@ pub(super) fn refuse_without_reader(
 /// the request must have arrived.
 fn finish_and_claim(
     mut request: Request,
-    unread: Option<PartialIdentity>,
+    partial_identity: Option<PartialIdentity>,
     hasher: FingerprintHasher,
     labels: Option<Box<LabelReader>>,
     cx: &mut StepContext<'_>,
@@ -169,8 +169,8 @@ fn finish_and_claim(
         cx.count(Counter::FingerprintFallback);
     }
 
-    if let Some(unread) = unread {
-        match unread.identify(&request.rule, &digests.found, cx.time_of_day()) {
+    if let Some(partial_identity) = partial_identity {
+        match partial_identity.identify(&request.rule, &digests.found, cx.time_of_day()) {
             Ok(identity) => {
                 request.client_key = identity.client_key;
                 request.key = identity.key;
@@ -363,7 +363,13 @@ impl Reading {
         if let Cow::Owned(copy) = last {
             self.request.copy = self.request.target.is_some().then_some(copy);
         }
-        finish_and_claim(self.request, self.unread, self.hasher, self.labels, cx)
+        finish_and_claim(
+            self.request,
+            self.partial_identity,
+            self.hasher,
+            self.labels,
+            cx,
+        )
     }
 
     /// Handles the whole body from a body reader. `arrived` counts the bytes not reported before.

@@ -96,7 +96,7 @@ impl Forwarded {
             is_from_listener: false,
         };
         let capture = Capture::start(head, &lease.rule, &lease.client_key, purpose);
-        if lease.is_unknown(capture.outcome_by_head(headers), capture.verdict().terms) {
+        if lease.is_outcome_unknown(capture.outcome_by_head(headers), capture.verdict().terms) {
             cx.mark_outcome_unknown();
         }
 
@@ -112,7 +112,7 @@ impl Forwarded {
 impl Lease {
     /// Ends the claim of a request that Envoy has answered itself.
     fn end_with_local_reply(self, outcome: Outcome, cx: &mut StepContext<'_>) -> State {
-        if self.is_unknown(outcome, self.terms) {
+        if self.is_outcome_unknown(outcome, self.terms) {
             cx.mark_outcome_unknown();
         }
         self.end_stream(outcome, None, true, cx)

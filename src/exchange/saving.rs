@@ -1,6 +1,8 @@
 //! Ends a claim with its final write, and holds the response until the store has answered.
 //!
 //! `memory` is what is reserved for a detached execution.
+//!
+//! A write that fails goes to the outbox, and never frees the key.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -118,7 +120,7 @@ impl Lease {
 
     /// Whether the client must be told that its request may have taken effect. With `on_failure:
     /// release`, the operator vouches that the service's own errors have none.
-    pub fn is_unknown(&self, outcome: Outcome, terms: RecordTerms) -> bool {
+    pub fn is_outcome_unknown(&self, outcome: Outcome, terms: RecordTerms) -> bool {
         let outcome = self.overall_outcome(outcome, true);
         match outcome {
             Outcome::Failed(Reason::Status(_)) => {
@@ -185,7 +187,7 @@ impl Lease {
                 }
 
                 let write = completion_write(&claim, encoded, ttl, cx);
-                captured = memory.map(|memory| memory.holding(response_bytes(&write)));
+                captured = memory.map(|memory| memory.holding(write.response_bytes()));
                 write
             }
             ClaimEnd::Fail(reason) => {
@@ -254,13 +256,6 @@ fn completion_write(
     }
 }
 
-fn response_bytes(write: &Write) -> u64 {
-    match write {
-        Write::Complete { response, .. } => response.len() as u64,
-        Write::Renew { .. } | Write::Fail { .. } | Write::Release => 0,
-    }
-}
-
 impl Saving {
     /// Takes over the memory of a detached execution, and sends its `reply` now or after the write,
     /// as the rule's `commit` says. `reply` is `None` if no client waits.
@@ -273,7 +268,7 @@ impl Saving {
         match reply {
             None => {
                 self.delivery = Delivery::NoClient;
-                memory.shrink_to(response_bytes(&self.write));
+                memory.shrink_to(self.write.response_bytes());
                 self.memory = Some(Rc::new(memory));
             }
             Some(reply) if self.rule.commit == Commit::BeforeResponseEnd => {
@@ -291,13 +286,12 @@ impl Saving {
         mut memory: ExecutionMemory,
         cx: &mut StepContext<'_>,
     ) {
-        // Only a reply with gRPC messages has a fallback.
-        let waiting_bytes = if reply.fallback.is_some() {
+        let waiting_bytes = if reply.has_grpc_messages() {
             reply.content.len() as u64
         } else {
             0
         };
-        memory.shrink_to(response_bytes(&self.write).saturating_add(waiting_bytes));
+        memory.shrink_to(self.write.response_bytes().saturating_add(waiting_bytes));
         self.memory = Some(Rc::new(memory));
 
         keep_room_for(&reply, self.memory.as_ref(), cx);
@@ -306,7 +300,7 @@ impl Saving {
 
     /// Keeps `reply` until the record is written.
     fn reply_after_write(&mut self, mut reply: LocalReply, mut memory: ExecutionMemory) {
-        let mut held_bytes = response_bytes(&self.write);
+        let mut held_bytes = self.write.response_bytes();
 
         // The reserved memory is sized for one copy of the body. If both the write's and the
         // reply's fit, keep both, which saves decrypting the write again.
@@ -337,7 +331,8 @@ impl Saving {
             Delivery::Before(own_head) => restore_own_head(own_head.take(), headers, cx),
             // Envoy has already replied to the client.
             Delivery::After { .. } | Delivery::NoClient => {
-                if !matches!(self.write, Write::Release) {
+                let may_have_run = self.write != Write::Release;
+                if may_have_run {
                     cx.mark_outcome_unknown();
                 }
                 self.delivery.lose_client();
@@ -411,7 +406,7 @@ fn keep_room_for(
     cx: &mut StepContext<'_>,
 ) {
     if let Some(memory) = memory
-        && reply.fallback.is_some()
+        && reply.has_grpc_messages()
     {
         let pending = PendingReplay::of_execution(memory);
         cx.push(Effect::PendingReplay(Box::new(pending)));

@@ -117,12 +117,12 @@ fn fits_a_callout(headers: &HeaderBlock) -> bool {
 
 /// How an execution ended, according to the router that tried the service. A response of the callout's own router has none.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Report<'a> {
+pub(super) struct ExecutionReport<'a> {
     pub code_details: &'a [u8],
     pub attempts: Option<u64>,
 }
 
-impl<'a> Report<'a> {
+impl<'a> ExecutionReport<'a> {
     /// Reads the report from a response's headers, or infers it under a direct rule. Returns `None`
     /// if they have none.
     pub fn of(rule: &Rule, headers: &'a HeaderBlock) -> Option<Self> {

@@ -131,7 +131,7 @@ impl Envoy {
                     reply.body(),
                 )
             }
-            StreamAction::Resume(held) => hostcalls::resume(u32::from(held == Direction::Response)),
+            StreamAction::Resume(held) => hostcalls::resume(held),
             StreamAction::Reset => hostcalls::reset_response(),
         }
     }

@@ -3,6 +3,7 @@
 use proxy_wasm::hostcalls as sdk;
 use proxy_wasm::types::Status;
 
+use crate::encoding::protobuf::delimited_field;
 use crate::worker::host::PipeTarget;
 
 /// Opens a gRPC stream to `target`, and returns its token.
@@ -16,8 +17,8 @@ pub fn open_stream(target: &PipeTarget) -> Result<u32, Status> {
     // Envoy reads the upstream as an `envoy.config.core.v3.GrpcService`, or else as a cluster's name.
     let upstream = match authority {
         Some(authority) => {
-            let envoy_grpc = [field(1, cluster.as_bytes()), field(2, authority.as_bytes())];
-            field(1, &envoy_grpc.concat())
+            let envoy_grpc = [delimited_field(1, cluster), delimited_field(2, authority)];
+            delimited_field(1, envoy_grpc.concat())
         }
         None => cluster.clone().into_bytes(),
     };
@@ -30,20 +31,4 @@ pub fn open_stream(target: &PipeTarget) -> Result<u32, Status> {
         .map(|(name, value)| (*name, value.as_bytes()))
         .collect();
     sdk::open_grpc_stream(upstream, "idempotency", "redis", headers)
-}
-
-/// Encodes a length-delimited protobuf field. `number` must be below 16.
-fn field(number: u8, value: &[u8]) -> Vec<u8> {
-    let mut bytes = vec![number << 3 | 2];
-
-    // The length is a varint.
-    let mut length = value.len();
-    while length >= 0x80 {
-        bytes.push(length.to_le_bytes()[0] | 0x80);
-        length >>= 7;
-    }
-    bytes.push(length.to_le_bytes()[0]);
-
-    bytes.extend_from_slice(value);
-    bytes
 }

@@ -13,26 +13,38 @@ pub const CLAIMS_STATE: &str = "idempotency.jwt_authn";
 /// What Envoy's filter `set_filter_state` has to write there.
 pub const CLAIMS_FORMAT: &str = "%DYNAMIC_METADATA(envoy.filters.http.jwt_authn)%";
 
-/// Rejects attributes that only the Wasm module can read, and explains how to supply claims.
-///
-/// # Errors
-/// Returns a message for the operator.
-pub fn check_attributes(config: &Config) -> Result<(), String> {
-    const HINT: &str =
-        "have Envoy's filter set_filter_state write it, as docs/reference/native.md shows";
+const HINT: &str =
+    "have Envoy's filter set_filter_state write it, as docs/reference/native.md shows";
+
+/// A setting needs an attribute that only the Wasm module can read.
+#[derive(Debug, thiserror::Error)]
+pub enum AttributeError {
+    #[error(
+        "execute_if: the native module can't tell listeners apart: give each one a filter of its own"
+    )]
+    ExecuteIf,
+    #[error("rule {rule}, {setting}: the native module can't read {path}: {HINT}")]
+    Unreadable {
+        rule: String,
+        setting: &'static str,
+        path: String,
+    },
+}
+
+/// Checks that the native module can read all attributes, and logs how to supply claims.
+pub fn check_attributes(config: &Config) -> Result<(), AttributeError> {
     if !config.execute_if.is_empty() {
-        return Err(
-            "execute_if: the native module can't tell listeners apart: give each one a filter of its own"
-                .to_owned(),
-        );
+        return Err(AttributeError::ExecuteIf);
     }
 
     for rule in &config.rules {
         let name = &rule.name;
         if let Some((setting, path)) = unreadable(rule) {
-            return Err(format!(
-                "rule {name}, {setting}: the native module can't read {path}: {HINT}"
-            ));
+            return Err(AttributeError::Unreadable {
+                rule: name.clone(),
+                setting,
+                path,
+            });
         }
         if needs_claims(rule) {
             log::info!(

@@ -6,15 +6,15 @@
 
 use super::event_stream::{LastEvent, is_compressed, is_event_stream};
 use super::grpc_status::{Ending, GrpcHead, code_of, is_protected_grpc, message_of};
+use super::hop::HopReply;
 use super::intermediary::{inflate_if_gzip, is_passed_on_by_envoy};
 use super::kept::Kept;
 pub(crate) use super::kept::{Captured, Purpose};
 use super::mcp::{CallEnding, Progress};
 use super::outcome::{
-    ClosingFacts, MAX_ERROR_PREFIX_BYTES, Outcome, UNREADABLE, closed_reason, may_be_intermediary,
+    ClosingFacts, MAX_ERROR_PREFIX_BYTES, Outcome, closed_reason, may_be_intermediary,
     may_become_intermediary, may_report_loss,
 };
-use super::refusal::{lone_head_refusal_mark, refusal_mark};
 use super::replay::with_grpc_status;
 use super::temporary::{TemporaryError, asks_for_retry, has_pushback};
 use super::verdict::Verdict;
@@ -30,8 +30,7 @@ use crate::request::labels::{MAX_ERROR_BYTES, error_label};
 #[derive(Debug)]
 pub(crate) struct Capture {
     verdict: Verdict,
-    /// What `ResponseHead::refusal_mark` has returned.
-    refusal: Option<Vec<u8>>,
+    hop: Option<HopReply>,
     /// The beginning of the body, or of a `grpc-message`, if that has to identify the sender.
     error_prefix: Option<Vec<u8>>,
     /// No body has arrived yet, and the headers may come from an upstream Envoy.
@@ -87,17 +86,6 @@ impl<'a> ResponseHead<'a> {
         self.headers?.number("content-length")
     }
 
-    /// Returns the kind of refusal if another proxy with this filter has refused this key, or
-    /// `UNREADABLE` for what may be an Envoy error with a compressed body.
-    fn refusal_mark(&self, client_key: &IdempotencyKey) -> Option<&'a [u8]> {
-        let headers = self.headers?;
-        if self.end {
-            lone_head_refusal_mark(headers, self.status, client_key)
-        } else {
-            refusal_mark(headers, self.status, client_key)
-        }
-    }
-
     /// Returns what the head of a gRPC response contributes to its verdict, or `None` if its HTTP
     /// status is not 200.
     fn grpc_head(
@@ -145,13 +133,12 @@ impl Capture {
             ..
         } = head;
         let announced = head.announced_length();
-        let refusal = head.refusal_mark(client_key);
-        // A refusal by another instance of this filter does not come from the service.
-        let is_from_service = is_from_upstream && refusal.is_none_or(|mark| mark == UNREADABLE);
+        let hop = headers.and_then(|headers| HopReply::of_head(headers, status, end, client_key));
+        let is_from_service = is_from_upstream && !hop.is_some_and(HopReply::is_refusal);
 
         let is_grpc = headers.is_some_and(|headers| is_protected_grpc(rule, headers));
         let grpc_head = if is_grpc {
-            head.grpc_head(rule, is_from_service, refusal.is_some())
+            head.grpc_head(rule, is_from_service, hop.is_some())
         } else {
             None
         };
@@ -186,7 +173,7 @@ impl Capture {
 
         let mut capture = Self {
             verdict,
-            refusal: refusal.map(<[u8]>::to_vec),
+            hop,
             error_prefix: verdict.may_be_proxy_error.then(Vec::new),
             is_head_undecided: !end
                 && announced != Some(0)
@@ -399,19 +386,16 @@ impl Capture {
             }
         }
 
-        self.verdict.outcome(
-            self.refusal.as_deref(),
-            self.error_prefix.as_deref().unwrap_or_default(),
-        )
+        self.verdict
+            .outcome(self.hop, self.error_prefix.as_deref().unwrap_or_default())
     }
 
     /// Returns the outcome of a response whose body could not be read. "Not processed" becomes a
     /// failure if that body might have been the error of a proxy that lost the request.
     pub fn outcome_without_body(&self) -> Outcome {
         let outcome = self.outcome();
-        let is_uncertain = outcome == Outcome::NotProcessed
-            && self.error_prefix.is_some()
-            && self.refusal.is_none();
+        let is_uncertain =
+            outcome == Outcome::NotProcessed && self.error_prefix.is_some() && self.hop.is_none();
         if is_uncertain {
             Outcome::Failed(Reason::Intermediary)
         } else {
@@ -463,15 +447,15 @@ impl Capture {
         // If a stream needs a last event, its head says only that the work has begun.
         let is_unfinished = self.needs_last_event && !self.has_last_event();
 
+        // The service has responded. If only the client has left, just the body is lost.
+        let is_proven_by_head = is_stated || (reason == Reason::ClientGone && !is_unfinished);
+
         match self.verdict.meaning {
             StatusMeaning::Failure if !is_stated => Some(Outcome::Failed(reason)),
             // The head decides the outcome.
             StatusMeaning::Release | StatusMeaning::Failure => None,
             StatusMeaning::Replay => match self.outcome() {
-                // The service has responded, so its head decides the outcome, and only the body is lost.
-                Outcome::Completed
-                    if is_stated || (reason == Reason::ClientGone && !is_unfinished) =>
-                {
+                Outcome::Completed if is_proven_by_head => {
                     self.kept.reduce_to_tombstone();
                     None
                 }

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use super::grpc_call::{GRPC_DETAILS, GRPC_MESSAGE, GRPC_STATUS};
 use super::outcome::ClaimEnd;
 use super::refusal::{Problem, RecordNames};
+use crate::encoding::protobuf::{delimited_field, push_varint};
 use crate::http::grpc::{Code, encode_message};
 
 /// The `domain` of every refusal's `ErrorInfo`.
@@ -122,25 +123,4 @@ fn rpc_status(code: Code, message: &str, error_info: &[u8]) -> Vec<u8> {
     status.extend(delimited_field(2, message));
     status.extend(delimited_field(3, detail));
     status
-}
-
-/// Encodes a length-delimited protobuf field whose `number` is below 16.
-fn delimited_field(number: u8, value: impl AsRef<[u8]>) -> Vec<u8> {
-    const LENGTH_DELIMITED: u8 = 2;
-    let mut bytes = vec![number << 3 | LENGTH_DELIMITED];
-    push_varint(&mut bytes, value.as_ref().len());
-    bytes.extend_from_slice(value.as_ref());
-    bytes
-}
-
-fn push_varint(bytes: &mut Vec<u8>, mut number: usize) {
-    loop {
-        let [low, ..] = number.to_le_bytes();
-        number >>= 7;
-        if number == 0 {
-            bytes.push(low);
-            return;
-        }
-        bytes.push(low | 0x80);
-    }
 }

@@ -178,13 +178,8 @@ pub(super) fn is_passed_on_by_envoy(headers: &HeaderBlock) -> bool {
         .any(|(name, _)| is_service_time(name))
 }
 
-/// Marks a possible error of an upstream Envoy whose body is encoded and can't be inspected.
-/// It is passed in place of another hop's refusal mark, and is taken for a report of a lost request.
-pub const UNREADABLE: &[u8] = b"unreadable";
-
 /// Whether the headers suggest an Envoy error with an encoded body, such as gzip.
-#[must_use]
-pub fn is_unreadable_text(headers: &HeaderBlock, status: u16) -> bool {
+pub(super) fn may_be_encoded_error(headers: &HeaderBlock, status: u16) -> bool {
     let first = |name| headers.first(name);
     may_report_loss(status, first("server"))
         && first("content-encoding").is_some_and(|encoding| encoding != b"identity")

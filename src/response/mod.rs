@@ -8,6 +8,7 @@ mod event_stream;
 mod grpc_call;
 mod grpc_refusal;
 mod grpc_status;
+mod hop;
 mod intermediary;
 mod kept;
 pub(crate) mod mcp;

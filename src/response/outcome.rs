@@ -1,15 +1,19 @@
 //! How an execution ended, and what that means for its claim.
+//!
+//! A release lets a retry run. So it needs proof that nothing ran, the word of the service, or a
+//! setting of the rule. Whatever is uncertain is a failure.
 
 pub use super::code_details::VIA_UPSTREAM;
 use super::grpc_status::{Ending, GrpcHead};
+pub use super::hop::HopReply;
 use super::intermediary::is_intermediary_failure;
 pub use super::intermediary::{
-    MAX_ERROR_PREFIX_BYTES, UNREADABLE, has_service_time, is_unreadable_text, may_be_intermediary,
-    may_become_intermediary, may_report_loss,
+    MAX_ERROR_PREFIX_BYTES, has_service_time, may_be_intermediary, may_become_intermediary,
+    may_report_loss,
 };
 pub use super::source::{
-    ClosingFacts, ExecutionFacts, ResponseFacts, ResponseSource, closed_reason, execution_source,
-    grpc_callout_source, response_source,
+    ClosingFacts, ExecutionFacts, ResponseFacts, ResponseSource, UNKNOWN_ATTEMPTS, closed_reason,
+    execution_source, grpc_callout_source, response_source,
 };
 use super::verdict::{RecordTerms, Verdict};
 use crate::config::{OnFailure, Rule, StatusMeaning};
@@ -59,7 +63,7 @@ pub enum Released {
 /// Classifies an upstream response whose headers say nothing of its record. See [`Verdict::outcome`].
 #[must_use]
 pub fn upstream_outcome(rule: &Rule, status: u16, refusal: Option<&[u8]>, body: &[u8]) -> Outcome {
-    Verdict::of_status(rule, status).outcome(refusal, body)
+    Verdict::of_status(rule, status).outcome(refusal.map(HopReply::of_kind), body)
 }
 
 /// Classifies a gRPC response that has nothing but this status.
@@ -72,33 +76,22 @@ pub fn grpc_outcome(rule: &Rule, code: Code) -> Outcome {
 }
 
 impl Verdict {
-    /// Decides how the execution ended, from this verdict, another hop's `refusal` mark and the
+    /// Decides how the execution ended, from this verdict, what another `hop` has answered and the
     /// body. `body` is the whole body or at least its first `MAX_ERROR_PREFIX_BYTES`.
-    ///
-    /// `refusal` may also be [`UNREADABLE`]: the body is encoded, and may be the error of a proxy
-    /// that lost the request.
     #[must_use]
-    pub fn outcome(&self, refusal: Option<&[u8]>, body: &[u8]) -> Outcome {
-        match refusal {
-            // An upstream instance of this filter refused the request.
-            Some(
-                b"in-flight"
-                | b"store-unavailable"
-                | b"store-full"
-                | b"over-share"
-                | b"execution-unavailable",
-            ) => {
-                return Outcome::NotProcessed;
-            }
-            Some(b"failed" | b"abandoned") => return Outcome::Failed(Reason::Intermediary),
-            Some(_) | None => {}
+    pub fn outcome(&self, hop: Option<HopReply>, body: &[u8]) -> Outcome {
+        match hop {
+            Some(HopReply::TemporaryRefusal) => return Outcome::NotProcessed,
+            Some(HopReply::RefusalAfterFailure) => return Outcome::Failed(Reason::Intermediary),
+            Some(HopReply::OtherRefusal | HopReply::EncodedError) | None => {}
         }
 
         if self.is_sent_elsewhere {
             return Outcome::SentElsewhere;
         }
-        if self.may_be_proxy_error && (refusal == Some(UNREADABLE) || is_intermediary_failure(body))
-        {
+        let may_be_lost = self.may_be_proxy_error
+            && (hop == Some(HopReply::EncodedError) || is_intermediary_failure(body));
+        if may_be_lost {
             return Outcome::Failed(Reason::Intermediary);
         }
 

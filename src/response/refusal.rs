@@ -1,67 +1,14 @@
 //! Why the filter refuses a request, one stable kind per meaning, and what a client can do about it.
-//!
-//! A refusal mark is the value of `x-idempotency-refusal` in a response: the kind of refusal by
-//! another hop, that is, by a proxy further upstream that also runs this filter.
 
 use crate::config::{Rule, Statuses};
 use crate::encoding::digits::parse_decimal;
 use crate::http::grpc::Code;
 pub use crate::http::header_names::REFUSAL_HEADER;
-use crate::http::headers::HeaderBlock;
-use crate::http::protocol::is_grpc;
 use crate::record::Reason;
-use crate::request::key::IdempotencyKey;
 use crate::request::key::StoreKey;
 use crate::response::grpc_call::GRPC_STATUS;
-use crate::response::grpc_status::code_of;
-use crate::response::outcome::{ClaimEnd, Outcome, UNREADABLE, claim_end, is_unreadable_text};
-
-/// Identifies the refused key, because a service may forward refusal headers from its own calls with other keys.
-pub const REFUSED_KEY_HEADER: &str = "x-idempotency-refused-key";
-
-/// Returns another hop's refusal mark for this key, or [`UNREADABLE`].
-///
-/// The latter is no refusal. It says that the head looks like another Envoy's error (408, 503 or
-/// 504, in plain text), but that a `content-encoding` hides whether the request may have run. It
-/// takes the place of a mark because both tell `Verdict::outcome` what the body won't show.
-#[must_use]
-pub fn refusal_mark<'a>(
-    headers: &'a HeaderBlock,
-    status: u16,
-    key: &IdempotencyKey,
-) -> Option<&'a [u8]> {
-    if is_unreadable_text(headers, status) {
-        return Some(UNREADABLE);
-    }
-
-    let mark = mark_for_key(headers, key)?;
-    // Only `response-not-kept` can have the status of a success.
-    (status >= 400 || mark == b"response-not-kept").then_some(mark)
-}
-
-/// Like [`refusal_mark`], for a head that is the whole response. Only that can be the refusal of a gRPC call.
-pub(super) fn lone_head_refusal_mark<'a>(
-    headers: &'a HeaderBlock,
-    status: u16,
-    key: &IdempotencyKey,
-) -> Option<&'a [u8]> {
-    let is_grpc_error = status == 200
-        && is_grpc(headers)
-        && code_of(headers).is_some_and(|code| code != Code::Ok.number());
-    if is_grpc_error {
-        mark_for_key(headers, key)
-    } else {
-        refusal_mark(headers, status, key)
-    }
-}
-
-/// Returns the kind of refusal that the headers name, if they say that it was this key that was
-/// refused.
-fn mark_for_key<'a>(headers: &'a HeaderBlock, key: &IdempotencyKey) -> Option<&'a [u8]> {
-    let mark = headers.first(REFUSAL_HEADER)?;
-    let refused = headers.first(REFUSED_KEY_HEADER)?;
-    (refused == key.digits().as_str().as_bytes()).then_some(mark)
-}
+pub use crate::response::hop::REFUSED_KEY_HEADER;
+use crate::response::outcome::{ClaimEnd, Outcome, claim_end};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Problem {

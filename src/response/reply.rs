@@ -67,6 +67,10 @@ impl LocalReply {
         self.content.get(self.body_at..).unwrap_or_default()
     }
 
+    pub(crate) const fn has_grpc_messages(&self) -> bool {
+        self.fallback.is_some()
+    }
+
     /// Asks that the client's connection ends after this reply, if that is a 503.
     pub(crate) fn closing_connection(self) -> Self {
         if self.status != UNAVAILABLE {

@@ -18,6 +18,9 @@ use crate::http::grpc::Code;
 use crate::http::headers::HeaderBlock;
 use crate::record::Reason;
 
+/// Stands for a count of attempts that can't be read: any number of them may have run.
+pub const UNKNOWN_ATTEMPTS: u64 = u64::MAX;
+
 /// Envoy's attributes when response headers arrive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ResponseFacts<'a> {
@@ -82,9 +85,9 @@ pub fn response_source(facts: &ResponseFacts<'_>, trust_route_retries: bool) -> 
 
     if let Some(reason) = text_in_braces(details, EARLY_RESET) {
         // Without an attempt count, a reset proves nothing.
-        let proven =
+        let is_proven_unsent =
             facts.attempts.is_some() && no_earlier_attempt_ran && NEVER_PROCESSED.contains(&reason);
-        return if proven {
+        return if is_proven_unsent {
             ResponseSource::NotSent
         } else {
             ResponseSource::Failed(Reason::Reset)
@@ -104,8 +107,9 @@ pub fn response_source(facts: &ResponseFacts<'_>, trust_route_retries: bool) -> 
     }
 
     let is_about_upstream = details.starts_with(b"upstream_");
-    if attempts == 0 && !is_about_upstream && details != b"response_timeout" {
-        // A later filter's refusal, or a timeout in one: no upstream was ever tried.
+    // A later filter's refusal, or a timeout in one: the router never had the request.
+    let is_before_router = attempts == 0 && !is_about_upstream && details != b"response_timeout";
+    if is_before_router {
         return ResponseSource::NotSent;
     }
     if TIMEOUTS.contains(&details) {

@@ -82,6 +82,13 @@ impl Write {
             Self::Release => WriteKind::Release,
         }
     }
+
+    pub(crate) fn response_bytes(&self) -> u64 {
+        match self {
+            Self::Complete { response, .. } => response.len() as u64,
+            Self::Renew { .. } | Self::Fail { .. } | Self::Release => 0,
+        }
+    }
 }
 
 /// Counts a stale write. A stale release is not counted as a lost claim.

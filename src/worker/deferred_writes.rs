@@ -35,7 +35,7 @@ const LOOK_PAUSE: Duration = Duration::from_millis(500);
 pub struct DeferredWrites {
     outbox: Outbox,
     /// By the bytes of their owners.
-    handovers: BTreeMap<[u8; 16], Waiting>,
+    handovers: BTreeMap<[u8; 16], WaitingHandover>,
     /// Spills that this worker has taken, and the offsets of the writes that are not in its outbox yet.
     adopted: Vec<(Vec<u8>, usize)>,
     /// The shared-data key for writes spilled at shutdown.
@@ -47,7 +47,7 @@ pub struct DeferredWrites {
 
 /// A claim that waits for the pass that adopts it.
 #[derive(Debug)]
-struct Waiting {
+struct WaitingHandover {
     handover: Handover,
     until: Timestamp,
 }
@@ -127,7 +127,8 @@ impl DeferredWrites {
         let until = now.after(wait);
 
         let owner = *handover.claim().owner.bytes();
-        self.handovers.insert(owner, Waiting { handover, until });
+        self.handovers
+            .insert(owner, WaitingHandover { handover, until });
     }
 
     pub fn has_handovers(&self) -> bool {
@@ -149,7 +150,7 @@ impl DeferredWrites {
             .take(limit)
             .collect();
 
-        for (_, Waiting { handover, .. }) in expired {
+        for (_, WaitingHandover { handover, .. }) in expired {
             let (write, counter) = handover.end_unadopted();
             host.count(counter, 1);
             host.shift(Gauge::InFlight, -1);

@@ -21,7 +21,7 @@ pub type Withheld = Option<Vec<Cow<'static, str>>>;
 
 /// Carries out the effects of one exchange's event.
 pub struct Effects<'a, H: Host> {
-    pub shared: &'a mut Services<H>,
+    pub services: &'a mut Services<H>,
     pub id: ExchangeId,
     /// Absent once the stream has closed: nothing can be done to it any more.
     pub stream: Option<StreamId>,
@@ -38,14 +38,14 @@ pub struct Effects<'a, H: Host> {
 
 impl<'a, H: Host> Effects<'a, H> {
     pub const fn new(
-        shared: &'a mut Services<H>,
+        services: &'a mut Services<H>,
         id: ExchangeId,
         stream: Option<StreamId>,
         now: Timestamp,
         replied: bool,
     ) -> Self {
         Self {
-            shared,
+            services,
             id,
             stream,
             now,
@@ -60,7 +60,7 @@ impl<'a, H: Host> Effects<'a, H> {
     /// Sends a local reply. If it has trailers and the host can't send those, sends only its first
     /// part and leaves the rest in `self.staged`.
     fn reply(&mut self, mut reply: LocalReply) {
-        self.shared.effort.add_action(reply.body().len());
+        self.services.effort.add_action(reply.body().len());
 
         let pending = self
             .pending
@@ -85,7 +85,7 @@ impl<'a, H: Host> Effects<'a, H> {
 
     /// Whether `write` releases a claim that never reached the store.
     fn is_needless_release(&self, claim: &ClaimRef, write: &Write) -> bool {
-        let Backend::Remote(remote) = &self.shared.store else {
+        let Backend::Remote(remote) = &self.services.store else {
             return false;
         };
         matches!(write, Write::Release) && remote.is_unclaimed(&claim.owner)
@@ -93,15 +93,15 @@ impl<'a, H: Host> Effects<'a, H> {
 
     /// Puts a write into the outbox, which sends it later.
     fn defer_write(&mut self, claim: ClaimRef, write: Write, rule: &Rc<Rule>) {
-        let Services { deferred, host, .. } = &mut *self.shared;
+        let Services { deferred, host, .. } = &mut *self.services;
         deferred.add(host, claim, write, rule, self.now);
 
         // Store a redirect now: the client follows it at once, and may retry the original
         // request just as soon.
         if claim.is_of_redirect() {
-            self.shared.flush_deferred(false, self.now);
+            self.services.flush_deferred(false, self.now);
         }
-        self.shared.speed_up_ticks();
+        self.services.speed_up_ticks();
     }
 
     fn remove_header(&mut self, map: HeaderMap, name: &str) {
@@ -115,8 +115,8 @@ impl<'a, H: Host> Effects<'a, H> {
     /// Makes a host call if the stream is still open, and counts its failure.
     fn call_host(&mut self, act: impl FnOnce(&mut H, StreamId) -> Result<(), HostError>) {
         if let Some(stream) = self.stream {
-            let result = act(&mut self.shared.host, stream);
-            self.shared.count_if_failed(result);
+            let result = act(&mut self.services.host, stream);
+            self.services.count_if_failed(result);
         }
     }
 }
@@ -134,16 +134,16 @@ impl<H: Host> Io for Effects<'_, H> {
                 protected,
                 body,
             } => {
-                let host = &self.shared.host;
+                let host = &self.services.host;
                 let request = self.stream.and_then(|stream| {
                     HeldRequest::read(host, stream, target, attempt, protected, body)
                 });
 
-                self.shared
+                self.services
                     .executions
                     .submit(self.id, request, timeout, before);
                 self.sent = self.sent.saturating_add(1);
-                self.shared.host.wake();
+                self.services.host.wake();
             }
             Effect::Outbox { claim, write, .. } if self.is_needless_release(&claim, &write) => {}
             Effect::Outbox { claim, write, rule } => {
@@ -152,8 +152,8 @@ impl<H: Host> Io for Effects<'_, H> {
             Effect::HandOver(handover) => {
                 let owner = handover.claim().owner;
                 self.call_host(|host, stream| host.offer(stream, &owner));
-                self.shared.deferred.hand_over(handover, self.now);
-                self.shared.speed_up_ticks();
+                self.services.deferred.hand_over(handover, self.now);
+                self.services.speed_up_ticks();
             }
             Effect::Reply(reply) => {
                 if !self.replied && self.stream.is_some() {
@@ -182,28 +182,28 @@ impl<H: Host> Io for Effects<'_, H> {
             Effect::Publish(name, value) => {
                 self.call_host(|host, stream| host.publish(stream, name, &value));
             }
-            Effect::Count(counter) => self.shared.host.count(counter, 1),
-            Effect::CountByRule(index) => self.shared.host.count_by_rule(index),
+            Effect::Count(counter) => self.services.host.count(counter, 1),
+            Effect::CountByRule(index) => self.services.host.count_by_rule(index),
             Effect::ClaimHeld => {
-                self.shared.host.shift(Gauge::InFlight, 1);
+                self.services.host.shift(Gauge::InFlight, 1);
                 for name in self.withheld.take().into_iter().flatten() {
                     self.apply(Effect::RemoveRequestHeader(name));
                 }
             }
-            Effect::ClaimEnded => self.shared.host.shift(Gauge::InFlight, -1),
+            Effect::ClaimEnded => self.services.host.shift(Gauge::InFlight, -1),
             Effect::Warn(warning) => {
                 let text = warning.as_str();
-                self.shared.warn(text, text, self.now);
+                self.services.warn(text, text, self.now);
             }
             Effect::WarnOfRule(warning, place) => {
                 let text = format!("{}: {place}", warning.as_str());
-                self.shared.warn(warning.as_str(), &text, self.now);
+                self.services.warn(warning.as_str(), &text, self.now);
             }
         }
     }
 
     fn ask(&mut self, op: StoreOp) -> Option<StoreAnswer> {
-        let Services { host, store, .. } = &mut *self.shared;
+        let Services { host, store, .. } = &mut *self.services;
         match store {
             Backend::Embedded(store) => {
                 let answer = op.apply_to(store, self.now);

@@ -4,7 +4,7 @@
 //! gRPC messages with it. Its response callbacks add them.
 
 use super::ExchangeId;
-use super::body_reader::{Ask, Report, ask_reader};
+use super::body_reader::{Ask, BodyReport, ask_reader};
 use super::effects::{Effects, Withheld};
 use super::host::{Action, Direction, Host, StreamId, number};
 use super::lingering::{Lingering, RECEIVED};
@@ -83,7 +83,7 @@ impl Entry {
     /// Applies the effects of `step`, keeps what they changed about the stream, and counts the work
     /// as the callback's effort.
     pub fn settle<H: Host>(&mut self, step: Step, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
-        let mut effects = Effects::new(refs.shared, self.id, self.stream, now, self.replied);
+        let mut effects = Effects::new(refs.services, self.id, self.stream, now, self.replied);
         effects.withheld = self.withheld.take();
         exchange::settle(&mut self.exchange, step, now, refs.env, &mut effects);
 
@@ -94,10 +94,10 @@ impl Entry {
         }
         self.pending_operations = self.pending_operations.saturating_add(effects.sent);
 
-        refs.shared.effort.add_bytes(refs.env.take_work());
-        refs.shared
+        refs.services.effort.add_bytes(refs.env.take_work());
+        refs.services
             .effort
-            .add_bytes(refs.shared.deferred.take_inflated_bytes());
+            .add_bytes(refs.services.deferred.take_inflated_bytes());
     }
 
     /// Feeds an event outside the stream's own callbacks, and resumes the direction that the
@@ -108,7 +108,7 @@ impl Entry {
         now: Timestamp,
         refs: &mut WorkerRefs<'_, H>,
     ) {
-        refs.shared.effort.add_step();
+        refs.services.effort.add_step();
         let before = self.exchange.needs().gate;
         self.feed(event, now, refs);
 
@@ -121,9 +121,9 @@ impl Entry {
             && before != self.exchange.needs().gate
             && !self.replied
         {
-            refs.shared.effort.add_action(0);
-            let resumed = refs.shared.host.resume(stream, held);
-            refs.shared.count_if_failed(resumed);
+            refs.services.effort.add_action(0);
+            let resumed = refs.services.host.resume(stream, held);
+            refs.services.count_if_failed(resumed);
         }
     }
 
@@ -155,7 +155,7 @@ impl Entry {
         let Some(max_bytes) = self.awaited_reader_bytes(refs) else {
             return;
         };
-        let Some(queue) = refs.shared.host.report_queue() else {
+        let Some(queue) = refs.services.host.report_queue() else {
             return;
         };
 
@@ -165,7 +165,7 @@ impl Entry {
             max_bytes,
             start_bytes: self.exchange.awaited_start_bytes(),
         };
-        if let Err(why) = ask_reader(&mut refs.shared.host, stream, ask) {
+        if let Err(why) = ask_reader(&mut refs.services.host, stream, ask) {
             self.feed(Event::ReaderUnavailable(why), now, refs);
         }
     }
@@ -173,7 +173,7 @@ impl Entry {
     /// Delivers a reader's report, unless the request has ended meanwhile.
     pub fn on_report<H: Host>(
         &mut self,
-        mut report: Report,
+        mut report: BodyReport,
         now: Timestamp,
         refs: &mut WorkerRefs<'_, H>,
     ) {
@@ -185,7 +185,7 @@ impl Entry {
         let seen = std::mem::replace(&mut self.request_seen, size);
         self.reported_bytes = Some(size);
 
-        refs.shared.effort.add_bytes(report.body.len());
+        refs.services.effort.add_bytes(report.body.len());
         self.feed_outside(report.take_event(seen), now, refs);
     }
 
@@ -197,7 +197,7 @@ impl Entry {
             && let Some(reported) = self.reported_bytes.take()
             && reported != self.request_shown
         {
-            self.feed(Event::RequestAltered, refs.shared.host.now(), refs);
+            self.feed(Event::RequestAltered, refs.services.host.now(), refs);
         }
     }
 
@@ -211,8 +211,8 @@ impl Entry {
         let staged = self.staged.as_mut()?;
         let stream = self.stream?;
 
-        let (action, effects) = staged.on_head(&mut refs.shared.host, stream, end);
-        let now = refs.shared.host.now();
+        let (action, effects) = staged.on_head(&mut refs.services.host, stream, end);
+        let now = refs.services.host.now();
         self.settle(Step { effects }, now, refs);
 
         // The exchange only has to learn that the head has arrived, so these facts are
@@ -229,7 +229,8 @@ impl Entry {
         };
         self.feed(event, now, refs);
 
-        if self.pause_for_upload(Action::Continue, &refs.shared.host, stream) == Action::PauseAll {
+        if self.pause_for_upload(Action::Continue, &refs.services.host, stream) == Action::PauseAll
+        {
             return Some(Action::PauseAll);
         }
         Some(self.resume_later(action, refs))
@@ -244,7 +245,7 @@ impl Entry {
         refs: &mut WorkerRefs<'_, H>,
     ) -> Option<Action> {
         let staged = self.staged.as_mut()?;
-        let action = staged.on_body(&mut refs.shared.host, self.stream?, size, end);
+        let action = staged.on_body(&mut refs.services.host, self.stream?, size, end);
         Some(self.resume_later(action, refs))
     }
 
@@ -252,7 +253,7 @@ impl Entry {
     /// Returns `None` for any other response.
     pub fn on_staged_trailers<H: Host>(&mut self, refs: &mut WorkerRefs<'_, H>) -> Option<Action> {
         let staged = self.staged.as_mut()?;
-        let action = staged.on_trailers(&mut refs.shared.host, self.stream?);
+        let action = staged.on_trailers(&mut refs.services.host, self.stream?);
         Some(self.resume_later(action, refs))
     }
 
@@ -262,24 +263,24 @@ impl Entry {
             && let Some(staged) = &mut self.staged
             && staged.begin_pause()
         {
-            refs.shared.paused_replies.push_back(self.id);
-            refs.shared.host.wake();
+            refs.services.paused_replies.push_back(self.id);
+            refs.services.host.wake();
         }
         action
     }
 
     /// Resumes the filter's own reply.
-    pub fn resume_reply<H: Host>(&mut self, shared: &mut Services<H>) {
+    pub fn resume_reply<H: Host>(&mut self, services: &mut Services<H>) {
         let Some(stream) = self.stream else { return };
 
         let bytes = self.staged.as_ref().map_or(0, |staged| staged.bytes());
-        shared.effort.add_action(bytes);
+        services.effort.add_action(bytes);
 
         let resumed = match &mut self.staged {
-            Some(staged) => staged.resume(&mut shared.host, stream),
-            None => shared.host.resume(stream, Direction::Response),
+            Some(staged) => staged.resume(&mut services.host, stream),
+            None => services.host.resume(stream, Direction::Response),
         };
-        shared.count_if_failed(resumed);
+        services.count_if_failed(resumed);
     }
 
     /// Returns `PauseAll` in place of `action` if the response is the filter's reply to an
@@ -315,11 +316,11 @@ impl Entry {
             return;
         };
 
-        let is_due = received_bytes(&refs.shared.host, stream)
+        let is_due = received_bytes(&refs.services.host, stream)
             .is_none_or(|bytes| lingering.check_over(bytes, now));
         if is_due {
             self.lingering = None;
-            self.resume_reply(refs.shared);
+            self.resume_reply(refs.services);
         }
     }
 

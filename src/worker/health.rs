@@ -27,13 +27,13 @@ const SHARE_PAUSE: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub struct Health {
     /// The latest unbroken period in which the store accepted writes.
-    answers: WritablePeriod,
+    writable: WritablePeriod,
     /// The key of the next probe, and when it is due; absent until the first reply.
     probe: Option<(StoreKey, Timestamp)>,
     /// [`GRACE`], extended for long store timeouts.
     grace: Duration,
     /// The idle time after which the store is probed.
-    silence: Duration,
+    probe_interval: Duration,
     /// The idle time after which an outage can't be ruled out.
     gap: Duration,
     /// The shared-data key for store health.
@@ -45,7 +45,7 @@ pub struct Health {
 
 /// What a reply shows about store health.
 #[derive(Debug, Clone, Copy)]
-pub enum Sign {
+pub enum HealthSign {
     Wrote,
     /// A Redis that is full or has lost its replicas still reads.
     Read,
@@ -74,14 +74,14 @@ impl Health {
             .filter(|rule| rule.mode != Mode::Off)
             .map(|rule| rule.lock_ttl);
         // An active lease would have been renewed by then.
-        let silence = leases.min().unwrap_or(Duration::MAX) / 5 * 2;
+        let probe_interval = leases.min().unwrap_or(Duration::MAX) / 5 * 2;
 
         Self {
-            answers: WritablePeriod::NONE,
+            writable: WritablePeriod::NONE,
             probe: None,
             grace: grace_for(timeout),
-            silence,
-            gap: silence.saturating_add((silence / 4).max(MIN_MARGIN)),
+            probe_interval,
+            gap: probe_interval.saturating_add((probe_interval / 4).max(MIN_MARGIN)),
             name: format!("idem:answers:{store_name}"),
             next_share: Timestamp::default(),
             has_failed: false,
@@ -91,7 +91,7 @@ impl Health {
     /// Whether an expired lease shows that its owner has crashed: the store has accepted writes
     /// without a break for the whole grace period, in which a live owner would have renewed it.
     pub fn may_take_over(&self, now: Timestamp) -> bool {
-        now.since(self.answers.until) <= self.gap && now >= self.answers.from.after(self.grace)
+        now.since(self.writable.until) <= self.gap && now >= self.writable.from.after(self.grace)
     }
 
     /// Whether an expired lease may only be that of an owner which is about to write after an outage.
@@ -101,28 +101,28 @@ impl Health {
 
     /// Extends, restarts or ends the writable period according to `sign`, and schedules the next
     /// probe, which will use `key`.
-    pub fn on_answer(&mut self, key: &StoreKey, sign: Sign, now: Timestamp) {
-        let is_current = self.answers.from <= now && now.since(self.answers.until) <= self.gap;
+    pub fn on_answer(&mut self, key: &StoreKey, sign: HealthSign, now: Timestamp) {
+        let is_current = self.writable.from <= now && now.since(self.writable.until) <= self.gap;
 
         match sign {
-            Sign::Wrote => {
+            HealthSign::Wrote => {
                 if !is_current {
-                    self.answers.from = now;
+                    self.writable.from = now;
                 }
-                self.answers.until = now;
-                self.probe = Some((*key, now.after(self.silence)));
+                self.writable.until = now;
+                self.probe = Some((*key, now.after(self.probe_interval)));
             }
-            Sign::Read if is_current => {
-                let due = self.answers.until.after(self.silence);
+            HealthSign::Read if is_current => {
+                let due = self.writable.until.after(self.probe_interval);
                 self.probe.get_or_insert((*key, due));
             }
             // A retry may wait for its takeover, so the grace period has to begin soon.
-            Sign::Read => self.probe = Some((*key, now)),
-            Sign::Failed => {
-                self.answers = WritablePeriod::NONE;
+            HealthSign::Read => self.probe = Some((*key, now)),
+            HealthSign::Failed => {
+                self.writable = WritablePeriod::NONE;
                 self.has_failed = true;
             }
-            Sign::Nothing => {}
+            HealthSign::Nothing => {}
         }
     }
 
@@ -133,7 +133,7 @@ impl Health {
             return None;
         }
 
-        *due = now.after(self.silence);
+        *due = now.after(self.probe_interval);
         Some(*key)
     }
 
@@ -157,12 +157,12 @@ impl Health {
             None => WritablePeriod::NONE,
         };
         if self.probe.is_none() {
-            self.answers = theirs;
+            self.writable = theirs;
         }
 
         let merged = WritablePeriod {
-            from: self.answers.from.min(theirs.from),
-            until: self.answers.until.max(theirs.until),
+            from: self.writable.from.min(theirs.from),
+            until: self.writable.until.max(theirs.until),
         };
         let encoded = merged.encode();
         if encoded.as_flattened() != slot.bytes() {

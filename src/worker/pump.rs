@@ -12,7 +12,7 @@ use crate::store::redis::{Answer, Eviction};
 impl<H: Host> Worker<H> {
     /// Delivers ticks and replies and sends queued work, until idle or out of effort. Must not run in a stream callback.
     pub(super) fn pump(&mut self, now: Timestamp) {
-        self.shared.effort.renew();
+        self.services.effort.renew();
         self.continue_pump(now);
     }
 
@@ -22,9 +22,9 @@ impl<H: Host> Worker<H> {
         self.continue_sweep(now);
         self.deliver_answers(now);
 
-        if std::mem::take(&mut self.shared.is_flush_due) {
+        if std::mem::take(&mut self.services.is_flush_due) {
             let is_reachable = self.link.as_ref().is_none_or(|link| link.is_reachable(now));
-            self.shared.flush_deferred(is_reachable, now);
+            self.services.flush_deferred(is_reachable, now);
         }
 
         loop {
@@ -33,7 +33,7 @@ impl<H: Host> Worker<H> {
                 host,
                 effort,
                 ..
-            } = &mut self.shared;
+            } = &mut self.services;
             if let Some((id, why)) = executions.dispatch(host, effort, now) {
                 let answer = ExecutionAnswer::NotDispatched(why);
                 self.answer_exchange(id, Event::Executed(answer), now);
@@ -46,21 +46,21 @@ impl<H: Host> Worker<H> {
             }
         }
 
-        if self.shared.effort.is_spent() {
-            self.shared.host.wake();
+        if self.services.effort.is_spent() {
+            self.services.host.wake();
         }
         self.report_findings(now);
-        self.shared.update_detached_gauge();
+        self.services.update_detached_gauge();
     }
 
     /// Delivers as many answers of the link as the callback has effort for, and returns whether there was one.
     fn deliver_answers(&mut self, now: Timestamp) -> bool {
         let mut has_delivered = false;
-        while !self.shared.effort.is_spent()
+        while !self.services.effort.is_spent()
             && let Some((ticket, answer)) =
                 self.link.as_mut().and_then(|link| link.next_answer(now))
         {
-            self.shared.effort.add_step();
+            self.services.effort.add_step();
             self.receive(ticket, answer, now);
             has_delivered = true;
         }
@@ -70,25 +70,26 @@ impl<H: Host> Worker<H> {
     /// Hands the queued store operations to the link and sends them. `may_open` allows new streams
     /// and callouts, and must be `false` in a stream's callback, with which they would end.
     fn send(&mut self, now: Timestamp, may_open: bool) {
-        let (Some(link), Backend::Remote(remote)) = (&mut self.link, &mut self.shared.store) else {
+        let (Some(link), Backend::Remote(remote)) = (&mut self.link, &mut self.services.store)
+        else {
             return;
         };
 
         while let Some(request) = remote.next_request() {
-            link.submit(&self.shared.host, request);
+            link.submit(&self.services.host, request);
         }
         if may_open {
-            link.submit_note(&self.shared.host, &mut remote.notes, now);
+            link.submit_note(&self.services.host, &mut remote.notes, now);
         }
-        if !link.send(&mut self.shared.host, now, may_open) {
-            self.shared.host.wake();
+        if !link.send(&mut self.services.host, now, may_open) {
+            self.services.host.wake();
         }
-        self.shared.effort.add_bytes(link.inflated_bytes());
+        self.services.effort.add_bytes(link.inflated_bytes());
     }
 
     /// Sends the store operations queued by a stream callback.
     pub(super) fn send_from_stream(&mut self) {
-        if let Backend::Remote(remote) = &self.shared.store
+        if let Backend::Remote(remote) = &self.services.store
             && let Some(now) = remote.asked_at()
         {
             self.send(now, false);
@@ -99,20 +100,22 @@ impl<H: Host> Worker<H> {
     fn report_findings(&mut self, now: Timestamp) {
         let Some(link) = &mut self.link else { return };
         let risks = link.risks();
-        let store = self.shared.store_name;
+        let store = self.services.store_name;
 
         for finding in link.take_findings() {
             match finding {
-                Finding::Fault(fault) => self.shared.warn(fault, &format!("{store}: {fault}"), now),
+                Finding::Fault(fault) => {
+                    self.services.warn(fault, &format!("{store}: {fault}"), now)
+                }
                 Finding::Eviction(found @ (Eviction::Drops { .. } | Eviction::Unknown)) => {
-                    self.shared.host.warn(&format!("{store}: {found}"));
+                    self.services.host.warn(&format!("{store}: {found}"));
                 }
                 Finding::Eviction(found @ Eviction::Keeps) => log::info!("{store}: {found}"),
             }
         }
 
         for cause in link.take_causes() {
-            self.shared
+            self.services
                 .warn(cause, &format!("{store}: operations failed: {cause}"), now);
         }
 
@@ -128,13 +131,13 @@ impl<H: Host> Worker<H> {
 
         for ((gauge, risk), shown) in RISK_GAUGES.into_iter().zip(risks).zip(shown) {
             let change = i64::from(risk) - i64::from(shown);
-            self.shared.host.shift(gauge, change);
+            self.services.host.shift(gauge, change);
         }
     }
 
     /// Passes a store's answer to whatever requested the operation.
     pub(super) fn receive(&mut self, ticket: Ticket, answer: Answer, now: Timestamp) {
-        if let Some((id, answer)) = self.shared.receive(ticket, answer, now) {
+        if let Some((id, answer)) = self.services.receive(ticket, answer, now) {
             self.answer_exchange(id, Event::StoreAnswered(answer), now);
         }
     }
@@ -145,7 +148,7 @@ impl<H: Host> Worker<H> {
             return;
         };
 
-        let mut refs = WorkerRefs::new(&mut self.env, &mut self.shared);
+        let mut refs = WorkerRefs::new(&mut self.env, &mut self.services);
         entry.deliver_answer(event, now, &mut refs);
 
         if entry.is_over() {

@@ -1,5 +1,6 @@
 //! Keeps callers and modes apart in the store: the counters that limit what this Envoy stores in Redis, and the table of shadow mode.
 
+use super::error::SetupError;
 use super::host::Host;
 use super::store::Backend;
 use crate::clock::Timestamp;
@@ -55,7 +56,7 @@ pub fn open_shadow_table<H: Host>(
     host: &H,
     config: &Config,
     namespace: &str,
-) -> Result<Option<ShadowTable>, String> {
+) -> Result<Option<ShadowTable>, SetupError> {
     let StoreConfig::SharedData(settings) = &config.store else {
         return Ok(None);
     };
@@ -68,6 +69,8 @@ pub fn open_shadow_table<H: Host>(
         max_bytes: u64::from(settings.max_records) * BYTES_PER_SHADOW_RECORD,
         ..settings.clone()
     };
-    let table = host.open_table(&name, &shadow_settings)?;
+    let table = host
+        .open_table(&name, &shadow_settings)
+        .map_err(SetupError::Table)?;
     Ok(Some(ShadowTable(Box::new(table))))
 }

@@ -34,13 +34,13 @@ impl<H: Host> Attributes for StreamAttributes<'_, H> {
 impl<H: Host> Worker<H> {
     /// Handles request headers. If no exchange is returned, the host can skip the stream's other callbacks.
     pub fn on_request_head(&mut self, stream: StreamId, end: bool) -> (Action, Option<ExchangeId>) {
-        if let Some(handover) = self.shared.adopt(stream) {
+        if let Some(handover) = self.services.adopt(stream) {
             let event = Event::Adopted(Box::new(handover));
             return self.begin_with(stream, Exchange::default(), event);
         }
 
         // Envoy returns an empty map in place of one that is too large to serialize; single headers can still be read.
-        let host = &self.shared.host;
+        let host = &self.services.host;
         let headers = host
             .headers(stream, HeaderMap::Request)
             .ok()
@@ -106,15 +106,15 @@ impl<H: Host> Worker<H> {
         end: bool,
         keeps_route: bool,
     ) -> (Action, Option<ExchangeId>) {
-        let (Some(headers), Some(owner)) = (headers, self.shared.random_owner()) else {
+        let (Some(headers), Some(owner)) = (headers, self.services.random_owner()) else {
             return self.on_unreadable(stream, &rule);
         };
-        let now = self.shared.host.now();
+        let now = self.services.host.now();
         let takes_any_size = rule.takes_any_size();
 
         // The event reads the proxy's attributes, so its effects are carried out afterwards.
         let attributes = StreamAttributes {
-            host: &self.shared.host,
+            host: &self.services.host,
             stream,
         };
         let head = RequestHead {
@@ -148,7 +148,7 @@ impl<H: Host> Worker<H> {
     /// Refuses a covered request that can't be claimed, because the host gives no headers or no
     /// random owner. In shadow mode the request passes.
     fn on_unreadable(&mut self, stream: StreamId, rule: &Rc<Rule>) -> (Action, Option<ExchangeId>) {
-        let host = &mut self.shared.host;
+        let host = &mut self.services.host;
         if rule.mode == Mode::Shadow {
             host.count(Counter::ShadowUnchecked, 1);
             return (Action::Continue, None);
@@ -164,7 +164,7 @@ impl<H: Host> Worker<H> {
 
     /// Refuses a request whose route names no rule of this configuration.
     fn refuse_misconfigured(&mut self, stream: StreamId) -> (Action, Option<ExchangeId>) {
-        let host = &self.shared.host;
+        let host = &self.services.host;
         let route = host
             .attribute(stream, &["xds", "route_name"])
             .ok()
@@ -173,7 +173,7 @@ impl<H: Host> Worker<H> {
         let route = String::from_utf8_lossy(&route);
         let text = format!("{ROUTE_MISCONFIGURED}: route {route:?}");
         let now = host.now();
-        self.shared.warn(ROUTE_MISCONFIGURED, &text, now);
+        self.services.warn(ROUTE_MISCONFIGURED, &text, now);
 
         let rules = &self.env.config.rules;
         let protects_calls = rules.iter().any(|rule| rule.grpc_calls.is_some());
@@ -190,7 +190,7 @@ impl<H: Host> Worker<H> {
         mut context: RefusalContext,
         protects_calls: bool,
     ) -> (Action, Option<ExchangeId>) {
-        let host = &self.shared.host;
+        let host = &self.services.host;
         if protects_calls
             && let Some(content_type) = host.header(stream, HeaderMap::Request, "content-type")
         {
@@ -207,7 +207,7 @@ impl<H: Host> Worker<H> {
         mut exchange: Exchange,
         event: Event<'_>,
     ) -> (Action, Option<ExchangeId>) {
-        let now = self.shared.host.now();
+        let now = self.services.host.now();
         let step = exchange.handle(event, now, &mut self.env);
         self.begin(stream, exchange, step, false, now)
     }
@@ -227,7 +227,7 @@ impl<H: Host> Worker<H> {
         let mut entry = Entry::new(id, exchange, stream);
         entry.withheld = keeps_route.then(Vec::new);
 
-        let refs = &mut WorkerRefs::new(&mut self.env, &mut self.shared);
+        let refs = &mut WorkerRefs::new(&mut self.env, &mut self.services);
         entry.settle(step, now, refs);
         entry.ask_for_body(stream, now, refs);
 
@@ -237,7 +237,7 @@ impl<H: Host> Worker<H> {
         }
 
         self.exchanges.insert(id, entry);
-        self.shared.speed_up_ticks();
+        self.services.speed_up_ticks();
         self.send_from_stream();
         (action, Some(id))
     }
@@ -254,27 +254,27 @@ impl<H: Host> Worker<H> {
         keeps_route: bool,
     ) -> (Action, Option<ExchangeId>) {
         if let Some(counter) = Counter::bypassed(bypass) {
-            self.shared.host.count(counter, 1);
+            self.services.host.count(counter, 1);
         }
 
         let mut result = Ok(());
         if has_key {
-            self.shared.host.count(Counter::BypassedKeyIgnored, 1);
+            self.services.host.count(Counter::BypassedKeyIgnored, 1);
             let entry = LogEntry::without_key(LogOutcome::Bypassed(bypass), None);
-            result = self.shared.log(stream, &entry);
+            result = self.services.log(stream, &entry);
         }
 
         if !keeps_route {
             for name in REMOVED {
                 // If the headers are unreadable, assume that all are present.
                 if headers.is_none_or(|headers| headers.first(name).is_some()) {
-                    let host = &mut self.shared.host;
+                    let host = &mut self.services.host;
                     result = result.and(host.remove_header(stream, HeaderMap::Request, name));
                 }
             }
         }
 
-        self.shared.count_if_failed(result);
+        self.services.count_if_failed(result);
         (Action::Continue, None)
     }
 }

@@ -9,7 +9,7 @@ use super::effort::Effort;
 use super::executions::Executions;
 use super::host::{Host, HostError, StreamId};
 use super::lost_records::LOST;
-use super::store::{Backend, Requester, Ticket, Waiting, exchange_answer, write_answer};
+use super::store::{Backend, PendingOperation, Requester, Ticket, exchange_answer, write_answer};
 use super::ticker::Ticker;
 use super::warnings::Warnings;
 use crate::clock::Timestamp;
@@ -26,12 +26,12 @@ const OWNERS_PER_CALL: usize = 16;
 /// The worker state that an exchange borrows for an event.
 pub struct WorkerRefs<'a, H: Host> {
     pub env: &'a mut ExchangeEnv,
-    pub shared: &'a mut Services<H>,
+    pub services: &'a mut Services<H>,
 }
 
 impl<'a, H: Host> WorkerRefs<'a, H> {
-    pub const fn new(env: &'a mut ExchangeEnv, shared: &'a mut Services<H>) -> Self {
-        Self { env, shared }
+    pub const fn new(env: &'a mut ExchangeEnv, services: &'a mut Services<H>) -> Self {
+        Self { env, services }
     }
 }
 
@@ -183,7 +183,7 @@ impl<H: Host> Services<H> {
         else {
             return None;
         };
-        let Waiting {
+        let PendingOperation {
             since, requester, ..
         } = remote.finish(ticket, &answer, now)?;
         let millis = u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX);
@@ -196,7 +196,7 @@ impl<H: Host> Services<H> {
                 self.is_flush_due = true;
                 None
             }
-            Requester::Alias(index) => {
+            Requester::Spill(index) => {
                 deferred.on_spill_probe_answer(host, index, write_answer(answer), now);
                 None
             }
@@ -208,7 +208,7 @@ impl<H: Host> Services<H> {
                 None
             }
             Requester::Probe | Requester::Witness => None,
-            Requester::Exchange { id, asked } => Some((id, exchange_answer(asked, answer))),
+            Requester::Exchange { id, kind } => Some((id, exchange_answer(kind, answer))),
         }
     }
 }

@@ -148,7 +148,7 @@ impl StagedReply {
             *missing_bytes = envoy_head.number("content-length").unwrap_or(0);
         }
 
-        let effects = if end && self.reply.fallback.is_some() {
+        let effects = if end && self.reply.has_grpc_messages() {
             let mut effects = std::mem::take(&mut self.pending.if_refused);
             effects.extend([
                 Effect::Count(Counter::ReplayNeedsLua),

@@ -12,7 +12,7 @@ use std::time::Duration;
 use rustc_hash::FxHashMap;
 
 use super::ExchangeId;
-use super::health::{GRACE, Health, Sign};
+use super::health::{GRACE, Health, HealthSign};
 use super::lost_records::{LostRecords, Sample};
 use super::notes::Notes;
 use crate::clock::Timestamp;
@@ -63,7 +63,7 @@ impl Request {
 
 /// A pending operation's requester and start time.
 #[derive(Debug)]
-pub struct Waiting {
+pub struct PendingOperation {
     key: StoreKey,
     owner: Owner,
     /// A full Redis still deletes, so a release doesn't prove that it accepts writes.
@@ -79,14 +79,14 @@ pub struct Waiting {
 pub enum Requester {
     Exchange {
         id: ExchangeId,
-        asked: Asked,
+        kind: OperationKind,
     },
     Outbox(EntryId),
     /// A probe: it shows whether the store accepts writes.
     Probe,
     /// A probe that shows whether writes which a worker left under another name belong to this
     /// store. Holds the index of that name in `SpillIndex`.
-    Alias(usize),
+    Spill(usize),
     /// A probe for a witness: a sample record that stands for a group of records in a quota's
     /// count.
     Witness,
@@ -96,11 +96,11 @@ pub enum Requester {
 
 /// The kind of an exchange's operation.
 #[derive(Debug, Clone, Copy)]
-pub enum Asked {
+pub enum OperationKind {
     Claim,
     /// A claim that treats an expired lease as still in flight, because of a possible outage: see
     /// `Health`.
-    PatientClaim,
+    ClaimInGrace,
     Renewal,
     End,
 }
@@ -120,7 +120,7 @@ pub struct Remote {
     timeout: Duration,
     last_ticket: u64,
     requests: VecDeque<Request>,
-    waiting: FxHashMap<Ticket, Waiting>,
+    pending: FxHashMap<Ticket, PendingOperation>,
     /// The operations queued behind each owner's in-flight one. See [`queue_of`].
     queues: FxHashMap<u64, VecDeque<Request>>,
     /// The owner of the latest operation that ended, if that was a claim and never reached the store.
@@ -143,7 +143,7 @@ impl Remote {
             timeout,
             last_ticket: 0,
             requests: VecDeque::new(),
-            waiting: FxHashMap::default(),
+            pending: FxHashMap::default(),
             queues: FxHashMap::default(),
             unclaimed: None,
         }
@@ -156,24 +156,26 @@ impl Remote {
 
     /// Queues an operation of the exchange `id`.
     pub fn ask(&mut self, op: StoreOp, id: ExchangeId, now: Timestamp) {
-        let (operation, asked) = match op {
+        let (operation, kind) = match op {
             StoreOp::Claim(claim) => {
-                let is_patient = match claim.terms.on_abandoned {
+                let is_in_grace = match claim.terms.on_abandoned {
                     OnAbandoned::Takeover => !self.health.may_take_over(now),
                     OnAbandoned::Retain => self.health.is_recovering(now),
                 };
-                let asked = if is_patient {
-                    Asked::PatientClaim
+                let kind = if is_in_grace {
+                    OperationKind::ClaimInGrace
                 } else {
-                    Asked::Claim
+                    OperationKind::Claim
                 };
-                (Operation::Claim(claim), asked)
+                (Operation::Claim(claim), kind)
             }
-            StoreOp::Renew(claim, write) => (Operation::Write(claim, write), Asked::Renewal),
-            StoreOp::End(claim, write) => (Operation::Write(claim, write), Asked::End),
+            StoreOp::Renew(claim, write) => {
+                (Operation::Write(claim, write), OperationKind::Renewal)
+            }
+            StoreOp::End(claim, write) => (Operation::Write(claim, write), OperationKind::End),
         };
 
-        self.submit(operation, Requester::Exchange { id, asked }, now, now);
+        self.submit(operation, Requester::Exchange { id, kind }, now, now);
     }
 
     /// Tries a write of the outbox. It may wait for its turn until `wait_until`.
@@ -204,10 +206,10 @@ impl Remote {
     }
 
     /// Asks whether the store has a claim that a worker left under another name.
-    pub fn probe_for_spill(&mut self, key: StoreKey, owner: Owner, alias: usize, now: Timestamp) {
+    pub fn probe_for_spill(&mut self, key: StoreKey, owner: Owner, index: usize, now: Timestamp) {
         self.submit(
             Operation::Probe(key, owner),
-            Requester::Alias(alias),
+            Requester::Spill(index),
             now,
             now,
         );
@@ -247,7 +249,7 @@ impl Remote {
         } else {
             None
         };
-        let waiting = Waiting {
+        let pending = PendingOperation {
             key: *operation.store_key(),
             owner,
             is_release: matches!(operation, Operation::Write(_, Write::Release)),
@@ -256,7 +258,7 @@ impl Remote {
             since: now,
             requester,
         };
-        self.waiting.insert(ticket, waiting);
+        self.pending.insert(ticket, pending);
 
         let suspects_outage =
             matches!(operation, Operation::Claim(_)) && !self.health.may_take_over(now);
@@ -287,48 +289,53 @@ impl Remote {
 
     /// Finishes an operation: notes what `answer` shows about the store's health and lost records,
     /// and unblocks the owner's next operation. Returns who waits for the answer.
-    pub fn finish(&mut self, ticket: Ticket, answer: &Answer, now: Timestamp) -> Option<Waiting> {
-        let waiting = self.waiting.remove(&ticket)?;
+    pub fn finish(
+        &mut self,
+        ticket: Ticket,
+        answer: &Answer,
+        now: Timestamp,
+    ) -> Option<PendingOperation> {
+        let pending = self.pending.remove(&ticket)?;
 
-        let is_unclaimed = waiting.is_claim() && *answer == Answer::NotSent;
-        self.unclaimed = is_unclaimed.then_some(waiting.owner);
+        let is_unclaimed = pending.is_claim() && *answer == Answer::NotSent;
+        self.unclaimed = is_unclaimed.then_some(pending.owner);
 
         // To a probe, `Stale` means that the store no longer has this owner's record.
         if let (Requester::Witness, Answer::Write(Ok(WriteReply::Stale))) =
-            (&waiting.requester, answer)
+            (&pending.requester, answer)
         {
-            self.lost_witnesses.push(waiting.owner);
+            self.lost_witnesses.push(pending.owner);
         }
-        if let Requester::Exchange { .. } = waiting.requester {
+        if let Requester::Exchange { .. } = pending.requester {
             self.lost_records
-                .on_use(waiting.completed_record(answer), now);
+                .on_use(pending.completed_record(answer), now);
         }
         self.health
-            .on_answer(&waiting.key, waiting.health_sign(answer), now);
-        self.note_if_open(&waiting, answer);
+            .on_answer(&pending.key, pending.health_sign(answer), now);
+        self.note_if_open(&pending, answer);
 
-        self.unblock_next(&waiting.owner);
-        Some(waiting)
+        self.unblock_next(&pending.owner);
+        Some(pending)
     }
 
     /// Queues a note if `answer` shows that the record has failed or is abandoned.
-    fn note_if_open(&mut self, waiting: &Waiting, answer: &Answer) {
-        let is_patient = matches!(
-            waiting.requester,
+    fn note_if_open(&mut self, pending: &PendingOperation, answer: &Answer) {
+        let is_in_grace = matches!(
+            pending.requester,
             Requester::Exchange {
-                asked: Asked::PatientClaim,
+                kind: OperationKind::ClaimInGrace,
                 ..
             }
         );
 
         match answer {
             // A failure is news even for a key that was just noted: it has been released since.
-            Answer::Write(Ok(WriteReply::Applied)) if waiting.is_fail => {
-                self.notes.add(waiting.key);
+            Answer::Write(Ok(WriteReply::Applied)) if pending.is_fail => {
+                self.notes.add(pending.key);
             }
-            Answer::Claim(Ok(ClaimReply::Abandoned { .. })) if is_patient => {}
+            Answer::Claim(Ok(ClaimReply::Abandoned { .. })) if is_in_grace => {}
             Answer::Claim(Ok(ClaimReply::Failed { .. } | ClaimReply::Abandoned { .. })) => {
-                self.notes.add_once(waiting.key);
+                self.notes.add_once(pending.key);
             }
             Answer::Claim(_) | Answer::Write(_) | Answer::NotSent | Answer::UploadInterrupted => {}
         }
@@ -348,7 +355,7 @@ impl Remote {
     }
 
     pub fn is_idle(&self) -> bool {
-        self.waiting.is_empty()
+        self.pending.is_empty()
     }
 
     /// Discards unsent operations and returns all pending tickets.
@@ -356,18 +363,18 @@ impl Remote {
         self.requests.clear();
         self.queues.clear();
 
-        let mut tickets: Vec<_> = self.waiting.keys().copied().collect();
+        let mut tickets: Vec<_> = self.pending.keys().copied().collect();
         tickets.sort_unstable();
         tickets
     }
 }
 
-impl Waiting {
+impl PendingOperation {
     const fn is_claim(&self) -> bool {
         matches!(
             self.requester,
             Requester::Exchange {
-                asked: Asked::Claim | Asked::PatientClaim,
+                kind: OperationKind::Claim | OperationKind::ClaimInGrace,
                 ..
             }
         )
@@ -387,19 +394,19 @@ impl Waiting {
     }
 
     /// What the `answer` to this operation shows about the store.
-    const fn health_sign(&self, answer: &Answer) -> Sign {
+    const fn health_sign(&self, answer: &Answer) -> HealthSign {
         match answer {
             Answer::NotSent
             | Answer::UploadInterrupted
             | Answer::Claim(Err(StoreError::Unavailable))
-            | Answer::Write(Err(StoreError::Unavailable)) => Sign::Failed,
-            Answer::Claim(Ok(ClaimReply::Claimed { .. })) => Sign::Wrote,
-            Answer::Write(Ok(_)) if matches!(self.requester, Requester::Probe) => Sign::Wrote,
-            Answer::Write(Ok(WriteReply::Applied)) if !self.is_release => Sign::Wrote,
+            | Answer::Write(Err(StoreError::Unavailable)) => HealthSign::Failed,
+            Answer::Claim(Ok(ClaimReply::Claimed { .. })) => HealthSign::Wrote,
+            Answer::Write(Ok(_)) if matches!(self.requester, Requester::Probe) => HealthSign::Wrote,
+            Answer::Write(Ok(WriteReply::Applied)) if !self.is_release => HealthSign::Wrote,
             // The error is about this record. A probe of its key would fail before its write, so
             // the key must not become that of the next probe.
-            Answer::Claim(Err(_)) | Answer::Write(Err(_)) => Sign::Nothing,
-            Answer::Claim(Ok(_)) | Answer::Write(Ok(_)) => Sign::Read,
+            Answer::Claim(Err(_)) | Answer::Write(Err(_)) => HealthSign::Nothing,
+            Answer::Claim(Ok(_)) | Answer::Write(Ok(_)) => HealthSign::Read,
         }
     }
 }
@@ -412,14 +419,16 @@ fn queue_of(owner: &Owner) -> u64 {
         .map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
-/// Converts the store's answer for the exchange that `asked`. An answer of another kind is a store
+/// Converts the store's answer to an exchange's operation. An answer of another kind is a store
 /// failure.
-pub fn exchange_answer(asked: Asked, answer: Answer) -> StoreAnswer {
-    match asked {
-        Asked::Claim => StoreAnswer::Claim(claim_answer(answer)),
-        Asked::PatientClaim => StoreAnswer::Claim(claim_answer(answer).map(abandoned_as_in_flight)),
-        Asked::Renewal => StoreAnswer::Renew(write_answer(answer)),
-        Asked::End => StoreAnswer::End(write_answer(answer)),
+pub fn exchange_answer(kind: OperationKind, answer: Answer) -> StoreAnswer {
+    match kind {
+        OperationKind::Claim => StoreAnswer::Claim(claim_answer(answer)),
+        OperationKind::ClaimInGrace => {
+            StoreAnswer::Claim(claim_answer(answer).map(abandoned_as_in_flight))
+        }
+        OperationKind::Renewal => StoreAnswer::Renew(write_answer(answer)),
+        OperationKind::End => StoreAnswer::End(write_answer(answer)),
     }
 }
 

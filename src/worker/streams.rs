@@ -12,7 +12,7 @@ use crate::http::headers::HeaderBlock;
 use crate::http::protocol::is_grpc;
 use crate::http::retry_guard;
 use crate::metrics::Counter;
-use crate::response::outcome::{ClosingFacts, ResponseFacts, VIA_UPSTREAM};
+use crate::response::outcome::{ClosingFacts, ResponseFacts, UNKNOWN_ATTEMPTS, VIA_UPSTREAM};
 use crate::response::replay::are_annotations;
 
 /// The `response.code_details` of Envoy's own 413.
@@ -42,7 +42,7 @@ impl<H: Host> Worker<H> {
             return otherwise;
         };
 
-        let mut refs = WorkerRefs::new(&mut self.env, &mut self.shared);
+        let mut refs = WorkerRefs::new(&mut self.env, &mut self.services);
         let action = act(entry, &mut refs, stream);
         self.send_from_stream();
         action
@@ -122,7 +122,7 @@ impl Entry {
             return self.request_action();
         }
 
-        let host = &mut refs.shared.host;
+        let host = &mut refs.services.host;
         let now = host.now();
         // The buffer still contains earlier chunks.
         let arrived = size.saturating_sub(self.request_seen);
@@ -165,7 +165,7 @@ impl Entry {
             return self.request_action();
         }
 
-        let host = &refs.shared.host;
+        let host = &refs.services.host;
         let now = host.now();
         let body = if needs == Body::Whole {
             request_body(host, stream, 0, self.request_seen)
@@ -202,18 +202,18 @@ impl Entry {
         }
         let needs = self.exchange.needs().response_head;
         if needs == Head::Unseen {
-            return self.pause_for_upload(Action::Continue, &refs.shared.host, stream);
+            return self.pause_for_upload(Action::Continue, &refs.services.host, stream);
         }
 
         if self.awaited_reader_bytes(refs).is_some()
-            && read_source_or_unknown(&refs.shared.host, stream).code_details == BUFFER_EXCEEDED
+            && read_source_or_unknown(&refs.services.host, stream).code_details == BUFFER_EXCEEDED
         {
             let text = Warning::BufferTooSmall.as_str();
-            let now = refs.shared.host.now();
-            refs.shared.warn(text, text, now);
+            let now = refs.services.host.now();
+            refs.services.warn(text, text, now);
         }
 
-        let host = &refs.shared.host;
+        let host = &refs.services.host;
         let headers = if needs == Head::Arrival {
             None
         } else {
@@ -241,12 +241,12 @@ impl Entry {
         self.feed(event, now, refs);
 
         if headers.is_some_and(|headers| headers.first(NEEDS_BODY).is_some()) {
-            let host = &mut refs.shared.host;
+            let host = &mut refs.services.host;
             let removed = host.remove_header(stream, HeaderMap::Response, NEEDS_BODY);
-            refs.shared.count_if_failed(removed);
+            refs.services.count_if_failed(removed);
         }
 
-        self.pause_for_upload(self.response_action(), &refs.shared.host, stream)
+        self.pause_for_upload(self.response_action(), &refs.services.host, stream)
     }
 
     /// Returns who made the response. If the router has marked it and the claim is kept in any
@@ -291,7 +291,7 @@ impl Entry {
             return self.response_body_action(size, end);
         }
 
-        let host = &refs.shared.host;
+        let host = &refs.services.host;
         let arrived = size.saturating_sub(self.response_seen);
         let chunk = if arrived > 0 && needs == Body::Bytes {
             host.body(stream, Direction::Response, self.response_seen, arrived)
@@ -326,7 +326,7 @@ impl Entry {
             return self.response_action();
         }
 
-        let host = &refs.shared.host;
+        let host = &refs.services.host;
         let now = host.now();
         let mut trailers = host.headers(stream, HeaderMap::ResponseTrailers).ok();
         let mut attempts = None;
@@ -354,7 +354,7 @@ impl Entry {
             return;
         }
 
-        let host = &refs.shared.host;
+        let host = &refs.services.host;
         let mut code_details = Vec::new();
         let mut flags = 0;
         if self.exchange.needs().end {
@@ -398,7 +398,7 @@ fn read_source_or_unknown<H: Host>(host: &H, stream: StreamId) -> Source {
     // A missing attribute doesn't prove that nothing ran.
     read_source(host, stream).unwrap_or_else(|_| Source {
         code_details: b"not_reported".to_vec(),
-        attempts: Some(u64::MAX),
+        attempts: Some(UNKNOWN_ATTEMPTS),
     })
 }
 
@@ -423,7 +423,7 @@ fn read_source<H: Host>(host: &H, stream: StreamId) -> Result<Source, HostError>
         code_details = reported;
     }
     if let Some(reported) = host.attribute(stream, &retry_guard::ATTEMPTS)? {
-        attempts = Some(parse_decimal(&reported).unwrap_or(u64::MAX));
+        attempts = Some(parse_decimal(&reported).unwrap_or(UNKNOWN_ATTEMPTS));
     }
 
     Ok(Source {

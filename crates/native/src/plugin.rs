@@ -29,7 +29,7 @@ impl Plugin {
         let config = load()?;
         let metrics =
             Metrics::define(envoy, &config).ok_or("the native module needs Envoy 1.39 or newer")?;
-        check_attributes(&config)?;
+        check_attributes(&config).map_err(|error| error.to_string())?;
         config.log_diagnostics();
 
         let redis = match &config.store {

@@ -3,13 +3,13 @@
 use super::answer::{ExecutionResponse, NotDispatched};
 use crate::config::Rule;
 use crate::exchange::lease::Lease;
-use crate::exchange::target::Report;
+use crate::exchange::target::ExecutionReport;
 use crate::exchange::{Effect, StepContext, Warning};
 use crate::record::Reason;
 use crate::response::capture::{Capture, Captured, Purpose, ResponseHead};
 use crate::response::outcome::{
-    ExecutionFacts, Outcome, ResponseSource, VIA_UPSTREAM, execution_source, grpc_callout_source,
-    has_service_time,
+    ExecutionFacts, Outcome, ResponseSource, UNKNOWN_ATTEMPTS, VIA_UPSTREAM, execution_source,
+    grpc_callout_source, has_service_time,
 };
 use crate::response::verdict::is_sent_elsewhere;
 
@@ -26,17 +26,16 @@ pub(super) fn classify(
     let body = response.body.as_deref();
     // The execution listener reports in headers how the execution ended. Without a report, the
     // response was made before that listener.
-    let report = Report::of(&lease.rule, headers);
+    let report = ExecutionReport::of(&lease.rule, headers);
     let facts = ExecutionFacts {
         code_details: report.map(|report| report.code_details),
-        // A missing count doesn't prove that nothing ran.
-        attempts: report.map(|report| report.attempts.unwrap_or(u64::MAX)),
+        attempts: report.map(|report| report.attempts.unwrap_or(UNKNOWN_ATTEMPTS)),
         status,
         body: body.unwrap_or_default(),
     };
 
     lease.note_attempts(facts.attempts);
-    if Report::is_redirected(&lease.rule, headers) {
+    if ExecutionReport::is_redirected(&lease.rule, headers) {
         lease.ran_before = Some(Reason::Redirected);
     }
 
@@ -108,7 +107,7 @@ fn unreported_source(
 
 /// Returns the warning for a response which shows that the way to the service is misconfigured or down.
 fn setup_warning(
-    report: Option<Report<'_>>,
+    report: Option<ExecutionReport<'_>>,
     source: ResponseSource,
     rule: &Rule,
 ) -> Option<Warning> {

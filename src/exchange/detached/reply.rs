@@ -4,7 +4,7 @@ use super::answer::ExecutionResponse;
 use super::stale_route::{close_if, is_stale};
 use crate::config::Rule;
 use crate::exchange::lease::Lease;
-use crate::exchange::target::Report;
+use crate::exchange::target::ExecutionReport;
 use crate::exchange::{Effect, StepContext, Warning};
 use crate::http::header_names::{OUTCOME_HEADER, UNKNOWN_OUTCOME};
 use crate::metrics::Counter;
@@ -29,7 +29,7 @@ pub(super) fn reply_for(
     cx: &mut StepContext<'_>,
 ) -> LocalReply {
     let key = (&lease.client_key, &lease.claim.key);
-    let report = Report::of(&lease.rule, response.headers);
+    let report = ExecutionReport::of(&lease.rule, response.headers);
     let has_stale_route = has_route_id
         && report.is_some_and(|report| is_stale(report, response.status(), &cx.env.config));
 
@@ -40,9 +40,7 @@ pub(super) fn reply_for(
             cx.build_refusal(Problem::ExecutionUnavailable, Some(key))
                 .closing_connection()
         }
-        Outcome::NotSent
-            if report.is_none_or(Report::is_from_own_filter) || response.body.is_none() =>
-        {
+        Outcome::NotSent if !is_routes_own_reply(report, &response) => {
             cx.count(Counter::ExecutionUnavailable);
             let refusal = cx.build_refusal(Problem::ExecutionUnavailable, Some(key));
             close_if(has_route_id, refusal)
@@ -61,7 +59,7 @@ pub(super) fn reply_for(
             if !protected {
                 marks.push((PROTECTION_HEADER.as_bytes(), b"none".as_slice()));
             }
-            if lease.is_unknown(outcome, lease.terms) {
+            if lease.is_outcome_unknown(outcome, lease.terms) {
                 marks.push((OUTCOME_HEADER.as_bytes(), UNKNOWN_OUTCOME));
             }
 
@@ -72,6 +70,20 @@ pub(super) fn reply_for(
             answer.unwrap_or_else(|problem| cx.build_refusal(problem, Some(key)))
         }
     }
+}
+
+/// Whether the response to a request that was never sent is one that an inline request would get
+/// too, such as the route's 404, and can be passed on. Otherwise a refusal says that nothing ran.
+///
+/// A response without a report, or from this filter in the execution listener, is about the way to
+/// the route, and would mislead the client. One whose body is lost would become
+/// `response-not-kept`, which says that the request has run.
+fn is_routes_own_reply(
+    report: Option<ExecutionReport<'_>>,
+    response: &ExecutionResponse<'_>,
+) -> bool {
+    let has_reached_route = report.is_some_and(|report| !report.is_from_own_filter());
+    has_reached_route && response.body.is_some()
 }
 
 /// Returns the problem for a response that can't be passed on. It has the same details as a

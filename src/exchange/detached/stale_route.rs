@@ -5,7 +5,7 @@
 //! routes, so the refusal closes the old one.
 
 use crate::config::Config;
-use crate::exchange::target::Report;
+use crate::exchange::target::ExecutionReport;
 use crate::response::reply::LocalReply;
 
 /// The namespace of the metadata by which `envoy-snippet --into` marks a route as pinned: the
@@ -13,7 +13,7 @@ use crate::response::reply::LocalReply;
 pub const PINNING_NAMESPACE: &str = "idempotency_execution";
 
 /// Whether the execution listener has refused a request with an ID, because it doesn't know that.
-pub(super) fn is_stale(report: Report<'_>, status: u16, config: &Config) -> bool {
+pub(super) fn is_stale(report: ExecutionReport<'_>, status: u16, config: &Config) -> bool {
     match report.code_details {
         // A listener of version 0.6.0 leaves the status at 404.
         b"route_not_found" => status == 503 || pins_routes(config),

@@ -20,7 +20,7 @@ use std::rc::Rc;
 
 use sha2::{Digest as _, Sha256};
 
-use self::record::{Kept, Status};
+use self::record::{ShadowResponse, Status};
 use self::report::UNDECIDED;
 use super::access_log::outcome_of_end;
 use super::call::{OpenCall, check_ended};
@@ -65,7 +65,7 @@ pub(super) struct Shadow {
     key: StoreKey,
     provenance: Rc<Provenance>,
     /// Set if the key may be in the body.
-    unread: Option<PartialIdentity>,
+    partial_identity: Option<PartialIdentity>,
     phase: Phase,
     /// A hash of the raw body if the rule compares values; otherwise empty.
     body_hash: Vec<u8>,
@@ -85,7 +85,7 @@ enum Phase {
     },
     Asking {
         digests: RequestDigests,
-        ended: Option<(Outcome, Kept)>,
+        ended: Option<(Outcome, ShadowResponse)>,
     },
     Holding(Lease),
     /// A retry waits for its response, to compare that with this status of the first try.
@@ -105,15 +105,16 @@ impl Shadow {
         cx: &mut StepContext<'_>,
     ) -> Option<Self> {
         let is_call = is_call(&rule, head.headers);
-        let (Identity { client_key, key }, unread) = match identify(&rule, head, is_call, cx) {
-            Ok(identity) => identity,
-            Err(why) => {
-                report::unclaimed(why, &rule, cx);
-                return None;
-            }
-        };
+        let (Identity { client_key, key }, partial_identity) =
+            match identify(&rule, head, is_call, cx) {
+                Ok(identity) => identity,
+                Err(why) => {
+                    report::unclaimed(why, &rule, cx);
+                    return None;
+                }
+            };
 
-        let hasher = start_hasher(&rule, head, is_call, unread.as_ref());
+        let hasher = start_hasher(&rule, head, is_call, partial_identity.as_ref());
         let call = is_call.then(OpenCall::default);
         let is_complete = end || !hasher.takes_body();
         let held = cx.env.shadow_held.begin(key.caller());
@@ -123,7 +124,7 @@ impl Shadow {
             provenance: Rc::new(cx.env.provenance(&rule, head.headers).in_shadow()),
             rule,
             owner,
-            unread,
+            partial_identity,
             phase: Phase::Hashing {
                 hasher,
                 body: Vec::new(),
@@ -304,8 +305,8 @@ impl Shadow {
             cx.count(Counter::FingerprintFallback);
         }
 
-        if let Some(unread) = self.unread.take() {
-            match unread.identify(&self.rule, &digests.found, cx.time_of_day()) {
+        if let Some(partial_identity) = self.partial_identity.take() {
+            match partial_identity.identify(&self.rule, &digests.found, cx.time_of_day()) {
                 Ok(identity) => {
                     self.client_key = identity.client_key;
                     self.key = identity.key;
@@ -376,7 +377,7 @@ impl Shadow {
     fn on_claim_answered(
         &mut self,
         digests: &RequestDigests,
-        ended: Option<(Outcome, Kept)>,
+        ended: Option<(Outcome, ShadowResponse)>,
         answer: Result<ClaimReply, StoreError>,
         cx: &mut StepContext<'_>,
     ) {
@@ -433,7 +434,7 @@ impl Shadow {
     fn on_granted(
         &mut self,
         claim: ClaimRef,
-        ended: Option<(Outcome, Kept)>,
+        ended: Option<(Outcome, ShadowResponse)>,
         cx: &mut StepContext<'_>,
     ) {
         if claim.attempt == 1
@@ -457,7 +458,11 @@ impl Shadow {
             .may_be_forgotten(&self.rule, cx.time_of_day())
         {
             cx.count(Counter::ShadowFailedReplies);
-            return self.end_claim(Outcome::Failed(Reason::Forgotten), Kept::Nothing, cx);
+            return self.end_claim(
+                Outcome::Failed(Reason::Forgotten),
+                ShadowResponse::Nothing,
+                cx,
+            );
         }
 
         cx.count(Counter::ShadowExecuted);
@@ -472,7 +477,7 @@ impl Shadow {
     fn on_completed(
         &mut self,
         response: Vec<u8>,
-        ended: Option<(Outcome, Kept)>,
+        ended: Option<(Outcome, ShadowResponse)>,
         cx: &mut StepContext<'_>,
     ) {
         let encoded = cx.env.inflate(response).unwrap_or_default();
@@ -516,9 +521,11 @@ impl Shadow {
 
         match response_source(facts, self.rule.trust_route_retries) {
             ResponseSource::Upstream => {}
-            ResponseSource::NotSent => return self.end_claim(Outcome::NotSent, Kept::Nothing, cx),
+            ResponseSource::NotSent => {
+                return self.end_claim(Outcome::NotSent, ShadowResponse::Nothing, cx);
+            }
             ResponseSource::Failed(reason) => {
-                return self.end_claim(Outcome::Failed(reason), Kept::Nothing, cx);
+                return self.end_claim(Outcome::Failed(reason), ShadowResponse::Nothing, cx);
             }
         }
 
@@ -571,9 +578,9 @@ impl Shadow {
 
         let status = Status::of_response(&capture);
         let kept = if capture.is_whole() {
-            Kept::Whole(status)
+            ShadowResponse::Whole(status)
         } else {
-            Kept::Tombstone(status)
+            ShadowResponse::Tombstone(status)
         };
         self.end_claim(capture.outcome(), kept, cx);
     }
@@ -605,7 +612,7 @@ impl Shadow {
             }
             Phase::Comparing(_) => self.phase = Phase::Done,
             Phase::Asking { ended: None, .. } | Phase::Holding(_) => {
-                self.end_claim(outcome, Kept::Nothing, cx)
+                self.end_claim(outcome, ShadowResponse::Nothing, cx)
             }
             Phase::Asking { ended: Some(_), .. } | Phase::Ending | Phase::Done => {}
         }
@@ -627,7 +634,7 @@ impl Shadow {
 
     /// Sends the claim's final write, or compares a retry with its first try. If the store has yet
     /// to answer the claim, keeps the outcome until it does.
-    fn end_claim(&mut self, outcome: Outcome, kept: Kept, cx: &mut StepContext<'_>) {
+    fn end_claim(&mut self, outcome: Outcome, kept: ShadowResponse, cx: &mut StepContext<'_>) {
         match std::mem::replace(&mut self.phase, Phase::Ending) {
             Phase::Asking { digests, .. } => {
                 self.phase = Phase::Asking {
@@ -653,7 +660,7 @@ impl Shadow {
         &self,
         claim: ClaimRef,
         outcome: Outcome,
-        kept: Kept,
+        kept: ShadowResponse,
         cx: &mut StepContext<'_>,
     ) {
         let end = self.terms.claim_end(&self.rule, outcome);

@@ -21,7 +21,7 @@ pub(super) enum Status {
 
 /// What `enforce` would have kept of a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kept {
+pub(super) enum ShadowResponse {
     Nothing,
     Whole(Status),
     Tombstone(Status),
@@ -83,7 +83,7 @@ impl fmt::Display for Status {
     }
 }
 
-impl Kept {
+impl ShadowResponse {
     pub const fn status(self) -> Option<Status> {
         match self {
             Self::Nothing => None,

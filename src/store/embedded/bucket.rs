@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 pub(super) use super::entry::ENTRY_BYTES;
 use super::entry::{self, Entry, Fields};
-use super::grant_table::Account;
+use super::ledger::Account;
 use crate::clock::Timestamp;
 use crate::request::caller::Caller;
 use crate::store::StoreError;

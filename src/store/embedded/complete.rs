@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::body::{BodyDraft, BodyMark};
-use super::entry::{Entry, Kept};
+use super::entry::{Entry, ResponseRef};
 use super::table::{LoadedBucket, Place, Seat, find, load, swap};
 use super::{MAX_TRIES, SharedDataStore};
 use crate::cas::{Cas, Seen};
@@ -37,13 +37,13 @@ struct Completion<'a> {
 
 /// The progress of storing a response.
 #[derive(Debug)]
-struct Saving {
+struct Progress {
     /// The slot value; `None` stores only the status.
     draft: Option<BodyDraft>,
     /// A written but unpublished slot.
     written: Option<WrittenBody>,
     /// The last measure taken to make the response fit.
-    tried: Tried,
+    tried: Measure,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -54,7 +54,7 @@ struct WrittenBody {
 
 /// The measures that make a response fit, in the order in which they are taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Tried {
+enum Measure {
     Nothing,
     Sweep,
     Eviction,
@@ -117,10 +117,10 @@ impl<C: Cas> SharedDataStore<C> {
                 .max(self.typical_body_bytes - self.typical_body_bytes / 64);
         }
 
-        let mut saving = Saving {
+        let mut progress = Progress {
             draft,
             written: None,
-            tried: Tried::Nothing,
+            tried: Measure::Nothing,
         };
         let completion = Completion {
             place,
@@ -129,10 +129,10 @@ impl<C: Cas> SharedDataStore<C> {
             record_ttl,
             now,
         };
-        let outcome = self.try_complete(&completion, &mut saving);
+        let outcome = self.try_complete(&completion, &mut progress);
 
         // Clear a body that was written but never published.
-        if let Some(WrittenBody { slot, mark }) = saving.written {
+        if let Some(WrittenBody { slot, mark }) = progress.written {
             self.clear_slot(place.bucket, slot, mark);
         }
         outcome
@@ -141,11 +141,11 @@ impl<C: Cas> SharedDataStore<C> {
     /// Writes the draft to the record's slot and publishes the completed entry. Starts over after
     /// each conflict, and after each step that makes room.
     ///
-    /// A slot that was written but not published is left in `saving`, for the caller to clear.
+    /// A slot that was written but not published is left in `progress`, for the caller to clear.
     fn try_complete(
         &mut self,
         completion: &Completion<'_>,
-        saving: &mut Saving,
+        progress: &mut Progress,
     ) -> Result<WriteReply, StoreError> {
         let Completion {
             place,
@@ -158,7 +158,7 @@ impl<C: Cas> SharedDataStore<C> {
         for _ in 0..MAX_TRIES {
             // Read the slot before checking ownership in the bucket: see the parent module.
             let slot = self.remembered_slot(&claim.owner);
-            let seen = match &saving.draft {
+            let seen = match &progress.draft {
                 Some(_) => load(&self.cas, self.names.slot(place.bucket, slot))?.seen(),
                 None => Seen::Absent,
             };
@@ -171,7 +171,9 @@ impl<C: Cas> SharedDataStore<C> {
                 WriteDecision::AlreadyApplied => {
                     // Don't clear the published body.
                     let published = found.as_ref().and_then(Entry::body_mark);
-                    saving.written.take_if(|body| Some(body.mark) == published);
+                    progress
+                        .written
+                        .take_if(|body| Some(body.mark) == published);
                     return Ok(WriteReply::Applied);
                 }
                 WriteDecision::Stale => return Ok(WriteReply::Stale),
@@ -180,9 +182,9 @@ impl<C: Cas> SharedDataStore<C> {
             self.drop_expired(place.bucket, &mut loaded, *now);
             let seat = self.find_or_make_seat(place, &mut loaded.bucket, &claim.owner)?;
 
-            let kept = if let Some(draft) = &mut saving.draft {
+            let kept = if let Some(draft) = &mut progress.draft {
                 if seat.reserved_bytes < draft.size() {
-                    self.reserve_for_draft(completion, loaded, &seat, saving)?;
+                    self.reserve_for_draft(completion, loaded, &seat, progress)?;
                     continue;
                 }
                 // The remembered slot was wrong, and the right one must be read before the bucket.
@@ -191,7 +193,7 @@ impl<C: Cas> SharedDataStore<C> {
                     continue;
                 }
 
-                let written = &mut saving.written;
+                let written = &mut progress.written;
                 match self.write_draft(completion, &mut loaded, slot, seen, draft, written)? {
                     Some(kept) => kept,
                     None => continue,
@@ -199,7 +201,7 @@ impl<C: Cas> SharedDataStore<C> {
             } else {
                 // An earlier attempt may have left bytes there.
                 loaded.leftovers.push(seat.slot);
-                Kept::Status(completion.decoded.status)
+                ResponseRef::Status(completion.decoded.status)
             };
 
             let record = found.map(|entry| entry.record);
@@ -208,8 +210,8 @@ impl<C: Cas> SharedDataStore<C> {
                 continue;
             }
 
-            saving.written = None;
-            if saving.tried < Tried::Tombstone {
+            progress.written = None;
+            if progress.tried < Measure::Tombstone {
                 return Ok(WriteReply::Applied);
             }
             self.events.tombstones = self.events.tombstones.saturating_add(1);
@@ -229,7 +231,7 @@ impl<C: Cas> SharedDataStore<C> {
         seen: Seen,
         draft: &mut BodyDraft,
         written: &mut Option<WrittenBody>,
-    ) -> Result<Option<Kept>, StoreError> {
+    ) -> Result<Option<ResponseRef>, StoreError> {
         let bucket = completion.place.bucket;
         let generation = loaded.bucket.next_version();
         let (value, mark) = draft.stamp(generation);
@@ -244,7 +246,7 @@ impl<C: Cas> SharedDataStore<C> {
             self.clear_slot(bucket, earlier.slot, earlier.mark);
         }
 
-        Ok(Some(Kept::Body {
+        Ok(Some(ResponseRef::Body {
             status: completion.decoded.status,
             generation,
             length: mark.length,
@@ -259,10 +261,10 @@ impl<C: Cas> SharedDataStore<C> {
         completion: &Completion<'_>,
         mut loaded: LoadedBucket,
         seat: &Seat,
-        saving: &mut Saving,
+        progress: &mut Progress,
     ) -> Result<(), StoreError> {
         let Completion { place, now, .. } = completion;
-        let reserved_bytes = saving.draft.as_ref().map_or(0, BodyDraft::size);
+        let reserved_bytes = progress.draft.as_ref().map_or(0, BodyDraft::size);
 
         let entry = loaded
             .bucket
@@ -289,33 +291,33 @@ impl<C: Cas> SharedDataStore<C> {
 
         // The group is out of space. Each call takes the next measure: sweep, evict, shorten.
         let may_fit = u64::from(reserved_bytes) <= self.group_budget;
-        if may_fit && saving.tried < Tried::Sweep && self.take_sweep_turn(place.bucket, *now) {
-            saving.tried = Tried::Sweep;
+        if may_fit && progress.tried < Measure::Sweep && self.take_sweep_turn(place.bucket, *now) {
+            progress.tried = Measure::Sweep;
             self.sweep(place.bucket, *now, None);
         } else if may_fit
-            && saving.tried < Tried::Eviction
+            && progress.tried < Measure::Eviction
             && self.when_full == WhenFull::EvictCompleted
         {
-            saving.tried = Tried::Eviction;
+            progress.tried = Measure::Eviction;
             self.sweep(place.bucket, *now, Some(missing));
         } else {
-            saving.shorten(completion);
+            progress.shorten(completion);
         }
 
         Ok(())
     }
 }
 
-impl Saving {
+impl Progress {
     /// Replaces the draft with a shorter tombstone, or else with none, which keeps only the status.
     fn shorten(&mut self, completion: &Completion<'_>) {
         let previous_bytes = self.draft.take().map_or(0, |draft| draft.size() as usize);
-        if self.tried >= Tried::Tombstone {
-            self.tried = Tried::Status;
+        if self.tried >= Measure::Tombstone {
+            self.tried = Measure::Status;
             return;
         }
 
-        self.tried = Tried::Tombstone;
+        self.tried = Measure::Tombstone;
         let fields: Vec<_> = tombstone_fields(&completion.decoded).collect();
         if !fields.is_empty()
             && let Some(bytes) = ResponseEncoder::tombstone(completion.decoded.status, fields)

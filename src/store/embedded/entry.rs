@@ -25,7 +25,7 @@ const FAILED: u8 = 4;
 
 /// How the table refers to a kept response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kept {
+pub(super) enum ResponseRef {
     /// Stored in the entry's slot. `status` is the fallback if the body is lost.
     Body {
         status: u16,
@@ -37,7 +37,7 @@ pub(super) enum Kept {
     Status(u16),
 }
 
-impl Kept {
+impl ResponseRef {
     pub(super) const fn status(&self) -> u16 {
         match self {
             Self::Body { status, .. } | Self::Status(status) => *status,
@@ -58,7 +58,7 @@ pub(super) struct Entry {
     pub(super) caller: Caller,
     /// The slot bytes reserved while in flight, including the mark.
     pub(super) reserved_bytes: u32,
-    pub(super) record: Record<Kept>,
+    pub(super) record: Record<ResponseRef>,
 }
 
 impl Entry {
@@ -68,7 +68,7 @@ impl Entry {
         match self.record.state {
             RecordState::Completed {
                 response:
-                    Kept::Body {
+                    ResponseRef::Body {
                         generation,
                         length,
                         checksum,
@@ -82,7 +82,7 @@ impl Entry {
                 checksum,
             }),
             RecordState::Completed {
-                response: Kept::Status(_),
+                response: ResponseRef::Status(_),
             }
             | RecordState::InFlight { .. }
             | RecordState::Failed { .. } => None,
@@ -159,7 +159,7 @@ impl Entry {
                 lease_until: Timestamp::from_millis(lease_or_generation),
             },
             COMPLETED_BODY => RecordState::Completed {
-                response: Kept::Body {
+                response: ResponseRef::Body {
                     status,
                     generation: lease_or_generation,
                     length,
@@ -167,7 +167,7 @@ impl Entry {
                 },
             },
             COMPLETED_STATUS => RecordState::Completed {
-                response: Kept::Status(status),
+                response: ResponseRef::Status(status),
             },
             FAILED => RecordState::Failed {
                 reason: Reason::from_code(reason, status)?,
@@ -260,7 +260,7 @@ pub(super) mod tests {
             }),
             any::<(u16, u64, u32, u64)>().prop_map(|(status, generation, length, checksum)| {
                 RecordState::Completed {
-                    response: Kept::Body {
+                    response: ResponseRef::Body {
                         status,
                         generation,
                         length,
@@ -269,7 +269,7 @@ pub(super) mod tests {
                 }
             }),
             any::<u16>().prop_map(|status| RecordState::Completed {
-                response: Kept::Status(status)
+                response: ResponseRef::Status(status)
             }),
             proptest::sample::select(Reason::ALL.to_vec())
                 .prop_map(|reason| RecordState::Failed { reason }),

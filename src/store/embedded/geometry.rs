@@ -10,7 +10,7 @@
 
 use std::fmt;
 
-use super::{bucket, grant_table};
+use super::{bucket, ledger};
 
 /// The records that a bucket can hold (its ways), unless the whole table needs fewer.
 const WAYS: u8 = 64;
@@ -77,8 +77,8 @@ impl Geometry {
         let buckets = u64::from(self.buckets);
         NAMESPACE_BYTES as u64
             + buckets * (bucket::HEADER_BYTES + usize::from(self.ways) * bucket::ENTRY_BYTES) as u64
-            + u64::from(self.groups) * grant_table::HEADER_BYTES as u64
-            + buckets * grant_table::ACCOUNT_BYTES as u64
+            + u64::from(self.groups) * ledger::HEADER_BYTES as u64
+            + buckets * ledger::ACCOUNT_BYTES as u64
     }
 
     /// Counts the keys the table can write: the geometry, each bucket, each bucket's body slots, each ledger.

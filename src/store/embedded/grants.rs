@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use super::bucket::Bucket;
-use super::entry::Kept;
-use super::grant_table::{Account, GrantTable, Shortfall};
+use super::entry::ResponseRef;
+use super::ledger::{Account, Ledger, Shortfall};
 use super::table::{LoadedBucket, Place, load, swap};
 use super::{MAX_TRIES, SharedDataStore};
 use crate::cas::{Cas, Seen, Slot};
@@ -62,28 +62,23 @@ impl<C: Cas> SharedDataStore<C> {
         Err(DENIED)
     }
 
-    fn load_ledger(&mut self, group: u32) -> Result<(GrantTable, Seen), StoreError> {
+    fn load_ledger(&mut self, group: u32) -> Result<(Ledger, Seen), StoreError> {
         let slot = load(&self.cas, self.names.ledger(group))?;
         let seen = slot.seen();
         let buckets = self.geometry.buckets_in(group);
 
         let ledger = match slot {
-            Slot::Absent => GrantTable::unwritten(buckets, self.first_grant),
+            Slot::Absent => Ledger::unwritten(buckets, self.first_grant),
             Slot::Emptied { .. } => return Err(StoreError::Unreadable),
             Slot::Present { bytes, .. } => {
-                GrantTable::read(bytes, buckets).ok_or(StoreError::Unreadable)?
+                Ledger::read(bytes, buckets).ok_or(StoreError::Unreadable)?
             }
         };
         Ok((ledger, seen))
     }
 
     /// Swaps a ledger; `false` on a swap conflict.
-    fn swap_ledger(
-        &mut self,
-        group: u32,
-        seen: Seen,
-        ledger: &GrantTable,
-    ) -> Result<bool, StoreError> {
+    fn swap_ledger(&mut self, group: u32, seen: Seen, ledger: &Ledger) -> Result<bool, StoreError> {
         let name = self.names.ledger(group);
         swap(&self.cas, name, seen, ledger.bytes(), &mut self.events)
     }
@@ -233,7 +228,7 @@ impl<C: Cas> SharedDataStore<C> {
 
             self.clear_body(index, &entry);
             if let RecordState::Completed { response } = &mut entry.record.state {
-                *response = Kept::Status(response.status());
+                *response = ResponseRef::Status(response.status());
             }
             loaded.bucket.put(at, &entry);
             evicted += 1;

@@ -35,8 +35,8 @@ mod bucket;
 mod complete;
 mod entry;
 mod geometry;
-mod grant_table;
 mod grants;
+mod ledger;
 mod names;
 mod namespace;
 mod table;
@@ -46,8 +46,8 @@ pub use self::namespace::{OpenError, default_namespace, other_rules_warning, rep
 
 use self::entry::Entry;
 use self::geometry::Seed;
-use self::grant_table::first_grant;
 use self::grants::GroupSweep;
+use self::ledger::first_grant;
 use self::names::Names;
 use self::namespace::{Descriptor, open_namespace};
 use self::table::{find, status_tombstone};

@@ -78,35 +78,22 @@ pub(super) fn open_namespace<C: Cas>(
         let bytes = match cas.load(&name).map_err(|_| OpenError::Host)? {
             Slot::Present { bytes, .. } => bytes,
             Slot::Emptied { .. } => return Err(unreadable()),
-            Slot::Absent => {
-                let bytes = encode(
-                    &wanted.geometry,
-                    wanted.max_records,
-                    wanted.first_grant,
-                    wanted.seed,
-                );
-                match cas.swap(&name, Seen::Absent, &bytes) {
-                    Ok(()) => return Ok(wanted),
-                    Err(CasError::Lost) => continue,
-                    Err(CasError::Host) => return Err(OpenError::Host),
-                }
-            }
+            Slot::Absent => match cas.swap(&name, Seen::Absent, &encode(&wanted)) {
+                Ok(()) => return Ok(wanted),
+                Err(CasError::Lost) => continue,
+                Err(CasError::Host) => return Err(OpenError::Host),
+            },
         };
 
-        let ((geometry, max_records), first_grant, seed) = decode(&bytes).ok_or_else(unreadable)?;
-        if geometry != wanted.geometry {
+        let held = decode(&bytes).ok_or_else(unreadable)?;
+        if held.geometry != wanted.geometry {
             return Err(OpenError::OtherGeometry {
                 namespace: namespace.to_owned(),
-                held: (geometry, max_records),
+                held: (held.geometry, held.max_records),
                 wanted: (wanted.geometry, wanted.max_records),
             });
         }
-        return Ok(Descriptor {
-            geometry,
-            max_records,
-            first_grant,
-            seed,
-        });
+        return Ok(held);
     }
 
     Err(OpenError::Host)
@@ -157,7 +144,8 @@ pub fn replace_rules_hash<'a>(
     cas.swap(&name, slot.seen(), &digest).is_ok() && slot != Slot::Absent
 }
 
-fn encode(geometry: &Geometry, max_records: u32, first_grant: u32, seed: Seed) -> Vec<u8> {
+fn encode(descriptor: &Descriptor) -> Vec<u8> {
+    let geometry = &descriptor.geometry;
     let mut bytes = Vec::with_capacity(NAMESPACE_BYTES);
     bytes.extend_from_slice(&MAGIC);
     for number in [
@@ -165,18 +153,17 @@ fn encode(geometry: &Geometry, max_records: u32, first_grant: u32, seed: Seed) -
         geometry.buckets(),
         u32::from(geometry.ways()),
         geometry.groups(),
-        max_records,
-        first_grant,
+        descriptor.max_records,
+        descriptor.first_grant,
     ] {
         bytes.extend_from_slice(&number.to_le_bytes());
     }
-    bytes.extend_from_slice(&seed);
+    bytes.extend_from_slice(&descriptor.seed);
     bytes
 }
 
-/// Parses a descriptor into the geometry with the `max_records` it was made for, the first grant
-/// and the seed. Returns `None` if this build can't read such a table.
-fn decode(bytes: &[u8]) -> Option<((Geometry, u32), u32, Seed)> {
+/// Returns `None` if this build can't read such a table.
+fn decode(bytes: &[u8]) -> Option<Descriptor> {
     let (numbers, seed) = bytes.strip_prefix(&MAGIC)?.split_last_chunk()?;
     let (numbers, []) = numbers.as_chunks::<4>() else {
         return None;
@@ -191,7 +178,12 @@ fn decode(bytes: &[u8]) -> Option<((Geometry, u32), u32, Seed)> {
     }
 
     let geometry = Geometry::from_parts(number(buckets), number(ways), number(groups))?;
-    Some(((geometry, number(max_records)), number(first_grant), *seed))
+    Some(Descriptor {
+        geometry,
+        max_records: number(max_records),
+        first_grant: number(first_grant),
+        seed: *seed,
+    })
 }
 
 #[cfg(test)]

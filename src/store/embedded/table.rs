@@ -10,7 +10,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::body::{self, BodyMark};
 use super::bucket::Bucket;
-use super::entry::{Entry, Kept};
+use super::entry::{Entry, ResponseRef};
 use super::geometry::{Geometry, Seed};
 use super::{SharedDataStore, StoreEvents};
 use crate::cas::{Cas, CasError, Seen, Slot};
@@ -85,7 +85,7 @@ impl<C: Cas> SharedDataStore<C> {
         &mut self,
         place: &Place,
         mut loaded: LoadedBucket,
-        record: Record<Kept>,
+        record: Record<ResponseRef>,
         now: Timestamp,
     ) -> Result<bool, StoreError> {
         self.drop_expired(place.bucket, &mut loaded, now);
@@ -187,7 +187,7 @@ impl<C: Cas> SharedDataStore<C> {
         place: &Place,
         mut loaded: LoadedBucket,
         seat: &Seat,
-        record: Record<Kept>,
+        record: Record<ResponseRef>,
         now: Timestamp,
     ) -> Result<bool, StoreError> {
         let mut reserved_bytes = 0;

@@ -510,13 +510,13 @@ fn reserve_or_degrade(
     budget: &Rc<Budget>,
     reduce: Reduce,
 ) -> (Option<Write>, Reservation) {
-    if let Ok(reservation) = budget.reserve(caller, held_bytes(write)) {
+    if let Ok(reservation) = budget.reserve(caller, write.response_bytes()) {
         return (None, reservation);
     }
 
     // A tombstone may exceed the share, so that the client still learns the status.
     let smaller = degraded(write, budget.free(), reduce);
-    match budget.reserve_beyond_share(caller, smaller.as_ref().map_or(0, held_bytes)) {
+    match budget.reserve_beyond_share(caller, smaller.as_ref().map_or(0, Write::response_bytes)) {
         Ok(reservation) => (smaller, reservation),
         Err(_) => (degraded(write, 0, reduce), budget.begin(caller)),
     }
@@ -592,11 +592,11 @@ impl Entry {
             return None;
         }
 
-        let max_bytes = held_bytes(&self.write).saturating_sub(1);
+        let max_bytes = self.write.response_bytes().saturating_sub(1);
         let smaller = degraded(&self.write, max_bytes, tombstone_of)?;
         let inflated_bytes = inflated_size_of(&self.write);
 
-        self.reservation.shrink_to(held_bytes(&smaller));
+        self.reservation.shrink_to(smaller.response_bytes());
         self.write = smaller;
         self.failed_rounds = 0;
         Some(inflated_bytes)
@@ -621,12 +621,5 @@ fn inflated_size_of(write: &Write) -> usize {
         inflated_length(response)
     } else {
         0
-    }
-}
-
-fn held_bytes(write: &Write) -> u64 {
-    match write {
-        Write::Complete { response, .. } => response.len() as u64,
-        Write::Renew { .. } | Write::Fail { .. } | Write::Release => 0,
     }
 }

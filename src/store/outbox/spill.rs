@@ -4,17 +4,21 @@
 //! writes in another outbox.
 //!
 //! ```text
-//! version u8 = 1 | per entry: length u32, then key 32, owner 16, fingerprint 32, attempt u32,
-//! lock_ttl ms u64, record_ttl ms u64, remaining ms u64, kind u8, reason u8, ttl ms u64, response or status u16
+//! version u8 = 1 | per entry: length u32, then one of
+//!   caller u64       of the next write; version 0.1.0 skips it
+//!   in gauge u32     versions up to 0.3.0 skip it
+//!   a write          key 32, owner 16, fingerprint 32, attempt u32, lock_ttl, record_ttl, remaining,
+//!     complete       1 u8, 0 u8, record_ttl, response
+//!     fail           2 u8, reason u8, failed_ttl, status u16
+//!     release        3 u8, 0 u8, wait
 //! ```
-//! An entry of 8 bytes names the caller of the next one. Version 0.1.0 skips it as unreadable.
-//! An entry of 4 bytes says how many of the writes before it are still in the gauge `outbox`. Versions up to 0.3.0 skip it.
-//! Times are durations, since the clocks of two workers may not be the same. The `ttl` of a release is how long it waits.
+//! Entries have no tag, so [`SpillEntry::read`] tells them apart by their length. Times are
+//! durations, in milliseconds as u64, since the clocks of two workers may not be the same.
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::{Outbox, Terms};
+use super::{Entry, Outbox, Terms};
 use crate::clock::Timestamp;
 use crate::encoding::framing::Reader;
 use crate::metrics::Counter;
@@ -33,6 +37,7 @@ const FAIL: u8 = 2;
 const RELEASE: u8 = 3;
 /// The bytes of an entry before its response.
 const FIXED_BYTES: usize = 118;
+const STATUS_BYTES: usize = 2;
 /// The bytes of an entry's caller, and of the lengths of both.
 const FRAMING_BYTES: usize = 16;
 /// The longest timeout of any store operation.
@@ -96,7 +101,7 @@ impl Outbox {
         // until the end, because dropping it would free its bytes.
         let budget = Budget::new(max_bytes);
         let mut reservations = Vec::new();
-        for (caller, entry) in encoded_entries(earlier) {
+        for (caller, entry) in encoded_writes(earlier) {
             let held_bytes = budget
                 .free()
                 .min(entry.len().saturating_sub(FIXED_BYTES) as u64);
@@ -124,19 +129,9 @@ impl Outbox {
             }
 
             let write = degraded.as_ref().unwrap_or(&entry.write);
-            let remaining = entry.give_up.since(now);
-            let wait = entry.next_try.since(now);
-            let encoded = encode(
-                &entry.claim,
-                write,
-                entry.lock_ttl,
-                entry.record_ttl,
-                remaining,
-                wait,
-            );
 
             spill.push_entry(&caller.number().to_le_bytes());
-            spill.push_entry(&encoded);
+            spill.push_entry(&encode(entry, write, now));
             spill.writes = spill.writes.saturating_add(1);
         }
 
@@ -150,8 +145,8 @@ impl Outbox {
             .values()
             .map(|entry| entry.reservation.bytes())
             .sum();
-        // The 2 bytes are the status of a failure, and the extra entry is that of `keep_in_gauge`.
-        let entry_bytes = (self.len() + 1) * (FRAMING_BYTES + FIXED_BYTES + 2);
+        // The extra entry is that of `keep_in_gauge`.
+        let entry_bytes = (self.len() + 1) * (FRAMING_BYTES + FIXED_BYTES + STATUS_BYTES);
 
         1 + earlier.len() + entry_bytes + response_bytes.min(max_bytes) as usize
     }
@@ -183,15 +178,15 @@ impl Outbox {
             }
             writes += 1;
 
-            let (caller, encoded) = next_entry(&mut reader)?;
-            // An entry of 4 bytes is the count that `keep_in_gauge` wrote.
-            if let Ok(in_gauge) = <[u8; 4]>::try_from(encoded) {
-                let in_gauge = (u32::from_le_bytes(in_gauge) as usize).min(super::MAX_WRITES);
-                self.adopted_in_gauge = self.adopted_in_gauge.saturating_add(in_gauge);
-            }
-            let Some(entry) = decode(caller, encoded) else {
-                continue;
+            let decoded = match SpillEntry::read(&mut reader)? {
+                SpillEntry::Write(caller, encoded) => decode(caller, encoded),
+                SpillEntry::InGauge(writes) => {
+                    let in_gauge = (writes as usize).min(super::MAX_WRITES);
+                    self.adopted_in_gauge = self.adopted_in_gauge.saturating_add(in_gauge);
+                    continue;
+                }
             };
+            let Some(entry) = decoded else { continue };
 
             let terms = Terms {
                 lock_ttl: entry.lock_ttl,
@@ -214,7 +209,7 @@ pub fn spilled_claims(bytes: &[u8]) -> (Vec<ClaimRef>, Duration) {
     let mut released = Vec::new();
     let mut max_remaining = Duration::ZERO;
 
-    for entry in entries(bytes) {
+    for entry in encoded_writes(bytes).filter_map(|(caller, encoded)| decode(caller, encoded)) {
         // The record of a redirect has the same owner in every store, so it identifies none.
         if entry.claim.is_of_redirect() {
             continue;
@@ -236,13 +231,12 @@ pub fn spilled_claims(bytes: &[u8]) -> (Vec<ClaimRef>, Duration) {
     (claims, max_remaining)
 }
 
-fn entries(bytes: &[u8]) -> impl Iterator<Item = Spilled> {
-    encoded_entries(bytes).filter_map(|(caller, entry)| decode(caller, entry))
-}
-
-fn encoded_entries(bytes: &[u8]) -> impl Iterator<Item = (Caller, &[u8])> {
+fn encoded_writes(bytes: &[u8]) -> impl Iterator<Item = (Caller, &[u8])> {
     let mut reader = Reader(without_version(bytes));
-    std::iter::from_fn(move || next_entry(&mut reader))
+    std::iter::from_fn(move || SpillEntry::read(&mut reader)).filter_map(|entry| match entry {
+        SpillEntry::Write(caller, encoded) => Some((caller, encoded)),
+        SpillEntry::InGauge(_) => None,
+    })
 }
 
 /// Strips the version byte. A spill of another version yields nothing.
@@ -250,72 +244,83 @@ fn without_version(spill: &[u8]) -> &[u8] {
     spill.strip_prefix(&[VERSION]).unwrap_or_default()
 }
 
-/// Reads the next entry and its caller, which an entry of 8 bytes in front of it names.
-fn next_entry<'a>(reader: &mut Reader<'a>) -> Option<(Caller, &'a [u8])> {
-    let mut caller = Caller::UNKNOWN;
-    loop {
-        let length = u32::from_le_bytes(*reader.array()?);
-        let entry = reader.take(length as usize)?;
+enum SpillEntry<'a> {
+    /// A write, still encoded, because decoding copies its response.
+    Write(Caller, &'a [u8]),
+    /// How many of the writes before it are still in the gauge `outbox`.
+    InGauge(u32),
+}
 
-        let Ok(number) = <[u8; 8]>::try_from(entry) else {
-            return Some((caller, entry));
-        };
-        caller = Caller::from_number(u64::from_le_bytes(number));
+impl<'a> SpillEntry<'a> {
+    /// Reads the next entry, together with the caller in front of it.
+    fn read(reader: &mut Reader<'a>) -> Option<Self> {
+        let mut caller = Caller::UNKNOWN;
+        loop {
+            let length = u32::from_le_bytes(*reader.array()?);
+            let entry = reader.take(length as usize)?;
+
+            if let Ok(number) = <[u8; 8]>::try_from(entry) {
+                caller = Caller::from_number(u64::from_le_bytes(number));
+            } else if let Ok(writes) = <[u8; 4]>::try_from(entry) {
+                return Some(Self::InGauge(u32::from_le_bytes(writes)));
+            } else {
+                return Some(Self::Write(caller, entry));
+            }
+        }
     }
 }
 
-/// A decoded entry.
-struct Spilled {
+struct SpilledWrite {
     claim: ClaimRef,
     write: Write,
     lock_ttl: Duration,
     record_ttl: Duration,
+    /// The time until the write is given up.
     remaining: Duration,
+    /// The time until its next attempt. Only a release waits, for its claim to arrive first.
     wait: Duration,
 }
 
-/// Encodes one write as an entry, without the length in front. `remaining` is the time until it is
-/// given up, and `wait` the time until its next attempt, which only a release keeps.
-fn encode(
-    claim: &ClaimRef,
-    write: &Write,
-    lock_ttl: Duration,
-    record_ttl: Duration,
-    remaining: Duration,
-    wait: Duration,
-) -> Vec<u8> {
-    let nothing: &[u8] = &[];
-    let status;
-    let (kind, reason, ttl, response) = match write {
-        Write::Complete {
-            response,
-            record_ttl,
-        } => (COMPLETE, 0, *record_ttl, response.as_ref()),
-        Write::Fail {
-            reason, failed_ttl, ..
-        } => {
-            status = reason.status().to_le_bytes();
-            (FAIL, reason.code(), *failed_ttl, status.as_slice())
-        }
-        Write::Release | Write::Renew { .. } => (RELEASE, 0, wait, nothing),
-    };
+/// Encodes `write`, which is that of `entry` or its degraded form.
+fn encode(entry: &Entry, write: &Write, now: Timestamp) -> Vec<u8> {
+    let claim = &entry.claim;
 
-    let mut bytes = Vec::with_capacity(FIXED_BYTES + response.len());
+    let mut bytes =
+        Vec::with_capacity(FIXED_BYTES + STATUS_BYTES + write.response_bytes() as usize);
     bytes.extend_from_slice(claim.key.bytes());
     bytes.extend_from_slice(claim.owner.bytes());
     bytes.extend_from_slice(claim.fingerprint.bytes());
     bytes.extend_from_slice(&claim.attempt.to_le_bytes());
-    for duration in [lock_ttl, record_ttl, remaining] {
-        bytes.extend_from_slice(&millis(duration).to_le_bytes());
+    push_duration(&mut bytes, entry.lock_ttl);
+    push_duration(&mut bytes, entry.record_ttl);
+    push_duration(&mut bytes, entry.give_up.since(now));
+
+    match write {
+        Write::Complete {
+            response,
+            record_ttl,
+        } => {
+            bytes.extend([COMPLETE, 0]);
+            push_duration(&mut bytes, *record_ttl);
+            bytes.extend_from_slice(response);
+        }
+        Write::Fail {
+            reason, failed_ttl, ..
+        } => {
+            bytes.extend([FAIL, reason.code()]);
+            push_duration(&mut bytes, *failed_ttl);
+            bytes.extend(reason.status().to_le_bytes());
+        }
+        Write::Release | Write::Renew { .. } => {
+            bytes.extend([RELEASE, 0]);
+            push_duration(&mut bytes, entry.next_try.since(now));
+        }
     }
-    bytes.extend_from_slice(&[kind, reason]);
-    bytes.extend_from_slice(&millis(ttl).to_le_bytes());
-    bytes.extend_from_slice(response);
     bytes
 }
 
 /// Parses what `encode` wrote. Returns `None` for any other entry.
-fn decode(caller: Caller, bytes: &[u8]) -> Option<Spilled> {
+fn decode(caller: Caller, bytes: &[u8]) -> Option<SpilledWrite> {
     let mut reader = Reader(bytes);
     let key = StoreKey::from_bytes(*reader.array()?).of_caller(caller);
     let owner = Owner::from_bytes(*reader.array()?);
@@ -325,31 +330,30 @@ fn decode(caller: Caller, bytes: &[u8]) -> Option<Spilled> {
     let record_ttl = read_duration(&mut reader)?;
     let remaining = read_duration(&mut reader)?;
     let [kind, reason] = *reader.array::<2>()?;
-    let ttl = read_duration(&mut reader)?;
 
+    let mut wait = Duration::ZERO;
     let write = match kind {
         COMPLETE => Write::Complete {
+            record_ttl: read_duration(&mut reader)?,
             response: Rc::from(reader.0),
-            record_ttl: ttl,
         },
         FAIL => {
+            let failed_ttl = read_duration(&mut reader)?;
             // Version 0.1.0 wrote no status.
             let status = reader
                 .array()
                 .map_or(0, |status| u16::from_le_bytes(*status));
             Write::Fail {
                 reason: Reason::from_code(reason, status)?,
-                failed_ttl: ttl,
+                failed_ttl,
                 error: None,
             }
         }
-        RELEASE => Write::Release,
+        RELEASE => {
+            wait = read_duration(&mut reader)?.min(MAX_WAIT);
+            Write::Release
+        }
         _ => return None,
-    };
-    let wait = if write == Write::Release {
-        ttl.min(MAX_WAIT)
-    } else {
-        Duration::ZERO
     };
 
     let claim = ClaimRef {
@@ -358,7 +362,7 @@ fn decode(caller: Caller, bytes: &[u8]) -> Option<Spilled> {
         fingerprint,
         attempt,
     };
-    Some(Spilled {
+    Some(SpilledWrite {
         claim,
         write,
         lock_ttl,
@@ -368,8 +372,9 @@ fn decode(caller: Caller, bytes: &[u8]) -> Option<Spilled> {
     })
 }
 
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+fn push_duration(bytes: &mut Vec<u8>, duration: Duration) {
+    let millis = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    bytes.extend(millis.to_le_bytes());
 }
 
 fn read_duration(reader: &mut Reader<'_>) -> Option<Duration> {

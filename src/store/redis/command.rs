@@ -19,7 +19,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use super::context::Context;
-use super::eviction::{self, Report};
+use super::eviction::{self, ServerInfo};
 use super::fault::{Cause, Fault};
 use super::operation::{Operation, decimal, millis, read_claim, read_write, text};
 use super::resp::{Value, encode_command};
@@ -113,7 +113,7 @@ pub enum Settled {
     /// Redis.
     Answered(u64, Answer, Timestamp),
     /// What a server says about itself, if it has answered.
-    Eviction(Option<Report>),
+    Eviction(Option<ServerInfo>),
     /// Whether the ring has taken a note.
     Noted(bool),
     /// The job must be sent again, or its next step.

@@ -49,12 +49,12 @@ pub fn fields(value: &[u8]) -> Option<Fields> {
     let (response, parts) = rest.split_at_checked(response_bytes)?;
 
     if !parts.is_empty() {
-        if state != b'u' {
+        if state != State::Uploading {
             return None;
         }
         fields.push(("part:bytes", to_text(parts.len())));
     }
-    if matches!(state, b'c' | b'u') {
+    if matches!(state, State::Completed | State::Uploading) {
         fields.push(("response", response.to_vec()));
     }
 
@@ -68,14 +68,22 @@ pub fn fields(value: &[u8]) -> Option<Fields> {
 pub fn head_fields(prefix: &[u8]) -> Option<Fields> {
     let head = Head::read(prefix)?;
     let may_be_whole = prefix.len() >= HEAD_BYTES || head.rest.len() >= head.response_bytes;
-    let has_no_excess = head.state == b'u' || head.rest.len() <= head.response_bytes;
+    let has_no_excess = head.state == State::Uploading || head.rest.len() <= head.response_bytes;
     (may_be_whole && has_no_excess).then_some(head.fields)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    InFlight,
+    Uploading,
+    Completed,
+    Failed,
 }
 
 /// A record up to its response. `rest` is what follows.
 struct Head<'a> {
     fields: Fields,
-    state: u8,
+    state: State,
     response_bytes: usize,
     rest: &'a [u8],
 }
@@ -84,11 +92,11 @@ impl<'a> Head<'a> {
     /// Parses a record up to its response. Returns `None` for a foreign or truncated string.
     fn read(value: &'a [u8]) -> Option<Self> {
         let rest = &mut value.strip_prefix(&MAGIC)?;
-        let [state] = take(rest)?;
-        let word = match state {
-            b'i' => "in_flight",
-            b'c' | b'u' => "completed",
-            b'f' => "failed",
+        let (state, word) = match &take(rest)? {
+            b"i" => (State::InFlight, "in_flight"),
+            b"u" => (State::Uploading, "completed"),
+            b"c" => (State::Completed, "completed"),
+            b"f" => (State::Failed, "failed"),
             _ => return None,
         };
 
@@ -110,9 +118,9 @@ impl<'a> Head<'a> {
         push_texts(&mut fields, rest.split_off(..text_bytes)?)?;
 
         match state {
-            b'i' => push_progress(&mut fields, "lease_until", rest)?,
-            b'u' => push_progress(&mut fields, "response_until", rest)?,
-            _ => {}
+            State::InFlight => push_progress(&mut fields, "lease_until", rest)?,
+            State::Uploading => push_progress(&mut fields, "response_until", rest)?,
+            State::Completed | State::Failed => {}
         }
 
         let fits = value.len().saturating_sub(rest.len()) <= HEAD_BYTES;

@@ -97,7 +97,7 @@ impl fmt::Display for Eviction {
 
 /// What one server says about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Report {
+pub struct ServerInfo {
     pub eviction: Eviction,
     pub is_cluster: bool,
     /// The server's scripts write without the replicas that `min-replicas-to-write` demands.
@@ -105,6 +105,8 @@ pub struct Report {
     /// The server says that it has no append-only file.
     pub is_without_aof: bool,
 }
+
+pub use ServerInfo as Report;
 
 /// The schedule and the latest results of the check whether Redis evicts keys. It sends nothing
 /// itself: its owner asks the server of the range that `asking` returns.
@@ -115,7 +117,7 @@ pub struct EvictionWatch {
     /// The range whose server is being asked.
     asking: Option<usize>,
     is_cluster: bool,
-    by_range: BTreeMap<usize, Report>,
+    by_range: BTreeMap<usize, ServerInfo>,
     worst: Eviction,
     is_without_aof: bool,
 }
@@ -158,7 +160,7 @@ impl EvictionWatch {
     }
 
     /// Records a server's report, and returns the worst result of all servers if it changed. An initial `Keeps` is not a change.
-    pub fn on_answer(&mut self, report: Option<Report>, now: Timestamp) -> Option<Eviction> {
+    pub fn on_answer(&mut self, report: Option<ServerInfo>, now: Timestamp) -> Option<Eviction> {
         let range = self.asking?;
 
         match report {
@@ -249,7 +251,7 @@ pub fn argv(key_prefix: &str, range: usize, nonce: u64) -> Vec<Cow<'static, [u8]
 
 /// Parses the script's reply; `None` if it is unexpected.
 #[must_use]
-pub fn read(words: &[Value<'_>]) -> Option<Report> {
+pub fn read(words: &[Value<'_>]) -> Option<ServerInfo> {
     let (eviction, server) = match words {
         [
             Value::Bulk(b"memory"),
@@ -263,7 +265,7 @@ pub fn read(words: &[Value<'_>]) -> Option<Report> {
 
     // `server` holds `cluster_enabled`, the version and `aof_enabled`, as far as they are known.
     let is_too_old = |version| std::str::from_utf8(version).is_ok_and(ignores_min_replicas);
-    Some(Report {
+    Some(ServerInfo {
         eviction,
         is_cluster: matches!(server, [Value::Bulk(b"1"), ..]),
         ignores_min_replicas: matches!(server, [_, Value::Bulk(version), ..] if is_too_old(version)),
@@ -379,8 +381,8 @@ mod tests {
         );
     }
 
-    fn report(eviction: Eviction, is_cluster: bool) -> Option<Report> {
-        Some(Report {
+    fn report(eviction: Eviction, is_cluster: bool) -> Option<ServerInfo> {
+        Some(ServerInfo {
             eviction,
             is_cluster,
             ignores_min_replicas: false,

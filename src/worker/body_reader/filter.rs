@@ -1,6 +1,6 @@
 //! The filter's side: asks a reader for a body, and passes its reports to the exchange.
 
-use super::messages::{Ask, Progress, Report, STATE, State};
+use super::messages::{Ask, BodyReport, Progress, STATE, State};
 use crate::exchange::{Event, Warning};
 use crate::worker::host::{Host, StreamId};
 
@@ -22,7 +22,7 @@ pub fn ask_reader<H: Host>(host: &mut H, stream: StreamId, ask: Ask) -> Result<(
     }
 }
 
-impl Report {
+impl BodyReport {
     /// Converts the report to an event for an exchange that already knows of `seen` bytes. A
     /// complete body is moved out of the report.
     pub fn take_event(&mut self, seen: usize) -> Event<'_> {

@@ -90,7 +90,7 @@ pub enum Progress {
 
 /// A reader's message to a filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Report {
+pub struct BodyReport {
     pub exchange: u64,
     /// The bytes that have arrived so far.
     pub size: u64,
@@ -99,7 +99,7 @@ pub struct Report {
     pub body: Vec<u8>,
 }
 
-impl Report {
+impl BodyReport {
     /// Serializes the report. The other fields are appended to the body, so that it stays in place.
     pub fn encode(self) -> Vec<u8> {
         let mut bytes = self.body;
@@ -161,7 +161,7 @@ mod tests {
                 (text, Some(state))
             );
         }
-        let report = Report {
+        let report = BodyReport {
             exchange: 3,
             size: 2,
             progress: Progress::Ended,
@@ -169,7 +169,7 @@ mod tests {
         };
         let bytes = b"hi\x03\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x01";
         assert_eq!(report.clone().encode(), bytes);
-        assert_eq!(Report::decode(bytes.to_vec()), Some(report));
+        assert_eq!(BodyReport::decode(bytes.to_vec()), Some(report));
     }
 
     #[test]
@@ -188,7 +188,7 @@ mod tests {
         ] {
             assert_eq!(State::decode(text), None);
         }
-        assert_eq!(Report::decode(vec![0; 16]), None);
-        assert_eq!(Report::decode(vec![9; 17]), None);
+        assert_eq!(BodyReport::decode(vec![0; 16]), None);
+        assert_eq!(BodyReport::decode(vec![9; 17]), None);
     }
 }

@@ -17,5 +17,5 @@ mod reader;
 
 pub(super) use filter::ask_reader;
 pub use messages::STATE;
-pub(super) use messages::{Ask, Report};
+pub(super) use messages::{Ask, BodyReport};
 pub use reader::{BodyReader, ReaderHost};

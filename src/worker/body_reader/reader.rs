@@ -1,6 +1,6 @@
 //! The role `body_reader`: holds and copies the bodies that the filter behind it asks for.
 
-use super::messages::{Ask, Progress, Report, State};
+use super::messages::{Ask, BodyReport, Progress, State};
 use crate::http::headers::HeaderBlock;
 use crate::response::replay::are_annotations;
 use crate::worker::host::Action;
@@ -147,7 +147,7 @@ fn report(host: &mut impl ReaderHost, ask: Ask, size: usize, progress: Progress)
         Vec::new()
     };
 
-    let report = Report {
+    let report = BodyReport {
         exchange: ask.exchange,
         size: size as u64,
         progress,

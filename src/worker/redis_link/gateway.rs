@@ -7,6 +7,7 @@ use super::{Session, UNKNOWN_CLUSTER};
 use crate::clock::Timestamp;
 use crate::config::{Dialect, GatewayConfig};
 use crate::store::redis::{Attempt, PendingCommand, Scheduler, gateway};
+use crate::worker::error::SetupError;
 use crate::worker::host::{AnswerSize, CalloutError, CalloutId, Host};
 
 /// The maximum concurrent callouts.
@@ -28,7 +29,7 @@ pub(super) struct Gateway {
 }
 
 impl Gateway {
-    pub fn open(cluster: &str, settings: &GatewayConfig) -> Result<Self, String> {
+    pub fn open(cluster: &str, settings: &GatewayConfig) -> Result<Self, SetupError> {
         let authorization = match &settings.token_env {
             Some(token_env) => Some(bearer("gateway", token_env)?),
             None => None,

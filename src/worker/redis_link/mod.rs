@@ -30,6 +30,7 @@ use crate::store::redis::{
     Answer, Attempt, Cause, Command, Context, Eviction, EvictionWatch, PendingCommand, Scheduler,
     Settled,
 };
+use crate::worker::error::SetupError;
 
 /// How often each worker asks whether Redis evicts. The tests don't wait that long.
 const EVICTION_CHECK_PAUSE: Duration = Duration::from_millis(if cfg!(feature = "test-hooks") {
@@ -48,10 +49,6 @@ pub const RISK_GAUGES: [Gauge; 3] = [
 ];
 
 const UNKNOWN_CLUSTER: &str = "Envoy has no cluster of the name in store.redis.cluster";
-const NO_CLIENT: &str = "store.redis.url: only the native module has a Redis client; the Wasm module reaches Redis through Envoy, by \
-    store.redis.cluster";
-const NO_CLUSTER: &str =
-    "store.redis.cluster: the native module has a Redis client of its own; give store.redis.url";
 
 #[derive(Debug)]
 pub struct Link {
@@ -94,10 +91,7 @@ pub enum Finding {
 
 impl Link {
     /// Creates a link that connects lazily.
-    ///
-    /// # Errors
-    /// Returns a message for the operator.
-    pub fn open<H: Host>(host: &H, settings: &RedisConfig) -> Result<Self, String> {
+    pub fn open<H: Host>(host: &H, settings: &RedisConfig) -> Result<Self, SetupError> {
         let mut context = Context::new(
             settings.key_prefix.clone(),
             Scripts::writing(settings.format),
@@ -133,15 +127,15 @@ impl Link {
     fn open_transport<H: Host>(
         settings: &RedisConfig,
         context: &Context,
-    ) -> Result<Transport, String> {
+    ) -> Result<Transport, SetupError> {
         if H::HAS_REDIS_CLIENT {
             return match settings.server {
                 Some(_) => Ok(Transport::Client(Client::default())),
-                None => Err(NO_CLUSTER.to_owned()),
+                None => Err(SetupError::NeedsUrl),
             };
         }
         if settings.server.is_some() {
-            return Err(NO_CLIENT.to_owned());
+            return Err(SetupError::NeedsCluster);
         }
 
         Ok(match &settings.gateway {

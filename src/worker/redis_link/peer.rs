@@ -3,6 +3,7 @@
 use super::token::bearer;
 use crate::config::RedisConfig;
 use crate::store::redis::service::{TIMEOUT_METADATA, status};
+use crate::worker::error::SetupError;
 use crate::worker::host::PipeTarget;
 
 const LINK_IS_SILENT: &str = "nothing was answered on the stream to Redis: is Redis up, and does store.redis.cluster lead to the \
@@ -32,7 +33,10 @@ pub(super) enum Peer {
 impl Peer {
     /// Returns what the streams lead to, and the target to open them with. Fails with a message for
     /// the operator if the token is missing.
-    pub fn of(settings: &RedisConfig, attempt_millis: u128) -> Result<(Self, PipeTarget), String> {
+    pub fn of(
+        settings: &RedisConfig,
+        attempt_millis: u128,
+    ) -> Result<(Self, PipeTarget), SetupError> {
         let cluster = settings.cluster.clone();
         let Some(service) = &settings.service else {
             let target = PipeTarget {

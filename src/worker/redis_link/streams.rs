@@ -10,6 +10,7 @@ use crate::config::RedisConfig;
 use crate::store::redis::service::{FAREWELL, GREETING};
 use crate::store::redis::slot::{part_of, range_of_slot};
 use crate::store::redis::{Cause, Context, PendingCommand, Pipeline};
+use crate::worker::error::SetupError;
 use crate::worker::host::{CalloutError, Host, PipeId, PipeTarget};
 
 /// How many streams in a row are reopened at once after the store service has not greeted them.
@@ -65,8 +66,16 @@ enum Phase {
     Leaving,
 }
 
+/// What a reconnect allows the streams to do.
+enum Traffic {
+    Allowed,
+    Silenced,
+    /// The reconnect can go on only in another callback.
+    NeedsCallback,
+}
+
 impl Streams {
-    pub fn open(settings: &RedisConfig, context: &Context) -> Result<Self, String> {
+    pub fn open(settings: &RedisConfig, context: &Context) -> Result<Self, SetupError> {
         let (peer, target) = Peer::of(settings, context.attempt_timeout().as_millis())?;
         Ok(Self {
             route: Route {
@@ -104,8 +113,10 @@ impl Streams {
         if now < self.paused_until {
             return true;
         }
-        if let Some(is_done) = self.continue_reconnect(host, &mut session.context, now) {
-            return is_done;
+        match self.continue_reconnect(host, &mut session.context, now) {
+            Traffic::Allowed => {}
+            Traffic::Silenced => return true,
+            Traffic::NeedsCallback => return false,
         }
 
         let mut is_done = true;
@@ -115,15 +126,14 @@ impl Streams {
         is_done
     }
 
-    /// Starts or advances a reconnect to Redis: see the module `reconnect`. Returns `None` if the
-    /// streams may send, and otherwise the value for `send` to return. The store service needs no
-    /// reconnect, because it replaces its own connections.
+    /// Starts or advances a reconnect to Redis: see the module `reconnect`. The store service needs
+    /// none, because it replaces its own connections.
     fn continue_reconnect<H: Host>(
         &mut self,
         host: &mut H,
         context: &mut Context,
         now: Timestamp,
-    ) -> Option<bool> {
+    ) -> Traffic {
         let is_needed =
             std::mem::take(&mut context.needs_new_connection) && !self.route.peer.is_service();
 
@@ -134,38 +144,38 @@ impl Streams {
             Reconnect::DueAt(due) if now >= due => {
                 return self.send_short_command(host, context, now);
             }
-            Reconnect::SilentUntil(end) if now < end => return Some(true),
+            Reconnect::SilentUntil(end) if now < end => return Traffic::Silenced,
             Reconnect::SilentUntil(_) => self.end_reconnect(),
             Reconnect::NotNeeded | Reconnect::DueAt(_) => {}
         }
-
-        None
+        Traffic::Allowed
     }
 
-    /// Sends the short command that makes the proxy reconnect, once no reply is outstanding. The
-    /// result means the same as that of `continue_reconnect`.
+    /// Sends the short command that makes the proxy reconnect, once no reply is outstanding.
     fn send_short_command<H: Host>(
         &mut self,
         host: &mut H,
         context: &Context,
         now: Timestamp,
-    ) -> Option<bool> {
+    ) -> Traffic {
         if self
             .streams
             .iter()
             .any(|stream| stream.pipeline.awaits_reply())
         {
-            return Some(true);
+            return Traffic::Silenced;
         }
         if self.streams.iter().any(|stream| stream.is_delivering) {
-            return Some(false);
+            return Traffic::NeedsCallback;
         }
 
         // Without a stream, the next command opens one first.
-        let pipe = self.streams.iter().find_map(|stream| stream.pipe)?;
+        let Some(pipe) = self.streams.iter().find_map(|stream| stream.pipe) else {
+            return Traffic::Allowed;
+        };
         host.write_pipe(pipe, SHORT_COMMAND);
         self.reconnect = Reconnect::SilentUntil(now.after(context.attempt_timeout()));
-        Some(true)
+        Traffic::Silenced
     }
 
     /// Ends a reconnect, and marks all streams to be closed.

@@ -50,9 +50,9 @@ pub(super) fn first_grant(budget: u64, buckets: u32) -> u32 {
 /// A mutable copy of a ledger: one account for each bucket of a group, with the bytes granted to
 /// it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct GrantTable(Vec<u8>);
+pub(super) struct Ledger(Vec<u8>);
 
-impl GrantTable {
+impl Ledger {
     /// Creates the ledger of a group that has none yet, in which each bucket has `granted` bytes.
     pub(super) fn unwritten(buckets: u32, granted: u32) -> Self {
         let total = u64::from(granted) * u64::from(buckets);
@@ -235,7 +235,7 @@ mod tests {
 
     #[test]
     fn a_bucket_that_asks_gets_some_spare_as_long_as_there_is_much() {
-        let mut ledger = GrantTable::unwritten(2, first_grant(1_600, 2));
+        let mut ledger = Ledger::unwritten(2, first_grant(1_600, 2));
         assert_eq!(ledger.total(), 400);
         assert_eq!(
             ledger.grant(0, says(1_000, 1), 1_600, Caller::UNKNOWN),
@@ -255,12 +255,12 @@ mod tests {
             ledger.grant(1, says(1_100, 1), 1_600, Caller::UNKNOWN),
             Ok(1_100)
         );
-        assert_eq!(GrantTable::read(ledger.bytes().to_vec(), 2), Some(ledger));
+        assert_eq!(Ledger::read(ledger.bytes().to_vec(), 2), Some(ledger));
     }
 
     #[test]
     fn versions_are_compared_across_the_wrap() {
-        let mut ledger = GrantTable::unwritten(2, 0);
+        let mut ledger = Ledger::unwritten(2, 0);
         for (version, granted, total) in [
             (0x7000_0000, 1, 1),
             (0xe000_0000, 2, 2),
@@ -276,14 +276,14 @@ mod tests {
     #[test]
     fn a_ledger_of_other_size_or_magic_is_not_read() {
         assert_eq!(
-            GrantTable::read(GrantTable::unwritten(3, 1).bytes().to_vec(), 4),
+            Ledger::read(Ledger::unwritten(3, 1).bytes().to_vec(), 4),
             None
         );
         assert_eq!(
-            GrantTable::read(vec![0; HEADER_BYTES + 3 * ACCOUNT_BYTES], 3),
+            Ledger::read(vec![0; HEADER_BYTES + 3 * ACCOUNT_BYTES], 3),
             None
         );
-        assert_eq!(GrantTable::read(Vec::new(), 0), None);
+        assert_eq!(Ledger::read(Vec::new(), 0), None);
     }
 
     /// What a worker has done so far of a change of its bucket's grant.
@@ -306,7 +306,7 @@ mod tests {
         let mut random = fastrand::Rng::with_seed(1);
         let (mut taken_back, mut lost) = (0, 0);
         for _ in 0..2_000 {
-            let mut ledger = GrantTable::unwritten(1, 100);
+            let mut ledger = Ledger::unwritten(1, 100);
             let (mut version, mut granted) = (0, 100);
             let mut workers = [Step::Idle; 4];
             for _ in 0..100 {

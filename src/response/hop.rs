@@ -1,0 +1,71 @@
+//! Recognises from its head a response that another hop, a proxy further upstream, has made.
+
+use super::grpc_status::code_of;
+use super::intermediary::may_be_encoded_error;
+use crate::http::grpc::Code;
+use crate::http::header_names::REFUSAL_HEADER;
+use crate::http::headers::HeaderBlock;
+use crate::http::protocol::is_grpc;
+use crate::request::key::IdempotencyKey;
+
+/// Identifies the refused key, because a service may forward refusal headers from its own calls
+/// with other keys.
+pub const REFUSED_KEY_HEADER: &str = "x-idempotency-refused-key";
+
+/// What another hop has answered in the service's place.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HopReply {
+    /// Its filter has refused this key for now, and has forwarded nothing.
+    TemporaryRefusal,
+    /// Its filter has refused this key, because an execution may have taken effect.
+    RefusalAfterFailure,
+    /// Any other refusal of this key. Its status decides the outcome.
+    OtherRefusal,
+    /// Perhaps an error of Envoy, whose `content-encoding` hides whether the request may have run.
+    EncodedError,
+}
+
+impl HopReply {
+    /// Classifies a head. `end` says that it is the whole response, as a gRPC refusal always is.
+    pub(super) fn of_head(
+        headers: &HeaderBlock,
+        status: u16,
+        end: bool,
+        key: &IdempotencyKey,
+    ) -> Option<Self> {
+        if may_be_encoded_error(headers, status) {
+            return Some(Self::EncodedError);
+        }
+
+        let kind = headers.first(REFUSAL_HEADER)?;
+        if headers.first(REFUSED_KEY_HEADER)? != key.digits().as_str().as_bytes() {
+            return None;
+        }
+
+        let is_grpc_error = end
+            && status == 200
+            && is_grpc(headers)
+            && code_of(headers).is_some_and(|code| code != Code::Ok.number());
+        // Only `response-not-kept` can have the status of a success.
+        let is_refusal = status >= 400 || is_grpc_error || kind == b"response-not-kept";
+        is_refusal.then(|| Self::of_kind(kind))
+    }
+
+    /// Classifies a value of [`REFUSAL_HEADER`].
+    pub(super) fn of_kind(kind: &[u8]) -> Self {
+        match kind {
+            b"in-flight"
+            | b"store-unavailable"
+            | b"store-full"
+            | b"over-share"
+            | b"execution-unavailable" => Self::TemporaryRefusal,
+            b"failed" | b"abandoned" => Self::RefusalAfterFailure,
+            b"unreadable" => Self::EncodedError,
+            _ => Self::OtherRefusal,
+        }
+    }
+
+    pub(super) fn is_refusal(self) -> bool {
+        self != Self::EncodedError
+    }
+}
