@@ -440,45 +440,16 @@ fn configurations() {
     let exact = r#"{"name": "r#", "scope": "shared", "match": {"path": {"exact": "/#"}}}"#;
     let load_text = |json: &String| drop(black_box(load(json.as_bytes())));
     // The items replace ITEMS, and each item's index replaces its #.
+    #[rustfmt::skip]
     for (what, start, whole, item) in [
-        (
-            "unknown members",
-            1_000,
-            "{ITEMS}".to_owned(),
-            r#""unknown#": #"#,
-        ),
-        (
-            "members of strange names",
-            100,
-            "{ITEMS}".to_owned(),
-            &strange,
-        ),
-        (
-            "header names",
-            1_000,
-            rule(r#""drop_response_headers": [ITEMS]"#),
-            r#""x-#""#,
-        ),
+        ("unknown members", 1_000, "{ITEMS}".to_owned(), r#""unknown#": #"#),
+        ("members of strange names", 100, "{ITEMS}".to_owned(), &strange),
+        ("header names", 1_000, rule(r#""drop_response_headers": [ITEMS]"#), r#""x-#""#),
         ("header names twice", 1_000, rule(twice), r#""x-#""#),
-        (
-            "scope parts",
-            1_000,
-            rules(r#"{"name": "r", "scope": [ITEMS]}"#),
-            r#"{"header": "x-#"}"#,
-        ),
-        (
-            "hosts",
-            1_000,
-            rule(r#""match": {"hosts": [ITEMS]}"#),
-            r#""h#.example""#,
-        ),
+        ("scope parts", 1_000, rules(r#"{"name": "r", "scope": [ITEMS]}"#), r#"{"header": "x-#"}"#),
+        ("hosts", 1_000, rule(r#""match": {"hosts": [ITEMS]}"#), r#""h#.example""#),
         ("rules", 1_500, rules("ITEMS"), exact),
-        (
-            "rules with mistakes",
-            200,
-            rules("ITEMS"),
-            r#"{"name": "r#", "scope": #, "nme": 1, "lock_ttl": #}"#,
-        ),
+        ("rules with mistakes", 200, rules("ITEMS"), r#"{"name": "r#", "scope": #, "nme": 1, "lock_ttl": #}"#),
     ] {
         let items = |size: usize| {
             (0..size)

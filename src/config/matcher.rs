@@ -311,21 +311,13 @@ mod tests {
 
     #[test]
     fn hosts_are_lower_cased_and_only_a_leading_label_is_wild() {
+        #[rustfmt::skip]
         for (text, pattern) in [
             ("*", HostPattern::Any),
-            (
-                "API.example.com",
-                HostPattern::Exact("api.example.com".to_owned()),
-            ),
-            (
-                "localhost:8080",
-                HostPattern::Exact("localhost:8080".to_owned()),
-            ),
+            ("API.example.com", HostPattern::Exact("api.example.com".to_owned())),
+            ("localhost:8080", HostPattern::Exact("localhost:8080".to_owned())),
             ("[::1]:8443", HostPattern::Exact("[::1]:8443".to_owned())),
-            (
-                "*.Example.com",
-                HostPattern::Suffix(".example.com".to_owned()),
-            ),
+            ("*.Example.com", HostPattern::Suffix(".example.com".to_owned())),
         ] {
             assert_eq!(host(text), Some(pattern), "{text}");
         }

@@ -290,34 +290,14 @@ mod tests {
                 flags: 0,
             })
         };
+        #[rustfmt::skip]
         let mut events: Vec<Event<'_>> = vec![
-            Event::RequestHead {
-                rule,
-                head: &head,
-                end: false,
-                owner: Owner::from_bytes([1; 16]),
-            },
-            Event::RequestBody {
-                chunk: b"pay",
-                arrived: 3,
-                end: true,
-            },
+            Event::RequestHead { rule, head: &head, end: false, owner: Owner::from_bytes([1; 16]) },
+            Event::RequestBody { chunk: b"pay", arrived: 3, end: true },
             Event::Executed(answer()),
-            Event::ResponseHead {
-                facts: facts(),
-                headers: Some(&headers),
-                end: false,
-            },
-            Event::ResponseBody {
-                chunk: b"paid",
-                skipped: 0,
-                end: false,
-            },
-            Event::ResponseBody {
-                chunk: b"",
-                skipped: 0,
-                end: true,
-            },
+            Event::ResponseHead { facts: facts(), headers: Some(&headers), end: false },
+            Event::ResponseBody { chunk: b"paid", skipped: 0, end: false },
+            Event::ResponseBody { chunk: b"", skipped: 0, end: true },
             closed(),
         ];
         if client_leaves {

@@ -473,6 +473,7 @@ mod tests {
             .attribute(&["metadata", "id"], b"m")
             .attribute(&["metadata", "number"], &7.0_f64.to_le_bytes());
         let body = r#"{"id": "\u0062\"", "n": 12e1, "one": 1.0, "data": {"ids": [null, 1.5, "", "a b", "a\n"]}}"#;
+        #[rustfmt::skip]
         for (from, expected) in [
             (r#"[{"header": "x-id"}]"#, some("h")),
             (r#"[{"query": "a"}]"#, some("1")),
@@ -485,36 +486,18 @@ mod tests {
             (r#"[{"body": "/data/ids/0"}]"#, Err(KeyError::NotAText)),
             (r#"[{"body": "/data/ids/1"}]"#, Err(KeyError::NotAText)),
             (r#"[{"body": "/data/ids/2"}]"#, Err(KeyError::Empty)),
-            (
-                r#"[{"body": "/data/ids/3"}]"#,
-                Err(KeyError::Space { index: 1 }),
-            ),
-            (
-                r#"[{"body": "/data/ids/4"}]"#,
-                Err(KeyError::ControlCharacter { index: 1 }),
-            ),
+            (r#"[{"body": "/data/ids/3"}]"#, Err(KeyError::Space { index: 1 })),
+            (r#"[{"body": "/data/ids/4"}]"#, Err(KeyError::ControlCharacter { index: 1 })),
             (r#"[{"body": "/none"}]"#, Ok(None)),
             (r#"[{"property": ["metadata", "id"]}]"#, some("m")),
             (r#"[{"property": ["metadata", "number"]}]"#, some("7")),
             (r#"[{"property": ["metadata", "none"]}]"#, Ok(None)),
             (r#"[{"header": "x-none"}, {"query": "a"}]"#, some("1")),
             (r#"[{"query": "a"}, {"body": "/one"}]"#, some("1")),
-            (
-                r#"[{"header": "x-id"}, {"query": "a"}]"#,
-                Err(KeyError::SeveralKeys),
-            ),
-            (
-                r#"[{"body": "/none"}, {"header": "x-id"}, {"body": "/n"}]"#,
-                Err(KeyError::SeveralKeys),
-            ),
-            (
-                r#"[{"all": [{"body": "/n"}, {"header": "x-id"}]}]"#,
-                some("3:1201:h"),
-            ),
-            (
-                r#"[{"all": [{"body": "/n"}, {"header": "x-none"}]}]"#,
-                Ok(None),
-            ),
+            (r#"[{"header": "x-id"}, {"query": "a"}]"#, Err(KeyError::SeveralKeys)),
+            (r#"[{"body": "/none"}, {"header": "x-id"}, {"body": "/n"}]"#, Err(KeyError::SeveralKeys)),
+            (r#"[{"all": [{"body": "/n"}, {"header": "x-id"}]}]"#, some("3:1201:h")),
+            (r#"[{"all": [{"body": "/n"}, {"header": "x-none"}]}]"#, Ok(None)),
         ] {
             assert_eq!(key(from, &request, body), expected, "{from}");
         }

@@ -124,26 +124,15 @@ mod tests {
     fn the_last_event_is_found_with_every_line_end_and_split() {
         const DONE: &str = "data: [DONE]";
         // `|` stands behind the last event.
+        #[rustfmt::skip]
         for (wanted, stream) in [
             (DONE, "data: a\n\ndata: [DONE]\n\n|data: b\n\n"),
             (DONE, "data:[DONE]\n\n|"),
-            (
-                "data:[DONE]",
-                "\n: ping\nid: 7\ndata: [DONE]\nretry: 1\n\n|\n",
-            ),
-            (
-                "event: stop",
-                "event: stop\ndata: {\"a long\": \"text of any length\"}\n\n|",
-            ),
+            ("data:[DONE]", "\n: ping\nid: 7\ndata: [DONE]\nretry: 1\n\n|\n"),
+            ("event: stop", "event: stop\ndata: {\"a long\": \"text of any length\"}\n\n|"),
             (DONE, "data: [DONE]\n"),
-            (
-                DONE,
-                "data:  [DONE]\n\ndata: [DONE] \n\ndata: [DONE]and much more\n\n",
-            ),
-            (
-                DONE,
-                "data: say data: [DONE]\n\n: data: [DONE]\n\nmetadata: [DONE]\n\n",
-            ),
+            (DONE, "data:  [DONE]\n\ndata: [DONE] \n\ndata: [DONE]and much more\n\n"),
+            (DONE, "data: say data: [DONE]\n\n: data: [DONE]\n\nmetadata: [DONE]\n\n"),
             (DONE, "data: a\ndata: [DONE]\n\ndata: [DONE]\ndata\n\n"),
             ("data", "data: more\n\n"),
         ] {

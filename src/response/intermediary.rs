@@ -202,26 +202,15 @@ mod tests {
     #[test]
     fn a_proxys_report_is_found_within_any_other_text() {
         let reset = "upstream connect error or disconnect/reset before headers. reset reason:";
+        #[rustfmt::skip]
         for (report, is_lost) in [
             (format!("{reset} connection termination").as_str(), true),
             (&format!("{reset} overflow of another kind"), true),
-            (
-                &format!("{reset} overflow, then {reset} remote reset"),
-                true,
-            ),
+            (&format!("{reset} overflow, then {reset} remote reset"), true),
             (&format!("{reset} overflow"), false),
-            (
-                &format!("{reset} remote connection failure, transport failure reason: TLS error"),
-                false,
-            ),
-            (
-                "upstream_reset_before_response_started{connection_termination}",
-                true,
-            ),
-            (
-                "upstream_reset_before_response_started{remote_connection_failure|delayed_connect_error}",
-                false,
-            ),
+            (&format!("{reset} remote connection failure, transport failure reason: TLS error"), false),
+            ("upstream_reset_before_response_started{connection_termination}", true),
+            ("upstream_reset_before_response_started{remote_connection_failure|delayed_connect_error}", false),
             ("stream timeout", true),
             ("stream_idle_timeout", true),
             ("upstream timeout", false),

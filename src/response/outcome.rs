@@ -160,16 +160,11 @@ mod tests {
             |rest: &str| format!("upstream connect error or disconnect/reset before headers{rest}");
         let refused =
             "remote connection failure, transport failure reason: delayed connect error: 111";
+        #[rustfmt::skip]
         for (body, expected) in [
-            (
-                lost(". reset reason: connection termination").as_str(),
-                true,
-            ),
+            (lost(". reset reason: connection termination").as_str(), true),
             (&lost(". reset reason: remote reset"), true),
-            (
-                &lost(". retried and the latest reset reason: remote connection failure"),
-                true,
-            ),
+            (&lost(". retried and the latest reset reason: remote connection failure"), true),
             (&lost(&format!(". reset reason: {refused}")), false),
             (&lost(". reset reason: overflow"), false),
             (&lost(". reset reason: overflowing"), true),

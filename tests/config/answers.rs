@@ -39,31 +39,14 @@ fn rendered(config: &Config, values: &RefusalValues<'_>) -> String {
 
 #[test]
 fn a_placeholder_is_a_value_alone_and_text_within_text() {
+    #[rustfmt::skip]
     for (body, expected) in [
-        (
-            r#"["${status}", "${retry_after}", "${reason}", "${refusal}"]"#,
-            r#"[409,2,null,"in-flight"]"#,
-        ),
-        (
-            r#""${status}${reason}: ${title} ${instance}""#,
-            r#""409: T urn:i""#,
-        ),
-        (
-            r#"["${detail}", "${detail}!"]"#,
-            r#"["say \"${title}\"\n","say \"${title}\"\n!"]"#,
-        ),
-        (
-            r#"["$${status}", "$$${a} $ {} $$", "$${${title}}"]"#,
-            r#"["${status}","$${a} $ {} $$","${T}"]"#,
-        ),
-        (
-            r#"{"z": {}, "${a}\"": [], "b": [true, null, ""]}"#,
-            r#"{"z":{},"${a}\"":[],"b":[true,null,""]}"#,
-        ),
-        (
-            "[1.0, -7, 0.25, 18446744073709551615]",
-            "[1,-7,0.25,18446744073709551615]",
-        ),
+        (r#"["${status}", "${retry_after}", "${reason}", "${refusal}"]"#, r#"[409,2,null,"in-flight"]"#),
+        (r#""${status}${reason}: ${title} ${instance}""#, r#""409: T urn:i""#),
+        (r#"["${detail}", "${detail}!"]"#, r#"["say \"${title}\"\n","say \"${title}\"\n!"]"#),
+        (r#"["$${status}", "$$${a} $ {} $$", "$${${title}}"]"#, r#"["${status}","$${a} $ {} $$","${T}"]"#),
+        (r#"{"z": {}, "${a}\"": [], "b": [true, null, ""]}"#, r#"{"z":{},"${a}\"":[],"b":[true,null,""]}"#),
+        ("[1.0, -7, 0.25, 18446744073709551615]", "[1,-7,0.25,18446744073709551615]"),
     ] {
         assert_eq!(
             rendered(&load(with_body(body).as_bytes()).unwrap(), &VALUES),
@@ -107,15 +90,10 @@ fn a_body_may_reach_its_bounds() {
     ] {
         load(with_body(&body).as_bytes()).unwrap();
     }
+    #[rustfmt::skip]
     for (body, message) in [
-        (
-            text("a", 4095),
-            "got 4097 bytes of JSON, expected at most 4096",
-        ),
-        (
-            text("${title}", 33),
-            "got 33 placeholders, expected at most 32",
-        ),
+        (text("a", 4095), "got 4097 bytes of JSON, expected at most 4096"),
+        (text("${title}", 33), "got 33 placeholders, expected at most 32"),
     ] {
         assert_eq!(
             refusal(&with_body(&body)),
@@ -179,20 +157,11 @@ fn the_nearest_level_gives_the_status_and_the_format() {
         };
         ["in-flight", "mismatch", "failed", "misconfigured"].map(body)
     };
+    #[rustfmt::skip]
     let expected = [
         ["top in flight", "top default", "top default", "top default"],
-        [
-            "top in flight",
-            "defaults mismatch",
-            "defaults failed",
-            "top default",
-        ],
-        [
-            "top in flight",
-            "defaults mismatch",
-            "rule failed",
-            "top default",
-        ],
+        ["top in flight", "defaults mismatch", "defaults failed", "top default"],
+        ["top in flight", "defaults mismatch", "rule failed", "top default"],
         ["rule default"; 4],
     ];
     assert_eq!(levels.map(bodies), expected);

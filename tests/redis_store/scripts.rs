@@ -393,26 +393,14 @@ fn the_documented_commands_are_all_an_acl_has_to_allow() {
     redis.command(&user.split_whitespace().collect::<Vec<_>>());
     let holder = claim_ref(1, 1);
     let mut worker = Worker::of(&redis);
+    #[rustfmt::skip]
     let steps = [
         claim(&holder),
         claim(&claim_ref(1, 2)),
-        Operation::Write(
-            holder,
-            Write::Renew {
-                lock_ttl: LEASE,
-                record_ttl: LIFE,
-            },
-        ),
+        Operation::Write(holder, Write::Renew { lock_ttl: LEASE, record_ttl: LIFE }),
         complete(&holder, b"kept"),
         claim(&claim_ref(1, 2)),
-        Operation::Write(
-            claim_ref(2, 1),
-            Write::Fail {
-                reason: Reason::Reset,
-                failed_ttl: LIFE,
-                error: None,
-            },
-        ),
+        Operation::Write(claim_ref(2, 1), Write::Fail { reason: Reason::Reset, failed_ttl: LIFE, error: None }),
         claim(&claim_ref(3, 1)),
         Operation::Write(claim_ref(3, 1), Write::Release),
     ];

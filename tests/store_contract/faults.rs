@@ -134,25 +134,12 @@ fn nothing_is_left_of_a_dead_worker_when_its_record_is_gone() {
     let config = table_with_room_for(8, 100, WhenFull::Reject);
     let completion = complete(1, 1, &response(1, 100));
     // How the record ends: it expires, or the next attempt ends it in some way.
+    #[rustfmt::skip]
     let ends: [&[Operation]; 5] = [
         &[],
         &[write(1, 2, Write::Release)],
-        &[write(
-            1,
-            2,
-            Write::Fail {
-                reason: Reason::Reset,
-                failed_ttl: LIFE,
-                error: None,
-            },
-        )],
-        &[complete(
-            1,
-            2,
-            &idempotency::record::codec::ResponseEncoder::tombstone(204, [])
-                .unwrap()
-                .into(),
-        )],
+        &[write(1, 2, Write::Fail { reason: Reason::Reset, failed_ttl: LIFE, error: None })],
+        &[complete(1, 2, &idempotency::record::codec::ResponseEncoder::tombstone(204, []).unwrap().into())],
         &[complete(1, 2, &response(2, 50))],
     ];
     for end in ends {

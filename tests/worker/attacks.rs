@@ -25,23 +25,12 @@ pub struct Setting {
     pub is_detached: bool,
 }
 
+#[rustfmt::skip]
 pub const SETTINGS: [Setting; 4] = [
-    Setting {
-        is_redis: false,
-        is_detached: false,
-    },
-    Setting {
-        is_redis: false,
-        is_detached: true,
-    },
-    Setting {
-        is_redis: true,
-        is_detached: false,
-    },
-    Setting {
-        is_redis: true,
-        is_detached: true,
-    },
+    Setting { is_redis: false, is_detached: false },
+    Setting { is_redis: false, is_detached: true },
+    Setting { is_redis: true, is_detached: false },
+    Setting { is_redis: true, is_detached: true },
 ];
 
 /// A worker under attack.

@@ -93,17 +93,12 @@ fn without_a_reader_in_front_a_body_is_refused_at_its_head() {
 #[test]
 fn what_the_filter_does_not_wait_for_streams_through_uncopied_and_needs_no_reader() {
     for has_reader in [true, false] {
+        #[rustfmt::skip]
         for (rule, request) in [
             (json!({}), Request::post("k", "").with(":method", "PUT")),
-            (
-                json!({"missing_key": "pass"}),
-                Request::post("k", "").without("idempotency-key"),
-            ),
+            (json!({"missing_key": "pass"}), Request::post("k", "").without("idempotency-key")),
             (json!({"mode": "shadow"}), Request::post("k", "")),
-            (
-                json!({"fingerprint": {"body": false}}),
-                Request::post("k", ""),
-            ),
+            (json!({"fingerprint": {"body": false}}), Request::post("k", "")),
         ] {
             let mut proxy = with_reader(rule.clone());
             proxy.host().chain.has_reader = has_reader;

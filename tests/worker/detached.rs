@@ -285,17 +285,12 @@ fn a_route_that_the_execution_listener_lacks_is_a_refusal_that_closes_the_connec
 #[test]
 fn what_is_known_of_the_execution_decides_as_inline() {
     let connect = "upstream_reset_before_response_started{remote_connection_failure}";
+    #[rustfmt::skip]
     for (details, attempts, status, redirected, retry) in [
         ("via_upstream", "1", "200", "-", "replayed 200 body"),
         ("via_upstream", "1", "503", "-", "held"),
         ("via_upstream", "2", "503", "-", "424 failed"),
-        (
-            "via_upstream",
-            "1",
-            "503",
-            "http://a.example/first",
-            "424 failed",
-        ),
+        ("via_upstream", "1", "503", "http://a.example/first", "424 failed"),
         ("via_upstream", "1", "500", "", "424 failed"),
         ("route_not_found", "0", "404", "-", "held"),
         // Incomplete details prove nothing.
@@ -357,22 +352,13 @@ fn an_answer_without_details_proves_only_a_missing_connection() {
     for kind in KINDS {
         let connect = "upstream connect error or disconnect/reset before headers. reset reason: remote connection failure";
         let reset = "upstream connect error or disconnect/reset before headers. reset reason: connection termination";
+        #[rustfmt::skip]
         for (status, body, outcome, retry) in [
             ("503", connect, "503 execution-unavailable", "held"),
-            (
-                "503",
-                "no healthy upstream",
-                "503 execution-unavailable",
-                "held",
-            ),
+            ("503", "no healthy upstream", "503 execution-unavailable", "held"),
             ("503", reset, "502 failed", "424 failed"),
             ("503", "busy", "503 busy", "424 failed"),
-            (
-                "504",
-                "upstream request timeout",
-                "504 failed",
-                "424 failed",
-            ),
+            ("504", "upstream request timeout", "504 failed", "424 failed"),
             ("504", "slow", "504 slow", "424 failed"),
             ("200", "made", "200 made", "424 failed"),
             ("404", connect, &format!("404 {connect}"), "424 failed"),

@@ -78,56 +78,15 @@ fn only_a_complete_stream_is_kept_and_none_runs_again() {
     let (any, off) = (json!({"event_streams": {}}), json!({}));
     let mut short = until_done();
     short["max_response_body_bytes"] = json!(TEXT.len() + DONE.len() - 1);
+    #[rustfmt::skip]
     for (rule, coding, last, ending, expected) in [
-        (
-            &until_done(),
-            "identity",
-            "data: {\"error\": 1}\n\n",
-            "end",
-            "response-not-kept",
-        ),
-        (
-            &until_done(),
-            "identity",
-            "data: say\ndata: [DONE]\n\n",
-            "end",
-            "response-not-kept",
-        ),
-        (
-            &until_done(),
-            "identity",
-            "data: [DONE]\n",
-            "end",
-            "replayed",
-        ),
-        (
-            &until_done(),
-            "identity",
-            "data: [DO",
-            "disconnect",
-            "failed.client_gone",
-        ),
-        (
-            &until_done(),
-            "identity",
-            "data: [DONE]\n",
-            "disconnect",
-            "response-not-kept",
-        ),
-        (
-            &until_done(),
-            "gzip",
-            DONE,
-            "disconnect",
-            "failed.client_gone",
-        ),
-        (
-            &until_done(),
-            "identity",
-            "data: [DO",
-            "reset",
-            "failed.truncated",
-        ),
+        (&until_done(), "identity", "data: {\"error\": 1}\n\n", "end", "response-not-kept"),
+        (&until_done(), "identity", "data: say\ndata: [DONE]\n\n", "end", "response-not-kept"),
+        (&until_done(), "identity", "data: [DONE]\n", "end", "replayed"),
+        (&until_done(), "identity", "data: [DO", "disconnect", "failed.client_gone"),
+        (&until_done(), "identity", "data: [DONE]\n", "disconnect", "response-not-kept"),
+        (&until_done(), "gzip", DONE, "disconnect", "failed.client_gone"),
+        (&until_done(), "identity", "data: [DO", "reset", "failed.truncated"),
         (&until_done(), "gzip", DONE, "end", "response-not-kept"),
         (&short, "identity", DONE, "open", "response-not-kept"),
         (&any, "identity", DONE, "end", "replayed"),

@@ -163,21 +163,14 @@ fn the_failure_is_stored_whatever_the_rule_releases_and_however_it_executes() {
 #[test]
 fn each_limit_holds_to_the_second() {
     let since_start = json!({"key": {"not_before": "2026-01-10T09:00:00Z"}});
+    #[rustfmt::skip]
     for (rule, born, expected) in [
         (json!({}), START + 5 * MINUTE + 1, "400 invalid-key"),
         (json!({}), START + 5 * MINUTE, "201 paid"),
         (json!({}), START - 50 * MINUTE + 1, "201 paid"),
         (json!({}), START - 50 * MINUTE, "424 forgotten"),
-        (
-            json!({"record_ttl": "9h"}),
-            START - 110 * MINUTE + 1,
-            "201 paid",
-        ),
-        (
-            json!({"record_ttl": "9h"}),
-            START - 110 * MINUTE,
-            "424 forgotten",
-        ),
+        (json!({"record_ttl": "9h"}), START - 110 * MINUTE + 1, "201 paid"),
+        (json!({"record_ttl": "9h"}), START - 110 * MINUTE, "424 forgotten"),
         (since_start.clone(), START, "201 paid"),
         (since_start, START - 1, "424 forgotten"),
     ] {

@@ -237,6 +237,7 @@ fn a_key_in_a_body_that_only_the_service_can_read_is_not_ignored() {
         let mut proxy = with_rule(
             json!({"key": {"from": from}, "missing_key": "pass", "fingerprint": {"body": body}}),
         );
+        #[rustfmt::skip]
         for request in [
             event(r#"{"id":"a","id":"b"}"#),
             event(r#"{"id":"a","\u0069d":"b"}"#).with("content-type", "text/plain"),
@@ -244,14 +245,8 @@ fn a_key_in_a_body_that_only_the_service_can_read_is_not_ignored() {
             event("id=a&name=M%FCller").with("content-type", FORM),
             sent(JSON, b"\x1f\x8b\x08").with("content-encoding", "gzip"),
             sent(FORM, b"\x1f\x8b\x08").with("content-encoding", "gzip"),
-            sent(
-                "application/x-www-form-urlencoded; charset=ibm037",
-                b"\x89\x84\x7e\x81",
-            ),
-            sent(
-                "application/json; charset=shift_jis",
-                b"{\"n\":\"\x95\x5c\",\"id\":\"a\"}",
-            ),
+            sent("application/x-www-form-urlencoded; charset=ibm037", b"\x89\x84\x7e\x81"),
+            sent("application/json; charset=shift_jis", b"{\"n\":\"\x95\x5c\",\"id\":\"a\"}"),
         ] {
             assert_eq!(
                 outcome(&mut proxy, &request),
@@ -500,15 +495,10 @@ fn a_fault_at_one_place_of_a_body_leaves_the_key_at_another() {
 fn a_search_ends_after_100_000_names() {
     let mut proxy = with_key(json!([{"body": "/id"}, {"form": "ref"}]));
     let (members, fields) = (r#""n":0,"#.repeat(100_000), "a&".repeat(100_000));
+    #[rustfmt::skip]
     for (request, expected) in [
-        (
-            event(&format!(r#"{{"id":"a",{members}"n":0}}"#)),
-            "forwarded",
-        ),
-        (
-            event(&format!(r#"{{{members}"id":"b"}}"#)),
-            "400 invalid-key",
-        ),
+        (event(&format!(r#"{{"id":"a",{members}"n":0}}"#)), "forwarded"),
+        (event(&format!(r#"{{{members}"id":"b"}}"#)), "400 invalid-key"),
         (sent(FORM, format!("ref=c&{fields}")), "forwarded"),
         (sent(FORM, format!("{fields}ref=d")), "400 invalid-key"),
     ] {

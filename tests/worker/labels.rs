@@ -125,22 +125,17 @@ fn a_caller_is_whole_and_never_a_credential() {
         .attribute("request/headers/authorization", "Bearer s3cret")
         .attribute("user", 42.0_f64.to_le_bytes());
     let account = json!({"header": "x-account-id"});
+    #[rustfmt::skip]
     for (scope, caller) in [
         (json!("shared"), Some(Value::Null)),
         (json!([{"constant": "eu"}]), Some(Value::Null)),
         (json!([{"constant": "eu"}, account]), Some(json!("alice"))),
-        (
-            json!([{"header": "x-tenant"}, account]),
-            Some(json!(["acme", "alice"])),
-        ),
+        (json!([{"header": "x-tenant"}, account]), Some(json!(["acme", "alice"]))),
         (json!([{"property": ["user"]}]), Some(json!("42"))),
         (json!([{"authorization": true}]), None),
         (json!([account, {"cookie": "session"}]), None),
         (json!([{"header": "cookie"}]), None),
-        (
-            json!([{"property": ["request", "headers", "authorization"]}]),
-            None,
-        ),
+        (json!([{"property": ["request", "headers", "authorization"]}]), None),
     ] {
         let labels = labels_of(
             json!({"scope": scope, "labels": ["key", "caller"]}),

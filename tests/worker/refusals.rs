@@ -92,21 +92,12 @@ fn problem_details_have_an_error_and_say_whether_to_retry() {
     let stalled = proxy.begin(&Request::post("another", ""));
     proxy.pass(SECOND * 16);
     let late = proxy.received[&stalled].clone();
+    #[rustfmt::skip]
     for (message, code, class, is_retried) in [
         (running, "in-flight", "api_error", true),
         (late, "body-timeout", "invalid_request_error", true),
-        (
-            answer(&mut proxy, &from_shop("b")),
-            "failed",
-            "api_error",
-            false,
-        ),
-        (
-            answer(&mut proxy, &from_shop("c")),
-            "mismatch",
-            "idempotency_error",
-            false,
-        ),
+        (answer(&mut proxy, &from_shop("b")), "failed", "api_error", false),
+        (answer(&mut proxy, &from_shop("c")), "mismatch", "idempotency_error", false),
     ] {
         let problem = body(&message);
         let text = ["title", "detail"]

@@ -82,22 +82,11 @@ fn the_503_of_a_retried_request_is_marked() {
 fn a_sidecars_own_503_is_marked_and_one_that_it_passes_on_is_not() {
     let server = ("server", "envoy");
     let time = (SERVICE_TIME, "3");
+    #[rustfmt::skip]
     for (head, body, retry) in [
-        (
-            [server, ("content-type", "text/plain"), time],
-            RESET_TEXT,
-            "424 failed",
-        ),
-        (
-            [server, ("content-type", "text/html"), time],
-            RESET_TEXT,
-            "424 failed",
-        ),
-        (
-            [time, server, ("content-type", "text/html")],
-            "busy",
-            "forwarded",
-        ),
+        ([server, ("content-type", "text/plain"), time], RESET_TEXT, "424 failed"),
+        ([server, ("content-type", "text/html"), time], RESET_TEXT, "424 failed"),
+        ([time, server, ("content-type", "text/html")], "busy", "forwarded"),
     ] {
         let mut proxy = proxy();
         let first = proxy.post("k", "b");

@@ -177,56 +177,22 @@ fn values_that_do_not_count_may_change() {
 #[test]
 fn no_two_bodies_are_the_same_for_what_they_lack() {
     const FORM: &str = "application/x-www-form-urlencoded";
+    #[rustfmt::skip]
     for (body, content_type, first, other) in [
-        (
-            json!({"include": ["/amount"]}),
-            JSON,
-            r#"[{"amount":1}]"#,
-            r#"[{"amount":500}]"#,
-        ),
-        (
-            json!({"include": ["/amount"]}),
-            JSON,
-            r#"{"a":1}"#,
-            r#"{"a":2}"#,
-        ),
-        (
-            json!({"include": ["/a", "/b"]}),
-            JSON,
-            r#"{"a":1}"#,
-            r#"{"b":1}"#,
-        ),
-        (
-            json!({"include": ["/a"]}),
-            JSON,
-            r#"{"a":null}"#,
-            r#"{"b":null}"#,
-        ),
-        (
-            json!({"include": ["/*/a"]}),
-            JSON,
-            r#"[{"a":1},{}]"#,
-            r#"[{},{"a":1}]"#,
-        ),
+        (json!({"include": ["/amount"]}), JSON, r#"[{"amount":1}]"#, r#"[{"amount":500}]"#),
+        (json!({"include": ["/amount"]}), JSON, r#"{"a":1}"#, r#"{"a":2}"#),
+        (json!({"include": ["/a", "/b"]}), JSON, r#"{"a":1}"#, r#"{"b":1}"#),
+        (json!({"include": ["/a"]}), JSON, r#"{"a":null}"#, r#"{"b":null}"#),
+        (json!({"include": ["/*/a"]}), JSON, r#"[{"a":1},{}]"#, r#"[{},{"a":1}]"#),
         (json!({"exclude": ["/1"]}), JSON, "[1,2]", "[1,_]"),
         (json!({"exclude": ["/1"]}), JSON, "[1,2]", "[1]"),
         (json!({"exclude": ["/a"]}), JSON, r#"{"a":1}"#, "[]"),
         (json!({}), JSON, "9007199254740993", "9007199254740992"),
         (json!({}), JSON, r#""1""#, "1"),
         (json!({}), JSON, r#"{"a":"b\",\"c"}"#, r#"{"a":"b\","c"}"#),
-        (
-            json!({"include": ["/i[][a]", "/i[][n]"]}),
-            FORM,
-            "i[][a]=1&i[][a]=2&i[][n]=1",
-            "i[][a]=1&i[][n]=1&i[][a]=2",
-        ),
+        (json!({"include": ["/i[][a]", "/i[][n]"]}), FORM, "i[][a]=1&i[][a]=2&i[][n]=1", "i[][a]=1&i[][n]=1&i[][a]=2"),
         (json!({}), FORM, "a=1&a[]=2", "a[]=2&a=1"),
-        (
-            json!({}),
-            FORM,
-            "i[][a]=1&i[][a]=2&i[][n]=1",
-            "i[][a]=1&i[][n]=1&i[][a]=2",
-        ),
+        (json!({}), FORM, "i[][a]=1&i[][a]=2&i[][n]=1", "i[][a]=1&i[][n]=1&i[][a]=2"),
     ] {
         let mut recipe = body.clone();
         recipe["as"] = json!("value");

@@ -248,23 +248,12 @@ async fn the_first_warning_names_a_wrong_certificate_or_password() {
     let redis = Redis::start_with(&ours.arguments()).await;
     let _other = Redis::start_with(&other_name.arguments()).await;
     redis.ask(&["CONFIG", "SET", "requirepass", "s3cret"]).await;
+    #[rustfmt::skip]
     for (server, roots, cause) in [
-        (
-            &ours,
-            foreign.certificate(),
-            "TLS failed: invalid peer certificate",
-        ),
-        (
-            &other_name,
-            other_name.certificate(),
-            "TLS failed: invalid peer certificate: certificate not valid for name",
-        ),
+        (&ours, foreign.certificate(), "TLS failed: invalid peer certificate"),
+        (&other_name, other_name.certificate(), "TLS failed: invalid peer certificate: certificate not valid for name"),
         (&ours, ours.key(), "TLS failed: no root certificate"),
-        (
-            &ours,
-            ours.certificate(),
-            "authentication failed: check the user",
-        ),
+        (&ours, ours.certificate(), "authentication failed: check the user"),
     ] {
         // The dead node of a cluster must not hide the cause.
         for addrs in [&[server.addr()][..], &[server.addr(), dead.addr()]] {

@@ -467,27 +467,13 @@ async fn what_only_the_wasm_module_can_do_is_refused_when_it_is_loaded() {
         plugin["store"] = store;
         plugin
     };
+    #[rustfmt::skip]
     for (plugin, message) in [
-        (
-            plugin_with(json!({"key": {"from": unreadable}})),
-            "key.from: the native module can't read metadata.",
-        ),
-        (
-            plugin_with(json!({"scope": unreadable})),
-            "scope: the native module can't read metadata.",
-        ),
-        (
-            with_store(json!({"redis": {"cluster": "redis-link"}})),
-            "give store.redis.url",
-        ),
-        (
-            with_store(json!({"redis": {"url": "redis://:secret@127.0.0.1:1"}})),
-            "the password belongs in the variable",
-        ),
-        (
-            with_store(password),
-            "Envoy's environment has no password in NO_SUCH_PASSWORD",
-        ),
+        (plugin_with(json!({"key": {"from": unreadable}})), "key.from: the native module can't read metadata."),
+        (plugin_with(json!({"scope": unreadable})), "scope: the native module can't read metadata."),
+        (with_store(json!({"redis": {"cluster": "redis-link"}})), "give store.redis.url"),
+        (with_store(json!({"redis": {"url": "redis://:secret@127.0.0.1:1"}})), "the password belongs in the variable"),
+        (with_store(password), "Envoy's environment has no password in NO_SUCH_PASSWORD"),
     ] {
         let log = Envoy::builder()
             .native(true)

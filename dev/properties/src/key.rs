@@ -131,23 +131,14 @@ pub fn problem_detail(data: &[u8]) {
     let number = u64::from_le_bytes(std::array::from_fn(|at| {
         key.get(at).copied().unwrap_or_default()
     }));
+    #[rustfmt::skip]
     for problem in [
-        Problem::MissingKey {
-            place: text.clone(),
-        },
+        Problem::MissingKey { place: text.clone() },
         Problem::InvalidScope { why: text.clone() },
         Problem::PayloadTooLarge { limit: number },
-        Problem::InFlight {
-            retry_after: number,
-        },
-        Problem::Failed {
-            reason: Reason::ALL[key.len() % Reason::ALL.len()],
-        },
-        Problem::ResponseNotKept {
-            status: 201,
-            headers: headers.clone(),
-            end: ClaimEnd::Complete,
-        },
+        Problem::InFlight { retry_after: number },
+        Problem::Failed { reason: Reason::ALL[key.len() % Reason::ALL.len()] },
+        Problem::ResponseNotKept { status: 201, headers: headers.clone(), end: ClaimEnd::Complete },
         Problem::Abandoned,
         Problem::BodyTimeout,
         Problem::Mismatch,

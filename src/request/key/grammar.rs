@@ -462,6 +462,7 @@ mod tests {
     /// See RFC 9651.
     #[test]
     fn the_corners_of_the_string_grammar() {
+        #[rustfmt::skip]
         for (line, expected) in [
             (&br#""a\"b""#[..], Ok(&br#"a"b"#[..])),
             (br#""a\\b""#, Ok(br"a\b")),
@@ -475,10 +476,7 @@ mod tests {
             (br#""k\n""#, Err(KeyError::InvalidEscape { index: 2 })),
             (b":YQ==:", Err(KeyError::OtherType { index: 0 })),
             (b"?1", Err(KeyError::OtherType { index: 0 })),
-            (
-                b"(\"a\" \"b\")",
-                Err(KeyError::ForbiddenCharacter { index: 0 }),
-            ),
+            (b"(\"a\" \"b\")", Err(KeyError::ForbiddenCharacter { index: 0 })),
             (b"%\"a\"", Err(KeyError::ForbiddenCharacter { index: 1 })),
             (b"k;v=1", Err(KeyError::ForbiddenCharacter { index: 1 })),
             (b"k\\", Err(KeyError::ForbiddenCharacter { index: 1 })),
@@ -486,10 +484,7 @@ mod tests {
             (b"k\"k\"", Err(KeyError::ForbiddenCharacter { index: 1 })),
             (b"\"k\"k", Err(KeyError::TrailingCharacters { index: 3 })),
             (b"\"k\" ;v", Err(KeyError::TrailingCharacters { index: 3 })),
-            (
-                b"\"k\"\"k\"",
-                Err(KeyError::TrailingCharacters { index: 3 }),
-            ),
+            (b"\"k\"\"k\"", Err(KeyError::TrailingCharacters { index: 3 })),
             (b"\"k\";v=1\t", Ok(b"k")),
         ] {
             assert_eq!(

@@ -170,24 +170,13 @@ mod tests {
     #[test]
     fn bytes_of_another_record_are_never_taken() {
         let (value, mark) = value(b"one", 7);
+        #[rustfmt::skip]
         for other in [
-            BodyMark {
-                tag: [9; 16],
-                ..mark
-            },
-            BodyMark {
-                owner: Owner::from_bytes([9; 16]),
-                ..mark
-            },
-            BodyMark {
-                generation: 8,
-                ..mark
-            },
+            BodyMark { tag: [9; 16], ..mark },
+            BodyMark { owner: Owner::from_bytes([9; 16]), ..mark },
+            BodyMark { generation: 8, ..mark },
             BodyMark { length: 2, ..mark },
-            BodyMark {
-                checksum: 0,
-                ..mark
-            },
+            BodyMark { checksum: 0, ..mark },
         ] {
             assert_eq!(take_response(value.clone(), &other), None);
         }

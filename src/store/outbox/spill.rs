@@ -430,16 +430,10 @@ mod tests {
         let now = Timestamp::from_millis(5_000);
         let response: Rc<[u8]> = Rc::from(ResponseEncoder::tombstone(201, []).unwrap());
         let record_ttl = Duration::from_secs(60);
+        #[rustfmt::skip]
         let writes = [
-            Write::Complete {
-                response,
-                record_ttl,
-            },
-            Write::Fail {
-                reason: Reason::Status(502),
-                failed_ttl: record_ttl,
-                error: None,
-            },
+            Write::Complete { response, record_ttl },
+            Write::Fail { reason: Reason::Status(502), failed_ttl: record_ttl, error: None },
             Write::Release,
         ];
         let mut left = Outbox::new(1 << 20);

@@ -286,15 +286,10 @@ mod tests {
 
     #[test]
     fn only_a_bound_and_a_policy_that_drops_evict() {
+        #[rustfmt::skip]
         for (words, expected) in [
-            (
-                &["memory", "1048576", "allkeys-lru"][..],
-                Some(drops("allkeys-lru")),
-            ),
-            (
-                &["memory", "1048576", "volatile-ttl"],
-                Some(drops("volatile-ttl")),
-            ),
+            (&["memory", "1048576", "allkeys-lru"][..], Some(drops("allkeys-lru"))),
+            (&["memory", "1048576", "volatile-ttl"], Some(drops("volatile-ttl"))),
             (&["memory", "1048576", "noeviction"], Some(Eviction::Keeps)),
             (&["memory", "0", "allkeys-lru"], Some(Eviction::Keeps)),
             (&["memory", "1048576"], Some(Eviction::Unknown)),

@@ -262,15 +262,10 @@ mod tests {
         let read = |text: &str| {
             answer(UpstashBase64, text.as_bytes()).map(|value| value.escape_ascii().to_string())
         };
+        #[rustfmt::skip]
         for (text, value) in [
-            (
-                "[{\"result\":[\"Y2xhaW1lZA==\",1,null]}]",
-                "*3\\r\\n$7\\r\\nclaimed\\r\\n:1\\r\\n$-1\\r\\n",
-            ),
-            (
-                "{\"error\":\"NOSCRIPT no\\r\\n+OK\"}",
-                "-NOSCRIPT no+OK\\r\\n",
-            ),
+            ("[{\"result\":[\"Y2xhaW1lZA==\",1,null]}]", "*3\\r\\n$7\\r\\nclaimed\\r\\n:1\\r\\n$-1\\r\\n"),
+            ("{\"error\":\"NOSCRIPT no\\r\\n+OK\"}", "-NOSCRIPT no+OK\\r\\n"),
             ("{\"result\":\"/+8=\"}", "$2\\r\\n\\xff\\xef\\r\\n"),
         ] {
             assert_eq!(read(text).as_deref(), Some(value), "{text}");

@@ -397,32 +397,11 @@ mod tests {
     #[test]
     fn each_write_names_its_script() {
         let life = Duration::from_millis(1_500);
+        #[rustfmt::skip]
         for (write, script, last) in [
-            (
-                Write::Renew {
-                    lock_ttl: life,
-                    record_ttl: Duration::ZERO,
-                },
-                SCRIPTS.renew,
-                "1500",
-            ),
-            (
-                Write::Complete {
-                    response: Rc::from(*b"kept"),
-                    record_ttl: life,
-                },
-                SCRIPTS.complete,
-                "kept",
-            ),
-            (
-                Write::Fail {
-                    reason: Reason::Status(502),
-                    failed_ttl: life,
-                    error: None,
-                },
-                SCRIPTS.fail,
-                "502",
-            ),
+            (Write::Renew { lock_ttl: life, record_ttl: Duration::ZERO }, SCRIPTS.renew, "1500"),
+            (Write::Complete { response: Rc::from(*b"kept"), record_ttl: life }, SCRIPTS.complete, "kept"),
+            (Write::Fail { reason: Reason::Status(502), failed_ttl: life, error: None }, SCRIPTS.fail, "502"),
             (Write::Release, SCRIPTS.release, &*"cd".repeat(16)),
         ] {
             let argv = argv(&Operation::Write(claim_ref(), write));

@@ -214,36 +214,15 @@ fn the_services_status_decides_wherever_it_stands_and_reaches_the_client() {
 #[test]
 fn an_error_of_the_callouts_router_frees_only_a_call_that_never_left() {
     let (free, failed) = ("14 execution-unavailable, held, 2", "9 failed, 9 failed, 1");
+    #[rustfmt::skip]
     for (message, expected, word) in [
         ("no healthy upstream", free, "released.not_sent"),
-        (
-            &format!(
-                "{RESET}. reset reason: remote connection failure, transport failure reason: 111"
-            ),
-            free,
-            "released.not_sent",
-        ),
-        (
-            &format!("{RESET}. reset reason: overflow"),
-            free,
-            "released.not_sent",
-        ),
-        (
-            &format!("{RESET}. reset reason: connection termination"),
-            failed,
-            "failed.reset",
-        ),
-        (
-            &format!("{RESET}. retried and the latest reset reason: remote connection failure"),
-            failed,
-            "failed.reset",
-        ),
+        (&format!("{RESET}. reset reason: remote connection failure, transport failure reason: 111"), free, "released.not_sent"),
+        (&format!("{RESET}. reset reason: overflow"), free, "released.not_sent"),
+        (&format!("{RESET}. reset reason: connection termination"), failed, "failed.reset"),
+        (&format!("{RESET}. retried and the latest reset reason: remote connection failure"), failed, "failed.reset"),
         ("upstream request timeout", failed, "failed.timeout"),
-        (
-            "never heard of",
-            "14 passed on, 9 failed, 1",
-            "failed.replaced",
-        ),
+        ("never heard of", "14 passed on, 9 failed, 1", "failed.replaced"),
     ] {
         for mut site in sites() {
             let first = site.call();
@@ -418,39 +397,20 @@ fn envoys_words_in_a_response_of_the_service_free_a_call_only_if_a_proxy_behind_
     let (time, server) = ((SERVICE_TIME, "3"), ("server", "envoy"));
     let (details, attempts) = ((DETAILS, "via_upstream"), (ATTEMPTS, "1"));
     let (free, failed) = ("14 passed on, held, 2", "14 passed on, 9 failed, 1");
+    #[rustfmt::skip]
     for (kind, lines, expected) in [
         // The listener adds `server`, or replaces that of the service.
-        (
-            Kind::Listener,
-            &[time, details, attempts, server][..],
-            failed,
-        ),
+        (Kind::Listener, &[time, details, attempts, server][..], failed),
         (Kind::Listener, &[server, time, details, attempts], failed),
-        (
-            Kind::Listener,
-            &[server, time, details, attempts, (SERVER, "Kestrel")],
-            failed,
-        ),
+        (Kind::Listener, &[server, time, details, attempts, (SERVER, "Kestrel")], failed),
         // It lacks the filter that reports.
         (Kind::Listener, &[time, server], failed),
-        (
-            Kind::Listener,
-            &[server, time, details, attempts, (SERVER, "envoy")],
-            free,
-        ),
-        (
-            Kind::Listener,
-            &[time, server, details, attempts, (SERVER, "envoy")],
-            failed,
-        ),
+        (Kind::Listener, &[server, time, details, attempts, (SERVER, "envoy")], free),
+        (Kind::Listener, &[time, server, details, attempts, (SERVER, "envoy")], failed),
         (Kind::Direct, &[server, time], free),
         (Kind::Direct, &[time, server], failed),
         // The bootstrap has a `header_prefix`.
-        (
-            Kind::Direct,
-            &[("x-acme-upstream-service-time", "3")],
-            failed,
-        ),
+        (Kind::Direct, &[("x-acme-upstream-service-time", "3")], failed),
     ] {
         for mut site in sites().into_iter().filter(|site| site.kind == kind) {
             let first = site.call();

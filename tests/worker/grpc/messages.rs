@@ -350,48 +350,17 @@ fn by_value_only_the_order_of_map_entries_is_ignored() {
         field(4, b"\x08\x01\x10\x01"),
         field(4, b"\x08\x81\x00\x10\x02"),
     );
+    #[rustfmt::skip]
     for (first, second, expected) in [
         ([&*a, &b, &c].concat(), [&*c, &a, &b].concat(), SAME),
-        (
-            entry(1, "x", [&*a, &b].concat()),
-            entry(1, "x", [&*b, &a].concat()),
-            SAME,
-        ),
-        (
-            [as_key([&a, &c]), as_key([&b, &b])].concat(),
-            [as_key([&c, &a]), as_key([&b, &b])].concat(),
-            SAME,
-        ),
-        (
-            [&*a, &b].concat(),
-            [entry(4, "a", "2"), entry(4, "b", "1")].concat(),
-            OTHER,
-        ),
-        (
-            [a.clone(), entry(4, "a", "2")].concat(),
-            [entry(4, "a", "2"), a.clone()].concat(),
-            OTHER,
-        ),
-        (
-            [&*one, &one_padded].concat(),
-            [&*one_padded, &one].concat(),
-            OTHER,
-        ),
-        (
-            [longer("a"), longer("b")].concat(),
-            [longer("b"), longer("a")].concat(),
-            OTHER,
-        ),
-        (
-            [field(4, "a"), field(4, "b")].concat(),
-            [field(4, "b"), field(4, "a")].concat(),
-            OTHER,
-        ),
-        (
-            [a.clone(), entry(5, "b", "2")].concat(),
-            [entry(5, "b", "2"), a.clone()].concat(),
-            OTHER,
-        ),
+        (entry(1, "x", [&*a, &b].concat()), entry(1, "x", [&*b, &a].concat()), SAME),
+        ([as_key([&a, &c]), as_key([&b, &b])].concat(), [as_key([&c, &a]), as_key([&b, &b])].concat(), SAME),
+        ([&*a, &b].concat(), [entry(4, "a", "2"), entry(4, "b", "1")].concat(), OTHER),
+        ([a.clone(), entry(4, "a", "2")].concat(), [entry(4, "a", "2"), a.clone()].concat(), OTHER),
+        ([&*one, &one_padded].concat(), [&*one_padded, &one].concat(), OTHER),
+        ([longer("a"), longer("b")].concat(), [longer("b"), longer("a")].concat(), OTHER),
+        ([field(4, "a"), field(4, "b")].concat(), [field(4, "b"), field(4, "a")].concat(), OTHER),
+        ([a.clone(), entry(5, "b", "2")].concat(), [entry(5, "b", "2"), a.clone()].concat(), OTHER),
     ] {
         let [first, second] = [first, second].map(|message| Request::grpc("k", message));
         assert_verdicts(

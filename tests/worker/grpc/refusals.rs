@@ -88,6 +88,7 @@ fn each_problem_has_its_code_and_only_a_passing_one_has_a_pushback() {
         headers: Vec::new(),
         end,
     };
+    #[rustfmt::skip]
     for (problem, code, pushback) in [
         (Problem::InFlight { retry_after: 3 }, 14, Some(3000)),
         (Problem::StoreUnavailable, 14, Some(1000)),
@@ -101,20 +102,8 @@ fn each_problem_has_its_code_and_only_a_passing_one_has_a_pushback() {
         (Problem::InvalidScope { why: why() }, 3, None),
         (Problem::InvalidRequest { why: why() }, 3, None),
         (Problem::Mismatch, 3, None),
-        (
-            Problem::Failed {
-                reason: Reason::Reset,
-            },
-            9,
-            None,
-        ),
-        (
-            Problem::NoAnswer {
-                reason: Reason::Timeout,
-            },
-            9,
-            None,
-        ),
+        (Problem::Failed { reason: Reason::Reset }, 9, None),
+        (Problem::NoAnswer { reason: Reason::Timeout }, 9, None),
         (Problem::Abandoned, 9, None),
         (not_kept(ClaimEnd::Complete), 6, None),
         (not_kept(ClaimEnd::Fail(Reason::Truncated)), 9, None),

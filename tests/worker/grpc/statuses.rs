@@ -100,21 +100,14 @@ fn each_status_has_its_outcome_and_none_releases_after_a_message() {
 
 #[test]
 fn the_lists_and_the_two_policies_decide() {
+    #[rustfmt::skip]
     for (rule, code, expected) in [
         (json!({"on_failure": "release"}), "13", "runs"),
         (json!({"on_failure": "release"}), "4", "failed.timeout"),
         (json!({"on_unknown": "release"}), "13", "failed.status"),
         (json!({"on_unknown": "release"}), "1", "runs"),
-        (
-            json!({"grpc_release_statuses": ["UNAVAILABLE"]}),
-            "14",
-            "runs",
-        ),
-        (
-            json!({"grpc_replay_statuses": ["OK", "INTERNAL"]}),
-            "13",
-            "replayed",
-        ),
+        (json!({"grpc_release_statuses": ["UNAVAILABLE"]}), "14", "runs"),
+        (json!({"grpc_replay_statuses": ["OK", "INTERNAL"]}), "13", "replayed"),
     ] {
         check(&rule, TrailersOnly, &[("grpc-status", code)], expected);
     }
@@ -153,80 +146,25 @@ fn a_missing_repeated_or_malformed_status_is_unknown() {
 #[test]
 fn unavailable_and_exhausted_release_only_with_a_proof() {
     let overflow = format!("{RESET} overflow");
+    #[rustfmt::skip]
     for (form, code, lines, expected) in [
-        (
-            TrailersOnly,
-            "14",
-            &[("grpc-message", "no healthy upstream"), ENVOY][..],
-            "runs",
-        ),
-        (
-            TrailersOnly,
-            "14",
-            &[
-                ("grpc-message", "no%20healthy%20upstream"),
-                ("server", "istio-envoy"),
-            ],
-            "runs",
-        ),
-        (
-            TrailersOnly,
-            "8",
-            &[("grpc-message", &overflow), ENVOY],
-            "runs",
-        ),
+        (TrailersOnly, "14", &[("grpc-message", "no healthy upstream"), ENVOY][..], "runs"),
+        (TrailersOnly, "14", &[("grpc-message", "no%20healthy%20upstream"), ("server", "istio-envoy")], "runs"),
+        (TrailersOnly, "8", &[("grpc-message", &overflow), ENVOY], "runs"),
         // A handler passes on the error of a call of its own.
-        (
-            TrailersOnly,
-            "14",
-            &[("grpc-message", "no healthy upstream")],
-            "failed.status",
-        ),
-        (
-            TrailersOnly,
-            "14",
-            &[("grpc-message", "no healthy upstream"), HEAD[1], ENVOY],
-            "failed.status",
-        ),
-        (
-            TrailersOnly,
-            "8",
-            &[("grpc-message", &overflow), ("server", "nginx")],
-            "failed.status",
-        ),
+        (TrailersOnly, "14", &[("grpc-message", "no healthy upstream")], "failed.status"),
+        (TrailersOnly, "14", &[("grpc-message", "no healthy upstream"), HEAD[1], ENVOY], "failed.status"),
+        (TrailersOnly, "8", &[("grpc-message", &overflow), ("server", "nginx")], "failed.status"),
         (TrailersOnly, "14", &[(PUSHBACK, "0")], "runs"),
         (TrailersOnly, "8", &[(PUSHBACK, "250")], "runs"),
         (WithoutMessage, "8", &[(PUSHBACK, "250")], "failed.status"),
-        (
-            TrailersOnly,
-            "14",
-            &[
-                ("grpc-message", "the bank says: no healthy upstream"),
-                ENVOY,
-            ],
-            "failed.status",
-        ),
-        (
-            WithoutMessage,
-            "14",
-            &[("grpc-message", "no healthy upstream"), ENVOY],
-            "failed.status",
-        ),
+        (TrailersOnly, "14", &[("grpc-message", "the bank says: no healthy upstream"), ENVOY], "failed.status"),
+        (WithoutMessage, "14", &[("grpc-message", "no healthy upstream"), ENVOY], "failed.status"),
         (TrailersOnly, "14", &[(PUSHBACK, "-1")], "failed.status"),
-        (
-            TrailersOnly,
-            "14",
-            &[(PUSHBACK, "1"), (PUSHBACK, "-1")],
-            "failed.status",
-        ),
+        (TrailersOnly, "14", &[(PUSHBACK, "1"), (PUSHBACK, "-1")], "failed.status"),
         (TrailersOnly, "13", &[(PUSHBACK, "1")], "failed.status"),
         (WithMessage, "14", &[(PUSHBACK, "1")], "failed.status"),
-        (
-            TrailersOnly,
-            "14",
-            &[(PUSHBACK, "1"), ("x-idempotency-refusal", "in-flight")],
-            "failed.status",
-        ),
+        (TrailersOnly, "14", &[(PUSHBACK, "1"), ("x-idempotency-refusal", "in-flight")], "failed.status"),
     ] {
         check(
             &json!({}),
@@ -257,25 +195,11 @@ fn a_call_that_another_envoy_lost_is_never_released() {
 #[test]
 fn the_routers_mark_releases_nothing() {
     let not_processed = json!({"not_processed": {"header": "x-not-processed", "value": "1"}});
+    #[rustfmt::skip]
     for (rule, made, trailers, expected) in [
-        (
-            &json!({}),
-            ("lua_response", Some(1)),
-            &[("grpc-status", "12")][..],
-            "failed.truncated",
-        ),
-        (
-            &not_processed,
-            ("via_upstream", Some(1)),
-            &[("grpc-status", "13"), ("x-not-processed", "1")],
-            "runs",
-        ),
-        (
-            &not_processed,
-            ("via_upstream", Some(2)),
-            &[("grpc-status", "13"), ("x-not-processed", "1")],
-            "failed.intermediary",
-        ),
+        (&json!({}), ("lua_response", Some(1)), &[("grpc-status", "12")][..], "failed.truncated"),
+        (&not_processed, ("via_upstream", Some(1)), &[("grpc-status", "13"), ("x-not-processed", "1")], "runs"),
+        (&not_processed, ("via_upstream", Some(2)), &[("grpc-status", "13"), ("x-not-processed", "1")], "failed.intermediary"),
     ] {
         for mut call in calls(rule.clone()) {
             call.proxy

@@ -339,33 +339,14 @@ fn a_handler_that_answers_200_to_a_forged_call_can_release_the_event() {
 
 #[test]
 fn handshakes_and_formats_without_an_id_reach_the_handler_each_time() {
+    #[rustfmt::skip]
     for (recipe, method, media_type, body) in [
-        (
-            "slack",
-            "POST",
-            "application/json",
-            r#"{"type": "url_verification", "token": "t", "challenge": "c"}"#,
-        ),
-        (
-            "slack",
-            "POST",
-            "application/x-www-form-urlencoded",
-            "token=t&command=%2Fdeploy",
-        ),
+        ("slack", "POST", "application/json", r#"{"type": "url_verification", "token": "t", "challenge": "c"}"#),
+        ("slack", "POST", "application/x-www-form-urlencoded", "token=t&command=%2Fdeploy"),
         ("cloudevents", "OPTIONS", "text/plain", ""),
-        (
-            "cloudevents",
-            "POST",
-            "application/cloudevents-batch+json",
-            r#"[{"id": "1", "source": "/a"}]"#,
-        ),
+        ("cloudevents", "POST", "application/cloudevents-batch+json", r#"[{"id": "1", "source": "/a"}]"#),
         ("adyen", "POST", "text/xml", "<Envelope/>"),
-        (
-            "adyen",
-            "POST",
-            "application/json",
-            r#"{"type": "balancePlatform.transfer.created", "data": {}}"#,
-        ),
+        ("adyen", "POST", "application/json", r#"{"type": "balancePlatform.transfer.created", "data": {}}"#),
     ] {
         let mut endpoint = Endpoint::of(named(recipe), Store::SharedData);
         let request = post(endpoint.sender.path, body)
