@@ -6,6 +6,7 @@
 use serde_json::{Map, Value};
 
 use crate::config::{Config, KeyPart, Rule, Scope};
+use crate::encoding::protobuf::delimited_field;
 use crate::request::scope::{JWT_AUTHN, attribute_path};
 
 /// The filter state that has the claims.
@@ -168,7 +169,7 @@ fn protobuf_value(value: &Value) -> Option<Vec<u8>> {
         }
         Value::String(text) => Some(delimited_field(3, text.as_bytes())),
         Value::Bool(is_true) => Some(vec![BOOL_TAG, u8::from(*is_true)]),
-        Value::Object(members) => Some(delimited_field(5, &protobuf_struct(members))),
+        Value::Object(members) => Some(delimited_field(5, protobuf_struct(members))),
         Value::Null | Value::Array(_) => None,
     }
 }
@@ -177,24 +178,6 @@ fn protobuf_value(value: &Value) -> Option<Vec<u8>> {
 fn map_entry(name: &str, value: &[u8]) -> Vec<u8> {
     delimited_field(
         1,
-        &[
-            delimited_field(1, name.as_bytes()),
-            delimited_field(2, value),
-        ]
-        .concat(),
+        [delimited_field(1, name), delimited_field(2, value)].concat(),
     )
-}
-
-/// Encodes a length-delimited field.
-fn delimited_field(number: u8, content: &[u8]) -> Vec<u8> {
-    let mut bytes = vec![number << 3 | 2];
-    let mut length = content.len();
-    loop {
-        let [low, ..] = length.to_le_bytes();
-        length >>= 7;
-        if length == 0 {
-            return [&bytes, &[low][..], content].concat();
-        }
-        bytes.push(low | 0x80);
-    }
 }
