@@ -79,6 +79,7 @@ const fn row(
     }
 }
 
+#[rustfmt::skip]
 pub const TABLE: &[Row] = &[
     row(
         &[
@@ -93,33 +94,13 @@ pub const TABLE: &[Row] = &[
         &[HopByHop],
         "RFC 9110 section 7.6.1",
     ),
-    row(
-        &["content-length"],
-        &[NotKept, NotExecuted],
-        "RFC 9110 section 8.6",
-    ),
-    row(
-        &["date"],
-        &[NotKept, NewEachAttempt],
-        "RFC 9110 section 6.6.1",
-    ),
+    row(&["content-length"], &[NotKept, NotExecuted], "RFC 9110 section 8.6"),
+    row(&["date"], &[NotKept, NewEachAttempt], "RFC 9110 section 6.6.1"),
     row(&["expect"], &[NotExecuted], "RFC 9110 section 10.1.1"),
-    row(
-        &["retry-after", "server"],
-        &[NotKept],
-        "RFC 9110 section 10.2",
-    ),
+    row(&["retry-after", "server"], &[NotKept], "RFC 9110 section 10.2"),
     row(&["www-authenticate"], &[NotKept], "RFC 9110 section 11.6.1"),
-    row(
-        &["authentication-info"],
-        &[NotKept],
-        "RFC 9110 section 11.6.3",
-    ),
-    row(
-        &["authentication-control"],
-        &[NotKept],
-        "RFC 8053 section 4",
-    ),
+    row(&["authentication-info"], &[NotKept], "RFC 9110 section 11.6.3"),
+    row(&["authentication-control"], &[NotKept], "RFC 8053 section 4"),
     row(&["replay-nonce"], &[NotKept], "RFC 8555 section 6.5.1"),
     row(&["dpop-nonce"], &[NotKept], "RFC 9449 section 8"),
     row(&["via"], &[NotKept], "RFC 9110 section 7.6.3"),
@@ -129,41 +110,13 @@ pub const TABLE: &[Row] = &[
     row(&["set-cookie"], &[NotKept], "RFC 6265 section 4.1"),
     row(&["alt-svc"], &[NotKept], "RFC 7838 section 3"),
     row(&["server-timing"], &[NotKept], "W3C Server Timing"),
-    row(
-        &["traceparent", "tracestate"],
-        &[NotKept, NewEachAttempt],
-        "W3C Trace Context",
-    ),
-    row(
-        &["ratelimit"],
-        &[NotKeptPrefix],
-        "draft-ietf-httpapi-ratelimit-headers",
-    ),
-    row(
-        &["x-ratelimit-"],
-        &[NotKeptPrefix],
-        "Envoy, `enable_x_ratelimit_headers`",
-    ),
-    row(
-        &["x-request-id"],
-        &[NotKept, NewEachAttempt],
-        "Envoy, `source/common/http/headers.h`",
-    ),
-    row(
-        &["x-envoy-"],
-        &[NotKeptPrefix],
-        "Envoy, `source/common/http/headers.h`",
-    ),
-    row(
-        &["x-envoy-internal"],
-        &[NotExecuted],
-        "Envoy, `source/common/http/conn_manager_utility.cc`",
-    ),
-    row(
-        &["x-envoy-attempt-count"],
-        &[NotExecuted, NewEachAttempt],
-        "Envoy, `source/common/router/router.cc`",
-    ),
+    row(&["traceparent", "tracestate"], &[NotKept, NewEachAttempt], "W3C Trace Context"),
+    row(&["ratelimit"], &[NotKeptPrefix], "draft-ietf-httpapi-ratelimit-headers"),
+    row(&["x-ratelimit-"], &[NotKeptPrefix], "Envoy, `enable_x_ratelimit_headers`"),
+    row(&["x-request-id"], &[NotKept, NewEachAttempt], "Envoy, `source/common/http/headers.h`"),
+    row(&["x-envoy-"], &[NotKeptPrefix], "Envoy, `source/common/http/headers.h`"),
+    row(&["x-envoy-internal"], &[NotExecuted], "Envoy, `source/common/http/conn_manager_utility.cc`"),
+    row(&["x-envoy-attempt-count"], &[NotExecuted, NewEachAttempt], "Envoy, `source/common/router/router.cc`"),
     row(
         &[
             "x-envoy-expected-rq-timeout-ms",
@@ -197,18 +150,10 @@ pub const TABLE: &[Row] = &[
         "Envoy, `source/common/router/retry_state_impl.cc`",
     ),
     // This header causes no retries. Only a direct execution drops it.
-    row(
-        &[ORIGINAL_DST_HEADER],
-        &[],
-        "Envoy, `source/extensions/clusters/original_dst/original_dst_cluster.cc`",
-    ),
+    row(&[ORIGINAL_DST_HEADER], &[], "Envoy, `source/extensions/clusters/original_dst/original_dst_cluster.cc`"),
     row(&[ATTEMPT_HEADER], &[NotExecuted, Removed], "this filter"),
     row(&[ROUTE_HEADER], &[NotExecuted], "this filter"),
-    row(
-        &[PROTECTION_HEADER, NEEDS_BODY],
-        &[NotKept, NotExecuted, Removed],
-        "this filter",
-    ),
+    row(&[PROTECTION_HEADER, NEEDS_BODY], &[NotKept, NotExecuted, Removed], "this filter"),
     row(
         &[
             DETAILS_HEADER,
