@@ -6,6 +6,7 @@
 //! `load_assignment.endpoints[].lb_endpoints[]`, so a misspelt name doesn't compile. On top of them,
 //! [`paths`] says which requests a route takes, and [`meaning`] what a detached request loses.
 
+pub mod entries;
 pub mod envoy;
 pub mod execution;
 pub mod gateway;

@@ -53,7 +53,11 @@ impl<'m> Reach<'_, 'm> {
 
     /// Decides whether the proxies use a `VirtualService`. The most certain answer among its
     /// `gateways` counts; without any, it applies inside the mesh.
-    pub fn virtual_service_usage(&self, index: &Index<'m>, service: VirtualService<'m>) -> Usage {
+    pub(crate) fn virtual_service_usage(
+        &self,
+        index: &Index<'m>,
+        service: VirtualService<'m>,
+    ) -> Usage {
         let proxies = match self {
             Self::Istio(proxies) if !proxies.is_only_in_server_sidecars() => proxies,
             Self::Istio(_) | Self::EnvoyGateway(_) => return Usage::No,
@@ -130,7 +134,12 @@ impl<'m> Reach<'_, 'm> {
     }
 
     /// Decides whether the proxies use a rule of an `HTTPRoute` or a `GRPCRoute`.
-    pub fn rule_usage(&self, index: &Index<'m>, route: Route<'m>, rule: RouteRule<'_>) -> Usage {
+    pub(crate) fn rule_usage(
+        &self,
+        index: &Index<'m>,
+        route: Route<'m>,
+        rule: RouteRule<'_>,
+    ) -> Usage {
         match self {
             Self::Istio(proxies) if proxies.is_only_in_server_sidecars() => Usage::No,
             Self::Istio(proxies) => route

@@ -15,6 +15,7 @@ mod absent;
 mod against;
 mod bypass;
 mod codes;
+mod delegates;
 mod detached_gateway;
 mod documents;
 mod execute_else;

@@ -196,12 +196,12 @@ impl<'m> Cluster<'m> {
         self.http_option_span(EXPLICIT)
     }
 
-    pub fn has_explicit_http2(self) -> bool {
+    fn has_explicit_http2(self) -> bool {
         self.has_http_option(&[EXPLICIT, HTTP2])
     }
 
     /// Whether HTTP/2 is set in the deprecated way, on the cluster itself.
-    pub fn has_legacy_http2(self) -> bool {
+    fn has_legacy_http2(self) -> bool {
         self.0.node.get(HTTP2).is_some()
     }
 
@@ -248,7 +248,7 @@ impl<'m> Cluster<'m> {
 
     /// Whether Envoy is known to count the bytes sent to this cluster, which the retry guard relies
     /// on. A custom `upstream_config` may not.
-    pub fn counts_sent_bytes(self) -> bool {
+    pub(crate) fn counts_sent_bytes(self) -> bool {
         self.0.node.get(UPSTREAM).is_none()
     }
 
@@ -302,7 +302,7 @@ impl<'m> Cluster<'m> {
     }
 
     /// Whether an `ORIGINAL_DST` cluster takes the host from a header.
-    pub fn takes_destination_from_header(self) -> bool {
+    pub(crate) fn takes_destination_from_header(self) -> bool {
         self.node()
             .at(&["original_dst_lb_config", "use_http_header"])
             .is_some_and(Node::is_true)

@@ -95,7 +95,7 @@ impl<'m> HttpFilter<'m> {
 
     /// Whether it is the filter by which `run` tells its routes, in filter state, that the
     /// idempotency filter has let a request pass.
-    pub fn writes_verdict(self) -> bool {
+    pub(crate) fn writes_verdict(self) -> bool {
         self.filter_state_formats(VERDICT).next().is_some()
     }
 
@@ -117,13 +117,13 @@ impl<'m> HttpFilter<'m> {
     }
 
     /// Whether it is a Lua filter whose changes of headers don't make Envoy choose the route again.
-    pub fn is_lua_that_keeps_route(self) -> bool {
+    pub(crate) fn is_lua_that_keeps_route(self) -> bool {
         let clears = self.without_matcher().setting(&["clear_route_cache"]);
 
         self.contains_type(".Lua") && clears.is_some_and(|clears| !clears.is_true())
     }
 
-    pub fn clears_route_cache(self) -> bool {
+    pub(crate) fn clears_route_cache(self) -> bool {
         self.0.any(&|node| node.flag("clear_route_cache"))
     }
 
@@ -146,7 +146,7 @@ impl<'m> HttpFilter<'m> {
 
     /// Collects what a route, virtual host or table sets for this filter: its
     /// `typed_per_filter_config` entry, and `rate_limits` for a rate limit filter.
-    pub fn settings_in(self, level: RouteLevel<'_>) -> Vec<&Node> {
+    pub(crate) fn settings_in(self, level: RouteLevel<'_>) -> Vec<&Node> {
         let mut settings = Vec::new();
 
         if let Some(name) = self.name() {
@@ -266,7 +266,7 @@ impl<'m> HttpFilter<'m> {
             .filter_map(|mutation| mutation.text_field("remove"))
     }
 
-    pub fn added_request_headers(self) -> impl Iterator<Item = AddedHeader<'m>> {
+    pub(crate) fn added_request_headers(self) -> impl Iterator<Item = AddedHeader<'m>> {
         self.mutations("request_mutations")
             .filter_map(|mutation| mutation.get("append"))
             .map(AddedHeader)

@@ -106,7 +106,7 @@ impl<'m> Listener<'m> {
     }
 
     /// Whether its clients have IP addresses, unlike those of a Unix socket or an internal listener.
-    pub fn has_ip_clients(self) -> bool {
+    pub(crate) fn has_ip_clients(self) -> bool {
         self.0.node.at(&["address", "socket_address"]).is_some()
     }
 
@@ -115,7 +115,7 @@ impl<'m> Listener<'m> {
     }
 
     /// The other network filters in the chain of this connection manager.
-    pub fn network_filters_before(self, manager: &Node) -> Vec<&'m Node> {
+    pub(crate) fn network_filters_before(self, manager: &Node) -> Vec<&'m Node> {
         let is_manager =
             |filter: &Node| typed_config(filter).is_some_and(|(_, config)| config == manager);
 

@@ -220,7 +220,7 @@ impl<'m> StringMatcher<'m> {
     }
 
     /// Translates the test into a regex for the whole text; `None` for an unknown kind of test.
-    pub fn to_regex(self) -> Option<String> {
+    pub(crate) fn to_regex(self) -> Option<String> {
         let pattern = if let Some(exact) = self.exact() {
             escape(exact)
         } else if let Some(prefix) = self.escaped("prefix") {

@@ -70,12 +70,12 @@ use idempotency_manifest::{Node, Span};
 
 pub use self::address::Address;
 pub use self::cluster::Cluster;
-pub use self::cluster_patch::{UNCOUNTED, patched_cluster_gap, patched_path_gap};
+pub(crate) use self::cluster_patch::{UNCOUNTED, patched_cluster_gap, patched_path_gap};
 pub use self::connection_manager::ConnectionManager;
 pub(super) use self::connection_manager::stream_window;
 pub use self::cors::is_cors_policy;
 pub use self::grpc_lua::contains_grpc_lua;
-pub use self::grpc_lua::without_comments;
+pub(crate) use self::grpc_lua::without_comments;
 pub use self::guard_need::GuardNeed;
 pub use self::http_filter::HttpFilter;
 pub use self::listener::Listener;
@@ -85,8 +85,9 @@ pub use self::matcher::{
 pub use self::module::{ModuleLocation, ModuleSettings};
 pub use self::overload::OverloadManager;
 pub use self::redis::{DataSource, RedisProxy};
+pub use self::retry_guard::names_retry_header;
 pub use self::retry_guard::{Guard, RetryControl};
-pub use self::retry_guard::{RETRY_HEADER_WORDS, has_single_attempt_mark, names_retry_header};
+pub(crate) use self::retry_guard::{RETRY_HEADER_WORDS, has_single_attempt_mark};
 pub use self::route::{
     Destination, Levels, RetryPolicy, Route, RouteAction, RouteLevel, RouteTable, SAFE_RETRIES,
     VirtualHost,
@@ -187,7 +188,7 @@ fn children(node: &Node) -> impl Iterator<Item = &Node> {
 }
 
 /// The settings among `names` that are switched on, with their lines.
-pub fn enabled_settings(node: &Node, names: &[&'static str]) -> Vec<(&'static str, Span)> {
+pub(crate) fn enabled_settings(node: &Node, names: &[&'static str]) -> Vec<(&'static str, Span)> {
     let mut enabled = Vec::new();
 
     for name in names {
@@ -202,7 +203,7 @@ pub fn enabled_settings(node: &Node, names: &[&'static str]) -> Vec<(&'static st
 }
 
 /// Whether a setting is anything but null, `false` or an empty list.
-pub fn is_on(setting: &Node) -> bool {
+pub(crate) fn is_on(setting: &Node) -> bool {
     let value = setting.to_json();
     !(value.is_null() || value == false || value.as_array().is_some_and(Vec::is_empty))
 }

@@ -71,7 +71,7 @@ impl HttpFilter<'_> {
     }
 
     /// Whether the filter fetches the trace headers, or removes them from an inline request.
-    pub fn is_of_tracing(self) -> bool {
+    pub(crate) fn is_of_tracing(self) -> bool {
         let filter = self.ungated();
         let only_removes_them = filter
             .removed_request_headers()

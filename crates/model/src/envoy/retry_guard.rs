@@ -104,7 +104,7 @@ pub fn is_guarded(upstream_filters: &[HttpFilter<'_>]) -> bool {
 
 /// Whether the metadata of a node, or the `filter_metadata` of a route, has the mark by which the
 /// filter forbids the retries of a request that runs inline.
-pub fn has_single_attempt_mark(metadata: &Node) -> bool {
+pub(crate) fn has_single_attempt_mark(metadata: &Node) -> bool {
     let mark = metadata.at(&[NAMESPACE, SINGLE_ATTEMPT]);
     mark.and_then(Node::text) == Some("true")
 }
@@ -119,7 +119,7 @@ pub fn names_retry_header(route: &Node) -> bool {
 }
 
 /// An `x-envoy-*` header with one of these in its name steers retries.
-pub const RETRY_HEADER_WORDS: [&str; 2] = ["retr", "per-try"];
+pub(crate) const RETRY_HEADER_WORDS: [&str; 2] = ["retr", "per-try"];
 
 pub(super) fn is_retry_header(name: &str) -> bool {
     let name = name.to_ascii_lowercase();

@@ -143,7 +143,7 @@ impl<'m> RouteTable<'m> {
     }
 
     /// The header that chooses the virtual host in place of `:authority`.
-    pub fn host_header(self) -> Option<(&'m str, Span)> {
+    pub(crate) fn host_header(self) -> Option<(&'m str, Span)> {
         text_with_span(self.0.get("vhost_header")?)
     }
 
@@ -224,7 +224,7 @@ impl<'m> VirtualHost<'m> {
     }
 
     /// The line that asks only external callers for TLS.
-    pub fn tls_for_external_span(self) -> Option<Span> {
+    pub(crate) fn tls_for_external_span(self) -> Option<Span> {
         self.0
             .get("require_tls")
             .filter(|setting| setting.text() == Some("EXTERNAL_ONLY"))
@@ -237,7 +237,7 @@ impl<'m> VirtualHost<'m> {
     }
 
     /// The forwarding routes of the host's matcher.
-    pub fn matcher_routes(self) -> Vec<Route<'m>> {
+    pub(crate) fn matcher_routes(self) -> Vec<Route<'m>> {
         let mut found = Vec::new();
         if let Some(matcher) = self.matcher() {
             collect_routes(matcher, &mut found);
@@ -325,7 +325,7 @@ impl<'m> Route<'m> {
     }
 
     /// Lists the choices by chance on this route.
-    pub fn random_choices(self) -> Vec<RandomChoice<'m>> {
+    pub(crate) fn random_choices(self) -> Vec<RandomChoice<'m>> {
         let mut choices = Vec::new();
 
         if let Some(fraction) = self.0.at(&["match", "runtime_fraction"]) {
@@ -430,7 +430,7 @@ impl<'m> RouteAction<'m> {
     }
 
     /// The header whose value chooses among the weighted clusters.
-    pub fn weight_header(self) -> Option<(&'m str, Span)> {
+    pub(crate) fn weight_header(self) -> Option<(&'m str, Span)> {
         text_with_span(self.weighted()?.get("header_name")?)
     }
 
@@ -548,7 +548,7 @@ impl<'m> RetryPolicy<'m> {
     /// Whether the policy rules out every retry: it has `num_retries: 0`, and applies only to
     /// requests without `:method`, which don't exist. Envoy then also ignores the headers that ask
     /// for retries.
-    pub fn matches_no_request(self) -> bool {
+    pub(crate) fn matches_no_request(self) -> bool {
         let [matcher] = self.0.list("retriable_request_headers") else {
             return false;
         };

@@ -48,7 +48,7 @@ impl<'m> RouteCondition<'m> {
             .collect()
     }
 
-    pub fn exact_path(self) -> Option<&'m str> {
+    pub(crate) fn exact_path(self) -> Option<&'m str> {
         self.0.text_field("path")
     }
 
@@ -57,7 +57,7 @@ impl<'m> RouteCondition<'m> {
     }
 
     /// A prefix of whole segments.
-    pub fn segment_prefix(self) -> Option<&'m str> {
+    pub(crate) fn segment_prefix(self) -> Option<&'m str> {
         self.0.text_field("path_separated_prefix")
     }
 
@@ -72,13 +72,13 @@ impl<'m> RouteCondition<'m> {
     }
 
     /// Whether `case_sensitive` is false. Absent or null, it is true.
-    pub fn ignores_case(self) -> bool {
+    pub(crate) fn ignores_case(self) -> bool {
         self.0
             .get("case_sensitive")
             .is_some_and(|flag| !flag.is_true() && !flag.is_null())
     }
 
-    pub fn takes_only_connect(self) -> bool {
+    pub(crate) fn takes_only_connect(self) -> bool {
         self.0.get("connect_matcher").is_some()
     }
 
@@ -95,7 +95,7 @@ impl<'m> RouteCondition<'m> {
     }
 
     /// Whether it asks for more than the path, headers and gRPC.
-    pub fn has_other_conditions(self) -> bool {
+    pub(crate) fn has_other_conditions(self) -> bool {
         OTHER_CONDITIONS
             .iter()
             .any(|name| self.0.get(name).is_some())
@@ -142,11 +142,11 @@ impl<'m> HeaderCondition<'m> {
         self.0.text_field("name").unwrap_or_default()
     }
 
-    pub fn is_inverted(self) -> bool {
+    pub(crate) fn is_inverted(self) -> bool {
         self.0.flag("invert_match")
     }
 
-    pub fn exact_value(self) -> Option<&'m str> {
+    pub(crate) fn exact_value(self) -> Option<&'m str> {
         self.string_match()
             .and_then(StringMatcher::exact)
             .or_else(|| self.legacy_exact())
@@ -154,7 +154,7 @@ impl<'m> HeaderCondition<'m> {
 
     /// Translates the condition into a regex for the header's value, ignoring `invert_match`.
     /// Returns `None` for a kind of condition that isn't read.
-    pub fn to_regex(self) -> Option<String> {
+    pub(crate) fn to_regex(self) -> Option<String> {
         if let Some(regex) = self.string_match().and_then(StringMatcher::to_regex) {
             return Some(regex);
         }

@@ -39,7 +39,7 @@ impl<'m> EnvoyProxy<'m> {
     }
 
     /// Whether a Gateway with this one also gets the settings of its class.
-    pub fn inherits_from_class(self) -> bool {
+    pub(crate) fn inherits_from_class(self) -> bool {
         self.spec("mergeType")
             .is_some_and(|merge_type| merge_type.text() != Some("Replace"))
     }

@@ -8,7 +8,7 @@ view!(Gateway(Resource) = "Gateway");
 view!(GatewayClass(Resource) = "GatewayClass");
 
 impl<'m> Gateway<'m> {
-    pub fn class_name(self) -> Option<&'m str> {
+    pub(crate) fn class_name(self) -> Option<&'m str> {
         self.spec("gatewayClassName")?.text()
     }
 
@@ -18,7 +18,7 @@ impl<'m> Gateway<'m> {
 
     /// Whether the Gateway is certain to get pods of its own. With `addresses`, it can use pods
     /// that were deployed in another way.
-    pub fn has_own_pods(self) -> bool {
+    pub(crate) fn has_own_pods(self) -> bool {
         self.spec("addresses").is_none()
     }
 

@@ -157,7 +157,7 @@ impl<'m> Listener<'m> {
 
 /// Returns the hosts for which a route gets requests: its own, or else those of its listeners. Adds
 /// `*` if the files don't show those listeners.
-pub fn effective_hostnames<'m>(index: &Index<'m>, route: Route<'m>) -> Vec<&'m str> {
+pub(crate) fn effective_hostnames<'m>(index: &Index<'m>, route: Route<'m>) -> Vec<&'m str> {
     let route_hosts = route.hostnames();
     if !route_hosts.is_empty() {
         return route_hosts;
@@ -183,7 +183,7 @@ pub fn effective_hostnames<'m>(index: &Index<'m>, route: Route<'m>) -> Vec<&'m s
 }
 
 /// Whether two hosts overlap. Either may be a wildcard.
-pub fn hosts_overlap(left: &str, right: &str) -> bool {
+pub(crate) fn hosts_overlap(left: &str, right: &str) -> bool {
     is_within(left, right) || is_within(right, left)
 }
 

@@ -27,7 +27,8 @@ pub use self::attachment::{Attachment, Level, Neighbour};
 pub use self::backend::{Backend, backend_service};
 pub use self::envoy_proxy::EnvoyProxy;
 pub use self::gateways::{Gateway, GatewayClass};
-pub use self::listener::{Listener, effective_hostnames, hosts_overlap};
+pub use self::listener::Listener;
+pub(crate) use self::listener::{effective_hostnames, hosts_overlap};
 pub use self::patch_policy::{EnvoyPatchPolicy, JsonPatch};
 pub use self::policy::{
     BackendTrafficPolicy, ClientTrafficPolicy, EnvoyExtensionPolicy, ExtensionList, Gate, Retry,

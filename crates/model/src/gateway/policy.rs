@@ -40,7 +40,7 @@ pub struct Rejection<'m> {
 
 impl<'m> Policy<'m> {
     /// The targets that the policy names, and the resources of the set that it selects.
-    pub fn resolve_targets(self, index: &Index<'m>) -> Vec<Target<'m>> {
+    pub(crate) fn resolve_targets(self, index: &Index<'m>) -> Vec<Target<'m>> {
         let namespace = self.namespace();
         let named = self
             .spec_list("targetRefs")

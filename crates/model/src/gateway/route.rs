@@ -16,6 +16,11 @@ view!(HttpRoute(Route) = "HTTPRoute");
 view!(GrpcRoute(Route) = "GRPCRoute");
 
 impl<'m> Route<'m> {
+    pub fn all(index: &Index<'m>) -> impl Iterator<Item = Self> {
+        let http_routes = index.all::<HttpRoute>().map(|route| *route);
+        http_routes.chain(index.all::<GrpcRoute>().map(|route| *route))
+    }
+
     pub fn hostnames(self) -> Vec<&'m str> {
         self.spec_texts("hostnames")
     }
@@ -214,7 +219,7 @@ pub enum PathType<'m> {
 }
 
 impl<'m> RuleMatch<'m> {
-    pub fn path_type(self) -> PathType<'m> {
+    pub(crate) fn path_type(self) -> PathType<'m> {
         match self.0.at(&["path", "type"]).and_then(Node::text) {
             Some("PathPrefix") | None => PathType::Prefix,
             Some("Exact") => PathType::Exact,
@@ -248,7 +253,7 @@ impl<'m> RuleMatch<'m> {
 
     /// Returns the path prefix of the gRPC calls that match, `/SERVICE/` or `/SERVICE/METHOD`;
     /// `None` if the service is left open or is a regex.
-    pub fn call_prefix(self) -> Option<String> {
+    pub(crate) fn call_prefix(self) -> Option<String> {
         let call = self.0.get("method")?;
         if call.text_field("type") == Some("RegularExpression") {
             return None;

@@ -37,4 +37,5 @@ pub use self::pod::NoSidecar;
 pub use self::proxies::{Proxies, Proxy, gateway_name};
 pub use self::selection::{Mode, Selection, reaches};
 pub use self::server::Server;
-pub use self::waypoint::{REFERENCED_SERVICES, USE_CANARY, WAYPOINT_FOR, ingress_uses_waypoint};
+pub(crate) use self::waypoint::ingress_uses_waypoint;
+pub use self::waypoint::{REFERENCED_SERVICES, USE_CANARY, WAYPOINT_FOR};

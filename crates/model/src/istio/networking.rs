@@ -68,7 +68,10 @@ pub fn service_of_host<'a>(host: &'a str, namespace: &'a str) -> Id<'a> {
 }
 
 impl<'m> VirtualService<'m> {
-    /// Empty for a delegate.
+    pub(crate) fn is_delegate(self) -> bool {
+        self.hosts().is_empty()
+    }
+
     pub fn hosts(self) -> Vec<&'m str> {
         self.spec_texts("hosts")
     }
@@ -103,10 +106,11 @@ impl<'m> VirtualService<'m> {
         format!("{}spec.http[{number}]", self.path())
     }
 
-    /// The other `VirtualService`s to which its routes hand requests.
-    pub fn delegates(self) -> impl Iterator<Item = Id<'m>> {
-        self.routes()
-            .filter_map(move |route| route.delegate(self.namespace()))
+    /// The `VirtualService` to which one of its routes hands requests. A delegate can't have one.
+    pub fn delegate(self, route: VirtualRoute<'m>) -> Option<Id<'m>> {
+        let delegate = route.0.get("delegate").filter(|_| !self.is_delegate())?;
+        let namespace = delegate.text_field("namespace").unwrap_or(self.namespace());
+        Some((Self::KIND, delegate.text_field("name")?, namespace))
     }
 }
 
@@ -124,15 +128,8 @@ impl<'m> VirtualRoute<'m> {
         self.0.get("route").is_some()
     }
 
-    /// The `VirtualService` to which it hands requests. `namespace` is the route's, and the default.
-    pub fn delegate(self, namespace: &'m str) -> Option<Id<'m>> {
-        let delegate = self.0.get("delegate")?;
-        let namespace = delegate.text_field("namespace").unwrap_or(namespace);
-        Some((
-            VirtualService::KIND,
-            delegate.text_field("name")?,
-            namespace,
-        ))
+    pub fn delegates(self) -> bool {
+        self.0.get("delegate").is_some_and(|node| !node.is_null())
     }
 
     pub fn timeout(self) -> Option<Duration> {
@@ -231,7 +228,7 @@ impl<'m> VirtualRoute<'m> {
 pub struct VirtualMatch<'m>(&'m Node);
 
 impl<'m> VirtualMatch<'m> {
-    pub fn exact_path(self) -> Option<&'m str> {
+    pub(crate) fn exact_path(self) -> Option<&'m str> {
         self.0.at(&["uri", "exact"])?.text()
     }
 
@@ -239,11 +236,11 @@ impl<'m> VirtualMatch<'m> {
         self.0.at(&["uri", "prefix"])?.text()
     }
 
-    pub fn path_regex(self) -> Option<&'m str> {
+    pub(crate) fn path_regex(self) -> Option<&'m str> {
         self.0.at(&["uri", "regex"])?.text()
     }
 
-    pub fn ignores_case(self) -> bool {
+    pub(crate) fn ignores_case(self) -> bool {
         self.0.flag("ignoreUriCase")
     }
 

@@ -49,7 +49,11 @@ impl<'m> Service<'m> {
 }
 
 /// Whether gateways send the requests for a Service, which the set may lack, to its waypoint.
-pub fn ingress_uses_waypoint<'m>(index: &Index<'m>, name: &'m str, namespace: &'m str) -> bool {
+pub(crate) fn ingress_uses_waypoint<'m>(
+    index: &Index<'m>,
+    name: &'m str,
+    namespace: &'m str,
+) -> bool {
     let holders = [
         (Service::KIND, name, namespace),
         ("Namespace", namespace, ""),

@@ -21,7 +21,8 @@ mod workload;
 
 pub use self::index::{ById, Index};
 pub use self::known_fields::KnownFields;
-pub use self::labels::{Labels, label_value, labels_conflict, parse_labels};
+pub use self::labels::Labels;
+pub(crate) use self::labels::{label_value, labels_conflict, parse_labels};
 pub(super) use self::resource::{ISTIO_GATEWAY, is_time_limit, parse_duration, view};
 pub use self::resource::{
     Id, Kind, Location, Resource, is_same_id, may_be_same_namespace, resources,

@@ -8,7 +8,7 @@ use super::labels::{Labels, is_store, parse_labels};
 use crate::envoy::find_all;
 
 /// Istio's own `Gateway`, which only shares the name of its kind with that of the Gateway API.
-pub const ISTIO_GATEWAY: &str = "Gateway of networking.istio.io";
+pub(crate) const ISTIO_GATEWAY: &str = "Gateway of networking.istio.io";
 
 /// The kind, the name and the namespace of a resource.
 pub type Id<'m> = (&'m str, &'m str, &'m str);
@@ -110,7 +110,7 @@ impl<'m> Resource<'m> {
     }
 
     /// Returns `NAMESPACE/NAME`. A missing namespace is the one that `kubectl` uses by default.
-    pub fn qualified_name(self) -> String {
+    pub(crate) fn qualified_name(self) -> String {
         format!(
             "{}/{}",
             idempotency_manifest::namespace(self.0),
@@ -119,7 +119,7 @@ impl<'m> Resource<'m> {
     }
 
     /// The `creationTimestamp` as text. Kubernetes writes it in UTC, so the texts sort by time.
-    pub fn creation_time(self) -> Option<&'m str> {
+    pub(crate) fn creation_time(self) -> Option<&'m str> {
         self.node().at(&["metadata", "creationTimestamp"])?.text()
     }
 
@@ -254,6 +254,6 @@ pub fn parse_duration(node: &Node) -> Option<Duration> {
 }
 
 /// Whether a timeout is set. To Envoy, one of zero means none.
-pub fn is_time_limit(timeout: &Node) -> bool {
+pub(crate) fn is_time_limit(timeout: &Node) -> bool {
     !timeout.is_null() && parse_duration(timeout) != Some(Duration::ZERO)
 }

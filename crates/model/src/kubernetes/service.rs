@@ -48,7 +48,7 @@ pub struct ServicePort<'m>(&'m Node);
 
 impl<'m> ServicePort<'m> {
     /// The protocols that Istio knows.
-    pub const PROTOCOLS: &'static str =
+    pub(crate) const PROTOCOLS: &'static str =
         "http http2 https grpc grpc-web kubernetes.io/h2c tcp tls udp mongo mysql redis";
 
     pub fn number(self) -> Option<u64> {

@@ -18,7 +18,7 @@ impl<'m> Workload<'m> {
     /// Reads a pod, or the pod template of a controller. Returns `None` for other kinds, and for
     /// what serves no client: pods that have ended or are being deleted, `ReplicaSet`s, and the
     /// store service of the Helm chart.
-    pub fn from_resource(resource: Resource<'m>) -> Option<Self> {
+    pub(crate) fn from_resource(resource: Resource<'m>) -> Option<Self> {
         let pod = match resource.kind() {
             "Pod" if !has_ended(resource.node()) => resource.node(),
             "Deployment" | "StatefulSet" | "DaemonSet" | "Rollout" => resource.spec("template")?,
@@ -60,7 +60,7 @@ impl<'m> Workload<'m> {
     }
 
     /// Whether this is a pod as the cluster has it, after any injection.
-    pub fn is_admitted(&self) -> bool {
+    pub(crate) fn is_admitted(&self) -> bool {
         self.pod.at(&["status", "phase"]).is_some()
     }
 

@@ -121,7 +121,7 @@ impl Difference {
 }
 
 /// What the checks of a table's routes share. It takes a search of the whole table.
-pub struct Choices<'m> {
+pub(crate) struct Choices<'m> {
     routing: Routing,
     /// What the filters in front change after Envoy has chosen the route.
     late_changes: Vec<RequestChanges<'m>>,

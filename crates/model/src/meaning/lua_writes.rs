@@ -8,15 +8,15 @@ const HEADER_METHODS: [&str; 4] = [":replace", ":add", ":remove", ".replace"];
 const LOADERS: [&str; 5] = ["require", "dofile", "loadfile", "loadstring", "load"];
 
 #[derive(Default)]
-pub struct LuaWrites {
+pub(crate) struct LuaWrites {
     /// In lower case.
     pub headers: Vec<String>,
     /// The headers that the script also reads, or adds a line to. The client's own value may stay.
-    pub open_headers: Vec<String>,
+    pub(crate) open_headers: Vec<String>,
     /// The known beginning, perhaps empty, of each header name that the script computes.
-    pub header_prefixes: Vec<String>,
-    pub has_body: bool,
-    pub loads_code: bool,
+    pub(crate) header_prefixes: Vec<String>,
+    pub(crate) has_body: bool,
+    pub(crate) loads_code: bool,
 }
 
 impl LuaWrites {

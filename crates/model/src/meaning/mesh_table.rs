@@ -4,7 +4,7 @@
 use crate::kubernetes::KnownFields;
 
 /// Settings that read more than the request itself, or act behind every plugin.
-pub const LOST_SETTINGS: [&str; 5] = [
+pub(crate) const LOST_SETTINGS: [&str; 5] = [
     "credentialInjection",
     "proxyProtocol",
     "sessionPersistence",
@@ -12,7 +12,7 @@ pub const LOST_SETTINGS: [&str; 5] = [
     "useSourceIp",
 ];
 /// The values of `type` or `kind` that do so.
-pub const LOST_TYPES: [&str; 3] = ["DynamicResolver", "InferencePool", "SourceIP"];
+pub(crate) const LOST_TYPES: [&str; 3] = ["DynamicResolver", "InferencePool", "SourceIP"];
 /// The only lost setting that a sidecar applies to its own service.
 pub const LOST_IN_SIDECAR: &str = "useClientProtocol";
 /// Istio puts a hash of any kind into the route, and a waypoint's execution listener has its own.

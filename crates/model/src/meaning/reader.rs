@@ -231,7 +231,7 @@ impl<'h> Reader<'h> {
 }
 
 /// The sources of Lua code at any depth of `config` that aren't written out in the file.
-pub fn unreadable_lua_sources(config: &Node) -> Vec<&Node> {
+pub(crate) fn unreadable_lua_sources(config: &Node) -> Vec<&Node> {
     find_all([config], |source| {
         let elsewhere = ["filename", "inline_bytes", "environment_variable"];
         let inline = source.get("inline_string").or(source.get("inline_code"));

@@ -8,7 +8,7 @@ use idempotency_manifest::Node;
 use crate::envoy::{HttpFilter, RouteTable, StringMatcher, find_all};
 use crate::paths::automaton::Automaton;
 
-pub struct RequestChanges<'m> {
+pub(crate) struct RequestChanges<'m> {
     pub filter: HttpFilter<'m>,
     /// The names, in lower case, of the headers that it sets or removes.
     header_names: BTreeSet<String>,
@@ -16,9 +16,9 @@ pub struct RequestChanges<'m> {
     header_patterns: BTreeSet<String>,
     /// Whether a pattern matches, for the names so far. Many routes ask for the same one.
     matched_names: RefCell<BTreeMap<String, bool>>,
-    pub has_query: bool,
+    pub(crate) has_query: bool,
     /// Whether a server or a script may change other headers too, without a new choice of the route.
-    pub has_hidden_changes: bool,
+    pub(crate) has_hidden_changes: bool,
 }
 
 impl<'m> RequestChanges<'m> {
@@ -27,7 +27,7 @@ impl<'m> RequestChanges<'m> {
         Self::from_settings(filter, &filter.all_settings(Some(table)))
     }
 
-    pub fn from_settings(filter: HttpFilter<'m>, settings: &[&Node]) -> Self {
+    pub(crate) fn from_settings(filter: HttpFilter<'m>, settings: &[&Node]) -> Self {
         let mutations = fields(settings, "request_mutations");
         let mut names = texts(&mutations, &["key", "remove"]);
         names.extend(texts(settings, &["forward_username_header"]));
@@ -65,7 +65,7 @@ impl<'m> RequestChanges<'m> {
     }
 
     /// Whether the filter may set or remove the header with this name in lower case.
-    pub fn has_header(&self, name: &str) -> bool {
+    pub(crate) fn has_header(&self, name: &str) -> bool {
         if self.header_names.contains(name) {
             return true;
         }

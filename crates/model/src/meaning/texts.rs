@@ -17,7 +17,7 @@ pub struct Use {
 }
 
 /// Whether a string is a script for Envoy's Lua filter.
-pub fn is_script(text: &str) -> bool {
+pub(crate) fn is_script(text: &str) -> bool {
     text.contains("envoy_on_")
 }
 
@@ -112,7 +112,7 @@ fn after_closing_sign(text: &str) -> Option<&str> {
 }
 
 /// Lists the attributes in a CEL expression, such as `request.headers`.
-pub fn uses_of_expression(expression: &str) -> Vec<Use> {
+pub(crate) fn uses_of_expression(expression: &str) -> Vec<Use> {
     let source = Source::split(expression);
     let paths = source.code.split(|c: char| !is_in_word(c) && c != '.');
 

@@ -6,7 +6,7 @@ use regex_automata::util::primitives::StateID;
 use regex_automata::util::{start, syntax};
 
 /// The memory limit of an automaton in bytes.
-pub const MAX_AUTOMATON_BYTES: usize = 4 * 1024 * 1024;
+pub(crate) const MAX_AUTOMATON_BYTES: usize = 4 * 1024 * 1024;
 
 /// A search has reached its limit, and has no result.
 #[derive(Debug, Clone, Copy)]
@@ -42,7 +42,7 @@ impl Automaton {
         )
     }
 
-    pub fn memory_usage(&self) -> usize {
+    pub(crate) fn memory_usage(&self) -> usize {
         self.0.memory_usage()
     }
 
@@ -54,7 +54,7 @@ impl Automaton {
     }
 
     /// The state that `text` leads to from `state`.
-    pub fn advance(&self, state: StateID, text: &[u8]) -> StateID {
+    pub(crate) fn advance(&self, state: StateID, text: &[u8]) -> StateID {
         text.iter()
             .fold(state, |state, byte| self.next(state, *byte))
     }

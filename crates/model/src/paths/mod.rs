@@ -8,7 +8,7 @@
 pub mod automaton;
 pub mod combinations;
 mod mesh_match;
-pub mod outline;
+pub(crate) mod outline;
 pub mod overlap;
 pub mod path_set;
 pub mod route_index;

@@ -8,7 +8,7 @@ use regex_syntax::hir::{Class, Hir, HirKind, Look};
 use super::search::path_bytes;
 
 /// Stands for the rest of a segment.
-pub const SEGMENT: u8 = 0;
+pub(crate) const SEGMENT: u8 = 0;
 /// Stands for the rest of the path.
 pub const REST: u8 = 1;
 const MAX_SAMPLE_BYTES: usize = 4096;
@@ -28,7 +28,7 @@ impl Outline {
     }
 
     /// Builds one outline for each top-level alternative of the regex.
-    pub fn from_regex(regex: &Hir) -> Vec<Self> {
+    pub(crate) fn from_regex(regex: &Hir) -> Vec<Self> {
         match regex.kind() {
             HirKind::Capture(group) => Self::from_regex(&group.sub),
             HirKind::Alternation(parts) => parts.iter().flat_map(Self::from_regex).collect(),

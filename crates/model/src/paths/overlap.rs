@@ -47,7 +47,7 @@ pub struct Requests<'a> {
     /// A condition that isn't read, so that the route may take fewer requests.
     pub unread: Option<&'a str>,
     /// One entry for each condition on the host: the host, if the condition asks for exactly that.
-    pub host_conditions: Vec<Option<String>>,
+    pub(crate) host_conditions: Vec<Option<String>>,
 }
 
 impl Requests<'_> {

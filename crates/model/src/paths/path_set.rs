@@ -109,7 +109,7 @@ impl<'a> PathSet<'a> {
 
     /// Builds the set of paths that a rule in mode `off` exempts. Such a rule matches only as it is
     /// written, with no allowance for case or the last slash.
-    pub fn from_exemption(matcher: &'a PathMatcher) -> Self {
+    pub(crate) fn from_exemption(matcher: &'a PathMatcher) -> Self {
         match matcher {
             PathMatcher::Any => Self::from_route(RoutePath::Any, false),
             PathMatcher::Exact(path) => Self::from_route(RoutePath::Exact(path), false),
@@ -306,7 +306,11 @@ impl<'a> PathSet<'a> {
     }
 
     /// Whether the set has a path of the rule, in the rule's own spelling, that passes the test; `false` if that is not certain.
-    pub fn shares_written_path(&self, rule: &PathMatcher, test: impl Fn(&str) -> bool) -> bool {
+    pub(crate) fn shares_written_path(
+        &self,
+        rule: &PathMatcher,
+        test: impl Fn(&str) -> bool,
+    ) -> bool {
         let written = match rule {
             PathMatcher::Regex(regex) => {
                 PathSet::from_route(RoutePath::Regex(as_written(regex.as_str())), false)
@@ -327,7 +331,7 @@ impl<'a> PathSet<'a> {
     /// Finds a path that this route's set shares with a rule's. It tries likely samples first, then
     /// the automata, and last the spellings that a service decodes. Using automata is charged to
     /// the budget of `index`.
-    pub fn shared_with(&self, rule: &Self, index: &Trie) -> Result<Shared, TooComplex> {
+    pub(crate) fn shared_with(&self, rule: &Self, index: &Trie) -> Result<Shared, TooComplex> {
         for path in self.likely_shared_paths(rule) {
             if rule.contains(&path) == Some(true) && self.contains(&path) == Some(true) {
                 return Ok(Shared::Path(path));

@@ -10,19 +10,19 @@ use super::overlap::{Requests, RoutePath};
 use super::path_set::PathSet;
 use crate::envoy::{HeaderCondition, RouteCondition};
 
-pub struct MatchReader<'a> {
+pub(crate) struct MatchReader<'a> {
     /// The methods that a rule can cover.
     methods: BTreeSet<&'a str>,
     /// The methods that each expression takes; `None` if it is too large.
     by_pattern: HashMap<String, Option<Vec<&'a str>>>,
     /// Whether only gRPC calls are considered. A route's `grpc` condition is then always met.
-    pub has_only_grpc_calls: bool,
+    pub(crate) has_only_grpc_calls: bool,
 }
 
 /// The methods that the earlier routes of a virtual host have taken. A route takes them only from
 /// later ones whose other conditions are the same.
 #[derive(Default)]
-pub struct TakenMethods<'a>(HashMap<OtherConditions, Vec<&'a str>>);
+pub(crate) struct TakenMethods<'a>(HashMap<OtherConditions, Vec<&'a str>>);
 
 /// A route's `match` without its conditions on the method.
 #[derive(PartialEq, Eq, Hash)]
@@ -90,7 +90,7 @@ impl<'a> MatchReader<'a> {
     }
 
     /// Removes from `requests` the methods that never reach this route.
-    pub fn deduct_taken_methods(
+    pub(crate) fn deduct_taken_methods(
         &self,
         condition: RouteCondition<'_>,
         requests: &mut Requests<'a>,
@@ -108,7 +108,7 @@ impl<'a> MatchReader<'a> {
     }
 
     /// Records the methods of a route that has conditions on them, if all of those can be read.
-    pub fn record_taken_methods(
+    pub(crate) fn record_taken_methods(
         &mut self,
         condition: RouteCondition<'_>,
         requests: &Requests<'a>,

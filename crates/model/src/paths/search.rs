@@ -15,7 +15,7 @@ pub const MAX_STATES: usize = 50_000;
 const MAX_TESTS: usize = 1_000;
 
 /// The bytes that a path can have. The query is cut off, and a path has no spaces.
-pub fn path_bytes() -> impl Iterator<Item = u8> {
+pub(crate) fn path_bytes() -> impl Iterator<Item = u8> {
     (b'a'..=b'~')
         .chain(b'0'..b'a')
         .chain(b'!'..b'0')
@@ -41,7 +41,7 @@ pub fn rule_pattern(matcher: &PathMatcher) -> String {
 impl Automaton {
     /// Whether some path matches `self` but not `excluded`; with `None`, whether any path matches.
     /// Returns `true` if the search hits its limit.
-    pub fn has_path_without(&self, excluded: Option<&Self>) -> bool {
+    pub(crate) fn has_path_without(&self, excluded: Option<&Self>) -> bool {
         let Some(start) = self.begin() else {
             return true;
         };
@@ -77,7 +77,11 @@ impl Automaton {
     /// Finds a short path that both `self` and `rule` match. With `is_decoded`, `rule` sees the
     /// path as a service reads it: with escapes decoded, and without `;` parameters and empty
     /// segments.
-    pub fn shared_path(&self, rule: &Self, is_decoded: bool) -> Result<Option<String>, TooComplex> {
+    pub(crate) fn shared_path(
+        &self,
+        rule: &Self,
+        is_decoded: bool,
+    ) -> Result<Option<String>, TooComplex> {
         self.shared_path_where(rule, is_decoded, |_| true)
     }
 
@@ -86,7 +90,7 @@ impl Automaton {
     /// The search is not exhaustive: only the first path that reaches each state is extended. Other
     /// paths to a matching state are tested, but their continuations are not. So `Ok(None)` doesn't
     /// prove that no shared path passes `test`.
-    pub fn shared_path_where(
+    pub(crate) fn shared_path_where(
         &self,
         rule: &Self,
         is_decoded: bool,

@@ -252,7 +252,7 @@ impl Trie {
     }
 
     /// Charges the budget for a comparison of automata that a `test` is about to make.
-    pub fn spend_on_automata(&self) -> Result<(), TooComplex> {
+    pub(crate) fn spend_on_automata(&self) -> Result<(), TooComplex> {
         self.spend(STEPS_PER_SEARCH)
     }
 

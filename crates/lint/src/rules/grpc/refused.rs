@@ -1,6 +1,7 @@
 //! Finds rules that refuse gRPC where the configuration around them is made for it.
 
 use idempotency::config::{Config, Mode, Rule, Unprotectable};
+use idempotency_model::entries::ANY_METHOD;
 use idempotency_model::envoy::ConnectionManager;
 use idempotency_model::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
 
@@ -8,8 +9,6 @@ use crate::codes::Code;
 use crate::report::Report;
 
 pub const ADVICE: &str = "set grpc: protect in the rule, or give the calls that need no key a rule with mode: \"off\" in front of it";
-/// The path of a method. Without the package, it would be any path of two segments.
-pub const ANY_METHOD: &str = "/[A-Za-z0-9_]+(\\.[A-Za-z0-9_]+)+/[A-Za-z0-9_]+";
 /// The filters that make gRPC calls of other requests: a part of the name or type, and the code of the finding.
 const TRANSLATORS: [(&str, Code); 4] = [
     ("grpc_web", Code::GrpcWeb),

@@ -4,13 +4,14 @@
 
 use idempotency::config::{Config, Rule};
 use idempotency_manifest::Filter;
+use idempotency_model::entries::{Entry, Source};
 use idempotency_model::gateway::{EnvoyExtensionPolicy, ExtensionList, Level, Listener, Neighbour};
 use idempotency_model::kubernetes::{ById, Id, Index, is_same_id};
-use idempotency_model::paths::overlap::RuleSet;
+use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::reach::Reach;
 
-use super::entries::{Entry, Source};
 use super::hosts;
+use super::matches::covered_entries;
 use crate::codes::Code;
 use crate::report::Report;
 
@@ -90,7 +91,7 @@ impl<'a, 'm> Protection<'a, 'm> {
             filter,
             config,
             reach,
-            entries: Entry::all(index, config, &RuleSet::enforced(config)),
+            entries: covered_entries(index, config, &RuleSet::enforced(config)),
         }
     }
 
@@ -108,7 +109,11 @@ impl<'a, 'm> Protection<'a, 'm> {
         };
         let own_rules = RuleSet::enforced(self.config);
 
-        entry.may_take(&own_rules) && !entry.source.takes_any(rules, |rule| !is_covered(rule))
+        entry.may_take(&own_rules)
+            && entry
+                .matches(&[])
+                .iter()
+                .all(|route| rules.overlap_with(route, |rule| !is_covered(rule)).0 == Overlap::No)
     }
 }
 

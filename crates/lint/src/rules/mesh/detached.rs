@@ -3,9 +3,9 @@
 //! A *need* is a setting that works only with the client's connection or with the filters of the
 //! clients' listener. The execution listener has neither.
 
-use idempotency_manifest::{Node, Span};
-use idempotency_model::gateway::{Route, RouteRule};
-use idempotency_model::istio::{DestinationRule, VirtualRoute, VirtualService};
+use idempotency_manifest::Span;
+use idempotency_model::entries::{Entry, Source};
+use idempotency_model::istio::DestinationRule;
 use idempotency_model::kubernetes::{Index, Resource};
 use idempotency_model::meaning::unknown_commands;
 
@@ -15,46 +15,35 @@ use crate::report::Report;
 
 pub const INLINE: &str = "or let the rule run inline";
 
-/// Reports what a route of a `VirtualService` and its destinations need of the client's connection.
-pub fn check_virtual_route(
-    index: &Index<'_>,
-    service: VirtualService<'_>,
-    route: VirtualRoute<'_>,
-    report: &mut Report,
-) {
-    list_unknown_commands(*service, route.node(), report);
-    report_needs(*service, route.client_needs(), report);
-    for host in route.destinations() {
-        check_backend(index, host, service.namespace(), report);
+/// Reports what an entry and the resources that it names need of the client's connection.
+pub fn check_entry<'m>(index: &Index<'m>, entry: &Entry<'m>, report: &mut Report) {
+    let resource = entry.resource;
+    for command in unknown_commands(entry.node()) {
+        list_unchecked(resource, &command, report);
     }
-}
 
-/// Reports what a route's rule and the resources that it names need of the client's connection.
-pub fn check_rule<'m>(
-    index: &Index<'m>,
-    route: Route<'m>,
-    rule: RouteRule<'m>,
-    report: &mut Report,
-) {
-    list_unknown_commands(*route, rule.node(), report);
-    report_needs(*route, rule.client_needs(), report);
-    for id @ (kind, name, namespace) in rule.references(route.namespace()) {
-        if kind == "Service" {
-            check_backend(index, name, namespace, report);
-        } else if let Some(resource) = index.find(id) {
-            check_resource(resource, report);
+    match entry.source {
+        Source::Virtual { route, .. } => {
+            report_needs(resource, route.client_needs(), report);
+            for host in route.destinations() {
+                check_backend(index, host, resource.namespace(), report);
+            }
+        }
+        Source::GatewayApi { rule, .. } => {
+            report_needs(resource, rule.client_needs(), report);
+            for id @ (kind, name, namespace) in rule.references(resource.namespace()) {
+                if kind == "Service" {
+                    check_backend(index, name, namespace, report);
+                } else if let Some(named) = index.find(id) {
+                    check_resource(named, report);
+                }
+            }
         }
     }
 }
 
 pub fn check_resource(resource: Resource<'_>, report: &mut Report) {
     report_needs(resource, resource.client_needs(), report);
-}
-
-fn list_unknown_commands(resource: Resource<'_>, part: &Node, report: &mut Report) {
-    for command in unknown_commands(part) {
-        list_unchecked(resource, &command, report);
-    }
 }
 
 fn check_backend(index: &Index<'_>, host: &str, namespace: &str, report: &mut Report) {

@@ -8,7 +8,7 @@ use idempotency::config::{Config, Mode, Rule};
 use idempotency_model::envoy::{Guard, GuardGap};
 use idempotency_model::execution::ExecutionTarget;
 use idempotency_model::gateway::{
-    Attachment, EnvoyPatchPolicy, EnvoyProxy, GrpcRoute, HttpRoute, JsonPatch, ProxySettings,
+    Attachment, EnvoyPatchPolicy, EnvoyProxy, GrpcRoute, JsonPatch, ProxySettings, Route,
 };
 use idempotency_model::istio::{ConfigPatch, Context, EnvoyFilter, Proxies, service_of_host};
 use idempotency_model::kubernetes::{Id, Index, is_same_id};
@@ -170,9 +170,7 @@ fn adds_cluster_filters<'m>(
             && target_overlap(index, rules, neighbour.target) != Overlap::No
     });
 
-    let http_routes = index.all::<HttpRoute>().map(|route| *route);
-    let grpc_routes = index.all::<GrpcRoute>().map(|route| *route);
-    let has_credential = http_routes.chain(grpc_routes).any(|route| {
+    let has_credential = Route::all(index).any(|route| {
         route.rules().any(|rule| {
             rule.may_inject_in_cluster(index, route.namespace())
                 && attachment.has_rule(route, rule)

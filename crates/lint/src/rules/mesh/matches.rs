@@ -1,61 +1,29 @@
-//! Turns the conditions of a mesh's routes into sets of requests, and compares those with the filter's rules.
+//! Compares the routes of a mesh with the filter's rules.
 
-use idempotency_model::gateway::{GrpcRoute, HttpRoute, Route, RouteRule, RuleMatch, Target};
+use idempotency::config::Config;
+use idempotency_model::entries::{Entry, Source, matches, overlap};
+use idempotency_model::gateway::{GrpcRoute, HttpRoute, Route, RouteRule, Target};
 use idempotency_model::istio::VirtualRoute;
 use idempotency_model::kubernetes::Index;
-use idempotency_model::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
+use idempotency_model::paths::overlap::{Overlap, RuleSet};
 
-use crate::rules::grpc::refused::ANY_METHOD;
+use super::shadowing;
 
-/// Turns each condition of a route into the set of requests that it takes on `hosts`. A route
-/// without conditions takes every request of its hosts.
-pub fn matches<'m>(
-    conditions: impl Iterator<Item: Into<RouteMatch<'m>>>,
-    hosts: &[&'m str],
-) -> Vec<RouteMatch<'m>> {
-    let mut all: Vec<RouteMatch<'m>> = conditions.map(Into::into).collect();
-    if all.is_empty() {
-        all.push(RouteMatch::default());
-    }
-
-    all.into_iter()
-        .map(|route_match| RouteMatch {
-            hosts: hosts.to_vec(),
-            ..route_match
+/// Lists the entries at which the paths of `rules` may end, on any host and proxy. Other routes are
+/// judged by these, so a delegate that may be unused is left out.
+pub fn covered_entries<'m>(
+    index: &Index<'m>,
+    config: &Config,
+    rules: &RuleSet<'_>,
+) -> Vec<Entry<'m>> {
+    shadowing::mark(Entry::all(index), config)
+        .filter(|(entry, is_shadowed)| match entry.source {
+            Source::Virtual { route, .. } => !is_shadowed && !route.delegates(),
+            Source::GatewayApi { .. } => true,
         })
+        .map(|(entry, _)| entry)
+        .filter(|entry| !entry.lacks_root() && entry.may_take_on(rules, &[]))
         .collect()
-}
-
-/// Lists the path prefix of each condition of a `GRPCRoute`'s rule. `None` stands for any method.
-pub fn call_prefixes(rule: RouteRule<'_>) -> Vec<Option<String>> {
-    let mut prefixes: Vec<_> = rule.conditions().map(RuleMatch::call_prefix).collect();
-    if prefixes.is_empty() {
-        prefixes.push(None);
-    }
-
-    prefixes
-}
-
-/// Turns each of [`call_prefixes`] into the set of requests that it takes on `hosts`.
-pub fn call_matches<'a>(prefixes: &'a [Option<String>], hosts: &[&'a str]) -> Vec<RouteMatch<'a>> {
-    prefixes
-        .iter()
-        .map(|prefix| RouteMatch {
-            path: prefix
-                .as_deref()
-                .map_or(RoutePath::Regex(ANY_METHOD), RoutePath::Prefix),
-            hosts: hosts.to_vec(),
-            ..RouteMatch::default()
-        })
-        .collect()
-}
-
-pub fn overlap(rules: &RuleSet<'_>, matches: &[RouteMatch<'_>]) -> Overlap {
-    matches
-        .iter()
-        .map(|route_match| rules.overlap(route_match))
-        .max()
-        .unwrap_or(Overlap::No)
 }
 
 /// Whether the target of a policy of Envoy Gateway takes covered requests. One that isn't a known route may take any.
@@ -69,17 +37,11 @@ pub fn target_overlap<'m>(index: &Index<'m>, rules: &RuleSet<'_>, target: Target
     };
 
     let hosts = route.hostnames();
-    let named = route
+    route
         .rules()
-        .filter(|rule| target.section.is_none() || target.section == rule.name());
-    named
-        .map(|rule| {
-            if route.is::<GrpcRoute>() {
-                overlap(rules, &call_matches(&call_prefixes(rule), &hosts))
-            } else {
-                overlap(rules, &matches(rule.conditions(), &hosts))
-            }
-        })
+        .zip(Entry::from_route(index, route))
+        .filter(|(rule, _)| target.section.is_none() || target.section == rule.name())
+        .map(|(_, entry)| overlap(rules, &entry.matches(&hosts)))
         .max()
         .unwrap_or(Overlap::No)
 }

@@ -6,7 +6,6 @@
 pub mod bypass;
 pub mod detached;
 pub mod drain;
-mod entries;
 mod guard;
 pub mod hosts;
 pub mod jwt;

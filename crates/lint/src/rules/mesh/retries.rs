@@ -1,6 +1,7 @@
 //! Checks the retries and mirrors in the route resources of Istio and Envoy Gateway.
 
 use idempotency_manifest::{Node, Span};
+use idempotency_model::entries::{Entry, Source};
 use idempotency_model::envoy::{GuardGap, RATE_LIMITED, SAFE_RETRIES, names_retry_header};
 use idempotency_model::gateway::{BackendTrafficPolicy, Retry, RouteRule};
 use idempotency_model::istio::VirtualRoute;
@@ -102,8 +103,15 @@ impl Fault {
     }
 }
 
+pub fn entry_faults(entry: &Entry<'_>) -> Faults {
+    match entry.source {
+        Source::Virtual { route, .. } => virtual_route_faults(route, &entry.path()),
+        Source::GatewayApi { rule, .. } => http_rule_faults(rule, &entry.path()),
+    }
+}
+
 /// Finds the unsafe retries and the mirrors in an entry of a `VirtualService`'s `http`.
-pub fn virtual_route_faults(route: VirtualRoute<'_>, path: &str) -> Faults {
+fn virtual_route_faults(route: VirtualRoute<'_>, path: &str) -> Faults {
     let mut faults = Faults {
         retries: virtual_route_retries(route, path),
         ..Faults::default()
@@ -150,7 +158,7 @@ fn virtual_route_retries(route: VirtualRoute<'_>, path: &str) -> Option<Fault> {
 }
 
 /// Finds the retries and the mirror in a rule of an `HTTPRoute` or a `GRPCRoute`.
-pub fn http_rule_faults(rule: RouteRule<'_>, path: &str) -> Faults {
+fn http_rule_faults(rule: RouteRule<'_>, path: &str) -> Faults {
     const ADVICE: &str = "remove retry, which can't be limited to connect-failure and refused-stream: a BackendTrafficPolicy or a VirtualService can";
 
     let mut faults = Faults::default();

@@ -4,15 +4,13 @@
 //! `/payments` therefore runs payments unprotected. The chart's `_check-rewrites.tpl` does the same.
 
 use idempotency::config::{PathMatcher, Rule};
-use idempotency_model::gateway::{HttpRoute, RuleMatch};
-use idempotency_model::istio::{VirtualMatch, VirtualRoute, VirtualService};
+use idempotency_model::entries::{Entry, Source};
+use idempotency_model::gateway::HttpRoute;
 use idempotency_model::kubernetes::{ById, Id, Index, is_same_id};
 use idempotency_model::paths::overlap::{RouteMatch, RoutePath, RuleSet};
 use idempotency_model::rewrite::{Rewrite, regex_beginning};
 
 use super::bypass::Protection;
-use super::entries::{Entry, Source};
-use super::matches::matches;
 use crate::codes::Code;
 use crate::report::Report;
 
@@ -25,13 +23,12 @@ struct Paths {
 
 /// What a rewrite makes of the requests of one condition of a route.
 struct Mapping<'m> {
-    entry: Entry<'m>,
+    entry: &'m Entry<'m>,
     from: Paths,
     /// The beginning of each rewritten path, in lower case.
     to: String,
     rewrite: Rewrite<'m>,
     is_by_segments: bool,
-    is_path_only: bool,
     /// Empty for all.
     methods: Vec<&'m str>,
 }
@@ -50,10 +47,10 @@ pub fn check<'m>(
         return;
     }
 
-    let mut mappings = virtual_mappings(index);
-    mappings.extend(http_mappings(index, report));
+    let entries = Entry::all(index);
+    let mut mappings = mappings(index, &entries, report);
     mappings.retain(|mapping| {
-        if is_waypoint {
+        if is_waypoint || mapping.entry.lacks_root() {
             mapping.entry.may_be_in(index, &own.reach)
         } else {
             mapping.entry.is_on_gateway()
@@ -84,7 +81,7 @@ pub fn check<'m>(
                 .find(|paths| !is_covered(index, own, all, mapping, rule, paths))
         });
         if let Some(paths) = bypassed_path {
-            warn(&mapping.entry, &paths, report);
+            warn(mapping.entry, &paths, report);
         }
     }
 }
@@ -149,79 +146,30 @@ fn warn(entry: &Entry<'_>, client: &Paths, report: &mut Report) {
     );
 }
 
-fn virtual_mappings<'m>(index: &Index<'m>) -> Vec<Mapping<'m>> {
+fn mappings<'m>(
+    index: &Index<'m>,
+    entries: &'m [Entry<'m>],
+    report: &mut Report,
+) -> Vec<Mapping<'m>> {
     let mut mappings = Vec::new();
 
-    for root in index
-        .all::<VirtualService>()
-        .filter(|root| !root.hosts().is_empty())
-    {
-        for outer in root.routes() {
-            mappings.extend(virtual_route_mappings(root, root, outer, outer));
+    for entry in entries {
+        let rewrites = match entry.source {
+            Source::Virtual { route, .. } if route.rewrite().is_some() => vec![route.rewrite()],
+            Source::GatewayApi { route, rule } if route.is::<HttpRoute>() => {
+                rule.rewrites(index, route.namespace())
+            }
+            Source::Virtual { .. } | Source::GatewayApi { .. } => continue,
+        };
 
-            let delegate = outer
-                .delegate(root.namespace())
-                .and_then(|id| index.find(id));
-            let Some(delegate) = delegate.map(VirtualService::from) else {
+        for rewrite in rewrites {
+            let Some(rewrite) = rewrite else {
+                report.add_unchecked("the rewrites of an HTTPRouteFilter that the files lack");
                 continue;
             };
-            for route in delegate.routes() {
-                mappings.extend(virtual_route_mappings(root, delegate, outer, route));
-            }
-        }
-    }
 
-    mappings
-}
-
-/// `outer` is the route of `root` that leads to `route`, which inherits its conditions if it has none.
-fn virtual_route_mappings<'m>(
-    root: VirtualService<'m>,
-    service: VirtualService<'m>,
-    outer: VirtualRoute<'m>,
-    route: VirtualRoute<'m>,
-) -> Vec<Mapping<'m>> {
-    let Some(rewrite) = route.rewrite() else {
-        return Vec::new();
-    };
-
-    let matching = if route.conditions().next().is_some() {
-        route
-    } else {
-        outer
-    };
-    let is_path_only = matching.conditions().all(VirtualMatch::is_path_only);
-
-    matches(matching.conditions(), &[])
-        .into_iter()
-        .map(|condition| {
-            Mapping::new(
-                Entry::from_virtual_route(root, service, route),
-                condition,
-                rewrite,
-                is_path_only,
-            )
-        })
-        .collect()
-}
-
-fn http_mappings<'m>(index: &Index<'m>, report: &mut Report) -> Vec<Mapping<'m>> {
-    let mut mappings = Vec::new();
-
-    for route in index.all::<HttpRoute>() {
-        for rule in route.rules() {
-            let is_path_only = rule.conditions().all(RuleMatch::is_path_only);
-
-            for rewrite in rule.rewrites(index, route.namespace()) {
-                let Some(rewrite) = rewrite else {
-                    report.add_unchecked("the rewrites of an HTTPRouteFilter that the files lack");
-                    continue;
-                };
-
-                for condition in matches(rule.conditions(), &[]) {
-                    let entry = Entry::from_rule(index, *route, rule);
-                    mappings.push(Mapping::new(entry, condition, rewrite, is_path_only));
-                }
+            for condition in entry.matches(&[]) {
+                mappings.push(Mapping::new(entry, condition, rewrite));
             }
         }
     }
@@ -230,12 +178,7 @@ fn http_mappings<'m>(index: &Index<'m>, report: &mut Report) -> Vec<Mapping<'m>>
 }
 
 impl<'m> Mapping<'m> {
-    fn new(
-        entry: Entry<'m>,
-        condition: RouteMatch<'m>,
-        rewrite: Rewrite<'m>,
-        is_path_only: bool,
-    ) -> Self {
+    fn new(entry: &'m Entry<'m>, condition: RouteMatch<'m>, rewrite: Rewrite<'m>) -> Self {
         let rewrite = match (rewrite, condition.path) {
             (Rewrite::Prefix(path), RoutePath::Exact(_) | RoutePath::Regex(_)) => {
                 Rewrite::Full(path)
@@ -261,7 +204,6 @@ impl<'m> Mapping<'m> {
             to,
             rewrite,
             is_by_segments,
-            is_path_only,
             methods: condition.methods,
         }
     }
@@ -313,9 +255,9 @@ impl<'m> Mapping<'m> {
                 && other.from.is_prefix
                 && format!("{}/", target.text).starts_with(&format!("{prefix}/"))
                 && !other.to.starts_with(prefix);
+            let is_certain = other.entry.is_path_only() && !other.entry.lacks_root();
 
-            is_stripped
-                && (std::ptr::eq(other, self) || (other.is_path_only && self.shares_backend(other)))
+            is_stripped && (std::ptr::eq(other, self) || (is_certain && self.shares_backend(other)))
         })
     }
 

@@ -3,6 +3,7 @@
 //! Nothing fails with such a table. The requests take another one, and run inline.
 
 use idempotency::config::Config;
+use idempotency_model::entries::{Entry, Source};
 use idempotency_model::execution::ExecutionTarget;
 use idempotency_model::gateway::{Gateway, Listener, Merging};
 use idempotency_model::istio::{IstioGateway, Server, VirtualService};
@@ -10,7 +11,7 @@ use idempotency_model::kubernetes::{Index, Location, Resource, is_same_id};
 use idempotency_model::paths::overlap::RuleSet;
 use idempotency_model::reach::Reach;
 
-use super::entries::{Entry, Source};
+use super::matches::covered_entries;
 use crate::codes::Code;
 use crate::report::Report;
 
@@ -46,7 +47,7 @@ pub fn check<'m>(index: &Index<'m>, reach: &Reach<'_, 'm>, config: &Config, repo
     let rules = RuleSet::filtered(config, |rule| {
         rule.execute_timeout().is_some() && !rule.is_direct
     });
-    let mut entries = Entry::all(index, config, &rules);
+    let mut entries = covered_entries(index, config, &rules);
     entries.retain(|entry| entry.may_be_in(index, reach) && entry.may_take(&rules));
 
     let check = Check {
@@ -159,14 +160,14 @@ impl<'m> Check<'_, 'm> {
             (Entrance::Listener(listener), Source::GatewayApi { route, .. }) => {
                 let attached = Listener::from_route(self.index, route);
                 attached.iter().any(|other| other.is_same(listener))
-                    && entry.source.takes(&self.rules, &[listener.hostname()])
+                    && entry.may_take_on(&self.rules, &[listener.hostname()])
             }
             (Entrance::Server(server), Source::Virtual { root, .. }) => {
                 let hosts = server.shared_hosts(&entry.hosts);
                 is_bound(root, server)
                     && !server.redirects()
                     && !hosts.is_empty()
-                    && entry.source.takes(&self.rules, &hosts)
+                    && entry.may_take_on(&self.rules, &hosts)
             }
             (Entrance::Listener(_), Source::Virtual { .. })
             | (Entrance::Server(_), Source::GatewayApi { .. }) => false,

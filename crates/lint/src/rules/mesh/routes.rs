@@ -4,21 +4,19 @@ use std::cell::LazyCell;
 use std::time::Duration;
 
 use idempotency::config::Config;
+use idempotency_model::entries::{Entry, Source, overlap};
 use idempotency_model::envoy::{GuardGap, names_retry_header};
-use idempotency_model::gateway::{
-    BackendTrafficPolicy, GrpcRoute, HttpRoute, Route, RuleMatch, effective_hostnames,
-};
-use idempotency_model::istio::{VirtualMatch, VirtualService};
-use idempotency_model::kubernetes::{ById, Id, Index, Location, Resource};
+use idempotency_model::gateway::{BackendTrafficPolicy, GrpcRoute, HttpRoute};
+use idempotency_model::istio::VirtualService;
+use idempotency_model::kubernetes::{Id, Index};
 use idempotency_model::paths::overlap::{Overlap, RouteMatch, RuleSet};
 use idempotency_model::reach::Reach;
 
 use super::guard::GatewayGuard;
-use super::matches::{call_matches, call_prefixes, matches, overlap, target_overlap};
+use super::matches::target_overlap;
 use super::retries::{self, Fault, Faults};
 use super::severity::error_unless;
-use super::shadowing::{RulePaths, prefix};
-use super::{detached, hosts};
+use super::{detached, hosts, shadowing};
 use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::grpc::refused;
@@ -34,7 +32,6 @@ struct Walk<'a, 'm> {
     rules: RuleSet<'a>,
     /// The rules whose requests take the routes in an execution listener of the mesh's proxies.
     detached: RuleSet<'a>,
-    rule_paths: RulePaths<'a>,
     guard: Option<GatewayGuard<'a>>,
     /// The longest timeout of a route that takes covered requests. `None` until there is such a
     /// route.
@@ -53,32 +50,7 @@ struct Exposure<'a> {
     /// Whether the gateway's retry guard is irrelevant, because a later proxy makes the retries, or
     /// the route sets headers for them.
     is_beyond_guard: bool,
-    backends: Vec<Id<'a>>,
-}
-
-/// Where a resource names its hosts.
-struct HostList<'m> {
-    resource: Resource<'m>,
-    location: Location<'m>,
-    is_empty: bool,
-}
-
-impl<'m> HostList<'m> {
-    fn from_virtual_service(service: VirtualService<'m>) -> Self {
-        Self {
-            resource: *service,
-            location: service.hosts_location(),
-            is_empty: service.hosts().is_empty(),
-        }
-    }
-
-    fn from_route(route: Route<'m>) -> Self {
-        Self {
-            resource: *route,
-            location: route.hostnames_location(),
-            is_empty: route.hostnames().is_empty(),
-        }
-    }
+    backends: &'a [Id<'a>],
 }
 
 /// Checks the routes that take covered requests, and returns their longest timeout.
@@ -113,20 +85,19 @@ pub fn check<'m>(
         detached: RuleSet::filtered(config, |rule| {
             rule.execute_timeout().is_some() && !rule.is_direct && reach.detaches_routes()
         }),
-        rule_paths: RulePaths::new(config),
         guard: GatewayGuard::find(index, reach, config),
         longest_timeout: None,
         compares_hosts,
         has_seen_hosts: false,
     };
 
-    walk.check_virtual_services(report);
-    for route in index.all::<HttpRoute>() {
-        walk.check_http_route(*route, report);
-    }
     let refusing = LazyCell::new(|| refused::rules(config));
-    for route in index.all::<GrpcRoute>() {
-        walk.check_grpc_route(*route, &refusing, report);
+    for (entry, is_shadowed) in shadowing::mark(Entry::all(index), config) {
+        if entry.resource.is::<GrpcRoute>() {
+            walk.check_grpc_entry(&entry, &refusing, report);
+        } else {
+            walk.check_http_entry(&entry, is_shadowed, report);
+        }
     }
     walk.check_traffic_policies(report);
 
@@ -140,168 +111,67 @@ pub fn check<'m>(
 }
 
 impl<'m> Walk<'_, 'm> {
-    /// Checks each `VirtualService`, once for every one that delegates to it, or else on its own.
-    fn check_virtual_services(&mut self, report: &mut Report) {
-        let index = self.index;
-        let roots_by_delegate: ById<'m, VirtualService<'m>> = index
-            .all::<VirtualService>()
-            .flat_map(|root| root.delegates().map(move |id| (id, root)))
-            .collect();
-
-        for service in index.all::<VirtualService>() {
-            let mut roots: Vec<_> = roots_by_delegate.get(service.id()).copied().collect();
-            if roots.is_empty() {
-                roots.push(service);
-            }
-
-            for root in roots {
-                self.check_virtual_service(service, root, report);
-            }
-        }
-    }
-
-    /// Checks the routes of a `VirtualService` that take covered requests. `root` has the hosts and
-    /// gateways: the resource itself, or one that delegates to it. The first route that matches
-    /// wins, so one that takes all paths of the rules shadows those after it.
-    fn check_virtual_service(
-        &mut self,
-        service: VirtualService<'m>,
-        root: VirtualService<'m>,
-        report: &mut Report,
-    ) {
-        let is_used = Overlap::from(self.reach.virtual_service_usage(self.index, root));
-        if is_used == Overlap::No {
+    /// Checks an entry of a `VirtualService` or an `HTTPRoute`, if it takes covered requests.
+    fn check_http_entry(&mut self, entry: &Entry<'m>, is_shadowed: bool, report: &mut Report) {
+        let hosts = self.hosts(entry);
+        let is_used = Overlap::from(entry.usage(self.index, self.reach));
+        if is_used == Overlap::No || !entry.may_take_on(&self.rules, hosts) {
             return;
         }
 
-        let hosts = if self.reach.routes_by_host() {
-            root.hosts()
-        } else {
-            Vec::new()
+        let matches = entry.matches(hosts);
+        self.check_detached(entry, &matches, report);
+
+        let is_shared = match entry.source {
+            Source::Virtual { root, .. } => self.reach.may_share_virtual_service(self.index, root),
+            Source::GatewayApi { route, .. } => self.reach.may_share_route(self.index, route),
         };
-        let list = HostList::from_virtual_service(root);
-        let is_shared = self.reach.may_share_virtual_service(self.index, root);
-        let mut is_shadowed = false;
+        let exposure = Exposure {
+            overlap: &|rules| overlap(rules, &matches).min(is_used.clone()),
+            is_shadowed,
+            is_beyond_guard: is_shared || names_retry_header(entry.node()),
+            backends: &entry.backends,
+        };
+        self.report_faults(retries::entry_faults(entry), &exposure, report);
 
-        for (number, route) in service.routes().enumerate() {
-            let matches = matches(route.conditions(), &hosts);
-            if self.may_detach(&matches) {
-                detached::check_virtual_route(self.index, service, route, report);
-            }
-
-            if overlap(&self.rules, &matches) != Overlap::No {
-                let exposure = Exposure {
-                    overlap: &|rules| overlap(rules, &matches).min(is_used.clone()),
-                    is_shadowed,
-                    is_beyond_guard: is_shared || names_retry_header(route.node()),
-                    backends: route.backends(service.namespace()).collect(),
-                };
-                let faults = retries::virtual_route_faults(route, &service.route_path(number));
-                self.report_faults(faults, &exposure, report);
-
-                if !is_shadowed && route.forwards() {
-                    self.record_covered_route(&list, &matches, route.timeout(), report);
-                }
-            }
-
-            let are_path_only = route.conditions().map(VirtualMatch::is_path_only);
-            is_shadowed |= self
-                .rule_paths
-                .longest_covering_prefix_len(are_path_only, &matches)
-                .is_some();
+        if !is_shadowed && entry.forwards() {
+            let timeout = entry.timeout().unwrap_or_default();
+            self.longest_timeout = self.longest_timeout.max(Some(timeout));
+            self.check_hosts(entry, &matches, report);
         }
     }
 
-    /// Checks the rules of an `HTTPRoute` that take covered requests. The longest prefix wins, so
-    /// one that takes all paths of the filter's rules shadows the shorter ones.
-    fn check_http_route(&mut self, route: Route<'m>, report: &mut Report) {
-        let hosts = self.hostnames(route);
-        let list = HostList::from_route(route);
-        let rules: Vec<_> = route
-            .rules()
-            .map(|rule| (rule, matches(rule.conditions(), &hosts)))
-            .collect();
-        let covers = rules.iter().filter_map(|(rule, matches)| {
-            self.rule_paths.longest_covering_prefix_len(
-                rule.conditions().map(RuleMatch::is_path_only),
-                matches,
-            )
-        });
-        let covering_len = covers.max();
+    /// Checks an entry of a `GRPCRoute`, and warns if a rule of `refusing` gets its calls.
+    fn check_grpc_entry(&mut self, entry: &Entry<'m>, refusing: &RuleSet<'_>, report: &mut Report) {
+        let is_used = Overlap::from(entry.usage(self.index, self.reach));
+        let matches = entry.matches(self.hosts(entry));
 
-        for (number, (rule, matches)) in rules.iter().enumerate() {
-            let is_used = Overlap::from(self.reach.rule_usage(self.index, route, *rule));
-            if is_used == Overlap::No || overlap(&self.rules, matches) == Overlap::No {
-                continue;
-            }
-
-            if self.may_detach(matches) {
-                detached::check_rule(self.index, route, *rule, report);
-            }
-
-            let is_shadowed = matches.iter().all(|route_match| {
-                prefix(route_match).is_some_and(|prefix| Some(prefix.len()) < covering_len)
-            });
-            let exposure = Exposure {
-                overlap: &|rules| overlap(rules, matches).min(is_used.clone()),
-                is_shadowed,
-                is_beyond_guard: self.reach.may_share_route(self.index, route)
-                    || names_retry_header(rule.node()),
-                backends: rule.backends(route.namespace()).collect(),
-            };
-            let faults = retries::http_rule_faults(*rule, &route.rule_path(number));
-            self.report_faults(faults, &exposure, report);
-
-            if !is_shadowed && !rule.redirects() {
-                self.record_covered_route(&list, matches, rule.timeout(), report);
-            }
+        let exposure = Exposure {
+            overlap: &|rules| overlap(rules, &matches).min(is_used.clone()),
+            is_shadowed: false,
+            is_beyond_guard: false,
+            backends: &entry.backends,
+        };
+        self.report_faults(retries::entry_faults(entry), &exposure, report);
+        if is_used != Overlap::Yes {
+            return;
         }
-    }
 
-    /// Checks the filters, hosts and backends of a `GRPCRoute`, and warns if a rule of `refusing` gets its
-    /// calls.
-    fn check_grpc_route(&mut self, route: Route<'m>, refusing: &RuleSet<'_>, report: &mut Report) {
-        let hosts = self.hostnames(route);
-        let list = HostList::from_route(route);
+        self.check_hosts(entry, &matches, report);
+        self.check_detached(entry, &matches, report);
 
-        for (number, rule) in route.rules().enumerate() {
-            let is_used = Overlap::from(self.reach.rule_usage(self.index, route, rule));
-            let prefixes = call_prefixes(rule);
-            let matches = call_matches(&prefixes, &hosts);
-
-            let exposure = Exposure {
-                overlap: &|rules| overlap(rules, &matches).min(is_used.clone()),
-                is_shadowed: false,
-                is_beyond_guard: false,
-                backends: rule.backends(route.namespace()).collect(),
-            };
-            let faults = retries::http_rule_faults(rule, &route.rule_path(number));
-            self.report_faults(faults, &exposure, report);
-            if is_used != Overlap::Yes {
-                continue;
-            }
-
-            self.check_hosts(&list, &matches, report);
-            if self.may_detach(&matches) {
-                detached::check_rule(self.index, route, rule, report);
-            }
-
-            if let Some(refusing) = matches
-                .iter()
-                .find_map(|route_match| refused::refusing_rule(refusing, route_match))
-            {
-                let message = format!(
-                    "rule {} refuses the gRPC calls of {}",
-                    refusing.name,
-                    route.title()
-                );
-                report.warn(
-                    Code::GrpcRefused,
-                    (route.path(), rule.span()),
-                    message,
-                    refused::ADVICE,
-                );
-            }
+        if let Some(rule) = matches
+            .iter()
+            .find_map(|route_match| refused::refusing_rule(refusing, route_match))
+        {
+            let title = entry.resource.title();
+            let message = format!("rule {} refuses the gRPC calls of {title}", rule.name);
+            report.warn(
+                Code::GrpcRefused,
+                entry.location(),
+                message,
+                refused::ADVICE,
+            );
         }
     }
 
@@ -343,7 +213,7 @@ impl<'m> Walk<'_, 'm> {
             overlap,
             is_shadowed: false,
             is_beyond_guard: false,
-            backends: Vec::new(),
+            backends: &[],
         };
         self.report_faults(retries::traffic_policy_faults(policy), &exposure, report);
     }
@@ -372,48 +242,33 @@ impl<'m> Walk<'_, 'm> {
             return exposure.report(fault, &self.rules, report);
         };
 
-        if let Some(gap) = gap.or_else(|| guard.gap(&exposure.backends)) {
+        if let Some(gap) = gap.or_else(|| guard.gap(exposure.backends)) {
             exposure.report(fault.despite_guard(gap), &self.rules, report);
         } else if let Some(rules) = &guard.trusting_rules {
             exposure.report(fault.despite_guard(GuardGap::TrustedRetries), rules, report);
         }
     }
 
-    /// Whether a route with these matches may take detached requests. An uncertain match counts,
+    /// Checks an entry that may take detached requests. An uncertain match counts,
     /// because the client chooses the spelling of its path.
-    fn may_detach(&self, matches: &[RouteMatch<'_>]) -> bool {
-        overlap(&self.detached, matches) != Overlap::No
+    fn check_detached(&self, entry: &Entry<'m>, matches: &[RouteMatch<'_>], report: &mut Report) {
+        if overlap(&self.detached, matches) != Overlap::No {
+            detached::check_entry(self.index, entry, report);
+        }
     }
 
     /// The hosts to which a route is restricted. Empty, which stands for all, if the proxies don't
     /// route by host.
-    fn hostnames(&self, route: Route<'m>) -> Vec<&'m str> {
+    fn hosts<'e>(&self, entry: &'e Entry<'m>) -> &'e [&'m str] {
         if self.reach.routes_by_host() {
-            effective_hostnames(self.index, route)
+            &entry.hosts
         } else {
-            Vec::new()
+            &[]
         }
     }
 
-    /// Updates `longest_timeout` with a route that takes covered requests, and checks its hosts.
-    fn record_covered_route(
-        &mut self,
-        list: &HostList<'_>,
-        matches: &[RouteMatch<'_>],
-        timeout: Option<Duration>,
-        report: &mut Report,
-    ) {
-        self.longest_timeout = self.longest_timeout.max(Some(timeout.unwrap_or_default()));
-        self.check_hosts(list, matches, report);
-    }
-
     /// Warns of the first host of a covered route that the rules' `hosts` lack.
-    fn check_hosts(
-        &mut self,
-        list: &HostList<'_>,
-        matches: &[RouteMatch<'_>],
-        report: &mut Report,
-    ) {
+    fn check_hosts(&mut self, entry: &Entry<'_>, matches: &[RouteMatch<'_>], report: &mut Report) {
         if !self.compares_hosts {
             return;
         }
@@ -432,7 +287,11 @@ impl<'m> Walk<'_, 'm> {
                 continue;
             };
 
-            let (cause, advice) = if list.is_empty {
+            let (written, location) = match entry.source {
+                Source::Virtual { root, .. } => (root.hosts(), root.hosts_location()),
+                Source::GatewayApi { route, .. } => (route.hostnames(), route.hostnames_location()),
+            };
+            let (cause, advice) = if written.is_empty() {
                 (
                     "has no hostnames, so it also routes",
                     "give it the hosts of the rules as hostnames, or remove those",
@@ -445,8 +304,8 @@ impl<'m> Walk<'_, 'm> {
             };
             return report.warn(
                 hosts::CODE,
-                list.location,
-                format!("{} {cause} {host}, which the rules' hosts lack: if clients can call it, they run unprotected", list.resource.title()),
+                location,
+                format!("{} {cause} {host}, which the rules' hosts lack: if clients can call it, they run unprotected", entry.root().title()),
                 advice,
             );
         }

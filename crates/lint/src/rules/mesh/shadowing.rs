@@ -2,17 +2,34 @@
 //! spellings.
 
 use idempotency::config::{Config, PathMatcher};
+use idempotency_model::entries::{Entry, Source};
+use idempotency_model::gateway::HttpRoute;
+use idempotency_model::istio::VirtualRoute;
 use idempotency_model::paths::overlap::{RouteMatch, RoutePath};
 
+/// Pairs each of [`Entry::all`] with whether another entry of its root shadows it.
+pub fn mark<'m>(
+    entries: Vec<Entry<'m>>,
+    config: &Config,
+) -> impl Iterator<Item = (Entry<'m>, bool)> {
+    let paths = RulePaths::new(config);
+    let are_shadowed: Vec<bool> = entries
+        .chunk_by(|left, right| std::ptr::eq(left.root().node(), right.root().node()))
+        .flat_map(|of_root| paths.are_shadowed(of_root))
+        .collect();
+
+    entries.into_iter().zip(are_shadowed)
+}
+
 /// What the paths of all active rules have in common.
-pub struct RulePaths<'c> {
+struct RulePaths<'c> {
     prefix: &'c str,
     /// Whether a path segment ends after that prefix in every rule.
     ends_segment: bool,
 }
 
 impl<'c> RulePaths<'c> {
-    pub fn new(config: &'c Config) -> Self {
+    fn new(config: &'c Config) -> Self {
         let prefix = common_rule_prefix(config);
 
         Self {
@@ -21,19 +38,73 @@ impl<'c> RulePaths<'c> {
         }
     }
 
-    /// Finds the longest prefix among `matches` that takes the paths of all rules and has no other
-    /// condition, and returns its length.
-    pub fn longest_covering_prefix_len(
+    /// In a `VirtualService` the first match wins, and in an `HTTPRoute` the longest prefix.
+    fn are_shadowed(&self, entries: &[Entry<'_>]) -> Vec<bool> {
+        let http_route = entries
+            .first()
+            .and_then(|entry| entry.root().cast::<HttpRoute>());
+        let Some(route) = http_route else {
+            return self.are_behind_first_match(entries);
+        };
+
+        let conditions = route.rules().flat_map(|rule| rule.conditions());
+        let longest = self.covering_len(conditions.filter(|condition| condition.is_path_only()));
+        let is_shorter = |route: &RouteMatch<'_>| {
+            prefix(route).is_some_and(|prefix| Some(prefix.len()) < longest)
+        };
+
+        entries
+            .iter()
+            .map(|entry| entry.matches(&[]).iter().all(is_shorter))
+            .collect()
+    }
+
+    /// A route that delegates shadows nothing itself: what its delegate leaves goes on to the next.
+    fn are_behind_first_match(&self, entries: &[Entry<'_>]) -> Vec<bool> {
+        let covering_len = |route: VirtualRoute<'_>| {
+            self.covering_len(
+                route
+                    .conditions()
+                    .filter(|condition| condition.is_path_only()),
+            )
+        };
+        let mut is_taken_in_root = false;
+        let mut is_taken_in_delegate = false;
+        let mut are_shadowed = Vec::new();
+
+        for entry in entries {
+            let Source::Virtual { parent, route, .. } = entry.source else {
+                are_shadowed.push(false);
+                continue;
+            };
+            is_taken_in_delegate &= parent.is_some();
+            are_shadowed.push(is_taken_in_root || is_taken_in_delegate);
+
+            let inherited_len = parent.and_then(covering_len);
+            let len = if route.conditions().next().is_some() {
+                covering_len(route)
+            } else {
+                inherited_len
+            };
+            // Istio drops a delegate's route whose prefix is shorter than its parent's.
+            if len.is_some() && len >= inherited_len && !route.delegates() {
+                is_taken_in_delegate = true;
+                is_taken_in_root |= parent.is_none() || inherited_len.is_some();
+            }
+        }
+
+        are_shadowed
+    }
+
+    /// The length of the longest prefix among `conditions` that takes the paths of all rules.
+    fn covering_len<'m>(
         &self,
-        are_path_only: impl Iterator<Item = bool>,
-        matches: &[RouteMatch<'_>],
+        conditions: impl Iterator<Item: Into<RouteMatch<'m>>>,
     ) -> Option<usize> {
-        let plain = are_path_only
-            .zip(matches)
-            .filter(|(is_path_only, _)| *is_path_only);
-        plain
-            .filter(|(_, route_match)| self.covers_all_rule_paths(route_match))
-            .filter_map(|(_, route_match)| prefix(route_match))
+        conditions
+            .map(Into::into)
+            .filter(|route| self.covers_all_rule_paths(route))
+            .filter_map(|route| prefix(&route))
             .map(str::len)
             .max()
     }
@@ -52,7 +123,7 @@ impl<'c> RulePaths<'c> {
     }
 }
 
-pub fn prefix<'m>(route: &RouteMatch<'m>) -> Option<&'m str> {
+fn prefix<'m>(route: &RouteMatch<'m>) -> Option<&'m str> {
     match route.path {
         RoutePath::Any => Some("/"),
         RoutePath::Prefix(prefix) | RoutePath::Segments(prefix) => Some(prefix),

@@ -1,7 +1,7 @@
 //! Names the fields that may decide whether a proxy exists, which hosts it serves or which settings it takes, and that no check reads.
 
 use idempotency_model::gateway::known_fields::GATEWAY_API;
-use idempotency_model::gateway::{Gateway, GatewayClass, GrpcRoute, HttpRoute};
+use idempotency_model::gateway::{Gateway, GatewayClass, Route};
 use idempotency_model::kubernetes::{Index, Kind, KnownFields, Resource, Service};
 use idempotency_model::meaning::mesh_table::KNOWN_FIELDS;
 
@@ -40,9 +40,7 @@ pub fn list_unchecked_settings(
         }
     }
 
-    let http_routes = index.all::<HttpRoute>().map(|route| *route);
-    let grpc_routes = index.all::<GrpcRoute>().map(|route| *route);
-    for route in http_routes.chain(grpc_routes) {
+    for route in Route::all(index) {
         let mut kinds = route.parent_refs().map(|parent| parent.kind());
         if let Some(kind) = kinds.find(|kind| ![Gateway::KIND, Service::KIND].contains(kind)) {
             list_unchecked(*route, &format!("the parent {kind}"), report);

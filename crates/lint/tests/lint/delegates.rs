@@ -1,0 +1,82 @@
+//! Every check resolves Istio's delegates in the same way.
+
+use testkit::manifests::resource;
+
+use crate::harness::Cases;
+use crate::unprotected::{INGRESS, istio, with_hosts};
+
+const RETRIES: &[&str] = &["error/route-retries"];
+const SHADOWED: &[&str] = &["warning/route-retries can't tell"];
+const DELEGATE: &str = "delegate: { name: d }";
+const SAFE: &str = "route: [{ destination: { host: pay } }], retries: { attempts: 0 }";
+const UNSAFE: &str = "route: [], retries: { attempts: 2, retryOn: 5xx }";
+
+fn at(prefix: &str, action: &str) -> String {
+    format!("{{ match: [{{ uri: {{ prefix: {prefix} }} }}], {action} }}, ")
+}
+
+fn on(method: &str, action: &str) -> String {
+    format!("{{ match: [{{ method: {{ exact: {method} }} }}], {action} }}, ")
+}
+
+fn root(name: &str, host: &str, routes: &str) -> String {
+    let spec = format!("hosts: [{host}]\ngateways: [public]\nhttp: [{routes}]");
+    resource("VirtualService", name, &spec)
+}
+
+fn delegate(routes: &str) -> String {
+    resource("VirtualService", "d", &format!("http: [{routes}]"))
+}
+
+#[test]
+fn a_delegates_routes_stand_in_its_parents_place_and_inherit_its_conditions() {
+    let rewrite = format!("rewrite: {{ uri: /pay }}, {SAFE}");
+    let always_unsafe = format!("{{ {UNSAFE} }}");
+    let before_unsafe = at("/pay", DELEGATE) + &always_unsafe;
+
+    let mut cases = Cases::default();
+    #[rustfmt::skip]
+    let rows = [
+        (at("/pay", DELEGATE), always_unsafe.clone(), RETRIES),
+        (at("/cart", DELEGATE), always_unsafe, &[]),
+        (on("GET", DELEGATE), at("/pay", UNSAFE), &[]),
+        (on("GET", DELEGATE), at("/api", &rewrite), &[]),
+        (at("/api", DELEGATE), on("POST", &rewrite), &["warning/bypassed may rewrite /api to"]),
+        (at("/pay", SAFE) + &at("/", DELEGATE), at("/", UNSAFE), SHADOWED),
+        (before_unsafe.clone(), format!("{{ {SAFE} }}"), SHADOWED),
+        (before_unsafe.clone(), at("/pay/old", SAFE), RETRIES),
+        // Istio drops a route that is wider than its parent.
+        (before_unsafe, at("/", SAFE), RETRIES),
+        // The files lack the root.
+        (at("/pay", SAFE), at("/pay", UNSAFE), RETRIES),
+        (at("/pay", SAFE), at("/api", &rewrite), &["warning/bypassed may rewrite /api to"]),
+    ];
+    for (outer, inner, findings) in rows {
+        let routes = root("v", "pay.example", &outer) + &delegate(&inner);
+        cases.add(istio(INGRESS) + &routes, findings);
+    }
+    cases.check();
+}
+
+#[test]
+fn half_a_delegation_says_nothing_about_other_routes() {
+    let pay = |action| root("d", "pay.example", &at("/pay", action));
+    let delegating = at("/pay", DELEGATE);
+
+    let mut cases = Cases::default();
+    #[rustfmt::skip]
+    let rows = [
+        // A resource with hosts is no delegate.
+        (delegating.clone(), pay(UNSAFE), RETRIES),
+        (delegating + &at("/", SAFE), pay(SAFE), &["warning/rule-hosts"]),
+        (at("/", SAFE), delegate(&at("/pay", SAFE)), &[]),
+    ];
+    for (www, other, findings) in rows {
+        let routes = root("www", "www.example", &www) + &other;
+        cases.add(
+            with_hosts(&istio(INGRESS), "pay.example") + &routes,
+            findings,
+        );
+    }
+    cases.check();
+}
