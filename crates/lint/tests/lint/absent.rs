@@ -261,61 +261,21 @@ fn a_field_that_no_check_reads_is_named_as_not_checked() {
     let beside = |kind, spec| envoy_gateway() + &resource(kind, "n", spec);
     let excluded = "template: { metadata: { labels: { istio: ingressgateway }, annotations: { traffic.sidecar.istio.io/excludeInboundPorts: \"80\" } } }";
     let patches = read("envoy/istio/envoyfilter-embedded.yaml");
-    for (text, what) in [
-        (
-            beside("Gateway", "allowedListeners: {}"),
-            "spec.allowedListeners of the kind Gateway",
-        ),
-        (
-            beside("Gateway", "listeners: [{ allowedRoutes: {} }]"),
-            "spec.listeners.allowedRoutes",
-        ),
-        (
-            beside(
-                "GatewayClass",
-                "controllerName: istio.io/gateway-controller",
-            ),
-            "spec.controllerName",
-        ),
-        (
-            beside(
-                "EnvoyProxy",
-                "provider: { kubernetes: { envoyDeployment: { patch: {} } } }",
-            ),
-            "envoyDeployment.patch",
-        ),
-        (
-            beside("EnvoyProxy", "fieldOfTomorrow: 1"),
-            "spec.fieldOfTomorrow",
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        (beside("Gateway", "allowedListeners: {}"), "spec.allowedListeners of the kind Gateway"),
+        (beside("Gateway", "listeners: [{ allowedRoutes: {} }]"), "spec.listeners.allowedRoutes"),
+        (beside("GatewayClass", "controllerName: istio.io/gateway-controller"), "spec.controllerName"),
+        (beside("EnvoyProxy", "provider: { kubernetes: { envoyDeployment: { patch: {} } } }"), "envoyDeployment.patch"),
+        (beside("EnvoyProxy", "fieldOfTomorrow: 1"), "spec.fieldOfTomorrow"),
         (beside("ClientTrafficPolicy", "http3: {}"), "spec.http3"),
-        (
-            beside("HTTPRoute", "parentRefs: [{ kind: ListenerSet }]"),
-            "the parent ListenerSet",
-        ),
-        (
-            istio(&format!(
-                "{INGRESS}\nmatch: [{{ ports: [{{ number: 80 }}] }}]"
-            )),
-            "spec.match.ports",
-        ),
-        (
-            istio(INGRESS) + &resource("VirtualService", "v", "exportTo: [.]"),
-            "spec.exportTo",
-        ),
-        (
-            istio(INGRESS) + &resource("Deployment", "d", excluded),
-            "excludeInboundPorts",
-        ),
-        (
-            edit(
-                &patches,
-                "context: GATEWAY",
-                "context: GATEWAY\n      proxy: { proxyVersion: a }",
-            ),
-            "match.proxy",
-        ),
-    ] {
+        (beside("HTTPRoute", "parentRefs: [{ kind: ListenerSet }]"), "the parent ListenerSet"),
+        (istio(&format!("{INGRESS}\nmatch: [{{ ports: [{{ number: 80 }}] }}]")), "spec.match.ports"),
+        (istio(INGRESS) + &resource("VirtualService", "v", "exportTo: [.]"), "spec.exportTo"),
+        (istio(INGRESS) + &resource("Deployment", "d", excluded), "excludeInboundPorts"),
+        (edit(&patches, "context: GATEWAY", "context: GATEWAY\n      proxy: { proxyVersion: a }"), "match.proxy"),
+    ];
+    for (text, what) in rows {
         let scratch = Scratch::new();
         let report = Check::new([scratch.put("a.yaml", &text)]).run_json().json();
         assert!(

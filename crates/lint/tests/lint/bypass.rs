@@ -36,20 +36,17 @@ fn forward(prefix: &str, host: &str) -> String {
 fn a_route_outside_the_policys_targets_is_named() {
     let mut cases = Cases::default();
 
-    for (gateway, prefix, backends, findings) in [
+    #[rustfmt::skip]
+    let rows = [
         ("eg", "/pay/v2", TO_PAY, UNTARGETED),
         ("eg", "/", TO_PAY, UNTARGETED),
         ("internal", "/pay", TO_PAY, UNTARGETED),
         ("eg", "/cart", TO_PAY, &[]),
         ("eg", "/", "backendRefs: [{ name: web }]", &[]),
-        (
-            "eg",
-            "/",
-            "backendRefs: [{ name: pay, namespace: other }]",
-            &[],
-        ),
+        ("eg", "/", "backendRefs: [{ name: pay, namespace: other }]", &[]),
         ("eg", "/", "filters: [{ type: RequestRedirect }]", &[]),
-    ] {
+    ];
+    for (gateway, prefix, backends, findings) in rows {
         let other = route("other", gateway, prefix, backends);
         cases.add(protected_route() + &other, findings);
     }

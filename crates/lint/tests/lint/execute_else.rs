@@ -88,25 +88,18 @@ fn a_further_listener_gets_the_findings_of_the_first() {
     let report = format!("{MANAGER}/http_filters/0/typed_config/mutations");
 
     let mut cases = Cases::default();
-    for (bootstrap, findings) in [
+    #[rustfmt::skip]
+    let rows = [
         (new(), &[][..]),
-        (
-            new().set_in_cluster("name", json!("other")),
-            &["error/execute-cluster execute_else[0].execute_cluster names second"],
-        ),
-        (
-            new().set_in_listener("", "name", json!("other")),
-            &["error/execute-listener"],
-        ),
-        (
-            new().set_in_listener(MANAGER, "stream_idle_timeout", json!("1s")),
-            &["error/stream-idle-timeout"],
-        ),
+        (new().set_in_cluster("name", json!("other")), &["error/execute-cluster execute_else[0].execute_cluster names second"]),
+        (new().set_in_listener("", "name", json!("other")), &["error/execute-listener"]),
+        (new().set_in_listener(MANAGER, "stream_idle_timeout", json!("1s")), &["error/stream-idle-timeout"]),
         (
             new().set_in_listener(&report, "response_mutations", json!([])),
             &["error/execute-report"; 3],
         ),
-    ] {
+    ];
+    for (bootstrap, findings) in rows {
         cases.add(bootstrap.text(), findings);
     }
     cases.check();

@@ -121,24 +121,14 @@ fn a_route_that_reads_the_connection_or_earlier_metadata_is_an_error() {
             &["error/execute-context own:user"],
         );
     }
-    for (yaml, finding) in [
-        (
-            "match: { tls_context: { validated: true } }",
-            "error/execute-context tls_context",
-        ),
-        (
-            "match: { dynamic_metadata: [{ filter: own }] }",
-            "error/execute-context dynamic_metadata",
-        ),
-        (
-            "match: { headers: [{ name: x-envoy-internal }] }",
-            "error/execute-context x-envoy-internal",
-        ),
-        (
-            "route: { hash_policy: [{ connection_properties: { source_ip: true } }] }",
-            "error/execute-context connection_prop",
-        ),
-    ] {
+    #[rustfmt::skip]
+    let rows = [
+        ("match: { tls_context: { validated: true } }", "error/execute-context tls_context"),
+        ("match: { dynamic_metadata: [{ filter: own }] }", "error/execute-context dynamic_metadata"),
+        ("match: { headers: [{ name: x-envoy-internal }] }", "error/execute-context x-envoy-internal"),
+        ("route: { hash_policy: [{ connection_properties: { source_ip: true } }] }", "error/execute-context connection_prop"),
+    ];
+    for (yaml, finding) in rows {
         cases.add(plain().route(yaml), &[finding]);
     }
     let other = |prefix: &str| {
@@ -179,29 +169,15 @@ fn a_filter_or_a_cluster_that_needs_what_the_execution_listener_lacks_is_an_erro
             "default_source_code: {{ inline_string: 'function envoy_on_request(h) h{call} end' }}"
         )
     };
-    for (kind, yaml, findings) in [
+    #[rustfmt::skip]
+    let rows = [
         (LIMIT, "stat_prefix: all".to_owned(), &[UNKNOWN][..]),
-        (
-            LIMIT,
-            "rate_limits: [{ actions: [{ remote_address: {} }] }]".to_owned(),
-            &["error/execute-context remote_address"],
-        ),
-        (
-            "lua.v3.Lua",
-            lua(":connection():ssl()"),
-            &["error/execute-context connection"],
-        ),
-        (
-            "lua.v3.Lua",
-            lua(":streamInfo():dynamicMetadata():get(\"jwt\")"),
-            &["error/execute-context dynamicMetadata"],
-        ),
-        (
-            "lua.v3.Lua",
-            lua(":streamInfo():dynamicMetadata():set(\"own\", \"a\", 1)"),
-            &[UNKNOWN],
-        ),
-    ] {
+        (LIMIT, "rate_limits: [{ actions: [{ remote_address: {} }] }]".to_owned(), &["error/execute-context remote_address"]),
+        ("lua.v3.Lua", lua(":connection():ssl()"), &["error/execute-context connection"]),
+        ("lua.v3.Lua", lua(":streamInfo():dynamicMetadata():get(\"jwt\")"), &["error/execute-context dynamicMetadata"]),
+        ("lua.v3.Lua", lua(":streamInfo():dynamicMetadata():set(\"own\", \"a\", 1)"), &[UNKNOWN]),
+    ];
+    for (kind, yaml, findings) in rows {
         cases.add(plain().filter(&[MAIN, EXECUTION], 1, kind, &yaml), findings);
     }
     cases.add(

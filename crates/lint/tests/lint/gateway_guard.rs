@@ -46,18 +46,16 @@ fn on_istio_it_takes_the_guard_in_every_listener_and_the_mark_on_every_route() {
 
     let on_gateway = r#""match":{"context":"GATEWAY""#;
     let on_one_table = format!(r#"{on_gateway},"routeConfiguration":{{"name":"a"}}"#);
-    for incomplete in [
+    #[rustfmt::skip]
+    let rows = [
         with_edited_guard(&gateway),
         edit(&gateway, MARK, r#""single_attempt":"false""#),
         edit(&gateway, MARK, r#""single_attempt":true"#),
         edit(&gateway, on_gateway, &on_one_table),
         edit(&gateway, "GATEWAY", "SIDECAR_OUTBOUND"),
-        edit(
-            &gateway,
-            "{ labels: { istio",
-            "{ labels: { canary: a, istio",
-        ),
-    ] {
+        edit(&gateway, "{ labels: { istio", "{ labels: { canary: a, istio"),
+    ];
+    for incomplete in rows {
         cases.add(incomplete + &retrying, RETRIES);
     }
 
@@ -108,29 +106,19 @@ fn what_the_guard_cannot_cover_on_istio_remains() {
     let gateway = istio(TABLES);
     let mut cases = Cases::default();
 
-    for (settings, findings) in [
-        (
-            "retries: { attempts: 2, retryOn: 5xx, perTryTimeout: 1s }",
-            PER_TRY,
-        ),
-        (
-            "retries: { attempts: 2, retryOn: connect-failure, perTryTimeout: 1s }",
-            &PER_TRY[1..],
-        ),
-        (
-            "retries: { attempts: 2, retryOn: 5xx, perTryTimeout: 0s }",
-            &[],
-        ),
-        (
-            "retries: { attempts: 2, retryOn: envoy-ratelimited }",
-            &["error/route-retries retries every response that the guard has seen"],
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        ("retries: { attempts: 2, retryOn: 5xx, perTryTimeout: 1s }", PER_TRY),
+        ("retries: { attempts: 2, retryOn: connect-failure, perTryTimeout: 1s }", &PER_TRY[1..]),
+        ("retries: { attempts: 2, retryOn: 5xx, perTryTimeout: 0s }", &[]),
+        ("retries: { attempts: 2, retryOn: envoy-ratelimited }", &["error/route-retries retries every response that the guard has seen"]),
         ("mirror: { host: copy }", &["warning/mirroring"]),
         (
             &format!("{UNSAFE}, headers: {{ request: {{ set: {{ x-envoy-max-retries: '3' }} }} }}"),
             &["error/route-retries"; 2],
         ),
-    ] {
+    ];
+    for (settings, findings) in rows {
         cases.add(gateway.clone() + &virtual_service(settings), findings);
     }
 
@@ -183,29 +171,19 @@ fn what_the_guard_cannot_cover_on_envoy_gateway_remains() {
     );
 
     let mut cases = Cases::default();
-    for (routes, findings) in [
+    #[rustfmt::skip]
+    let rows = [
         (pay("retry: {}, timeouts: { backendRequest: 1s }"), PER_TRY),
         (pay("timeouts: { backendRequest: 1s }"), &[]),
-        (
-            traffic_policy("retry: { perRetry: { timeout: 1s } }"),
-            PER_TRY,
-        ),
-        (
-            traffic_policy("retry: {}\nadmissionControl: {}"),
-            CLUSTER_FILTERS,
-        ),
+        (traffic_policy("retry: { perRetry: { timeout: 1s } }"), PER_TRY),
+        (traffic_policy("retry: {}\nadmissionControl: {}"), CLUSTER_FILTERS),
         (pay("retry: {}") + &admission, CLUSTER_FILTERS),
         (pay("") + &admission, &[]),
         (filtered.clone(), CLUSTER_FILTERS),
-        (
-            filtered.clone() + &resource("HTTPRouteFilter", "f", "credentialInjection: {}"),
-            CLUSTER_FILTERS,
-        ),
-        (
-            filtered + &resource("HTTPRouteFilter", "f", "urlRewrite: {}"),
-            &[],
-        ),
-    ] {
+        (filtered.clone() + &resource("HTTPRouteFilter", "f", "credentialInjection: {}"), CLUSTER_FILTERS),
+        (filtered + &resource("HTTPRouteFilter", "f", "urlRewrite: {}"), &[]),
+    ];
+    for (routes, findings) in rows {
         cases.add(gateway.clone() + &routes, findings);
     }
 
@@ -221,17 +199,13 @@ fn what_the_guard_cannot_cover_on_envoy_gateway_remains() {
         &[],
     );
 
-    for (path, findings) in [
-        (
-            "/typed_extension_protocol_options/o/http_filters/0",
-            CLUSTER_FILTERS,
-        ),
-        (
-            "/upstream_config",
-            &["error/route-retries how the route's cluster sends requests"],
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        ("/typed_extension_protocol_options/o/http_filters/0", CLUSTER_FILTERS),
+        ("/upstream_config", &["error/route-retries how the route's cluster sends requests"]),
         ("/connect_timeout", &[]),
-    ] {
+    ];
+    for (path, findings) in rows {
         let patch = format!(
             "jsonPatches: [{{ type: envoy.config.cluster.v3.Cluster, name: c, operation: {{ op: add, path: {path} }} }}]"
         );
@@ -262,21 +236,15 @@ fn a_header_for_retries_is_reported_with_and_without_the_guard() {
 
     let inline = edit(&unprotected::envoy_gateway(), ON_ROUTE, ON_GATEWAY);
     for gateway in [envoy_gateway(TABLES), inline] {
-        for (prefix, settings, findings) in [
+        #[rustfmt::skip]
+        let rows = [
             ("/pay", set.clone(), SETS),
-            (
-                "/pay",
-                format!("backendRefs: [{{ name: pay, {add} }}]"),
-                SETS,
-            ),
-            (
-                "/pay",
-                modifier("remove: [x-envoy-max-retries]"),
-                &["warning/route-retries removes"],
-            ),
+            ("/pay", format!("backendRefs: [{{ name: pay, {add} }}]"), SETS),
+            ("/pay", modifier("remove: [x-envoy-max-retries]"), &["warning/route-retries removes"]),
             ("/pay", modifier("set: [{ name: x-team, value: a }]"), &[]),
             ("/cart", set.clone(), &[]),
-        ] {
+        ];
+        for (prefix, settings, findings) in rows {
             cases.add(
                 gateway.clone() + &route("other", "eg", prefix, &settings),
                 findings,

@@ -27,41 +27,18 @@ fn a_stats_matcher_must_keep_what_the_alerts_need() {
     const ALL: Option<&str> = Some("wasmcustom.idempotency.executed and ");
     // What matters of Istio's default.
     const ISTIO: &str = "inclusion_list: { patterns: [{ prefix: server }, { prefix: wasm }] }";
+    #[rustfmt::skip]
     let cases = [
         ("minimal", "reject_all: true", ALL),
         ("minimal", "reject_all: false", None),
         ("minimal", ISTIO, None),
         ("native", ISTIO, Some("dynamicmodulescustom.idempotency.")),
-        (
-            "minimal",
-            "inclusion_list: { patterns: [{ prefix: http. }] }",
-            ALL,
-        ),
-        (
-            "minimal",
-            "inclusion_list: { patterns: [{ prefix: wasmcustom. }] }",
-            Some("wasm.idempotency.vm_reload and 4"),
-        ),
-        (
-            "minimal",
-            "inclusionList: { patterns: [{ contains: idempotency }] }",
-            Some("server.uptime:"),
-        ),
-        (
-            "minimal",
-            "exclusion_list: { patterns: [{ prefix: cluster. }] }",
-            None,
-        ),
-        (
-            "minimal",
-            "exclusion_list: { patterns: [{ prefix: WASM, ignore_case: true }] }",
-            ALL,
-        ),
-        (
-            "minimal",
-            "exclusion_list: { patterns: [{ safe_regex: { regex: '.*y.failed_replies' } }] }",
-            Some("failed_replies:"),
-        ),
+        ("minimal", "inclusion_list: { patterns: [{ prefix: http. }] }", ALL),
+        ("minimal", "inclusion_list: { patterns: [{ prefix: wasmcustom. }] }", Some("wasm.idempotency.vm_reload and 4")),
+        ("minimal", "inclusionList: { patterns: [{ contains: idempotency }] }", Some("server.uptime:")),
+        ("minimal", "exclusion_list: { patterns: [{ prefix: cluster. }] }", None),
+        ("minimal", "exclusion_list: { patterns: [{ prefix: WASM, ignore_case: true }] }", ALL),
+        ("minimal", "exclusion_list: { patterns: [{ safe_regex: { regex: '.*y.failed_replies' } }] }", Some("failed_replies:")),
     ];
 
     for (file, matcher, hidden) in cases {
@@ -73,19 +50,11 @@ fn a_stats_matcher_must_keep_what_the_alerts_need() {
 
 #[test]
 fn the_matches_of_an_envoy_proxy_must_keep_it_too() {
+    #[rustfmt::skip]
     let cases = [
-        (
-            "{ type: Prefix, value: http. }",
-            Some("wasmcustom.idempotency.executed"),
-        ),
-        (
-            "{ type: Prefix, value: wasm }, { value: server. }",
-            Some("server.uptime:"),
-        ),
-        (
-            "{ type: RegularExpression, value: 'wasm.*' }, { value: server.uptime }",
-            None,
-        ),
+        ("{ type: Prefix, value: http. }", Some("wasmcustom.idempotency.executed")),
+        ("{ type: Prefix, value: wasm }, { value: server. }", Some("server.uptime:")),
+        ("{ type: RegularExpression, value: 'wasm.*' }, { value: server.uptime }", None),
     ];
 
     let policy = testkit::manifests::policy(

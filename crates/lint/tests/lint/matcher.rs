@@ -67,84 +67,25 @@ fn a_matcher_may_skip_only_what_no_rule_covers() {
     let is_post = || when(":method", json!({"exact": "POST"}));
     let prefix = |text: &str| json!({"prefix": text});
     let in_any_case = |text: &str| json!({"prefix": text, "ignore_case": true});
-    for (covers, matcher, skips) in [
-        (
-            &covers_all,
-            map(
-                "exact_match_map",
-                ":method",
-                json!({"GET": skip(), "HEAD": skip()}),
-            ),
-            false,
-        ),
-        (
-            &covers_all,
-            map(
-                "exact_match_map",
-                ":method",
-                json!({"GET": skip(), "POST": skip()}),
-            ),
-            true,
-        ),
-        (
-            &covers_all,
-            map(
-                "exact_match_map",
-                ":method",
-                json!({"POST": {"matcher": path(prefix("/x"))}}),
-            ),
-            true,
-        ),
-        (
-            &covers_all,
-            skip_if(not(when(":method", regex("(?i)POST|PATCH")))),
-            false,
-        ),
-        (
-            &covers_all,
-            skip_if(not(when(":method", regex("POST|PATCH")))),
-            true,
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        (&covers_all, map("exact_match_map", ":method", json!({"GET": skip(), "HEAD": skip()})), false),
+        (&covers_all, map("exact_match_map", ":method", json!({"GET": skip(), "POST": skip()})), true),
+        (&covers_all, map("exact_match_map", ":method", json!({"POST": {"matcher": path(prefix("/x"))}})), true),
+        (&covers_all, skip_if(not(when(":method", regex("(?i)POST|PATCH")))), false),
+        (&covers_all, skip_if(not(when(":method", regex("POST|PATCH")))), true),
         (&covers_all, skip_if(not(is_post())), true),
         (&covers_all, path(json!({"exact": "/healthz"})), true),
         (&covers_pay, path(json!({"exact": "/healthz"})), false),
         // A service may read /static/../pay as /pay, and so does the filter.
         (&covers_pay, path(prefix("/static/")), true),
-        (
-            &covers_pay,
-            skip_if(both(plain(), when(":path", prefix("/static/")))),
-            false,
-        ),
-        (
-            &covers_pay,
-            skip_if(both(plain(), when(":path", prefix("/p")))),
-            true,
-        ),
-        (
-            &covers_pay,
-            skip_if(both(plain(), when(":path", prefix("/payments/")))),
-            true,
-        ),
-        (
-            &covers_pay,
-            skip_if(both(plain(), when(":path", prefix("/Pay")))),
-            true,
-        ),
-        (
-            &covers_pay,
-            skip_if(both(plain(), not(when(":path", prefix("/pay"))))),
-            true,
-        ),
-        (
-            &covers_pay,
-            skip_if(both(plain(), not(when(":path", in_any_case("/pay"))))),
-            false,
-        ),
-        (
-            &covers_pay,
-            skip_if(not(when(":path", in_any_case("/pay")))),
-            true,
-        ),
+        (&covers_pay, skip_if(both(plain(), when(":path", prefix("/static/")))), false),
+        (&covers_pay, skip_if(both(plain(), when(":path", prefix("/p")))), true),
+        (&covers_pay, skip_if(both(plain(), when(":path", prefix("/payments/")))), true),
+        (&covers_pay, skip_if(both(plain(), when(":path", prefix("/Pay")))), true),
+        (&covers_pay, skip_if(both(plain(), not(when(":path", prefix("/pay"))))), true),
+        (&covers_pay, skip_if(both(plain(), not(when(":path", in_any_case("/pay"))))), false),
+        (&covers_pay, skip_if(not(when(":path", in_any_case("/pay")))), true),
         (&covers_pay, path(json!({"exact": "/pay%2Fx"})), true),
         (&covers_pay, path(json!({"exact": "/%70ay"})), true),
         (&covers_pay, path(json!({"exact": "//pay"})), true),
@@ -159,72 +100,22 @@ fn a_matcher_may_skip_only_what_no_rule_covers() {
         (&covers_one, path(json!({"exact": "/pay?dry-run"})), true),
         (&covers_one, path(json!({"exact": "/x?a=%2F"})), false),
         (&covers_one, path(regex("/[a-z]+[?&]preview=1")), true),
-        (
-            &covers_one,
-            skip_if(both(plain(), not(when(":path", regex("(?i)/pay/?"))))),
-            true,
-        ),
+        (&covers_one, skip_if(both(plain(), not(when(":path", regex("(?i)/pay/?"))))), true),
         // No request has a fragment.
         (&covers_one, path(json!({"exact": "/pay#top"})), false),
-        (
-            &covers_some,
-            skip_if(both(plain(), when(":path", prefix("/v1/payments")))),
-            false,
-        ),
-        (
-            &covers_some,
-            skip_if(both(plain(), when(":path", prefix("/v12/pay/1")))),
-            true,
-        ),
-        (
-            &covers_some,
-            skip_if(both(plain(), not(when(":path", in_any_case("/v"))))),
-            false,
-        ),
-        (
-            &covers_some,
-            skip_if(both(plain(), not(when(":path", in_any_case("/v1"))))),
-            true,
-        ),
-        (
-            &covers_pay,
-            map("prefix_match_map", ":path", json!({"/": skip()})),
-            true,
-        ),
-        (
-            &covers_pay,
-            map(
-                "exact_match_map",
-                ":path",
-                json!({"/static": skip(), "/pal": skip()}),
-            ),
-            false,
-        ),
-        (
-            &covers_pay,
-            map("exact_match_map", ":path", json!({"/pay": skip()})),
-            true,
-        ),
-        (
-            &covers_pay,
-            skip_if(any(is_post(), when(":path", json!({"exact": "/x"})))),
-            true,
-        ),
+        (&covers_some, skip_if(both(plain(), when(":path", prefix("/v1/payments")))), false),
+        (&covers_some, skip_if(both(plain(), when(":path", prefix("/v12/pay/1")))), true),
+        (&covers_some, skip_if(both(plain(), not(when(":path", in_any_case("/v"))))), false),
+        (&covers_some, skip_if(both(plain(), not(when(":path", in_any_case("/v1"))))), true),
+        (&covers_pay, map("prefix_match_map", ":path", json!({"/": skip()})), true),
+        (&covers_pay, map("exact_match_map", ":path", json!({"/static": skip(), "/pal": skip()})), false),
+        (&covers_pay, map("exact_match_map", ":path", json!({"/pay": skip()})), true),
+        (&covers_pay, skip_if(any(is_post(), when(":path", json!({"exact": "/x"})))), true),
         // An undecidable condition may be true.
-        (
-            &covers_pay,
-            skip_if(when("x-internal", json!({"exact": "1"}))),
-            true,
-        ),
-        (
-            &covers_pay,
-            skip_if(both(
-                when("x-internal", json!({"exact": "1"})),
-                when(":path", json!({"exact": "/x"})),
-            )),
-            false,
-        ),
-    ] {
+        (&covers_pay, skip_if(when("x-internal", json!({"exact": "1"}))), true),
+        (&covers_pay, skip_if(both(when("x-internal", json!({"exact": "1"})), when(":path", json!({"exact": "/x"})))), false),
+    ];
+    for (covers, matcher, skips) in rows {
         let found = found(covers, &matcher);
         assert_eq!(found.is_some(), skips, "{covers} {matcher:#} {found:?}");
     }

@@ -26,27 +26,19 @@ fn a_virtual_service_counts_by_its_gateways_hosts_and_paths() {
     let gateways = gateway("public", "istio: ingressgateway")
         + &gateway("out", "istio: egressgateway")
         + &gateway("edge", "app: edge");
-    for (host, names, condition, findings) in [
+    #[rustfmt::skip]
+    let rows = [
         ("pay.example", "public", "", RETRIES),
-        (
-            "pay.example",
-            "out, shop/public",
-            "{ uri: { regex: \"/pay/[0-9]+\" } }",
-            RETRIES,
-        ),
-        (
-            "pay.example",
-            "public",
-            "{ uri: { regex: \"/auth/(verify|callback)\" } }",
-            &[],
-        ),
+        ("pay.example", "out, shop/public", "{ uri: { regex: \"/pay/[0-9]+\" } }", RETRIES),
+        ("pay.example", "public", "{ uri: { regex: \"/auth/(verify|callback)\" } }", &[]),
         ("pay.example", "public", "{ uri: { prefix: /cart } }", &[]),
         ("pay.example", "public", "{ method: { exact: GET } }", &[]),
         ("www.example", "public", "", &[]),
         ("pay.example", "out", "", &[]),
         ("pay.example", "mesh", "", &[]),
         ("pay.example", "edge", "", MAYBE),
-    ] {
+    ];
+    for (host, names, condition, findings) in rows {
         cases.add(
             ingress.clone() + &gateways + &virtual_service(host, names, condition),
             findings,

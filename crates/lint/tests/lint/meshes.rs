@@ -35,49 +35,19 @@ fn a_plugin_that_istio_never_inserts_is_an_error() {
     const NEVER: &[&str] = &["error/not-inserted mode:"];
     const GATEWAY: &str = "targetRefs: [{ kind: Gateway, name: g }]";
     let mut cases = Cases::default();
-    for (selects, mode, findings) in [
-        (
-            "selector: { matchLabels: { istio: ingressgateway } }",
-            "SERVER",
-            NEVER,
-        ),
-        (
-            "selector: { matchLabels: { app: istio-ingressgateway } }",
-            "SERVER",
-            NEVER,
-        ),
-        (
-            "selector: { matchLabels: { gateway.networking.k8s.io/gateway-name: g } }",
-            "SERVER",
-            NEVER,
-        ),
-        (
-            "selector: { matchLabels: { istio: ingressgateway } }",
-            "CLIENT",
-            &[],
-        ),
-        (
-            "selector: { matchLabels: { istio: ingressgateway } }",
-            "CLIENT_AND_SERVER",
-            &[],
-        ),
-        (
-            "selector: { matchLabels: { app: payment-gateway } }",
-            "SERVER",
-            &[],
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        ("selector: { matchLabels: { istio: ingressgateway } }", "SERVER", NEVER),
+        ("selector: { matchLabels: { app: istio-ingressgateway } }", "SERVER", NEVER),
+        ("selector: { matchLabels: { gateway.networking.k8s.io/gateway-name: g } }", "SERVER", NEVER),
+        ("selector: { matchLabels: { istio: ingressgateway } }", "CLIENT", &[]),
+        ("selector: { matchLabels: { istio: ingressgateway } }", "CLIENT_AND_SERVER", &[]),
+        ("selector: { matchLabels: { app: payment-gateway } }", "SERVER", &[]),
         ("targetRefs: [{ kind: Service, name: pay }]", "SERVER", &[]),
-        (
-            "targetRefs: [{ kind: Service, name: pay }]",
-            "CLIENT",
-            NEVER,
-        ),
-        (
-            GATEWAY,
-            "SERVER",
-            &["warning/not-inserted only if the Gateway is a waypoint"],
-        ),
-    ] {
+        ("targetRefs: [{ kind: Service, name: pay }]", "CLIENT", NEVER),
+        (GATEWAY, "SERVER", &["warning/not-inserted only if the Gateway is a waypoint"]),
+    ];
+    for (selects, mode, findings) in rows {
         cases.add(
             istio(&format!("{selects}\nmatch:\n- mode: {mode}")),
             findings,
@@ -156,53 +126,33 @@ fn retries_are_judged_by_the_defaults_of_each_mesh() {
             &format!("http: [{{ route: [], {retries} }}]"),
         )
     };
-    for (retries, findings) in [
+    #[rustfmt::skip]
+    let rows = [
         ("", &["warning/route-retries grpc-status"][..]),
-        (
-            "retries: { attempts: 2 }",
-            &["warning/route-retries connect-failure,refused-stream"],
-        ),
-        (
-            "retries: { attempts: 2, retryOn: \"connect-failure,refused-stream\" }",
-            &[],
-        ),
+        ("retries: { attempts: 2 }", &["warning/route-retries connect-failure,refused-stream"]),
+        ("retries: { attempts: 2, retryOn: \"connect-failure,refused-stream\" }", &[]),
         ("retries: { attempts: 0 }", &[]),
-        (
-            "retries: { attempts: 2, retryOn: 5xx }",
-            &["error/route-retries 5xx"],
-        ),
-        (
-            "retries: { attempts: 2, retryOn: 503 }",
-            &["error/route-retries 503"],
-        ),
-        (
-            "retries: { attempts: 0 }, mirror: { host: m }",
-            &["warning/mirroring"],
-        ),
-    ] {
+        ("retries: { attempts: 2, retryOn: 5xx }", &["error/route-retries 5xx"]),
+        ("retries: { attempts: 2, retryOn: 503 }", &["error/route-retries 503"]),
+        ("retries: { attempts: 0 }, mirror: { host: m }", &["warning/mirroring"]),
+    ];
+    for (retries, findings) in rows {
         cases.add(istio("") + &routes(retries), findings);
         // The clients' proxies retry in front of the service's sidecar.
         cases.add(istio("match: [{ mode: SERVER }]") + &routes(retries), &[]);
     }
-    for (retry, findings) in [
+    #[rustfmt::skip]
+    let rows = [
         ("numRetries: 2", &["error/route-retries 503"][..]),
         ("numRetries: 0", &[]),
         ("retryOn: {}", &["error/route-retries 503"]),
         ("retryOn: { triggers: null }", &["error/route-retries 503"]),
-        (
-            "retryOn: { triggers: [] }",
-            &["warning/route-retries grpc-status"],
-        ),
-        (
-            "retryOn: { httpStatusCodes: [500] }",
-            &["error/route-retries"],
-        ),
+        ("retryOn: { triggers: [] }", &["warning/route-retries grpc-status"]),
+        ("retryOn: { httpStatusCodes: [500] }", &["error/route-retries"]),
         ("retryOn: { triggers: [reset] }", &["error/route-retries"]),
-        (
-            "retryOn: { triggers: [connect-failure, refused-stream] }",
-            &[],
-        ),
-    ] {
+        ("retryOn: { triggers: [connect-failure, refused-stream] }", &[]),
+    ];
+    for (retry, findings) in rows {
         cases.add(
             envoy_gateway()
                 + &resource(

@@ -72,17 +72,14 @@ fn a_route_is_compared_with_the_paths_and_methods_of_a_rule() {
     );
     let template = |text: &str| json!({"path_match_policy": {"typed_config": {"@type": "x.UriTemplateMatchConfig", "path_template": text}}});
     let mut cases = Cases::default();
-    for (path, condition, findings) in [
+    #[rustfmt::skip]
+    let rows = [
         (&rest, regex("/auth/(verify|callback)"), NO),
         (&rest, regex("/users/[^/]+"), NO),
         (&rest, regex("/(auth|rest)/x"), YES),
         (&rest, regex("/auth/x|/rest/[0-9]{3}"), YES),
         (&rest, regex(r".*\.png"), YES),
-        (
-            &rest,
-            regex(r"/\pL+/x"),
-            &["warning/route-retries too complex"],
-        ),
+        (&rest, regex(r"/\pL+/x"), &["warning/route-retries too complex"]),
         (&rest, prefix("/REST/"), YES),
         (&rest, prefix("/%72est/"), YES),
         (&rest, prefix("//rest"), YES),
@@ -95,51 +92,24 @@ fn a_route_is_compared_with_the_paths_and_methods_of_a_rule() {
         (&rest, json!({"connect_matcher": {}}), NO),
         (&rest, template("/users/{id}/**"), NO),
         (&rest, template("/{api}/{file=**}"), YES),
-        (
-            &rest,
-            json!({"path_match_policy": {}}),
-            &["warning/route-retries its path is not checked"],
-        ),
+        (&rest, json!({"path_match_policy": {}}), &["warning/route-retries its path is not checked"]),
         (&rest, method(json!({"string_match": {"exact": "GET"}})), NO),
-        (
-            &rest,
-            method(json!({"string_match": {"safe_regex": {"regex": "GET|PUT"}}})),
-            NO,
-        ),
+        (&rest, method(json!({"string_match": {"safe_regex": {"regex": "GET|PUT"}}})), NO),
         (&rest, method(json!({"exact_match": "POST"})), YES),
-        (
-            &rest,
-            method(json!({"exact_match": "GET", "invert_match": true})),
-            YES,
-        ),
-        (
-            &rest,
-            method(json!({"range_match": {}})),
-            &["warning/route-retries :method"],
-        ),
-        (
-            &rest,
-            json!({"prefix": "/", "headers": [{"name": "x-canary"}]}),
-            YES,
-        ),
+        (&rest, method(json!({"exact_match": "GET", "invert_match": true})), YES),
+        (&rest, method(json!({"range_match": {}})), &["warning/route-retries :method"]),
+        (&rest, json!({"prefix": "/", "headers": [{"name": "x-canary"}]}), YES),
         (&rest, authority("a.test"), YES),
         (&pay, prefix("/pay/"), YES),
         (&pay, prefix("/pay/x"), NO),
-        (
-            &pay,
-            regex(r".*\.png"),
-            &["warning/route-retries /pay;.png"],
-        ),
-        (
-            &pay,
-            regex("/[^/]+/pay"),
-            &["warning/route-retries other spellings"],
-        ),
+        (&pay, regex(r".*\.png"), &["warning/route-retries /pay;.png"]),
+        (&pay, regex("/[^/]+/pay"), &["warning/route-retries other spellings"]),
         (&versioned, prefix("/v2/pay"), YES),
         (&versioned, prefix("/vx/pay"), NO),
         (&versioned, prefix("/static/"), NO),
         (&versioned, regex("/v[2-3]/[a-z]+/7"), YES),
-    ] {
+    ];
+    for (path, condition, findings) in rows {
         let routes = [retrying(condition), plain(prefix("/"))];
         cases.add(
             file(&[rule(json!({"path": path}))], &[host("*", &routes)]),
@@ -158,67 +128,27 @@ fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
     let hedging = json!({"route": {"hedge_policy": {"hedge_on_per_try_timeout": true}, "request_mirror_policies": [{}]}});
     let small = || json!({"request_body_buffer_limit": 10});
     let mut cases = Cases::default();
-    for (routes, findings) in [
+    #[rustfmt::skip]
+    let rows = [
         (vec![plain(prefix("/")), retrying(prefix("/rest/"))], NO),
-        (
-            vec![plain(regex("/rest/.*")), retrying(prefix("/rest/a"))],
-            NO,
-        ),
-        (
-            vec![
-                plain(json!({"prefix": "/", "headers": [{"name": "x-canary"}]})),
-                all(),
-            ],
-            YES,
-        ),
-        (
-            vec![plain(method(json!({"exact_match": "POST"}))), all()],
-            YES,
-        ),
+        (vec![plain(regex("/rest/.*")), retrying(prefix("/rest/a"))], NO),
+        (vec![plain(json!({"prefix": "/", "headers": [{"name": "x-canary"}]})), all()], YES),
+        (vec![plain(method(json!({"exact_match": "POST"}))), all()], YES),
         (vec![plain(json!({"path": "/rest/"})), all()], YES),
         (vec![plain(authority("a.test")), all()], YES),
-        (
-            vec![
-                plain(json!({"path": "/rest"})),
-                retrying(regex("/rest(/[0-9]+/capture)?")),
-            ],
-            YES,
-        ),
-        (
-            vec![plain(regex("/rest/[a-x]")), retrying(regex("/rest/[a-y]"))],
-            YES,
-        ),
-        (
-            vec![plain(prefix("/rest/")), all()],
-            &["warning/route-retries other spellings"],
-        ),
+        (vec![plain(json!({"path": "/rest"})), retrying(regex("/rest(/[0-9]+/capture)?"))], YES),
+        (vec![plain(regex("/rest/[a-x]")), retrying(regex("/rest/[a-y]"))], YES),
+        (vec![plain(prefix("/rest/")), all()], &["warning/route-retries other spellings"]),
         (vec![with(all(), metadata(json!({"off": true})))], NO),
         (vec![with(all(), disabled)], NO),
-        (
-            vec![with(retrying(prefix("/x")), metadata(json!({"rule": "p"})))],
-            YES,
-        ),
-        (
-            vec![
-                with(plain(regex("/a|/b")), hedging.clone()),
-                plain(prefix("/")),
-            ],
-            NO,
-        ),
-        (
-            vec![with(plain(prefix("/")), hedging)],
-            &["error/hedging", "warning/mirroring"],
-        ),
-        (
-            vec![with(plain(prefix("/x")), small()), plain(prefix("/"))],
-            NO,
-        ),
-        (
-            vec![with(plain(prefix("/")), small())],
-            &["error/buffer-limit"],
-        ),
+        (vec![with(retrying(prefix("/x")), metadata(json!({"rule": "p"})))], YES),
+        (vec![with(plain(regex("/a|/b")), hedging.clone()), plain(prefix("/"))], NO),
+        (vec![with(plain(prefix("/")), hedging)], &["error/hedging", "warning/mirroring"]),
+        (vec![with(plain(prefix("/x")), small()), plain(prefix("/"))], NO),
+        (vec![with(plain(prefix("/")), small())], &["error/buffer-limit"]),
         (vec![plain(regex("/a|/b"))], &["warning/rule-unrouted"]),
-    ] {
+    ];
+    for (routes, findings) in rows {
         cases.add(file(&[rest()], &[host("*", &routes)]), findings);
     }
     let off = json!({"name": "search", "mode": "off", "match": {"path": prefix("/rest/search")}});

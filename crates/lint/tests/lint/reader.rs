@@ -169,65 +169,37 @@ fn a_filter_between_the_two_is_judged_by_its_kind() {
         &["warning/reader-between change its body"][..],
         &["warning/reader-between may hold"][..],
     );
-    for (kind, settings, findings) in [
+    #[rustfmt::skip]
+    let rows = [
         ("decompressor.v3.Decompressor", "", changes),
-        (
-            "decompressor.v3.Decompressor",
-            "request_direction_config: { common_config: { enabled: { default_value: false } } }",
-            &[],
-        ),
-        (
-            "compressor.v3.Compressor",
-            "request_direction_config: {}",
-            changes,
-        ),
+        ("decompressor.v3.Decompressor", "request_direction_config: { common_config: { enabled: { default_value: false } } }", &[]),
+        ("compressor.v3.Compressor", "request_direction_config: {}", changes),
         ("compressor.v3.Compressor", "", &[]),
         ("buffer.v3.Buffer", "", holds),
-        (
-            "jwt_authn.v3.JwtAuthentication",
-            "providers: { a: { remote_jwks: {} } }",
-            may_hold,
-        ),
-        (
-            "jwt_authn.v3.JwtAuthentication",
-            "providers: { a: { local_jwks: {} } }",
-            &[],
-        ),
-        (
-            "bandwidth_limit.v3.BandwidthLimit",
-            "enable_mode: REQUEST_AND_RESPONSE",
-            delays,
-        ),
-        (
-            "bandwidth_limit.v3.BandwidthLimit",
-            "enable_mode: RESPONSE",
-            may_change,
-        ),
+        ("jwt_authn.v3.JwtAuthentication", "providers: { a: { remote_jwks: {} } }", may_hold),
+        ("jwt_authn.v3.JwtAuthentication", "providers: { a: { local_jwks: {} } }", &[]),
+        ("bandwidth_limit.v3.BandwidthLimit", "enable_mode: REQUEST_AND_RESPONSE", delays),
+        ("bandwidth_limit.v3.BandwidthLimit", "enable_mode: RESPONSE", may_change),
         ("lua.v3.Lua", "", may_change),
         ("rbac.v3.RBAC", "", &[]),
         ("cors.v3.Cors", "", &[]),
-    ] {
+    ];
+    for (kind, settings, findings) in rows {
         let other = entry("other", kind, settings);
         cases.add(envoy(&[&reader, &other]), findings);
         cases.add(envoy(&[&other, &reader]), &[]);
     }
 
     // These may change a request on either side of the reader.
-    for (kind, settings, findings) in [
+    #[rustfmt::skip]
+    let rows = [
         ("ext_authz.v3.ExtAuthz", "", [holds[0], UNSEEN]),
-        (
-            "ext_proc.v3.ExternalProcessor",
-            "processing_mode: { request_body_mode: STREAMED }",
-            [delays[0], UNSEEN],
-        ),
+        ("ext_proc.v3.ExternalProcessor", "processing_mode: { request_body_mode: STREAMED }", [delays[0], UNSEEN]),
         ("ext_proc.v3.ExternalProcessor", "", [UNSEEN, may_change[0]]),
-        (
-            "wasm.v3.Wasm",
-            "config: { name: waf }",
-            [UNSEEN, may_change[0]],
-        ),
+        ("wasm.v3.Wasm", "config: { name: waf }", [UNSEEN, may_change[0]]),
         ("of_tomorrow.v3.Config", "", [UNSEEN, may_change[0]]),
-    ] {
+    ];
+    for (kind, settings, findings) in rows {
         let other = entry("other", kind, settings);
         cases.add(envoy(&[&reader, &other]), &findings);
         cases.add(envoy(&[&other, &reader]), &[UNSEEN]);
@@ -265,52 +237,26 @@ fn istios_plugins_are_ordered_by_phase_and_priority_and_must_select_the_same() {
         let pair = |readers: &str, own: &str| {
             plugin(kind, "r", readers, READER) + &plugin(kind, "f", own, FILTER)
         };
-        for (readers, own, findings) in [
+        #[rustfmt::skip]
+        let rows = [
             ("priority: 2", "priority: 1", &[][..]),
             ("priority: -1", "", &[]),
             ("priority: '2'", "priority: '1'", &[]),
             ("phase: STATS", "priority: 9", &[]),
             ("phase: AUTHN", "phase: STATS", &[]),
             ("", "", &["error/reader-order nothing sets"]),
-            (
-                "priority: 3",
-                "priority: 3",
-                &["error/reader-order nothing sets"],
-            ),
-            (
-                "priority: 1",
-                "priority: 2",
-                &["error/reader-order priority: 1"],
-            ),
-            (
-                "priority: 9",
-                "phase: STATS",
-                &["error/reader-order behind"],
-            ),
+            ("priority: 3", "priority: 3", &["error/reader-order nothing sets"]),
+            ("priority: 1", "priority: 2", &["error/reader-order priority: 1"]),
+            ("priority: 9", "phase: STATS", &["error/reader-order behind"]),
             (PAY, "selector: { matchLabels: { app: pay, v: b } }", &[]),
-            (
-                PAY,
-                "selector: { matchLabels: { app: shop } }",
-                &["error/reader-selection app: pay"],
-            ),
+            (PAY, "selector: { matchLabels: { app: shop } }", &["error/reader-selection app: pay"]),
             (PAY, "", &["error/reader-selection selector"]),
-            (
-                "priority: 1",
-                "targetRefs: [{ kind: Service, name: pay }]",
-                &["error/reader-selection targetRefs"],
-            ),
-            (
-                "priority: 1\nmatch: [{ mode: SERVER }]",
-                "",
-                &["error/reader-selection mode: SERVER"],
-            ),
-            (
-                "priority: 1\nmatch: [{ ports: [{ number: 80 }] }]",
-                "match: [{ ports: [{ number: 81 }] }]",
-                &["error/reader-selection 80"],
-            ),
+            ("priority: 1", "targetRefs: [{ kind: Service, name: pay }]", &["error/reader-selection targetRefs"]),
+            ("priority: 1\nmatch: [{ mode: SERVER }]", "", &["error/reader-selection mode: SERVER"]),
+            ("priority: 1\nmatch: [{ ports: [{ number: 80 }] }]", "match: [{ ports: [{ number: 81 }] }]", &["error/reader-selection 80"]),
             ("priority: 1", "match: [{ mode: SERVER }]", &[]),
-        ] {
+        ];
+        for (readers, own, findings) in rows {
             cases.add(pair(readers, own), findings);
         }
         let right = pair("priority: 5", "priority: 1");
@@ -331,17 +277,13 @@ fn istios_plugins_are_ordered_by_phase_and_priority_and_must_select_the_same() {
             &["warning/reader-between priority: 3"],
         );
         let on_pay = pair(&edit(PAY, "1", "5"), PAY);
-        for (selects, findings) in [
-            (
-                "selector: { matchLabels: { tier: web } }",
-                &["warning/reader-between priority: 3"][..],
-            ),
-            (
-                "targetRefs: [{ kind: Gateway, name: g }]",
-                &["warning/reader-between priority: 3"],
-            ),
+        #[rustfmt::skip]
+        let rows = [
+            ("selector: { matchLabels: { tier: web } }", &["warning/reader-between priority: 3"][..]),
+            ("targetRefs: [{ kind: Gateway, name: g }]", &["warning/reader-between priority: 3"]),
             ("selector: { matchLabels: { app: shop } }", &[]),
-        ] {
+        ];
+        for (selects, findings) in rows {
             cases.add(
                 on_pay.clone() + &plugin(kind, "waf", &format!("priority: 3\n{selects}"), "{}"),
                 findings,
@@ -387,28 +329,18 @@ fn the_patches_of_an_envoy_filter_are_applied_in_their_order() {
         patch("BEFORE", "router", &wasm("f", FILTER)),
     );
     let buffer = patch("BEFORE", "router", "{ name: envoy.filters.http.buffer }");
-    for (patches, findings) in [
+    #[rustfmt::skip]
+    let rows = [
         (&[&*readers, &own][..], &[][..]),
         (&[&own, &readers], &["error/reader-order behind"]),
         (&[&own, &patch("BEFORE", "f", &reader)], &[]),
-        (
-            &[&own, &patch("AFTER", "f", &reader)],
-            &["error/reader-order behind"],
-        ),
-        (
-            &[&patch("BEFORE", "f", &reader), &own],
-            &["error/reader-selection later patch"],
-        ),
+        (&[&own, &patch("AFTER", "f", &reader)], &["error/reader-order behind"]),
+        (&[&patch("BEFORE", "f", &reader), &own], &["error/reader-selection later patch"]),
         (&[&readers, &buffer, &own], &["error/reader-between buffer"]),
-        (
-            &[&patch("BEFORE", "cors", &reader), &own],
-            &["warning/reader-order can't tell"],
-        ),
-        (
-            &[&edit(&readers, "GATEWAY", "SIDECAR_INBOUND"), &own],
-            &["error/reader-selection context"],
-        ),
-    ] {
+        (&[&patch("BEFORE", "cors", &reader), &own], &["warning/reader-order can't tell"]),
+        (&[&edit(&readers, "GATEWAY", "SIDECAR_INBOUND"), &own], &["error/reader-selection context"]),
+    ];
+    for (patches, findings) in rows {
         cases.add(envoy_filter("e", patches), findings);
     }
     cases.add(

@@ -147,22 +147,16 @@ fn the_files_of_unrelated_installations_have_together_the_findings_that_they_hav
 
 #[test]
 fn a_named_configuration_or_bootstrap_keeps_its_error_beside_a_good_file() {
-    for (name, text, error) in [
+    #[rustfmt::skip]
+    let rows = [
         ("a.json", "", "error[config]"),
         ("a.yaml", "", "error[config]"),
         ("a.json", "{}", "error[config]"),
         ("a.json", r#"{ "Store": {}, "rule": [] }"#, "error[config]"),
-        (
-            "a.json",
-            r#"{ "config": { "store": {}, "rules": [] } }"#,
-            "error[config]",
-        ),
-        (
-            "a.yaml",
-            "static_resources: { listeners: [] }",
-            "error[no-filter]",
-        ),
-    ] {
+        ("a.json", r#"{ "config": { "store": {}, "rules": [] } }"#, "error[config]"),
+        ("a.yaml", "static_resources: { listeners: [] }", "error[no-filter]"),
+    ];
+    for (name, text, error) in rows {
         let scratch = Scratch::with_files(&[("filter.yaml", &filter()), (name, text)]);
         Check::in_folder(scratch.path(), &["filter.yaml", name])
             .run()

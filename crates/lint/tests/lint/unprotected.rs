@@ -106,6 +106,7 @@ fn each_unprotected_set_up_has_a_finding_and_its_remedy_none() {
 type Rows = Vec<(String, &'static [&'static str], String)>;
 
 /// Istio inserts the filter nowhere.
+#[rustfmt::skip]
 fn selection() -> Rows {
     const BOTH: &[&str] = &[
         "error/not-inserted mode: SERVER",
@@ -135,41 +136,13 @@ fn selection() -> Rows {
     let gateway = |name| resource("Gateway", name, "gatewayClassName: istio");
     let attached = on_gateway.clone() + &gateway("public");
     vec![
-        (
-            istio(&format!("{INGRESS}\nmatch: [{{ mode: SERVER }}]")),
-            BOTH,
-            istio(INGRESS),
-        ),
-        (
-            sidecar.clone() + &deployment("pay", "app: pay, istio: ingressgateway", 1),
-            BOTH,
-            right.clone(),
-        ),
-        (
-            edit(&patches, "context: GATEWAY", "context: WAYPOINT"),
-            &["error/patch-target WAYPOINT"],
-            patches.clone(),
-        ),
-        (
-            patches.replace("context: GATEWAY", "context: SIDECAR_INBOUND"),
-            &["error/not-inserted SIDECAR_INBOUND"],
-            patches,
-        ),
-        (
-            sidecar.clone() + &deployment("pay", "app: payments", 1),
-            &["warning/no-target lacks app: pay"],
-            sidecar.clone() + &deployment("db", "tier: db", 1),
-        ),
-        (
-            sidecar.clone() + &elsewhere(&pods),
-            &["error/namespace set namespace: other"],
-            right.clone() + &elsewhere(&pods),
-        ),
-        (
-            right.clone() + &namespace("istio.io/dataplane-mode: ambient"),
-            &["error/not-inserted ambient"],
-            injected.clone(),
-        ),
+        (istio(&format!("{INGRESS}\nmatch: [{{ mode: SERVER }}]")), BOTH, istio(INGRESS)),
+        (sidecar.clone() + &deployment("pay", "app: pay, istio: ingressgateway", 1), BOTH, right.clone()),
+        (edit(&patches, "context: GATEWAY", "context: WAYPOINT"), &["error/patch-target WAYPOINT"], patches.clone()),
+        (patches.replace("context: GATEWAY", "context: SIDECAR_INBOUND"), &["error/not-inserted SIDECAR_INBOUND"], patches),
+        (sidecar.clone() + &deployment("pay", "app: payments", 1), &["warning/no-target lacks app: pay"], sidecar.clone() + &deployment("db", "tier: db", 1)),
+        (sidecar.clone() + &elsewhere(&pods), &["error/namespace set namespace: other"], right.clone() + &elsewhere(&pods)),
+        (right.clone() + &namespace("istio.io/dataplane-mode: ambient"), &["error/not-inserted ambient"], injected.clone()),
         (
             edit(
                 &injected,
@@ -179,41 +152,18 @@ fn selection() -> Rows {
             &["error/not-inserted proxyless gRPC"],
             injected.clone(),
         ),
-        (
-            right.clone() + &namespace("istio-injection: disabled"),
-            &["error/not-inserted disabled"],
-            injected.clone(),
-        ),
-        (
-            right.clone() + &namespace(""),
-            &["warning/not-inserted inject sidecars by default"],
-            injected,
-        ),
-        (
-            pod("app"),
-            &["error/not-inserted no container istio-proxy"],
-            pod("istio-proxy"),
-        ),
+        (right.clone() + &namespace("istio-injection: disabled"), &["error/not-inserted disabled"], injected.clone()),
+        (right.clone() + &namespace(""), &["warning/not-inserted inject sidecars by default"], injected),
+        (pod("app"), &["error/not-inserted no container istio-proxy"], pod("istio-proxy")),
         (ports("tcp-api"), &["error/bypassed TCP"], ports("http")),
-        (
-            on_gateway.clone() + &gateway("publik"),
-            &["warning/no-target did you mean publik"],
-            attached.clone(),
-        ),
-        (
-            on_gateway.clone() + &elsewhere(&gateway("public")),
-            &["error/namespace other"],
-            attached.clone() + &elsewhere(&gateway("public")),
-        ),
-        (
-            on_gateway + &resource("Gateway", "public", "selector: { istio: ingressgateway }"),
-            &["error/not-inserted networking.istio.io"],
-            attached,
-        ),
+        (on_gateway.clone() + &gateway("publik"), &["warning/no-target did you mean publik"], attached.clone()),
+        (on_gateway.clone() + &elsewhere(&gateway("public")), &["error/namespace other"], attached.clone() + &elsewhere(&gateway("public"))),
+        (on_gateway + &resource("Gateway", "public", "selector: { istio: ingressgateway }"), &["error/not-inserted networking.istio.io"], attached),
     ]
 }
 
 /// Requests don't pass the waypoint's filter.
+#[rustfmt::skip]
 fn waypoints() -> Rows {
     const NAMED: &str =
         "selector: { matchLabels: { gateway.networking.k8s.io/gateway-name: waypoint } }";
@@ -238,56 +188,19 @@ fn waypoints() -> Rows {
     let second =
         |app| right.clone() + &resource("Service", "old", &format!("selector: {{ app: {app} }}"));
     vec![
-        (
-            istio(NAMED) + &rest,
-            &["error/not-inserted ignores selectors"],
-            right.clone(),
-        ),
-        (
-            istio(NAMED),
-            &["warning/not-inserted only its name"],
-            istio(SERVICE),
-        ),
-        (
-            istio(&format!(
-                "{SERVICE}\nmatch: [{{ ports: [{{ number: 80 }}] }}]"
-            )),
-            PORTS,
-            right.clone(),
-        ),
-        (
-            edit(&right, "istio.io/use-waypoint: waypoint", ""),
-            &["error/bypassed has no waypoint"],
-            istio(SERVICE) + &service,
-        ),
-        (
-            edit(
-                &right,
-                &gateway,
-                &with(&gateway, "labels: { istio.io/waypoint-for: workload }"),
-            ),
-            &["error/bypassed waypoint-for"],
-            right.clone(),
-        ),
-        (
-            edit(&right, "selector: { app: pay }", "clusterIP: None"),
-            &["error/bypassed headless"],
-            right.clone(),
-        ),
-        (
-            second("pay"),
-            &["warning/bypassed the Service old"],
-            second("cart"),
-        ),
-        (
-            to_store.clone(),
-            &["warning/redis-cluster referenced-services"],
-            to_store + &reference,
-        ),
+        (istio(NAMED) + &rest, &["error/not-inserted ignores selectors"], right.clone()),
+        (istio(NAMED), &["warning/not-inserted only its name"], istio(SERVICE)),
+        (istio(&format!("{SERVICE}\nmatch: [{{ ports: [{{ number: 80 }}] }}]")), PORTS, right.clone()),
+        (edit(&right, "istio.io/use-waypoint: waypoint", ""), &["error/bypassed has no waypoint"], istio(SERVICE) + &service),
+        (edit(&right, &gateway, &with(&gateway, "labels: { istio.io/waypoint-for: workload }")), &["error/bypassed waypoint-for"], right.clone()),
+        (edit(&right, "selector: { app: pay }", "clusterIP: None"), &["error/bypassed headless"], right.clone()),
+        (second("pay"), &["warning/bypassed the Service old"], second("cart")),
+        (to_store.clone(), &["warning/redis-cluster referenced-services"], to_store + &reference),
     ]
 }
 
 /// A client can leave the rule, or the filter doesn't know the caller.
+#[rustfmt::skip]
 fn identities() -> Rows {
     let hosts = |list: &str| {
         let http = "http: [{ route: [], retries: { attempts: 0 } }]";
@@ -334,80 +247,25 @@ fn identities() -> Rows {
     );
     let rbac = security("s", ON_GATEWAY, "authorization: { defaultAction: Deny }");
     vec![
-        (
-            with_hosts(&istio(SIDECAR), "pay.example"),
-            &["error/rule-hosts accepts any host"],
-            istio(SIDECAR),
-        ),
-        (
-            with_hosts(&istio(SERVICE), "pay.example"),
-            &["error/rule-hosts accepts any host"],
-            with_hosts(&istio(SERVICE), "\"*\""),
-        ),
-        (
-            with_hosts(&istio(INGRESS), "\"pay.example:8443\""),
-            &["error/rule-hosts port"],
-            with_hosts(&istio(INGRESS), "pay.example"),
-        ),
-        (
-            hosts("pay.example, www.example"),
-            &["warning/rule-hosts www.example"],
-            hosts("pay.example"),
-        ),
-        (
-            hosts("\"*\""),
-            &["warning/rule-hosts also routes *"],
-            hosts("www.example"),
-        ),
-        (
-            verified.clone() + &jwt(ON_ROUTE, "auth0"),
-            &["error/scope-jwt metadata_key: auth0"],
-            verified.clone() + &jwt(ON_GATEWAY, "payload"),
-        ),
-        (
-            verified.clone() + &jwt(ON_GATEWAY, "payload") + &jwt(ON_ROUTE, "auth0"),
-            &["error/scope-jwt auth0"],
-            verified.clone(),
-        ),
-        (
-            verified.clone() + &elsewhere(&jwt(ON_ROUTE, "payload")),
-            &["warning/scope-jwt no SecurityPolicy"],
-            verified + &jwt(ON_ROUTE, "payload"),
-        ),
-        (
-            edit(&by_claim(&istio(SIDECAR)), "key: payload", "key: auth0"),
-            &["error/scope-jwt metadata_key: payload"],
-            by_claim(&istio(SIDECAR)),
-        ),
-        (
-            authentication("selector: { matchLabels: { app: cart } }"),
-            &["warning/scope-jwt RequestAuthentication"],
-            authentication(""),
-        ),
-        (
-            early.clone() + &jwt(ON_ROUTE, "a"),
-            &["error/filter-order jwt_authn"],
-            late.clone() + &jwt(ON_ROUTE, "a"),
-        ),
-        (
-            early,
-            &["warning/filter-order no SecurityPolicy"],
-            ordered(""),
-        ),
-        (
-            ordered("") + &rbac,
-            &["error/filter-order rbac"],
-            late + &rbac,
-        ),
-        (
-            envoy_gateway() + &rbac,
-            &["warning/filter-order which EnvoyProxy"],
-            envoy_gateway() + &elsewhere(&rbac),
-        ),
+        (with_hosts(&istio(SIDECAR), "pay.example"), &["error/rule-hosts accepts any host"], istio(SIDECAR)),
+        (with_hosts(&istio(SERVICE), "pay.example"), &["error/rule-hosts accepts any host"], with_hosts(&istio(SERVICE), "\"*\"")),
+        (with_hosts(&istio(INGRESS), "\"pay.example:8443\""), &["error/rule-hosts port"], with_hosts(&istio(INGRESS), "pay.example")),
+        (hosts("pay.example, www.example"), &["warning/rule-hosts www.example"], hosts("pay.example")),
+        (hosts("\"*\""), &["warning/rule-hosts also routes *"], hosts("www.example")),
+        (verified.clone() + &jwt(ON_ROUTE, "auth0"), &["error/scope-jwt metadata_key: auth0"], verified.clone() + &jwt(ON_GATEWAY, "payload")),
+        (verified.clone() + &jwt(ON_GATEWAY, "payload") + &jwt(ON_ROUTE, "auth0"), &["error/scope-jwt auth0"], verified.clone()),
+        (verified.clone() + &elsewhere(&jwt(ON_ROUTE, "payload")), &["warning/scope-jwt no SecurityPolicy"], verified + &jwt(ON_ROUTE, "payload")),
+        (edit(&by_claim(&istio(SIDECAR)), "key: payload", "key: auth0"), &["error/scope-jwt metadata_key: payload"], by_claim(&istio(SIDECAR))),
+        (authentication("selector: { matchLabels: { app: cart } }"), &["warning/scope-jwt RequestAuthentication"], authentication("")),
+        (early.clone() + &jwt(ON_ROUTE, "a"), &["error/filter-order jwt_authn"], late.clone() + &jwt(ON_ROUTE, "a")),
+        (early, &["warning/filter-order no SecurityPolicy"], ordered("")),
+        (ordered("") + &rbac, &["error/filter-order rbac"], late + &rbac),
+        (envoy_gateway() + &rbac, &["warning/filter-order which EnvoyProxy"], envoy_gateway() + &elsewhere(&rbac)),
     ]
 }
 
 /// Envoy Gateway applies one policy to a route.
+#[rustfmt::skip]
 fn policies() -> Rows {
     let own = envoy_gateway();
     let other = |target: &str, list: &str| {
@@ -447,55 +305,24 @@ fn policies() -> Rows {
         edit(&own, "spec:", &status)
     };
     vec![
-        (
-            made(&own, 2026) + &made(&other(ON_ROUTE, "lua"), 2025),
-            &["error/policy-conflict unprotected"],
-            own.clone() + &on_cart,
-        ),
-        (
-            made(&own, 2025) + &made(&other(ON_ROUTE, "lua"), 2026),
-            &["warning/policy-conflict has no effect"],
-            own.clone(),
-        ),
-        (
-            own.clone() + &other(ON_ROUTE, "lua"),
-            &["warning/policy-conflict which is older"],
-            own.clone() + &elsewhere(&other(ON_ROUTE, "lua")),
-        ),
-        (
-            wide.clone() + &other(ON_ROUTE, "lua"),
-            &["error/policy-conflict more specific"],
-            wide.clone() + &other(&format!("{ON_ROUTE}\nmergeType: JSONMerge"), "lua"),
-        ),
-        (
-            selecting("a"),
-            &["error/policy-conflict more specific"],
-            selecting("b") + &edit(&on_cart, "name: waf,", "name: cart,"),
-        ),
-        (
-            own.clone() + &other(ON_GATEWAY, "extProc"),
-            &["error/policy-conflict mergeType"],
-            merging.clone() + &other(ON_GATEWAY, "extProc"),
-        ),
+        (made(&own, 2026) + &made(&other(ON_ROUTE, "lua"), 2025), &["error/policy-conflict unprotected"], own.clone() + &on_cart),
+        (made(&own, 2025) + &made(&other(ON_ROUTE, "lua"), 2026), &["warning/policy-conflict has no effect"], own.clone()),
+        (own.clone() + &other(ON_ROUTE, "lua"), &["warning/policy-conflict which is older"], own.clone() + &elsewhere(&other(ON_ROUTE, "lua"))),
+        (wide.clone() + &other(ON_ROUTE, "lua"), &["error/policy-conflict more specific"], wide.clone() + &other(&format!("{ON_ROUTE}\nmergeType: JSONMerge"), "lua")),
+        (selecting("a"), &["error/policy-conflict more specific"], selecting("b") + &edit(&on_cart, "name: waf,", "name: cart,")),
+        (own.clone() + &other(ON_GATEWAY, "extProc"), &["error/policy-conflict mergeType"], merging.clone() + &other(ON_GATEWAY, "extProc")),
         (
             merging.clone() + &other(ON_GATEWAY, "wasm"),
             &["error/policy-conflict front of wasm"],
             edit(&merging, "wasm:\n", "wasm:\n  - { name: waf }\n") + &other(ON_GATEWAY, "wasm"),
         ),
-        (
-            edit(&own, "HTTPRoute, name: pay", "HTTPRoute, name: pey"),
-            &["warning/no-target did you mean pay"],
-            own.clone(),
-        ),
-        (
-            status("False"),
-            &["error/not-inserted not accepted"],
-            status("True"),
-        ),
+        (edit(&own, "HTTPRoute, name: pay", "HTTPRoute, name: pey"), &["warning/no-target did you mean pay"], own.clone()),
+        (status("False"), &["error/not-inserted not accepted"], status("True")),
     ]
 }
 
 /// A retry doesn't find its record.
+#[rustfmt::skip]
 fn stores() -> Rows {
     let pods = |replicas| istio(SIDECAR) + &deployment("pay", "app: pay", replicas);
     let scaled = |name: &str| {
@@ -535,45 +362,18 @@ fn stores() -> Rows {
             + &edit(&deployment("d", app, 1), "labels", annotations)
     };
     vec![
-        (
-            pods(3),
-            &["error/store-per-pod 3 replicas"],
-            pods(1) + &deployment("cart", "app: cart", 3),
-        ),
-        (
-            scaled("pay"),
-            &["warning/store-per-pod 5 replicas"],
-            scaled("cart"),
-        ),
-        (
-            envoy_gateway() + &named + &proxy("replicas: 2"),
-            &["error/store-per-pod 2 replicas"],
-            envoy_gateway() + &named + &proxy("replicas: 1"),
-        ),
-        (
-            envoy_gateway() + &proxy("replicas: 2"),
-            &["warning/store-per-pod which EnvoyProxy"],
-            envoy_gateway() + &unnamed + &proxy("replicas: 2"),
-        ),
-        (
-            with_token + &named + &proxy("") + cluster,
-            &["warning/environment TOKEN"],
-            complete.clone(),
-        ),
-        (
-            complete.clone() + &unnamed,
-            &["error/redis-cluster parametersRef"],
-            complete + &named,
-        ),
-        (
-            drained("tier: db"),
-            &["warning/rollout no drain time"],
-            drained("app: pay"),
-        ),
+        (pods(3), &["error/store-per-pod 3 replicas"], pods(1) + &deployment("cart", "app: cart", 3)),
+        (scaled("pay"), &["warning/store-per-pod 5 replicas"], scaled("cart")),
+        (envoy_gateway() + &named + &proxy("replicas: 2"), &["error/store-per-pod 2 replicas"], envoy_gateway() + &named + &proxy("replicas: 1")),
+        (envoy_gateway() + &proxy("replicas: 2"), &["warning/store-per-pod which EnvoyProxy"], envoy_gateway() + &unnamed + &proxy("replicas: 2")),
+        (with_token + &named + &proxy("") + cluster, &["warning/environment TOKEN"], complete.clone()),
+        (complete.clone() + &unnamed, &["error/redis-cluster parametersRef"], complete + &named),
+        (drained("tier: db"), &["warning/rollout no drain time"], drained("app: pay")),
     ]
 }
 
 /// The proxy runs a request without the filter, or again behind it.
+#[rustfmt::skip]
 fn copies() -> Rows {
     let retries = |on: &str| {
         let spec = format!(
@@ -595,39 +395,11 @@ fn copies() -> Rows {
     );
     let matches = "/pay } }],";
     vec![
-        (
-            retries("5xx"),
-            &["error/route-retries 5xx"],
-            retries("connect-failure"),
-        ),
-        (
-            traffic("numRetries: 2"),
-            &["error/route-retries 503"],
-            traffic("retryOn: { triggers: [connect-failure] }"),
-        ),
-        (
-            edit(
-                &envoy_gateway(),
-                matches,
-                &format!("{matches} retry: {{ attempts: 2 }}"),
-            ),
-            &["error/route-retries"],
-            envoy_gateway(),
-        ),
+        (retries("5xx"), &["error/route-retries 5xx"], retries("connect-failure")),
+        (traffic("numRetries: 2"), &["error/route-retries 503"], traffic("retryOn: { triggers: [connect-failure] }")),
+        (edit(&envoy_gateway(), matches, &format!("{matches} retry: {{ attempts: 2 }}")), &["error/route-retries"], envoy_gateway()),
         (open, &["error/fail-open"], istio(INGRESS)),
-        (
-            edit(
-                &envoy_gateway(),
-                "w1, failOpen: false",
-                "w1, failOpen: true",
-            ),
-            &["error/fail-open"],
-            envoy_gateway(),
-        ),
-        (
-            edit(&istio(INGRESS), "prefix: /pay", "prefix: \"/pay/:id\""),
-            &["warning/rule-path"],
-            istio(INGRESS),
-        ),
+        (edit(&envoy_gateway(), "w1, failOpen: false", "w1, failOpen: true"), &["error/fail-open"], envoy_gateway()),
+        (edit(&istio(INGRESS), "prefix: /pay", "prefix: \"/pay/:id\""), &["warning/rule-path"], istio(INGRESS)),
     ]
 }

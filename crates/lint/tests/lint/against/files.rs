@@ -63,43 +63,20 @@ fn what_surrounds_a_configuration_counts() {
     let off = format!(
         "{route}                metadata: {{ filter_metadata: {{ idempotency: {{ off: true }} }} }}\n"
     );
-    for (old, from, to, expected) in [
-        (
-            &table,
-            "vm_id: idempotency",
-            "vm_id: other",
-            "error changed-store",
-        ),
-        (
-            &table,
-            "root_id: idempotency",
-            "root_id: other",
-            "error changed-store",
-        ),
-        (
-            &table,
-            "  name: idempotency",
-            "  name: other",
-            "error changed-store",
-        ),
+    #[rustfmt::skip]
+    let rows = [
+        (&table, "vm_id: idempotency", "vm_id: other", "error changed-store"),
+        (&table, "root_id: idempotency", "root_id: other", "error changed-store"),
+        (&table, "  name: idempotency", "  name: other", "error changed-store"),
         (&table, "- name: idempotency", "- name: other", ""),
         (&named, "root_id: idempotency", "root_id: other", ""),
-        (
-            &named,
-            "vm_id: idempotency",
-            "vm_id: other",
-            "error changed-store",
-        ),
+        (&named, "vm_id: idempotency", "vm_id: other", "error changed-store"),
         (&table, route, &off, "warning changed-route"),
         (&redis, "vm_id: idempotency", "vm_id: other", ""),
         (&redis, "redis-link", "renamed", ""),
-        (
-            &redis,
-            "port_value: 6379",
-            "port_value: 6380",
-            "warning changed-store",
-        ),
-    ] {
+        (&redis, "port_value: 6379", "port_value: 6380", "warning changed-store"),
+    ];
+    for (old, from, to, expected) in rows {
         let report = compare(old, &edited(old, from, to));
         assert_eq!(summary(&report), expected, "{to}: {report:#}");
     }
@@ -176,27 +153,17 @@ fn filters_are_paired_across_kinds_of_files() {
         loaded("shop.a", &plugin()),
     ]);
     let both = format!("{orders}{pay}");
-    for (old, new, expected) in [
+    #[rustfmt::skip]
+    let rows = [
         (&running, &both, ""),
-        (
-            &running,
-            &edited(&both, "x-a", "x-b"),
-            "error changed-scope",
-        ),
+        (&running, &edited(&both, "x-a", "x-b"), "error changed-scope"),
         (&both, &pay, "warning not-compared"),
         (&pay, &both, "warning not-compared"),
-        (
-            &pay,
-            &wasm_plugin("renamed", &plugin()),
-            "error changed-store",
-        ),
+        (&pay, &wasm_plugin("renamed", &plugin()), "error changed-store"),
         (&plugin().to_string(), &pay, "warning changed-store"),
-        (
-            &edited(&pay, "\"shared\"", "\"mistake\""),
-            &pay,
-            "warning not-compared",
-        ),
-    ] {
+        (&edited(&pay, "\"shared\"", "\"mistake\""), &pay, "warning not-compared"),
+    ];
+    for (old, new, expected) in rows {
         let report = compare(old, new);
         assert_eq!(summary(&report), expected, "{old}\n{new}\n{report:#}");
     }
