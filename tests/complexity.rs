@@ -427,6 +427,7 @@ fn redis_answers() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn configurations() {
     let rules =
         |rules: &str| format!(r#"{{"store": {{"shared_data": {{}}}}, "rules": [{rules}]}}"#);
@@ -440,7 +441,6 @@ fn configurations() {
     let exact = r#"{"name": "r#", "scope": "shared", "match": {"path": {"exact": "/#"}}}"#;
     let load_text = |json: &String| drop(black_box(load(json.as_bytes())));
     // The items replace ITEMS, and each item's index replaces its #.
-    #[rustfmt::skip]
     for (what, start, whole, item) in [
         ("unknown members", 1_000, "{ITEMS}".to_owned(), r#""unknown#": #"#),
         ("members of strange names", 100, "{ITEMS}".to_owned(), &strange),

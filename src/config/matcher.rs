@@ -310,8 +310,8 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn hosts_are_lower_cased_and_only_a_leading_label_is_wild() {
-        #[rustfmt::skip]
         for (text, pattern) in [
             ("*", HostPattern::Any),
             ("API.example.com", HostPattern::Exact("api.example.com".to_owned())),

@@ -465,6 +465,7 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn every_source_has_its_value() {
         let request = Request::new()
             .target("/p?a=1&id=x%2By+z&b")
@@ -473,7 +474,6 @@ mod tests {
             .attribute(&["metadata", "id"], b"m")
             .attribute(&["metadata", "number"], &7.0_f64.to_le_bytes());
         let body = r#"{"id": "\u0062\"", "n": 12e1, "one": 1.0, "data": {"ids": [null, 1.5, "", "a b", "a\n"]}}"#;
-        #[rustfmt::skip]
         for (from, expected) in [
             (r#"[{"header": "x-id"}]"#, some("h")),
             (r#"[{"query": "a"}]"#, some("1")),

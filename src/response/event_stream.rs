@@ -121,10 +121,10 @@ mod tests {
     use super::*;
 
     #[test]
+    #[rustfmt::skip]
     fn the_last_event_is_found_with_every_line_end_and_split() {
         const DONE: &str = "data: [DONE]";
         // `|` stands behind the last event.
-        #[rustfmt::skip]
         for (wanted, stream) in [
             (DONE, "data: a\n\ndata: [DONE]\n\n|data: b\n\n"),
             (DONE, "data:[DONE]\n\n|"),

@@ -200,9 +200,9 @@ mod tests {
     use super::*;
 
     #[test]
+    #[rustfmt::skip]
     fn a_proxys_report_is_found_within_any_other_text() {
         let reset = "upstream connect error or disconnect/reset before headers. reset reason:";
-        #[rustfmt::skip]
         for (report, is_lost) in [
             (format!("{reset} connection termination").as_str(), true),
             (&format!("{reset} overflow of another kind"), true),

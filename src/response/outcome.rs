@@ -155,12 +155,12 @@ mod tests {
     use crate::request::policy::fixture;
 
     #[test]
+    #[rustfmt::skip]
     fn a_proxys_own_text_behind_us_means_it_may_have_run() {
         let lost =
             |rest: &str| format!("upstream connect error or disconnect/reset before headers{rest}");
         let refused =
             "remote connection failure, transport failure reason: delayed connect error: 111";
-        #[rustfmt::skip]
         for (body, expected) in [
             (lost(". reset reason: connection termination").as_str(), true),
             (&lost(". reset reason: remote reset"), true),

@@ -38,8 +38,8 @@ fn rendered(config: &Config, values: &RefusalValues<'_>) -> String {
 }
 
 #[test]
+#[rustfmt::skip]
 fn a_placeholder_is_a_value_alone_and_text_within_text() {
-    #[rustfmt::skip]
     for (body, expected) in [
         (r#"["${status}", "${retry_after}", "${reason}", "${refusal}"]"#, r#"[409,2,null,"in-flight"]"#),
         (r#""${status}${reason}: ${title} ${instance}""#, r#""409: T urn:i""#),
@@ -81,6 +81,7 @@ fn a_struct_gives_integers_and_one_order_of_members() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn a_body_may_reach_its_bounds() {
     let text = |part: &str, times| json!(part.repeat(times)).to_string();
     for body in [
@@ -90,7 +91,6 @@ fn a_body_may_reach_its_bounds() {
     ] {
         load(with_body(&body).as_bytes()).unwrap();
     }
-    #[rustfmt::skip]
     for (body, message) in [
         (text("a", 4095), "got 4097 bytes of JSON, expected at most 4096"),
         (text("${title}", 33), "got 33 placeholders, expected at most 32"),

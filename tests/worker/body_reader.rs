@@ -91,9 +91,9 @@ fn without_a_reader_in_front_a_body_is_refused_at_its_head() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn what_the_filter_does_not_wait_for_streams_through_uncopied_and_needs_no_reader() {
     for has_reader in [true, false] {
-        #[rustfmt::skip]
         for (rule, request) in [
             (json!({}), Request::post("k", "").with(":method", "PUT")),
             (json!({"missing_key": "pass"}), Request::post("k", "").without("idempotency-key")),

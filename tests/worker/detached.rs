@@ -283,9 +283,9 @@ fn a_route_that_the_execution_listener_lacks_is_a_refusal_that_closes_the_connec
 }
 
 #[test]
+#[rustfmt::skip]
 fn what_is_known_of_the_execution_decides_as_inline() {
     let connect = "upstream_reset_before_response_started{remote_connection_failure}";
-    #[rustfmt::skip]
     for (details, attempts, status, redirected, retry) in [
         ("via_upstream", "1", "200", "-", "replayed 200 body"),
         ("via_upstream", "1", "503", "-", "held"),
@@ -342,6 +342,7 @@ fn what_is_known_of_the_execution_decides_as_inline() {
 
 /// Such a response comes neither from a correctly configured execution listener nor straight from a service.
 #[test]
+#[rustfmt::skip]
 fn an_answer_without_details_proves_only_a_missing_connection() {
     let relayed = [(":status", "503"), (SERVICE_TIME, "3")];
     let (told, next, mut proxy) = ends(Kind::Listener, &relayed, "no healthy upstream");
@@ -352,7 +353,6 @@ fn an_answer_without_details_proves_only_a_missing_connection() {
     for kind in KINDS {
         let connect = "upstream connect error or disconnect/reset before headers. reset reason: remote connection failure";
         let reset = "upstream connect error or disconnect/reset before headers. reset reason: connection termination";
-        #[rustfmt::skip]
         for (status, body, outcome, retry) in [
             ("503", connect, "503 execution-unavailable", "held"),
             ("503", "no healthy upstream", "503 execution-unavailable", "held"),

@@ -74,11 +74,11 @@ fn a_last_frame_that_is_too_large_to_hold_passes_and_is_kept() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn only_a_complete_stream_is_kept_and_none_runs_again() {
     let (any, off) = (json!({"event_streams": {}}), json!({}));
     let mut short = until_done();
     short["max_response_body_bytes"] = json!(TEXT.len() + DONE.len() - 1);
-    #[rustfmt::skip]
     for (rule, coding, last, ending, expected) in [
         (&until_done(), "identity", "data: {\"error\": 1}\n\n", "end", "response-not-kept"),
         (&until_done(), "identity", "data: say\ndata: [DONE]\n\n", "end", "response-not-kept"),

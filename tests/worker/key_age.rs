@@ -161,9 +161,9 @@ fn the_failure_is_stored_whatever_the_rule_releases_and_however_it_executes() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn each_limit_holds_to_the_second() {
     let since_start = json!({"key": {"not_before": "2026-01-10T09:00:00Z"}});
-    #[rustfmt::skip]
     for (rule, born, expected) in [
         (json!({}), START + 5 * MINUTE + 1, "400 invalid-key"),
         (json!({}), START + 5 * MINUTE, "201 paid"),

@@ -230,6 +230,7 @@ fn a_key_in_a_header_takes_no_more_calls_than_ever() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn a_key_in_a_body_that_only_the_service_can_read_is_not_ignored() {
     let plain = event(r#"{"id":"a"}"#);
     for body in [json!(true), json!({"as": "value"})] {
@@ -237,7 +238,6 @@ fn a_key_in_a_body_that_only_the_service_can_read_is_not_ignored() {
         let mut proxy = with_rule(
             json!({"key": {"from": from}, "missing_key": "pass", "fingerprint": {"body": body}}),
         );
-        #[rustfmt::skip]
         for request in [
             event(r#"{"id":"a","id":"b"}"#),
             event(r#"{"id":"a","\u0069d":"b"}"#).with("content-type", "text/plain"),
@@ -492,10 +492,10 @@ fn a_fault_at_one_place_of_a_body_leaves_the_key_at_another() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn a_search_ends_after_100_000_names() {
     let mut proxy = with_key(json!([{"body": "/id"}, {"form": "ref"}]));
     let (members, fields) = (r#""n":0,"#.repeat(100_000), "a&".repeat(100_000));
-    #[rustfmt::skip]
     for (request, expected) in [
         (event(&format!(r#"{{"id":"a",{members}"n":0}}"#)), "forwarded"),
         (event(&format!(r#"{{{members}"id":"b"}}"#)), "400 invalid-key"),

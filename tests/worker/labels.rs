@@ -117,6 +117,7 @@ fn a_value_is_found_in_a_form_a_message_and_a_body_in_pieces() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn a_caller_is_whole_and_never_a_credential() {
     let request = Request::post("k", "")
         .with("authorization", "Bearer s3cret")
@@ -125,7 +126,6 @@ fn a_caller_is_whole_and_never_a_credential() {
         .attribute("request/headers/authorization", "Bearer s3cret")
         .attribute("user", 42.0_f64.to_le_bytes());
     let account = json!({"header": "x-account-id"});
-    #[rustfmt::skip]
     for (scope, caller) in [
         (json!("shared"), Some(Value::Null)),
         (json!([{"constant": "eu"}]), Some(Value::Null)),

@@ -84,6 +84,7 @@ fn a_424_names_its_whole_record_beside_the_short_instance() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn problem_details_have_an_error_and_say_whether_to_retry() {
     let mut proxy = proxy();
     let first = proxy.send(&from_shop("b"));
@@ -92,7 +93,6 @@ fn problem_details_have_an_error_and_say_whether_to_retry() {
     let stalled = proxy.begin(&Request::post("another", ""));
     proxy.pass(SECOND * 16);
     let late = proxy.received[&stalled].clone();
-    #[rustfmt::skip]
     for (message, code, class, is_retried) in [
         (running, "in-flight", "api_error", true),
         (late, "body-timeout", "invalid_request_error", true),

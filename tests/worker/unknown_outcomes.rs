@@ -79,10 +79,10 @@ fn the_503_of_a_retried_request_is_marked() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn a_sidecars_own_503_is_marked_and_one_that_it_passes_on_is_not() {
     let server = ("server", "envoy");
     let time = (SERVICE_TIME, "3");
-    #[rustfmt::skip]
     for (head, body, retry) in [
         ([server, ("content-type", "text/plain"), time], RESET_TEXT, "424 failed"),
         ([server, ("content-type", "text/html"), time], RESET_TEXT, "424 failed"),

@@ -175,9 +175,9 @@ fn values_that_do_not_count_may_change() {
 
 /// Pairs of different requests that an incomplete hash would confuse.
 #[test]
+#[rustfmt::skip]
 fn no_two_bodies_are_the_same_for_what_they_lack() {
     const FORM: &str = "application/x-www-form-urlencoded";
-    #[rustfmt::skip]
     for (body, content_type, first, other) in [
         (json!({"include": ["/amount"]}), JSON, r#"[{"amount":1}]"#, r#"[{"amount":500}]"#),
         (json!({"include": ["/amount"]}), JSON, r#"{"a":1}"#, r#"{"a":2}"#),

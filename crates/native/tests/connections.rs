@@ -241,6 +241,7 @@ async fn broken_root_certificates_are_skipped() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[rustfmt::skip]
 async fn the_first_warning_names_a_wrong_certificate_or_password() {
     let (origin, dead) = (Origin::start().await, Port::new());
     let [ours, foreign, other_name] =
@@ -248,7 +249,6 @@ async fn the_first_warning_names_a_wrong_certificate_or_password() {
     let redis = Redis::start_with(&ours.arguments()).await;
     let _other = Redis::start_with(&other_name.arguments()).await;
     redis.ask(&["CONFIG", "SET", "requirepass", "s3cret"]).await;
-    #[rustfmt::skip]
     for (server, roots, cause) in [
         (&ours, foreign.certificate(), "TLS failed: invalid peer certificate"),
         (&other_name, other_name.certificate(), "TLS failed: invalid peer certificate: certificate not valid for name"),

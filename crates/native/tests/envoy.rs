@@ -458,6 +458,7 @@ async fn redis_may_hang_and_go_and_come_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[rustfmt::skip]
 async fn what_only_the_wasm_module_can_do_is_refused_when_it_is_loaded() {
     let unreadable = json!([{"property": ["metadata", "filter_metadata", "own", "id"]}]);
     let password =
@@ -467,7 +468,6 @@ async fn what_only_the_wasm_module_can_do_is_refused_when_it_is_loaded() {
         plugin["store"] = store;
         plugin
     };
-    #[rustfmt::skip]
     for (plugin, message) in [
         (plugin_with(json!({"key": {"from": unreadable}})), "key.from: the native module can't read metadata."),
         (plugin_with(json!({"scope": unreadable})), "scope: the native module can't read metadata."),

@@ -118,6 +118,7 @@ fn rfc_9651_string(value: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Input lines: a key header value, operator-defined text, and a Location.
+#[rustfmt::skip]
 pub fn problem_detail(data: &[u8]) {
     let [key, text, location] = super::lines(data);
     let text = String::from_utf8_lossy(text).into_owned();
@@ -131,7 +132,6 @@ pub fn problem_detail(data: &[u8]) {
     let number = u64::from_le_bytes(std::array::from_fn(|at| {
         key.get(at).copied().unwrap_or_default()
     }));
-    #[rustfmt::skip]
     for problem in [
         Problem::MissingKey { place: text.clone() },
         Problem::InvalidScope { why: text.clone() },

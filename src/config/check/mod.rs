@@ -321,9 +321,9 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn a_mistake_in_defaults_is_reported_once_however_many_rules_there_are() {
         let rules = r#"[{"name": "a", "scope": "shared"}, {"name": "b", "scope": "shared"}]"#;
-        #[rustfmt::skip]
         for (defaults, path, errors) in [
             (r#"{"lock_ttl": "13h"}"#, "defaults.lock_ttl: got \"13h\"", 2),
             (r#"{"record_ttl": "1s", "failed_ttl": "3m"}"#, "defaults.record_ttl: got \"1s\"", 1),

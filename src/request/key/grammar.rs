@@ -461,8 +461,8 @@ mod tests {
 
     /// See RFC 9651.
     #[test]
+    #[rustfmt::skip]
     fn the_corners_of_the_string_grammar() {
-        #[rustfmt::skip]
         for (line, expected) in [
             (&br#""a\"b""#[..], Ok(&br#"a"b"#[..])),
             (br#""a\\b""#, Ok(br"a\b")),

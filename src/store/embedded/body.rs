@@ -168,9 +168,9 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn bytes_of_another_record_are_never_taken() {
         let (value, mark) = value(b"one", 7);
-        #[rustfmt::skip]
         for other in [
             BodyMark { tag: [9; 16], ..mark },
             BodyMark { owner: Owner::from_bytes([9; 16]), ..mark },

@@ -285,8 +285,8 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn only_a_bound_and_a_policy_that_drops_evict() {
-        #[rustfmt::skip]
         for (words, expected) in [
             (&["memory", "1048576", "allkeys-lru"][..], Some(drops("allkeys-lru"))),
             (&["memory", "1048576", "volatile-ttl"], Some(drops("volatile-ttl"))),

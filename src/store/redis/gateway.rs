@@ -258,11 +258,11 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn a_json_result_becomes_a_value() {
         let read = |text: &str| {
             answer(UpstashBase64, text.as_bytes()).map(|value| value.escape_ascii().to_string())
         };
-        #[rustfmt::skip]
         for (text, value) in [
             ("[{\"result\":[\"Y2xhaW1lZA==\",1,null]}]", "*3\\r\\n$7\\r\\nclaimed\\r\\n:1\\r\\n$-1\\r\\n"),
             ("{\"error\":\"NOSCRIPT no\\r\\n+OK\"}", "-NOSCRIPT no+OK\\r\\n"),

@@ -395,9 +395,9 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn each_write_names_its_script() {
         let life = Duration::from_millis(1_500);
-        #[rustfmt::skip]
         for (write, script, last) in [
             (Write::Renew { lock_ttl: life, record_ttl: Duration::ZERO }, SCRIPTS.renew, "1500"),
             (Write::Complete { response: Rc::from(*b"kept"), record_ttl: life }, SCRIPTS.complete, "kept"),

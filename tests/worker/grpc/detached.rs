@@ -212,9 +212,9 @@ fn the_services_status_decides_wherever_it_stands_and_reaches_the_client() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn an_error_of_the_callouts_router_frees_only_a_call_that_never_left() {
     let (free, failed) = ("14 execution-unavailable, held, 2", "9 failed, 9 failed, 1");
-    #[rustfmt::skip]
     for (message, expected, word) in [
         ("no healthy upstream", free, "released.not_sent"),
         (&format!("{RESET}. reset reason: remote connection failure, transport failure reason: 111"), free, "released.not_sent"),
@@ -391,13 +391,13 @@ fn waiting_first_responses_keep_their_own_room_and_leave_that_of_replays() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn envoys_words_in_a_response_of_the_service_free_a_call_only_if_a_proxy_behind_the_listener_made_it()
  {
     const SERVER: &str = "x-idempotency-execution-server";
     let (time, server) = ((SERVICE_TIME, "3"), ("server", "envoy"));
     let (details, attempts) = ((DETAILS, "via_upstream"), (ATTEMPTS, "1"));
     let (free, failed) = ("14 passed on, held, 2", "14 passed on, 9 failed, 1");
-    #[rustfmt::skip]
     for (kind, lines, expected) in [
         // The listener adds `server`, or replaces that of the service.
         (Kind::Listener, &[time, details, attempts, server][..], failed),

@@ -342,6 +342,7 @@ fn a_number_in_one_field_hides_no_key_in_another_or_the_same() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn by_value_only_the_order_of_map_entries_is_ignored() {
     let (a, b, c) = (entry(4, "a", "1"), entry(4, "b", "2"), entry(4, "c", "3"));
     let longer = |key: &str| field(4, [field(1, key), field(2, "1"), field(3, "1")].concat());
@@ -350,7 +351,6 @@ fn by_value_only_the_order_of_map_entries_is_ignored() {
         field(4, b"\x08\x01\x10\x01"),
         field(4, b"\x08\x81\x00\x10\x02"),
     );
-    #[rustfmt::skip]
     for (first, second, expected) in [
         ([&*a, &b, &c].concat(), [&*c, &a, &b].concat(), SAME),
         (entry(1, "x", [&*a, &b].concat()), entry(1, "x", [&*b, &a].concat()), SAME),

@@ -77,6 +77,7 @@ fn answer(proxy: &mut Proxy, request: &Request) -> Message {
 }
 
 #[test]
+#[rustfmt::skip]
 fn each_problem_has_its_code_and_only_a_passing_one_has_a_pushback() {
     let config = configuration(&json!({}), &json!({"grpc": "protect"}));
     let config = load(config.to_string().as_bytes()).unwrap();
@@ -88,7 +89,6 @@ fn each_problem_has_its_code_and_only_a_passing_one_has_a_pushback() {
         headers: Vec::new(),
         end,
     };
-    #[rustfmt::skip]
     for (problem, code, pushback) in [
         (Problem::InFlight { retry_after: 3 }, 14, Some(3000)),
         (Problem::StoreUnavailable, 14, Some(1000)),

@@ -99,8 +99,8 @@ fn each_status_has_its_outcome_and_none_releases_after_a_message() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn the_lists_and_the_two_policies_decide() {
-    #[rustfmt::skip]
     for (rule, code, expected) in [
         (json!({"on_failure": "release"}), "13", "runs"),
         (json!({"on_failure": "release"}), "4", "failed.timeout"),
@@ -144,9 +144,9 @@ fn a_missing_repeated_or_malformed_status_is_unknown() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn unavailable_and_exhausted_release_only_with_a_proof() {
     let overflow = format!("{RESET} overflow");
-    #[rustfmt::skip]
     for (form, code, lines, expected) in [
         (TrailersOnly, "14", &[("grpc-message", "no healthy upstream"), ENVOY][..], "runs"),
         (TrailersOnly, "14", &[("grpc-message", "no%20healthy%20upstream"), ("server", "istio-envoy")], "runs"),
@@ -193,9 +193,9 @@ fn a_call_that_another_envoy_lost_is_never_released() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn the_routers_mark_releases_nothing() {
     let not_processed = json!({"not_processed": {"header": "x-not-processed", "value": "1"}});
-    #[rustfmt::skip]
     for (rule, made, trailers, expected) in [
         (&json!({}), ("lua_response", Some(1)), &[("grpc-status", "12")][..], "failed.truncated"),
         (&not_processed, ("via_upstream", Some(1)), &[("grpc-status", "13"), ("x-not-processed", "1")], "runs"),

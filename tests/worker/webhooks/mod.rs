@@ -338,8 +338,8 @@ fn a_handler_that_answers_200_to_a_forged_call_can_release_the_event() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn handshakes_and_formats_without_an_id_reach_the_handler_each_time() {
-    #[rustfmt::skip]
     for (recipe, method, media_type, body) in [
         ("slack", "POST", "application/json", r#"{"type": "url_verification", "token": "t", "challenge": "c"}"#),
         ("slack", "POST", "application/x-www-form-urlencoded", "token=t&command=%2Fdeploy"),

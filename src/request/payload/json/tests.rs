@@ -23,8 +23,8 @@ fn pointers(texts: &[&str]) -> Vec<Pointer> {
 }
 
 #[test]
+#[rustfmt::skip]
 fn members_are_sorted_at_every_level() {
-    #[rustfmt::skip]
     for (text, expected) in [
         ("{}", "{}"),
         (" [ ] ", "[]"),
@@ -38,8 +38,8 @@ fn members_are_sorted_at_every_level() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn numbers_are_compared_by_their_exact_value() {
-    #[rustfmt::skip]
     for (texts, expected) in [
         (&["1", "1.0", "10e-1", "0.1E+1", "1e0", "1.000e00", "0.001e3", "100e-2"][..], "1"),
         (&["0", "-0", "0.0", "0e5", "-0.00E-999999999999999999999999"], "0"),
@@ -171,9 +171,9 @@ fn what_is_no_value_says_why() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn values_can_be_left_out() {
     let all_but = |texts: &[&str], text| select(text, &Selection::AllBut(pointers(texts))).unwrap();
-    #[rustfmt::skip]
     for (texts, text, expected) in [
         (&["/at"][..], r#"{"at":1,"id":2}"#, r#"{"id":2}"#),
         (&["/at"], r#"{"id":2}"#, r#"{"id":2}"#),
@@ -190,9 +190,9 @@ fn values_can_be_left_out() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn values_can_be_chosen() {
     let only = |texts: &[&str], text| select(text, &Selection::Only(pointers(texts))).unwrap();
-    #[rustfmt::skip]
     for (texts, text, expected) in [
         (&["/id", "/b"][..], r#"{"id":1,"at":2}"#, r#"{"id":1}"#),
         (&["/id"], r#"{"id":{"b":1,"a":[2,{"d":1,"c":2}]},"at":2}"#, r#"{"id":{"a":[2,{"c":2,"d":1}],"b":1}}"#),
