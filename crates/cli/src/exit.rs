@@ -43,46 +43,35 @@ pub struct Failure {
 }
 
 impl Failure {
-    pub fn findings(message: String) -> Self {
+    fn new(exit: Exit, message: impl Into<String>) -> Self {
         Self {
-            exit: Exit::Findings,
-            message,
+            exit,
+            message: message.into(),
         }
+    }
+
+    pub fn findings(message: String) -> Self {
+        Self::new(Exit::Findings, message)
     }
 
     pub fn usage(message: impl Into<String>) -> Self {
-        Self {
-            exit: Exit::Usage,
-            message: message.into(),
-        }
+        Self::new(Exit::Usage, message)
     }
 
     pub fn store(message: impl Into<String>) -> Self {
-        Self {
-            exit: Exit::StoreUnreachable,
-            message: message.into(),
-        }
+        Self::new(Exit::StoreUnreachable, message)
     }
 
     pub fn refused(message: impl Into<String>) -> Self {
-        Self {
-            exit: Exit::Refused,
-            message: message.into(),
-        }
+        Self::new(Exit::Refused, message)
     }
 
     pub fn unconfirmed(message: impl Into<String>) -> Self {
-        Self {
-            exit: Exit::Unconfirmed,
-            message: message.into(),
-        }
+        Self::new(Exit::Unconfirmed, message)
     }
 
     pub fn changed(message: impl Into<String>) -> Self {
-        Self {
-            exit: Exit::Changed,
-            message: message.into(),
-        }
+        Self::new(Exit::Changed, message)
     }
 }
 
@@ -100,10 +89,7 @@ impl From<idempotency_runner::Error> for Failure {
             idempotency_runner::ErrorKind::Refused => Exit::Refused,
             idempotency_runner::ErrorKind::Interrupted => Exit::Findings,
         };
-        Self {
-            exit,
-            message: error.message,
-        }
+        Self::new(exit, error.message)
     }
 }
 
@@ -115,10 +101,7 @@ impl From<idempotency_records::Error> for Failure {
             ErrorKind::Refused => Exit::Refused,
             ErrorKind::Changed => Exit::Changed,
         };
-        Self {
-            exit,
-            message: error.to_string(),
-        }
+        Self::new(exit, error.to_string())
     }
 }
 

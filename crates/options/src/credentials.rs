@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use envoy_config::run::{Certificate, Keys};
-use idempotency_transport::file::read_text;
+use idempotency_transport::file::{FileError, read_text};
 use idempotency_transport::tls::{check_for_envoy, provider, read_certificates, read_private_key};
 use serde_json::Value;
 use x509_cert::der::oid::db::rfc5912::{
@@ -60,7 +60,7 @@ pub fn check_pair(Certificate { chain, key }: &Certificate) -> Result<(), Invali
 }
 
 /// The public key of the first certificate, or `None` if that certificate can't be parsed.
-fn read_public_key(chain: &Path) -> Result<Option<PublicKey>, String> {
+fn read_public_key(chain: &Path) -> Result<Option<PublicKey>, FileError> {
     check_for_envoy(chain)?;
     let certificates = read_certificates(chain)?;
     let first = certificates
@@ -71,7 +71,7 @@ fn read_public_key(chain: &Path) -> Result<Option<PublicKey>, String> {
     let public = first.tbs_certificate.subject_public_key_info;
     if !is_for_envoy(&public) {
         let why = "Envoy needs a key of RSA with at least 2,048 bits, or of P-256, P-384 or P-521";
-        return Err(format!("{}: {why}", chain.display()));
+        return Err(FileError::new(chain, why));
     }
 
     Ok(Some(public))
@@ -95,16 +95,15 @@ fn is_for_envoy(key: &PublicKey) -> bool {
 }
 
 /// The text of a JSON Web Key Set, as Envoy can read it.
-pub fn read_key_set(path: &Path) -> Result<Vec<u8>, String> {
+pub fn read_key_set(path: &Path) -> Result<Vec<u8>, FileError> {
     let text = read_text(path, MAX_KEY_SET_KIB)?;
 
     let set = serde_json::from_slice::<Value>(&text).unwrap_or_default();
     let keys = set.get("keys").and_then(Value::as_array);
     if !keys.is_some_and(|keys| keys.iter().any(is_whole_key)) {
-        return Err(format!(
-            "{}: expected a JSON Web Key Set, such as {{\"keys\": [{{\"kty\": \"RSA\", \"n\": …, \"e\": …}}]}}",
-            path.display()
-        ));
+        let why =
+            r#"expected a JSON Web Key Set, such as {"keys": [{"kty": "RSA", "n": …, "e": …}]}"#;
+        return Err(FileError::new(path, why));
     }
 
     Ok(text)

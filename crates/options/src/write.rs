@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::address::{check_redis_for_file, check_store_for_file, is_url};
 use crate::invalid_option::usage;
-use crate::options::{Given, Handling, LISTEN, Place, StoreArgs, StoreOptions};
+use crate::options::{Given, Handling, LISTEN, RebasePath, StoreArgs, StoreOptions};
 use crate::store::{Client, Store};
 
 /// The file of `init --upstream`.
@@ -17,8 +17,8 @@ const DEFAULT_FILE: &str = "records.db";
 const CLOCK_SKEW: Duration = Duration::from_secs(30);
 
 impl Given {
-    /// The field `run` for `init`, with a file for the records if no store is named. `place` gives each path as the file needs it.
-    pub fn write(&self, place: impl Fn(&Path) -> PathBuf) -> Result<Vec<RunSetting>, InputError> {
+    /// The field `run` for `init`, with a file for the records if no store is named. `rebase` gives each path as the file needs it.
+    pub fn write(&self, rebase: impl Fn(&Path) -> PathBuf) -> Result<Vec<RunSetting>, InputError> {
         let mut proxy = self.proxy.clone();
         proxy.listen.get_or_insert(LISTEN);
         if proxy.jwks.is_some() {
@@ -29,9 +29,9 @@ impl Given {
             .map_err(|error| error.on_command_line())?;
 
         let groups = [
-            proxy.write(&place),
-            self.store.write(&place)?,
-            self.handling.write(&place),
+            proxy.write(&rebase),
+            self.store.write(&rebase)?,
+            self.handling.write(&rebase),
         ];
         Ok(groups.into_iter().flatten().collect())
     }
@@ -40,7 +40,7 @@ impl Given {
 impl StoreArgs {
     /// Checks the store's options, and returns them as settings under `run`, with a file for the
     /// records if no store is named.
-    fn write(&self, place: Place<'_>) -> Result<Vec<RunSetting>, InputError> {
+    fn write(&self, rebase: RebasePath<'_>) -> Result<Vec<RunSetting>, InputError> {
         let StoreOptions { store, redis, .. } = &self.options;
         if let Some(text) = store {
             check_store_for_file(text, Path::new(""))
@@ -58,7 +58,7 @@ impl StoreArgs {
             check_redis_for_file(text).map_err(|why| usage(format!("--redis: {why}")))?;
         }
 
-        let mut settings = all.options.write(place);
+        let mut settings = all.options.write(rebase);
         if let Some(setting) = settings.iter_mut().find(|setting| setting.name == "store") {
             match store {
                 None => setting.value = json!(DEFAULT_FILE),

@@ -37,7 +37,7 @@ pub fn line(
         "note": signature.note,
         "status": status,
         "redis": store.name(),
-        "redis_key": was.redis_key,
+        "redis_key": was.name,
         "rule": was.rule,
         "was": was.state.words(),
         "owner": was.owner,

@@ -87,7 +87,7 @@ impl Change<'_> {
 
     /// Fails if the record's state forbids this change.
     pub fn check(&self, found: &Found) -> Result<(), Error> {
-        let key = &found.redis_key;
+        let key = &found.name;
         let why = match (&found.state, self) {
             _ if found.is_denied() => format!("{key}: unreadable: {DENIED}. Nothing was changed"),
             (State::Unreadable { why }, _) => {

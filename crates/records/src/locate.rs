@@ -82,7 +82,7 @@ pub fn is_foreign(found: &Found, rules: &[Rc<Rule>]) -> bool {
         return false;
     };
 
-    let name = &found.redis_key;
+    let name = &found.name;
     let prefix = name
         .get(..name.len().saturating_sub(DIGITS))
         .unwrap_or_default();

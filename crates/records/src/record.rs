@@ -10,6 +10,9 @@ use idempotency::request::fingerprint::FINGERPRINT_VERSION;
 use crate::kind::Kind;
 use crate::labels::Labels;
 
+/// The length of a store key in hex digits.
+pub const DIGITS: usize = 64;
+
 /// The supported format of a hash. It must match `record.lua`.
 pub(crate) const FORMAT: &str = "1";
 
@@ -148,7 +151,7 @@ impl State {
 pub struct Found {
     pub store: Kind,
     /// The `key_prefix` and the digits, in any store.
-    pub redis_key: String,
+    pub name: String,
     pub form: RecordFormat,
     pub state: State,
     /// The version of its format; empty if absent.
@@ -235,6 +238,12 @@ impl Found {
         }
     }
 
+    /// Its name without the `key_prefix`.
+    pub fn digits(&self) -> &str {
+        let start = self.name.len().saturating_sub(DIGITS);
+        self.name.get(start..).unwrap_or_default()
+    }
+
     /// Whether the user's rights hide this record.
     pub fn is_denied(&self) -> bool {
         matches!(&self.state, State::Unreadable { why } if why == DENIED)
@@ -271,7 +280,7 @@ pub fn interpret(key: &str, mut stored: Stored, expires_in: Option<Duration>, no
 
     Found {
         store: Kind::Redis,
-        redis_key: key.to_owned(),
+        name: key.to_owned(),
         form: stored.form,
         state,
         format: stored.text("v"),

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use crate::Error;
+pub use crate::record::DIGITS;
 use crate::record::Found;
 
 /// What the `instance` of a refusal has in front of its digits.
 pub const INSTANCE: &str = "urn:envoy-idempotency:records/";
-/// The length of a store key in hex digits.
-pub const DIGITS: usize = 64;
 /// With fewer digits, a key says too little.
 pub const MIN_DIGITS: usize = 4;
 
@@ -81,7 +80,7 @@ pub fn is_all_digits(text: &str) -> bool {
 
 /// How a refusal names its record. The digits may be in upper case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RecordName<'a> {
+pub enum NameInRefusal<'a> {
     /// All digits, from a field of the body.
     Whole(&'a str),
     /// Only the digits of `instance`. They are too few if the paste was cut off.
@@ -89,9 +88,9 @@ pub enum RecordName<'a> {
 }
 
 /// Reads the record's name from a pasted refusal or a part of one, whatever surrounds it.
-pub fn read_refusal(text: &str) -> Option<RecordName<'_>> {
+pub fn read_refusal(text: &str) -> Option<NameInRefusal<'_>> {
     if let Some(digits) = record_field(text) {
-        return Some(RecordName::Whole(digits));
+        return Some(NameInRefusal::Whole(digits));
     }
 
     // Some encoders of JSON escape the slash.
@@ -101,8 +100,8 @@ pub fn read_refusal(text: &str) -> Option<RecordName<'_>> {
     let beginning = digit_runs(rest).next()?;
 
     match renamed_field(text, beginning) {
-        Some(digits) => Some(RecordName::Whole(digits)),
-        None => Some(RecordName::Instance(beginning)),
+        Some(digits) => Some(NameInRefusal::Whole(digits)),
+        None => Some(NameInRefusal::Instance(beginning)),
     }
 }
 
@@ -136,7 +135,7 @@ fn digit_runs(text: &str) -> impl Iterator<Item = &str> {
 /// Reduces a command's argument to the record's digits, if it is the body of a refusal, or its
 /// `instance` with or without quotes. Any other text is returned as it is.
 pub fn pasted(text: &str) -> &str {
-    if let Some(RecordName::Whole(digits)) = read_refusal(text) {
+    if let Some(NameInRefusal::Whole(digits)) = read_refusal(text) {
         return digits;
     }
 

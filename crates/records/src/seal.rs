@@ -71,7 +71,7 @@ pub fn reveal_labels(found: &mut Found, keys: &Protection) {
 /// Returns the key and fingerprint that a sealed response is bound to.
 pub fn identity(found: &Found) -> Result<(StoreKey, Fingerprint), Error> {
     let key = found
-        .redis_key
+        .name
         .as_bytes()
         .last_chunk::<64>()
         .and_then(|digits| parse_hex(digits));

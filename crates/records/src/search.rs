@@ -138,10 +138,7 @@ impl Search {
     pub fn take(&mut self, found: &Found) -> bool {
         // Under a computed store key, the key and the caller are proven, so only the other clues
         // are left to match.
-        let clues = self
-            .computed
-            .get(&found.redis_key)
-            .unwrap_or(&self.readings);
+        let clues = self.computed.get(&found.name).unwrap_or(&self.readings);
         if clues.iter().all(|clue| clue.fit(found) == Fit::Yes) {
             return true;
         }
@@ -222,7 +219,7 @@ impl Search {
             names.insert(REQUEST_ID);
         }
         // A computed store key proves the key and the caller, even without their labels.
-        if self.computed.contains_key(&found.redis_key) {
+        if self.computed.contains_key(&found.name) {
             names.extend([KEY, CALLER]);
         }
 

@@ -35,7 +35,7 @@ pub enum WaitFor {
 }
 
 /// What one Sentinel knows about the primary.
-struct Report {
+struct KnownPrimary {
     epoch: Epoch,
     primary: ConnectionInfo,
 }
@@ -88,7 +88,7 @@ impl Sentinels {
             requests.push(sentinel.ask_for_primary(context, name, *time_limit));
         }
 
-        let mut reports = Vec::<Report>::new();
+        let mut reports = Vec::<KnownPrimary>::new();
         let mut last_error = io::Error::other("no Sentinel").into();
         while let Some((sentinel, reply)) = requests.next().await {
             if is_awaited(sentinel) {
@@ -108,7 +108,7 @@ impl Sentinels {
 
         let have_all_answered = reports.len() == count;
         let newest = reports.into_iter().max_by_key(|report| report.epoch);
-        let Report { epoch, primary } = newest.ok_or(last_error)?;
+        let KnownPrimary { epoch, primary } = newest.ok_or(last_error)?;
 
         // Recreated Sentinels restart at epoch zero, so accept a lower epoch if all of them answer.
         if epoch < *known_epoch && !have_all_answered {
@@ -130,14 +130,14 @@ impl Sentinel {
         context: &Arc<Context>,
         name: &str,
         time_limit: Duration,
-    ) -> (&mut Self, RedisResult<Report>) {
+    ) -> (&mut Self, RedisResult<KnownPrimary>) {
         let reply = timeout(time_limit, self.request(context, name)).await;
         let reply = reply.unwrap_or_else(|elapsed| Err(io::Error::from(elapsed).into()));
         (self, reply)
     }
 
     /// Queries the epoch and the primary's address. The connection is kept only after a success.
-    async fn request(&mut self, context: &Arc<Context>, name: &str) -> RedisResult<Report> {
+    async fn request(&mut self, context: &Arc<Context>, name: &str) -> RedisResult<KnownPrimary> {
         // During a failover only the second reply has the new address.
         let mut commands = redis::pipe();
         commands.cmd("SENTINEL").arg("MASTER").arg(name);
@@ -154,7 +154,7 @@ impl Sentinel {
         let epoch = state
             .get("config-epoch")
             .and_then(|epoch| epoch.parse().ok());
-        Ok(Report {
+        Ok(KnownPrimary {
             epoch,
             primary: moved_to(&self.info, primary),
         })

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use idempotency_transport::file::FileError;
 use idempotency_transport::tls::{
     Identity, Verification, Verifier, client_config, read_certificates, read_private_key,
 };
@@ -110,7 +111,7 @@ impl Tls {
 }
 
 fn file_error(file: &Path, cause: impl std::fmt::Display) -> io::Error {
-    io::Error::other(format!("{}: {cause}", file.display()))
+    io::Error::other(FileError::new(file, cause))
 }
 
 fn load_identity(certificate: &Path, key: &Path) -> io::Result<Identity> {

@@ -42,6 +42,14 @@ fn open(urls: &[String], sentinel: Option<&str>) -> Redis {
     .unwrap()
 }
 
+fn urls_of(cluster: &testkit::RedisCluster) -> Vec<String> {
+    cluster
+        .addrs()
+        .iter()
+        .map(|addr| format!("redis://{addr}"))
+        .collect()
+}
+
 fn send(client: &Redis, words: &[Vec<u8>], timeout: Duration) -> Receiver<Outcome> {
     let (answer, answered) = channel();
     client.send(
@@ -215,14 +223,7 @@ async fn commands_that_time_out_while_redis_stands_still_are_not_written_later()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_that_stands_still_is_given_a_bounded_number_of_commands() {
     let cluster = testkit::RedisCluster::start(&[]).await;
-    let client = open(
-        &cluster
-            .addrs()
-            .iter()
-            .map(|addr| format!("redis://{addr}"))
-            .collect::<Vec<_>>(),
-        None,
-    );
+    let client = open(&urls_of(&cluster), None);
     let value = "v".repeat(256 << 10);
     let set = ["SET", "a", &value];
     until_done(&client, &set).await;
@@ -481,11 +482,7 @@ async fn a_name_that_moves_is_followed_while_the_old_primary_takes_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_is_found_by_any_node_and_survives_the_loss_of_one() {
     let mut cluster = testkit::RedisCluster::start(&[]).await;
-    let urls: Vec<_> = cluster
-        .addrs()
-        .iter()
-        .map(|addr| format!("redis://{addr}"))
-        .collect();
+    let urls = urls_of(&cluster);
     for urls in [&urls[1..2], &urls[..]] {
         let client = open(urls, None);
         for key in 0..30 {
@@ -566,11 +563,7 @@ async fn a_client_that_starts_while_a_shard_hangs_reaches_the_others() {
     // Without its replica, the shard has no failover.
     cluster.nodes[hung].pause();
     cluster.nodes[hung + SHARDS].pause();
-    let urls: Vec<_> = cluster
-        .addrs()
-        .iter()
-        .map(|addr| format!("redis://{addr}"))
-        .collect();
+    let urls = urls_of(&cluster);
     until_done(&open(&urls, None), &["SET", "b", "1"]).await;
 }
 
@@ -627,11 +620,7 @@ async fn slow_name_lookups_only_delay_the_connection() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_connection_is_closed_only_if_it_serves_no_commands() {
     let mut cluster = testkit::RedisCluster::start(&[]).await;
-    let urls: Vec<_> = cluster
-        .addrs()
-        .iter()
-        .map(|addr| format!("redis://{addr}"))
-        .collect();
+    let urls = urls_of(&cluster);
     let (lost, kept) = (
         cluster.owner_of(slot_of(b"a")).await,
         cluster.owner_of(slot_of(b"b")).await,
@@ -676,11 +665,7 @@ async fn a_cluster_connection_is_closed_only_if_it_serves_no_commands() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_pauses_between_attempts_while_a_whole_cluster_is_down() {
     let mut cluster = testkit::RedisCluster::start(&[]).await;
-    let urls: Vec<_> = cluster
-        .addrs()
-        .iter()
-        .map(|addr| format!("redis://{addr}"))
-        .collect();
+    let urls = urls_of(&cluster);
     let client = open(&urls, None);
     for key in 0..100 {
         until_done(&client, &["EVAL", "return 1", "1", &key.to_string()]).await;

@@ -221,23 +221,12 @@ mod tests {
         let taken = "rule pay would get another namespace from rule";
         let open = "rule pay: it is no longer enforced";
         let exempt = with(&card, "mode", json!("off"));
+        #[rustfmt::skip]
         let cases: [(&[&Value], &[&Value], &str); 18] = [
             (&[&exempt, &pay], &[&card, &pay], taken),
-            (
-                &[&pay],
-                &[&apart(&pay)],
-                "rule pay would get another namespace, so",
-            ),
-            (
-                &[&pay],
-                &[&with(&pay, "scope", json!([{ "header": "x-a" }]))],
-                "another scope",
-            ),
-            (
-                &[&pay],
-                &[&with(&pay, "header", json!("x-key"))],
-                "another key",
-            ),
+            (&[&pay], &[&apart(&pay)], "rule pay would get another namespace, so"),
+            (&[&pay], &[&with(&pay, "scope", json!([{ "header": "x-a" }]))], "another scope"),
+            (&[&pay], &[&with(&pay, "header", json!("x-key"))], "another key"),
             (&[&pay], &[&card, &pay], taken),
             (&[&pay, &card], &[&card, &pay], taken),
             (&[&pay, &rest], &[&rest], taken),
@@ -246,11 +235,7 @@ mod tests {
             (&[&pay], &[&with(&card, "mode", json!("off")), &pay], open),
             (&[&pay], &[&with(&pay, "mode", json!("shadow"))], open),
             (&[&pay], &[&payouts], open),
-            (
-                &[&pay],
-                &[&with(&pay, "fingerprint", json!({ "headers": ["x-a"] }))],
-                "get 422",
-            ),
+            (&[&pay], &[&with(&pay, "fingerprint", json!({ "headers": ["x-a"] }))], "get 422"),
             (&[&pay], &[&payouts, &pay, &rest], ""),
             (&[&pay], &[&all], ""),
             (&[&card, &pay, &rest], &[&card, &pay, &rest], ""),

@@ -24,32 +24,27 @@ pub enum ErrorKind {
 }
 
 impl Error {
-    pub(crate) fn usage(message: impl Into<String>) -> Self {
+    fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self {
-            kind: ErrorKind::Usage,
+            kind,
             message: message.into(),
         }
+    }
+
+    pub(crate) fn usage(message: impl Into<String>) -> Self {
+        Self::new(ErrorKind::Usage, message)
     }
 
     pub(crate) fn store(message: impl Into<String>) -> Self {
-        Self {
-            kind: ErrorKind::Store,
-            message: message.into(),
-        }
+        Self::new(ErrorKind::Store, message)
     }
 
     pub(crate) fn refused(message: impl Into<String>) -> Self {
-        Self {
-            kind: ErrorKind::Refused,
-            message: message.into(),
-        }
+        Self::new(ErrorKind::Refused, message)
     }
 
     pub(crate) fn interrupted(message: impl Into<String>) -> Self {
-        Self {
-            kind: ErrorKind::Interrupted,
-            message: message.into(),
-        }
+        Self::new(ErrorKind::Interrupted, message)
     }
 }
 

@@ -97,7 +97,7 @@ impl Ledger {
 
     /// Reads the record again, and returns whether it is still the one that was `asked` about.
     fn is_unchanged(&mut self, asked: &Found) -> Result<bool, Error> {
-        let present = self.read(&asked.redis_key)?;
+        let present = self.read(&asked.name)?;
         Ok(present.is_some_and(|present| subject(&present) == subject(asked)))
     }
 

@@ -3,7 +3,6 @@
 //! A question is the webhook request that asks the service how one request has ended.
 
 use idempotency_records::record::{Found, State};
-use idempotency_records::scan::DIGITS;
 use idempotency_records::time::moment;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
@@ -35,7 +34,7 @@ impl Question {
             "type": TYPE,
             "timestamp": moment(unix_ms),
             "data": {
-                "record": digits(found),
+                "record": found.digits(),
                 "rule": found.rule,
                 "state": found.state.word(),
                 "reason": reason.map_or(found.state.word(), |reason| reason.as_str()),
@@ -56,23 +55,15 @@ impl Question {
     }
 }
 
-/// Hashes the record's key, owner, attempt and state.
+/// Hashes the record's name, owner, attempt and state.
 pub fn subject(found: &Found) -> Subject {
     let Found {
-        redis_key,
+        name,
         owner,
         attempt,
         state,
         ..
     } = found;
-    let hash = Sha256::digest(format!("{redis_key} {owner} {attempt} {}", state.word()));
+    let hash = Sha256::digest(format!("{name} {owner} {attempt} {}", state.word()));
     hash.first_chunk().copied().unwrap_or_default()
-}
-
-/// The record's store key, without its prefix.
-pub fn digits(found: &Found) -> &str {
-    found
-        .redis_key
-        .get(found.redis_key.len().saturating_sub(DIGITS)..)
-        .unwrap_or_default()
 }

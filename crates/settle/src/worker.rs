@@ -22,7 +22,7 @@ use crate::client::{Client, Reply};
 use crate::ledger::Ledger;
 use crate::metrics::{Metrics, Outcome};
 use crate::pass::{PAUSE, Pass};
-use crate::question::{Question, digits, subject};
+use crate::question::{Question, subject};
 use crate::rules::Rules;
 use crate::verdict::{Verdict, decide};
 use crate::warnings::Warnings;
@@ -338,6 +338,6 @@ impl Worker {
     }
 
     fn warn_about(&mut self, record: &Found, text: &str) {
-        self.warnings.warn_throttled(text, Some(digits(record)));
+        self.warnings.warn_throttled(text, Some(record.digits()));
     }
 }

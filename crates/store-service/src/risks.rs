@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use idempotency::clock::Timestamp;
-use idempotency::store::redis::eviction::{self, Report, WITHOUT_AOF};
+use idempotency::store::redis::eviction::{self, ServerInfo, WITHOUT_AOF};
 use idempotency::store::redis::resp::{Value, decode};
 use idempotency::store::redis::version::TOO_OLD;
 use idempotency::store::redis::{Eviction, EvictionWatch};
@@ -70,7 +70,7 @@ fn set_gauges(metrics: &Metrics, servers: &EvictionWatch) {
 }
 
 /// Runs the filter's eviction check for one range of slots. Returns `None` without a valid reply.
-async fn check_eviction(state: &State, redis: &Redis, range: usize) -> Option<Report> {
+async fn check_eviction(state: &State, redis: &Redis, range: usize) -> Option<ServerInfo> {
     let command = eviction::argv(&state.settings.key_prefix, range, 1);
     let Outcome::Reply(reply) = redis.probe(&command, TIMEOUT).await else {
         return None;

@@ -1,14 +1,14 @@
-//! Reads a file with credentials. Each error is a message that names the file.
+//! Reads a file with credentials.
 
 use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Read as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 pub const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Reads a file of at most `max_kib`. `-` is standard input. The limit also ends the reading of a device that has no end.
-pub fn read(file: &Path, max_kib: usize) -> Result<Vec<u8>, String> {
+pub fn read(file: &Path, max_kib: usize) -> Result<Vec<u8>, FileError> {
     // One byte more shows that the file is too large.
     let enough = (max_kib as u64) * 1024 + 1;
     let mut bytes = Vec::new();
@@ -17,7 +17,7 @@ pub fn read(file: &Path, max_kib: usize) -> Result<Vec<u8>, String> {
     } else {
         File::open(file).and_then(|file| file.take(enough).read_to_end(&mut bytes))
     };
-    let length = read.map_err(|error| file_error(file, error))?;
+    let length = read.map_err(|error| FileError::new(file, error))?;
 
     if length > max_kib * 1024 {
         let limit = if max_kib < 1024 {
@@ -25,13 +25,13 @@ pub fn read(file: &Path, max_kib: usize) -> Result<Vec<u8>, String> {
         } else {
             format!("{} MiB", max_kib / 1024)
         };
-        return Err(file_error(
+        return Err(FileError::new(
             file,
             format_args!("larger than the limit of {limit}"),
         ));
     }
     if matches!(*bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
-        return Err(file_error(
+        return Err(FileError::new(
             file,
             "the file is UTF-16 or UTF-32: save it as UTF-8",
         ));
@@ -41,7 +41,7 @@ pub fn read(file: &Path, max_kib: usize) -> Result<Vec<u8>, String> {
 }
 
 /// Like [`read`], without the byte order mark that editors add.
-pub fn read_text(file: &Path, max_kib: usize) -> Result<Vec<u8>, String> {
+pub fn read_text(file: &Path, max_kib: usize) -> Result<Vec<u8>, FileError> {
     let bytes = read(file, max_kib)?;
     match bytes.strip_prefix(BYTE_ORDER_MARK) {
         Some(text) => Ok(text.to_vec()),
@@ -49,6 +49,25 @@ pub fn read_text(file: &Path, max_kib: usize) -> Result<Vec<u8>, String> {
     }
 }
 
-pub fn file_error(file: &Path, why: impl Display) -> String {
-    format!("{}: {why}", file.display())
+/// Why a file can't be used. It never quotes the content.
+#[derive(Debug, thiserror::Error)]
+#[error("{file}: {why}")]
+pub struct FileError {
+    file: PathBuf,
+    why: String,
+}
+
+impl FileError {
+    pub fn new(file: &Path, why: impl Display) -> Self {
+        Self {
+            file: file.to_owned(),
+            why: why.to_string(),
+        }
+    }
+}
+
+impl From<FileError> for String {
+    fn from(error: FileError) -> Self {
+        error.to_string()
+    }
 }

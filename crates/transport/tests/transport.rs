@@ -8,7 +8,7 @@ fn password_in(content: &[u8]) -> Result<String, String> {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, content).unwrap();
 
-    read_password(file.path())
+    Ok(read_password(file.path())?)
 }
 
 #[test]

@@ -39,7 +39,7 @@ pub struct Exchange {
     pub step: Step,
     /// When the end of the request was handed to the connection.
     pub sent: Instant,
-    pub response: Result<Response, String>,
+    pub response: Result<Response, NoResponse>,
 }
 
 #[derive(Clone)]
@@ -192,8 +192,15 @@ pub enum Timing {
     HangUp(Duration),
 }
 
-/// The error of an exchange that ended by [`Timing::HangUp`].
-pub const HUNG_UP: &str = "hung up before the response";
+/// Why an exchange has no response.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum NoResponse {
+    /// On purpose, by [`Timing::HangUp`].
+    #[error("hung up before the response")]
+    HungUp,
+    #[error("{0}")]
+    Failed(String),
+}
 
 /// Sends a request once with the given timing, and reads its response. A failure or a hang-up is
 /// recorded as the exchange's error.
@@ -238,15 +245,18 @@ pub async fn send(step: Step, timing: Timing) -> Exchange {
     };
     let head = tokio::select! {
         biased;
-        head = request.send() => head.map_err(describe),
-        () = hang_up => Err(HUNG_UP.to_owned()),
+        head = request.send() => head.map_err(describe).map_err(NoResponse::Failed),
+        () = hang_up => Err(NoResponse::HungUp),
     };
 
     let response = match head {
-        Ok(head) => receive(head).await.map(|response| Response {
-            is_call: step.request.is_call(),
-            ..response
-        }),
+        Ok(head) => receive(head)
+            .await
+            .map_err(NoResponse::Failed)
+            .map(|response| Response {
+                is_call: step.request.is_call(),
+                ..response
+            }),
         Err(error) => Err(error),
     };
 

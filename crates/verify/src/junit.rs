@@ -3,9 +3,9 @@
 use quick_junit::{NonSuccessKind, TestCase, TestCaseStatus, TestSuite};
 
 use crate::outcome::{Checked, Findings, Verdict};
-use crate::report::Report;
+use crate::report::VerificationReport;
 
-impl Report {
+impl VerificationReport {
     pub fn to_junit(&self) -> Result<String, String> {
         let mut suite = TestSuite::new(xml_text(&self.request));
         suite.add_test_cases(

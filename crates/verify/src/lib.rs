@@ -38,6 +38,7 @@ mod timed_body;
 use std::time::Duration;
 
 use idempotency::config::Config;
+use idempotency_manifest::InputError;
 use reqwest::header::HeaderName;
 
 use crate::checks::ExecutionDetectors;
@@ -52,7 +53,7 @@ pub use crate::options::Options;
 pub use crate::outcome::{Checked, Verdict};
 pub use crate::preview::{PlannedCheck, PlannedRequest, Preview};
 pub use crate::progress::Progress;
-pub use crate::report::Report;
+pub use crate::report::VerificationReport;
 
 /// The requests of one run, of which none is sent yet.
 pub struct Verification {
@@ -66,9 +67,9 @@ impl Verification {
     /// Parses the options and prepares every request, without sending any. With the filter's
     /// `config`, the checks expect what the request's rule promises. An error names the wrong
     /// option.
-    pub fn plan(options: &Options, config: Option<&Config>) -> Result<Self, String> {
+    pub fn plan(options: &Options, config: Option<&Config>) -> Result<Self, InputError> {
         let template = Template::new(&options.curl, options, config)
-            .map_err(|why| format!("--curl: {why}"))?;
+            .map_err(|why| InputError(format!("--curl: {why}")))?;
 
         let distinct = options.distinct.as_deref().map(Distinct::parse).transpose();
         let counter = options
@@ -81,12 +82,12 @@ impl Verification {
             .as_ref()
             .and_then(|rule| HeaderName::try_from(&rule.replay_header).ok());
         let detectors = ExecutionDetectors {
-            distinct: distinct.map_err(|why| format!("--distinct: {why}"))?,
-            counter: counter.map_err(|why| format!("--count: {why}"))?,
+            distinct: distinct.map_err(|why| InputError(format!("--distinct: {why}")))?,
+            counter: counter.map_err(|why| InputError(format!("--count: {why}")))?,
             markers: Marker::names(options.replay_header.as_ref().or(rule_marker.as_ref())),
         };
 
-        let plan = Plan::new(&template, options, config)?;
+        let plan = Plan::new(&template, options, config).map_err(InputError)?;
         Ok(Self {
             plan,
             detectors,
@@ -100,7 +101,10 @@ impl Verification {
     }
 
     /// Sends the requests, and stops at the first double execution. The run fails, and sends none, if the counter doesn't answer.
-    pub async fn run(self, progress: &mut dyn FnMut(Progress)) -> Result<Report, String> {
+    pub async fn run(
+        self,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<VerificationReport, String> {
         let Self {
             plan,
             detectors,
@@ -112,7 +116,7 @@ impl Verification {
         let redactor = Redactor::new(requests, &detectors.markers, detectors.distinct.as_ref());
         let findings = checks::run(&plan, detectors, timeout, progress).await?;
 
-        Ok(Report {
+        Ok(VerificationReport {
             findings,
             redactor,
             request: preview::headline(&plan.first),

@@ -146,7 +146,7 @@ impl Redactor {
                 .response
                 .as_ref()
                 .err()
-                .map(|error| self.sanitize(error)),
+                .map(|error| self.sanitize(&error.to_string())),
         }
     }
 

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use crate::outcome::{Checked, Findings, Outcome, Verdict};
 use crate::redact::{Redactor, ShownExchange};
 
-pub struct Report {
+pub struct VerificationReport {
     pub findings: Findings,
     pub(crate) redactor: Redactor,
     /// The method and the URL.
@@ -14,7 +14,7 @@ pub struct Report {
     pub is_strict: bool,
 }
 
-impl Report {
+impl VerificationReport {
     pub fn is_ok(&self) -> bool {
         self.findings.is_ok(self.is_strict)
     }

@@ -31,9 +31,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let source = args
         .source
         .load_source_to_change(args.target.config_choice(false), output)?;
-    let keys = args
+    let batch = args
         .target
-        .keys(&source, args.change.skips_review(), output)?;
+        .batch(&source, args.change.skips_review(), output)?;
 
     let job = Job {
         change: Change::Forget { force: args.force },
@@ -45,5 +45,5 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         label_keys: source.label_keys(),
         rules: source.rules.as_ref(),
     };
-    change::run(&args.change, &job, &keys, &mut *source.open()?, output)
+    change::run(&args.change, &job, &batch, &mut *source.open()?, output)
 }

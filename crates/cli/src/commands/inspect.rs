@@ -8,6 +8,7 @@ use serde_json::json;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::records::find::{self, Searched};
+use crate::records::name::RecordName;
 use crate::records::source;
 use crate::records::{show, target};
 
@@ -47,28 +48,28 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         None
     };
 
-    let (redis_key, searched) = if args.find.is_given() {
+    let (RecordName(name), searched) = if args.find.is_given() {
         let (found, searched) = search(args, &source)?;
         match found.as_slice() {
             [] => return searched.report_no_match(output),
-            [record] => (record.redis_key.clone(), Some(searched)),
+            [record] => (RecordName(record.name.clone()), Some(searched)),
             all => return report_ambiguous(all, &searched, output),
         }
     } else {
-        (args.target.key(&source)?, None)
+        (args.target.record_name(&source)?, None)
     };
     let print_json = |json| match &searched {
         Some(searched) => show::print_json(output, &searched.with_blind_spots(json)),
         None => show::print_json(output, &json),
     };
 
-    let found = source.open()?.read(&redis_key)?;
+    let found = source.open()?.read(&name)?;
     let Some(mut found) = found else {
         if output.json {
-            print_json(json!({ "redis_key": redis_key, "state": "absent" }));
+            print_json(json!({ "redis_key": name, "state": "absent" }));
         } else {
-            output.print(&format!("{redis_key}\n  no record\n"));
-            if !redis_key.starts_with(source.key_prefix()) {
+            output.print(&format!("{name}\n  no record\n"));
+            if !name.starts_with(source.key_prefix()) {
                 eprintln!("{}", find::HINT);
             }
         }

@@ -384,7 +384,7 @@ impl Args {
 
     /// Sorts the records for display and applies the limit.
     fn sort_and_limit(&self, found: &mut Vec<Found>) {
-        found.sort_by(|a, b| (a.created_ms, &a.redis_key).cmp(&(b.created_ms, &b.redis_key)));
+        found.sort_by(|a, b| (a.created_ms, &a.name).cmp(&(b.created_ms, &b.name)));
         if self.newest {
             found.reverse();
         }

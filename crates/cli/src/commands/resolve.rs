@@ -13,8 +13,9 @@ use serde_json::{Value, json};
 
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::records::batch::Keys;
+use crate::records::batch::Batch;
 use crate::records::change::{self, Job};
+use crate::records::name::RecordName;
 use crate::records::source;
 use crate::records::{answer, target};
 
@@ -67,16 +68,16 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     };
     let protection = seal::keys(protect)?;
 
-    let keys = args
+    let batch = args
         .target
-        .keys(&source, args.change.skips_review(), output)?;
+        .batch(&source, args.change.skips_review(), output)?;
     let mut records = source.open()?;
     // No rule was chosen, so the records must say which one the response is for.
     if answer.is_none()
         && !args.release
         && let Some(settings) = &settings
     {
-        let rule = rule_of_records(settings, &keys, &mut *records)?;
+        let rule = rule_of_records(settings, &batch, &mut *records)?;
         answer = Some(args.answer.answer(rule)?);
     }
 
@@ -115,7 +116,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         }
     };
 
-    change::run(&args.change, &job, &keys, &mut *records, output)
+    change::run(&args.change, &job, &batch, &mut *records, output)
 }
 
 /// Fails if the body is on standard input, and the records or the confirmation need that too.
@@ -180,21 +181,22 @@ fn answer_fields(answer: &Answer) -> Value {
 /// and the configuration has it.
 fn rule_of_records<'a>(
     settings: &'a target::Settings,
-    keys: &Keys,
+    batch: &Batch,
     records: &mut dyn Records,
 ) -> Result<&'a Rc<Rule>, Failure> {
-    let mut names = BTreeSet::new();
-    for key in &keys.keys {
-        names.extend(records.read(key)?.map(|found| found.rule));
+    let mut rules = BTreeSet::new();
+    for name in &batch.names {
+        rules.extend(records.read(name.as_str())?.map(|found| found.rule));
     }
 
-    let Some(name) = names.pop_first() else {
+    let Some(name) = rules.pop_first() else {
+        let names: Vec<_> = batch.names.iter().map(RecordName::as_str).collect();
         return Err(Failure::findings(format!(
             "{}: no record",
-            keys.keys.join(", ")
+            names.join(", ")
         )));
     };
-    let why = if !names.is_empty() {
+    let why = if !rules.is_empty() {
         "the records belong to several rules"
     } else if let Some(rule) = settings.rule_named(&name) {
         return Ok(rule);

@@ -5,25 +5,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use idempotency_manifest::limits::{self, Limit, MAX_VALUES};
 use idempotency_records::store::Records;
 
-use super::row::{self, LOGGED_DIGITS, Name, Unreadable};
+use super::name::RecordName;
+use super::row::{self, GivenName, LOGGED_DIGITS, Unreadable};
 use super::scan;
 use super::source::Source;
 use crate::exit::Failure;
 use crate::output::Output;
 
-/// The keys of the records to change.
-pub struct Keys {
-    pub keys: Vec<String>,
+/// The records to change.
+pub struct Batch {
+    pub names: Vec<RecordName>,
     /// If set, standard input is not available for the confirmation.
     pub from_stdin: bool,
     /// The number of lines that select no record, because they name none or fit several.
     pub skipped: usize,
 }
 
-/// Resolves the lines of standard input into keys, each once, and completes short IDs with one
+/// Resolves the lines of standard input into whole names, each once, and completes short IDs with one
 /// scan. A line without a name, or with an ambiguous ID, is skipped with a warning. A name that
 /// fits no record is kept, and gets its warning when it is read.
-pub fn keys(text: &str, source: &Source, output: &Output) -> Result<Keys, Failure> {
+pub fn read(text: &str, source: &Source, output: &Output) -> Result<Batch, Failure> {
     let key_prefix = source.key_prefix();
     let mut records = None;
     let mut names = Vec::new();
@@ -56,16 +57,18 @@ pub fn keys(text: &str, source: &Source, output: &Output) -> Result<Keys, Failur
     }
 
     let completions = complete_short_ids(&names, source)?;
-    let mut keys = Vec::new();
+    let mut whole = Vec::new();
     for name in names {
         match name {
-            Name::Key(key) => keys.push(key),
-            Name::Digits(digits) => keys.extend(source.key_of_bare_digits(&digits, &mut records)?),
-            Name::ShortId(digits) => {
+            GivenName::Whole(name) => whole.push(RecordName(name)),
+            GivenName::Digits(digits) => {
+                whole.extend(source.name_of_bare_digits(&digits, &mut records)?)
+            }
+            GivenName::ShortId(digits) => {
                 let matches = completions.get(&[key_prefix, &digits].concat());
                 match matches.map(Vec::as_slice) {
-                    None => keys.push(digits),
-                    Some([key]) => keys.push(key.clone()),
+                    None => whole.push(RecordName(digits)),
+                    Some([name]) => whole.push(RecordName(name.clone())),
                     Some(all) => {
                         output.warn(&format!(
                             "{digits}: several records have this short ID: {}",
@@ -79,13 +82,13 @@ pub fn keys(text: &str, source: &Source, output: &Output) -> Result<Keys, Failur
     }
 
     let mut seen = BTreeSet::new();
-    keys.retain(|key| seen.insert(key.clone()));
-    if keys.is_empty() && skipped > 0 {
+    whole.retain(|name| seen.insert(name.clone()));
+    if whole.is_empty() && skipped > 0 {
         return Err(Failure::refused("none of these records can be changed"));
     }
 
-    Ok(Keys {
-        keys,
+    Ok(Batch {
+        names: whole,
         from_stdin: true,
         skipped,
     })
@@ -112,7 +115,7 @@ fn read_line(
     line: &str,
     source: &Source,
     records: &mut Option<Box<dyn Records>>,
-) -> Result<Result<Vec<Name>, Unreadable>, Failure> {
+) -> Result<Result<Vec<GivenName>, Unreadable>, Failure> {
     let names = row::names(line, source.key_prefix());
     if names.is_err() {
         for (key, prefix) in row::keys_of_other_prefixes(line) {
@@ -124,15 +127,15 @@ fn read_line(
     Ok(names)
 }
 
-/// Returns the keys that begin with each short ID, by that beginning with its prefix.
+/// Returns the names that begin with each short ID, by that beginning with its prefix.
 fn complete_short_ids(
-    names: &[Name],
+    names: &[GivenName],
     source: &Source,
 ) -> Result<BTreeMap<String, Vec<String>>, Failure> {
     let key_prefix = source.key_prefix();
     let mut beginnings = Vec::new();
     for name in names {
-        if let Name::ShortId(digits) = name {
+        if let GivenName::ShortId(digits) = name {
             beginnings.push([key_prefix, digits].concat());
         }
     }
@@ -144,7 +147,7 @@ fn complete_short_ids(
     let completions = scan::completions(source.open()?, key_prefix, &beginnings)?;
     Ok(completions
         .into_iter()
-        .map(|(beginning, keys)| (beginning.to_owned(), keys))
+        .map(|(beginning, names)| (beginning.to_owned(), names))
         .collect())
 }
 

@@ -9,7 +9,8 @@ use idempotency_records::seal::reveal_labels;
 use idempotency_records::store::Records;
 use serde_json::json;
 
-use super::batch::Keys;
+use super::batch::Batch;
+use super::name::RecordName;
 use super::show;
 use super::source::Rules;
 use crate::confirm::confirm;
@@ -72,17 +73,17 @@ pub struct Job<'a> {
     pub rules: Option<&'a Rules>,
 }
 
-/// Shows the records in `keys`, asks for one confirmation, and changes each. In a batch, a record
+/// Shows the records in `batch`, asks for one confirmation, and changes each. In a batch, a record
 /// that can't be changed is skipped with a warning, unless the store is unreachable.
 pub fn run(
     args: &Args,
     job: &Job<'_>,
-    keys: &Keys,
+    batch: &Batch,
     records: &mut dyn Records,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let is_batch = keys.from_stdin;
-    let wanted = read_changeable(args, job, keys, records, output)?;
+    let is_batch = batch.from_stdin;
+    let wanted = read_changeable(args, job, batch, records, output)?;
     if let Some(rules) = job.rules {
         warn_of_foreign_records(&wanted, rules, output);
     }
@@ -106,7 +107,7 @@ pub fn run(
     confirm(&question, args.yes, is_batch)?;
 
     let changed = apply_to_each(args, job, &wanted, is_batch, records, output)?;
-    let named = keys.keys.len() + keys.skipped;
+    let named = batch.names.len() + batch.skipped;
     if is_batch {
         eprintln!("{changed} of {named} records changed");
     }
@@ -117,23 +118,23 @@ pub fn run(
     })
 }
 
-/// Reads the records in `keys`, and returns those that can be changed.
+/// Reads the records in `batch`, and returns those that can be changed.
 fn read_changeable(
     args: &Args,
     job: &Job<'_>,
-    keys: &Keys,
+    batch: &Batch,
     records: &mut dyn Records,
     output: &Output,
 ) -> Result<Vec<Found>, Failure> {
-    let is_batch = keys.from_stdin;
+    let is_batch = batch.from_stdin;
     let mut changeable = Vec::new();
-    for key in &keys.keys {
-        match read_and_check(args, job, key, records) {
+    for RecordName(name) in &batch.names {
+        match read_and_check(args, job, name, records) {
             Ok(Some(found)) => changeable.push(found),
-            Ok(None) if is_batch => output.warn(&format!("{key}: no record")),
-            Ok(None) => return Err(Failure::findings(format!("{key}: no record"))),
+            Ok(None) if is_batch => output.warn(&format!("{name}: no record")),
+            Ok(None) => return Err(Failure::findings(format!("{name}: no record"))),
             Err(failure) if can_skip(&failure, is_batch) => {
-                output.warn(&format!("{key}: {failure}"))
+                output.warn(&format!("{name}: {failure}"))
             }
             Err(failure) => return Err(failure),
         }
@@ -182,7 +183,7 @@ fn apply_to_each(
             }
             Err(failure) if can_skip(&failure, is_batch) => {
                 progress.end();
-                output.warn(&format!("{}: {failure}", found.redis_key));
+                output.warn(&format!("{}: {failure}", found.name));
             }
             Err(failure) => return Err(failure),
         }
@@ -202,7 +203,7 @@ fn warn_of_foreign_records(records: &[Found], rules: &Rules, output: &Output) {
         if is_foreign(found, &rules.config.rules) {
             output.warn(&format!(
                 "{}: no rule of this configuration has made it: it is another application's, or of an earlier namespace or scope",
-                found.redis_key
+                found.name
             ));
         }
     }
@@ -221,7 +222,7 @@ fn warn_of_unmarked_shadows(records: &[Found], rule: &Rule, output: &Output) {
         if found.state.is_open() && is_bare {
             output.warn(&format!(
                 "{}: it lacks the labels of its rule. If version 0.5.0 or earlier made it in shadow mode, a retry doesn't get this answer, and runs",
-                found.redis_key
+                found.name
             ));
         }
     }
@@ -232,7 +233,7 @@ fn warn_of_forgotten_keys(records: &[Found], output: &Output) {
     for found in records.iter().filter(|found| found.state.is_forgotten()) {
         output.warn(&format!(
             "{}: its key is too old to run, so a retry is refused again: the client needs a new key",
-            found.redis_key
+            found.name
         ));
     }
 }
@@ -241,10 +242,10 @@ fn warn_of_forgotten_keys(records: &[Found], output: &Output) {
 fn read_and_check(
     args: &Args,
     job: &Job<'_>,
-    key: &str,
+    name: &str,
     records: &mut dyn Records,
 ) -> Result<Option<Found>, Failure> {
-    let Some(mut found) = records.read(key)? else {
+    let Some(mut found) = records.read(name)? else {
         return Ok(None);
     };
 

@@ -35,13 +35,13 @@ pub fn show(source: &Source, selection: Selection<'_>, is_match: impl Fn(&Found)
 
         for mut found in hints.found {
             reveal_labels(&mut found, &label_keys);
-            if !is_match(&found) || !shown.insert(found.redis_key.clone()) {
+            if !is_match(&found) || !shown.insert(found.name.clone()) {
                 continue;
             }
 
             eprintln!(
                 "so far: {}  {}, claimed {} ago",
-                found.redis_key,
+                found.name,
                 found.state.words(),
                 show::coarse(found.age)
             );

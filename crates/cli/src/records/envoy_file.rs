@@ -7,8 +7,8 @@
 use std::path::PathBuf;
 
 use idempotency::config::{RedisConfig, ServerConfig};
-use idempotency_model::envoy::{Address, Cluster, DataSource, Listener};
 use idempotency_manifest::{File, Loaded, Manifest, Node};
+use idempotency_model::envoy::{Address, Cluster, DataSource, Listener};
 use idempotency_options::{Client, ConfigFile, Given, Settings, Store, StoreArgs, StoreOptions};
 
 use crate::exit::Failure;
@@ -284,7 +284,7 @@ impl Secret {
     fn read(self, file: &File) -> Result<String, String> {
         match self {
             Self::Inline(text) => Ok(text),
-            Self::File(path) => idempotency_transport::read_password(&locate(&path, file)?),
+            Self::File(path) => Ok(idempotency_transport::read_password(&locate(&path, file)?)?),
             Self::Variable(name) => {
                 std::env::var(&name).map_err(|_| format!("the variable {name} is not set"))
             }

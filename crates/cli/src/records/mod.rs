@@ -6,6 +6,7 @@ pub mod change;
 pub mod early;
 mod envoy_file;
 pub mod find;
+pub mod name;
 mod row;
 pub mod scan;
 pub mod show;

@@ -16,12 +16,12 @@ const QUOTES: [char; 15] = [
     '"', '\'', '`', '“', '”', '„', '‘', '’', '[', ']', '<', '>', '.', '\u{feff}', '\u{200b}',
 ];
 
-/// One name of a record. Its digits are in lower case.
+/// A name of a record as it was given. Its digits are in lower case.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Name {
-    /// A whole key, to which no prefix may be added.
-    Key(String),
-    /// All digits of a key, without its prefix.
+pub enum GivenName {
+    /// A whole name, to which no prefix may be added.
+    Whole(String),
+    /// All digits of a name, without its prefix.
     Digits(String),
     ShortId(String),
 }
@@ -37,13 +37,13 @@ pub enum Unreadable {
 
 /// A cell that could be a name.
 struct Candidate {
-    name: Name,
+    name: GivenName,
     /// Whether it is only some digits, as a number or another system's ID is too.
     is_bare: bool,
 }
 
 /// Returns the names in a line. A line without cells has none.
-pub fn names(line: &str, key_prefix: &str) -> Result<Vec<Name>, Unreadable> {
+pub fn names(line: &str, key_prefix: &str) -> Result<Vec<GivenName>, Unreadable> {
     if let Some(name) = name_in_object(line) {
         return Ok(vec![name]);
     }
@@ -104,10 +104,10 @@ pub fn keys_of_other_prefixes(line: &str) -> impl Iterator<Item = (&str, &str)> 
 }
 
 /// Reads the `redis_key` of a record as `--json` prints it, or the name in the body of a refusal.
-fn name_in_object(line: &str) -> Option<Name> {
+fn name_in_object(line: &str) -> Option<GivenName> {
     let object: serde_json::Map<String, Value> = serde_json::from_str(line).ok()?;
     if let Some(key) = object.get("redis_key").and_then(Value::as_str) {
-        return Some(Name::Key(key.to_owned()));
+        return Some(GivenName::Whole(key.to_owned()));
     }
 
     Some(Candidate::read(pasted(line), "")?.name)
@@ -144,23 +144,23 @@ impl Candidate {
 
         let is_bare = marked_digits.is_none() && digits.len() < DIGITS;
         let name = if digits.len() < DIGITS {
-            Name::ShortId(digits)
+            GivenName::ShortId(digits)
         } else if behind_prefix.is_some() {
-            Name::Key([key_prefix, &digits].concat())
+            GivenName::Whole([key_prefix, &digits].concat())
         } else {
-            Name::Digits(digits)
+            GivenName::Digits(digits)
         };
         Some(Self { name, is_bare })
     }
 
     const fn is_whole(&self) -> bool {
-        !matches!(self.name, Name::ShortId(_))
+        !matches!(self.name, GivenName::ShortId(_))
     }
 
     fn bare_digits(&self) -> Option<&str> {
         match &self.name {
-            Name::ShortId(digits) if self.is_bare => Some(digits),
-            Name::ShortId(_) | Name::Key(_) | Name::Digits(_) => None,
+            GivenName::ShortId(digits) if self.is_bare => Some(digits),
+            GivenName::ShortId(_) | GivenName::Whole(_) | GivenName::Digits(_) => None,
         }
     }
 

@@ -76,11 +76,11 @@ pub fn completions<'a>(
 
     let mut found = BTreeMap::<_, Vec<_>>::new();
     let take = |record: Found| {
-        for beginning in beginnings_of(&record.redis_key) {
+        for beginning in beginnings_of(&record.name) {
             found
                 .entry(beginning)
                 .or_default()
-                .push(record.redis_key.clone());
+                .push(record.name.clone());
         }
     };
 

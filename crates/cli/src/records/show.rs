@@ -34,7 +34,7 @@ pub fn to_json(found: &Found, show_body: bool) -> Value {
     };
 
     let mut json = json!({
-        "redis_key": found.redis_key,
+        "redis_key": found.name,
         "state": found.state.word(),
         "owner": found.owner,
         "attempt": found.attempt,
@@ -75,7 +75,7 @@ fn non_empty(text: &str) -> Option<&str> {
 }
 
 pub fn to_text(found: &Found, show_body: bool) -> String {
-    let mut out = format!("{STRONG}{}{STRONG:#}\n", found.redis_key);
+    let mut out = format!("{STRONG}{}{STRONG:#}\n", found.name);
     write_field(&mut out, "state", &state(&found.state));
     write_request(&mut out, found);
     write_claim(&mut out, found);
@@ -253,7 +253,7 @@ pub fn state(state: &State) -> String {
 /// first word of a line, so that must be nothing that a client can choose.
 pub fn table(records: &[Found]) -> String {
     let widest = |width: fn(&Found) -> usize| records.iter().map(width).max().unwrap_or_default();
-    let key_width = widest(|found| found.redis_key.len());
+    let key_width = widest(|found| found.name.len());
     let rule_width = widest(|found| found.rule.len()).max("RULE".len());
     let state_width = widest(visible_state_len).max("STATE".len());
     let requests: Vec<String> = records.iter().map(request).collect();
@@ -282,7 +282,7 @@ pub fn table(records: &[Found]) -> String {
         let _ = writeln!(
             out,
             "{:<key_width$}  {ago:>11}  {expires:>8}  {:>7}  {rule:<rule_width$}  {}{:gap$}{request}",
-            found.redis_key,
+            found.name,
             found.attempt,
             state(&found.state),
             ""

@@ -14,6 +14,7 @@ use idempotency_records::seal;
 use idempotency_records::store::{Records, Store};
 
 use super::envoy_file::{self, STORE_OPTION};
+use super::name::RecordName;
 use crate::config_file;
 use crate::exit::Failure;
 use crate::output::Output;
@@ -172,21 +173,21 @@ impl Source {
 
     /// Adds the `key_prefix` to the 64 digits of a record. Returns `None` for any other text.
     /// If it needs the store, it opens it into `records`, which further calls reuse.
-    pub fn key_of_bare_digits(
+    pub fn name_of_bare_digits(
         &self,
         text: &str,
         records: &mut Option<Box<dyn Records>>,
-    ) -> Result<Option<String>, Failure> {
+    ) -> Result<Option<RecordName>, Failure> {
         let Some(digits) = bare_digits(text) else {
             return Ok(None);
         };
 
-        // Without a configuration, the digits may be a whole key under an empty `key_prefix`.
+        // Without a configuration, the digits may be a whole name under an empty `key_prefix`.
         if self.rules.is_none() && self.has_record(&digits, records)? {
-            return Ok(Some(digits));
+            return Ok(Some(RecordName(digits)));
         }
 
-        Ok(Some([self.key_prefix(), &digits].concat()))
+        Ok(Some(RecordName::new(self.key_prefix(), &digits)))
     }
 
     /// Whether the store has this key. It opens the store into `records`, which further calls reuse.

@@ -1,6 +1,6 @@
-//! Selects a record, either by rule, scope and key, or by its key in the store.
+//! Selects a record, either by rule, scope and key, or by its name.
 //!
-//! The filter's own code reads the key header, takes the scope and derives the store key.
+//! The filter's own code reads the key header, takes the scope and derives the name.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -12,9 +12,10 @@ use idempotency_manifest::File;
 use idempotency_records::locate::{CallerValues, ValueKind, caller_parts, part_name};
 use idempotency_records::scan::{Selection, pasted, shortened};
 
-use super::batch::{self, Keys};
+use super::batch::{self, Batch};
 use super::find::HINT;
-use super::row::{self, LOGGED_DIGITS, Name};
+use super::name::RecordName;
+use super::row::{self, GivenName, LOGGED_DIGITS};
 use super::scan;
 use super::source::{ConfigChoice, Rules, Source};
 use crate::exit::Failure;
@@ -71,7 +72,7 @@ impl Settings {
 impl Args {
     /// The record's name from `RECORD` or `--redis-key`. A refusal's `instance` is reduced to its
     /// digits.
-    fn redis_key(&self) -> Option<&str> {
+    fn given_name(&self) -> Option<&str> {
         self.record
             .as_deref()
             .or(self.redis_key.as_deref())
@@ -95,17 +96,17 @@ impl Args {
     }
 
     pub fn reads_stdin(&self) -> bool {
-        self.redis_key() == Some("-")
+        self.given_name() == Some("-")
     }
 
-    /// Returns the keys of the selected records: one, or those on standard input. With `skips_review`,
+    /// Returns the selected records: one, or those on standard input. With `skips_review`,
     /// nobody reviews them before the change, so a short number is refused as a name.
-    pub fn keys(
+    pub fn batch(
         &self,
         source: &Source,
         skips_review: bool,
         output: &Output,
-    ) -> Result<Keys, Failure> {
+    ) -> Result<Batch, Failure> {
         if skips_review && let Some(number) = self.short_number() {
             return Err(Failure::usage(format!(
                 "{number} may be an order's number, and would select whichever record's hash begins so: with --yes, give at least \
@@ -114,8 +115,8 @@ impl Args {
         }
 
         if !self.reads_stdin() {
-            return Ok(Keys {
-                keys: vec![self.key(source)?],
+            return Ok(Batch {
+                names: vec![self.record_name(source)?],
                 from_stdin: false,
                 skipped: 0,
             });
@@ -124,7 +125,7 @@ impl Args {
         // Names are ASCII, so the encoding of a row's other columns doesn't matter.
         let input = File::read("-".as_ref())?;
         let lines = String::from_utf8_lossy(input.text_bytes()?);
-        batch::keys(&lines, source, output)
+        batch::read(&lines, source, output)
     }
 
     /// The record's name, if it is a number with fewer digits than a short ID.
@@ -135,17 +136,17 @@ impl Args {
         })
     }
 
-    /// Returns the key of the selected record. This queries the store only to complete a name.
-    pub fn key(&self, source: &Source) -> Result<String, Failure> {
+    /// Returns the name of the selected record. This queries the store only to complete a name.
+    pub fn record_name(&self, source: &Source) -> Result<RecordName, Failure> {
         let settings = self.settings(source)?;
-        let Some(text) = self.redis_key() else {
-            return self.locate(settings);
+        let Some(text) = self.given_name() else {
+            return self.derive_name(settings);
         };
 
         let names = row::names(text, source.key_prefix());
         let digits = match names.as_deref() {
-            Ok([Name::Key(key)]) => return Ok(key.clone()),
-            Ok([Name::Digits(digits) | Name::ShortId(digits)]) => digits,
+            Ok([GivenName::Whole(name)]) => return Ok(RecordName(name.clone())),
+            Ok([GivenName::Digits(digits) | GivenName::ShortId(digits)]) => digits,
             Ok([_, _, ..]) => {
                 return Err(Failure::usage(
                     "this names several records: give one, or pass - and name them on standard input",
@@ -154,29 +155,26 @@ impl Args {
             Ok([]) | Err(_) => text,
         };
 
-        if let Some(whole) = scan_for_whole_key(digits, source)? {
+        if let Some(whole) = complete_short_id(digits, source)? {
             return Ok(whole);
         }
-        if let Some(whole) = source.key_of_bare_digits(digits, &mut None)? {
+        if let Some(whole) = source.name_of_bare_digits(digits, &mut None)? {
             return Ok(whole);
         }
-        self.locate(settings)
+
+        if let Some(settings) = &settings
+            && !text.starts_with(&settings.redis.key_prefix)
+        {
+            return Err(Failure::usage(format!(
+                "the record's name does not begin with the configuration's key_prefix {:?}. {HINT}",
+                settings.redis.key_prefix
+            )));
+        }
+        Ok(RecordName(text.to_owned()))
     }
 
-    /// Returns the key that was given whole, or derives it from the rule, `--scope` and `--key`.
-    fn locate(&self, settings: Option<Settings>) -> Result<String, Failure> {
-        if let Some(redis_key) = self.redis_key() {
-            if let Some(settings) = &settings
-                && !redis_key.starts_with(&settings.redis.key_prefix)
-            {
-                return Err(Failure::usage(format!(
-                    "the record's name does not begin with the configuration's key_prefix {:?}. {HINT}",
-                    settings.redis.key_prefix
-                )));
-            }
-            return Ok(redis_key.to_owned());
-        }
-
+    /// Derives the name from the rule, `--scope` and `--key`.
+    fn derive_name(&self, settings: Option<Settings>) -> Result<RecordName, Failure> {
         let (Some(settings), Some(key)) = (settings, &self.key) else {
             return Err(Failure::usage("--config and --key, or --redis-key"));
         };
@@ -195,7 +193,7 @@ impl Args {
         })?;
 
         let store_key = StoreKey::under(rule, &scope, &key).hex();
-        Ok([&*settings.redis.key_prefix, &store_key].concat())
+        Ok(RecordName::new(&settings.redis.key_prefix, &store_key))
     }
 
     /// Returns the configuration's settings with the chosen rule, or `None` without a
@@ -296,9 +294,9 @@ fn read_scope_file(path: &str) -> Result<Vec<u8>, Failure> {
     Ok(value)
 }
 
-/// Finds the record whose key begins with these digits; `None` if `key` is not shortened.
-fn scan_for_whole_key(key: &str, source: &Source) -> Result<Option<String>, Failure> {
-    let Some(beginning) = shortened(key, source.key_prefix()) else {
+/// Finds the record whose name begins with these digits; `None` if they are not shortened.
+fn complete_short_id(digits: &str, source: &Source) -> Result<Option<RecordName>, Failure> {
+    let Some(beginning) = shortened(digits, source.key_prefix()) else {
         return Ok(None);
     };
 
@@ -308,12 +306,10 @@ fn scan_for_whole_key(key: &str, source: &Source) -> Result<Option<String>, Fail
         beginnings: &[beginning.strip_prefix(prefix).unwrap_or_default()],
         ..Selection::all(prefix)
     };
-    scan::scan(source.open()?, selection, |record| {
-        found.push(record.redis_key)
-    })?;
+    scan::scan(source.open()?, selection, |record| found.push(record.name))?;
 
     match found.as_slice() {
-        [key] => Ok(Some(key.clone())),
+        [name] => Ok(Some(RecordName(name.clone()))),
         [] => {
             let hint = if source.rules.is_none() {
                 "; for another key_prefix, add --config"

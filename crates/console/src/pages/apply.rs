@@ -100,6 +100,6 @@ fn denial_notice(console: &Console, error: &Error) -> Notice {
 
 /// Reads the record again, and returns whether its state, attempt and owner are still the same.
 fn is_intact(records: &mut dyn Records, found: &Found) -> bool {
-    let now = records.read(&found.redis_key).ok().flatten();
+    let now = records.read(&found.name).ok().flatten();
     now.is_some_and(|now| fence::state_tag(&now) == fence::state_tag(found))
 }

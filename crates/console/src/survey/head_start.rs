@@ -64,7 +64,7 @@ impl HeadStart {
         };
         self.failures = 0;
 
-        let keys = hints.found.iter().map(|found| found.redis_key.clone());
+        let keys = hints.found.iter().map(|found| found.name.clone());
         self.taken.extend(keys);
         if self.taken.len() as u64 >= MAX_TAKEN {
             self.ring = None;

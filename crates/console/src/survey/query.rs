@@ -4,7 +4,7 @@
 //! value, such as a label or a request id.
 
 use idempotency_records::record::Found;
-use idempotency_records::scan::{DIGITS, MIN_DIGITS, RecordName, is_hexadecimal, read_refusal};
+use idempotency_records::scan::{DIGITS, MIN_DIGITS, NameInRefusal, is_hexadecimal, read_refusal};
 use idempotency_records::search::{Clue, Fit, fit};
 
 use super::filter::Filter;
@@ -151,7 +151,8 @@ fn named_record(text: &str) -> Result<Option<String>, &'static str> {
     const NO_RECORD: &str =
         "This names no record: the request was refused before it got one, or no rule covers it.";
 
-    if let Some(RecordName::Whole(digits) | RecordName::Instance(digits)) = read_refusal(text) {
+    if let Some(NameInRefusal::Whole(digits) | NameInRefusal::Instance(digits)) = read_refusal(text)
+    {
         return as_digits(digits).map(Some).ok_or(NO_RECORD);
     }
 

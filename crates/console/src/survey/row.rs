@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use idempotency_records::change::Change;
 use idempotency_records::record::{Found, State};
-use idempotency_records::scan::DIGITS;
 
 use crate::fence;
 
@@ -41,7 +40,7 @@ impl Row {
     pub fn of(found: &Found) -> Self {
         let labels = found.labels.shown().into_iter().take(MAX_LABELS);
         Self {
-            digits: digits_of(found).to_owned(),
+            digits: found.digits().to_owned(),
             state: found.state.clone(),
             rule: shortened(&found.rule),
             attempt: found.attempt,
@@ -57,14 +56,6 @@ impl Row {
             seen: shortened(&fence::state_tag(found)),
         }
     }
-}
-
-/// The hexadecimal hash at the end of the record's store key, without the key prefix.
-pub fn digits_of(found: &Found) -> &str {
-    found
-        .redis_key
-        .get(found.redis_key.len().saturating_sub(DIGITS)..)
-        .unwrap_or_default()
 }
 
 pub fn shortened(text: &str) -> String {

@@ -7,7 +7,7 @@ use idempotency_records::record::{Found, State};
 use idempotency_records::search::Search;
 
 use super::query::Query;
-use super::row::{Row, digits_of, shortened};
+use super::row::{Row, shortened};
 
 /// The most rows of a list in the overview, and of a search.
 const MAX_LISTED: usize = 100;
@@ -55,7 +55,7 @@ impl Shortlist {
     /// Inserts the record by its `rank`, lowest first. Beyond `limit` rows, the last one is only
     /// counted.
     fn add(&mut self, rank: u64, found: &Found, limit: usize) {
-        let digits = digits_of(found);
+        let digits = found.digits();
         // Fast path: in a large store, nearly all records rank behind the last row of a full list.
         let is_behind = |(last, last_digits): &(u64, String)| (rank, digits) > (*last, last_digits);
         if self.rows.len() >= limit && self.rows.keys().next_back().is_some_and(is_behind) {
@@ -160,7 +160,7 @@ impl Tally {
             return;
         }
 
-        let has_digits = query.has_digits_of(digits_of(found));
+        let has_digits = query.has_digits_of(found.digits());
         let is_match = if query.is_only_digits() {
             has_digits
         } else {
@@ -266,12 +266,8 @@ mod tests {
             let mut tally = Tally::default();
             tally.add(&resolved, query);
             tally.add(&released, query);
-            tally.replace(
-                &resolved.redis_key,
-                Some(&record("a", State::Completed)),
-                query,
-            );
-            tally.replace(&released.redis_key, None, query);
+            tally.replace(&resolved.name, Some(&record("a", State::Completed)), query);
+            tally.replace(&released.name, None, query);
             tally
         });
         assert_eq!((overview.records, overview.listed.count()), (1, 0));

@@ -19,7 +19,6 @@ use idempotency_records::{Error, seal};
 
 use super::head_start::HeadStart;
 use super::query::Query;
-use super::row::digits_of;
 use super::tally::Tally;
 
 /// A survey pauses when no page has asked for it for this long.
@@ -411,7 +410,7 @@ impl Survey {
             for found in &records {
                 // The scan may have counted it already, perhaps as running.
                 if self.query.is_none() {
-                    findings.tally.replace(digits_of(found), None, None);
+                    findings.tally.replace(found.digits(), None, None);
                 }
                 take(self, &mut findings.tally, found);
             }

@@ -24,60 +24,35 @@ fn assert_edit(change: impl Fn(&mut Part), cases: &[(&str, &str)]) {
 }
 
 #[test]
+#[rustfmt::skip]
 fn an_item_goes_to_the_end_of_a_list() {
     assert_edit(
         |root| root.push("a", part("x: 1\ny: z")),
         &[
-            (
-                "a:\n- 1 # é\n# b\nb: 2\n",
-                "a:\n- 1 # é\n- x: 1\n  y: z\n# b\nb: 2\n",
-            ),
-            (
-                "a:\n    -   'it''s' # ]\n",
-                "a:\n    -   'it''s' # ]\n    - x: 1\n      y: z\n",
-            ),
-            (
-                "a:\n- |\n  # text\n\nb: 2",
-                "a:\n- |\n  # text\n- x: 1\n  y: z\n\nb: 2",
-            ),
-            (
-                "a:\n- b:\n\n# c\nc: 2",
-                "a:\n- b:\n- x: 1\n  y: z\n\n# c\nc: 2",
-            ),
-            (
-                "\u{feff}---\r\na:\r\n- {}\r\n...\r\n",
-                "---\r\na:\r\n- {}\r\n- x: 1\r\n  y: z\r\n...\r\n",
-            ),
+            ("a:\n- 1 # é\n# b\nb: 2\n", "a:\n- 1 # é\n- x: 1\n  y: z\n# b\nb: 2\n"),
+            ("a:\n    -   'it''s' # ]\n", "a:\n    -   'it''s' # ]\n    - x: 1\n      y: z\n"),
+            ("a:\n- |\n  # text\n\nb: 2", "a:\n- |\n  # text\n- x: 1\n  y: z\n\nb: 2"),
+            ("a:\n- b:\n\n# c\nc: 2", "a:\n- b:\n- x: 1\n  y: z\n\n# c\nc: 2"),
+            ("\u{feff}---\r\na:\r\n- {}\r\n...\r\n", "---\r\na:\r\n- {}\r\n- x: 1\r\n  y: z\r\n...\r\n"),
             ("a: [] # none", "a: [{ x: 1, y: z }] # none"),
-            (
-                "a: [\n  \"1\", # one\n ]",
-                "a: [\n  \"1\",\n  { x: 1, y: z }, # one\n ]",
-            ),
+            ("a: [\n  \"1\", # one\n ]", "a: [\n  \"1\",\n  { x: 1, y: z }, # one\n ]"),
             ("a: # none\nb: 2", "a: [{ x: 1, y: z }] # none\nb: 2"),
             ("b: 2", "b: 2\na: [{ x: 1, y: z }]"),
             ("a:\n  b: 2\nc: 3", "a: [{ b: 2 }, { x: 1, y: z }]\nc: 3"),
             (r#"{"a":[1.5]}"#, r#"{"a":[1.5, { "x": 1, "y": "z" }]}"#),
-            (
-                "{\n\t\"b\": \"\\/\"\n}\n",
-                "{\n\t\"b\": \"\\/\",\n\t\"a\": [{ \"x\": 1, \"y\": \"z\" }]\n}\n",
-            ),
+            ("{\n\t\"b\": \"\\/\"\n}\n", "{\n\t\"b\": \"\\/\",\n\t\"a\": [{ \"x\": 1, \"y\": \"z\" }]\n}\n"),
         ],
     );
 }
 
 #[test]
+#[rustfmt::skip]
 fn an_item_goes_above_the_comment_of_the_next_one() {
     assert_edit(
         |root| root.insert("a", 1, part("# New.\nx: 1")),
         &[
-            (
-                "a: &l\n  - 1\n  # Two.\n  - 2",
-                "a: &l\n  - 1\n  # New.\n  - x: 1\n  # Two.\n  - 2",
-            ),
-            (
-                "a:\n-\n  # - one\n  -1\n- &b 2",
-                "a:\n-\n  # - one\n  -1\n# New.\n- x: 1\n- &b 2",
-            ),
+            ("a: &l\n  - 1\n  # Two.\n  - 2", "a: &l\n  - 1\n  # New.\n  - x: 1\n  # Two.\n  - 2"),
+            ("a:\n-\n  # - one\n  -1\n- &b 2", "a:\n-\n  # - one\n  -1\n# New.\n- x: 1\n- &b 2"),
             ("a:\n- - 1\n  - 2", "a:\n- - 1\n  # New.\n  - x: 1\n  - 2"),
             ("a: [1, &b 2]", "a: [1, { x: 1 }, &b 2]"),
         ],
@@ -104,19 +79,14 @@ fn a_member_goes_in_front_of_the_next_one() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn an_alias_keeps_its_value_when_its_anchor_changes() {
     assert_edit(
         |root| root.find_mut("a").unwrap().set("t", part("9s")),
         &[
             ("a: { t: &t 1s }\nb: *t # b", "a: { t: &t 9s }\nb: 1s # b"),
-            (
-                "a: &a\n  u: no\nb:\n- *a",
-                "a: &a\n  u: no\n  t: 9s\nb:\n- { u: no }",
-            ),
-            (
-                "!ignore a: &a { t: 1s }\na: *a\nb: *a",
-                "!ignore a: &a { t: 1s }\na: { t: 9s }\nb: *a",
-            ),
+            ("a: &a\n  u: no\nb:\n- *a", "a: &a\n  u: no\n  t: 9s\nb:\n- { u: no }"),
+            ("!ignore a: &a { t: 1s }\na: *a\nb: *a", "!ignore a: &a { t: 1s }\na: { t: 9s }\nb: *a"),
         ],
     );
     assert_edit(

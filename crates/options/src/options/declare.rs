@@ -1,6 +1,6 @@
 //! Declares a group of options.
 
-/// Each line is one option: its help, its flag for clap, its name and type, and its [form](super::form) in a file.
+/// Each line is one option: its help, its flag for clap, its name and type, and its [codec](super::codec) for a file.
 ///
 /// ```text
 /// /// How many workers Envoy has.
@@ -12,7 +12,7 @@
 macro_rules! options {
     (
         $(#[$attribute:meta])*
-        pub struct $options:ident { $($(#[$flag:meta])* $name:ident: $type:ty = $form:expr,)* }
+        pub struct $options:ident { $($(#[$flag:meta])* $name:ident: $type:ty = $codec:expr,)* }
     ) => {
         #[derive(Debug, Clone, Default, PartialEq, clap::Args)]
         #[group(skip)]
@@ -21,13 +21,13 @@ macro_rules! options {
 
         impl $options {
             pub(crate) fn read(reader: &mut $crate::reader::Reader<'_>) -> Self {
-                Self { $($name: $crate::options::form::Form::<$type>::read(&$form, reader, stringify!($name)),)* }
+                Self { $($name: $crate::options::codec::Codec::<$type>::read(&$codec, reader, stringify!($name)),)* }
             }
 
             /// The options that are given, as settings under `run`.
-            pub(crate) fn write(&self, place: $crate::options::form::Place<'_>) -> Vec<envoy_config::starter::RunSetting> {
+            pub(crate) fn write(&self, rebase: $crate::options::codec::RebasePath<'_>) -> Vec<envoy_config::starter::RunSetting> {
                 let given = self.given();
-                let all = [$($crate::options::form::Form::<$type>::write(&$form, stringify!($name), &self.$name, place)),*];
+                let all = [$($crate::options::codec::Codec::<$type>::write(&$codec, stringify!($name), &self.$name, rebase)),*];
                 all.into_iter().flatten().filter(|setting| given.contains(&setting.name)).collect()
             }
 

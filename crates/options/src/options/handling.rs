@@ -6,8 +6,8 @@ use std::time::Duration;
 use envoy_config::timeouts::{MAX_EXECUTE_TIMEOUT, Timeouts};
 use idempotency::config::shown;
 
+use super::codec::{duration, switch};
 use super::declare::options;
-use super::form::{duration, switch};
 use crate::invalid_option::InvalidOption;
 use crate::values::parse_duration;
 

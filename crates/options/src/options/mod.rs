@@ -1,12 +1,12 @@
 //! The options of `run`. Each is declared once, in the file of its group: see [`declare`].
 
+mod codec;
 mod declare;
-mod form;
 mod handling;
 mod proxy;
 mod store;
 
-pub use self::form::Place;
+pub use self::codec::RebasePath;
 pub use self::handling::Handling;
 pub use self::proxy::{LISTEN, Peers, ProxyOptions};
 pub use self::store::{StoreArgs, StoreOptions, for_envoy, for_reading};

@@ -10,8 +10,8 @@ use envoy_config::run::{ForwardedKey, Keys};
 use ipnet::IpNet;
 use serde_json::json;
 
+use super::codec::{Codec, checked, duration, list, path, text, texts, value};
 use super::declare::options;
-use super::form::{Form, checked, duration, list, path, text, texts, value};
 use crate::endpoint::Endpoint;
 use crate::values::{parse_duration, parse_local};
 
@@ -131,7 +131,7 @@ fn parse_clock_skew(text: &str) -> Result<Duration, String> {
 }
 
 /// A URL, or a path that is relative to the file.
-fn key_set() -> Form<Option<String>> {
+fn key_set() -> Codec<Option<String>> {
     fn with_path(text: &str, change: impl FnOnce(&Path) -> PathBuf) -> String {
         let is_path = matches!(Keys::parse(text), Ok(Keys::File(_)));
         if is_path {
@@ -141,25 +141,25 @@ fn key_set() -> Form<Option<String>> {
         }
     }
 
-    Form::new(
+    Codec::new(
         |reader, name| {
             reader
                 .text(name)
                 .map(|text| with_path(&text, |path| reader.folder().join(path)))
         },
-        |text, place| json!(text.as_deref().map(|text| with_path(text, place))),
+        |text, rebase| json!(text.as_deref().map(|text| with_path(text, rebase))),
     )
 }
 
 /// An address, or `true` for any free port, or `false` for none.
-fn address_or_switch() -> Form<Option<SocketAddr>> {
+fn address_or_switch() -> Codec<Option<SocketAddr>> {
     let parse = |text: &str| match text {
         "false" => Ok(None),
         "true" => parse_local(ANY_PORT).map(Some),
         _ => parse_local(text).map(Some),
     };
 
-    Form::new(
+    Codec::new(
         move |reader, name| reader.value(name, parse).flatten(),
         |address, _| json!(address),
     )

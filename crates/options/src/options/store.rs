@@ -11,8 +11,8 @@ use idempotency_sql_store::URL as STORE_URL;
 use serde_json::json;
 
 use super::Origin;
+use super::codec::{Codec, only_a_flag, path, switch, text, value};
 use super::declare::options;
-use super::form::{Form, only_a_flag, path, switch, text, value};
 use crate::address::{check_redis_for_file, check_store_for_file, is_url};
 
 const MIN_LIMIT_BYTES: u64 = 1 << 20;
@@ -222,8 +222,8 @@ fn variable_name(option: &str) -> &'static str {
 }
 
 /// A file or a URL. The text stays as it is written, because a URL can name files too.
-fn file_or_url() -> Form<Option<String>> {
-    Form::new(
+fn file_or_url() -> Codec<Option<String>> {
+    Codec::new(
         |reader, name| {
             let has_redis = reader.has("redis");
             let folder = reader.folder();
@@ -235,17 +235,17 @@ fn file_or_url() -> Form<Option<String>> {
                 check_store_for_file(text, folder).map(|()| text.to_owned())
             })
         },
-        |text, place| match text.as_deref() {
-            Some(path) if !is_url(path) => json!(place(path.as_ref()).to_string_lossy()),
+        |text, rebase| match text.as_deref() {
+            Some(path) if !is_url(path) => json!(rebase(path.as_ref()).to_string_lossy()),
             url => json!(url),
         },
     )
 }
 
 /// A single Redis URL, because Envoy takes only one address.
-fn one_redis() -> Form<Vec<String>> {
+fn one_redis() -> Codec<Vec<String>> {
     let parse = |text: &str| check_redis_for_file(text).map(|()| text.to_owned());
-    Form::new(
+    Codec::new(
         move |reader, name| Vec::from_iter(reader.value(name, parse)),
         |urls, _| json!(urls.first()),
     )

@@ -57,7 +57,7 @@ pub fn apply(
         }
         // The script also says `unreadable` if the user lacks a permission that it needs. That is
         // the cause if a plain read succeeds.
-        Some(b"unreadable") if is_compact && is_readable(node, &found.redis_key)? => {
+        Some(b"unreadable") if is_compact && is_readable(node, &found.name)? => {
             let message = format!(
                 "Redis at {}: {COMPACT_RIGHTS}. Nothing was changed",
                 node.name()
@@ -92,7 +92,7 @@ fn command(
     command
         .arg([NOW_LUA, RECORD_LUA, FENCE, script].concat())
         .arg(1)
-        .arg(&found.redis_key)
+        .arg(&found.name)
         .arg(found.state.stored())
         .arg(&found.owner)
         .arg(found.attempt)

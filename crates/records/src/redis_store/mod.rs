@@ -27,7 +27,7 @@ impl Records for Session {
         change: &Change<'_>,
         signature: Signature<'_>,
     ) -> Result<(), Error> {
-        change::apply(self.node_of(&found.redis_key)?, found, change, signature)
+        change::apply(self.node_of(&found.name)?, found, change, signature)
     }
 
     fn scans(self: Box<Self>, selection: Selection<'_>) -> Result<Vec<Box<dyn Scan>>, Error> {

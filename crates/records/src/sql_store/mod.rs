@@ -70,7 +70,7 @@ impl Records for Database {
         signature: Signature<'_>,
     ) -> Result<(), Error> {
         change.check(found)?;
-        let key = key_of(&found.redis_key).ok_or_else(|| Rejection::Unreadable.into_error())?;
+        let key = key_of(&found.name).ok_or_else(|| Rejection::Unreadable.into_error())?;
         let shown = shown(found, change).ok_or_else(|| Rejection::Unreadable.into_error())?;
 
         if matches!(change, Change::Forget { .. }) && *found.state.underlying() == State::Completed

@@ -62,7 +62,7 @@ pub fn interpret(
 
     let found = Found {
         store,
-        redis_key: name,
+        name,
         // An operator's response then stays uncompressed, which every filter can read.
         form: RecordFormat::Hash,
         state,

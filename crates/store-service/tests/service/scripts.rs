@@ -35,22 +35,13 @@ fn scripts() -> Vec<(String, String)> {
         .into_iter()
         .zip(sources.into_iter().chain([eviction]))
         .collect();
-    let Scripts {
-        claim,
-        renew,
-        complete,
-        fail,
-        release,
-        upload,
-        ..
-    } = COMPACT_SCRIPTS;
     let compact = [
-        ("claim", claim),
-        ("renew", renew),
-        ("complete", complete),
-        ("fail", fail),
-        ("release", release),
-        ("upload", upload),
+        ("claim", COMPACT_SCRIPTS.claim),
+        ("renew", COMPACT_SCRIPTS.renew),
+        ("complete", COMPACT_SCRIPTS.complete),
+        ("fail", COMPACT_SCRIPTS.fail),
+        ("release", COMPACT_SCRIPTS.release),
+        ("upload", COMPACT_SCRIPTS.upload),
     ];
     scripts.extend(
         compact.map(|(name, script)| (format!("next compact-{name}"), script.source.to_owned())),
@@ -180,31 +171,17 @@ async fn anything_else_is_refused_in_its_place_and_never_reaches_redis() {
         SCRIPTS.release.source,
         format!("{} ", SCRIPTS.release.source),
     );
+    #[rustfmt::skip]
     let refused: [(&[&str], &str); 9] = [
-        (
-            &["SET", "idem:k", "v"],
-            "-UNKNOWNSCRIPT - the store service runs only EVAL",
-        ),
+        (&["SET", "idem:k", "v"], "-UNKNOWNSCRIPT - the store service runs only EVAL"),
         (&[], "-UNKNOWNSCRIPT"),
         (&["EVAL", source, "0", "idem:k"], "-UNKNOWNSCRIPT"),
         (&["EVAL", source, "2", "idem:k", "other"], "-UNKNOWNSCRIPT"),
-        (
-            &["EVAL", own, "1", "idem:k"],
-            "update the store service first",
-        ),
-        (
-            &["EVAL", &appended, "1", "idem:k"],
-            "update the store service first",
-        ),
-        (
-            &["EVALSHA", &cached, "1", "idem:k"],
-            "update the store service first",
-        ),
+        (&["EVAL", own, "1", "idem:k"], "update the store service first"),
+        (&["EVAL", &appended, "1", "idem:k"], "update the store service first"),
+        (&["EVALSHA", &cached, "1", "idem:k"], "update the store service first"),
         (&["EVAL", source, "1", "other:idem:k"], "-WRONGPREFIX"),
-        (
-            &["EVALSHA", SCRIPTS.release.sha1, "1", "idem"],
-            "-WRONGPREFIX",
-        ),
+        (&["EVALSHA", SCRIPTS.release.sha1, "1", "idem"], "-WRONGPREFIX"),
     ];
     for (number, (words, _)) in refused.iter().enumerate() {
         stream.send(&claim(number));

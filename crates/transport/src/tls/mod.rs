@@ -1,4 +1,4 @@
-//! The provider of TLS, and certificates and keys in PEM files. Each error is a message that names the file.
+//! The provider of TLS, and certificates and keys in PEM files.
 
 mod certificate;
 mod client;
@@ -13,7 +13,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 pub use self::client::{Identity, advice, client_config};
 pub use self::verifier::{Verification, Verifier};
-use crate::file::{BYTE_ORDER_MARK, file_error, read, read_text};
+use crate::file::{BYTE_ORDER_MARK, FileError, read, read_text};
 
 /// Far above any bundle of certificates.
 const MAX_KIB: usize = 64 * 1024;
@@ -29,9 +29,9 @@ pub fn install_provider() {
 }
 
 /// Fails unless the file has at least one certificate.
-pub fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+pub fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
     parse_certificates(&read_text(file, MAX_KIB)?)
-        .ok_or_else(|| file_error(file, "expected certificates as PEM"))
+        .ok_or_else(|| FileError::new(file, "expected certificates as PEM"))
 }
 
 /// Returns `None` unless the text has at least one certificate.
@@ -56,22 +56,22 @@ pub fn require_system_certificates() -> Result<Vec<CertificateDer<'static>>, &'s
     Ok(certificates)
 }
 
-pub fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, String> {
+pub fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
     // The parser's errors can quote the key.
     PrivateKeyDer::from_pem_slice(&read_text(file, MAX_KIB)?)
-        .map_err(|_| file_error(file, "expected a private key as PEM, without a passphrase"))
+        .map_err(|_| FileError::new(file, "expected a private key as PEM, without a passphrase"))
 }
 
 /// Fails if a PEM file has a flaw that the readers above accept and Envoy doesn't: a byte order
 /// mark, or text after the end of a block on the same line.
-pub fn check_for_envoy(file: &Path) -> Result<(), String> {
+pub fn check_for_envoy(file: &Path) -> Result<(), FileError> {
     let bytes = read(file, MAX_KIB)?;
 
     if bytes
         .strip_prefix(BYTE_ORDER_MARK)
         .is_some_and(|rest| rest.starts_with(b"-----"))
     {
-        return Err(file_error(
+        return Err(FileError::new(
             file,
             "line 1: Envoy can't read a byte order mark: save the file as UTF-8 without one",
         ));
@@ -81,7 +81,7 @@ pub fn check_for_envoy(file: &Path) -> Result<(), String> {
         .lines()
         .position(has_text_after_end)
     {
-        Some(at) => Err(file_error(
+        Some(at) => Err(FileError::new(
             file,
             format_args!(
                 "line {}: a line break is missing after -----END …-----",

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::causes;
 use super::session::{Baseline, Session};
 use crate::evidence::{Evidence, Origin};
-use crate::exchange::{self, Exchange, HUNG_UP, Response, Step, Timing};
+use crate::exchange::{self, Exchange, NoResponse, Response, Step, Timing};
 use crate::outcome::Outcome;
 
 /// Below this, the duration of an execution is lost in the jitter of the network.
@@ -36,7 +36,7 @@ pub async fn hang_up(
     let first = session
         .send(abandoned, Timing::HangUp(baseline.execution_time / 2))
         .await;
-    if !first.response.as_ref().is_err_and(|error| error == HUNG_UP) {
+    if !matches!(first.response, Err(NoResponse::HungUp)) {
         return answered_before_hang_up(session, &first).await;
     }
 

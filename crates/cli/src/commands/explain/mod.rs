@@ -35,7 +35,7 @@ use self::covered::Covered;
 use self::outcomes::outcomes;
 use self::proxy::{Actions, Proxy};
 use self::refusal::Refusal;
-use self::report::{Answer, Claimed, Report, Verdict};
+use self::report::{Answer, Claimed, Explanation, Verdict};
 use self::request::Request;
 use self::rules::{check_rules, why_bypassed};
 use crate::config_file;
@@ -109,7 +109,7 @@ fn key_label(store: &Store, config: &Config) -> &'static str {
 }
 
 /// Runs the request through the filter, and builds the report on what happened to it.
-fn explain(config: &Config, request: &Request) -> Result<Report, Failure> {
+fn explain(config: &Config, request: &Request) -> Result<Explanation, Failure> {
     // Only Envoy has the encryption keys, and the decision doesn't depend on them.
     let config = &Config {
         protect: None,
@@ -137,7 +137,7 @@ fn explain(config: &Config, request: &Request) -> Result<Report, Failure> {
     };
 
     let covering_rule = if bypass.is_none() { rule } else { None };
-    let mut report = Report {
+    let mut report = Explanation {
         rules: check_rules(config, request),
         verdict,
         covered: covering_rule.map(|rule| Covered::new(config, rule, request)),

@@ -12,7 +12,7 @@ use crate::output::{DIM, ERROR, GOOD, STRONG, WARNING};
 
 /// The field names are those of the `--json` output.
 #[derive(Serialize)]
-pub struct Report {
+pub struct Explanation {
     pub rules: Vec<RuleVerdict>,
     pub verdict: Verdict,
     pub covered: Option<Covered>,
@@ -52,7 +52,7 @@ pub struct Answer {
     pub answer: String,
 }
 
-impl Report {
+impl Explanation {
     /// Formats the report for people. `key_label` is the label for `redis_key`, which also holds
     /// the key in a database.
     pub fn to_text(&self, key_label: &str) -> String {

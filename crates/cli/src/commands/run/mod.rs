@@ -15,7 +15,7 @@ use idempotency_options::{
 };
 use idempotency_runner::{Event, Options, Reporter as _};
 
-use self::report::Report;
+use self::report::TerminalReporter;
 use crate::config_file;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -64,20 +64,20 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let report = Report::new(output.clone());
-    let result = options(args, output, &report)
-        .and_then(|options| Ok(idempotency_runner::run(&options, &report)?));
+    let reporter = TerminalReporter::new(output.clone());
+    let result = options(args, output, &reporter)
+        .and_then(|options| Ok(idempotency_runner::run(&options, &reporter)?));
     let exit = match result {
         Ok(()) => Exit::Ok,
-        Err(failure) => report.print_failure(&failure),
+        Err(failure) => reporter.print_failure(&failure),
     };
 
-    report.finish();
+    reporter.finish();
     Ok(exit)
 }
 
 /// Merges the command line with the configuration into the runner's options, and reports warnings.
-fn options(args: &Args, output: &Output, report: &Report) -> Result<Options, Failure> {
+fn options(args: &Args, output: &Output, reporter: &TerminalReporter) -> Result<Options, Failure> {
     let given = Given {
         proxy: args.proxy.clone(),
         store: args.store.clone(),
@@ -90,7 +90,7 @@ fn options(args: &Args, output: &Output, report: &Report) -> Result<Options, Fai
         .map_err(|error| settings.locate(&error, &file))?;
 
     for warning in &settings.warnings {
-        report.event(Event::Warning(&warning.to_string()));
+        reporter.event(Event::Warning(&warning.to_string()));
     }
     Ok(Options {
         settings,

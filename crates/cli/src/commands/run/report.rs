@@ -21,7 +21,7 @@ use crate::progress::Progress;
 
 const MEGABYTE: u64 = 1_000_000;
 
-pub struct Report {
+pub struct TerminalReporter {
     printer: Printer<Line>,
     download: RefCell<Progress>,
     is_json: bool,
@@ -62,7 +62,7 @@ impl Line {
     }
 }
 
-impl Reporter for Report {
+impl Reporter for TerminalReporter {
     fn event(&self, event: Event<'_>) {
         match event {
             Event::Search(line) => drop(writeln!(io::stderr(), "{line}")),
@@ -126,7 +126,7 @@ impl Reporter for Report {
     }
 }
 
-impl Report {
+impl TerminalReporter {
     /// Starts the thread that prints the events. Call `finish` to wait for its last lines.
     pub fn new(output: Output) -> Self {
         let loss = |count| {

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use idempotency_manifest::Loaded;
 use idempotency_options::{ConfigFile, Settings, StoreArgs};
-use idempotency_verify::{Progress, Report, Verification};
+use idempotency_verify::{Progress, Verification, VerificationReport};
 
 use crate::confirm::confirm;
 use crate::exit::{Exit, Failure};
@@ -22,7 +22,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         None => None,
     };
     let config = loaded.as_ref().map(|loaded| &loaded.config);
-    let verification = Verification::plan(&args.options(), config).map_err(Failure::usage)?;
+    let verification = Verification::plan(&args.options(), config)?;
 
     let preview = verification.preview();
     output.print_error(&text::statement(&preview));
@@ -77,7 +77,7 @@ fn reads_stdin(args: &Args) -> bool {
 }
 
 /// Sends the requests of the verification, and shows the progress.
-fn send(verification: Verification) -> Result<Report, Failure> {
+fn send(verification: Verification) -> Result<VerificationReport, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();

@@ -1,6 +1,8 @@
 //! What `verify` prints for people.
 
-use idempotency_verify::{Checked, PlannedCheck, PlannedRequest, Preview, Report, Verdict};
+use idempotency_verify::{
+    Checked, PlannedCheck, PlannedRequest, Preview, Verdict, VerificationReport,
+};
 
 use crate::output::{DIM, ERROR, GOOD, STRONG, WARNING};
 
@@ -57,7 +59,7 @@ pub fn dry_run(preview: &Preview) -> String {
 }
 
 /// Formats the verdict of each check, and the totals.
-pub fn report(report: &Report) -> String {
+pub fn report(report: &VerificationReport) -> String {
     let mut lines = Vec::new();
     for Checked { check, outcome, .. } in &report.findings.checks {
         let style = match outcome.verdict {

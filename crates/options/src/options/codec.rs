@@ -11,21 +11,21 @@ use serde_json::{Value, json};
 use crate::reader::Reader;
 
 /// Rewrites a path so that it is right in the file that is being written.
-pub type Place<'a> = &'a dyn Fn(&Path) -> PathBuf;
+pub type RebasePath<'a> = &'a dyn Fn(&Path) -> PathBuf;
 type Read<T> = Box<dyn Fn(&mut Reader<'_>, &'static str) -> T>;
 
 /// How one option is read from the field `run` of a file, and how `init` writes it there.
-pub struct Form<T> {
+pub struct Codec<T> {
     read: Read<T>,
-    write: fn(&T, Place<'_>) -> Value,
+    write: fn(&T, RebasePath<'_>) -> Value,
     comment: &'static str,
 }
 
 /// One value, which is written as it is displayed.
 pub fn value<T: Display + 'static, E: Display>(
     parse: impl Fn(&str) -> Result<T, E> + 'static,
-) -> Form<Option<T>> {
-    Form::new(
+) -> Codec<Option<T>> {
+    Codec::new(
         move |reader, name| reader.value(name, &parse),
         |value, _| json!(value.as_ref().map(T::to_string)),
     )
@@ -34,16 +34,16 @@ pub fn value<T: Display + 'static, E: Display>(
 /// A list, or its only item.
 pub fn list<T: Display + 'static, E: Display>(
     parse: impl Fn(&str) -> Result<T, E> + 'static,
-) -> Form<Vec<T>> {
-    Form::new(
+) -> Codec<Vec<T>> {
+    Codec::new(
         move |reader, name| reader.list(name, &parse),
         |items, _| items.iter().map(T::to_string).collect(),
     )
 }
 
 /// A list that is written without brackets if it has one item.
-pub fn texts() -> Form<Vec<String>> {
-    Form::new(
+pub fn texts() -> Codec<Vec<String>> {
+    Codec::new(
         |reader, name| reader.list(name, str::parse::<String>),
         |items, _| {
             if let [only] = items.as_slice() {
@@ -55,50 +55,50 @@ pub fn texts() -> Form<Vec<String>> {
     )
 }
 
-pub fn duration(parse: fn(&str) -> Result<Duration, String>) -> Form<Option<Duration>> {
-    Form::new(
+pub fn duration(parse: fn(&str) -> Result<Duration, String>) -> Codec<Option<Duration>> {
+    Codec::new(
         move |reader, name| reader.value(name, parse),
         |time, _| json!(time.map(shown)),
     )
 }
 
-pub fn text() -> Form<Option<String>> {
+pub fn text() -> Codec<Option<String>> {
     value(str::parse::<String>)
 }
 
 /// A text that `check` accepts.
 pub fn checked<T, E: Display>(
     check: impl Fn(&str) -> Result<T, E> + 'static,
-) -> Form<Option<String>> {
+) -> Codec<Option<String>> {
     value(move |text| check(text).map(|_| text.to_owned()))
 }
 
 /// A path that is relative to the file.
-pub fn path() -> Form<Option<PathBuf>> {
-    Form::new(
+pub fn path() -> Codec<Option<PathBuf>> {
+    Codec::new(
         |reader, name| reader.text(name).map(|path| reader.folder().join(path)),
-        |path, place| {
+        |path, rebase| {
             json!(
                 path.as_deref()
-                    .map(|path| place(path).to_string_lossy().into_owned())
+                    .map(|path| rebase(path).to_string_lossy().into_owned())
             )
         },
     )
 }
 
-pub fn switch() -> Form<bool> {
-    Form::new(|reader, name| reader.switch(name), |is_on, _| json!(is_on))
+pub fn switch() -> Codec<bool> {
+    Codec::new(|reader, name| reader.switch(name), |is_on, _| json!(is_on))
 }
 
 /// A flag that a file can't have.
-pub fn only_a_flag<T: Default + 'static>() -> Form<T> {
-    Form::new(|_, _| T::default(), |_, _| Value::Null)
+pub fn only_a_flag<T: Default + 'static>() -> Codec<T> {
+    Codec::new(|_, _| T::default(), |_, _| Value::Null)
 }
 
-impl<T> Form<T> {
+impl<T> Codec<T> {
     pub fn new(
         read: impl Fn(&mut Reader<'_>, &'static str) -> T + 'static,
-        write: fn(&T, Place<'_>) -> Value,
+        write: fn(&T, RebasePath<'_>) -> Value,
     ) -> Self {
         Self {
             read: Box::new(read),
@@ -118,8 +118,13 @@ impl<T> Form<T> {
         value
     }
 
-    pub fn write(&self, name: &'static str, value: &T, place: Place<'_>) -> Option<RunSetting> {
-        let value = (self.write)(value, place);
+    pub fn write(
+        &self,
+        name: &'static str,
+        value: &T,
+        rebase: RebasePath<'_>,
+    ) -> Option<RunSetting> {
+        let value = (self.write)(value, rebase);
         (!value.is_null()).then_some(RunSetting {
             about: self.comment,
             name,
