@@ -55,6 +55,7 @@ const MAGIC: [u8; 4] = *b"IDMG";
 
 /// What a namespace stores about its table.
 #[derive(Clone, Copy)]
+#[cfg_attr(test, derive(Debug, PartialEq))]
 pub(super) struct Descriptor {
     pub(super) geometry: Geometry,
     pub(super) max_records: u32,
@@ -190,20 +191,28 @@ fn decode(bytes: &[u8]) -> Option<Descriptor> {
 mod tests {
     use super::*;
 
+    fn descriptor(max_records: u32) -> Descriptor {
+        Descriptor {
+            geometry: Geometry::for_records(max_records),
+            max_records,
+            first_grant: 5,
+            seed: [7; 16],
+        }
+    }
+
     #[test]
     fn what_was_encoded_is_what_is_decoded() {
         for max_records in [1, 64, 65, 131_072, 1_000_000] {
-            let geometry = Geometry::for_records(max_records);
-            let bytes = encode(&geometry, max_records, 5, [7; 16]);
+            let bytes = encode(&descriptor(max_records));
             assert_eq!(bytes.len(), NAMESPACE_BYTES);
-            assert_eq!(decode(&bytes), Some(((geometry, max_records), 5, [7; 16])));
+            assert_eq!(decode(&bytes), Some(descriptor(max_records)));
             assert_eq!(decode(&bytes[1..]), None);
         }
     }
 
     #[test]
     fn another_format_is_not_read() {
-        let mut bytes = encode(&Geometry::for_records(9), 9, 5, [7; 16]);
+        let mut bytes = encode(&descriptor(9));
         bytes[4] = 200;
         assert_eq!(decode(&bytes), None);
     }

@@ -106,8 +106,6 @@ pub struct ServerInfo {
     pub is_without_aof: bool,
 }
 
-pub use ServerInfo as Report;
-
 /// The schedule and the latest results of the check whether Redis evicts keys. It sends nothing
 /// itself: its owner asks the server of the range that `asking` returns.
 #[derive(Debug)]
