@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use super::history::{Answer, Body, Got, Rule, Try};
-use super::ledger::Ledger;
-use super::upstream::{EXECUTION_HEADER, mix};
+use testkit::storm::history::{Answer, Body, Got, Rule};
+use testkit::storm::ledger::{Ledger, TRY_HEADER};
 use testkit::*;
 
-pub const TRY_HEADER: &str = "x-chaos-try";
+use super::upstream::{EXECUTION_HEADER, mix};
+
 pub const ENVOY_HEADER: &str = "x-chaos-envoy";
 
 /// A client's deadline for one operation.
@@ -251,20 +251,9 @@ impl Crowd {
     }
 
     async fn recorded(&self, key: &str, shape: Shape, send: impl AsyncFnOnce(u64) -> Got) -> Got {
-        let (id, sent) = (self.ledger.next_try(), self.ledger.clock.now());
-        let got = send(id).await;
-        let ended = self.ledger.clock.now();
-        let Shape { envoy, variant, .. } = shape;
-        self.ledger.key(key, |it| {
-            it.tries.push(Try {
-                id,
-                envoy,
-                variant,
-                sent,
-                ended,
-                got: got.clone(),
-            })
-        });
+        let begun = self.ledger.begin_try(shape.envoy, shape.variant);
+        let got = send(begun.id).await;
+        self.ledger.end_try(key, begun, got.clone());
         got
     }
 }
@@ -283,18 +272,7 @@ pub fn is_final(got: &Got) -> bool {
 fn got(answer: Result<Response, ClientError>) -> Got {
     let body = |response: &Response| Body::read(&response.body, response.header(EXECUTION_HEADER));
     match answer {
-        Ok(response) => {
-            let problem = response.problem_type().map(|kind| {
-                let reason = response.json()["reason"].as_str().map(str::to_owned);
-                (kind, reason)
-            });
-            Got::Whole(Answer {
-                status: response.status,
-                replayed: response.is_replay(),
-                problem,
-                body: body(&response),
-            })
-        }
+        Ok(response) => Got::Whole(Answer::new(&response, body(&response))),
         Err(ClientError::Truncated(response, _)) => Got::Cut(body(&response)),
         Err(ClientError::Closed(_)) => Got::Lost,
         // A client disconnects on timeout.

@@ -4,11 +4,7 @@
 //! `make test-full` runs a short storm on each store, `make chaos MINUTES=30` a long one; `SEED=` repeats the choices of a run,
 //! as far as real processes allow.
 
-mod audit;
 mod clients;
-mod history;
-mod ledger;
-mod planted;
 mod report;
 mod storm;
 mod upstream;
@@ -16,24 +12,15 @@ mod upstream;
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
+use testkit::provided::variable;
+use testkit::storm::audit::audit;
 use testkit::{Store, native};
 
-use self::audit::audit;
 use self::report::{Summary, table};
 use self::storm::{LOCK_TTL, MIN_RUNS, Plan, Storm};
 
-fn number(variable: &str) -> Option<u64> {
-    let text = std::env::var(variable)
-        .ok()
-        .filter(|text| !text.is_empty())?;
-    Some(
-        text.parse()
-            .unwrap_or_else(|_| panic!("{variable}={text} is not a whole number")),
-    )
-}
-
 fn plan(store: Store) -> Plan {
-    let seed = number("CHAOS_SEED").unwrap_or_else(|| RandomState::new().hash_one(()) >> 40);
+    let seed = variable("CHAOS_SEED").unwrap_or_else(|| RandomState::new().hash_one(()) >> 40);
     let short = Plan {
         store,
         seed,
@@ -48,7 +35,7 @@ fn plan(store: Store) -> Plan {
     };
     // Two thirds of the time for Redis, where more can break.
     let part = if store == Store::Redis { 40 } else { 20 };
-    number("CHAOS_MINUTES").map_or(short, |minutes| Plan {
+    variable("CHAOS_MINUTES").map_or(short, |minutes| Plan {
         length: Duration::from_secs(minutes * part),
         // Modest enough for two processors: a machine that stalls breaks leases by itself.
         clients: 16,
@@ -87,13 +74,7 @@ async fn survive(store: Store) -> Summary {
     );
     let table = table(&title, &history, &summary, &verdict);
     println!("{table}");
-    let findings: Vec<_> = verdict
-        .findings
-        .iter()
-        .take(20)
-        .map(|it| format!("{:?}: {}", it.kind, it.what))
-        .collect();
-    assert!(findings.is_empty(), "{}", findings.join("\n"));
+    assert!(verdict.findings.is_empty(), "{}", verdict.report());
     assert!(
         !history.lives.is_empty(),
         "no process lived long enough to be weighed"

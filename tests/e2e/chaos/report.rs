@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
 
 use testkit::Damage;
-
-use super::audit::{Kind, Licence, Verdict};
-use super::history::{Answer, Body, Execution, Fault, Got, History};
+use testkit::storm::audit::{Kind, Licence, Verdict};
+use testkit::storm::history::{Answer, Body, Execution, Fault, Got, History};
 
 pub type Counts = BTreeMap<String, usize>;
 

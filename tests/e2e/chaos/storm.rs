@@ -7,12 +7,15 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use testkit::storm::history::{
+    Fault, History, KeyHistory, Life, Millis, Rest, Rule, Scenario, millis,
+};
+use testkit::storm::ledger::Ledger;
+use testkit::*;
+
 use super::clients::{Crowd, is_final};
-use super::history::{Fault, History, Life, Millis, Rest, Rule, Store, millis};
-use super::ledger::Ledger;
 use super::upstream::{MAX_KEPT, Upstream, mix};
 use crate::failures::crashes::traps as traps_of;
-use testkit::*;
 
 /// The longest interval between configuration pushes.
 const PUSH_PAUSE: Duration = Duration::from_secs(4);
@@ -443,7 +446,7 @@ impl Storm {
             all_at_once(self.envoys.iter().map(|it| it.envoy.metric("in_flight"))).await;
         let keys: Vec<(String, Rule, u8)> = {
             let keys = self.ledger.keys();
-            let asked = |(key, it): (&String, &super::history::KeyHistory)| {
+            let asked = |(key, it): (&String, &KeyHistory)| {
                 Some((key.clone(), it.rule, it.tries.first()?.variant))
             };
             keys.iter().filter_map(asked).collect()
@@ -475,6 +478,7 @@ impl Storm {
             .sum();
         let keys = std::mem::take(&mut *self.ledger.keys());
         History {
+            scenario: Scenario::Chaos,
             store: self.plan.store,
             lock_ttl: millis(LOCK_TTL),
             largest_kept: MAX_KEPT,

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::clients::{ENVOY_HEADER, TRY_HEADER, VARIANTS, request_body};
-use super::history::{Execution, Fault, made_body, mark};
-use super::ledger::Ledger;
+use testkit::storm::history::{Execution, Fault, made_body, mark};
+use testkit::storm::ledger::{Ledger, TRY_HEADER};
 use testkit::*;
+
+use super::clients::{ENVOY_HEADER, VARIANTS, request_body};
 
 pub const EXECUTION_HEADER: &str = "x-execution";
 pub const MAX_KEPT: usize = 32 * 1024;

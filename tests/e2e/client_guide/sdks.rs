@@ -134,14 +134,9 @@ fn provoked(origin: &Origin) -> Vec<Case> {
 /// The refusals that these SDKs can't provoke, or that need a store in trouble. The service sends the filter's own bytes, under no rule.
 fn relayed(origin: &Origin) -> Vec<Case> {
     let config = config::load(default_plugin().to_string().as_bytes()).unwrap();
+    #[rustfmt::skip]
     let refusals = [
-        (
-            Problem::InvalidRequest {
-                why: "The host is ambiguous".to_owned(),
-            },
-            BAD_REQUEST,
-            1,
-        ),
+        (Problem::InvalidRequest { why: "The host is ambiguous".to_owned() }, BAD_REQUEST, 1),
         (Problem::GrpcNotProtected, OTHER, 1),
         (Problem::UpgradeNotProtected, BAD_REQUEST, 1),
         (Problem::Abandoned, OTHER, 1),
@@ -168,23 +163,18 @@ async fn api(origin: &Origin) -> Envoy {
     let detached = |on_unknown| json!({"execution": "detached", "execute_timeout": "3s", "on_unknown": on_unknown});
     let own_format =
         json!({"mismatch": {"body": {"error": {"code": "reused", "message": "${title}"}}}});
+    #[rustfmt::skip]
     let rules = [
         ("plain", json!({})),
         ("other-header", json!({"header": "x-key"})),
         ("tenant", json!({"scope": [{"header": "x-tenant"}]})),
         ("small", json!({"max_request_body_bytes": 8})),
         ("like-stripe", json!({"statuses": {"mismatch": 400}})),
-        (
-            "own-format",
-            json!({"statuses": {"mismatch": 409}, "refusals": own_format}),
-        ),
+        ("own-format", json!({"statuses": {"mismatch": 409}, "refusals": own_format})),
         ("forgetful", json!({"max_response_body_bytes": 1})),
         ("retain", detached("retain")),
         ("release", detached("release")),
-        (
-            "busy",
-            json!({"not_processed": {"header": "stripe-should-retry", "value": "true"}}),
-        ),
+        ("busy", json!({"not_processed": {"header": "stripe-should-retry", "value": "true"}})),
     ];
     let rules = rules.map(|(name, mut settings)| {
         settings

@@ -284,34 +284,16 @@ mod wasm_only {
 
         let before = origin.requests().len();
         for proto in Protocol::BOTH {
-            for (case, kind, cause) in [
-                (
-                    "missing",
-                    refusal(500, "misconfigured"),
-                    "no body reader is in front of this filter",
-                ),
-                (
-                    "behind",
-                    refusal(500, "misconfigured"),
-                    "no body reader is in front of this filter",
-                ),
-                (
-                    "between",
-                    refusal(500, "misconfigured"),
-                    "passed the body reader",
-                ),
-                (
-                    "second",
-                    refusal(500, "misconfigured"),
-                    "passed the body reader",
-                ),
-                (
-                    "delayed",
-                    refusal(502, "failed"),
-                    "delays or changes their body",
-                ),
+            #[rustfmt::skip]
+            let cases = [
+                ("missing", refusal(500, "misconfigured"), "no body reader is in front of this filter"),
+                ("behind", refusal(500, "misconfigured"), "no body reader is in front of this filter"),
+                ("between", refusal(500, "misconfigured"), "passed the body reader"),
+                ("second", refusal(500, "misconfigured"), "passed the body reader"),
+                ("delayed", refusal(502, "failed"), "delays or changes their body"),
                 ("small", (413, None), "exceeds Envoy's buffer"),
-            ] {
+            ];
+            for (case, kind, cause) in cases {
                 let name = name_of(case, proto);
                 let request = post("/both")
                     .key(format!("{name}-{}", unique_key()))

@@ -200,55 +200,26 @@ async fn bodies_are_replayed_byte_for_byte() {
 }
 
 /// Raw responses without the leading `HTTP/1.1`, and their bodies.
+#[rustfmt::skip]
 const RAW: &[(&str, &str)] = &[
     ("200 OK\r\ncontent-length: 2\r\n\r\nhi", "hi"),
-    (
-        "200 OK\r\ncontent-type: text/csv; charset=latin1\r\ncontent-length: 2\r\n\r\nhi",
-        "hi",
-    ),
-    (
-        "200 OK\r\ncontent-type: a/B;c=\"d; e\"\r\ncontent-length: 2\r\n\r\nhi",
-        "hi",
-    ),
-    (
-        "200 OK\r\ncontent-type:\r\ncontent-length: 2\r\n\r\nhi",
-        "hi",
-    ),
+    ("200 OK\r\ncontent-type: text/csv; charset=latin1\r\ncontent-length: 2\r\n\r\nhi", "hi"),
+    ("200 OK\r\ncontent-type: a/B;c=\"d; e\"\r\ncontent-length: 2\r\n\r\nhi", "hi"),
+    ("200 OK\r\ncontent-type:\r\ncontent-length: 2\r\n\r\nhi", "hi"),
     ("201 Created\r\ncontent-length: 0\r\n\r\n", ""),
-    (
-        "201 Created\r\ncontent-type: application/json\r\ncontent-length: 0\r\n\r\n",
-        "",
-    ),
+    ("201 Created\r\ncontent-type: application/json\r\ncontent-length: 0\r\n\r\n", ""),
     ("200 OK\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n", ""),
-    (
-        "200 OK\r\ncontent-type: a/b\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n",
-        "",
-    ),
-    (
-        "200 OK\r\ncontent-type: a/b\r\ntransfer-encoding: chunked\r\n\r\n2\r\nhi\r\n1\r\n!\r\n0\r\n\r\n",
-        "hi!",
-    ),
+    ("200 OK\r\ncontent-type: a/b\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n", ""),
+    ("200 OK\r\ncontent-type: a/b\r\ntransfer-encoding: chunked\r\n\r\n2\r\nhi\r\n1\r\n!\r\n0\r\n\r\n", "hi!"),
     ("204 No Content\r\n\r\n", ""),
     ("204 No Content\r\ncontent-type: a/b\r\n\r\n", ""),
     ("304 Not Modified\r\netag: \"1\"\r\n\r\n", ""),
-    (
-        "304 Not Modified\r\netag: \"1\"\r\ncontent-type: a/b\r\ncontent-length: 1234\r\n\r\n",
-        "",
-    ),
+    ("304 Not Modified\r\netag: \"1\"\r\ncontent-type: a/b\r\ncontent-length: 1234\r\n\r\n", ""),
     ("299 Odd\r\ncontent-length: 2\r\n\r\nhi", "hi"),
-    (
-        "103 Early Hints\r\nlink: </a>\r\n\r\nHTTP/1.1 201 Created\r\ncontent-length: 2\r\n\r\nhi",
-        "hi",
-    ),
-    (
-        "100 Continue\r\n\r\nHTTP/1.1 201 Created\r\ncontent-length: 2\r\n\r\nhi",
-        "hi",
-    ),
+    ("103 Early Hints\r\nlink: </a>\r\n\r\nHTTP/1.1 201 Created\r\ncontent-length: 2\r\n\r\nhi", "hi"),
+    ("100 Continue\r\n\r\nHTTP/1.1 201 Created\r\ncontent-length: 2\r\n\r\nhi", "hi"),
     (MANY_LINES, "hi"),
-    (
-        "200 OK\r\nconnection: close\r\n\r\nto the end",
-        "to the end",
-    ),
+    ("200 OK\r\nconnection: close\r\n\r\nto the end", "to the end"),
 ];
 const MANY_LINES: &str = "201 Created\r\nlink: </a>; rel=a\r\nx-one: 1\r\nvary: a\r\nlink: </b>; rel=b\r\nx-warning: 199 - \"a\"\r\n\
     location: /pay/7\r\nvary: b, c\r\netag: W/\"7\"\r\nx-two:\r\nx-warning: 199 - \"b\"\r\nx-one: 1\r\n\

@@ -470,18 +470,10 @@ async fn route_retries_of_answers_run_a_request_again_and_safe_ones_do_not() {
 /// not copied.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hedging_and_mirroring_send_more_than_one_request_for_one_claim() {
+    #[rustfmt::skip]
     let named = [
-        (
-            "hedged",
-            json!({"route": {
-                "retry_policy": {"retry_on": "5xx", "num_retries": 1, "per_try_timeout": "0.2s"},
-                "hedge_policy": {"hedge_on_per_try_timeout": true}
-            }}),
-        ),
-        (
-            "mirrored",
-            json!({"route": {"request_mirror_policies": [{"cluster": "mirror"}]}}),
-        ),
+        ("hedged", json!({"route": { "retry_policy": {"retry_on": "5xx", "num_retries": 1, "per_try_timeout": "0.2s"}, "hedge_policy": {"hedge_on_per_try_timeout": true} }})),
+        ("mirrored", json!({"route": {"request_mirror_policies": [{"cluster": "mirror"}]}})),
     ];
     let mirror = Origin::start().await;
     let builder = Envoy::builder().routes(routes(&named));

@@ -472,20 +472,14 @@ async fn a_missing_unknown_or_looping_execution_listener_is_refused_and_named() 
             }
         },
     );
-    for (name, builder, text) in [
+    #[rustfmt::skip]
+    let cases = [
         ("missing", missing, "execute_cluster can't be reached"),
-        (
-            "unknown",
-            unknown,
-            "execute_cluster names no cluster of this Envoy",
-        ),
+        ("unknown", unknown, "execute_cluster names no cluster of this Envoy"),
         ("nobody", nobody, "execute_cluster can't be reached"),
-        (
-            "looping",
-            looping,
-            "the execution listener leads back into this filter",
-        ),
-    ] {
+        ("looping", looping, "the execution listener leads back into this filter"),
+    ];
+    for (name, builder, text) in cases {
         let envoy = builder.start().await;
         for proto in Protocol::BOTH {
             let key = unique_key();

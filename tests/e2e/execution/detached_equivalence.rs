@@ -8,36 +8,23 @@ use super::detached::{Kind, detached_plugin, with_direct_rule};
 use testkit::*;
 
 /// What the upstream sees differently, and why.
+#[rustfmt::skip]
 const REQUEST_DIFFERENCES: [(&str, &str); 4] = [
-    (
-        "x-envoy-expected-rq-timeout-ms",
-        "what is left of the route's time after a retry",
-    ),
-    (
-        "transfer-encoding",
-        "a callout knows the length of its body",
-    ),
+    ("x-envoy-expected-rq-timeout-ms", "what is left of the route's time after a retry"),
+    ("transfer-encoding", "a callout knows the length of its body"),
     ("content-length", "the same"),
     ("x-request-id", "new for every request"),
 ];
 
 /// What the client sees differently, and why.
+#[rustfmt::skip]
 const RESPONSE_DIFFERENCES: [(&str, &str); 6] = [
-    (
-        "connection",
-        "Envoy closes an HTTP/1.1 connection after some failing statuses that it sends itself",
-    ),
-    (
-        "transfer-encoding",
-        "the whole answer is there before it is sent",
-    ),
+    ("connection", "Envoy closes an HTTP/1.1 connection after some failing statuses that it sends itself"),
+    ("transfer-encoding", "the whole answer is there before it is sent"),
     ("content-length", "the same"),
     ("date", "another second"),
     ("x-envoy-upstream-service-time", "a measurement"),
-    (
-        "x-idempotency-refused-key",
-        "each way is tried with a key of its own",
-    ),
+    ("x-idempotency-refused-key", "each way is tried with a key of its own"),
 ];
 
 /// The cases that depend on the route's timeout or retries, or get the filter's answer in place of Envoy's.

@@ -10,19 +10,11 @@ async fn sidecar(service: &RawOrigin, nowhere: &Port) -> Envoy {
         "<html><style>{}</style><p>%LOCAL_REPLY_BODY%</p></html>",
         "p{margin:0}".repeat(500)
     );
+    #[rustfmt::skip]
     let formats = [
-        (
-            "/json",
-            json!({"json_format": {"code": "%RESPONSE_CODE%", "message": "%LOCAL_REPLY_BODY%"}}),
-        ),
-        (
-            "/html",
-            json!({"content_type": "text/html", "text_format_source": {"inline_string": page}}),
-        ),
-        (
-            "/details",
-            json!({"json_format": {"error": "%RESPONSE_CODE_DETAILS%"}}),
-        ),
+        ("/json", json!({"json_format": {"code": "%RESPONSE_CODE%", "message": "%LOCAL_REPLY_BODY%"}})),
+        ("/html", json!({"content_type": "text/html", "text_format_source": {"inline_string": page}})),
+        ("/details", json!({"json_format": {"error": "%RESPONSE_CODE_DETAILS%"}})),
     ];
     let mappers = formats.map(|(prefix, format)| {
         let path = json!({"name": ":path", "string_match": {"prefix": prefix}});

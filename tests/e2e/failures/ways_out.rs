@@ -79,50 +79,16 @@ fn requests() -> Vec<(Request, Outcome)> {
     ));
     // No route allows a tunnel.
     requests.push((post(PATH).method("CONNECT"), Never));
+    #[rustfmt::skip]
     let lines: &[(&[(&str, &str)], Outcome)] = &[
         (&[("content-type", "application/grpc")], Never),
-        (
-            &[("content-type", "Application/gRPC-Web+proto; a=b")],
-            Never,
-        ),
+        (&[("content-type", "Application/gRPC-Web+proto; a=b")], Never),
         (&[("content-type", "application/grpcx")], Once),
-        (
-            &[
-                ("x-http-method-override", "GET"),
-                ("x-method-override", "GET"),
-                ("x-http-method", "GET"),
-            ],
-            Once,
-        ),
-        (
-            &[
-                ("x-original-url", "/elsewhere"),
-                ("x-rewrite-url", "/elsewhere"),
-            ],
-            Once,
-        ),
-        (
-            &[
-                ("x-envoy-original-path", "/elsewhere"),
-                ("x-envoy-original-url", "http://a/elsewhere"),
-            ],
-            Once,
-        ),
-        (
-            &[
-                ("x-forwarded-host", "elsewhere"),
-                ("x-forwarded-proto", "https"),
-                ("forwarded", "host=a"),
-            ],
-            Once,
-        ),
-        (
-            &[
-                ("x-envoy-internal", "true"),
-                ("x-envoy-external-address", "127.0.0.1"),
-            ],
-            Once,
-        ),
+        (&[("x-http-method-override", "GET"), ("x-method-override", "GET"), ("x-http-method", "GET")], Once),
+        (&[("x-original-url", "/elsewhere"), ("x-rewrite-url", "/elsewhere")], Once),
+        (&[("x-envoy-original-path", "/elsewhere"), ("x-envoy-original-url", "http://a/elsewhere")], Once),
+        (&[("x-forwarded-host", "elsewhere"), ("x-forwarded-proto", "https"), ("forwarded", "host=a")], Once),
+        (&[("x-envoy-internal", "true"), ("x-envoy-external-address", "127.0.0.1")], Once),
         (
             &[
                 ("x-envoy-retry-on", "retriable-status-codes,5xx"),
@@ -133,46 +99,14 @@ fn requests() -> Vec<(Request, Outcome)> {
             ],
             Once,
         ),
-        (
-            &[
-                ("x-envoy-attempt-count", "7"),
-                ("x-envoy-force-trace", "true"),
-                ("x-envoy-decorator-operation", "a"),
-            ],
-            Once,
-        ),
-        (
-            &[
-                ("x-idempotency-attempt", "7"),
-                ("idempotency-protection", "none"),
-            ],
-            Once,
-        ),
-        (
-            &[
-                ("x-idempotency-refusal", "in-flight"),
-                ("idempotent-replayed", "true"),
-            ],
-            Once,
-        ),
-        (
-            &[
-                ("x-idempotency-execution-details", "a"),
-                ("x-idempotency-execution-attempts", "0"),
-            ],
-            Once,
-        ),
+        (&[("x-envoy-attempt-count", "7"), ("x-envoy-force-trace", "true"), ("x-envoy-decorator-operation", "a")], Once),
+        (&[("x-idempotency-attempt", "7"), ("idempotency-protection", "none")], Once),
+        (&[("x-idempotency-refusal", "in-flight"), ("idempotent-replayed", "true")], Once),
+        (&[("x-idempotency-execution-details", "a"), ("x-idempotency-execution-attempts", "0")], Once),
         (&[("idempotency-key", "another")], Never),
         (&[("idempotency_key", "another")], Once),
         (&[("x-account-id", "bob")], Never),
-        (
-            &[
-                ("cache-control", "no-cache"),
-                ("pragma", "no-cache"),
-                ("range", "bytes=0-0"),
-            ],
-            Once,
-        ),
+        (&[("cache-control", "no-cache"), ("pragma", "no-cache"), ("range", "bytes=0-0")], Once),
         (&[("if-none-match", "*"), ("if-match", "*")], Once),
     ];
     requests.extend(lines.iter().map(|(lines, outcome)| (with(lines), *outcome)));
@@ -188,71 +122,24 @@ fn requests() -> Vec<(Request, Outcome)> {
 }
 
 /// HTTP/1.1-only cases: the request line and headers. The key, caller and body are appended.
+#[rustfmt::skip]
 const HTTP1: &[(&str, Outcome)] = &[
-    (
-        "POST http://api.example.com/pay/charges HTTP/1.1\r\nhost: elsewhere\r\n",
-        Once,
-    ),
-    (
-        "POST HTTP://API.EXAMPLE.COM:80/pay/charges HTTP/1.1\r\nhost: elsewhere\r\n",
-        Once,
-    ),
-    (
-        "POST /pay/charges#fragment HTTP/1.1\r\nhost: api.example.com\r\n",
-        Never,
-    ),
-    (
-        "POST /pay\\charges HTTP/1.1\r\nhost: api.example.com\r\n",
-        Once,
-    ),
-    (
-        "POST /pay/charges HTTP/1.1\r\nHOST:api.example.com\r\n",
-        Once,
-    ),
-    (
-        "POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\nhost: elsewhere\r\n",
-        Never,
-    ),
-    (
-        "POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\nupgrade: websocket\r\nconnection: upgrade\r\n",
-        Never,
-    ),
-    (
-        "POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\nupgrade: websocket\r\n",
-        Once,
-    ),
-    (
-        "POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\nupgrade: h2c\r\nhttp2-settings: AAMAAABk\r\nconnection: upgrade, http2-settings\r\n",
-        Once,
-    ),
-    (
-        "POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\nconnection: close, idempotency-key\r\n",
-        Never,
-    ),
-    (
-        "POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\nexpect: 100-continue\r\n",
-        Once,
-    ),
-    (
-        "POST /pay/charges HTTP/1.0\r\nhost: api.example.com\r\n",
-        Never,
-    ),
-    (
-        "POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\ntransfer-encoding: identity\r\n",
-        Never,
-    ),
-    (
-        "POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\ntransfer-encoding: chunked\r\n",
-        Never,
-    ),
-    (
-        "POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\ntransfer-encoding : chunked\r\n",
-        Never,
-    ),
-    (
-        "POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\ncontent-length: 0\r\n",
-        Never,
-    ),
+    ("POST http://api.example.com/pay/charges HTTP/1.1\r\nhost: elsewhere\r\n", Once),
+    ("POST HTTP://API.EXAMPLE.COM:80/pay/charges HTTP/1.1\r\nhost: elsewhere\r\n", Once),
+    ("POST /pay/charges#fragment HTTP/1.1\r\nhost: api.example.com\r\n", Never),
+    ("POST /pay\\charges HTTP/1.1\r\nhost: api.example.com\r\n", Once),
+    ("POST /pay/charges HTTP/1.1\r\nHOST:api.example.com\r\n", Once),
+    ("POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\nhost: elsewhere\r\n", Never),
+    ("POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\nupgrade: websocket\r\nconnection: upgrade\r\n", Never),
+    ("POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\nupgrade: websocket\r\n", Once),
+    ("POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\nupgrade: h2c\r\nhttp2-settings: AAMAAABk\r\nconnection: upgrade, http2-settings\r\n", Once),
+    ("POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\nconnection: close, idempotency-key\r\n", Never),
+    ("POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\nexpect: 100-continue\r\n", Once),
+    ("POST /pay/charges HTTP/1.0\r\nhost: api.example.com\r\n", Never),
+    ("POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\ntransfer-encoding: identity\r\n", Never),
+    ("POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\ntransfer-encoding: chunked\r\n", Never),
+    ("POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\ntransfer-encoding : chunked\r\n", Never),
+    ("POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\ncontent-length: 0\r\n", Never),
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

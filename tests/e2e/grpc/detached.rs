@@ -70,32 +70,14 @@ async fn a_detached_call_runs_once_and_its_answer_outlives_its_client() {
 
 async fn answers_are_passed_on_and_replayed(envoy: &Envoy, origin: &Origin, kind: Kind) {
     let large = field(1, vec![b'x'; 200_000]);
-    for (path, reply, code, messages) in [
-        (
-            "/small",
-            Reply::grpc_ok("paid").trailer("x-sum", "1"),
-            Some(0),
-            vec![b"paid".as_slice()],
-        ),
-        (
-            "/large",
-            Reply::grpc_ok(&large).trailer("x-sum", "1"),
-            Some(0),
-            vec![&large],
-        ),
-        (
-            "/head",
-            Reply::trailers_only(5, "no such account").header("x-sum", "1"),
-            Some(5),
-            vec![],
-        ),
-        (
-            "/empty",
-            Reply::grpc().grpc_status(9).trailer("x-sum", "1"),
-            Some(9),
-            vec![],
-        ),
-    ] {
+    #[rustfmt::skip]
+    let cases = [
+        ("/small", Reply::grpc_ok("paid").trailer("x-sum", "1"), Some(0), vec![b"paid".as_slice()]),
+        ("/large", Reply::grpc_ok(&large).trailer("x-sum", "1"), Some(0), vec![&large]),
+        ("/head", Reply::trailers_only(5, "no such account").header("x-sum", "1"), Some(5), vec![]),
+        ("/empty", Reply::grpc().grpc_status(9).trailer("x-sum", "1"), Some(9), vec![]),
+    ];
+    for (path, reply, code, messages) in cases {
         origin.respond(path, reply);
         let request = new_call_of(kind, path).1;
         let first = call(envoy, &request).await;

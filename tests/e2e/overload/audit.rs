@@ -1,10 +1,12 @@
-//! What must hold after any load: normal service, no second execution, whole replays, a living VM, bounded memory.
+//! What follows any load: the checks of recovery, records and memory, and the audit of all storms.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use testkit::process::peak_resident_bytes;
+use testkit::storm::audit::audit;
+use testkit::storm::history::{History, Rest, Scenario, millis};
 use testkit::*;
 
 use super::clients::{Clients, Connection, Outcome};
@@ -74,9 +76,10 @@ impl Site {
             self.retry_all(envoy.addr(), &payments).await;
             self.wire.set_speed(Speed::UNLIMITED);
         }
-        self.check_payments(allowance);
-        for envoy in self.second.iter().chain([&self.front]) {
-            self.check_envoy(envoy).await;
+
+        let verdict = audit(&self.history(allowance).await);
+        if !verdict.findings.is_empty() {
+            self.clients.report("the audit failed", verdict.report());
         }
         growth
     }
@@ -149,57 +152,35 @@ impl Site {
         }
     }
 
-    fn check_payments(&self, allowance: Allowance) {
-        let payments = self.clients.log().payments.clone();
-        for tries in payments.values() {
-            let (executions, had) = (self.service.executions_of(&tries.payment), |it| {
-                tries.outcomes.contains(&it)
-            });
-            let kind = if executions > 1 {
-                "A PAYMENT RAN TWICE"
-            } else if had(Outcome::NotKept) && !allowance.drops_responses && !had(Outcome::Drained)
-            {
-                "a response that fits the limits was not kept"
-            } else if had(Outcome::Failed) && !had(Outcome::Drained) {
-                "a payment failed although nothing interrupted it"
-            } else if had(Outcome::NotKept) && tries.outcomes.last() == Some(&Outcome::Replayed) {
-                "a retry got a final refusal, and a later one the response"
-            } else {
-                continue;
-            };
-            let mut outcomes = tries.outcomes.clone();
-            outcomes.dedup();
-            self.clients.report(
-                kind,
-                format!("{:?}: {executions} executions, {outcomes:?}", tries.payment),
-            );
-        }
-    }
-
-    async fn check_envoy(&self, envoy: &Envoy) {
-        if envoy.has_trapped() {
-            let log = envoy.log_text();
-            let cause = log
-                .lines()
-                .find(|line| line.contains("Function: ") || line.contains("panicked at"));
-            self.clients.report(
-                "the VM crashed",
-                cause.unwrap_or("see the access log").to_owned(),
-            );
-        }
-        for name in [
-            "unexpected_events",
-            "host_errors",
-            "claims_lost",
-            "takeovers",
-            "unprotected",
-        ] {
-            let count = envoy.metric(name).await;
-            if count > 0 {
-                self.clients
-                    .report("a metric counts an error", format!("{name} is {count}"));
+    async fn history(&self, allowance: Allowance) -> History {
+        let drops_responses = allowance.drops_responses;
+        let keys = self.clients.ledger.keys().clone();
+        let mut history = History::new(Scenario::Overload { drops_responses }, keys);
+        for (number, envoy) in [&self.front].into_iter().chain(&self.second).enumerate() {
+            if envoy.has_trapped() {
+                let log = envoy.log_text();
+                let is_cause =
+                    |line: &&str| line.contains("Function: ") || line.contains("panicked at");
+                let cause = log.lines().find(is_cause).unwrap_or("see the access log");
+                history.crashes.push(cause.to_owned());
             }
+
+            let mut rest = Rest {
+                envoy: number,
+                ..Rest::default()
+            };
+            for name in [
+                "unexpected_events",
+                "host_errors",
+                "claims_lost",
+                "takeovers",
+                "unprotected",
+            ] {
+                rest.anomalies.insert(name.into(), envoy.metric(name).await);
+            }
+            history.rests.push(rest);
         }
+        history
     }
 }
 
@@ -232,13 +213,7 @@ async fn retry(clients: Clients, envoy: SocketAddr, mut payments: Vec<Payment>) 
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     for payment in payments {
-        let last = clients.log().payments[&payment.key]
-            .outcomes
-            .last()
-            .copied();
-        clients.report(
-            "a key got no final response",
-            format!("{payment:?}: {last:?}"),
-        );
+        let wedged = Some(millis(RETRY_TIME));
+        clients.ledger.key(&payment.key, |it| it.wedged = wedged);
     }
 }

@@ -3,12 +3,13 @@
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use testkit::storm::payment::MAX_LENGTH;
 use testkit::*;
 
 use super::audit::{Allowance, MIB, RECOVERY};
 use super::clients::{Connection, Flaw, Outcome};
 use super::light::LightCaller;
-use super::service::{MAX_LENGTH, Payment, SMALL};
+use super::service::{Payment, SMALL};
 use super::site::{Execution::Inline, Site, compact};
 use super::storage::Kind;
 

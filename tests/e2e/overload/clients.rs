@@ -1,4 +1,4 @@
-//! The clients: they send payments, judge each response, and keep the list of what went wrong.
+//! The clients: they send payments, record each response, and keep the list of what went wrong.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -6,6 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use testkit::client::{CLIENT_TIMEOUT, h1};
+use testkit::storm::history::{Got, KeyHistory, Rule, Try};
+use testkit::storm::ledger::{Ledger, TRY_HEADER};
+use testkit::storm::payment::received;
 use testkit::*;
 use tokio::task::JoinHandle;
 
@@ -59,7 +62,10 @@ pub enum Flaw {
 
 /// Clones share one [`Log`].
 #[derive(Clone, Default)]
-pub struct Clients(Arc<Mutex<Log>>);
+pub struct Clients {
+    log: Arc<Mutex<Log>>,
+    pub ledger: Arc<Ledger>,
+}
 
 #[derive(Default)]
 pub struct Log {
@@ -98,30 +104,36 @@ impl Connection {
 }
 
 /// Requests that are ready to be sent, each on an open connection of its own.
-pub struct Burst(Vec<(Connection, Vec<u8>, Payment, Flaw)>);
+pub struct Burst(Vec<(Connection, Prepared)>);
+
+struct Prepared {
+    bytes: Vec<u8>,
+    payment: Payment,
+    flaw: Flaw,
+    begun: Try,
+}
 
 impl Burst {
-    pub async fn prepare(envoy: SocketAddr, requests: Vec<(Payment, Flaw)>) -> Burst {
+    pub async fn prepare(
+        clients: &Clients,
+        envoy: SocketAddr,
+        requests: Vec<(Payment, Flaw)>,
+    ) -> Burst {
         let mut prepared = Vec::new();
         for (payment, flaw) in requests {
-            prepared.push((
-                Connection::to(envoy).await,
-                encode(&payment, flaw),
-                payment,
-                flaw,
-            ));
+            prepared.push((Connection::to(envoy).await, clients.prepare(payment, flaw)));
         }
         Burst(prepared)
     }
 
     /// Writes all requests before it reads any response.
     pub async fn send(mut self, clients: &Clients) -> Crowd {
-        for (connection, bytes, ..) in &mut self.0 {
-            connection.write(bytes).await;
+        for (connection, request) in &mut self.0 {
+            connection.write(&request.bytes).await;
         }
-        let read = |(mut connection, _, payment, flaw): (Connection, _, Payment, Flaw)| {
+        let read = |(mut connection, request)| {
             let clients = clients.clone();
-            tokio::spawn(async move { clients.receive(&mut connection, &payment, flaw).await })
+            tokio::spawn(async move { clients.receive(&mut connection, request).await })
         };
         Crowd(self.0.into_iter().map(read).collect())
     }
@@ -147,7 +159,12 @@ impl Crowd {
 
 impl Clients {
     pub fn log(&self) -> MutexGuard<'_, Log> {
-        self.0.lock().unwrap()
+        self.log.lock().unwrap()
+    }
+
+    pub fn forget(&self) {
+        *self.log() = Log::default();
+        self.ledger.keys().clear();
     }
 
     pub fn report(&self, kind: &'static str, example: String) {
@@ -160,8 +177,9 @@ impl Clients {
     }
 
     pub async fn pay_on(&self, connection: &mut Connection, payment: &Payment) -> Outcome {
-        connection.write(&encode(payment, Flaw::None)).await;
-        self.receive(connection, payment, Flaw::None).await
+        let request = self.prepare(payment.clone(), Flaw::None);
+        connection.write(&request.bytes).await;
+        self.receive(connection, request).await
     }
 
     /// Retries as the client guide says, until the deadline.
@@ -185,22 +203,54 @@ impl Clients {
         Crowd(payments.iter().map(start).collect())
     }
 
-    async fn receive(&self, connection: &mut Connection, payment: &Payment, flaw: Flaw) -> Outcome {
+    fn prepare(&self, payment: Payment, flaw: Flaw) -> Prepared {
+        // No Envoy dies, so the audit may allow no takeover, and need not tell the Envoys apart.
+        let history = KeyHistory::new(Rule::Retain);
+        let key = payment.key.clone();
+        self.ledger.keys().entry(key).or_insert(history);
+        let begun = self.ledger.begin_try(0, u8::from(flaw == Flaw::OtherBody));
+
+        let request = payment.request().header(TRY_HEADER, begun.id.to_string());
+        Prepared {
+            bytes: encode(request, flaw),
+            payment,
+            flaw,
+            begun,
+        }
+    }
+
+    async fn receive(&self, connection: &mut Connection, request: Prepared) -> Outcome {
+        let Prepared {
+            payment,
+            flaw,
+            begun,
+            ..
+        } = request;
         let response =
             tokio::time::timeout(CLIENT_TIMEOUT, connection.stream.read_response()).await;
-        let judged = match response.unwrap_or(Err(ClientError::TimedOut)) {
-            Ok(response) => judge(&response, payment, flaw),
+        let response = response.unwrap_or(Err(ClientError::TimedOut));
+        if matches!(flaw, Flaw::None | Flaw::OtherBody) {
+            let got = response.as_ref().map_or(Got::Lost, received);
+            self.ledger.end_try(&payment.key, begun, got);
+        }
+
+        let outcome = match &response {
+            Ok(response) => outcome_of(response, flaw),
             Err(ClientError::Closed(_) | ClientError::Truncated(..))
                 if self.is_drained(connection) =>
             {
-                Ok(Outcome::Drained)
+                Outcome::Drained
             }
-            Err(error) => Err(("a request got no response", format!("{error:?}"))),
+            Err(_) => Outcome::Wrong,
         };
-        let outcome = judged.unwrap_or_else(|(kind, seen)| {
-            self.report(kind, format!("{payment:?}, flaw {flaw:?}: {seen:.500}"));
-            Outcome::Wrong
-        });
+        if outcome == Outcome::Wrong {
+            let seen = format!("{payment:?}, flaw {flaw:?}: {response:?}");
+            self.report("a wrong response, or none", format!("{seen:.700}"));
+        }
+        if outcome == Outcome::Drained && flaw == Flaw::None {
+            self.ledger.key(&payment.key, |it| it.interruptions += 1);
+        }
+
         let mut log = self.log();
         *log.outcomes.entry(outcome).or_default() += 1;
         if flaw == Flaw::None {
@@ -224,8 +274,7 @@ impl Clients {
     }
 }
 
-fn encode(payment: &Payment, flaw: Flaw) -> Vec<u8> {
-    let request = payment.request();
+fn encode(request: Request, flaw: Flaw) -> Vec<u8> {
     let mut bytes = h1::encode(&match flaw {
         Flaw::None | Flaw::Unfinished => request,
         Flaw::OtherBody => request.body("amount=2"),
@@ -235,43 +284,20 @@ fn encode(payment: &Payment, flaw: Flaw) -> Vec<u8> {
     bytes
 }
 
-/// Returns the outcome, or the kind of the finding and what was seen.
-fn judge(
-    response: &Response,
-    payment: &Payment,
-    flaw: Flaw,
-) -> Result<Outcome, (&'static str, String)> {
-    Ok(
-        match (
-            flaw,
-            response.status,
-            response.header("x-idempotency-refusal"),
-        ) {
-            (Flaw::None, 200, None) if !payment.has_body(&response.body) => {
-                let begin = response.body[..response.body.len().min(40)].escape_ascii();
-                let seen = format!(
-                    "{} bytes, replay: {}: {begin}",
-                    response.body.len(),
-                    response.is_replay()
-                );
-                return Err(("a body is not that of the first execution", seen));
-            }
-            (Flaw::None, 200, None) if response.is_replay() => Outcome::Replayed,
-            (Flaw::None, 200, None) => Outcome::Ran,
-            (Flaw::None, 409, Some("in-flight")) => Outcome::InFlight,
-            (Flaw::None, 409, Some("response-not-kept")) => Outcome::NotKept,
-            (Flaw::None, 424, Some("failed")) => Outcome::Failed,
-            (Flaw::None | Flaw::OtherBody, 503, Some("store-unavailable")) => {
-                Outcome::StoreUnavailable
-            }
-            (Flaw::None | Flaw::OtherBody, 429, Some("over-share"))
-            | (Flaw::None | Flaw::OtherBody, 503, Some("execution-unavailable")) => {
-                Outcome::QuotaError
-            }
-            (Flaw::OtherBody, 422, Some("mismatch")) => Outcome::Mismatch,
-            (Flaw::NoKey, 400, Some("missing-key")) => Outcome::MissingKey,
-            (Flaw::Unfinished, 408, Some("body-timeout")) => Outcome::BodyTimeout,
-            _ => return Err(("a request got a wrong response", format!("{response:?}"))),
-        },
-    )
+fn outcome_of(response: &Response, flaw: Flaw) -> Outcome {
+    let refusal = response.header("x-idempotency-refusal");
+    match (flaw, response.status, refusal) {
+        (Flaw::None, 200, None) if response.is_replay() => Outcome::Replayed,
+        (Flaw::None, 200, None) => Outcome::Ran,
+        (Flaw::None, 409, Some("in-flight")) => Outcome::InFlight,
+        (Flaw::None, 409, Some("response-not-kept")) => Outcome::NotKept,
+        (Flaw::None, 424, Some("failed")) => Outcome::Failed,
+        (Flaw::None | Flaw::OtherBody, 503, Some("store-unavailable")) => Outcome::StoreUnavailable,
+        (Flaw::None | Flaw::OtherBody, 429, Some("over-share"))
+        | (Flaw::None | Flaw::OtherBody, 503, Some("execution-unavailable")) => Outcome::QuotaError,
+        (Flaw::OtherBody, 422, Some("mismatch")) => Outcome::Mismatch,
+        (Flaw::NoKey, 400, Some("missing-key")) => Outcome::MissingKey,
+        (Flaw::Unfinished, 408, Some("body-timeout")) => Outcome::BodyTimeout,
+        _ => Outcome::Wrong,
+    }
 }

@@ -54,6 +54,7 @@ pub struct Load {
 
 impl Round {
     /// The short storm: every store, execution, speed and fault at least once.
+    #[rustfmt::skip]
     pub fn fixed() -> Vec<Round> {
         use Execution::{Detached, Inline};
         use Fault::{Hang, Push, Stall};
@@ -76,30 +77,9 @@ impl Round {
         let hang = [(0, Stall(millis(100))), (300, Hang(1, millis(1000)))];
         vec![
             round(1, Kind::Server, Inline, Speed::new(10, 20), MIB, &[]),
-            round(
-                2,
-                Kind::Server,
-                Detached,
-                Speed::new(100, 5),
-                8 * MIB,
-                &[(0, Push), (500, Stall(millis(1700)))],
-            ),
-            round(
-                3,
-                Kind::Cluster,
-                Inline,
-                Speed::new(1000, 1),
-                8 * MIB,
-                &hang,
-            ),
-            round(
-                4,
-                Kind::Embedded,
-                Inline,
-                Speed::UNLIMITED,
-                8 * MIB,
-                &[(0, Push)],
-            ),
+            round(2, Kind::Server, Detached, Speed::new(100, 5), 8 * MIB, &[(0, Push), (500, Stall(millis(1700)))]),
+            round(3, Kind::Cluster, Inline, Speed::new(1000, 1), 8 * MIB, &hang),
+            round(4, Kind::Embedded, Inline, Speed::UNLIMITED, 8 * MIB, &[(0, Push)]),
             round(5, Kind::Embedded, Detached, Speed::UNLIMITED, 8 * MIB, &[]),
         ]
     }

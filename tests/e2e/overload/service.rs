@@ -1,23 +1,14 @@
 //! Payments, and the service that counts their executions and answers each with bytes of its own.
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::Arc;
 
-use bytes::Bytes;
+use testkit::storm::ledger::Ledger;
+use testkit::storm::payment;
 use testkit::*;
 use tokio::sync::Semaphore;
 
 pub const SMALL: usize = 200;
-pub const MAX_LENGTH: usize = 8 << 20;
-
-/// Bodies are slices of this, so that they cost no time to make. Its period is a prime: parts in a wrong order differ.
-static FILLING: LazyLock<Bytes> = LazyLock::new(|| {
-    Rng::new(0)
-        .bytes(65_537)
-        .repeat(MAX_LENGTH / 65_537 + 2)
-        .into()
-});
 
 #[derive(Clone, Debug)]
 pub struct Payment {
@@ -65,12 +56,6 @@ impl Payment {
             .key(&self.key)
             .body("amount=1")
     }
-
-    /// Whether this is the body of the first execution, byte for byte.
-    pub fn has_body(&self, body: &[u8]) -> bool {
-        let (mark, rest) = body_of(&self.key, 1, self.length);
-        body.strip_prefix(mark.as_bytes()) == Some(&rest)
-    }
 }
 
 pub struct Service {
@@ -79,20 +64,20 @@ pub struct Service {
 }
 
 struct State {
-    executions: Mutex<HashMap<String, usize>>,
+    ledger: Arc<Ledger>,
     released: Semaphore,
 }
 
 impl Service {
-    pub async fn start() -> Service {
+    pub async fn start(ledger: Arc<Ledger>) -> Service {
         let state = Arc::new(State {
-            executions: Mutex::default(),
+            ledger,
             released: Semaphore::new(0),
         });
         let (origin, shared) = (Origin::start().await, Arc::clone(&state));
         origin.on(
             "/",
-            Behaviour::func(move |seen, _| Arc::clone(&shared).execute(seen)),
+            Behaviour::func(move |seen, nth| Arc::clone(&shared).execute(seen, nth)),
         );
         Service { origin, state }
     }
@@ -102,13 +87,8 @@ impl Service {
     }
 
     pub fn executions_of(&self, payment: &Payment) -> usize {
-        self.state
-            .executions
-            .lock()
-            .unwrap()
-            .get(&payment.key)
-            .copied()
-            .unwrap_or(0)
+        let keys = self.state.ledger.keys();
+        keys.get(&payment.key).map_or(0, |key| key.executions.len())
     }
 
     /// Lets this many held executions respond.
@@ -123,36 +103,17 @@ impl Service {
 }
 
 impl State {
-    async fn execute(self: Arc<State>, seen: Seen) -> Reply {
+    async fn execute(self: Arc<State>, seen: Seen, nth: usize) -> Reply {
         if !seen.complete {
             return Reply::hang_up();
         }
-        let key = seen
-            .header("idempotency-key")
-            .expect("the filter forwards no request without a key");
-        let nth = *self
-            .executions
-            .lock()
-            .unwrap()
-            .entry(key.to_owned())
-            .and_modify(|n| *n += 1)
-            .or_insert(1);
-        let (path, length) = seen.path.rsplit_once('/').unwrap();
+        let reply = payment::execute(&self.ledger, &seen, nth);
         if nth == 1
-            && path.ends_with("held")
+            && seen.path.contains("/held/")
             && let Ok(permit) = self.released.acquire().await
         {
             permit.forget();
         }
-        let (mark, rest) = body_of(key, nth, length.parse().unwrap());
-        Reply::ok(mark).chunk(rest)
+        reply
     }
-}
-
-/// The two pieces of a body. Each key has its own place in the filling, so a part of another response is noticed.
-fn body_of(key: &str, nth: usize, length: usize) -> (String, Bytes) {
-    let mark = format!("{key}#{nth}");
-    let start = usize::from_str_radix(&key[..4], 16).unwrap();
-    let rest = FILLING.slice(start..start + length - mark.len());
-    (mark, rest)
 }

@@ -52,7 +52,9 @@ impl Site {
     pub async fn start(kind: Kind, execution: Execution, settings: Value) -> Site {
         let machine = MACHINE.lock().await;
         allow_open_files(4096);
-        let (service, mut wire) = (Service::start().await, Wire::new(Speed::UNLIMITED));
+        let clients = Clients::default();
+        let service = Service::start(clients.ledger.clone()).await;
+        let mut wire = Wire::new(Speed::UNLIMITED);
         let storage = Storage::start(kind, &mut wire).await;
         let mut plugin = plugin(kind, execution);
         deep_merge(&mut plugin, &settings);
@@ -77,8 +79,10 @@ impl Site {
         for node in storage.nodes.iter().filter(|_| kind == Kind::Cluster) {
             node.wait_reply("CLUSTER INFO", "cluster_state:ok").await;
         }
-        all_at_once(second.iter().chain([&front]).map(warm_up)).await;
-        let (idle_bytes, clients) = (front.rss_bytes(), Clients::default());
+        let envoys = second.iter().chain([&front]);
+        all_at_once(envoys.map(|envoy| warm_up(envoy, &clients))).await;
+        clients.forget();
+        let idle_bytes = front.rss_bytes();
         Site {
             front,
             second,
@@ -130,7 +134,7 @@ impl Site {
     pub async fn prepare(&self, requests: Vec<(Payment, Flaw)>) -> Burst {
         const ACCEPTED: &str = "listener.main.downstream_cx_total";
         let expected = self.front.stat(ACCEPTED).await + requests.len() as u64;
-        let burst = Burst::prepare(self.front.addr(), requests).await;
+        let burst = Burst::prepare(&self.clients, self.front.addr(), requests).await;
         self.front.wait_stat(ACCEPTED, expected, PATIENCE).await;
         burst
     }
@@ -215,8 +219,8 @@ fn envoy(service: &Service, execution: Execution) -> Builder {
 }
 
 /// Waits until several payments in a row have run. Their records are not audited.
-async fn warm_up(envoy: &Envoy) {
-    let (clients, mut in_a_row) = (Clients::default(), 0);
+async fn warm_up(envoy: &Envoy, clients: &Clients) {
+    let mut in_a_row = 0;
     poll_until(Duration::from_secs(30), "the store works", async || {
         let ran = clients
             .pay(envoy.addr(), &Payment::new("warm-up", SMALL))

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
+use testkit::provided::variable;
 use testkit::*;
 use tokio::time::sleep_until;
 
@@ -37,10 +38,10 @@ struct Summary {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_storm_runs_nothing_twice_and_service_returns() {
     let (begin, mut summary) = (Instant::now(), Summary::default());
-    let minutes = number("OVERLOAD_MINUTES");
+    let minutes = variable("OVERLOAD_MINUTES");
     if let Some(minutes) = minutes {
         let first =
-            number("OVERLOAD_SEED").unwrap_or_else(|| RandomState::new().hash_one(()) >> 40);
+            variable("OVERLOAD_SEED").unwrap_or_else(|| RandomState::new().hash_one(()) >> 40);
         while summary.rounds == 0 || begin.elapsed().as_secs() < minutes * 60 {
             run(&Round::random(first + summary.rounds as u64), &mut summary).await;
         }
@@ -80,16 +81,6 @@ async fn a_storm_runs_nothing_twice_and_service_returns() {
         }
         assert!(waiters > 0, "no duplicate waited");
     }
-}
-
-fn number(variable: &str) -> Option<u64> {
-    let text = std::env::var(variable)
-        .ok()
-        .filter(|text| !text.is_empty())?;
-    Some(
-        text.parse()
-            .unwrap_or_else(|_| panic!("{variable}={text} is not a whole number")),
-    )
 }
 
 async fn run(round: &Round, summary: &mut Summary) {

@@ -131,20 +131,14 @@ mod wasm_only {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_gateway_that_fails_or_refuses_forwards_nothing() {
-        for (dialect, token, says) in [
+        #[rustfmt::skip]
+        let cases = [
             ("webdis", TOKEN, "the gateway sent no valid reply in time"),
-            (
-                "upstash_resp2",
-                "stolen",
-                "the gateway rejects the commands",
-            ),
+            ("upstash_resp2", "stolen", "the gateway rejects the commands"),
             // The gateway's Redis is down.
-            (
-                "upstash_base64",
-                TOKEN,
-                "the gateway sent no valid reply in time",
-            ),
-        ] {
+            ("upstash_base64", TOKEN, "the gateway sent no valid reply in time"),
+        ];
+        for (dialect, token, says) in cases {
             let (mut redis, origin) = (Redis::start().await, Origin::start().await);
             let (gateway, _running) = gateway(dialect, &redis).await;
             let envoy = envoy(gateway, &origin, plugin(dialect, "compact"), token).await;

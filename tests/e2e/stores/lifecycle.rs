@@ -165,22 +165,14 @@ mod wasm_only {
         let active = "wasm.envoy.wasm.runtime.v8.active";
         let alone = builder().start().await.stat(active).await;
         let mut builder = builder();
-        for (listener, name, root_id, store) in [
+        #[rustfmt::skip]
+        let cases = [
             ("by_name", "other", "idempotency", json!({})),
             ("by_root", "idempotency", "other", json!({})),
-            (
-                "joined",
-                "third",
-                "idempotency",
-                json!({"namespace": "joined"}),
-            ),
-            (
-                "joined_too",
-                "fourth",
-                "idempotency",
-                json!({"namespace": "joined"}),
-            ),
-        ] {
+            ("joined", "third", "idempotency", json!({"namespace": "joined"})),
+            ("joined_too", "fourth", "idempotency", json!({"namespace": "joined"})),
+        ];
+        for (listener, name, root_id, store) in cases {
             let mut filter = FilterSpec::new("idempotency", with_store(store));
             (filter.plugin_name, filter.root_id) = (Some(name.to_owned()), root_id.to_owned());
             builder = builder.listener(ListenerSpec::new(listener, Some(filter)));

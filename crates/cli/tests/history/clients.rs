@@ -1,14 +1,17 @@
-//! The clients, which retry each key until they have a final answer, and the count of what went wrong.
+//! The clients, which retry each key until they have a final answer, and record its history.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
-use std::fmt;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, FuturesUnordered};
-use testkit::{Origin, PATIENCE, Protocol, Reply, Request, Rng, eventually, send_once, unique_key};
+use testkit::storm::history::{Got, History, Rule, Scenario, millis};
+use testkit::storm::ledger::{Ledger, TRY_HEADER};
+use testkit::storm::payment::{execute, received};
+use testkit::{Behaviour, Origin, PATIENCE, Protocol, Request, eventually, send_once, unique_key};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::proxies::LEASE;
@@ -17,18 +20,14 @@ const NEW_KEY_EVERY: Duration = Duration::from_millis(25);
 const HANDLER_TIME: Duration = Duration::from_millis(400);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// The rules, which differ in `on_abandoned`.
-pub const RULES: [&str; 2] = ["retain", "takeover"];
+pub const RULES: [Rule; 2] = [Rule::Retain, Rule::Takeover];
 const SIZES: [usize; 7] = [100, 100, 100, 100, 100, 4_000, 40_000];
 
-pub struct Clients<'a> {
-    origin: &'a Origin,
+pub struct Clients {
+    pub ledger: Arc<Ledger>,
     addrs: Cell<[SocketAddr; 2]>,
-    /// What was going on when a key was new.
-    label: RefCell<String>,
     /// By proxy: the keys that it may have run, and whose replay nobody has seen.
     unconfirmed: RefCell<[HashSet<String>; 2]>,
-    /// The keys that were unconfirmed when their Envoy was killed, and how often: a kill can also meet a takeover.
-    orphans: RefCell<HashMap<String, usize>>,
     /// The keys without a final answer, and when each began.
     open: RefCell<HashMap<String, Instant>>,
     /// By proxy: when the latest key began that it has run at the first attempt.
@@ -43,39 +42,23 @@ enum End {
     Open,
 }
 
-/// Each entry is the label of a key.
-#[derive(Debug, Default)]
-pub struct Findings {
-    keys: usize,
-    orphans: usize,
-    ran_twice: Vec<String>,
-    without_answer: Vec<String>,
-    lost_responses: Vec<String>,
-    /// They were replayed once, and no longer are at the end.
-    forgotten: Vec<String>,
-}
-
-impl<'a> Clients<'a> {
-    pub fn new(origin: &'a Origin, addrs: [SocketAddr; 2]) -> Self {
-        for (rule, size) in RULES.iter().flat_map(|rule| SIZES.map(|size| (rule, size))) {
-            origin.respond(
-                &format!("/{rule}/{size}/"),
-                Reply::ok(Rng::new(1).bytes(size)).after(HANDLER_TIME),
-            );
+impl Clients {
+    pub fn new(origin: &Origin, addrs: [SocketAddr; 2]) -> Self {
+        let ledger = Arc::new(Ledger::default());
+        for rule in RULES {
+            let ledger = Arc::clone(&ledger);
+            let handler = Behaviour::func(move |seen, nth| {
+                std::future::ready(execute(&ledger, &seen, nth).after(HANDLER_TIME))
+            });
+            origin.on(&format!("/{}/", rule.name()), handler);
         }
         Self {
-            origin,
+            ledger,
             addrs: Cell::new(addrs),
-            label: RefCell::new("the start".to_owned()),
             unconfirmed: RefCell::default(),
-            orphans: RefCell::default(),
             open: RefCell::default(),
             served: Cell::default(),
         }
-    }
-
-    pub fn label(&self, label: String) {
-        self.label.replace(label);
     }
 
     pub fn move_to(&self, addrs: [SocketAddr; 2]) {
@@ -88,7 +71,7 @@ impl<'a> Clients<'a> {
             .flat_map(|proxy| std::mem::take(&mut self.unconfirmed.borrow_mut()[proxy]))
             .collect();
         for key in keys {
-            *self.orphans.borrow_mut().entry(key).or_default() += 1;
+            self.ledger.key(&key, |it| it.interruptions += 1);
         }
     }
 
@@ -105,7 +88,7 @@ impl<'a> Clients<'a> {
     /// Waits for the final answer of each key that is older than `time`. Those of a killed Envoy need a whole lease.
     pub async fn wait_answered(&self, time: Instant) {
         let is_owed = |(key, began): (&String, &Instant)| {
-            *began < time && !self.orphans.borrow().contains_key(key)
+            *began < time && self.ledger.keys()[key].interruptions == 0
         };
         eventually("the earlier keys are answered", async || {
             !self.open.borrow().iter().any(is_owed)
@@ -114,7 +97,7 @@ impl<'a> Clients<'a> {
     }
 
     /// Sends new keys until `faults` is over, waits for the final answer of each, and asks for each replay again.
-    pub async fn send_during(&self, faults: impl Future<Output = ()>) -> Findings {
+    pub async fn send_during(&self, faults: impl Future<Output = ()>) -> History {
         let (mut faults, mut open, mut ends) =
             (std::pin::pin!(faults), FuturesUnordered::new(), Vec::new());
         let mut pace = interval(NEW_KEY_EVERY);
@@ -128,59 +111,24 @@ impl<'a> Clients<'a> {
         }
         ends.extend(open.collect::<Vec<_>>().await);
 
-        // An orphan's first replay was acknowledged too, so nothing excuses its loss.
-        let replayed = ends
-            .iter()
-            .enumerate()
-            .filter(|(_, it)| it.3 == End::Replay);
-        let again = stream::iter(replayed).map(async |(number, (key, _, label, _, request))| {
-            (self.attempt(key, request, number % 2, false).await != End::Replay)
-                .then(|| label.clone())
-        });
-        let forgotten = again
-            .buffer_unordered(8)
-            .filter_map(std::future::ready)
-            .collect()
+        stream::iter(ends.iter().enumerate())
+            .for_each_concurrent(8, async |(number, (key, request, end))| {
+                if *end == End::Replay {
+                    self.attempt(key, request, number % 2, false).await;
+                }
+            })
             .await;
-
-        let mut runs = HashMap::<Vec<u8>, usize>::new();
-        for seen in self.origin.requests() {
-            *runs.entry(seen.key().unwrap().to_vec()).or_default() += 1;
-        }
-        let orphans = self.orphans.borrow();
-        let mut findings = Findings {
-            keys: ends.len(),
-            orphans: orphans.len(),
-            forgotten,
-            ..Findings::default()
-        };
-        for (key, rule, label, end, _) in ends {
-            let runs = runs.get(key.as_bytes()).copied().unwrap_or(0);
-            let kills = orphans.get(&key).copied().unwrap_or(0);
-            let label = || format!("{rule}, {runs} runs: {label}");
-            findings
-                .ran_twice
-                .extend((runs > 1 + if rule == "takeover" { kills } else { 0 }).then(label));
-            findings
-                .without_answer
-                .extend((end == End::Open).then(label));
-            findings
-                .lost_responses
-                .extend((end == End::Lost && kills == 0).then(label));
-        }
-        findings
+        History::new(Scenario::Outages, self.ledger.keys().clone())
     }
 
     /// Sends a new key to both proxies in turn, until it is replayed or refused for good. Every fifth has two clients at once.
-    async fn follow(&self, number: usize) -> (String, &'static str, String, End, Request) {
-        let (key, rule, label) = (
-            unique_key(),
-            RULES[number / 2 % 2],
-            self.label.borrow().clone(),
-        );
-        let request = Request::post(&format!("/{rule}/{}/", SIZES[number % SIZES.len()]))
-            .key(&key)
-            .body("amount=1");
+    async fn follow(&self, number: usize) -> (String, Request, End) {
+        let key = unique_key();
+        let rule = RULES[number / 2 % 2];
+        self.ledger.register(&key, rule);
+        let path = format!("/{}/{}", rule.name(), SIZES[number % SIZES.len()]);
+        let request = Request::post(&path).key(&key).body("amount=1");
+
         let twin = async {
             if number.is_multiple_of(5) {
                 self.attempt(&key, &request, (number + 1) % 2, false).await;
@@ -199,24 +147,27 @@ impl<'a> Clients<'a> {
         };
         self.open.borrow_mut().insert(key.clone(), Instant::now());
         let (end, ()) = tokio::join!(retries, twin);
-        self.open.borrow_mut().remove(&key);
+        let began = self.open.borrow_mut().remove(&key).unwrap();
+        let wedged = (end == End::Open).then(|| millis(began.elapsed()));
+        self.ledger.key(&key, |it| it.wedged = wedged);
         for keys in self.unconfirmed.borrow_mut().iter_mut() {
             keys.remove(&key);
         }
-        (key, rule, label, end, request)
+        (key, request, end)
     }
 
     async fn attempt(&self, key: &str, request: &Request, proxy: usize, is_first: bool) -> End {
         let began = Instant::now();
         self.unconfirmed.borrow_mut()[proxy].insert(key.to_owned());
-        let Ok(Ok(answer)) = timeout(
-            PATIENCE,
-            send_once(self.addrs.get()[proxy], Protocol::Http1, request),
-        )
-        .await
-        else {
+        let begun = self.ledger.begin_try(proxy, 0);
+        let request = request.clone().header(TRY_HEADER, begun.id.to_string());
+        let answer = send_once(self.addrs.get()[proxy], Protocol::Http1, &request);
+        let Ok(Ok(answer)) = timeout(PATIENCE, answer).await else {
+            self.ledger.end_try(key, begun, Got::Lost);
             return End::Open;
         };
+        self.ledger.end_try(key, begun, received(&answer));
+
         if answer.ran() && is_first {
             let mut served = self.served.get();
             served[proxy] = served[proxy].max(Some(began));
@@ -228,34 +179,5 @@ impl<'a> Clients<'a> {
             (200 | 409 | 503, _) => End::Open,
             _ => panic!("{answer:?}"),
         }
-    }
-}
-
-impl Findings {
-    pub fn are_none(&self) -> bool {
-        self.keys > 0
-            && self.ran_twice.is_empty()
-            && self.without_answer.is_empty()
-            && self.lost_responses.is_empty()
-            && self.forgotten.is_empty()
-    }
-}
-
-impl fmt::Display for Findings {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            keys,
-            orphans,
-            ran_twice,
-            without_answer,
-            lost_responses,
-            forgotten,
-        } = self;
-        let [twice, open, lost, forgotten] =
-            [ran_twice, without_answer, lost_responses, forgotten].map(Vec::len);
-        write!(
-            f,
-            "{keys} keys, {orphans} at a killed Envoy; {twice} ran twice, {open} without a final answer, {lost} lost responses, {forgotten} forgotten"
-        )
     }
 }

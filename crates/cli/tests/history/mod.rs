@@ -11,6 +11,8 @@ mod store;
 
 use std::time::{Duration, Instant};
 
+use testkit::provided::variable;
+use testkit::storm::audit::audit;
 use testkit::{Origin, Rng};
 
 use self::clients::Clients;
@@ -21,13 +23,6 @@ use self::store::Store;
 
 /// New keys must be served again this soon after a pair of faults has ended.
 const RECOVERY: Duration = Duration::from_secs(10);
-
-pub fn variable(name: &str) -> Option<u64> {
-    std::env::var(name)
-        .ok()
-        .filter(|text| !text.is_empty())
-        .map(|text| text.parse().expect(name))
-}
 
 fn all_pairs<F: Copy>(faults: &[F], seed: u64) -> Vec<[F; 2]> {
     let after = |at: usize| {
@@ -63,7 +58,7 @@ async fn check<S: Store>(mut store: S, way: Way, short: &[[S::Fault; 2]]) {
             }) {
                 break;
             }
-            clients.label(format!("{pair:?} in round {round}"));
+            println!("{pair:?} begins at {} ms", clients.ledger.clock.now());
             store.strike(*pair, &mut proxies, &clients).await;
             let ended = Instant::now();
             let recovery = clients.wait_served().await;
@@ -76,9 +71,12 @@ async fn check<S: Store>(mut store: S, way: Way, short: &[[S::Fault; 2]]) {
             assert!(recovery < RECOVERY, "{pair:?}: {recovery:?}");
         }
     };
-    let findings = clients.send_during(faults).await;
-    println!("{way:?}: {findings}");
-    assert!(findings.are_none(), "{findings:#?}");
+    let history = clients.send_during(faults).await;
+    let verdict = audit(&history);
+    let keys = history.keys.len();
+    println!("{way:?}: {keys} keys, second runs: {:?}", verdict.licences);
+    assert!(keys > 0);
+    assert!(verdict.findings.is_empty(), "{}", verdict.report());
 }
 
 /// `make test-rest` leaves these tests to `make test-repeats`, because they take longest.

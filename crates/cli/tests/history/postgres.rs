@@ -92,7 +92,7 @@ impl Store for Servers {
         )]
     }
 
-    async fn strike(&mut self, pair: [Fault; 2], proxies: &mut Proxies, clients: &Clients<'_>) {
+    async fn strike(&mut self, pair: [Fault; 2], proxies: &mut Proxies, clients: &Clients) {
         let mut holder = None;
         for fault in Self::FAULTS.iter().filter(|fault| pair.contains(fault)) {
             match fault {

@@ -1,11 +1,11 @@
 //! The faults of Redis, and the primary and replica that most of them strike.
 
+use testkit::scratch::Scratch;
 use testkit::{Redis, Relay};
 
 use super::clients::Clients;
 use super::proxies::Proxies;
 use super::store::{OVERLAP, Store};
-use crate::configuration::Scratch;
 
 const USER: &str = "idempotency";
 
@@ -123,17 +123,12 @@ impl Store for Servers {
         ]
     }
 
-    async fn strike(&mut self, pair: [Fault; 2], proxies: &mut Proxies, clients: &Clients<'_>) {
+    async fn strike(&mut self, pair: [Fault; 2], proxies: &mut Proxies, clients: &Clients) {
         strike(pair, self, proxies, clients).await;
     }
 }
 
-async fn strike(
-    pair: [Fault; 2],
-    servers: &mut Servers,
-    proxies: &mut Proxies,
-    clients: &Clients<'_>,
-) {
+async fn strike(pair: [Fault; 2], servers: &mut Servers, proxies: &mut Proxies, clients: &Clients) {
     for fault in Fault::ALL.into_iter().filter(|fault| pair.contains(fault)) {
         match fault {
             Fault::Password => {

@@ -3,7 +3,6 @@
 use super::clients::Clients;
 use super::proxies::{Proxies, Way};
 use super::store::{OVERLAP, Store};
-use crate::run::sqlite::disk::{DAY, Disk, Knob};
 
 /// In the order in which they begin: the earlier ones need a store that commits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +23,7 @@ pub enum Fault {
 use Fault::{
     Clock, FailedFlush, Full, Kill, KillInFlush, KillInWrite, Locked, Moved, Reload, Stall, Stop,
 };
+use testkit::cli::disk::{DAY, Disk, Knob};
 
 impl Store for Disk {
     type Fault = Fault;
@@ -50,7 +50,7 @@ impl Store for Disk {
         Self::environment(self)
     }
 
-    async fn strike(&mut self, pair: [Fault; 2], proxies: &mut Proxies, clients: &Clients<'_>) {
+    async fn strike(&mut self, pair: [Fault; 2], proxies: &mut Proxies, clients: &Clients) {
         let (mut lock, mut has_ended) = (None, false);
         for fault in Self::FAULTS.iter().filter(|fault| pair.contains(fault)) {
             match fault {

@@ -26,10 +26,5 @@ pub trait Store {
     }
 
     /// Begins both faults, lets them last, and ends them.
-    async fn strike(
-        &mut self,
-        pair: [Self::Fault; 2],
-        proxies: &mut Proxies,
-        clients: &Clients<'_>,
-    );
+    async fn strike(&mut self, pair: [Self::Fault; 2], proxies: &mut Proxies, clients: &Clients);
 }

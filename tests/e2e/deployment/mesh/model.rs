@@ -35,40 +35,18 @@ fn order(configuration: &Configuration) -> String {
 
 #[tokio::test]
 async fn istio_inserts_a_plugin_by_namespace_selector_target_and_mode() {
-    for (namespace, spec, expected) in [
+    #[rustfmt::skip]
+    let cases = [
         ("istio-system", json!({}), [true, true, false]),
         ("default", json!({}), [false, true, false]),
-        (
-            "other",
-            json!({"selector": {"matchLabels": {"app": "payments"}}}),
-            [false; 3],
-        ),
-        (
-            "istio-system",
-            json!({"selector": {"matchLabels": {"app": "payments"}}}),
-            [false, true, false],
-        ),
-        (
-            "istio-system",
-            json!({"match": [{"mode": "SERVER"}]}),
-            [false, true, false],
-        ),
-        (
-            "default",
-            json!({"targetRefs": target("Service", "payments")}),
-            [false, false, true],
-        ),
-        (
-            "default",
-            json!({"targetRefs": target("Gateway", "waypoint")}),
-            [false, false, true],
-        ),
-        (
-            "istio-system",
-            json!({"targetRefs": target("Gateway", "waypoint")}),
-            [false; 3],
-        ),
-    ] {
+        ("other", json!({"selector": {"matchLabels": {"app": "payments"}}}), [false; 3]),
+        ("istio-system", json!({"selector": {"matchLabels": {"app": "payments"}}}), [false, true, false]),
+        ("istio-system", json!({"match": [{"mode": "SERVER"}]}), [false, true, false]),
+        ("default", json!({"targetRefs": target("Service", "payments")}), [false, false, true]),
+        ("default", json!({"targetRefs": target("Gateway", "waypoint")}), [false, false, true]),
+        ("istio-system", json!({"targetRefs": target("Gateway", "waypoint")}), [false; 3]),
+    ];
+    for (namespace, spec, expected) in cases {
         for (role, expected) in ISTIO.into_iter().zip(expected) {
             let made = configuration(role, json!([plugin(namespace, "own", spec.clone())])).await;
             assert_eq!(
@@ -82,18 +60,12 @@ async fn istio_inserts_a_plugin_by_namespace_selector_target_and_mode() {
 
 #[tokio::test]
 async fn istio_orders_plugins_by_phase_and_priority_and_only_a_waypoint_has_them_behind_cors() {
-    for (role, place, expected) in [
-        (
-            Role::Sidecar,
-            json!({}),
-            "authz rbac high low plain fault cors router",
-        ),
-        (
-            Role::Waypoint,
-            json!({"targetRefs": target("Service", "payments")}),
-            "authz rbac fault cors high low plain router",
-        ),
-    ] {
+    #[rustfmt::skip]
+    let cases = [
+        (Role::Sidecar, json!({}), "authz rbac high low plain fault cors router"),
+        (Role::Waypoint, json!({"targetRefs": target("Service", "payments")}), "authz rbac fault cors high low plain router"),
+    ];
+    for (role, place, expected) in cases {
         let specs = [
             ("plain", json!({})),
             ("low", json!({"priority": -1})),

@@ -21,35 +21,16 @@ async fn bodies_that_are_no_value_run_once_and_cost_no_more_than_others() {
     let canary = Canary::new(&envoy).await;
     let part = "--b\r\ncontent-disposition: form-data; name=\"a\"\r\n\r\n1";
     let members: Vec<String> = (0..1_000_000).map(|at| format!("\"{at}\":0")).collect();
+    #[rustfmt::skip]
     let rows = [
         ("not JSON", JSON, "{".to_owned(), "{ "),
-        (
-            "two members of one name",
-            JSON,
-            r#"{"a":1,"a":2}"#.to_owned(),
-            " ",
-        ),
-        (
-            "100,000 levels",
-            JSON,
-            "[".repeat(100_000) + &"]".repeat(100_000),
-            " ",
-        ),
-        (
-            "a million members",
-            JSON,
-            format!("{{{}}}", members.join(",")),
-            " ",
-        ),
+        ("two members of one name", JSON, r#"{"a":1,"a":2}"#.to_owned(), " "),
+        ("100,000 levels", JSON, "[".repeat(100_000) + &"]".repeat(100_000), " "),
+        ("a million members", JSON, format!("{{{}}}", members.join(",")), " "),
         ("half a character", JSON, r#""\ud800""#.to_owned(), " "),
         ("a byte order mark", JSON, "\u{feff}{}".to_owned(), " "),
         ("parts that are cut off", PARTS, part.to_owned(), " "),
-        (
-            "parts without a boundary",
-            "multipart/form-data",
-            format!("{part}\r\n--b--"),
-            " ",
-        ),
+        ("parts without a boundary", "multipart/form-data", format!("{part}\r\n--b--"), " "),
         ("a large exponent", JSON, "1e999999999".to_owned(), "0"),
         ("a long number", JSON, "1".repeat(15 << 20), "0"),
     ];

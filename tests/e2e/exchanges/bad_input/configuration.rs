@@ -43,21 +43,14 @@ async fn a_bad_reload_is_refused_by_its_path_and_the_old_listener_serves_on() {
     }
     canary.check_at_the_end(&envoy).await;
     // Configurations of another message type, or missing entirely.
-    for (configuration, says) in [
-        (
-            json!({"@type": "type.googleapis.com/google.protobuf.BytesValue", "value": "//79AAECAw=="}),
-            "configuration: ",
-        ),
-        (
-            json!({"@type": "type.googleapis.com/google.protobuf.Struct", "value": {"store": {"shared_data": {}}}}),
-            "rules",
-        ),
-        (
-            json!({"@type": "type.googleapis.com/google.protobuf.Duration", "value": "5s"}),
-            "configuration: ",
-        ),
+    #[rustfmt::skip]
+    let cases = [
+        (json!({"@type": "type.googleapis.com/google.protobuf.BytesValue", "value": "//79AAECAw=="}), "configuration: "),
+        (json!({"@type": "type.googleapis.com/google.protobuf.Struct", "value": {"store": {"shared_data": {}}}}), "rules"),
+        (json!({"@type": "type.googleapis.com/google.protobuf.Duration", "value": "5s"}), "configuration: "),
         (json!(null), "configuration: "),
-    ] {
+    ];
+    for (configuration, says) in cases {
         let refused = envoy
             .reload(|main| main.filter_mut().patch = json!({"configuration": configuration}))
             .await;
@@ -105,23 +98,13 @@ async fn a_struct_configures_the_filter_as_the_text_does() {
             (None, Some("true")),
             "{again:?}"
         );
-        for (request, status, kind) in [
-            (
-                request.clone().header("content-type", "a/b"),
-                409,
-                "mismatch",
-            ),
-            (
-                request.clone().body(vec![b'x'; 101]),
-                413,
-                "payload-too-large",
-            ),
-            (
-                Request::post("/pay").key("k".repeat(41)).body("b"),
-                400,
-                "invalid-key",
-            ),
-        ] {
+        #[rustfmt::skip]
+        let cases = [
+            (request.clone().header("content-type", "a/b"), 409, "mismatch"),
+            (request.clone().body(vec![b'x'; 101]), 413, "payload-too-large"),
+            (Request::post("/pay").key("k".repeat(41)).body("b"), 400, "invalid-key"),
+        ];
+        for (request, status, kind) in cases {
             let answer = ask(&envoy, proto, &request).await;
             assert_eq!(answer.kind(), refusal(status, kind), "{answer:?}");
         }

@@ -191,23 +191,14 @@ async fn requests_with_thousands_of_headers_are_protected_like_any_other() {
             }
         }
         // A key and a caller of absurd size.
-        for (request, kind) in [
+        #[rustfmt::skip]
+        let cases = [
             (Request::post("/pay").key("k".repeat(60_000)), "invalid-key"),
-            (
-                Request::post("/pay").key(format!("\"{}\"", "\\\"".repeat(10_000))),
-                "invalid-key",
-            ),
-            (
-                Request::post("/pay").key(format!("\"k\";{}", "a=1;".repeat(15_000))),
-                "invalid-key",
-            ),
-            (
-                Request::post("/pay")
-                    .key(unique_key())
-                    .account("a".repeat(60_000)),
-                "invalid-scope",
-            ),
-        ] {
+            (Request::post("/pay").key(format!("\"{}\"", "\\\"".repeat(10_000))), "invalid-key"),
+            (Request::post("/pay").key(format!("\"k\";{}", "a=1;".repeat(15_000))), "invalid-key"),
+            (Request::post("/pay").key(unique_key()).account("a".repeat(60_000)), "invalid-scope"),
+        ];
+        for (request, kind) in cases {
             let before = origin.requests().len();
             let answer = ask(&envoy, proto, &request.body("b")).await;
             assert_eq!(answer.kind(), refusal(400, kind), "{answer:?}");

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
-use super::history::{Clock, Fault, Happened, KeyHistory, Millis, Rule, TryId};
+use super::history::{Clock, Fault, Got, Happened, KeyHistory, Millis, Rule, Try, TryId};
+
+/// Tells the upstream the [`TryId`] of a request.
+pub const TRY_HEADER: &str = "x-storm-try";
 
 #[derive(Default)]
 pub struct Ledger {
@@ -16,20 +19,35 @@ pub struct Ledger {
 
 impl Ledger {
     pub fn register(&self, key: &str, rule: Rule) {
-        let history = KeyHistory {
-            rule,
-            executions: vec![],
-            tries: vec![],
-            wedged: None,
-        };
+        let history = KeyHistory::new(rule);
         assert!(
             self.keys().insert(key.to_owned(), history).is_none(),
             "{key} is not new"
         );
     }
 
-    pub fn next_try(&self) -> TryId {
-        self.next_try.fetch_add(1, Ordering::Relaxed)
+    pub fn begin_try(&self, envoy: usize, variant: u8) -> Try {
+        let id: TryId = self.next_try.fetch_add(1, Ordering::Relaxed);
+        let sent = self.clock.now();
+        Try {
+            id,
+            envoy,
+            variant,
+            sent,
+            ended: sent,
+            got: Got::Lost,
+        }
+    }
+
+    pub fn end_try(&self, key: &str, begun: Try, got: Got) {
+        let ended = self.clock.now();
+        self.key(key, |it| {
+            it.tries.push(Try {
+                ended,
+                got,
+                ..begun
+            })
+        });
     }
 
     pub fn answered(&self, key: &str, nth: usize) {

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use super::audit::{Kind, Licence, audit};
 use super::history::{
     Answer, Body, Execution, Fault, Got, Happened, History, KeyHistory, Life, Millis, Rest, Rule,
-    Store, Try, made_body, mark,
+    Scenario, Try, made_body, mark,
 };
+use crate::Store;
 
 const KEY: &str = "chaos-0-0-0";
 
@@ -63,22 +64,15 @@ fn refused(status: u16, kind: &str, reason: Option<&str>) -> Got {
 
 fn history(store: Store, rule: Rule, executions: Vec<Execution>, tries: Vec<Try>) -> History {
     let key = KeyHistory {
-        rule,
         executions,
         tries,
-        wedged: None,
+        ..KeyHistory::new(rule)
     };
     History {
         store,
         lock_ttl: 2000,
         largest_kept: 1000,
-        keys: BTreeMap::from([(KEY.to_owned(), key)]),
-        faults: vec![],
-        lives: vec![],
-        rests: vec![],
-        traps_logged: 0,
-        late: 0,
-        crashes: vec![],
+        ..History::new(Scenario::Chaos, [(KEY.to_owned(), key)].into())
     }
 }
 
@@ -398,29 +392,16 @@ fn audit_finds_a_key_that_does_not_stay_settled() {
 
 #[test]
 fn audit_finds_refusals_without_a_cause() {
-    for (what, got) in [
+    #[rustfmt::skip]
+    let cases = [
         ("a mismatch with nothing", refused(422, "mismatch", None)),
-        (
-            "abandoned though nothing broke",
-            refused(424, "abandoned", Some("abandoned")),
-        ),
-        (
-            "failed though the upstream was well",
-            refused(424, "failed", Some("status")),
-        ),
-        (
-            "the client is there",
-            refused(424, "failed", Some("client_gone")),
-        ),
-        (
-            "small enough to be kept",
-            refused(409, "response-not-kept", None),
-        ),
-        (
-            "a refusal that nobody asked for",
-            refused(400, "invalid-key", None),
-        ),
-    ] {
+        ("abandoned though nothing broke", refused(424, "abandoned", Some("abandoned"))),
+        ("failed though the upstream was well", refused(424, "failed", Some("status"))),
+        ("the client is there", refused(424, "failed", Some("client_gone"))),
+        ("small enough to be kept", refused(409, "response-not-kept", None)),
+        ("a refusal that nobody asked for", refused(400, "invalid-key", None)),
+    ];
+    for (what, got) in cases {
         spoiled(what, healthy(), Kind::UnjustRefusal, |it| {
             key(it).tries[2].got = got
         });
@@ -464,38 +445,14 @@ fn audit_finds_what_is_left_behind() {
         Rest::default,
         BTreeMap::from([("host_errors".to_owned(), 1)]),
     );
-    for (what, rest) in [
-        (
-            "a claim in the gauge",
-            Rest {
-                in_flight: 1,
-                ..quiet()
-            },
-        ),
-        (
-            "a claim more than a trapped VM had",
-            Rest {
-                traps: 1,
-                in_flight: 8,
-                in_flight_before: 7,
-                ..quiet()
-            },
-        ),
-        (
-            "a write in the outbox",
-            Rest {
-                outbox: 1,
-                ..quiet()
-            },
-        ),
-        (
-            "a host call that failed",
-            Rest {
-                anomalies,
-                ..quiet()
-            },
-        ),
-    ] {
+    #[rustfmt::skip]
+    let cases = [
+        ("a claim in the gauge", Rest { in_flight: 1, ..quiet() }),
+        ("a claim more than a trapped VM had", Rest { traps: 1, in_flight: 8, in_flight_before: 7, ..quiet() }),
+        ("a write in the outbox", Rest { outbox: 1, ..quiet() }),
+        ("a host call that failed", Rest { anomalies, ..quiet() }),
+    ];
+    for (what, rest) in cases {
         spoiled(what, healthy(), Kind::Metric, |it| it.rests.push(rest));
     }
     spoiled("a leak", healthy(), Kind::Memory, |it| {
@@ -509,4 +466,42 @@ fn audit_finds_what_is_left_behind() {
             traps: 0,
         });
     });
+}
+
+#[test]
+fn without_chaos_only_an_interruption_excuses_a_second_run_or_a_loss() {
+    let interrupted = |scenario, mut base: History| {
+        key(&mut base).interruptions = 1;
+        History::new(scenario, base.keys)
+    };
+    let undisturbed = |it: &mut History| key(it).interruptions = 0;
+
+    let twice = interrupted(Scenario::Outages, taken_over(Store::Redis, Rule::Takeover));
+    spoiled("no kill", twice.clone(), Kind::RanTwice, undisturbed);
+    spoiled("under retain", twice.clone(), Kind::RanTwice, |it| {
+        key(it).rule = Rule::Retain
+    });
+    spoiled("no last replay", twice, Kind::Unsettled, |it| {
+        key(it).tries.push(try_of(4, 4000, Got::Lost))
+    });
+
+    for scenario in [
+        Scenario::Outages,
+        Scenario::Overload {
+            drops_responses: false,
+        },
+    ] {
+        let lost = |got| {
+            let mut history = interrupted(scenario, healthy());
+            key(&mut history).tries.splice(2.., [try_of(3, 1100, got)]);
+            history
+        };
+        let failed = lost(refused(424, "failed", Some("reset")));
+        let not_kept = lost(refused(409, "response-not-kept", None));
+        spoiled("failed", failed, Kind::UnjustRefusal, undisturbed);
+        spoiled("lost", not_kept.clone(), Kind::UnjustRefusal, undisturbed);
+        spoiled("found again", not_kept, Kind::Unsettled, |it| {
+            key(it).tries.push(try_of(4, 1200, made(1, true)))
+        });
+    }
 }

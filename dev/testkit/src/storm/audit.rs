@@ -8,6 +8,7 @@
 //! | unknown | the previous run failed in any way, under a rule that releases failures |
 //! | taken over | its worker trapped (as far as is known) or its Envoy was killed; the lease is over; the upstream received the attempt number; and no client had seen the whole answer while the store was up |
 //! | taken over untold | as above, but an unforwarded request took over first and released its claim and attempt number (decision 4) |
+//! | taken over, by count | the key has an interruption for each repeated run |
 //! | forgotten | embedded store only: its Envoy process ended |
 //!
 //! Under `on_abandoned: retain` there is no takeover, so on Redis nothing but a release licenses a second run.
@@ -15,8 +16,10 @@
 use std::collections::BTreeMap;
 
 use super::history::{
-    Answer, Body, Execution, Fault, Got, History, KeyHistory, Life, Millis, Rest, Rule, Store, Try,
+    Answer, Body, Execution, Fault, Got, History, KeyHistory, Life, Millis, Rest, Rule, Scenario,
+    Try,
 };
+use crate::Store;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Licence {
@@ -95,6 +98,12 @@ pub fn audit(history: &History) -> Verdict {
 }
 
 impl Verdict {
+    /// Describes the first findings. It is empty if there are none.
+    pub fn report(&self) -> String {
+        let line = |it: &Finding| format!("{:?}: {}\n", it.kind, it.what);
+        self.findings.iter().take(20).map(line).collect()
+    }
+
     fn find(&mut self, kind: Kind, what: String) {
         self.findings.push(Finding { kind, what });
     }
@@ -186,7 +195,15 @@ impl KeyAudit<'_> {
                 Got::Lost | Got::HungUp => {}
             }
         }
-        self.settled_stays_settled();
+        match self.history.scenario {
+            Scenario::Chaos => self.settled_stays_settled(),
+            Scenario::Outages => {
+                self.settled_stays_settled();
+                self.replay_lasts();
+            }
+            // A full store may give up a response that it has replayed.
+            Scenario::Overload { .. } => self.refusal_lasts(),
+        }
         if let Some(after) = self.key.wedged {
             self.find(
                 Kind::Wedged,
@@ -296,8 +313,11 @@ impl KeyAudit<'_> {
         if self.forgot(before.start, next.start) {
             return Some(Licence::Forgotten);
         }
+        if !self.key.rule.retains() && self.key.executions.len() <= 1 + self.key.interruptions {
+            return Some(Licence::TakenOver);
+        }
         let own = own?;
-        let lease_over = next.start >= own.sent + self.history.lock_ttl;
+        let lease_over = next.start >= own.sent.saturating_add(self.history.lock_ttl);
         let told = next.attempt > before.attempt;
         if self.key.rule.retains() || !lease_over || self.is_written(before) {
             return None;
@@ -381,7 +401,21 @@ impl KeyAudit<'_> {
                 .any(|it| !matches!(it.got, Got::Whole(_)))
         };
         let broken = || self.key.executions.iter().any(|run| run.broken);
+        let scenario = self.history.scenario;
+        let is_chaos = scenario == Scenario::Chaos;
         let just = match (status, kind.as_str()) {
+            (409, "response-not-kept")
+                if scenario
+                    == (Scenario::Overload {
+                        drops_responses: true,
+                    }) =>
+            {
+                true
+            }
+            // Where the upstream is well and clients stay, nothing else loses a response.
+            (409, "response-not-kept") | (424, _) if !is_chaos => self.key.interruptions > 0,
+            (503, _) if !is_chaos => true,
+            (429, "over-share") => matches!(scenario, Scenario::Overload { .. }),
             (409, "in-flight") => self
                 .key
                 .tries
@@ -534,6 +568,20 @@ impl KeyAudit<'_> {
         }
     }
 
+    /// Checks that the last try of a key that was ever replayed got the replay.
+    fn replay_lasts(&mut self) {
+        if self.key.tries.iter().any(is_replay) && !self.key.tries.last().is_some_and(is_replay) {
+            self.find(Kind::Unsettled, "no longer replayed".to_owned());
+        }
+    }
+
+    fn refusal_lasts(&mut self) {
+        let is_refused = |one| end_of(one) == Some(End::NotKept);
+        if self.key.tries.iter().any(is_refused) && self.key.tries.last().is_some_and(is_replay) {
+            self.find(Kind::Unsettled, "replayed after a final refusal".to_owned());
+        }
+    }
+
     /// Whether the embedded store's process exited in the interval.
     fn forgot(&self, from: Millis, until: Millis) -> bool {
         let ended = |it: &Fault| matches!(it, Fault::EnvoyKilled(_));
@@ -547,6 +595,9 @@ impl KeyAudit<'_> {
 
     /// Whether a fault in the interval could lose a claim.
     fn was_disturbed(&self, from: Millis, until: Millis) -> bool {
+        if self.history.scenario == Scenario::Outages {
+            return true;
+        }
         self.history.faults.iter().any(|it| {
             let loses = kills(it.fault).is_some()
                 || matches!(it.fault, Fault::RedisPaused | Fault::RedisRestarted);
@@ -580,6 +631,10 @@ fn kills(fault: Fault) -> Option<usize> {
 
 fn is_released(rule: Rule, status: u16) -> bool {
     matches!(status, 429 | 503) || rule == Rule::Atomic && status == 500
+}
+
+fn is_replay(one: &Try) -> bool {
+    matches!(end_of(one), Some(End::Replay(_)))
 }
 
 fn end_of(one: &Try) -> Option<End> {

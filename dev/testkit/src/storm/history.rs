@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-pub use testkit::Store;
+use crate::{Damage, Response, Store};
 
 /// Milliseconds since the storm's begin, on this process's monotonic clock.
 pub type Millis = u64;
@@ -62,7 +62,7 @@ impl Rule {
 }
 
 /// One run of the upstream.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Execution {
     /// The 1-based execution number for the key.
     pub nth: usize,
@@ -115,6 +115,16 @@ pub struct Answer {
 }
 
 impl Answer {
+    pub fn new(response: &Response, body: Body) -> Answer {
+        let reason = || response.json()["reason"].as_str().map(str::to_owned);
+        Answer {
+            status: response.status,
+            replayed: response.is_replay(),
+            problem: response.problem_type().map(|kind| (kind, reason())),
+            body,
+        }
+    }
+
     pub fn is(&self, problem: &str) -> bool {
         self.problem
             .as_ref()
@@ -185,7 +195,7 @@ impl Body {
     }
 }
 
-fn parse_mark(line: &str) -> Option<(String, usize, u8)> {
+pub(super) fn parse_mark(line: &str) -> Option<(String, usize, u8)> {
     let (key, run) = line.rsplit_once('#')?;
     let (nth, variant) = run.split_once('/')?;
     Some((key.to_owned(), nth.parse().ok()?, variant.parse().ok()?))
@@ -198,6 +208,31 @@ pub struct KeyHistory {
     pub tries: Vec<Try>,
     /// How long the key returned only 409 and 503 after the storm.
     pub wedged: Option<Millis>,
+    /// How often a proxy was killed or drained while it may have held the key.
+    pub interruptions: usize,
+}
+
+impl KeyHistory {
+    pub fn new(rule: Rule) -> KeyHistory {
+        KeyHistory {
+            rule,
+            executions: vec![],
+            tries: vec![],
+            wedged: None,
+            interruptions: 0,
+        }
+    }
+}
+
+/// What a storm does, which decides what the audit excuses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scenario {
+    /// The upstream fails, clients leave, and [`History::faults`] strike.
+    Chaos,
+    /// The store fails, but loses no acknowledged write.
+    Outages,
+    /// The load exceeds the filter's limits, perhaps also those for keeping responses.
+    Overload { drops_responses: bool },
 }
 
 /// An injected fault.
@@ -216,7 +251,7 @@ pub enum Fault {
     RedisRestarted,
     /// This Envoy's Redis traffic was delayed by seconds.
     Delayed(usize),
-    ReplyDamaged(testkit::Damage),
+    ReplyDamaged(Damage),
     /// The listeners between the filter and Redis were replaced.
     LinkReplaced(usize),
 }
@@ -255,6 +290,7 @@ pub struct Rest {
 
 #[derive(Clone, Debug)]
 pub struct History {
+    pub scenario: Scenario,
     pub store: Store,
     pub lock_ttl: Millis,
     /// Larger answers are not kept.
@@ -269,4 +305,23 @@ pub struct History {
     pub late: usize,
     /// Unplanned Envoy exits and VM traps.
     pub crashes: Vec<String>,
+}
+
+impl History {
+    /// A history without faults or measurements, on a store that outlives the proxies.
+    pub fn new(scenario: Scenario, keys: BTreeMap<String, KeyHistory>) -> History {
+        History {
+            scenario,
+            store: Store::Redis,
+            lock_ttl: Millis::MAX,
+            largest_kept: usize::MAX,
+            keys,
+            faults: vec![],
+            lives: vec![],
+            rests: vec![],
+            traps_logged: 0,
+            late: 0,
+            crashes: vec![],
+        }
+    }
 }
