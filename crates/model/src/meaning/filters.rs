@@ -1,5 +1,6 @@
 //! The differences of HTTP filters.
 
+use idempotency::http::header_names::ATTEMPTS_HEADER;
 use idempotency::http::retry_guard;
 use idempotency_manifest::Node;
 
@@ -67,6 +68,11 @@ impl Hop<'_> {
                 reader.named(place, package, entry.node());
             }
             Some(_) | None => reader.unlisted(entry.name().unwrap_or(entry.kind()), entry.node()),
+        }
+
+        // That count differs for a detached request, but only the module reads the report.
+        if filter.mentions(ATTEMPTS_HEADER) {
+            reader.found.retain(|difference| difference.name != "%UPSTREAM_WIRE_BYTES_SENT%");
         }
 
         reader
