@@ -1,7 +1,9 @@
-//! Puts the functions of `src/host/pause_status.rs` and `src/host/queues.rs` in front of the proxy-wasm crate's callbacks.
+//! Puts the functions of `src/host/pause_status.rs` and `src/host/queues.rs` in front of the
+//! proxy-wasm crate's callbacks.
 //!
-//! The linker's `--wrap` does that, but exports each wrapper under its own name, where Envoy doesn't look. Stable Rust can't give a function
-//! an export name that differs from its symbol. An object file can, so this script writes one for each callback.
+//! The linker's `--wrap` does that, but exports each wrapper under its own name, where Envoy
+//! doesn't look. Stable Rust can't give a function an export name that differs from its symbol. An
+//! object file can, so this script writes one for each callback.
 
 use std::path::PathBuf;
 use std::{env, fs, io};
@@ -34,15 +36,16 @@ fn main() -> io::Result<()> {
     Ok(())
 }
 
-/// Returns an object file that exports the callback `symbol` as `name`. Its last two sections are described in
-/// <https://github.com/WebAssembly/tool-conventions/blob/main/Linking.md>.
+/// Returns an object file that exports the callback `symbol` as `name`. Its last two sections are
+/// described in <https://github.com/WebAssembly/tool-conventions/blob/main/Linking.md>.
 fn export_as(name: &str, symbol: &str, parameters: u8, results: u8) -> io::Result<Vec<u8>> {
     const FUNCTION: u8 = 0;
     const I32: u8 = 0x7f;
     const UNDEFINED: u8 = 0x10;
     const EXPORTED: u8 = 0x20;
     const SYMBOL_TABLE: u8 = 8;
-    // No locals, `local.get` for each argument, `call` with five bytes for the linker to fill in, and `end`.
+    // No locals, `local.get` for each argument, `call` with five bytes for the linker to fill in,
+    // and `end`.
     let arguments = (0..parameters).flat_map(|index| [0x20, index]);
     let body: Vec<u8> = [0]
         .into_iter()
@@ -77,7 +80,8 @@ fn export_as(name: &str, symbol: &str, parameters: u8, results: u8) -> io::Resul
             0,
             [text("linking")?, vec![2, SYMBOL_TABLE], sized(&symbols)?].concat(),
         ),
-        // The fifth section has one relocation: the index of the first symbol's function, at the `call` behind the arguments.
+        // The fifth section has one relocation: the index of the first symbol's function, at the
+        // `call` behind the arguments.
         (
             0,
             [text("reloc.CODE")?, vec![4, 1, 0, 4 + 2 * parameters, 0]].concat(),

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 /// A moment on the store's own clock, in milliseconds.
 ///
-/// For shared data it is the process's monotonic clock, for Redis it is Redis's `TIME`. Moments of different
-/// stores are never compared.
+/// For shared data it is the process's monotonic clock, for Redis it is Redis's `TIME`. Moments of
+/// different stores are never compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Timestamp(u64);
 

@@ -1,6 +1,7 @@
 //! Metric names; Envoy shows them as `wasmcustom.idempotency.<name>`.
 //!
-//! A name never carries a key, a scope or anything else of a request: the configuration fixes the set.
+//! A name never carries a key, a scope or anything else of a request: the configuration fixes the
+//! set.
 
 use crate::config::Config;
 use crate::record::Reason;
@@ -41,7 +42,8 @@ metrics! {
         Conflicts = "conflicts",
         /// 422: the key was used for a different request.
         Mismatches = "mismatches",
-        /// Mismatches whose record was made with another `fingerprint` setting, and could not be compared.
+        /// Mismatches whose record was made with another `fingerprint` setting, and could not be
+        /// compared.
         MismatchesRecipe = "mismatches.recipe",
         /// Bodies that were compared byte by byte although the rule compares values.
         FingerprintFallback = "fingerprint.fallback",
@@ -51,9 +53,11 @@ metrics! {
         NotKeptReplies = "not_kept_replies",
         /// 409: the stored response can't be decrypted with the keys of `protect`.
         Unreadable = "unreadable",
-        /// Answers to gRPC calls whose messages could not be sent, because the Lua filter is missing. A retry also counts in `not_kept_replies`.
+        /// Answers to gRPC calls whose messages could not be sent, because the Lua filter is
+        /// missing. A retry also counts in `not_kept_replies`.
         ReplayNeedsLua = "replay_needs_lua",
-        /// Retries of gRPC calls that got `store-unavailable`, because too many bytes of replays were waiting in the worker.
+        /// Retries of gRPC calls that got `store-unavailable`, because too many bytes of replays
+        /// were waiting in the worker.
         ReplayNoRoom = "replay_no_room",
         /// 400: no key.
         RejectedMissingKey = "rejected.missing_key",
@@ -61,7 +65,8 @@ metrics! {
         RejectedInvalidKey = "rejected.invalid_key",
         /// 400: the caller could not be identified.
         RejectedInvalidScope = "rejected.invalid_scope",
-        /// 400: the method is written in another case than the rule's, or the request names no clear host.
+        /// 400: the method is written in another case than the rule's, or the request names no
+        /// clear host.
         RejectedInvalidRequest = "rejected.invalid_request",
         /// A covered request is gRPC and its rule rejects that, or it is no unary call.
         RejectedGrpc = "rejected.grpc",
@@ -73,12 +78,13 @@ metrics! {
         RejectedBodyTimeout = "rejected.body_timeout",
         /// 500: the route names an unknown rule, or no body reader provides the body.
         RejectedMisconfigured = "rejected.misconfigured",
-        /// Requests whose body never arrived, in a worker that has never received one: `allow_on_headers_stop_iteration`
-        /// is probably missing.
-        /// Also requests whose body no body reader provides.
+        /// Requests whose body never arrived, in a worker that has never received one:
+        /// `allow_on_headers_stop_iteration` is probably missing. Also requests whose body no body
+        /// reader provides.
         StopIterationMissing = "headers_stop_iteration_missing",
-        /// Executions whose retry may come as another caller, and run again: the response rewrites the scope's cookie, or the
-        /// scope has a signature in `authorization`, or a claim or header such as `jti` or `x-request-id`.
+        /// Executions whose retry may come as another caller, and run again: the response rewrites
+        /// the scope's cookie, or the scope has a signature in `authorization`, or a claim or
+        /// header such as `jti` or `x-request-id`.
         ScopeUnstable = "scope_unstable",
         /// Abandoned records that a retry took over.
         Takeovers = "takeovers",
@@ -114,12 +120,14 @@ metrics! {
         ControlOverruled = "control.overruled",
         /// Writes that the store rejected because another request owned the claim.
         StaleWrites = "stale_writes",
-        /// Running executions that lost their claim: another request with the key may have run, too.
+        /// Running executions that lost their claim: another request with the key may have run,
+        /// too.
         ClaimsLost = "claims_lost",
         /// Completed records whose response was not stored.
         Tombstones = "tombstones",
-        /// Completed records whose response asked for a retry: a 4xx with `Retry-After` or `x-should-retry: true`, or a gRPC
-        /// error with a pushback. Each retry gets that response again. Shadow mode counts here, too.
+        /// Completed records whose response asked for a retry: a 4xx with `Retry-After` or
+        /// `x-should-retry: true`, or a gRPC error with a pushback. Each retry gets that response
+        /// again. Shadow mode counts here, too.
         StoredWithRetryAfter = "stored_with_retry_after",
         /// Store operations without a usable reply.
         StoreErrors = "store_errors",
@@ -131,7 +139,8 @@ metrics! {
         Unprotected = "unprotected",
         /// Completed records deleted to make room.
         Evictions = "evictions",
-        /// Times that a worker has missed a record which Redis had accepted. It samples, so more may be lost.
+        /// Times that a worker has missed a record which Redis had accepted. It samples, so more
+        /// may be lost.
         RedisLosses = "redis.losses",
         /// Writes put into the outbox.
         OutboxQueued = "outbox_queued",
@@ -143,13 +152,15 @@ metrics! {
         HandedOver = "handed_over",
         /// Detached executions.
         Detached = "detached",
-        /// Requests of a detached rule that ran inline, because the filter could not send them itself.
+        /// Requests of a detached rule that ran inline, because the filter could not send them
+        /// itself.
         DetachedInline = "detached_inline",
         /// 504: a detached execution has passed `respond_timeout`, and goes on.
         RespondTimeouts = "respond_timeouts",
         /// Detached executions that ended after their client had disconnected, or had got that 504.
         FinishedWithoutClient = "finished_without_client",
-        /// 503: no memory for the request body, no keys to verify its token, or a detached execution could not start; nothing ran.
+        /// 503: no memory for the request body, no keys to verify its token, or a detached
+        /// execution could not start; nothing ran.
         ExecutionUnavailable = "execution_unavailable",
         /// Unprotected requests: gRPC.
         BypassedGrpc = "bypassed.grpc",
@@ -165,8 +176,9 @@ metrics! {
         ShadowExecuted = "shadow.executed",
         /// Shadow mode: would have been replayed.
         ShadowReplayed = "shadow.replayed",
-        /// Shadow mode: retries that would have been answered from a completed record, and got another status from the service than
-        /// their first try. They also count in `shadow.replayed` or `shadow.not_kept_replies`.
+        /// Shadow mode: retries that would have been answered from a completed record, and got
+        /// another status from the service than their first try. They also count in
+        /// `shadow.replayed` or `shadow.not_kept_replies`.
         ShadowOtherStatus = "shadow.other_status",
         /// Shadow mode: would have got 409 in-flight.
         ShadowConflicts = "shadow.conflicts",
@@ -180,11 +192,11 @@ metrics! {
         ShadowNotKeptReplies = "shadow.not_kept_replies",
         /// Shadow mode: would have been refused before it ran, also because the store is full.
         ShadowRejected = "shadow.rejected",
-        /// Shadow mode: requests that Envoy tried more than once. Under `enforce`, the client gets the result of the first
-        /// attempt that reaches the service.
+        /// Shadow mode: requests that Envoy tried more than once. Under `enforce`, the client gets
+        /// the result of the first attempt that reaches the service.
         ShadowSeveralAttempts = "shadow.several_attempts",
-        /// Shadow mode: requests of which it can't say what would have happened. The store gave no usable answer to the
-        /// claim, or the request ended before its body or could not be read.
+        /// Shadow mode: requests of which it can't say what would have happened. The store gave no
+        /// usable answer to the claim, or the request ended before its body or could not be read.
         ShadowUnchecked = "shadow.unchecked",
         /// Duplicates that waited for the first execution.
         Waited = "waited",
@@ -208,13 +220,15 @@ metrics! {
         RunningOver10s = "running.over_10s",
         /// Executions that have been running for 60 s or longer.
         RunningOver60s = "running.over_60s",
-        /// Writes waiting in the outboxes, and outcomes that a replaced configuration has left to the next one.
+        /// Writes waiting in the outboxes, and outcomes that a replaced configuration has left to
+        /// the next one.
         Outbox = "outbox",
         /// Those of these writes that only release a key, and hold no result.
         OutboxReleases = "outbox_releases",
         /// Memory reserved by detached executions, in bytes, without the reserve for responses.
         DetachedBytes = "detached_bytes",
-        /// Workers whose Redis may evict records: it has `maxmemory` and a policy other than `noeviction`.
+        /// Workers whose Redis may evict records: it has `maxmemory` and a policy other than
+        /// `noeviction`.
         RedisEvicting = "redis.evicting",
         /// Workers whose Redis doesn't say whether it evicts records.
         RedisEvictionUnknown = "redis.eviction_unknown",
@@ -226,12 +240,14 @@ metrics! {
 metrics! {
     /// A histogram.
     Histogram {
-        /// Duration of operations in Redis, in whole milliseconds. The embedded store takes less than one.
+        /// Duration of operations in Redis, in whole milliseconds. The embedded store takes less
+        /// than one.
         StoreMillis = "store_ms",
     }
 }
 
-/// The counters that `metrics.per_rule` keeps for each rule. A name that ends with a dot is the sum of those that begin with it.
+/// The counters that `metrics.per_rule` keeps for each rule. A name that ends with a dot is the sum
+/// of those that begin with it.
 const BY_RULE: [&str; 14] = [
     "executed",
     "replayed",
@@ -249,7 +265,8 @@ const BY_RULE: [&str; 14] = [
     "unprotected",
 ];
 
-/// Returns the per-rule counter names without `idempotency.`, in the order of [`Counter::index_by_rule`].
+/// Returns the per-rule counter names without `idempotency.`, in the order of
+/// [`Counter::index_by_rule`].
 #[must_use]
 pub fn names_by_rule(config: &Config) -> Vec<String> {
     if !config.counts_by_rule {
@@ -273,7 +290,8 @@ pub enum Kind {
     Histogram,
 }
 
-/// The proxy's ids of all metrics. A metric that the proxy refused has none, because metric errors never fail a request.
+/// The proxy's ids of all metrics. A metric that the proxy refused has none, because metric errors
+/// never fail a request.
 #[derive(Debug, Clone)]
 pub struct Ids<T> {
     counters: Vec<Option<T>>,

@@ -1,4 +1,5 @@
-//! Provides the Wasm module that the command embeds: the file in `IDEMPOTENCY_MODULE`, or else a build of the filter.
+//! Provides the Wasm module that the command embeds: the file in `IDEMPOTENCY_MODULE`, or else a
+//! build of the filter.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -16,7 +17,8 @@ const SOURCES: [&str; 5] = [
     ".cargo/config.toml",
 ];
 
-/// Prefixes of the variables that are meant for the command's build. They would give another module than `make build`.
+/// Prefixes of the variables that are meant for the command's build. They would give another module
+/// than `make build`.
 const OUTER_BUILD: [&str; 10] = [
     "CARGO_BUILD_",
     "CARGO_CFG_",

@@ -1,5 +1,5 @@
-//! Keeps the library in Envoy's memory: without that, Envoy unmaps a module that no listener uses any more, under its running threads
-//! and with its records.
+//! Keeps the library in Envoy's memory: without that, Envoy unmaps a module that no listener uses
+//! any more, under its running threads and with its records.
 
 fn main() {
     println!("cargo::rustc-cdylib-link-arg=-Wl,-z,nodelete");

@@ -1,9 +1,10 @@
-//! How many keys the embedded store sustains under a configuration, and the notes that say so at load.
+//! How many keys the embedded store sustains under a configuration, and the notes that say so at
+//! load.
 
 use super::checked::{Config, StoreConfig};
 
-/// Minimum bytes per record: an index entry, equal headroom so that buckets don't fill early, and some space for
-/// the response.
+/// Minimum bytes per record: an index entry, equal headroom so that buckets don't fill early, and
+/// some space for the response.
 pub const MIN_BYTES_PER_RECORD: u64 = 320;
 
 /// What the embedded table adds to each response that it stores.
@@ -32,8 +33,8 @@ impl Config {
         }
     }
 
-    /// Returns how many new keys per 100 seconds the embedded store sustains: `max_records` over the longest `record_ttl` of
-    /// the active rules. `None` for Redis, or if all rules are off.
+    /// Returns how many new keys per 100 seconds the embedded store sustains: `max_records` over
+    /// the longest `record_ttl` of the active rules. `None` for Redis, or if all rules are off.
     #[doc(hidden)]
     #[must_use]
     pub fn sustained_keys_per_100_seconds(&self) -> Option<u128> {
@@ -45,8 +46,8 @@ impl Config {
         (u128::from(store.max_records) * 100_000).checked_div(longest.as_millis())
     }
 
-    /// Returns the average size of a response, with its headers, up to which the embedded store keeps one for each of its `max_records`.
-    /// `None` for Redis.
+    /// Returns the average size of a response, with its headers, up to which the embedded store
+    /// keeps one for each of its `max_records`. `None` for Redis.
     #[doc(hidden)]
     #[must_use]
     pub fn sustained_response_bytes(&self) -> Option<u64> {

@@ -41,7 +41,8 @@ pub struct Config {
     pub statuses: Statuses,
     /// How a request without a rule is refused.
     pub refusals: Refusals,
-    /// Prefix of the `type` member of every problem detail (RFC 9457 section 3.1.1); ends with `/` or `#`.
+    /// Prefix of the `type` member of every problem detail (RFC 9457 section 3.1.1); ends with `/`
+    /// or `#`.
     pub problem_type_base: String,
     /// Per-worker memory limits.
     pub limits: Limits,
@@ -200,7 +201,8 @@ pub struct Rule {
     pub trust_route_retries: bool,
     /// `execution` and `execute_timeout`.
     pub execution: Execution,
-    /// `execution` is `"detached_direct"`: the callout goes to the route's cluster, not to the execution listener.
+    /// `execution` is `"detached_direct"`: the callout goes to the route's cluster, not to the
+    /// execution listener.
     pub is_direct: bool,
     /// `None`: the client waits until the execution ends, as it does under every inline rule.
     pub respond_timeout: Option<Duration>,
@@ -219,7 +221,8 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// Whether `max_request_body_bytes` is `"unlimited"`. Such a rule is inline, and doesn't need the body.
+    /// Whether `max_request_body_bytes` is `"unlimited"`. Such a rule is inline, and doesn't need
+    /// the body.
     #[must_use]
     pub const fn takes_any_size(&self) -> bool {
         self.max_request_body_bytes == u64::MAX
@@ -229,7 +232,8 @@ impl Rule {
 /// Who sends a claimed request to the upstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Execution {
-    /// Envoy, in the client's stream. When the client disconnects, Envoy also cancels the upstream request.
+    /// Envoy, in the client's stream. When the client disconnects, Envoy also cancels the upstream
+    /// request.
     Inline,
     /// The filter, in a callout that survives a client disconnect.
     Detached {

@@ -1,4 +1,5 @@
-//! The `control` and `not_processed` settings: response headers by which the service decides about its record.
+//! The `control` and `not_processed` settings: response headers by which the service decides about
+//! its record.
 
 use std::time::Duration;
 
@@ -63,21 +64,23 @@ const NOT_PROCESSED_HEADER: Text =
     Text::Header(&[(&[&HOP_BY_HOP, &REMOVED, &TAKEN], NO_OTHER_MEANING)]);
 
 settings! {
-    /// Lets the service decide about its record in a response header, see [The control header](reference/service-protocol.md) and
-    /// [Partially applied handlers](guides/partially-applied-handlers.md).
+    /// Lets the service decide about its record in a response header, see [The control
+    /// header](reference/service-protocol.md) and [Partially applied
+    /// handlers](guides/partially-applied-handlers.md).
     ControlSettings: Any "an object such as {\"header\": \"x-idempotency-control\"}" {
         /// The header. The client never gets it.
         header: String [CONTROL_HEADER] = "x-idempotency-control";
         /// Whether the service may release the claim of a 2xx, so that a retry runs again.
         release_success: bool = false;
-        /// The longest life that the service may give a record: at least 2 × `lock_ttl`. Without it, the service can only shorten it.
+        /// The longest life that the service may give a record: at least 2 × `lock_ttl`. Without
+        /// it, the service can only shorten it.
         max_ttl: Duration [Span("1s", MAX_DURATION, "72h")];
     }
 }
 
 settings! {
-    /// A response header by which the service says "not processed": nothing is kept, and a retry runs again, see
-    /// [The control header](reference/service-protocol.md).
+    /// A response header by which the service says "not processed": nothing is kept, and a retry
+    /// runs again, see [The control header](reference/service-protocol.md).
     NotProcessedSettings: Any "an object such as {\"header\": \"stripe-should-retry\", \"value\": \"true\"}" {
         /// The header.
         header: String [NOT_PROCESSED_HEADER] = required;

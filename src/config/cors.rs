@@ -18,7 +18,8 @@ pub struct Cors {
 }
 
 impl Cors {
-    /// Whether the value of a request's `Origin` header is listed. If so, it is short and in visible ASCII.
+    /// Whether the value of a request's `Origin` header is listed. If so, it is short and in
+    /// visible ASCII.
     #[must_use]
     pub fn allows(&self, origin: &[u8]) -> bool {
         if !(1..=MAX_ORIGIN_BYTES).contains(&origin.len())
@@ -39,8 +40,8 @@ const ORIGINS: Items<OriginPattern> = list(
 );
 
 settings! {
-    /// Adds CORS headers to each response that the filter sends without any, such as a refusal or a resolution. It is for a service
-    /// that does its own CORS: leave it out where Envoy adds them.
+    /// Adds CORS headers to each response that the filter sends without any, such as a refusal or a
+    /// resolution. It is for a service that does its own CORS: leave it out where Envoy adds them.
     CorsSettings: Any "an object such as {\"origins\": [\"https://shop.example\"]}" {
         /// The origins whose pages may read those responses.
         origins: Vec<OriginPattern> [ORIGINS] = required;

@@ -15,11 +15,12 @@ pub struct EventStreams {
 }
 
 settings! {
-    /// Keeps and replays [event streams](guides/streams.md) (`text/event-stream`), up to `max_response_body_bytes`. They still reach the first client
-    /// as they are written. A detached rule can't have it.
+    /// Keeps and replays [event streams](guides/streams.md) (`text/event-stream`), up to
+    /// `max_response_body_bytes`. They still reach the first client as they are written. A detached
+    /// rule can't have it.
     EventStreamSettings: Any "an object such as {\"last_event\": \"data: [DONE]\"}, or {}" {
-        /// The line with which the service ends a complete stream, such as `data: [DONE]`. The record is completed there, and
-        /// a stream that doesn't reach it is not replayed.
+        /// The line with which the service ends a complete stream, such as `data: [DONE]`. The
+        /// record is completed there, and a stream that doesn't reach it is not replayed.
         last_event: String [Text::Printable(1, 256)];
     }
 }

@@ -1,4 +1,5 @@
-//! The settings `execute_if` and `execute_else`: which execution listener has the routes of a request.
+//! The settings `execute_if` and `execute_else`: which execution listener has the routes of a
+//! request.
 
 use super::reader::field::{Field, Object};
 use super::reader::json::Json;

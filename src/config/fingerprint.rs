@@ -42,7 +42,8 @@ words! {
     pub(super) enum BodyForm {
         /// Byte by byte.
         Bytes = "bytes",
-        /// JSON, forms and `multipart/form-data` as values, however they are written; protobuf in a gRPC call whatever the order of its maps; anything else byte by byte.
+        /// JSON, forms and `multipart/form-data` as values, however they are written; protobuf in a
+        /// gRPC call whatever the order of its maps; anything else byte by byte.
         Value = "value",
     }
 }
@@ -85,8 +86,8 @@ settings! {
         /// Request headers that count.
         headers: Vec<String> [headers(FINGERPRINT_HEADER)] = [];
         body: BodyPart = true;
-        /// Earlier values of `fingerprint`, which the filter uses to compare the records that were made with them. Without
-        /// it, a retry of an earlier request gets 422.
+        /// Earlier values of `fingerprint`, which the filter uses to compare the records that were
+        /// made with them. Without it, a retry of an earlier request gets 422.
         previous: Vec<FingerprintSpec> [PREVIOUS] = [];
     }
 }
@@ -105,7 +106,8 @@ settings! {
     /// How bodies are compared.
     BodySettings {
         r#as: BodyForm = required;
-        /// The only values that count, as JSON pointers (RFC 6901) in which `*` stands for each field or item.
+        /// The only values that count, as JSON pointers (RFC 6901) in which `*` stands for each
+        /// field or item.
         include: Vec<Pointer> [POINTERS];
         /// Values that do not count, such as the time of an attempt.
         exclude: Vec<Pointer> [POINTERS];

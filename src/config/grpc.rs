@@ -17,7 +17,8 @@ words! {
         Reject = "reject",
         /// They are forwarded without protection, and counted.
         Pass = "pass",
-        /// Unary calls are [protected](guides/grpc.md), and streaming calls are refused. It needs the body in the fingerprint.
+        /// Unary calls are [protected](guides/grpc.md), and streaming calls are refused. It needs
+        /// the body in the fingerprint.
         Protect = "protect",
     }
 }

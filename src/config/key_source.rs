@@ -71,7 +71,8 @@ macro_rules! key_settings {
                 form: String [Text::Printable(1, 256)];
                 /// An Envoy attribute, such as filter state or dynamic metadata.
                 property: Vec<String> [ATTRIBUTE_PATH];
-                /// A top-level string field of a gRPC call's message, by its number. It needs `"grpc": "protect"`.
+                /// A top-level string field of a gRPC call's message, by its number. It needs
+                /// `"grpc": "protect"`.
                 protobuf: u32 [1..=MAX_FIELD_NUMBER];
                 $($more)*
             }

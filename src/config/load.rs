@@ -44,8 +44,8 @@ pub fn load_with_warnings(bytes: &[u8]) -> Result<(Config, Vec<ConfigWarning>), 
     Ok((config, warnings))
 }
 
-/// Whether a plugin configuration is `{"role": "body_reader"}`, which makes the Wasm module a body reader and not the filter. [`load`]
-/// refuses it.
+/// Whether a plugin configuration is `{"role": "body_reader"}`, which makes the Wasm module a body
+/// reader and not the filter. [`load`] refuses it.
 #[must_use]
 pub fn is_body_reader(bytes: &[u8]) -> bool {
     let Ok(Json::Object(mut members)) = parse(bytes) else {

@@ -236,7 +236,8 @@ impl Value for Regex {
         };
         let anchored = format!("{PATTERN_START}{pattern}{optional}{PATTERN_END}");
 
-        // Compile the pattern alone first: `a)|(?:b` would be well-formed between the anchors, and escape them.
+        // Compile the pattern alone first: `a)|(?:b` would be well-formed between the anchors, and
+        // escape them.
         let regex = match compile(pattern).and_then(|_| compile(&anchored)) {
             Ok(regex) => regex,
             Err(error) => {

@@ -1,8 +1,8 @@
 //! The typed, validated plugin configuration.
 //!
-//! [`load()`] parses JSON into a [`Config`], or reports all errors at once. `settings` defines every setting for the
-//! loader, the JSON Schema and `docs/reference/settings.md`. `check` validates combinations of settings. This module does not
-//! depend on the host.
+//! [`load()`] parses JSON into a [`Config`], or reports all errors at once. `settings` defines
+//! every setting for the loader, the JSON Schema and `docs/reference/settings.md`. `check`
+//! validates combinations of settings. This module does not depend on the host.
 
 #[macro_use]
 mod reader;

@@ -1,4 +1,5 @@
-//! Questions about a whole configuration that the command asks when it writes or checks what surrounds the filter.
+//! Questions about a whole configuration that the command asks when it writes or checks what
+//! surrounds the filter.
 
 use std::time::Duration;
 

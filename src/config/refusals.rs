@@ -77,7 +77,8 @@ settings! {
         invalid_key: u16 [ERROR] = 400;
         /// A part of the scope is missing or malformed.
         invalid_scope: u16 [ERROR] = 400;
-        /// The method is written in another case than the rule's, or the request names no clear host.
+        /// The method is written in another case than the rule's, or the request names no clear
+        /// host.
         invalid_request: u16 [ERROR] = 400;
         /// A covered request is gRPC, and the rule's `grpc` is `"reject"`.
         grpc_not_protected: u16 [ERROR] = 415;
@@ -95,8 +96,9 @@ settings! {
         failed: u16 [ERROR] = 424;
         /// The first request's lease has expired, and the rule retains its record.
         abandoned: u16 [ERROR] = 424;
-        /// The first request succeeded, but its response was not kept. A 2xx suits a sender of webhooks, which retries anything else.
-        /// It applies only if the service's status was a 2xx and the record is completed; otherwise the refusal is 409.
+        /// The first request succeeded, but its response was not kept. A 2xx suits a sender of
+        /// webhooks, which retries anything else. It applies only if the service's status was a 2xx
+        /// and the record is completed; otherwise the refusal is 409.
         response_not_kept: u16 [ERROR_OR_SUCCESS] = 409;
         /// The store didn't answer.
         store_unavailable: u16 [ERROR] = 503;
@@ -104,7 +106,8 @@ settings! {
         store_full: u16 [ERROR] = 503;
         /// The caller holds more than [its share](#limits).
         over_share: u16 [ERROR] = 429;
-        /// A detached execution can't be dispatched: no memory is left, or the execution cluster is unreachable.
+        /// A detached execution can't be dispatched: no memory is left, or the execution cluster is
+        /// unreachable.
         execution_unavailable: u16 [ERROR] = 503;
     }
 }

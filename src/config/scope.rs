@@ -109,27 +109,31 @@ pub(super) const ATTRIBUTE_PATH: Items<String> = Items {
 settings! {
     /// One source of a caller's identity.
     SourceSettings {
-        /// The value of this request header. It must come on one line, and something in front of the filter must set
-        /// or check it; otherwise callers choose their scope.
+        /// The value of this request header. It must come on one line, and something in front of
+        /// the filter must set or check it; otherwise callers choose their scope.
         header: String [SCOPE_HEADER];
         /// A hash of the `Authorization` header.
         authorization: True;
-        /// A hash of this cookie, which must occur once in all `cookie` lines. The case of its name counts.
+        /// A hash of this cookie, which must occur once in all `cookie` lines. The case of its name
+        /// counts.
         cookie: String [Text::Cookie];
-        /// A claim that Envoy's `jwt_authn` filter verified. It must be a string, a boolean or an integer below 2^53.
+        /// A claim that Envoy's `jwt_authn` filter verified. It must be a string, a boolean or an
+        /// integer below 2^53.
         jwt_claim: String [Text::Printable(1, 256)];
-        /// Goes with `jwt_claim`: the name that `payload_in_metadata` of the `jwt_authn` filter gives.
+        /// Goes with `jwt_claim`: the name that `payload_in_metadata` of the `jwt_authn` filter
+        /// gives.
         metadata_key: String [Text::Printable(1, 256)];
         peer_certificate: CertificateField;
-        /// An Envoy attribute, by its path, but none that changes with the connection or the request. It must be a string, a
-        /// boolean or an integer below 2^53.
+        /// An Envoy attribute, by its path, but none that changes with the connection or the
+        /// request. It must be a string, a boolean or an integer below 2^53.
         property: Vec<String> [ATTRIBUTE_PATH];
         /// The same text for every caller of the rule.
         constant: String [Text::Printable(1, 256)];
     }
 }
 
-/// Attribute prefixes that can differ between retries, each with a reason and an alternative. See Envoy's "Attributes" page.
+/// Attribute prefixes that can differ between retries, each with a reason and an alternative. See
+/// Envoy's "Attributes" page.
 const UNSTABLE: &[(&[&str], &str, &str)] = &[
     (
         &["source.address", "source.port"],
@@ -253,7 +257,8 @@ impl Value for ScopePart {
     }
 }
 
-/// Refuses a part of the scope with no source, or with several. `given` has the names of its fields.
+/// Refuses a part of the scope with no source, or with several. `given` has the names of its
+/// fields.
 fn check_one_source(mut given: Vec<&str>, path: &str, problems: &mut Problems) {
     given.retain(|name| *name != "metadata_key");
 

@@ -1,4 +1,5 @@
-//! Length-prefixes hash inputs, so that different sequences never hash the same bytes, and reads binary formats.
+//! Length-prefixes hash inputs, so that different sequences never hash the same bytes, and reads
+//! binary formats.
 
 use sha2::{Digest, Sha256};
 

@@ -1,6 +1,6 @@
 //! Writes JSON strings in one canonical form, which escapes only quotes, backslashes and control
-//! characters. Those are the *special* bytes, and all others are *plain*. A *word* is eight bytes in
-//! a `u64`.
+//! characters. Those are the *special* bytes, and all others are *plain*. A *word* is eight bytes
+//! in a `u64`.
 
 use super::hex_text::push_hex;
 
@@ -28,7 +28,8 @@ pub(crate) fn first_special(word: u64) -> u64 {
     (below(word, 0x20) | equal(b'"') | equal(b'\\')) & (ONES << 7)
 }
 
-/// Appends `text[start..end]`. V8 calls out of the module for variable-length copies, so short parts use a fixed-length copy and truncate.
+/// Appends `text[start..end]`. V8 calls out of the module for variable-length copies, so short
+/// parts use a fixed-length copy and truncate.
 #[inline(always)]
 pub(crate) fn push_part(text: &[u8], start: usize, end: usize, out: &mut Vec<u8>) {
     match text

@@ -247,7 +247,8 @@ impl Claiming {
         is_same_request.then_some(found)
     }
 
-    /// Acts on the store's reply. `fingerprint` is the request's, in the record's form if the two match.
+    /// Acts on the store's reply. `fingerprint` is the request's, in the record's form if the two
+    /// match.
     fn on_reply(
         self,
         reply: ClaimReply,
@@ -441,7 +442,8 @@ impl Claiming {
     }
 }
 
-/// Reserves a waiting slot, or computes a waiter's next pause. Returns `None` if the request must be refused.
+/// Reserves a waiting slot, or computes a waiter's next pause. Returns `None` if the request must
+/// be refused.
 fn next_wait(
     rule: &Rule,
     caller: Caller,
@@ -482,7 +484,8 @@ impl Request {
         });
     }
 
-    /// Replays the stored redirect that `answer` holds, or else refuses the request. `key` is the request's own.
+    /// Replays the stored redirect that `answer` holds, or else refuses the request. `key` is the
+    /// request's own.
     fn answer_redirect(
         &self,
         key: &StoreKey,
@@ -504,8 +507,8 @@ impl Request {
         self.refuse_mismatch(key, error, cx)
     }
 
-    /// Refuses a request that got no claim. `outcome` is for the access log. `executed_as` is the id of the request that
-    /// ran under this key, or empty.
+    /// Refuses a request that got no claim. `outcome` is for the access log. `executed_as` is the
+    /// id of the request that ran under this key, or empty.
     fn refuse_claim(
         &self,
         outcome: &str,

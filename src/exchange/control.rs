@@ -8,8 +8,8 @@ use crate::config::Rule;
 use crate::metrics::Counter;
 use crate::response::verdict::{Objection, Verdict};
 
-/// Removes the control header from a request and its response in every state, also if the request passes without a claim.
-/// The header of `not_processed` is removed from the request only.
+/// Removes the control header from a request and its response in every state, also if the request
+/// passes without a claim. The header of `not_processed` is removed from the request only.
 #[derive(Debug, Default)]
 pub(super) struct ControlGuard {
     /// The header's name, while a part of the response that may have it is still to come.

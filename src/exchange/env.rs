@@ -62,7 +62,8 @@ pub struct ExchangeEnv {
 
 /// The default of `limits.held_bytes`, and a quarter of what V8 gives one VM.
 const MAX_COPIED_BYTES: u64 = 256 << 20;
-/// Staged replays wait for one turn of the proxy's event loop, so only a burst of large replays reaches this.
+/// Staged replays wait for one turn of the proxy's event loop, so only a burst of large replays
+/// reaches this.
 const MAX_STAGED_BYTES: u64 = 64 << 20;
 const MAX_TIME_SAMPLE: Duration = Duration::from_secs(30);
 const FIRST_USUAL_MILLIS: u64 = 1000;
@@ -123,7 +124,8 @@ impl ExchangeEnv {
         compress(encoded)
     }
 
-    /// Inflates a stored response if it is compressed, whatever the record format, and notes the work.
+    /// Inflates a stored response if it is compressed, whatever the record format, and notes the
+    /// work.
     pub(super) fn inflate(&mut self, encoded: Vec<u8>) -> Result<Vec<u8>, DecodeError> {
         if !is_compressed(&encoded) {
             return Ok(encoded);

@@ -50,7 +50,8 @@ pub enum Event<'a> {
     },
     /// No body reader can provide the body, for this reason.
     ReaderUnavailable(Warning),
-    /// Envoy has passed on the head of a resumed request, and its body is not the one that the reader copied.
+    /// Envoy has passed on the head of a resumed request, and its body is not the one that the
+    /// reader copied.
     RequestAltered,
     /// The store answered the operation that is pending.
     StoreAnswered(StoreAnswer),

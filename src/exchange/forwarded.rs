@@ -25,8 +25,8 @@ pub(super) struct Forwarded {
     pub request_origin: Option<Vec<u8>>,
     pub started: Timestamp,
     pub protected: bool,
-    /// The body's reservation while no part of the request has been forwarded: Envoy below 1.37.6 and 1.38.4 loses a part of a body that was held
-    /// and is resumed before its end (envoy#46842).
+    /// The body's reservation while no part of the request has been forwarded: Envoy below 1.37.6
+    /// and 1.38.4 loses a part of a body that was held and is resumed before its end (envoy#46842).
     pub held_back: Option<Reservation>,
     /// When an upload that is still streaming must be complete.
     pub upload_until: Option<Timestamp>,

@@ -79,7 +79,8 @@ pub(super) fn start_hasher(
     FingerprintHasher::start_with(rule, head, is_call, head_values)
 }
 
-/// Identifies caller and key. A key that may be in the body is a placeholder until the body is read.
+/// Identifies caller and key. A key that may be in the body is a placeholder until the body is
+/// read.
 pub(super) fn identify(
     rule: &Rule,
     head: &RequestHead<'_>,

@@ -1,8 +1,10 @@
-//! The lease of a claim that an exchange owns: how long it holds, when it is renewed, and how it moves to the next pass of an internal
-//! redirect. A pass is one stream of the request: Envoy starts a new one for each such redirect.
+//! The lease of a claim that an exchange owns: how long it holds, when it is renewed, and how it
+//! moves to the next pass of an internal redirect. A pass is one stream of the request: Envoy
+//! starts a new one for each such redirect.
 //!
-//! The owner measures its lease on its own clock, from when it sent the request, so the store's lease can't expire earlier. After
-//! expiry another request may take over. The owner keeps trying to renew, and the store decides by its token.
+//! The owner measures its lease on its own clock, from when it sent the request, so the store's
+//! lease can't expire earlier. After expiry another request may take over. The owner keeps trying
+//! to renew, and the store decides by its token.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,11 +24,13 @@ use crate::response::reply::LocalReply;
 use crate::response::verdict::RecordTerms;
 use crate::store::{ClaimRef, StoreError, Write, WriteReply};
 
-/// The minimum delay before a failed renewal is retried is the lease divided by this, capped at [`MAX_PAUSE`].
+/// The minimum delay before a failed renewal is retried is the lease divided by this, capped at
+/// [`MAX_PAUSE`].
 const MIN_PAUSE_DIVISOR: u32 = 64;
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
-/// Returns when a lease requested at `asked_at` expires, less an eighth as a margin for clock drift and processing time.
+/// Returns when a lease requested at `asked_at` expires, less an eighth as a margin for clock drift
+/// and processing time.
 pub(super) fn valid_until(asked_at: Timestamp, rule: &Rule) -> Timestamp {
     asked_at.after(rule.lock_ttl - rule.lock_ttl / 8)
 }
@@ -44,8 +48,9 @@ pub(super) struct Lease {
     /// When the pending renewal was requested.
     renewal: Option<Timestamp>,
     is_lost: bool,
-    /// Why the upstream may have executed before the final response: a redirect that Envoy followed, or an earlier attempt of the
-    /// route's retries. Such a claim is never released as not processed.
+    /// Why the upstream may have executed before the final response: a redirect that Envoy
+    /// followed, or an earlier attempt of the route's retries. Such a claim is never released as
+    /// not processed.
     pub ran_before: Option<Reason>,
     pub terms: RecordTerms,
     /// The label `error`, as it is stored.
@@ -89,7 +94,8 @@ impl Lease {
         }
     }
 
-    /// Notes what the service has asked for its record, and what it has said about a failure. A claim has one final response.
+    /// Notes what the service has asked for its record, and what it has said about a failure. A
+    /// claim has one final response.
     pub fn note_response(&mut self, response: &Capture, cx: &mut StepContext<'_>) {
         self.terms = response.verdict().terms;
         report_objection(response.verdict(), &self.rule, cx);

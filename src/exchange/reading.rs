@@ -261,7 +261,8 @@ impl Request {
         self.held.grow(bytes.saturating_sub(self.held.bytes()))
     }
 
-    /// Accounts for an unhashed body chunk while the claim is pending. Returns the next state if the request is refused.
+    /// Accounts for an unhashed body chunk while the claim is pending. Returns the next state if
+    /// the request is refused.
     pub fn on_body(
         &mut self,
         arrived: usize,
@@ -270,8 +271,8 @@ impl Request {
     ) -> Option<State> {
         self.is_body_open = !end;
 
-        // Don't send 413 yet: it implies that nothing ran, but an earlier attempt may have been forwarded
-        // unbuffered.
+        // Don't send 413 yet: it implies that nothing ran, but an earlier attempt may have been
+        // forwarded unbuffered.
         match self.held.grow(arrived as u64) {
             Ok(()) => None,
             Err(why) => Some(cx.reject(Rejection::no_room(why), &self.rule)),

@@ -63,7 +63,8 @@ impl Records {
         }
     }
 
-    /// Also counts labels. A caller chooses their size, which can be several times that of the rest of a record.
+    /// Also counts labels. A caller chooses their size, which can be several times that of the rest
+    /// of a record.
     #[must_use]
     pub(crate) fn with_labels(self, labels: Option<Usage>) -> Self {
         Self { labels, ..self }

@@ -87,7 +87,8 @@ impl StepContext<'_> {
             .reply_about(request_id, &problem, &self.env.config, Some(key))
     }
 
-    /// Adapts a replay, or the response of a detached execution, to the request's protocol. `end` is how the response's claim ends.
+    /// Adapts a replay, or the response of a detached execution, to the request's protocol. `end`
+    /// is how the response's claim ends.
     pub(super) fn adapt_reply(
         &self,
         reply: LocalReply,

@@ -1,8 +1,9 @@
 //! The memory of detached executions.
 //!
-//! Envoy hands over a response in one callback, so the filter can't refuse it or let it wait. Each execution therefore reserves the
-//! largest response of its rule before it runs. Few need that much, and only until the store has taken the response. So all but
-//! [`USUAL_RESPONSE_BYTES`] of it comes from a reserve, which requests can't fill with their bodies.
+//! Envoy hands over a response in one callback, so the filter can't refuse it or let it wait. Each
+//! execution therefore reserves the largest response of its rule before it runs. Few need that
+//! much, and only until the store has taken the response. So all but [`USUAL_RESPONSE_BYTES`] of it
+//! comes from a reserve, which requests can't fill with their bodies.
 //!
 //! Where the exchange speaks of room, it means memory that is reserved in a budget.
 
@@ -16,7 +17,8 @@ use crate::request::caller::Caller;
 const USUAL_RESPONSE_BYTES: u64 = 32 << 10;
 /// One caller's share of the reserve covers more than 1,000 responses of 256 KiB.
 const RESERVE_BYTES: u64 = 320 << 20;
-/// The default of `limits.detached_bytes`. A lower limit asks for a small worker, which gets no reserve.
+/// The default of `limits.detached_bytes`. A lower limit asks for a small worker, which gets no
+/// reserve.
 const RESERVE_FROM_BYTES: u64 = 64 << 20;
 
 /// What one detached execution has reserved.
@@ -40,7 +42,8 @@ pub(super) fn reserve_for(detached_bytes: u64) -> Rc<Budget> {
 }
 
 impl ExecutionMemory {
-    /// Reserves memory for a request body and a response. What the `reserve` lacks comes from `detached`.
+    /// Reserves memory for a request body and a response. What the `reserve` lacks comes from
+    /// `detached`.
     pub fn reserve(
         detached: &Rc<Budget>,
         reserve: &Rc<Budget>,

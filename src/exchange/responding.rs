@@ -160,7 +160,8 @@ impl Responding {
             return self.finish(cx);
         }
 
-        // This frame completes the body. Hold it until the end of the stream shows whether trailers follow.
+        // This frame completes the body. Hold it until the end of the stream shows whether trailers
+        // follow.
         if self.capture.has_announced_length()
             && self.lease.rule.commit == Commit::BeforeResponseEnd
             && self.last_frame == LastFrame::Expected

@@ -134,7 +134,8 @@ impl Lease {
         }
     }
 
-    /// Ends a forwarded request's claim. `has_response` means that a response can be held until the write completes.
+    /// Ends a forwarded request's claim. `has_response` means that a response can be held until the
+    /// write completes.
     pub fn end_stream(
         self,
         outcome: Outcome,
@@ -220,7 +221,8 @@ impl Lease {
     }
 }
 
-/// Stores a redirect in a record of its own for retries, because the redirected request will take the key.
+/// Stores a redirect in a record of its own for retries, because the redirected request will take
+/// the key.
 fn store_redirect(claim: &ClaimRef, redirect: Vec<u8>, rule: &Rc<Rule>, cx: &mut StepContext<'_>) {
     let claim = claim.of_redirect();
     if cx.env.records.add(&claim, rule, 0, cx.now).is_err() {
@@ -278,8 +280,8 @@ impl Saving {
         }
     }
 
-    /// Sends `reply` without waiting for the write. `memory` shrinks to what stays in the worker: the
-    /// write, and the messages of a gRPC reply.
+    /// Sends `reply` without waiting for the write. `memory` shrinks to what stays in the worker:
+    /// the write, and the messages of a gRPC reply.
     fn reply_at_once(
         &mut self,
         reply: LocalReply,

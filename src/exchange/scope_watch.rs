@@ -1,4 +1,5 @@
-//! Notices a scope that changes between a request and its retry. Such a retry is another caller's request, and runs again.
+//! Notices a scope that changes between a request and its retry. Such a retry is another caller's
+//! request, and runs again.
 
 use super::{Effect, StepContext, Warning};
 use crate::config::{Rule, Scope, ScopePart};
@@ -125,7 +126,8 @@ fn one_time_warning(part: &ScopePart, head: &RequestHead<'_>) -> Option<Warning>
     }
 }
 
-/// Returns the value that a `set-cookie` line gives the cookie `name` (RFC 6265 section 5.2). A cookie that the line deletes is empty.
+/// Returns the value that a `set-cookie` line gives the cookie `name` (RFC 6265 section 5.2). A
+/// cookie that the line deletes is empty.
 fn value_set<'a>(line: &'a [u8], name: &str) -> Option<&'a [u8]> {
     let pair = line.split(|byte| *byte == b';').next()?;
     let after_name = trim_ows(pair).1.strip_prefix(name.as_bytes())?;

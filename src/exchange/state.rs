@@ -1,4 +1,5 @@
-//! The states of an exchange, and what each needs to see. Everything that affects the state of an exchange is in this folder.
+//! The states of an exchange, and what each needs to see. Everything that affects the state of an
+//! exchange is in this folder.
 
 use super::claiming::{Claiming, Waiting};
 use super::detached::Executing;
@@ -103,7 +104,7 @@ impl State {
             Needs { request, response_head, response, end, gate }
         }
         match self {
-            //                                     request  head             response          end    holds
+            // The columns: request, head, response, end, holds.
             Self::Idle | Self::Bypassed | Self::Done => row(Unseen, Head::Unseen, Unseen,        false, Pass),
             Self::Reading(reading)                => row(reading.body, Arrival,         Unseen,           false, HoldRequest),
             Self::Claiming(_) | Self::Waiting(_)  => row(Frames, Arrival,         Unseen,           false, HoldRequest),

@@ -42,7 +42,8 @@ impl Target {
             return Self::listener(config, head);
         }
 
-        // Without a cluster, Envoy answers by itself: with a redirect, a direct response or an error.
+        // Without a cluster, Envoy answers by itself: with a redirect, a direct response or an
+        // error.
         let name = head
             .attributes
             .attribute(&["xds", "cluster_name"])
@@ -115,7 +116,8 @@ fn fits_a_callout(headers: &HeaderBlock) -> bool {
         && fit_a_reply(headers.iter())
 }
 
-/// How an execution ended, according to the router that tried the service. A response of the callout's own router has none.
+/// How an execution ended, according to the router that tried the service. A response of the
+/// callout's own router has none.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ExecutionReport<'a> {
     pub code_details: &'a [u8],
@@ -127,7 +129,8 @@ impl<'a> ExecutionReport<'a> {
     /// if they have none.
     pub fn of(rule: &Rule, headers: &'a HeaderBlock) -> Option<Self> {
         if rule.is_direct {
-            // No listener has removed what the service sends under the names of the report, so those headers prove nothing.
+            // No listener has removed what the service sends under the names of the report, so
+            // those headers prove nothing.
             headers.first(SERVICE_TIME_HEADER)?;
             return Some(Self {
                 code_details: VIA_UPSTREAM,
@@ -157,7 +160,8 @@ impl<'a> ExecutionReport<'a> {
         !rule.is_direct && reported(headers, REDIRECTED_HEADER).is_some()
     }
 
-    /// Whether this filter also runs in the execution listener and replied there, probably to this request's own claim.
+    /// Whether this filter also runs in the execution listener and replied there, probably to this
+    /// request's own claim.
     pub fn is_from_own_filter(self) -> bool {
         self.code_details.starts_with(b"idempotency_")
     }

@@ -30,7 +30,8 @@ pub struct Envoy {
     /// The context that host calls act on. Envoy sets it to the callback's own with each callback.
     current: Cell<u32>,
     metrics: Ids<u32>,
-    /// The filter state that passes a claim across an internal redirect. Its name is random, so that filter instances don't collide.
+    /// The filter state that passes a claim across an internal redirect. Its name is random, so
+    /// that filter instances don't collide.
     handover_state: String,
     /// The root's wake-up queue. Items trigger a callback on its thread, outside stream callbacks.
     queue: u32,
@@ -55,7 +56,8 @@ impl Envoy {
     /// # Errors
     /// Fails if the host provides no random bytes or no queue.
     pub fn new(root: u32, config: &Config) -> Result<Self, String> {
-        // Names made of the time and context ids collide between workers, and then one worker gets all the wakes.
+        // Names made of the time and context ids collide between workers, and then one worker gets
+        // all the wakes.
         let name = u128::from_le_bytes(random()?);
         let register = |purpose| {
             sdk::register_shared_queue(&format!("idempotency:{name:032x}{purpose}"))
@@ -98,8 +100,8 @@ impl Envoy {
 
     /// Keeps replies and resumes back until [`Self::run_postponed`].
     ///
-    /// Envoy queues them, and runs the queue when any callback returns. A stream to Redis that fails within its host call has such a
-    /// callback, so a queued reply would re-enter the worker.
+    /// Envoy queues them, and runs the queue when any callback returns. A stream to Redis that
+    /// fails within its host call has such a callback, so a queued reply would re-enter the worker.
     pub fn postpone_actions(&mut self) {
         self.postponed = Some(Vec::new());
     }
@@ -445,8 +447,9 @@ fn add_to_metric(metric: Option<u32>, by: i64) {
     }
 }
 
-/// Declares a filter state that outlives an internal redirect (`envoy.source.extensions.common.wasm.
-/// DeclarePropertyArguments`: field 1 is the name, field 5 the life span, 1 of which is the downstream request).
+/// Declares a filter state that outlives an internal redirect
+/// (`envoy.source.extensions.common.wasm. DeclarePropertyArguments`: field 1 is the name, field 5
+/// the life span, 1 of which is the downstream request).
 fn declare_request_state(name: &str) {
     let mut arguments = vec![0x0a, u8::try_from(name.len()).unwrap_or(0)];
     arguments.extend_from_slice(name.as_bytes());

@@ -14,7 +14,8 @@ pub fn open_stream(target: &PipeTarget) -> Result<u32, Status> {
         headers,
     } = target;
 
-    // Envoy reads the upstream as an `envoy.config.core.v3.GrpcService`, or else as a cluster's name.
+    // Envoy reads the upstream as an `envoy.config.core.v3.GrpcService`, or else as a cluster's
+    // name.
     let upstream = match authority {
         Some(authority) => {
             let envoy_grpc = [delimited_field(1, cluster), delimited_field(2, authority)];
@@ -22,8 +23,9 @@ pub fn open_stream(target: &PipeTarget) -> Result<u32, Status> {
         }
         None => cluster.clone().into_bytes(),
     };
-    // SAFETY: a length from 128 on is not UTF-8, but the crate only passes the address and the length to the host. Its function can't
-    // be avoided, because nothing else registers the stream for its callbacks.
+    // SAFETY: a length from 128 on is not UTF-8, but the crate only passes the address and the
+    // length to the host. Its function can't be avoided, because nothing else registers the stream
+    // for its callbacks.
     let upstream = unsafe { str::from_utf8_unchecked(&upstream) };
 
     let headers = headers

@@ -1,7 +1,8 @@
 //! The role `request_end_hold`, which the Redis link of version 0.1 gives to two filters in a row.
 //!
-//! The filter's stream to Redis is a gRPC stream. The first of the two filters converts between its messages and plain bytes, as
-//! `framing.wat` does in the link of later versions. Both also still serve a filter of version 0.1, which sends plain requests.
+//! The filter's stream to Redis is a gRPC stream. The first of the two filters converts between its
+//! messages and plain bytes, as `framing.wat` does in the link of later versions. Both also still
+//! serve a filter of version 0.1, which sends plain requests.
 
 use proxy_wasm::types::Action;
 
@@ -28,7 +29,8 @@ pub fn is_asked_for(json: &[u8]) -> bool {
 pub struct Hold {
     /// This filter converts between gRPC messages and plain bytes.
     converts: bool,
-    /// The received part of the next message's prefix. The link is an HTTP/1.1 connection, which may cut a message anywhere.
+    /// The received part of the next message's prefix. The link is an HTTP/1.1 connection, which
+    /// may cut a message anywhere.
     prefix: Vec<u8>,
     /// The bytes that the current message still lacks.
     missing_bytes: usize,

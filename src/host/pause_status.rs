@@ -1,4 +1,5 @@
-//! Lets callbacks return [`Action::PauseAll`] and [`Action::PauseStreaming`], which the proxy-wasm crate's `Action` lacks.
+//! Lets callbacks return [`Action::PauseAll`] and [`Action::PauseStreaming`], which the proxy-wasm
+//! crate's `Action` lacks.
 //!
 //! `build.rs` makes Envoy call the wrappers below in place of the crate's exports.
 

@@ -1,7 +1,8 @@
 //! Keeps the queues of a VM that has trapped from its successor.
 //!
-//! A queue outlives its VM, and a body reader in another VM may still report there. Envoy then calls the next VM with the id that the queue's
-//! root had. That id may now be a stream's, for which the proxy-wasm crate panics. `build.rs` makes Envoy call the wrapper below instead.
+//! A queue outlives its VM, and a body reader in another VM may still report there. Envoy then
+//! calls the next VM with the id that the queue's root had. That id may now be a stream's, for
+//! which the proxy-wasm crate panics. `build.rs` makes Envoy call the wrapper below instead.
 
 use proxy_wasm::hostcalls as sdk;
 

@@ -1,8 +1,11 @@
-//! The workers of this VM, and which of them may finish their exchanges after Envoy has replaced their configuration.
+//! The workers of this VM, and which of them may finish their exchanges after Envoy has replaced
+//! their configuration.
 //!
-//! A root that returns `false` from `proxy_on_done` keeps its callouts until it calls `proxy_done`. In two cases Envoy destroys such a
-//! root without any callback, and its claims would look abandoned: when the VM loses its last active root, and when a second root with
-//! the same plugin key waits too (proxy-wasm-cpp-host `src/wasm.cc`, `startShutdown`). No worker drains into either case.
+//! A root that returns `false` from `proxy_on_done` keeps its callouts until it calls `proxy_done`.
+//! In two cases Envoy destroys such a root without any callback, and its claims would look
+//! abandoned: when the VM loses its last active root, and when a second root with the same plugin
+//! key waits too (proxy-wasm-cpp-host `src/wasm.cc`, `startShutdown`). No worker drains into either
+//! case.
 //!
 //! A root is proxy-wasm's context for one plugin configuration, and has one worker. It drains while
 //! it finishes its exchanges after being replaced.
@@ -44,7 +47,8 @@ pub fn add(id: u32, name: &str, configuration: &[u8], worker: SharedWorker) {
     ROOTS.with_borrow_mut(|roots| roots.push(root));
 }
 
-/// Lets the worker of a replaced root finish its exchanges. Returns `false` if it has none, or must end at once.
+/// Lets the worker of a replaced root finish its exchanges. Returns `false` if it has none, or must
+/// end at once.
 pub fn try_start_draining(id: u32) -> bool {
     ROOTS.with_borrow_mut(|roots| {
         let Some(key) = roots.iter().find(|root| root.id == id).map(|root| root.key) else {
@@ -69,7 +73,8 @@ pub fn has_ended(id: u32) -> bool {
     ROOTS.with_borrow(|roots| roots.iter().all(|root| root.id != id))
 }
 
-/// Ends the worker of this root, in a callback of that root. If no active root remains, the draining ones end too.
+/// Ends the worker of this root, in a callback of that root. If no active root remains, the
+/// draining ones end too.
 pub fn end(id: u32) {
     let ended: Vec<Root> = ROOTS.with_borrow_mut(|roots| {
         let is_vm_kept = has_other_active_root(roots, id);

@@ -9,8 +9,8 @@ use crate::cas::{Cas, CasError, Seen, Slot};
 #[derive(Debug, Clone, Copy)]
 pub struct HostCas;
 
-/// The host ignores the version of an absent key. An implausible version therefore makes an atomic create-if-absent: a second
-/// writer gets a mismatch.
+/// The host ignores the version of an absent key. An implausible version therefore makes an atomic
+/// create-if-absent: a second writer gets a mismatch.
 const CREATE: u32 = u32::MAX;
 
 impl Cas for HostCas {

@@ -1,11 +1,11 @@
-//! Parses a request's authority for comparison (RFC 9110 section 4.2.3), ignoring host case, the default port and a
-//! trailing dot.
+//! Parses a request's authority for comparison (RFC 9110 section 4.2.3), ignoring host case, the
+//! default port and a trailing dot.
 
 /// Where a request is sent (RFC 3986 section 3.2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Authority<'a> {
-    /// Whether a service could parse a different host: the authority has userinfo (RFC 9110 section 4.2.4), joined Host headers or a stray
-    /// colon.
+    /// Whether a service could parse a different host: the authority has userinfo (RFC 9110 section
+    /// 4.2.4), joined Host headers or a stray colon.
     pub is_ambiguous: bool,
     /// The host as sent, without a trailing dot.
     pub host: &'a [u8],
@@ -66,8 +66,8 @@ impl<'a> Authority<'a> {
     }
 }
 
-/// Splits an authority into host and port, and strips the port's leading zeros. Colons inside an IPv6 literal are not
-/// separators.
+/// Splits an authority into host and port, and strips the port's leading zeros. Colons inside an
+/// IPv6 literal are not separators.
 #[doc(hidden)]
 #[must_use]
 pub fn split_port(authority: &[u8]) -> (&[u8], Option<&[u8]>) {

@@ -91,7 +91,8 @@ impl Code {
         Self::ALL.into_iter().find(|code| code.number() == number)
     }
 
-    /// Finds a code by its name as any gRPC library writes it: `NOT_FOUND`, `NotFound`, `not-found`, or Go's `Canceled`.
+    /// Finds a code by its name as any gRPC library writes it: `NOT_FOUND`, `NotFound`,
+    /// `not-found`, or Go's `Canceled`.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         let normalize = |name: &str| name.replace(['_', '-'], "").to_ascii_uppercase();

@@ -4,7 +4,8 @@
 
 use Trait::{Copies, HopByHop, NewEachAttempt, NotExecuted, NotKept, NotKeptPrefix, Removed};
 
-/// Marks a refusal for an outer hop of this filter, which must not keep it as the upstream's answer.
+/// Marks a refusal for an outer hop of this filter, which must not keep it as the upstream's
+/// answer.
 pub const REFUSAL_HEADER: &str = "x-idempotency-refusal";
 /// Tells the upstream the attempt number, from the second attempt on.
 pub const ATTEMPT_HEADER: &str = "x-idempotency-attempt";
@@ -25,9 +26,11 @@ pub const ATTEMPTS_HEADER: &str = "x-idempotency-execution-attempts";
 pub const NO_BYTES_SENT: &[u8] = b"bytes=0";
 /// `%REQ(x-envoy-original-url)%` of the execution listener: present after an internal redirect.
 pub const REDIRECTED_HEADER: &str = "x-idempotency-execution-redirected";
-/// `%RESP(server)%` of the execution listener, before it replaces that header with its own. Listeners of 0.3.0 and earlier don't send it.
+/// `%RESP(server)%` of the execution listener, before it replaces that header with its own.
+/// Listeners of 0.3.0 and earlier don't send it.
 pub const SERVER_HEADER: &str = "x-idempotency-execution-server";
-/// With `execute_if`: the name of the route that the filters in front have authorized, for the execution listener to compare.
+/// With `execute_if`: the name of the route that the filters in front have authorized, for the
+/// execution listener to compare.
 pub const ROUTE_HEADER: &str = "x-idempotency-execution-route";
 /// In a file of `envoy-snippet --into`: the ID of the request's route or route table, which the
 /// execution listener must know.
@@ -40,7 +43,8 @@ pub const ORIGINAL_DST_HEADER: &str = "x-envoy-original-dst-host";
 /// How the filter treats a header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trait {
-    /// The header ends at the next hop: no record keeps it, and the execution listener doesn't get it.
+    /// The header ends at the next hop: no record keeps it, and the execution listener doesn't get
+    /// it.
     HopByHop,
     /// No record keeps it, unless `keep_response_headers` names it.
     NotKept,
@@ -52,8 +56,8 @@ pub enum Trait {
     NewEachAttempt,
     /// Only this filter may set it: it is removed from every request with an unsafe method.
     Removed,
-    /// With this header, a client makes Envoy send a request more than once. It is removed from requests that a rule covers, unless
-    /// `trust_route_retries` is set.
+    /// With this header, a client makes Envoy send a request more than once. It is removed from
+    /// requests that a rule covers, unless `trust_route_retries` is set.
     Copies,
 }
 

@@ -1,7 +1,7 @@
 //! A zero-copy parser for the host's header map, and a view of a request's head.
 //!
-//! Values are bytes: field values may hold obs-text (RFC 9110 section 5.5) and need not be UTF-8. Repeated
-//! headers stay separate and in order.
+//! Values are bytes: field values may hold obs-text (RFC 9110 section 5.5) and need not be UTF-8.
+//! Repeated headers stay separate and in order.
 
 use std::fmt;
 
@@ -11,8 +11,9 @@ use crate::http::authority::Authority;
 /// Bytes of one entry of the size table: name length and value length, `u32` each.
 const SIZE_ENTRY_BYTES: usize = 8;
 
-/// A header map as the host serializes it: `u32` count, then the count's pairs of `u32` sizes, then each name
-/// and value followed by a NUL; all integers little endian (proxy-wasm ABI 0.2.1, "Serialization").
+/// A header map as the host serializes it: `u32` count, then the count's pairs of `u32` sizes, then
+/// each name and value followed by a NUL; all integers little endian (proxy-wasm ABI 0.2.1,
+/// "Serialization").
 #[derive(Clone, PartialEq, Eq)]
 pub struct HeaderBlock {
     bytes: Vec<u8>,
@@ -37,8 +38,8 @@ impl HeaderBlock {
     ///
     /// # Errors
     ///
-    /// Refuses whatever [`serialize_pairs`] can't have written: a short table, sizes that don't add up to
-    /// exactly the rest, a missing NUL.
+    /// Refuses whatever [`serialize_pairs`] can't have written: a short table, sizes that don't add
+    /// up to exactly the rest, a missing NUL.
     pub fn parse(bytes: Vec<u8>) -> Result<HeaderBlock, MalformedHeaders> {
         let mut pairs = Pairs::of(&bytes).ok_or(MalformedHeaders)?;
         let len = pairs.sizes.len();
@@ -179,8 +180,8 @@ pub fn trim_ows(value: &[u8]) -> (usize, &[u8]) {
 
 /// Access to a request's Envoy attributes.
 pub trait Attributes {
-    /// The Envoy attribute at this path as the host serializes it (strings raw, numbers 8 bytes little endian,
-    /// booleans one byte); `None` if it is absent or empty.
+    /// The Envoy attribute at this path as the host serializes it (strings raw, numbers 8 bytes
+    /// little endian, booleans one byte); `None` if it is absent or empty.
     fn attribute(&self, path: &[&str]) -> Option<Vec<u8>>;
 }
 

@@ -3,7 +3,8 @@
 /// A name and its value.
 type Parameter = (Vec<u8>, Vec<u8>);
 
-/// Splits a header into value and parameters (RFC 9110 section 5.6.6). Lower-cases the value and names, and strips spaces and quotes.
+/// Splits a header into value and parameters (RFC 9110 section 5.6.6). Lower-cases the value and
+/// names, and strips spaces and quotes.
 pub(crate) fn split_parameters(line: &[u8]) -> (Vec<u8>, Vec<Parameter>) {
     // The header's value is read as a first parameter, of which only the name counts.
     let mut parameters = Vec::new();

@@ -1,4 +1,5 @@
-//! The ways in which services read a path: many decode escapes, resolve dot segments or drop parameters.
+//! The ways in which services read a path: many decode escapes, resolve dot segments or drop
+//! parameters.
 //!
 //! A *reading* is the path that a service may make of the one that was sent. A *plain* path has
 //! nothing that services read differently.
@@ -24,7 +25,8 @@ pub(crate) fn readings(path_and_query: &[u8]) -> impl Iterator<Item = Cow<'_, [u
     })
 }
 
-/// Returns the interpretations in which each segment stays at its place: no dot segment is resolved, and no slash unescaped.
+/// Returns the interpretations in which each segment stays at its place: no dot segment is
+/// resolved, and no slash unescaped.
 pub(crate) fn readings_in_place(path_and_query: &[u8]) -> [Cow<'_, [u8]>; 2] {
     let path = path_of(path_and_query);
     [
@@ -98,7 +100,8 @@ fn normalize_path(path: &[u8], flags: u8) -> Vec<u8> {
     plain
 }
 
-/// Decodes escaped visible characters, except `?`, `#` and, with `keeps_slashes`, slashes. Escapes non-ASCII bytes.
+/// Decodes escaped visible characters, except `?`, `#` and, with `keeps_slashes`, slashes. Escapes
+/// non-ASCII bytes.
 pub(crate) fn unescape(path: &[u8], keeps_slashes: bool) -> Vec<u8> {
     let mut text = Vec::with_capacity(path.len());
     for byte in path {

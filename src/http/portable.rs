@@ -1,17 +1,20 @@
 //! Decides whether every HTTP hop of Envoy accepts a request, over HTTP/1.1 and over HTTP/2.
 //!
-//! Envoy's codecs disagree about malformed requests, and its filters may write what no codec would accept. A request that the
-//! execution listener refuses has an unknown outcome. Over HTTP/2, it can also close the connection that other requests share.
+//! Envoy's codecs disagree about malformed requests, and its filters may write what no codec would
+//! accept. A request that the execution listener refuses has an unknown outcome. Over HTTP/2, it
+//! can also close the connection that other requests share.
 
 use super::headers::HeaderBlock;
 use super::protocol::is_token;
 
 /// Envoy's default of 60 KiB, less room for the headers that a hop adds.
 const MAX_HEAD_BYTES: usize = 56 * 1024;
-/// The limit of 1,000 in the execution listeners of 0.5.0, less room for the headers that a hop adds.
+/// The limit of 1,000 in the execution listeners of 0.5.0, less room for the headers that a hop
+/// adds.
 const MAX_HEADER_LINES: usize = 950;
 
-/// Whether the headers are well-formed by RFC 9110 and RFC 9113 section 8.2, and within the limits of every execution listener.
+/// Whether the headers are well-formed by RFC 9110 and RFC 9113 section 8.2, and within the limits
+/// of every execution listener.
 #[must_use]
 pub fn is_portable(headers: &HeaderBlock) -> bool {
     let mut head_bytes = 0_usize;

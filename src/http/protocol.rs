@@ -5,7 +5,8 @@ use crate::http::headers::{HeaderBlock, trim_ows};
 /// Methods that change nothing (RFC 9110 section 9.2.1).
 pub const SAFE_METHODS: [&str; 4] = ["GET", "HEAD", "OPTIONS", "TRACE"];
 
-/// Whether a method is safe by definition (RFC 9110 section 9.2.1); methods compare with case (section 9.1).
+/// Whether a method is safe by definition (RFC 9110 section 9.2.1); methods compare with case
+/// (section 9.1).
 #[must_use]
 pub fn is_safe(method: &[u8]) -> bool {
     SAFE_METHODS.iter().any(|safe| safe.as_bytes() == method)
@@ -19,8 +20,8 @@ pub(crate) fn is_token(text: &[u8]) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(byte))
 }
 
-/// Whether a request asks for a tunnel or another protocol: CONNECT, extended CONNECT (RFC 8441 section 4), or
-/// Upgrade (RFC 9110 section 7.8), which counts only if Connection names it.
+/// Whether a request asks for a tunnel or another protocol: CONNECT, extended CONNECT (RFC 8441
+/// section 4), or Upgrade (RFC 9110 section 7.8), which counts only if Connection names it.
 pub(crate) fn is_upgrade(headers: &HeaderBlock) -> bool {
     let names_upgrade = |line: &[u8]| {
         line.split(|byte| *byte == b',')
@@ -32,7 +33,8 @@ pub(crate) fn is_upgrade(headers: &HeaderBlock) -> bool {
         || (headers.first("upgrade").is_some() && headers.lines("connection").any(names_upgrade))
 }
 
-/// Whether a request is gRPC or gRPC-Web: `application/grpc`, `application/grpc+…` or `application/grpc-web…`.
+/// Whether a request is gRPC or gRPC-Web: `application/grpc`, `application/grpc+…` or
+/// `application/grpc-web…`.
 pub(crate) fn is_grpc(headers: &HeaderBlock) -> bool {
     grpc_suffix(headers).is_some_and(|rest| {
         matches!(trim_ows(rest).1, [] | [b';', ..]) || rest.starts_with(b"+") || is_web(rest)

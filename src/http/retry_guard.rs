@@ -1,9 +1,10 @@
 //! The names by which the filter and the retry guard tell each other about a request.
 //!
-//! The guard is made of Envoy's own filters. It keeps the router from sending a claimed request twice: see
-//! `docs/reference/execution.md`.
+//! The guard is made of Envoy's own filters. It keeps the router from sending a claimed request
+//! twice: see `docs/reference/execution.md`.
 
-/// The filter state that marks a request which must not be sent twice. Envoy puts `wasm.` in front. Nothing clears it.
+/// The filter state that marks a request which must not be sent twice. Envoy puts `wasm.` in front.
+/// Nothing clears it.
 pub const CLAIMED_STATE: &str = "idempotency.claimed";
 
 /// The namespace of the guard's dynamic metadata, and of its settings in a route's metadata.

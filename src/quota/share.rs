@@ -1,11 +1,12 @@
 //! Limits how much of a shared resource one caller may hold.
 //!
-//! A caller gets more as long as it holds no more than three times what is free. Alone it gets three quarters, and `n` greedy callers
-//! get `3 / (3n + 1)` each, so something is always left for the others. The rule needs no list of callers and no configured share; it
-//! is the dynamic threshold of shared-memory switches (Choudhury and Hahne, 1998).
+//! A caller gets more as long as it holds no more than three times what is free. Alone it gets
+//! three quarters, and `n` greedy callers get `3 / (3n + 1)` each, so something is always left for
+//! the others. The rule needs no list of callers and no configured share; it is the dynamic
+//! threshold of shared-memory switches (Choudhury and Hahne, 1998).
 //!
-//! The scope `"shared"` stands for many callers, and gets fifteen sixteenths. If all rules have one scope that names no caller, there are no
-//! others, and it gets everything.
+//! The scope `"shared"` stands for many callers, and gets fifteen sixteenths. If all rules have one
+//! scope that names no caller, there are no others, and it gets everything.
 
 pub use crate::request::caller::Caller;
 use crate::request::scope::Reach;
@@ -42,7 +43,8 @@ impl Caller {
 mod tests {
     use super::*;
 
-    /// How much each of `callers` gets of `limit` if all take one after the other for as long as they may.
+    /// How much each of `callers` gets of `limit` if all take one after the other for as long as
+    /// they may.
     fn greedy(callers: u64, limit: u64) -> Vec<u64> {
         let mut held = vec![0; callers as usize];
         loop {

@@ -1,14 +1,18 @@
-//! How many records or bytes each caller of this Envoy has in Redis: a summary of bounded size in shared data.
+//! How many records or bytes each caller of this Envoy has in Redis: a summary of bounded size in
+//! shared data.
 //!
-//! The summary has parts. A part has what expires in one period: an exact total, and a Misra-Gries summary of its 64 heaviest callers
-//! (Misra and Gries, 1982). A caller's count is never too high, and is too low by at most 1/65 of the total. A worker adds its changes
-//! in batches, so most requests make no host call.
+//! The summary has parts. A part has what expires in one period: an exact total, and a Misra-Gries
+//! summary of its 64 heaviest callers (Misra and Gries, 1982). A caller's count is never too high,
+//! and is too low by at most 1/65 of the total. A worker adds its changes in batches, so most
+//! requests make no host call.
 //!
-//! Redis can lose its records, by a restart or a flush. So a part of ended executions holds at most a sixteenth of the limit, and names
-//! its latest record as a [`Witness`]. If Redis has lost the witness, the part no longer counts.
+//! Redis can lose its records, by a restart or a flush. So a part of ended executions holds at most
+//! a sixteenth of the limit, and names its latest record as a [`Witness`]. If Redis has lost the
+//! witness, the part no longer counts.
 //!
 //! ```text
-//! per part: end ms, total, number of callers | per caller: hash, amount | witness: key 32, owner 16, or zeros
+//! per part: end ms, total, number of callers | per caller: hash, amount
+//!   | witness: key 32, owner 16, or zeros
 //! ```
 //! Numbers are u64, little endian. Version 0.2 keeps bytes under another name, without witnesses.
 

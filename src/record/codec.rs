@@ -5,14 +5,17 @@
 //! origin bytes | per header: name length u16, value length u32, name, value | body
 //! only version 2: trailer count u16 | per trailer: as a header
 //! ```
-//! Numbers are little-endian. The body follows the head, so that a capture appends to the encoding as chunks arrive and
-//! never copies them again. `flags` bit 0: the body was not kept (a tombstone). Bit 1: the response is sealed. Then the body is another
-//! encoding that is unreadable without the key, and the nonce and key id replace the origin.
+//! Numbers are little-endian. The body follows the head, so that a capture appends to the encoding
+//! as chunks arrive and never copies them again. `flags` bit 0: the body was not kept (a
+//! tombstone). Bit 1: the response is sealed. Then the body is another encoding that is unreadable
+//! without the key, and the nonce and key id replace the origin.
 //!
-//! Version 2 is for responses with trailers and for gRPC responses, which a reader of version 1 would replay wrongly. It has no flags: a
-//! tombstone is of version 1, and so is a seal, whatever it contains.
+//! Version 2 is for responses with trailers and for gRPC responses, which a reader of version 1
+//! would replay wrongly. It has no flags: a tombstone is of version 1, and so is a seal, whatever
+//! it contains.
 //!
-//! Version 3 is either of them, [compressed](super::compression), and is inflated before it is decoded.
+//! Version 3 is either of them, [compressed](super::compression), and is inflated before it is
+//! decoded.
 //!
 //! A tombstone is what is stored of a response whose body is not kept: its status and a few
 //! headers. A sealed response is an encrypted one.
@@ -250,7 +253,8 @@ pub fn is_sealed(encoded: &[u8]) -> bool {
     encoded.get(1).is_some_and(|flags| flags & SEALED != 0)
 }
 
-/// Returns the status, and the bytes that hold the origin or the seal, of an encoding of a known version. Does not validate it.
+/// Returns the status, and the bytes that hold the origin or the seal, of an encoding of a known
+/// version. Does not validate it.
 pub(crate) fn status_and_origin(encoded: &[u8]) -> Option<(u16, &[u8])> {
     let (head, rest) = encoded.split_first_chunk::<FIXED_HEAD_BYTES>()?;
     let &[version, _, s0, s1, _, _, o0, o1, o2, o3, ..] = head;

@@ -1,9 +1,11 @@
-//! Version 3 of the encoding of stored responses: an encoding of version 1 or 2, compressed. Inflating never panics.
+//! Version 3 of the encoding of stored responses: an encoding of version 1 or 2, compressed.
+//! Inflating never panics.
 //!
 //! ```text
 //! version u8 = 3 | flags u8 = 0 | status u16 | inflated length u32 | one LZ4 block
 //! ```
-//! Numbers are little-endian. A tombstone is never compressed, and a response is compressed before it is sealed.
+//! Numbers are little-endian. A tombstone is never compressed, and a response is compressed before
+//! it is sealed.
 
 use std::borrow::Cow;
 
@@ -11,7 +13,8 @@ use super::codec::{DecodeError, FORMAT_VERSION, TRAILERS_VERSION};
 
 /// The format that [`compress`] writes.
 pub const COMPRESSED_VERSION: u8 = 3;
-/// The longest encoding that is compressed or inflated. It bounds the memory and the time that a small record can take.
+/// The longest encoding that is compressed or inflated. It bounds the memory and the time that a
+/// small record can take.
 pub const MAX_INFLATED_BYTES: usize = 256 << 10;
 /// A shorter encoding has too few repeats to be worth the time.
 const MIN_INFLATED_BYTES: usize = 512;
@@ -42,7 +45,8 @@ fn try_compress(encoded: &[u8]) -> Option<Vec<u8>> {
 /// Returns what [`compress`] was given. An encoding of another version is returned unchanged.
 ///
 /// # Errors
-/// [`DecodeError::Malformed`] if the encoding is damaged, or longer than [`MAX_INFLATED_BYTES`] when inflated.
+/// [`DecodeError::Malformed`] if the encoding is damaged, or longer than [`MAX_INFLATED_BYTES`]
+/// when inflated.
 pub fn inflate(encoded: Vec<u8>) -> Result<Vec<u8>, DecodeError> {
     if is_compressed(&encoded) {
         try_inflate(&encoded).ok_or(DecodeError::Malformed)

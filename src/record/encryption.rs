@@ -1,8 +1,9 @@
-//! Protects records from readers of the store: it encrypts stored responses and labels, and computes fingerprints with a secret key.
+//! Protects records from readers of the store: it encrypts stored responses and labels, and
+//! computes fingerprints with a secret key.
 //!
 //! To seal is to encrypt and authenticate, and to open is to decrypt.
-//! A sealed response is bound to its key and request, and fails to decrypt elsewhere. Unsealed records and both fingerprint forms are
-//! accepted, so settings can change while requests run.
+//! A sealed response is bound to its key and request, and fails to decrypt elsewhere. Unsealed
+//! records and both fingerprint forms are accepted, so settings can change while requests run.
 
 use std::fmt;
 
@@ -27,7 +28,8 @@ const NONCE_BYTES: usize = 24;
 /// The bytes that a seal adds at most: the header, the nonce, a key's id and the tag.
 const MAX_SEAL_BYTES: usize = 192;
 
-/// A sealed label is this, the id of its key, a colon, and the claim's owner and the ciphertext in base64. No JSON begins so.
+/// A sealed label is this, the id of its key, a colon, and the claim's owner and the ciphertext in
+/// base64. No JSON begins so.
 const SEALED_LABEL: &str = "sealed:";
 
 /// The two labels of an unfinished or failed record that may be sealed. The number is the last byte
@@ -44,7 +46,8 @@ pub enum LabelPart {
 #[derive(Default)]
 pub struct Protection {
     keys: Vec<(String, XChaCha20Poly1305)>,
-    /// The index of the encryption key. If `None`, new records are unsealed and fingerprints unkeyed.
+    /// The index of the encryption key. If `None`, new records are unsealed and fingerprints
+    /// unkeyed.
     seals_with: Option<usize>,
     hashing: Option<Hmac<Sha256>>,
 }
@@ -214,7 +217,8 @@ impl Protection {
         format!("{SEALED_LABEL}{id}:{encoded}")
     }
 
-    /// Returns a stored label's JSON; `None` if its key is missing, it was changed, or it is another record's.
+    /// Returns a stored label's JSON; `None` if its key is missing, it was changed, or it is
+    /// another record's.
     #[must_use]
     pub fn open_label(&self, key: &StoreKey, part: LabelPart, stored: &str) -> Option<String> {
         let Some(sealed) = stored.strip_prefix(SEALED_LABEL) else {

@@ -1,16 +1,19 @@
 //! Records and their state transitions.
 //!
-//! Every store applies these rules in one atomic step: the shared-data table, the SQL stores ([`row`]) and the tests'
-//! reference call these functions, the Redis scripts say the same in Lua. The rules know no clock and no store.
+//! Every store applies these rules in one atomic step: the shared-data table, the SQL stores
+//! ([`row`]) and the tests' reference call these functions, the Redis scripts say the same in Lua.
+//! The rules know no clock and no store.
 //!
 //! | found, beside an operation | claim | renew | complete / fail | release |
 //! |---|---|---|---|---|
 //! | nothing, or an expired record | insert, attempt 1 | re-create | write | applied |
-//! | in flight, this owner | claimed, as before | extend | write | delete, or end the lease of a later attempt |
+//! | in flight, this owner | claimed, as before | extend | write | delete (1) |
 //! | in flight, other owner, lease alive | in flight | stale | stale | stale |
 //! | in flight, other owner, lease over | takeover or abandoned | stale | stale | stale |
 //! | terminal record made by the same operation and owner | its answer | stale | applied | stale |
 //! | any other terminal record | its answer | stale | stale | stale |
+//!
+//! (1) In a later attempt, it ends the lease instead.
 //!
 //! A claim is a request's exclusive right to run under its key. It holds until its lease ends,
 //! unless it is renewed. Later writes are fenced: they carry the claim's random token, the owner,
@@ -83,7 +86,8 @@ pub enum Reason {
     Replaced,
     /// No pass adopted the claim after an internal redirect.
     Redirected,
-    /// The key is older than the store's memory, so its request may have run without leaving a record.
+    /// The key is older than the store's memory, so its request may have run without leaving a
+    /// record.
     Forgotten,
 }
 
@@ -253,7 +257,8 @@ pub fn decide_claim<R>(
             elapsed: now.since(record.created),
             remaining: lease_until.since(now),
         },
-        // A takeover runs the request again, so only the same request may do it: another one is a mismatch.
+        // A takeover runs the request again, so only the same request may do it: another one is a
+        // mismatch.
         RecordState::InFlight { .. }
             if terms.on_abandoned == OnAbandoned::Takeover
                 && record.fingerprint == terms.fingerprint =>

@@ -19,7 +19,8 @@ pub struct Provenance {
     pub trace: String,
     /// The request's `x-request-id`; empty if it had none.
     pub request: String,
-    /// The request's labels: a JSON object, which may be [sealed](super::encryption::Protection::seal_label). Empty if it has none.
+    /// The request's labels: a JSON object, which may be
+    /// [sealed](super::encryption::Protection::seal_label). Empty if it has none.
     #[cfg_attr(feature = "serialize", serde(default))]
     pub labels: String,
 }

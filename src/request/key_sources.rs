@@ -23,7 +23,8 @@ const NOT_A_STRING: KeyError = KeyError::UnreadableBody {
 #[derive(Debug, Clone)]
 pub struct HeadValues {
     values: Vec<Value>,
-    /// The headers name the event, and the body is its data: a CloudEvent in binary mode, or a message of SNS.
+    /// The headers name the event, and the body is its data: a CloudEvent in binary mode, or a
+    /// message of SNS.
     is_body_data: bool,
     /// The body is a gRPC message, which has protobuf fields and no JSON pointers.
     is_call: bool,
@@ -115,7 +116,8 @@ impl HeadValues {
             .any(|part| is_in_body(part, self.is_call))
     }
 
-    /// Assembles the key. `body` has the JSON at each of the rule's pointers, or a call's string in each field, and may be empty.
+    /// Assembles the key. `body` has the JSON at each of the rule's pointers, or a call's string in
+    /// each field, and may be empty.
     ///
     /// # Errors
     /// Fails if sources disagree, if one is ambiguous, or if one is invalid and no other has a key.
@@ -206,7 +208,8 @@ impl HeadValues {
         join(values, spelling)
     }
 
-    /// Converts what was `found` in the body for one of the source's parts. With `may_be_blank`, blank JSON counts as absent.
+    /// Converts what was `found` in the body for one of the source's parts. With `may_be_blank`,
+    /// blank JSON counts as absent.
     fn body_part(
         &self,
         found: Option<&[u8]>,
@@ -340,7 +343,8 @@ const fn is_in_body(part: &KeyPart, is_call: bool) -> bool {
     }
 }
 
-/// Returns the value of a part outside the body. With `may_be_blank`, an empty one counts as absent.
+/// Returns the value of a part outside the body. With `may_be_blank`, an empty one counts as
+/// absent.
 fn head_part(value: Option<Value>, may_be_blank: bool) -> Value {
     match value {
         Some(Err(KeyError::Empty)) if may_be_blank => Ok(None),
@@ -389,7 +393,8 @@ fn has_or_is_fallback(source: &KeySource, rule: &Rule) -> bool {
         .any(|sibling| is_fallback(sibling, source) || is_fallback(source, sibling))
 }
 
-/// Whether the source has the header with the ID of a message of Amazon SNS, whose body may be the publisher's own.
+/// Whether the source has the header with the ID of a message of Amazon SNS, whose body may be the
+/// publisher's own.
 fn has_sns_id(source: &KeySource) -> bool {
     source
         .0

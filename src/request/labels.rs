@@ -14,7 +14,8 @@ use crate::config::json::Json;
 use crate::config::{KeyPart, LabelWord, Rule, Scope, ScopePart};
 use crate::http::headers::{RequestHead, trim_ows};
 
-/// The most bytes of all labels as JSON. Sealed, and beside an error, they fit the head of a compact record.
+/// The most bytes of all labels as JSON. Sealed, and beside an error, they fit the head of a
+/// compact record.
 pub const MAX_LABELS_BYTES: usize = 1792;
 /// The most bytes of one value other than the key.
 pub const MAX_VALUE_BYTES: usize = 512;
@@ -127,7 +128,8 @@ impl std::fmt::Debug for LabelReader {
     }
 }
 
-/// Returns the beginning of an error response as a JSON string of one line; `None` if it is no text.
+/// Returns the beginning of an error response as a JSON string of one line; `None` if it is no
+/// text.
 #[must_use]
 pub fn error_label(body: &[u8]) -> Option<String> {
     let start = body.get(..MAX_ERROR_BYTES).unwrap_or(body);

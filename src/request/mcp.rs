@@ -24,7 +24,8 @@ impl McpCall {
         }
     }
 
-    /// The JSON-RPC `id` as the client wrote it. A notification and a batch have none, nor has a request whose body is unread.
+    /// The JSON-RPC `id` as the client wrote it. A notification and a batch have none, nor has a
+    /// request whose body is unread.
     pub fn id(&self) -> Option<&str> {
         self.id.get().map(AsRef::as_ref)
     }

@@ -1,7 +1,8 @@
 //! The attributes that the native module can read, for the module and for `idempotency validate`.
 //!
-//! Envoy gives such a module headers, filter state, and a few attributes by number. Claims come as JSON in a filter state, which keeps
-//! their types. Here they become what the Wasm module gets from Envoy, so that both make the same store keys.
+//! Envoy gives such a module headers, filter state, and a few attributes by number. Claims come as
+//! JSON in a filter state, which keeps their types. Here they become what the Wasm module gets from
+//! Envoy, so that both make the same store keys.
 
 use serde_json::{Map, Value};
 
@@ -63,8 +64,8 @@ pub fn unreadable(rule: &Rule) -> Option<(&'static str, String)> {
         return Some(("scope", path.join(".")));
     }
 
-    // JWT claims are not allowed: without their filter state a request would seem to have no key, and might run
-    // unprotected.
+    // JWT claims are not allowed: without their filter state a request would seem to have no key,
+    // and might run unprotected.
     for part in rule.key_from.iter().flat_map(|source| &source.0) {
         let KeyPart::Property(path) = part else {
             continue;

@@ -4,7 +4,8 @@
 //! a header or a JWT claim. To frame them is to write each after its length.
 //!
 //! There is no fallback: a missing part is an error, never a scope that callers share. No error
-//! and no `Debug` output holds a part's value. How far a source can be trusted is the operator's choice.
+//! and no `Debug` output holds a part's value. How far a source can be trusted is the operator's
+//! choice.
 
 use std::fmt;
 use std::rc::Rc;
@@ -16,7 +17,8 @@ use crate::config::{CertificateField, Mode, Rule, Scope, ScopePart, metadata_val
 use crate::encoding::framing::{frame_length, update_framed};
 use crate::http::headers::{RequestHead, trim_ows};
 
-/// Longest Authorization value or cookie, in bytes; `max_scope_length` is meant for identifiers, and tokens are longer.
+/// Longest Authorization value or cookie, in bytes; `max_scope_length` is meant for identifiers,
+/// and tokens are longer.
 pub const MAX_AUTHORIZATION_LENGTH: usize = 16 * 1024;
 
 /// 2^53, from which a double can't distinguish adjacent integers.
@@ -27,8 +29,8 @@ const INITIAL_CAPACITY_BYTES: usize = 128;
 
 pub(crate) const JWT_AUTHN: &str = "envoy.filters.http.jwt_authn";
 
-/// A request's scope, framed: whether it is shared or the number of parts, then each part's source, name and
-/// value.
+/// A request's scope, framed: whether it is shared or the number of parts, then each part's source,
+/// name and value.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ScopeValues {
     framed: Vec<u8>,
@@ -94,7 +96,8 @@ pub struct ScopeError {
 /// Which rule a part of the scope broke. Indexes count bytes of the value from 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ScopeFault {
-    /// The request doesn't have the part. The host doesn't tell an absent attribute from an empty one.
+    /// The request doesn't have the part. The host doesn't tell an absent attribute from an empty
+    /// one.
     #[error("missing")]
     Missing,
     /// The value is empty.
@@ -359,8 +362,8 @@ fn authorization_value<'a>(head: &RequestHead<'a>) -> Result<&'a [u8], ScopeFaul
         return Err(ScopeFault::ControlCharacter { index });
     }
 
-    // Envoy joins repeated Authorization lines with a comma. Credentials of one token can't hold one
-    // (RFC 6750 section 2.1, RFC 7617 section 2); those with parameters, such as Digest, do.
+    // Envoy joins repeated Authorization lines with a comma. Credentials of one token can't hold
+    // one (RFC 6750 section 2.1, RFC 7617 section 2); those with parameters, such as Digest, do.
     let scheme = value.split(|byte| *byte == b' ').next().unwrap_or_default();
     let is_one_token =
         scheme.eq_ignore_ascii_case(b"bearer") || scheme.eq_ignore_ascii_case(b"basic");
@@ -404,7 +407,8 @@ pub(crate) fn unquoted(value: &[u8]) -> &[u8] {
         .unwrap_or(value)
 }
 
-/// Why `jwt_authn` has not accepted the request's token, if it has `failed_status_in_metadata: idempotency-failure`.
+/// Why `jwt_authn` has not accepted the request's token, if it has
+/// `failed_status_in_metadata: idempotency-failure`.
 pub(crate) fn token_failure(head: &RequestHead<'_>) -> Option<String> {
     let path = [
         "metadata",
@@ -454,10 +458,11 @@ fn attribute_value(
     Ok(value)
 }
 
-/// Whether a value tells callers apart, and is the same in each attempt: a string, a boolean, or an integer that a double
-/// holds exactly. The host gives the members of an object in any order.
+/// Whether a value tells callers apart, and is the same in each attempt: a string, a boolean, or an
+/// integer that a double holds exactly. The host gives the members of an object in any order.
 fn is_scalar(value: &[u8], path: &[&str], head: &RequestHead<'_>) -> bool {
-    // Non-strings are binary: 8 bytes for a number, 1 for a boolean, or an object's size table with zero bytes.
+    // Non-strings are binary: 8 bytes for a number, 1 for a boolean, or an object's size table with
+    // zero bytes.
     let is_visible = !value.iter().any(u8::is_ascii_control);
     if is_visible && value.len() != 8 {
         return true;

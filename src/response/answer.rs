@@ -1,7 +1,8 @@
-//! Puts a response of the service, stored or just received, into the form in which the filter can send it to this client.
+//! Puts a response of the service, stored or just received, into the form in which the filter can
+//! send it to this client.
 //!
-//! A reply whose `code_details` are `REPLAYED` comes from a record. Any other is the first response,
-//! which goes to the client whose request ran.
+//! A reply whose `code_details` are `REPLAYED` comes from a record. Any other is the first
+//! response, which goes to the client whose request ran.
 
 use super::grpc_call::{GRPC_DETAILS, GRPC_MESSAGE, GRPC_STATUS, GrpcCall};
 use super::outcome::ClaimEnd;
@@ -19,7 +20,8 @@ const BODY_FIELDS: [&[u8]; 3] = [b"content-type", b"content-length", b"content-e
 /// The fields that end a gRPC response.
 const STATUS_FIELDS: [&[u8]; 3] = [GRPC_STATUS, GRPC_MESSAGE, GRPC_DETAILS];
 
-/// Adapts `reply` to the request, which is gRPC if there is a `call`. `end` is how the response's claim ends.
+/// Adapts `reply` to the request, which is gRPC if there is a `call`. `end` is how the response's
+/// claim ends.
 ///
 /// Returns the reply. If it has gRPC messages, also returns the refusal to fall back on where Envoy
 /// can't send their body.

@@ -1,4 +1,5 @@
-//! Follows the upstream's response as it arrives: what it says about the execution, and what is kept of it.
+//! Follows the upstream's response as it arrives: what it says about the execution, and what is
+//! kept of it.
 //!
 //! A verdict is what a response's status and headers mean for the record. A tombstone is stored in
 //! place of a response whose body is not kept. The execution listener is the internal listener
@@ -78,8 +79,8 @@ impl<'a> ResponseHead<'a> {
 
     /// The length of the body that follows, if the head states it.
     fn announced_length(&self) -> Option<u64> {
-        // A response without a body may still announce the length that another one would have (304, RFC 9110
-        // section 8.6).
+        // A response without a body may still announce the length that another one would have (304,
+        // RFC 9110 section 8.6).
         if self.end {
             return None;
         }
@@ -263,7 +264,8 @@ impl Capture {
         self.announced == Some(self.received) && self.grpc_head.is_none()
     }
 
-    /// Whether an event stream has reached the rule's `last_event`, or the response to an MCP call. Nothing that follows counts.
+    /// Whether an event stream has reached the rule's `last_event`, or the response to an MCP call.
+    /// Nothing that follows counts.
     pub fn has_last_event(&self) -> bool {
         self.last_event.as_ref().is_some_and(LastEvent::is_reached)
             || self.mcp.as_deref().is_some_and(Progress::has_last_event)

@@ -8,9 +8,11 @@ pub const VIA_UPSTREAM: &[u8] = b"via_upstream";
 pub const EARLY_RESET: &[u8] = b"upstream_reset_before_response_started{";
 pub const LATE_RESET: &[u8] = b"upstream_reset_after_response_started{";
 
-/// Reset reasons after which the upstream has surely not processed the request (`source/common/http/utility.cc`, `resetReasonToString`):
-/// a connection pool never bound it to a connection, or the upstream refused the stream. The latter is a `RST_STREAM` with `REFUSED_STREAM`,
-/// or a `GOAWAY` whose last stream is an earlier one (RFC 9113 sections 6.8 and 8.7).
+/// Reset reasons after which the upstream has surely not processed the request
+/// (`source/common/http/utility.cc`, `resetReasonToString`): a connection pool never bound it to a
+/// connection, or the upstream refused the stream. The latter is a `RST_STREAM` with
+/// `REFUSED_STREAM`, or a `GOAWAY` whose last stream is an earlier one (RFC 9113 sections 6.8 and
+/// 8.7).
 pub const NEVER_PROCESSED: [&[u8]; 5] = [
     b"local_connection_failure",
     b"remote_connection_failure",

@@ -1,4 +1,5 @@
-//! Parses the control header, an RFC 9651 dictionary in which the service says what becomes of its record.
+//! Parses the control header, an RFC 9651 dictionary in which the service says what becomes of its
+//! record.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -27,7 +28,8 @@ pub struct Directives {
 pub struct Malformed;
 
 impl Directives {
-    /// Reads the header's lines. Unknown members and all parameters are ignored, and the last of a repeated member counts.
+    /// Reads the header's lines. Unknown members and all parameters are ignored, and the last of a
+    /// repeated member counts.
     ///
     /// # Errors
     /// [`Malformed`]: no member counts.
@@ -76,7 +78,8 @@ fn join_lines<'a>(lines: impl IntoIterator<Item = &'a [u8]>) -> Result<Vec<u8>, 
     Ok(value)
 }
 
-/// The known members. They are checked after parsing, because a later member replaces an earlier one.
+/// The known members. They are checked after parsing, because a later member replaces an earlier
+/// one.
 #[derive(Default)]
 struct Members<'a> {
     outcome: Member<'a>,

@@ -1,8 +1,10 @@
-//! Finds the last event of a `text/event-stream` body (HTML standard, "Parsing an event stream") in one pass, across any split of frames.
+//! Finds the last event of a `text/event-stream` body (HTML standard, "Parsing an event stream") in
+//! one pass, across any split of frames.
 
 use crate::http::headers::HeaderBlock;
 
-/// A line that equals the wanted one has at most a colon and a space more, so one further byte shows that it differs.
+/// A line that equals the wanted one has at most a colon and a space more, so one further byte
+/// shows that it differs.
 const LINE_SLACK_BYTES: usize = 3;
 
 pub(super) fn is_event_stream(headers: &HeaderBlock) -> bool {

@@ -20,7 +20,8 @@ impl Problem {
     #[must_use]
     pub const fn grpc_code(&self) -> Code {
         match self {
-            // Never ABORTED for `InFlight`: a hedging client would cancel the attempt that is running.
+            // Never ABORTED for `InFlight`: a hedging client would cancel the attempt that is
+            // running.
             Self::InFlight { .. }
             | Self::StillRunning { .. }
             | Self::StoreUnavailable
@@ -37,7 +38,8 @@ impl Problem {
                 end: ClaimEnd::Complete,
                 ..
             } => Code::AlreadyExists,
-            // These may have run, and the key may be free again, so they get a code that clients don't retry.
+            // These may have run, and the key may be free again, so they get a code that clients
+            // don't retry.
             Self::Failed { .. }
             | Self::Abandoned
             | Self::NoAnswer { .. }

@@ -1,4 +1,5 @@
-//! Classifies a gRPC response by its status, which comes last: in the trailers, or in a head that is the whole response.
+//! Classifies a gRPC response by its status, which comes last: in the trailers, or in a head that
+//! is the whole response.
 //!
 //! A response of the second kind is called trailers-only. A pushback is the header
 //! `grpc-retry-pushback-ms`, with which a server asks for a retry after a delay.
@@ -23,7 +24,8 @@ pub(super) const PUSHBACK: &str = "grpc-retry-pushback-ms";
 /// What the head of a gRPC response contributes to its verdict.
 #[derive(Debug)]
 pub(super) struct GrpcHead {
-    /// The lines in which the service speaks about its record. `None` if the response is not the service's, or the rule reads none.
+    /// The lines in which the service speaks about its record. `None` if the response is not the
+    /// service's, or the rule reads none.
     directives: Option<HeaderBlock>,
     /// The response is another hop's refusal of this request's key.
     is_refusal_of_key: bool,
@@ -54,7 +56,8 @@ pub(super) fn code_of(lines: &HeaderBlock) -> Option<u32> {
     parse_decimal(single_line(lines, STATUS)?)?.try_into().ok()
 }
 
-/// Returns the beginning of the decoded `grpc-message`, where Envoy puts the text of its own errors.
+/// Returns the beginning of the decoded `grpc-message`, where Envoy puts the text of its own
+/// errors.
 pub(super) fn message_of(lines: &HeaderBlock) -> Vec<u8> {
     let texts = lines
         .lines(MESSAGE)
@@ -187,7 +190,8 @@ impl GrpcHead {
         if code != Code::Unavailable.number() && code != Code::ResourceExhausted.number() {
             return false;
         }
-        // Envoy's own errors are always trailers-only, and a head before the status comes from a handler.
+        // Envoy's own errors are always trailers-only, and a head before the status comes from a
+        // handler.
         let Ending::TrailersOnly(lines) = ending else {
             return false;
         };
@@ -200,7 +204,8 @@ impl GrpcHead {
             return true;
         }
 
-        // A service may pass on the refusal of a call of its own, whose pushback says nothing about this one.
+        // A service may pass on the refusal of a call of its own, whose pushback says nothing about
+        // this one.
         let is_passed_on = !self.is_refusal_of_key && lines.first(REFUSAL_HEADER).is_some();
         !is_passed_on
             && single_line(lines, PUSHBACK)

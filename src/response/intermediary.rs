@@ -1,4 +1,5 @@
-//! Recognises the error of another Envoy between this one and the service, which may have lost a request that ran.
+//! Recognises the error of another Envoy between this one and the service, which may have lost a
+//! request that ran.
 //!
 //! That Envoy is the intermediary. A request is lost if it timed out or was reset there after it
 //! may have reached the service.
@@ -10,7 +11,8 @@ use miniz_oxide::inflate::decompress_to_vec_with_limit;
 use super::code_details::{EARLY_RESET, NEVER_PROCESSED, TIMEOUTS};
 use crate::http::headers::HeaderBlock;
 
-/// The number of body bytes that identify an intermediary's reply. An error page may have its styles before Envoy's text.
+/// The number of body bytes that identify an intermediary's reply. An error page may have its
+/// styles before Envoy's text.
 pub const MAX_ERROR_PREFIX_BYTES: usize = 16 * 1024;
 
 pub(super) const ENVOY_RESET_TEXT: &[u8] =
@@ -24,7 +26,8 @@ const ENVOY_RESET_HALVES: (&[u8], &[u8]) = (
 const SLASHES: [&[u8]; 7] = [
     b"/", b"\\/", b"\\u002f", b"\\u002F", b"&#47;", b"&#x2f;", b"&#x2F;",
 ];
-/// The first bytes of gzip without optional fields, as Envoy writes it, and the length of that header (RFC 1952 section 2.3).
+/// The first bytes of gzip without optional fields, as Envoy writes it, and the length of that
+/// header (RFC 1952 section 2.3).
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b\x08\x00";
 const GZIP_HEADER_BYTES: usize = 10;
 const ENVOY_RESET_REASON: &[u8] = b". reset reason: ";
@@ -34,8 +37,8 @@ pub(super) const ENVOY_TIMEOUT_TEXTS: [&[u8]; 4] = [
     b"upstream max stream duration reached",
     b"downstream duration timeout",
 ];
-/// The reset reasons of [`NEVER_PROCESSED`] as an error's text spells them, and a connection failure
-/// that names no side.
+/// The reset reasons of [`NEVER_PROCESSED`] as an error's text spells them, and a connection
+/// failure that names no side.
 const ENVOY_NEVER_PROCESSED: [&[u8]; 6] = [
     b"local connection failure",
     b"remote connection failure",
@@ -67,7 +70,8 @@ pub(super) fn inflate_if_gzip(body: &[u8], max_bytes: usize) -> Cow<'_, [u8]> {
 /// Whether a text reports a timeout, a retried reset, or a reset for a reason that proves nothing
 /// (`source/common/router/router.cc`).
 ///
-/// `local_reply_config` can put Envoy's message or its response code details anywhere in a text of any format.
+/// `local_reply_config` can put Envoy's message or its response code details anywhere in a text of
+/// any format.
 fn reports_loss(text: &[u8]) -> bool {
     (0..text.len())
         .filter_map(|at| text.split_at_checked(at))
@@ -146,8 +150,8 @@ pub fn may_be_intermediary(server: Option<&[u8]>, content_type: Option<&[u8]>) -
     is_envoy(server) && content_type.is_some_and(|value| value.starts_with(b"text/plain"))
 }
 
-/// Whether a response could be another Envoy's error for a lost request, in any format. Then only the whole body, or its first
-/// [`MAX_ERROR_PREFIX_BYTES`], shows that it is not.
+/// Whether a response could be another Envoy's error for a lost request, in any format. Then only
+/// the whole body, or its first [`MAX_ERROR_PREFIX_BYTES`], shows that it is not.
 #[must_use]
 pub fn may_report_loss(status: u16, server: Option<&[u8]>) -> bool {
     matches!(status, 408 | 503 | 504) && is_envoy(server)
@@ -170,7 +174,8 @@ fn is_service_time(name: &[u8]) -> bool {
 
 /// Whether the Envoy that has added `server` had the response from an upstream of its own.
 ///
-/// Its router adds the service time before that header. Later routers overwrite the time where it stands, or append it to a reply that has none.
+/// Its router adds the service time before that header. Later routers overwrite the time where it
+/// stands, or append it to a reply that has none.
 pub(super) fn is_passed_on_by_envoy(headers: &HeaderBlock) -> bool {
     headers
         .iter()

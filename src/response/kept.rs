@@ -1,4 +1,5 @@
-//! What is kept of a response: all of it, encoded as it arrives and within its budget, or a tombstone.
+//! What is kept of a response: all of it, encoded as it arrives and within its budget, or a
+//! tombstone.
 //!
 //! A tombstone has only the status and the headers that lead to the result. `memory` is always a
 //! reservation from the memory budget, which must cover the encoder's allocation.
@@ -16,7 +17,8 @@ use crate::quota::budget::Reservation;
 use crate::record::Provenance;
 use crate::record::codec::ResponseEncoder;
 
-/// A body of unknown length grows by at least its size divided by this, which keeps the copies linear and the unused room small.
+/// A body of unknown length grows by at least its size divided by this, which keeps the copies
+/// linear and the unused room small.
 const GROWTH_DIVISOR: usize = 10;
 
 #[derive(Debug)]
@@ -37,7 +39,8 @@ pub(super) enum Kept {
 
 /// What a capture does with a response that can be replayed.
 pub(crate) enum Purpose<'a> {
-    /// Encode the response, within `memory`. Without `memory`, the exchange has reserved it elsewhere.
+    /// Encode the response, within `memory`. Without `memory`, the exchange has reserved it
+    /// elsewhere.
     Keep {
         request_origin: Option<&'a [u8]>,
         provenance: &'a Provenance,
@@ -169,7 +172,8 @@ impl Kept {
             .iter()
             .map(|(name, value)| name.len() as u64 + value.len() as u64)
             .sum();
-        // Releases up to 0.3.0 can't send trailers that follow no body, and only gRPC has a form without them.
+        // Releases up to 0.3.0 can't send trailers that follow no body, and only gRPC has a form
+        // without them.
         if (body_bytes == 0 && !is_grpc)
             || body_bytes.saturating_add(size) > rule.max_response_body_bytes
             || !fit_a_reply(lines.iter().copied())
@@ -203,9 +207,9 @@ impl Kept {
         }
     }
 
-    /// Returns the encoding to store. A gRPC response gets the format with trailers even if it has none.
-    /// Trailers beyond the format's limits leave a tombstone with only `status`. Returns `None` if
-    /// nothing was kept.
+    /// Returns the encoding to store. A gRPC response gets the format with trailers even if it has
+    /// none. Trailers beyond the format's limits leave a tombstone with only `status`. Returns
+    /// `None` if nothing was kept.
     pub fn finish(self, status: u16, is_grpc: bool) -> Option<Captured> {
         match self {
             Self::Whole {

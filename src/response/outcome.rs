@@ -60,7 +60,8 @@ pub enum Released {
     Failure,
 }
 
-/// Classifies an upstream response whose headers say nothing of its record. See [`Verdict::outcome`].
+/// Classifies an upstream response whose headers say nothing of its record. See
+/// [`Verdict::outcome`].
 #[must_use]
 pub fn upstream_outcome(rule: &Rule, status: u16, refusal: Option<&[u8]>, body: &[u8]) -> Outcome {
     Verdict::of_status(rule, status).outcome(refusal.map(HopReply::of_kind), body)
@@ -138,7 +139,8 @@ pub fn claim_end(rule: &Rule, outcome: Outcome) -> ClaimEnd {
                 | Reason::Intermediary
                 | Reason::Replaced
                 | Reason::Redirected => rule.on_unknown,
-                // A release would gain nothing: the retry is refused again, and no operator sees it.
+                // A release would gain nothing: the retry is refused again, and no operator sees
+                // it.
                 Reason::Forgotten => OnFailure::Retain,
             };
             match policy {

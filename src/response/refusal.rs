@@ -1,4 +1,5 @@
-//! Why the filter refuses a request, one stable kind per meaning, and what a client can do about it.
+//! Why the filter refuses a request, one stable kind per meaning, and what a client can do about
+//! it.
 
 use crate::config::{Rule, Statuses};
 use crate::encoding::digits::parse_decimal;
@@ -63,7 +64,8 @@ pub enum Problem {
         status: u16,
         /// The response's `Location`, `ETag` and `grpc-status`.
         headers: Vec<(Vec<u8>, Vec<u8>)>,
-        /// Other than complete only for the client of a detached execution whose response can't be delivered.
+        /// Other than complete only for the client of a detached execution whose response can't be
+        /// delivered.
         end: ClaimEnd,
     },
     /// The store gave no answer.
@@ -174,7 +176,8 @@ impl Problem {
                 end: ClaimEnd::Complete,
                 ..
             } => statuses.response_not_kept,
-            // A success would tell a webhook's sender that an event is done which the service has turned down or sent elsewhere.
+            // A success would tell a webhook's sender that an event is done which the service has
+            // turned down or sent elsewhere.
             Self::ResponseNotKept { .. } if statuses.response_not_kept < 400 => 409,
             Self::ResponseNotKept { .. } => statuses.response_not_kept,
             Self::StoreUnavailable => statuses.store_unavailable,
@@ -224,7 +227,8 @@ impl Problem {
         }
     }
 
-    /// `Retry-After` in seconds. A full store has none, because space is freed when records expire, which can take as long as `record_ttl`.
+    /// `Retry-After` in seconds. A full store has none, because space is freed when records expire,
+    /// which can take as long as `record_ttl`.
     pub(super) const fn retry_after(&self) -> Option<u64> {
         if let Self::InFlight { retry_after } | Self::StillRunning { retry_after } = self {
             Some(*retry_after)
@@ -269,8 +273,8 @@ impl Problem {
     }
 }
 
-/// Computes `Retry-After` in seconds (RFC 9110 section 10.2.3): the usual execution time minus `elapsed`, capped by
-/// the remaining lease and by 30 s, and at least 1 s.
+/// Computes `Retry-After` in seconds (RFC 9110 section 10.2.3): the usual execution time minus
+/// `elapsed`, capped by the remaining lease and by 30 s, and at least 1 s.
 #[must_use]
 pub fn retry_after_seconds(
     usual: std::time::Duration,

@@ -1,4 +1,5 @@
-//! A refusal as a reply: problem details (RFC 9457), the API's own format or a gRPC status, with the headers for SDKs, browsers and other hops.
+//! A refusal as a reply: problem details (RFC 9457), the API's own format or a gRPC status, with
+//! the headers for SDKs, browsers and other hops.
 
 use std::rc::Rc;
 
@@ -26,7 +27,8 @@ const EXPOSED: &[u8] =
 const EXPOSED_OF_GRPC: &[u8] =
     b"x-idempotency-refusal, grpc-status, grpc-message, grpc-status-details-bin, grpc-retry-pushback-ms, link, location, etag";
 
-/// What the form of a request's refusal depends on. The default is that of a request without a rule.
+/// What the form of a request's refusal depends on. The default is that of a request without a
+/// rule.
 #[derive(Debug, Default)]
 pub struct RefusalContext {
     rule: Option<Rc<Rule>>,
@@ -131,7 +133,8 @@ impl RefusalContext {
         self.mcp.as_deref()
     }
 
-    /// Adapts a replay, or the response of a detached execution, to the request. `end` is how the response's claim ends.
+    /// Adapts a replay, or the response of a detached execution, to the request. `end` is how the
+    /// response's claim ends.
     ///
     /// # Errors
     /// The problem for a client that can't be given this response.
@@ -369,7 +372,8 @@ fn problem_details(
         error,
     };
 
-    // Strings and numbers always serialize; an empty body would still carry the status and the type header.
+    // Strings and numbers always serialize; an empty body would still carry the status and the type
+    // header.
     serde_json::to_vec(&details).unwrap_or_default()
 }
 

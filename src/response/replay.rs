@@ -144,7 +144,8 @@ pub fn bare_tombstone_of(response: &[u8]) -> Option<Vec<u8>> {
     ResponseEncoder::tombstone(status, [])
 }
 
-/// Whether all trailers are Envoy's own annotations, such as decompressor byte counts, which can be ignored.
+/// Whether all trailers are Envoy's own annotations, such as decompressor byte counts, which can be
+/// ignored.
 #[must_use]
 pub fn are_annotations(trailers: &HeaderBlock) -> bool {
     trailers

@@ -19,13 +19,15 @@ pub struct LocalReply {
     pub headers: Vec<u8>,
     /// Holds the body.
     pub content: Vec<u8>,
-    /// Where the body starts in `content`: a replay sends its body out of the record without copying it.
+    /// Where the body starts in `content`: a replay sends its body out of the record without
+    /// copying it.
     pub body_at: usize,
     /// Trailers in the host's serialization; no bytes if there are none.
     pub trailers: Vec<u8>,
     /// `response.code_details`.
     pub code_details: &'static str,
-    /// Set for an answer to a gRPC call that has messages: the refusal that the client gets if no body can be sent.
+    /// Set for an answer to a gRPC call that has messages: the refusal that the client gets if no
+    /// body can be sent.
     pub fallback: Option<Box<LocalReply>>,
 }
 
@@ -110,12 +112,14 @@ impl LocalReply {
     }
 }
 
-/// Restores the headers that the filter `sent` in the head that Envoy `made`. Returns `None` if nothing needs to change.
+/// Restores the headers that the filter `sent` in the head that Envoy `made`. Returns `None` if
+/// nothing needs to change.
 ///
-/// Envoy adds `text/plain` to a local reply with a body and no content-type, and removes the content-type of one without a
-/// body (`source/common/http/utility.cc`, `prepareLocalReply`). Routes, virtual hosts and later filters add headers to every
-/// response, which duplicates them in a replay. The filter's values win for the names it sends; other headers stay. The
-/// answer to a gRPC request is left as Envoy makes it: a head with `grpc-status`.
+/// Envoy adds `text/plain` to a local reply with a body and no content-type, and removes the
+/// content-type of one without a body (`source/common/http/utility.cc`, `prepareLocalReply`).
+/// Routes, virtual hosts and later filters add headers to every response, which duplicates them in
+/// a replay. The filter's values win for the names it sends; other headers stay. The answer to a
+/// gRPC request is left as Envoy makes it: a head with `grpc-status`.
 #[must_use]
 pub fn restore_headers(sent: &HeaderBlock, made: &HeaderBlock) -> Option<Vec<u8>> {
     if is_made_grpc(sent, made) {
@@ -148,9 +152,9 @@ pub(crate) fn is_made_grpc(sent: &HeaderBlock, made: &HeaderBlock) -> bool {
     made.first(STATUS).is_some() && sent.first(STATUS).is_none()
 }
 
-/// Whether these headers fit one reply. The host takes at most 1024 of them and 1 MiB serialized, and drops *all*
-/// of them silently beyond that (proxy-wasm-cpp-host `include/proxy-wasm/limits.h`). A little is left for what the
-/// filter adds.
+/// Whether these headers fit one reply. The host takes at most 1024 of them and 1 MiB serialized,
+/// and drops *all* of them silently beyond that (proxy-wasm-cpp-host
+/// `include/proxy-wasm/limits.h`). A little is left for what the filter adds.
 #[must_use]
 pub fn fit_a_reply<'a>(lines: impl IntoIterator<Item = (&'a [u8], &'a [u8])>) -> bool {
     const MAX_LINES: usize = 1000;

@@ -1,8 +1,8 @@
 //! Who made a response, and why a stream closed, derived from what Envoy reports.
 //!
-//! Only `response.code_details == "via_upstream"` is an upstream's response; everything else was made by this
-//! Envoy. Details are those of `source/common/stream_info/` and `source/common/router/router.cc`; an unknown one
-//! is a failure, since it proves nothing.
+//! Only `response.code_details == "via_upstream"` is an upstream's response; everything else was
+//! made by this Envoy. Details are those of `source/common/stream_info/` and
+//! `source/common/router/router.cc`; an unknown one is a failure, since it proves nothing.
 //!
 //! In a detached execution the filter sends the request itself, as an HTTP callout, to the
 //! execution listener: an internal listener that routes it and reports its own details in response
@@ -62,8 +62,9 @@ pub enum ResponseSource {
     Failed(Reason),
 }
 
-/// `CoreResponseFlag::DownstreamConnectionTermination`, `DownstreamProtocolError` and `DownstreamRemoteReset`: a
-/// connection that closed, one that Envoy closed because of what came on it, and a stream that was reset.
+/// `CoreResponseFlag::DownstreamConnectionTermination`, `DownstreamProtocolError` and
+/// `DownstreamRemoteReset`: a connection that closed, one that Envoy closed because of what came on
+/// it, and a stream that was reset.
 const FLAGS_CLIENT_GONE: u64 = 1 << 14 | 1 << 18 | 1 << 28;
 
 /// HTTP/2 and HTTP/3 codec details for a client reset.
@@ -71,8 +72,8 @@ const RESETS_BY_CLIENT: [&[u8]; 2] = [b"http2.remote_reset", b"http3.remote_rese
 
 /// Determines a response's origin.
 ///
-/// `trust_route_retries`: the operator vouches that retries below resend only what never reached the upstream, so
-/// that a connect failure after several attempts still proves that nothing ran.
+/// `trust_route_retries`: the operator vouches that retries below resend only what never reached
+/// the upstream, so that a connect failure after several attempts still proves that nothing ran.
 #[must_use]
 pub fn response_source(facts: &ResponseFacts<'_>, trust_route_retries: bool) -> ResponseSource {
     let details = facts.code_details;
@@ -124,8 +125,8 @@ pub fn response_source(facts: &ResponseFacts<'_>, trust_route_retries: bool) -> 
 /// Determines the origin of a detached execution's response.
 ///
 /// A response without the execution listener's report comes from the callout's router
-/// (`source/common/router/router.cc`) or a misconfigured listener. Then only a failed connection or a refused
-/// stream proves that nothing ran.
+/// (`source/common/router/router.cc`) or a misconfigured listener. Then only a failed connection or
+/// a refused stream proves that nothing ran.
 #[must_use]
 pub fn execution_source(facts: &ExecutionFacts<'_>, trust_route_retries: bool) -> ResponseSource {
     let Some(code_details) = facts.code_details else {
@@ -133,7 +134,8 @@ pub fn execution_source(facts: &ExecutionFacts<'_>, trust_route_retries: bool) -
     };
 
     if let Some(kind) = code_details.strip_prefix(OWN_DETAILS) {
-        // An instance of this filter in the execution listener refused the request or reported its outcome.
+        // An instance of this filter in the execution listener refused the request or reported its
+        // outcome.
         return if NOTHING_RAN.contains(&kind) {
             ResponseSource::NotSent
         } else {
@@ -192,7 +194,8 @@ pub fn closed_reason(facts: &ClosingFacts<'_>, response_started: bool) -> Reason
     Reason::Replaced
 }
 
-/// Determines the origin of a response without the execution listener's report, by its status and text.
+/// Determines the origin of a response without the execution listener's report, by its status and
+/// text.
 fn callout_source(status: u16, text: &[u8]) -> ResponseSource {
     match status {
         503 if is_never_processed(text) => ResponseSource::NotSent,

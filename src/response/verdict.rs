@@ -1,4 +1,5 @@
-//! What the status of a response means for its record: by the rule's status lists, unless the service says otherwise.
+//! What the status of a response means for its record: by the rule's status lists, unless the
+//! service says otherwise.
 //!
 //! The service does so in the headers that the rule's `control` and `not_processed` name. A
 //! tombstone is stored in place of a response whose body is not kept.
@@ -13,7 +14,8 @@ use crate::http::headers::{HeaderBlock, trim_ows};
 use crate::http::protocol::is_grpc;
 use crate::record::Reason;
 
-/// The meaning of a response's status. Its body or an early end can still show that the outcome is unknown.
+/// The meaning of a response's status. Its body or an early end can still show that the outcome is
+/// unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Verdict {
     pub status: u16,
@@ -32,7 +34,8 @@ pub struct Verdict {
     pub objection: Option<Objection>,
 }
 
-/// What the service has asked for its record, within the limits of the rule. The default is to have asked nothing.
+/// What the service has asked for its record, within the limits of the rule. The default is to have
+/// asked nothing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RecordTerms {
     /// The outcome that the service has stated in a header.
@@ -206,7 +209,8 @@ impl RecordTerms {
         self.record_ttl.unwrap_or(rule.record_ttl)
     }
 
-    /// The life of a failed record. The service has a say in its own failure, but not in an unknown outcome.
+    /// The life of a failed record. The service has a say in its own failure, but not in an unknown
+    /// outcome.
     #[must_use]
     pub fn failed_ttl(&self, rule: &Rule, reason: Reason) -> Duration {
         match self.failed_ttl {
@@ -216,8 +220,8 @@ impl RecordTerms {
     }
 }
 
-/// Whether this status tells the client to send the same request to another target (RFC 9110 sections 15.4.8 and 15.4.9). A rule may
-/// list such a status as an answer.
+/// Whether this status tells the client to send the same request to another target (RFC 9110
+/// sections 15.4.8 and 15.4.9). A rule may list such a status as an answer.
 #[must_use]
 pub fn is_sent_elsewhere(rule: &Rule, status: u16) -> bool {
     matches!(status, 307 | 308) && !rule.statuses.replay.contains(&status)

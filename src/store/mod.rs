@@ -3,10 +3,12 @@
 //! The contract (tested by one suite against every store):
 //!
 //! - One key, one state machine; each operation is one atomic step; time is the store's.
-//! - A claim answers exactly one [`ClaimReply`]. A claim that finds its own owner in flight is claimed.
-//! - Renew, complete, fail and release act only on an in-flight record with their owner. The same operation
-//!   again on the terminal record it made is [`WriteReply::Applied`] and writes nothing; anything else is
-//!   [`WriteReply::Stale`] and writes nothing. Complete, fail and renew also write when the record is gone.
+//! - A claim answers exactly one [`ClaimReply`]. A claim that finds its own owner in flight is
+//!   claimed.
+//! - Renew, complete, fail and release act only on an in-flight record with their owner. The same
+//!   operation again on the terminal record it made is [`WriteReply::Applied`] and writes nothing;
+//!   anything else is [`WriteReply::Stale`] and writes nothing. Complete, fail and renew also write
+//!   when the record is gone.
 //! - The same operation with the same owner twice is the same as once: a reply may be lost.
 //! - A [`StoreError`] means the operation may have been executed.
 
@@ -175,7 +177,8 @@ pub enum StoreError {
     Unavailable,
     /// The record's format is unknown. It never counts as absent or fails open.
     Unreadable,
-    /// The store has shown a completed record, and failed while its response was read. This never fails open.
+    /// The store has shown a completed record, and failed while its response was read. This never
+    /// fails open.
     Interrupted,
 }
 
@@ -204,7 +207,8 @@ pub trait Store {
     /// Applies a fenced operation.
     ///
     /// # Errors
-    /// Returns a [`StoreError`], such as `Full` if a lost record can't be recreated. The write may have been applied.
+    /// Returns a [`StoreError`], such as `Full` if a lost record can't be recreated. The write may
+    /// have been applied.
     fn write(
         &mut self,
         claim: &ClaimRef,

@@ -45,7 +45,8 @@ pub fn changed<R>(
                 ..record
             })
         }
-        // An earlier attempt may have run: the next one has to know, so its record stays, without a lease.
+        // An earlier attempt may have run: the next one has to know, so its record stays, without a
+        // lease.
         Write::Release => live
             .filter(|record| record.attempt > 1)
             .map(|record| Record {

@@ -1,4 +1,5 @@
-//! Store work that outlives its exchange: failed final writes, and claims between passes of an internal redirect.
+//! Store work that outlives its exchange: failed final writes, and claims between passes of an
+//! internal redirect.
 //!
 //! The outbox retries writes until the store takes them. A spill holds the unsent writes that a
 //! worker left in shared data at shutdown, for another worker to adopt. A handover is a claim that
@@ -36,7 +37,8 @@ pub struct DeferredWrites {
     outbox: Outbox,
     /// By the bytes of their owners.
     handovers: BTreeMap<[u8; 16], WaitingHandover>,
-    /// Spills that this worker has taken, and the offsets of the writes that are not in its outbox yet.
+    /// Spills that this worker has taken, and the offsets of the writes that are not in its outbox
+    /// yet.
     adopted: Vec<(Vec<u8>, usize)>,
     /// The shared-data key for writes spilled at shutdown.
     spill_name: String,
@@ -285,7 +287,8 @@ impl DeferredWrites {
         }
     }
 
-    /// Shuts down: flushes the writes it can, and spills the rest for another worker on the same store.
+    /// Shuts down: flushes the writes it can, and spills the rest for another worker on the same
+    /// store.
     pub fn leave<H: Host>(&mut self, host: &mut H, store: &mut Backend<H::Table>, now: Timestamp) {
         self.expire_handovers(host, usize::MAX, now.after(HANDOVER_WAIT));
         while !self.adopted.is_empty() {

@@ -16,7 +16,8 @@ use crate::metrics::{Counter, Gauge};
 use crate::response::reply::{CLOSING_STATUS, LocalReply};
 use crate::store::{ClaimRef, Store as _, Write};
 
-/// The request headers that are removed only once the request has a claim. `None` if they are removed at once.
+/// The request headers that are removed only once the request has a claim. `None` if they are
+/// removed at once.
 pub type Withheld = Option<Vec<Cow<'static, str>>>;
 
 /// Carries out the effects of one exchange's event.

@@ -1,6 +1,7 @@
 //! Bounds the work of one callback. What is left waits for the next one.
 
-/// Envoy runs the replies and resumes of a callback recursively after it, and V8's stack overflows at about 300.
+/// Envoy runs the replies and resumes of a callback recursively after it, and V8's stack overflows
+/// at about 300.
 const MAX_ACTIONS: usize = 64;
 /// A reply counts once more for each part of this size, because it is copied several times.
 const BYTES_PER_ACTION: usize = 64 << 10;

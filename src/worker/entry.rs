@@ -15,9 +15,11 @@ use crate::config::BodyFrom;
 use crate::exchange::{self, Event, Exchange, Gate, Step};
 use crate::response::outcome::ResponseFacts;
 
-/// The largest part of a response's body that is held back, in bytes. Envoy resets a response of which it holds more than its buffer bound,
-/// and no attribute tells that bound. It is the listener's `per_connection_buffer_limit_bytes` for HTTP/1, for which 32 KiB is the least that
-/// Envoy's documentation recommends, and the stream's window for HTTP/2, which is never below 64 KiB.
+/// The largest part of a response's body that is held back, in bytes. Envoy resets a response of
+/// which it holds more than its buffer bound, and no attribute tells that bound. It is the
+/// listener's `per_connection_buffer_limit_bytes` for HTTP/1, for which 32 KiB is the least that
+/// Envoy's documentation recommends, and the stream's window for HTTP/2, which is never below 64
+/// KiB.
 const MAX_HELD_BYTES: usize = 16 * 1024;
 
 /// An exchange and its stream state.
@@ -145,7 +147,8 @@ impl Entry {
         (refs.env.config.body_from == BodyFrom::Reader).then_some(max_bytes)
     }
 
-    /// Asks a reader for the body if the exchange needs one, and refuses the request if none can provide it.
+    /// Asks a reader for the body if the exchange needs one, and refuses the request if none can
+    /// provide it.
     pub fn ask_for_body<H: Host>(
         &mut self,
         stream: StreamId,
@@ -371,7 +374,8 @@ impl Entry {
         }
 
         let mut action = self.response_action();
-        // After a pause that buffers and a resume, Envoy 1.36 keeps the next frame in its buffer for ever.
+        // After a pause that buffers and a resume, Envoy 1.36 keeps the next frame in its buffer
+        // for ever.
         if action == Action::Pause && !end && !self.exchange.holds_last_frame() {
             action = Action::PauseStreaming;
         }

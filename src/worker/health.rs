@@ -1,13 +1,16 @@
-//! Tracks whether the remote store accepts writes, so that an outage is not mistaken for crashed owners.
+//! Tracks whether the remote store accepts writes, so that an outage is not mistaken for crashed
+//! owners.
 //!
-//! While the store is unreachable or read-only, no worker can renew a lease or record how an execution ended. After recovery, live owners may have
-//! expired leases. They write within [`GRACE`], and until then nothing is taken over or called abandoned. To notice every outage that is longer than a lease, a worker
-//! without writes sends a probe, twice within the shortest lease.
+//! While the store is unreachable or read-only, no worker can renew a lease or record how an
+//! execution ended. After recovery, live owners may have expired leases. They write within
+//! [`GRACE`], and until then nothing is taken over or called abandoned. To notice every outage that
+//! is longer than a lease, a worker without writes sends a probe, twice within the shortest lease.
 //!
-//! A worker with no reply yet can't rule out a recent outage. It allows no takeover unless another worker in the process has shared
-//! a period of availability.
+//! A worker with no reply yet can't rule out a recent outage. It allows no takeover unless another
+//! worker in the process has shared a period of availability.
 //!
-//! On a Redis Cluster, no reply shows which shard gave it. There `claim.lua` keeps the grace in the record itself, before a takeover.
+//! On a Redis Cluster, no reply shows which shard gave it. There `claim.lua` keeps the grace in the
+//! record itself, before a takeover.
 
 use std::time::Duration;
 
@@ -39,7 +42,8 @@ pub struct Health {
     /// The shared-data key for store health.
     name: String,
     next_share: Timestamp,
-    /// Whether the store has ever failed this process. Until then, a restart is the likely cause of an expired lease.
+    /// Whether the store has ever failed this process. Until then, a restart is the likely cause of
+    /// an expired lease.
     has_failed: bool,
 }
 
@@ -94,7 +98,8 @@ impl Health {
         now.since(self.writable.until) <= self.gap && now >= self.writable.from.after(self.grace)
     }
 
-    /// Whether an expired lease may only be that of an owner which is about to write after an outage.
+    /// Whether an expired lease may only be that of an owner which is about to write after an
+    /// outage.
     pub fn is_recovering(&self, now: Timestamp) -> bool {
         self.has_failed && !self.may_take_over(now)
     }

@@ -1,7 +1,8 @@
 //! Delays the filter's reply to an upload until the client has sent it all.
 //!
-//! Envoy resets a stream whose response ends before its request, and a client that reads only after it has sent would lose the reply.
-//! While the reply is held, Envoy discards the body without any callback, so only an attribute shows its progress.
+//! Envoy resets a stream whose response ends before its request, and a client that reads only after
+//! it has sent would lose the reply. While the reply is held, Envoy discards the body without any
+//! callback, so only an attribute shows its progress.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ pub const RECEIVED: [&str; 2] = ["request", "total_size"];
 
 /// A client sends a body up to this size without waiting for Envoy to read it.
 const SENT_AT_ONCE_BYTES: u64 = 32 * 1024;
-/// A client may wait for an answer first, and Envoy reads no more once its buffer has filled before the reply.
+/// A client may wait for an answer first, and Envoy reads no more once its buffer has filled before
+/// the reply.
 const MAX_SILENCE: Duration = Duration::from_secs(1);
 /// Half the time for which GitHub waits for an answer.
 const MAX_DELAY: Duration = Duration::from_secs(5);
@@ -21,7 +23,8 @@ const MAX_DELAY: Duration = Duration::from_secs(5);
 /// Returns the value that `RECEIVED` will have at the end of the request. Returns `None` unless the
 /// request is large, its length is known, and its body is on its way.
 pub fn size_of_upload(headers: &HeaderBlock) -> Option<u64> {
-    // Envoy leaves this header only if the client still waits for `100 Continue`. An early reply saves it the upload.
+    // Envoy leaves this header only if the client still waits for `100 Continue`. An early reply
+    // saves it the upload.
     if headers.first("expect").is_some() {
         return None;
     }

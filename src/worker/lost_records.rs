@@ -1,7 +1,9 @@
-//! Notices that Redis has lost records, as after a restart without persistence or a failover to a replica that was behind.
+//! Notices that Redis has lost records, as after a restart without persistence or a failover to a
+//! replica that was behind.
 //!
-//! A worker remembers one record that it has completed, and looks for it shortly after each use of the store. If it is still there, the
-//! latest one takes its place. A loss takes the latest writes first, so this needs neither `INFO` nor a visible outage.
+//! A worker remembers one record that it has completed, and looks for it shortly after each use of
+//! the store. If it is still there, the latest one takes its place. A loss takes the latest writes
+//! first, so this needs neither `INFO` nor a visible outage.
 
 use std::time::Duration;
 

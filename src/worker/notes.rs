@@ -1,4 +1,5 @@
-//! The open records that a worker has yet to note in the [ring](crate::store::redis::ring), and the pace of its notes.
+//! The open records that a worker has yet to note in the [ring](crate::store::redis::ring), and the
+//! pace of its notes.
 //!
 //! A note is only a hint, so one that fails or has no room is dropped.
 

@@ -10,7 +10,8 @@ use crate::exchange::{Event, ExecutionAnswer};
 use crate::store::redis::{Answer, Eviction};
 
 impl<H: Host> Worker<H> {
-    /// Delivers ticks and replies and sends queued work, until idle or out of effort. Must not run in a stream callback.
+    /// Delivers ticks and replies and sends queued work, until idle or out of effort. Must not run
+    /// in a stream callback.
     pub(super) fn pump(&mut self, now: Timestamp) {
         self.services.effort.renew();
         self.continue_pump(now);
@@ -53,7 +54,8 @@ impl<H: Host> Worker<H> {
         self.services.update_detached_gauge();
     }
 
-    /// Delivers as many answers of the link as the callback has effort for, and returns whether there was one.
+    /// Delivers as many answers of the link as the callback has effort for, and returns whether
+    /// there was one.
     fn deliver_answers(&mut self, now: Timestamp) -> bool {
         let mut has_delivered = false;
         while !self.services.effort.is_spent()

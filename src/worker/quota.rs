@@ -1,4 +1,5 @@
-//! Keeps callers and modes apart in the store: the counters that limit what this Envoy stores in Redis, and the table of shadow mode.
+//! Keeps callers and modes apart in the store: the counters that limit what this Envoy stores in
+//! Redis, and the table of shadow mode.
 
 use super::error::SetupError;
 use super::host::Host;

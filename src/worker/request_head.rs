@@ -32,14 +32,16 @@ impl<H: Host> Attributes for StreamAttributes<'_, H> {
 }
 
 impl<H: Host> Worker<H> {
-    /// Handles request headers. If no exchange is returned, the host can skip the stream's other callbacks.
+    /// Handles request headers. If no exchange is returned, the host can skip the stream's other
+    /// callbacks.
     pub fn on_request_head(&mut self, stream: StreamId, end: bool) -> (Action, Option<ExchangeId>) {
         if let Some(handover) = self.services.adopt(stream) {
             let event = Event::Adopted(Box::new(handover));
             return self.begin_with(stream, Exchange::default(), event);
         }
 
-        // Envoy returns an empty map in place of one that is too large to serialize; single headers can still be read.
+        // Envoy returns an empty map in place of one that is too large to serialize; single headers
+        // can still be read.
         let host = &self.services.host;
         let headers = host
             .headers(stream, HeaderMap::Request)
@@ -58,8 +60,9 @@ impl<H: Host> Worker<H> {
             RouteOverride::None
         };
         self.do_routes_name_rules |= matches!(route, RouteOverride::Rule(_));
-        // An earlier filter may have changed a header that selects routes. Any further change would then take the request to another route,
-        // perhaps a covered one, so it stays as it is unless it gets a claim.
+        // An earlier filter may have changed a header that selects routes. Any further change would
+        // then take the request to another route, perhaps a covered one, so it stays as it is
+        // unless it gets a claim.
         let keeps_route =
             H::REROUTES_ON_CHANGE && (route == RouteOverride::Off || self.do_routes_name_rules);
 
@@ -279,7 +282,8 @@ impl<H: Host> Worker<H> {
     }
 }
 
-/// Returns a request header from `headers`, or from the host if they are unreadable. A missing header is empty.
+/// Returns a request header from `headers`, or from the host if they are unreadable. A missing
+/// header is empty.
 fn request_header<'a, H: Host>(
     host: &H,
     stream: StreamId,

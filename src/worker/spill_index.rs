@@ -1,13 +1,15 @@
 //! Finds spills that were left under another name of a worker's Redis. A spill holds the unsent
 //! writes that a worker left in shared data at shutdown.
 //!
-//! A configuration push can change the cluster or the URL that leads to the same Redis. The old workers then leave their writes under a
-//! name that no new worker has. A name can't show which Redis it leads to, but a claim can: its owner is a random number, which only one
-//! store has. So each spill has a notice with some of its claims, in one list for all stores with the same key prefix. A worker takes a
-//! spill over if its own store has one of these claims.
+//! A configuration push can change the cluster or the URL that leads to the same Redis. The old
+//! workers then leave their writes under a name that no new worker has. A name can't show which
+//! Redis it leads to, but a claim can: its owner is a random number, which only one store has. So
+//! each spill has a notice with some of its claims, in one list for all stores with the same key
+//! prefix. A worker takes a spill over if its own store has one of these claims.
 //!
 //! ```text
-//! per notice: end ms u64, name length u32, claims length u32, name, then per claim: key 32, owner 16
+//! per notice: end ms u64, name length u32, claims length u32, name,
+//!   then per claim: key 32, owner 16
 //! ```
 
 use super::store::Remote;

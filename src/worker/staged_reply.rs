@@ -1,18 +1,21 @@
-//! Completes a local reply in its own response callbacks, because proxy-wasm sends none with trailers, and none with a body to a gRPC call.
+//! Completes a local reply in its own response callbacks, because proxy-wasm sends none with
+//! trailers, and none with a body to a gRPC call.
 //!
-//! A plain response goes as a local reply without its trailers. The last body callback adds them and pauses, and a resume sends both. If that
-//! callback continued, Envoy would never show the trailers to a filter that buffers the body. The head is not paused: Envoy ends a reply that
-//! is resumed while a filter behind, such as a rate limiter, still has a part of its body.
+//! A plain response goes as a local reply without its trailers. The last body callback adds them
+//! and pauses, and a resume sends both. If that callback continued, Envoy would never show the
+//! trailers to a filter that buffers the body. The head is not paused: Envoy ends a reply that is
+//! resumed while a filter behind, such as a rate limiter, still has a part of its body.
 //!
 //! A gRPC response needs more steps:
 //!
-//! 1. The local reply is its fallback, with [`NEEDS_BODY`], for which a Lua filter adds an empty body. Behind Envoy's `grpc_web` filter the
-//!    reply keeps its own body.
-//! 2. The headers callback puts in the real head, and pauses all. After a resume, the body callback therefore has Envoy's own buffer, which
-//!    outlasts it.
-//! 3. That callback adds the trailers, and pauses in the way that turns the limit of the buffer into a watermark.
-//! 4. Only then are the messages set, and a second resume sends it all. Beyond a limit, Envoy would end the stream inside the host call that
-//!    sets them, which re-enters the VM and crashes Envoy.
+//! 1. The local reply is its fallback, with [`NEEDS_BODY`], for which a Lua filter adds an empty
+//!    body. Behind Envoy's `grpc_web` filter the reply keeps its own body.
+//! 2. The headers callback puts in the real head, and pauses all. After a resume, the body callback
+//!    therefore has Envoy's own buffer, which outlasts it.
+//! 3. That callback adds the trailers, and pauses in the way that turns the limit of the buffer
+//!    into a watermark.
+//! 4. Only then are the messages set, and a second resume sends it all. Beyond a limit, Envoy would
+//!    end the stream inside the host call that sets them, which re-enters the VM and crashes Envoy.
 
 use super::host::{Action, Direction, HeaderMap, Host, HostError, StreamId};
 use crate::exchange::{Effect, PendingReplay, Warning};
@@ -122,7 +125,8 @@ impl StagedReply {
         !std::mem::replace(&mut self.is_paused, true)
     }
 
-    /// Handles the head that Envoy made of the local reply. Returns the action, and the effects that record what the client gets.
+    /// Handles the head that Envoy made of the local reply. Returns the action, and the effects
+    /// that record what the client gets.
     pub fn on_head(
         &mut self,
         host: &mut impl Host,
@@ -192,7 +196,8 @@ impl StagedReply {
         let replaced = NameSet::new(replaced_names.collect());
 
         let own_status = answer.status.to_string();
-        // `local_reply_config` may have mapped the status, which is the reply's own unless the fallback was sent.
+        // `local_reply_config` may have mapped the status, which is the reply's own unless the
+        // fallback was sent.
         let status = match envoy_head.first(":status") {
             Some(mapped) if fallback.is_none() => mapped,
             Some(_) | None => own_status.as_bytes(),

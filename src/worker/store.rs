@@ -1,10 +1,10 @@
 //! A worker's store backend: embedded or remote.
 //!
-//! A [`Ticket`] pairs each remote operation with exactly one reply. The transport is the [`Link`](super::redis_link::Link),
-//! the proxy's client or a test.
+//! A [`Ticket`] pairs each remote operation with exactly one reply. The transport is the
+//! [`Link`](super::redis_link::Link), the proxy's client or a test.
 //!
-//! Each owner has at most one operation in flight, because a renewal applied after a release would recreate the
-//! record.
+//! Each owner has at most one operation in flight, because a renewal applied after a release would
+//! recreate the record.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -123,7 +123,8 @@ pub struct Remote {
     pending: FxHashMap<Ticket, PendingOperation>,
     /// The operations queued behind each owner's in-flight one. See [`queue_of`].
     queues: FxHashMap<u64, VecDeque<Request>>,
-    /// The owner of the latest operation that ended, if that was a claim and never reached the store.
+    /// The owner of the latest operation that ended, if that was a claim and never reached the
+    /// store.
     unclaimed: Option<Owner>,
 }
 
@@ -200,7 +201,8 @@ impl Remote {
         }
     }
 
-    /// Whether this owner's claim has just failed without reaching the store, so that there is nothing to release.
+    /// Whether this owner's claim has just failed without reaching the store, so that there is
+    /// nothing to release.
     pub fn is_unclaimed(&self, owner: &Owner) -> bool {
         self.unclaimed == Some(*owner)
     }

@@ -92,7 +92,8 @@ impl<H: Host> Worker<H> {
         self.forget_stream(id);
     }
 
-    /// Detaches a dropped stream. Without a prior [`Self::on_close`], its claim ends when the lease expires.
+    /// Detaches a dropped stream. Without a prior [`Self::on_close`], its claim ends when the lease
+    /// expires.
     pub fn forget_stream(&mut self, id: ExchangeId) {
         if let Some(entry) = self.exchanges.get_mut(&id) {
             entry.close();
@@ -117,7 +118,8 @@ impl Entry {
         self.check_resumed_body(refs);
 
         let needs = self.exchange.needs().request;
-        // With `allow_on_headers_stop_iteration`, a body arrives here as well as in the reader's report.
+        // With `allow_on_headers_stop_iteration`, a body arrives here as well as in the reader's
+        // report.
         if needs == Body::Unseen || self.awaited_reader_bytes(refs).is_some() {
             return self.request_action();
         }
@@ -386,8 +388,8 @@ fn response_status<H: Host>(host: &H, stream: StreamId, headers: Option<&HeaderB
         .unwrap_or(0)
 }
 
-/// Whether the router marked the response as an upstream's. Local replies never get this header. With `suppress_envoy_headers`,
-/// attributes decide instead.
+/// Whether the router marked the response as an upstream's. Local replies never get this header.
+/// With `suppress_envoy_headers`, attributes decide instead.
 fn is_marked_by_router(headers: &HeaderBlock) -> bool {
     headers.first("x-envoy-upstream-service-time").is_some()
 }

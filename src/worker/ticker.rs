@@ -10,7 +10,8 @@ const MAX_BUSY_PERIOD: Duration = Duration::from_millis(100);
 const MIN_BUSY_PERIOD: Duration = Duration::from_millis(5);
 /// Ten times the first poll interval of a waiting duplicate.
 const MIN_WAIT: Duration = Duration::from_millis(250);
-/// The idle tick. Even without traffic, a worker must adopt spilled writes before their leases expire.
+/// The idle tick. Even without traffic, a worker must adopt spilled writes before their leases
+/// expire.
 const IDLE_PERIOD: Duration = Duration::from_millis(500);
 /// Ticks without work before the worker counts as idle.
 const QUIET_TICKS: u32 = 10;

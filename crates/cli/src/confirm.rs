@@ -5,8 +5,8 @@ use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Write as _};
 
 use crate::exit::Failure;
 
-/// Prompts on standard error unless `yes` is set. Only the full word "yes" confirms. Reads from the terminal if standard input is
-/// already consumed.
+/// Prompts on standard error unless `yes` is set. Only the full word "yes" confirms. Reads from the
+/// terminal if standard input is already consumed.
 pub fn confirm(question: &str, yes: bool, is_stdin_taken: bool) -> Result<(), Failure> {
     if yes {
         return Ok(());

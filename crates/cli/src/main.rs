@@ -1,7 +1,9 @@
-//! The `idempotency` command: runs Envoy with the filter, checks and explains configurations, and manages the records.
+//! The `idempotency` command: runs Envoy with the filter, checks and explains configurations, and
+//! manages the records.
 //!
-//! This crate only handles arguments and output: `commands/` has one module for each subcommand, and `args/` the arguments that
-//! several have. Libraries do the work. The core interprets settings, keys and records, so the command and the filter can't disagree.
+//! This crate only handles arguments and output: `commands/` has one module for each subcommand,
+//! and `args/` the arguments that several have. Libraries do the work. The core interprets
+//! settings, keys and records, so the command and the filter can't disagree.
 
 mod commands;
 mod config_file;
@@ -32,7 +34,8 @@ use crate::output::{Color, Output};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Runs Envoy with the envoy-idempotency filter, checks and explains its configurations, and manages its records.
+/// Runs Envoy with the envoy-idempotency filter, checks and explains its configurations, and
+/// manages its records.
 #[derive(Debug, Parser)]
 #[command(
     name = "idempotency",

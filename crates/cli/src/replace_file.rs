@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 /// As many as Linux follows.
 const MAX_LINKS: usize = 40;
 
-/// Writes `content` to `path`, or to where its symbolic links lead. An existing file keeps its mode, its owner and its
-/// group. A new one is created as the shell would.
+/// Writes `content` to `path`, or to where its symbolic links lead. An existing file keeps its
+/// mode, its owner and its group. A new one is created as the shell would.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let target = follow_links(path)?;
     let old = target.metadata().ok();
@@ -48,7 +48,8 @@ fn follow_links(path: &Path) -> io::Result<PathBuf> {
     Err(io::Error::other("too many levels of symbolic links"))
 }
 
-/// Gives `new` the owner, the group and the mode of the old file, since Envoy often runs as another user.
+/// Gives `new` the owner, the group and the mode of the old file, since Envoy often runs as another
+/// user.
 fn copy_access(old: &Metadata, new: &fs::File) -> io::Result<()> {
     let created = new.metadata()?;
     if created.uid() != old.uid() || created.gid() != old.gid() {

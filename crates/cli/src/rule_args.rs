@@ -1,4 +1,5 @@
-//! The options that `init` and `run` share: which requests are covered, who the caller is, and how requests are executed.
+//! The options that `init` and `run` share: which requests are covered, who the caller is, and how
+//! requests are executed.
 
 use std::time::Duration;
 
@@ -16,11 +17,12 @@ const REQUESTS: &str = "Covered requests";
 #[derive(Debug, Clone, clap::Args)]
 #[group(skip)]
 pub struct RuleArgs {
-    /// Who the caller is, since each has keys of its own: jwt:CLAIM of a verified token, header:NAME, cookie:NAME,
-    /// authorization, or shared for all callers together.
+    /// Who the caller is, since each has keys of its own: jwt:CLAIM of a verified token,
+    /// header:NAME, cookie:NAME, authorization, or shared for all callers together.
     #[arg(long, value_parser = Caller::parse, display_order = 1)]
     pub scope: Option<Caller>,
-    /// Cover only the paths that begin like this, such as /api/; repeat it for several [default: all paths].
+    /// Cover only the paths that begin like this, such as /api/; repeat it for several [default:
+    /// all paths].
     #[arg(long, value_name = "PREFIX", value_parser = parse_prefix, display_order = 2)]
     pub path: Vec<String>,
     /// Let a request without a key pass unprotected, in place of 400.
@@ -28,22 +30,24 @@ pub struct RuleArgs {
     pub optional_key: bool,
     #[command(flatten)]
     pub handling: Handling,
-    /// What a record says about its request until that has completed, separated by commas: method, path, key, caller, error
-    /// [default: none; method,path,key with init --upstream].
+    /// What a record says about its request until that has completed, separated by commas: method,
+    /// path, key, caller, error [default: none; method,path,key with init --upstream].
     #[arg(long, value_name = "LABELS", value_delimiter = ',', value_parser = parse_label, help_heading = REQUESTS)]
     pub labels: Vec<LabelWord>,
     /// The longest body of a request, up to 16MiB [default: 1MiB].
     #[arg(long, value_name = "SIZE", value_parser = parse_max_body, help_heading = REQUESTS)]
     pub max_body: Option<String>,
-    /// What a retry gets if Envoy crashed during the first attempt [default: takeover; retain with init --upstream].
+    /// What a retry gets if Envoy crashed during the first attempt [default: takeover; retain with
+    /// init --upstream].
     #[arg(long, value_enum, value_name = "WHAT", help_heading = REQUESTS)]
     pub on_abandoned: Option<OnAbandoned>,
-    /// Pass responses on as they arrive, for services that stream. A client that disconnects then cancels its request, and
-    /// its retry gets 424.
+    /// Pass responses on as they arrive, for services that stream. A client that disconnects then
+    /// cancels its request, and its retry gets 424.
     #[arg(long, help_heading = REQUESTS)]
     pub inline: bool,
-    /// Protect unary gRPC calls too, with the key in the metadata idempotency-key. Calls that send a stream are refused.
-    /// Messages and JSON bodies are then compared by value, not by their bytes: docs/reference/run.md#grpc.
+    /// Protect unary gRPC calls too, with the key in the metadata idempotency-key. Calls that send
+    /// a stream are refused. Messages and JSON bodies are then compared by value, not by their
+    /// bytes: docs/reference/run.md#grpc.
     #[arg(long, help_heading = REQUESTS)]
     pub grpc: bool,
 }

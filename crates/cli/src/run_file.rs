@@ -1,4 +1,5 @@
-//! Completes a bare plugin configuration as `run` would, for the commands that check or compare one.
+//! Completes a bare plugin configuration as `run` would, for the commands that check or compare
+//! one.
 
 use std::collections::BTreeSet;
 

@@ -13,7 +13,8 @@ pub fn compare(old: RunFile<'_>, new: RunFile<'_>) -> Option<RunStoreChange> {
         return Some(RunStoreChange::Same);
     }
 
-    // The old file is often a copy in another folder, so its paths may also be meant for the folder of the new one.
+    // The old file is often a copy in another folder, so its paths may also be meant for the folder
+    // of the new one.
     let before = named_store(old.plugin, new.name)?;
     if before.has_address_of(&after) {
         return Some(RunStoreChange::Same);

@@ -24,7 +24,8 @@ const USUAL_OPTIONS: [(&str, &str); 13] = [
 
 const MORE: &str = "--help shows all options, such as --json.";
 
-/// Leaves the short help of the program and its subcommands with the usual options, and one example.
+/// Leaves the short help of the program and its subcommands with the usual options, and one
+/// example.
 pub fn shorten(program: Command) -> Command {
     program
         .mut_args(|option| option.hide_short_help(true))

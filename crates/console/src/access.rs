@@ -1,4 +1,5 @@
-//! Decides who may use the console, and keeps other sites from using it through an operator's browser.
+//! Decides who may use the console, and keeps other sites from using it through an operator's
+//! browser.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -65,7 +66,8 @@ impl Token {
 /// What a request must show.
 pub struct Access {
     token: Token,
-    /// A browser sends a host's cookies to all its ports, so the name has the port, and the value is not the token.
+    /// A browser sends a host's cookies to all its ports, so the name has the port, and the value
+    /// is not the token.
     cookie: String,
     csrf_token: String,
     address: IpAddr,
@@ -200,7 +202,8 @@ fn ask_for_token(is_wrong: bool) -> Response {
 
 /// Lets only permitted requests reach a page, and adds the security headers to every response.
 pub async fn guard(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
-    // No page has the token in its address. Pages need `same-origin`, or their forms would be sent with `Origin: null`.
+    // No page has the token in its address. Pages need `same-origin`, or their forms would be sent
+    // with `Origin: null`.
     let (mut response, referrer_policy) = match access.intercept(&request) {
         Some(response) => (response, "no-referrer"),
         None => (next.run(request).await, "same-origin"),

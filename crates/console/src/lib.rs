@@ -1,7 +1,7 @@
 //! The pages behind `idempotency console`, on which an operator finds and resolves records.
 //!
-//! Each page connects to the store as a command would, and uses the command's code. So the console can do nothing
-//! that the command can't.
+//! Each page connects to the store as a command would, and uses the command's code. So the console
+//! can do nothing that the command can't.
 //!
 //! The code names a record by its *digits*: the hexadecimal hash that follows the key prefix in its
 //! store key.

@@ -17,7 +17,8 @@ pub enum Protocol {
     Redis,
 }
 
-/// A server. It is displayed as a URL without credentials, and has no `Debug` because of the password.
+/// A server. It is displayed as a URL without credentials, and has no `Debug` because of the
+/// password.
 #[derive(Clone)]
 pub struct Address {
     protocol: Protocol,

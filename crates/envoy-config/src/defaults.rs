@@ -11,7 +11,8 @@ pub const RECORD_TTL: Duration = Duration::from_hours(24);
 pub const FAILED_TTL: Duration = Duration::from_hours(24);
 /// How long the service may take, unless `--timeout` says otherwise.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
-/// The least time that the file of `init --upstream` gives an execution, unless `--execute-timeout` says otherwise.
+/// The least time that the file of `init --upstream` gives an execution, unless `--execute-timeout`
+/// says otherwise.
 pub const LATE_EXECUTION: Duration = Duration::from_mins(2);
 /// Room for a response of 1 KiB on average, with what the table adds to it.
 const BYTES_PER_RECORD: u64 = MIN_BYTES_PER_RECORD + 1200;
@@ -25,7 +26,8 @@ pub struct Size {
 }
 
 impl Size {
-    /// The size at which even a single caller, whose share is three quarters, has `rate` new keys per second.
+    /// The size at which even a single caller, whose share is three quarters, has `rate` new keys
+    /// per second.
     pub fn sustaining(rate: u32, record_ttl: Duration) -> Self {
         let records = u64::from(rate).saturating_mul(record_ttl.as_secs().max(1));
         let max_records = records.saturating_add(records.div_ceil(3));

@@ -1,19 +1,22 @@
-//! Writes every Envoy configuration of this project. Each block of YAML is written once, in `templates/`, with the comments
-//! that explain it to an operator who copies it.
+//! Writes every Envoy configuration of this project. Each block of YAML is written once, in
+//! `templates/`, with the comments that explain it to an operator who copies it.
 //!
-//! | module | writes |
-//! |---|---|
-//! | [`blocks`] | the pieces that the other three put together: a listener, a filter, routes, clusters |
-//! | [`run`] | the files that `idempotency run` gives to Envoy |
-//! | [`snippet`] | what `idempotency envoy-snippet` prints |
-//! | [`shipped()`] | the files in `envoy/` and `deploy/`, by `make configurations` |
+//! Each module writes its own texts:
 //!
-//! A block is a struct with an `askama` template, and its `Display` is the YAML. For example, `blocks::Listener` has the field
-//! `http2_window`, `templates/blocks/listener.yaml` has a line under `if let Some(http2_window)`, and `snippet.rs` sets the field.
-//! A new option takes these three steps. A template that names an unknown field or file doesn't compile.
+//! - [`blocks`]: the pieces that the other three put together: a listener, a filter, routes,
+//!   clusters
+//! - [`run`]: the files that `idempotency run` gives to Envoy
+//! - [`snippet`]: what `idempotency envoy-snippet` prints
+//! - [`shipped()`]: the files in `envoy/` and `deploy/`, by `make configurations`
 //!
-//! [`starter`] is the plugin configuration that `idempotency init` writes, [`recipe`] has the rules of `init --recipe`,
-//! [`defaults`] what `init` and `run` assume, and [`timeouts`] what their time limits mean.
+//! A block is a struct with an `askama` template, and its `Display` is the YAML. For example,
+//! `blocks::Listener` has the field `http2_window`, `templates/blocks/listener.yaml` has a line
+//! under `if let Some(http2_window)`, and `snippet.rs` sets the field. A new option takes these
+//! three steps. A template that names an unknown field or file doesn't compile.
+//!
+//! [`starter`] is the plugin configuration that `idempotency init` writes, [`recipe`] has the rules
+//! of `init --recipe`, [`defaults`] what `init` and `run` assume, and [`timeouts`] what their time
+//! limits mean.
 
 pub mod address;
 pub mod blocks;

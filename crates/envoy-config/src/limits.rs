@@ -8,7 +8,8 @@ use idempotency::config::{Config, OnStoreError};
 pub const ROUTE_SECONDS: f64 = 15.0;
 /// The listener's buffer for a request, unless a rule needs more.
 pub const DEFAULT_BUFFER_BYTES: u64 = 2_097_152;
-/// How many header lines `run` takes in a request or a response. Envoy's default is 100, and a Wasm module can read 1,024.
+/// How many header lines `run` takes in a request or a response. Envoy's default is 100, and a Wasm
+/// module can read 1,024.
 pub const MAX_HEADERS: u32 = 500;
 /// Envoy's default for the window of an HTTP/2 stream.
 const DEFAULT_HTTP2_WINDOW: u64 = 16 << 20;
@@ -47,7 +48,8 @@ pub fn route_timeout(execute_timeout: Duration) -> Duration {
     execute_timeout - (execute_timeout / 10).min(Duration::from_millis(100))
 }
 
-/// The longest time for which a client waits for a detached execution, and the setting that says so.
+/// The longest time for which a client waits for a detached execution, and the setting that says
+/// so.
 pub fn client_limit(config: &Config) -> Option<(Duration, &'static str)> {
     // A request that runs without a claim gets no early 504, because its retry would run again.
     let is_claimed = config.on_store_error != OnStoreError::Allow;

@@ -1,4 +1,5 @@
-//! The recipes: rules for well-known senders of webhooks and for APIs, each a commented YAML list in `recipes/`.
+//! The recipes: rules for well-known senders of webhooks and for APIs, each a commented YAML list
+//! in `recipes/`.
 
 use saphyr::{LoadableYamlNode as _, Scalar, ScanError, Yaml};
 use serde_json::json;

@@ -1,4 +1,5 @@
-//! The rule of a recipe as a list of settings that can be changed. Their comments and their spelling stay.
+//! The rule of a recipe as a list of settings that can be changed. Their comments and their
+//! spelling stay.
 
 use std::fmt;
 
@@ -24,7 +25,8 @@ struct Setting {
 }
 
 impl Setting {
-    /// Takes the last setting, which begins at `key`, and the comments above it from the end of `lines`.
+    /// Takes the last setting, which begins at `key`, and the comments above it from the end of
+    /// `lines`.
     fn split_off(lines: &mut Vec<&str>, key: &MarkedYaml<'_>) -> Option<Self> {
         let first_line = key.span.start.line().checked_sub(1)?;
         if first_line >= lines.len() {

@@ -1,4 +1,5 @@
-//! What `idempotency envoy-snippet` prints for a plugin configuration: a bootstrap, or those of its blocks that the filter needs.
+//! What `idempotency envoy-snippet` prints for a plugin configuration: a bootstrap, or those of its
+//! blocks that the filter needs.
 
 use std::time::Duration;
 

@@ -21,7 +21,8 @@ impl Timeouts {
         self.execution.or(self.client).unwrap_or(TIMEOUT)
     }
 
-    /// The `respond_timeout` of a rule with this `execute_timeout`; `None` if its clients wait for the end.
+    /// The `respond_timeout` of a rule with this `execute_timeout`; `None` if its clients wait for
+    /// the end.
     pub fn respond_timeout(self, execute_timeout: Duration) -> Option<Duration> {
         let client = self.client.unwrap_or(TIMEOUT);
         let outlasts_client = self.execution.is_some() && client < execute_timeout;

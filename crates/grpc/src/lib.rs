@@ -1,4 +1,5 @@
-//! What the command can tell of gRPC without a descriptor: the status of a response, and the frames of its messages.
+//! What the command can tell of gRPC without a descriptor: the status of a response, and the frames
+//! of its messages.
 
 #![forbid(unsafe_code)]
 

@@ -66,7 +66,8 @@ fn rule_warning(
     )))
 }
 
-/// Warns of routes that stay unchanged, and of scopes that a client can forge. `position` is that of the filter in the chain.
+/// Warns of routes that stay unchanged, and of scopes that a client can forge. `position` is that
+/// of the filter in the chain.
 pub fn warn_of_listener(
     manifest: &Manifest,
     manager: ConnectionManager<'_>,

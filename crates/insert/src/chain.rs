@@ -21,7 +21,8 @@ const PAYLOAD: &str = "payload_in_metadata";
 
 /// Chooses the filter's index in `http_filters`: as late as possible, since any filter may
 /// authenticate, and those in front still see the client's connection. Only transcoders stay behind
-/// it, rate and bandwidth limits if no rule is detached, and the rate limits that the user vouches for.
+/// it, rate and bandwidth limits if no rule is detached, and the rate limits that the user vouches
+/// for.
 pub fn position(manager: ConnectionManager<'_>, inputs: Inputs<'_>) -> Result<usize, Diagnostic> {
     let config = inputs.config;
     let filters = manager.http_filters();
@@ -233,7 +234,8 @@ fn claims(rule: &Rule) -> impl Iterator<Item = Claim<'_>> {
     })
 }
 
-/// Exempts the filter's responses from `local_reply_config`, which would wrap the service's response as if it were an error of Envoy.
+/// Exempts the filter's responses from `local_reply_config`, which would wrap the service's
+/// response as if it were an error of Envoy.
 pub fn exempt_own_replies(
     manager: ConnectionManager<'_>,
     part: &mut Part,

@@ -1,6 +1,8 @@
-//! Decides which routes of a connection manager are detached, and how the execution listener finds them.
+//! Decides which routes of a connection manager are detached, and how the execution listener finds
+//! them.
 //!
-//! A route is detached only if all that affects it is known to keep its meaning. Any other runs inline.
+//! A route is detached only if all that affects it is known to keep its meaning. Any other runs
+//! inline.
 
 use std::collections::{HashMap, HashSet};
 
@@ -61,8 +63,8 @@ pub struct Inputs<'m> {
 }
 
 impl<'m> Detachment<'m> {
-    /// Decides for a manager that will have the filter at `position`. Returns `None` if no rule uses
-    /// an execution listener.
+    /// Decides for a manager that will have the filter at `position`. Returns `None` if no rule
+    /// uses an execution listener.
     pub fn decide(
         inputs: Inputs<'m>,
         manager: ConnectionManager<'m>,
@@ -121,7 +123,8 @@ impl<'m> Detachment<'m> {
             for_all_routes.extend(table_source_differences(&self.hop));
         }
 
-        // Envoy's own answer is the same inline. But the native module sends every request of a rule.
+        // Envoy's own answer is the same inline. But the native module sends every request of a
+        // rule.
         routes.retain(|route| route.is_forwarding || inputs.is_native);
         note_shared_ids(&mut routes);
 

@@ -99,7 +99,8 @@ impl Executions {
         Some(template.cluster_name)
     }
 
-    /// Renders each execution listener and the cluster that leads to it, and those that echo trace headers.
+    /// Renders each execution listener and the cluster that leads to it, and those that echo trace
+    /// headers.
     pub fn to_parts(&self, filter: Entries<'_>) -> Result<ExecutionParts, EditError> {
         let mut parts = ExecutionParts::default();
 

@@ -1,4 +1,5 @@
-//! Tells the user which requests of detached rules run inline, and refuses where that could repeat one.
+//! Tells the user which requests of detached rules run inline, and refuses where that could repeat
+//! one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -248,8 +249,8 @@ fn join(items: impl IntoIterator<Item: fmt::Display>, separator: &str) -> String
     texts.join(separator)
 }
 
-/// Returns the plugin configuration with these rules inline. The native module refuses `execute_if`,
-/// so it can fall back only for a whole rule.
+/// Returns the plugin configuration with these rules inline. The native module refuses
+/// `execute_if`, so it can fall back only for a whole rule.
 pub fn with_inline_rules(
     json: &str,
     config: &Config,

@@ -1,19 +1,20 @@
-//! Adds the filter to a user's bootstrap. This is the library under `idempotency envoy-snippet --into`.
+//! Adds the filter to a user's bootstrap. This is the library under
+//! `idempotency envoy-snippet --into`.
 //!
-//! [`insert`] reads the file twice: as the checks of `validate` see it, to decide, and as a text to change. `protector` takes each
-//! connection manager of the chosen listeners through these steps:
+//! [`insert`] reads the file twice: as the checks of `validate` see it, to decide, and as a text to
+//! change. `protector` takes each connection manager of the chosen listeners through these steps:
 //!
-//! 1. `chain` puts the filter at its place, `skipping` lets uncovered requests pass it by, and `limits`
-//!    raises what is too low for it.
-//! 2. `detachment` decides which routes keep their meaning in an execution listener, and `fallback` reports the others, which
-//!    run inline.
+//! 1. `chain` puts the filter at its place, `skipping` lets uncovered requests pass it by, and
+//!    `limits` raises what is too low for it.
+//! 2. `detachment` decides which routes keep their meaning in an execution listener, and `fallback`
+//!    reports the others, which run inline.
 //! 3. `guard` adds the retry guard where `guard_plan` finds a need. `route_plan` finds the retries,
 //!    hedging and mirrors that remain, and `routes` gives covered requests a route without them.
-//! 4. `execution` makes an execution listener, with the copies of routes from `pinning`. `access_log` and `tracing` keep its
-//!    requests in the user's logs and traces.
+//! 4. `execution` makes an execution listener, with the copies of routes from `pinning`.
+//!    `access_log` and `tracing` keep its requests in the user's logs and traces.
 //!
-//! `resources` then adds the listeners and clusters. Last, `validation` checks the result: an error there is a refusal, with the
-//! line of the user's file. `warnings` orders all that is no error.
+//! `resources` then adds the listeners and clusters. Last, `validation` checks the result: an error
+//! there is a refusal, with the line of the user's file. `warnings` orders all that is no error.
 //!
 //! The first reading is the *manifest*, and a node of the editable text is a `Part`. The manifest
 //! never changes, so its paths and indexes describe the file as the user wrote it.

@@ -69,7 +69,8 @@ fn raise_idle_timeout(
     set_and_describe(root, manager.path(), &idle, &timeout, &reason).map(Some)
 }
 
-/// Sets a field of the part at `path`, and describes the change. A new field goes above the part's filters.
+/// Sets a field of the part at `path`, and describes the change. A new field goes above the part's
+/// filters.
 fn set_and_describe<T>(
     root: &mut Part,
     path: &str,

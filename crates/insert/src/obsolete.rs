@@ -122,7 +122,8 @@ fn is_of_v2_api(extension: &Node) -> bool {
     extension.get("config").is_some() || (is_of_envoy && url.contains(".v2"))
 }
 
-/// Today's name for an obsolete one. Envoy finds an extension by its type, so one with a type may have any name.
+/// Today's name for an obsolete one. Envoy finds an extension by its type, so one with a type may
+/// have any name.
 fn successor(extension: &Node, name: &str) -> Option<&'static str> {
     let has_type = extension.at(&["typed_config", "@type"]).is_some();
     if has_type || extension.get("config_discovery").is_some() {

@@ -18,7 +18,8 @@ const HOSTS: &str = "virtual_hosts";
 const ROUTES: &str = "routes";
 const WEIGHTED: &str = "weighted_clusters";
 
-/// Marks the routes as detached, and lets the table remove the context from the requests that it forwards.
+/// Marks the routes as detached, and lets the table remove the context from the requests that it
+/// forwards.
 pub fn mark_routes(table: &mut Part, pinned: &[PinnedRoute]) -> Result<(), EditError> {
     for PinnedRoute { position, id } in pinned {
         let path = format!("{HOSTS}[{}].{ROUTES}[{}]", position.host, position.route);
@@ -120,7 +121,8 @@ pub fn merge_tables(table: &mut Part, mut other: Part) {
     }
 }
 
-/// Lets the route match by its ID. A route with weighted clusters becomes one route for each of them.
+/// Lets the route match by its ID. A route with weighted clusters becomes one route for each of
+/// them.
 fn pinned_copies(mut route: Part, id: &str) -> Result<Vec<Part>, EditError> {
     match_by_id(&mut route, id)?;
 
@@ -151,7 +153,8 @@ fn pinned_copies(mut route: Part, id: &str) -> Result<Vec<Part>, EditError> {
     Ok(copies)
 }
 
-/// Replaces the route's conditions by its ID. That on the path stays only if a rewrite depends on it.
+/// Replaces the route's conditions by its ID. That on the path stays only if a rewrite depends on
+/// it.
 fn match_by_id(route: &mut Part, id: &str) -> Result<(), EditError> {
     let has_rewrite = Pinning::PATH_REWRITES
         .iter()

@@ -23,13 +23,15 @@ pub struct Plan {
     /// What covered requests must not have. They get a copy of the route without it.
     pub faults: Vec<Fault>,
     pub resets: Resets,
-    /// The `execute_timeout` of each of the route's detached rules, with its name. Empty if the route runs inline.
+    /// The `execute_timeout` of each of the route's detached rules, with its name. Empty if the
+    /// route runs inline.
     pub execute_timeouts: BTreeSet<(Duration, String)>,
     /// The route's own timeout. Zero turns it off.
     pub timeout_seconds: f64,
     /// The longest time that the route gives a request; `None` if it has no limit.
     pub longest_seconds: Option<f64>,
-    /// Whether other routes take the usual paths of its detached rules, and this one at most the rest.
+    /// Whether other routes take the usual paths of its detached rules, and this one at most the
+    /// rest.
     pub is_secondary: bool,
     /// The names of its other time limits, which a detached request doesn't have.
     pub stream_limits: Vec<&'static str>,
@@ -62,14 +64,15 @@ pub enum Fault {
     SmallBuffer,
 }
 
-/// What a route needs so that a refused HTTP/2 stream is retried or released. The guard alone would block its key.
+/// What a route needs so that a refused HTTP/2 stream is retried or released. The guard alone would
+/// block its key.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Resets {
     Unchanged,
     /// The route retries no reset that may follow an execution, which its metadata tells the guard.
     Marked,
-    /// The route does retry such resets, so covered requests get other retries: in the execution listener, and inline by a copy of the route
-    /// for each of these path prefixes.
+    /// The route does retry such resets, so covered requests get other retries: in the execution
+    /// listener, and inline by a copy of the route for each of these path prefixes.
     Narrowed {
         inline_prefixes: BTreeSet<String>,
         /// Whether a header asks for those retries, so that a narrower `retry_on` can't stop them.
@@ -126,7 +129,8 @@ impl<'m> Planner<'m> {
         }
     }
 
-    /// Plans the routes in their order, for the rules in this mode. Routes from RDS stay as they are.
+    /// Plans the routes in their order, for the rules in this mode. Routes from RDS stay as they
+    /// are.
     pub fn plans(&self, mode: Mode) -> Vec<Plan> {
         if self.manager.uses_rds() {
             return Vec::new();

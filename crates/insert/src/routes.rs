@@ -1,7 +1,7 @@
 //! Changes the routes as `route_plan` has decided.
 //!
-//! A route that would send a covered request twice is split: a copy in front of it takes the rules' methods. A split by path would
-//! miss `/Payments`, which the filter covers too.
+//! A route that would send a covered request twice is split: a copy in front of it takes the rules'
+//! methods. A split by path would miss `/Payments`, which the filter covers too.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,7 +23,8 @@ use crate::safe_retries::{NO_RETRIES, RETRY_POLICY};
 use crate::warnings::Harm;
 
 pub const TABLE: &str = "route_config";
-/// Headers override `num_retries`, but Envoy ignores them for a request that `retriable_request_headers` doesn't match.
+/// Headers override `num_retries`, but Envoy ignores them for a request that
+/// `retriable_request_headers` doesn't match.
 const NO_RETRIES_BY_HEADER: &str =
     "{ num_retries: 0, retriable_request_headers: [{ name: ':method', present_match: false }] }";
 const NO_HEDGING: &str = "{ hedge_on_per_try_timeout: false }";
@@ -92,7 +93,8 @@ impl Routes {
         Ok(())
     }
 
-    /// Applies the plans to the copy of the whole table by which an execution listener chooses again.
+    /// Applies the plans to the copy of the whole table by which an execution listener chooses
+    /// again.
     pub fn adapt_to_execution(&self, table: &mut Part, notices: &mut Notices) -> Result<(), Error> {
         // The listener for clients has already stripped these headers. Any that are present now
         // were set by its filters, and must stay.
@@ -182,7 +184,8 @@ impl Routes {
         Ok(())
     }
 
-    /// Builds a copy of the route that matches only the requests in `plan.takes`, and has no faults.
+    /// Builds a copy of the route that matches only the requests in `plan.takes`, and has no
+    /// faults.
     fn without_faults(&self, plan: &Plan, host: &mut Part) -> Result<Part, Error> {
         let mut copy = with_conditions(plan, route_of(plan, host)?, &self.conditions(plan.takes))?;
         self.override_faults(plan, &mut copy)?;
@@ -310,7 +313,8 @@ impl Routes {
 }
 
 impl Plan {
-    /// Tells the user that `limit` replaces the route's timeout, and warns where that shortens a request's time.
+    /// Tells the user that `limit` replaces the route's timeout, and warns where that shortens a
+    /// request's time.
     fn report_timeout(&self, limit: Duration, notices: &mut Notices) {
         let line = self.span.line;
         let new_timeout = shown(limit);
@@ -346,7 +350,8 @@ impl Plan {
         }
     }
 
-    /// Warns if the route has given a request more time than the shortest of these `execute_timeout`s.
+    /// Warns if the route has given a request more time than the shortest of these
+    /// `execute_timeout`s.
     fn shortening_warning(&self, timeouts: &BTreeSet<(Duration, String)>) -> Option<Diagnostic> {
         let (limit, _) = timeouts.first()?;
         let new_timeout = shown(*limit);
@@ -410,7 +415,8 @@ fn route_of<'p>(plan: &Plan, host: &'p mut Part) -> Result<&'p mut Part, Error> 
     Ok(require_editable(host.find_mut(&path), plan.span)?)
 }
 
-/// Gives an execution listener's route the time limits and the retries of resets that its plan asks for.
+/// Gives an execution listener's route the time limits and the retries of resets that its plan asks
+/// for.
 fn adapt_timeouts_and_resets(
     plan: &Plan,
     host: &mut Part,
@@ -490,7 +496,8 @@ fn regex_matcher(header: &str, regex: &str, more_fields: &str) -> String {
     )
 }
 
-/// Escapes a method for a regex. A method is a token, which may have characters such as `.` and `+`.
+/// Escapes a method for a regex. A method is a token, which may have characters such as `.` and
+/// `+`.
 fn escape(method: &str) -> String {
     let mut escaped = String::new();
 

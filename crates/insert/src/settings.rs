@@ -1,4 +1,5 @@
-//! Changes and prints the settings of a plugin configuration, which a user may also write in camel case.
+//! Changes and prints the settings of a plugin configuration, which a user may also write in camel
+//! case.
 
 use idempotency::config::camel_case;
 use idempotency_manifest::Node;

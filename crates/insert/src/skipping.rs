@@ -9,8 +9,8 @@ use idempotency_model::paths::route_table::{self, VisitedRoute};
 
 use crate::detachment::Inputs;
 
-/// Paths count only if nothing takes a rule or a claim to another path. With `trusts_unseen_routes`,
-/// the user says so of the routes that are not in the file.
+/// Paths count only if nothing takes a rule or a claim to another path. With
+/// `trusts_unseen_routes`, the user says so of the routes that are not in the file.
 pub fn uncovered(
     inputs: Inputs<'_>,
     manager: ConnectionManager<'_>,

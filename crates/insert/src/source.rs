@@ -107,7 +107,8 @@ pub fn check_route_count(
     Ok(())
 }
 
-/// Fails if a placeholder is why the file is not JSON. Any other syntax error is left to the caller.
+/// Fails if a placeholder is why the file is not JSON. Any other syntax error is left to the
+/// caller.
 fn check_no_template(file: &File) -> Result<(), InputError> {
     let Err(error) = serde_json::from_slice::<serde::de::IgnoredAny>(file.text_bytes()?) else {
         return Ok(());

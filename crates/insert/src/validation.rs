@@ -8,7 +8,8 @@ use idempotency_manifest::edit::Printed;
 use crate::diagnostic::{self, Diagnostic, Error};
 use crate::listeners::is_in_bootstrap;
 
-/// `validate` only warns of these, where it can't be sure or the user may have a reason. Each can run a request twice.
+/// `validate` only warns of these, where it can't be sure or the user may have a reason. Each can
+/// run a request twice.
 const UNSAFE_CODES: [Code; 4] = [
     Code::Hedging,
     Code::Mirroring,
@@ -31,7 +32,8 @@ pub fn check(
     let mut warnings = Vec::new();
 
     for finding in findings(file)? {
-        // The loader's warning about Envoy's buffer is moot: `limits::raise` has made it large enough.
+        // The loader's warning about Envoy's buffer is moot: `limits::raise` has made it large
+        // enough.
         let is_about_buffer = finding.message == buffer_warning("").message;
         if finding.severity == Severity::Note || is_about_buffer {
             continue;

@@ -53,7 +53,8 @@ impl Harm {
     }
 }
 
-/// Warnings by their harm and then by their line, without the repeats that aliases and copies cause.
+/// Warnings by their harm and then by their line, without the repeats that aliases and copies
+/// cause.
 #[derive(Default)]
 pub struct Warnings(BTreeSet<(Harm, Diagnostic)>);
 

@@ -1,7 +1,7 @@
 //! The codes of all findings, each with its meaning and its remedy.
 //!
-//! `--allow`, `--explain` and docs/reference/findings.md are made of this table. The texts are Markdown, with links
-//! relative to docs/. After a change, `make reference` writes the page anew.
+//! `--allow`, `--explain` and docs/reference/findings.md are made of this table. The texts are
+//! Markdown, with links relative to docs/. After a change, `make reference` writes the page anew.
 
 use std::fmt;
 
@@ -32,7 +32,8 @@ macro_rules! codes {
                 }
             }
 
-            /// What to do about it in general, as Markdown. The advice of a finding is for its own case.
+            /// What to do about it in general, as Markdown. The advice of a finding is for its own
+            /// case.
             pub const fn remedy(self) -> &'static str {
                 match self {
                     $(Self::$variant => $remedy,)+

@@ -1,19 +1,21 @@
-//! Checks configurations of the filter, and the files of Envoy, Istio and Envoy Gateway around them. This is the library
-//! under `idempotency validate`.
+//! Checks configurations of the filter, and the files of Envoy, Istio and Envoy Gateway around
+//! them. This is the library under `idempotency validate`.
 //!
-//! Say that `filter.yaml` has a `WasmPlugin` that loads the filter, and `routes.yaml` a `VirtualService` with
-//! `retryOn: 5xx`. [`validate`] takes these steps:
+//! Say that `filter.yaml` has a `WasmPlugin` that loads the filter, and `routes.yaml` a
+//! `VirtualService` with `retryOn: 5xx`. [`validate`] takes these steps:
 //!
-//! 1. [`idempotency_manifest`] reads the files as a *set*. Both have Kubernetes resources, so they form one *group*, whose
-//!    *manifest* lists its filters, routes and other parts.
+//! 1. [`idempotency_manifest`] reads the files as a *set*. Both have Kubernetes resources, so they
+//!    form one *group*, whose *manifest* lists its filters, routes and other parts.
 //! 2. `loader` gives the plugin configuration to the filter's own loader.
-//! 3. The *rules* in `rules/` look at the manifest through [`idempotency_model`]. These are checks, not the `rules` of a plugin
-//!    configuration. One of them asks it whether the route takes requests that the filter covers.
-//! 4. It does, so the rule adds a *finding* to the group's *report*: an error with the [`Code`] `route-retries`, the line
-//!    of the retries, a message and advice.
+//! 3. The *rules* in `rules/` look at the manifest through [`idempotency_model`]. These are checks,
+//!    not the `rules` of a plugin configuration. One of them asks it whether the route takes
+//!    requests that the filter covers.
+//! 4. It does, so the rule adds a *finding* to the group's *report*: an error with the [`Code`]
+//!    `route-retries`, the line of the retries, a message and advice.
 //! 5. `report/` drops the findings that `--allow` names, and writes the others under their files.
 //!
-//! A new kind of finding needs a row in `codes.rs`, and a rule that reports it. [`explain`] prints such a row.
+//! A new kind of finding needs a row in `codes.rs`, and a rule that reports it. [`explain`] prints
+//! such a row.
 
 mod codes;
 mod loader;

@@ -9,7 +9,8 @@ use idempotency_manifest::{File, Filter, Group, Plugin, Set};
 use crate::codes::Code;
 use crate::report::{FilterSummary, Finding, Report};
 
-/// Says what `idempotency run` makes of a bare plugin configuration; `None` if the filter gets it as it is written.
+/// Says what `idempotency run` makes of a bare plugin configuration; `None` if the filter gets it
+/// as it is written.
 pub type ConfigLoader<'a> = dyn FnMut(&File, &Plugin) -> Option<LoadedConfig> + 'a;
 
 /// The configuration that the filter gets with its warnings, or all errors.
@@ -45,7 +46,8 @@ fn complete_group(
 }
 
 /// Loads the filter's configuration, and adds its errors, warnings and summary to the report.
-/// `completed` is the result of `complete_configs` for its group. Returns `None` if there are errors.
+/// `completed` is the result of `complete_configs` for its group. Returns `None` if there are
+/// errors.
 pub fn load(
     filter: &Filter,
     completed: Option<&LoadedConfig>,

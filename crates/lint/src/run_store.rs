@@ -1,10 +1,12 @@
 //! What the caller tells the linter about the store that a file names under `run`.
 //!
-//! Only a database's driver can parse its address, so the caller compares the addresses, and the linter needs no driver.
+//! Only a database's driver can parse its address, so the caller compares the addresses, and the
+//! linter needs no driver.
 
 use idempotency_manifest::Plugin;
 
-/// Compares the stores of an old and a new configuration. Returns `None` unless both name a valid one.
+/// Compares the stores of an old and a new configuration. Returns `None` unless both name a valid
+/// one.
 pub type CompareRunStores = fn(old: RunFile<'_>, new: RunFile<'_>) -> Option<RunStoreChange>;
 
 /// A configuration that may have the field `run`.

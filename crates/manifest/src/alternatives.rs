@@ -1,7 +1,7 @@
 //! Decides which files of Kubernetes resources can be applied together.
 //!
-//! Two files that load the module under one name, or for different proxies, are alternatives. Each is checked with
-//! all other files, and never with its alternative.
+//! Two files that load the module under one name, or for different proxies, are alternatives. Each
+//! is checked with all other files, and never with its alternative.
 
 use std::collections::HashSet;
 
@@ -127,7 +127,8 @@ pub fn groups(files: &[(usize, Option<Footprint>)]) -> Vec<Vec<usize>> {
         groups.push(Vec::new());
     }
 
-    // Files without the module come last, so that a look-up by name finds the copy beside the filter first.
+    // Files without the module come last, so that a look-up by name finds the copy beside the
+    // filter first.
     for group in &mut groups {
         group.extend_from_slice(&without_module);
     }

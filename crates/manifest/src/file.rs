@@ -1,4 +1,5 @@
-//! Reads one file, and tells a bare plugin configuration from the documents of Envoy and Kubernetes.
+//! Reads one file, and tells a bare plugin configuration from the documents of Envoy and
+//! Kubernetes.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -115,7 +116,8 @@ impl File {
         InputError(format!("{}: {error}", self.name))
     }
 
-    /// Says why the text is not JSON, if the cause is a common one. `error` is that of `serde_json`.
+    /// Says why the text is not JSON, if the cause is a common one. `error` is that of
+    /// `serde_json`.
     pub fn json_cause(&self, error: &serde_json::Error) -> Option<&'static str> {
         let position = syntax::Position {
             line: error.line(),
@@ -242,7 +244,8 @@ impl File {
     }
 }
 
-/// Says why no configuration was found in a file of this kind. `names` are those of its filters, which `--filter` has ruled out.
+/// Says why no configuration was found in a file of this kind. `names` are those of its filters,
+/// which `--filter` has ruled out.
 fn why_no_filter(kind: &FileKind, names: &[String]) -> String {
     if kind == &FileKind::Rules {
         return "there is no such filter in it: it has only rules, so leave out --filter"

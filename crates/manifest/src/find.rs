@@ -287,7 +287,8 @@ impl Manifest {
         }
     }
 
-    /// Searches the entries of a ConfigMap, each of which may be a plugin configuration or a whole file.
+    /// Searches the entries of a ConfigMap, each of which may be a plugin configuration or a whole
+    /// file.
     fn add_config_map(&mut self, config_map: &Node, path: &str) {
         let Some(data) = config_map.get("data") else {
             return;

@@ -130,7 +130,8 @@ fn is_yaml_or_json(path: &Path) -> bool {
     matches!(extension.as_deref(), Some("yaml" | "yml" | "json"))
 }
 
-/// Returns why an entry of a folder is left out. `is_in_chart` says that the folder is a Helm chart.
+/// Returns why an entry of a folder is left out. `is_in_chart` says that the folder is a Helm
+/// chart.
 fn reason_to_skip(path: &Path, is_folder: bool, is_in_chart: bool) -> Option<&'static str> {
     let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
 

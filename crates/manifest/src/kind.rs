@@ -123,7 +123,8 @@ impl FileKind {
         None
     }
 
-    /// What to do if a file of this kind was to have the filter, and none is found in it. `None` if the kind doesn't say.
+    /// What to do if a file of this kind was to have the filter, and none is found in it. `None` if
+    /// the kind doesn't say.
     pub const fn advice_without_filter(&self) -> Option<&'static str> {
         match self {
             Self::Bootstrap | Self::ConfigMap(_) => Some(

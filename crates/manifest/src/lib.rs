@@ -1,7 +1,8 @@
-//! Reads the files of Envoy, Kubernetes and the filter into trees that know their lines, and finds the filter in them.
+//! Reads the files of Envoy, Kubernetes and the filter into trees that know their lines, and finds
+//! the filter in them.
 //!
-//! Every subcommand reads its files here, so each accepts a bare plugin configuration, a file of Envoy or the resources of
-//! a mesh. Take `filter.yaml`:
+//! Every subcommand reads its files here, so each accepts a bare plugin configuration, a file of
+//! Envoy or the resources of a mesh. Take `filter.yaml`:
 //!
 //! ```yaml
 //! kind: WasmPlugin
@@ -12,18 +13,20 @@
 //!     rules: [{ name: pay, scope: shared }]
 //! ```
 //!
-//! - Its bytes are a [`File`], and its one document is a tree of [`Node`]s. Each node has a [`Span`]: that of `store` is
-//!   line 5 of this file. A [`Placed`] is a node with the path by which messages name it, such as `spec`.
-//! - Its [`Manifest`] lists the parts that matter to the filter: listeners, [`Chain`]s of HTTP filters, routes, clusters,
-//!   Kubernetes resources, and the instances of the module.
-//! - Here that is one resource and one [`Filter`], whose [`Host`] is Istio. Its [`Plugin`] is `pluginConfig` as the JSON that
-//!   the filter gets, and leads from a message of the filter's loader back to a line.
-//! - With a `routes.yaml` that has a `VirtualService`, it forms a [`Set`] of two files. Kubernetes resources are applied
-//!   together, so they share one [`Group`] and one manifest. A bootstrap of Envoy would have its own group, with the xDS files
-//!   that it refers to.
+//! - Its bytes are a [`File`], and its one document is a tree of [`Node`]s. Each node has a
+//!   [`Span`]: that of `store` is line 5 of this file. A [`Placed`] is a node with the path by
+//!   which messages name it, such as `spec`.
+//! - Its [`Manifest`] lists the parts that matter to the filter: listeners, [`Chain`]s of HTTP
+//!   filters, routes, clusters, Kubernetes resources, and the instances of the module.
+//! - Here that is one resource and one [`Filter`], whose [`Host`] is Istio. Its [`Plugin`] is
+//!   `pluginConfig` as the JSON that the filter gets, and leads from a message of the filter's
+//!   loader back to a line.
+//! - With a `routes.yaml` that has a `VirtualService`, it forms a [`Set`] of two files. Kubernetes
+//!   resources are applied together, so they share one [`Group`] and one manifest. A bootstrap of
+//!   Envoy would have its own group, with the xDS files that it refers to.
 //!
-//! [`Set::read`] reads files and folders for a check. [`load()`] returns the one valid configuration of a file, and
-//! [`edit`] changes the text of one.
+//! [`Set::read`] reads files and folders for a check. [`load()`] returns the one valid
+//! configuration of a file, and [`edit`] changes the text of one.
 
 mod alternatives;
 mod documents;

@@ -92,7 +92,8 @@ pub fn filter_name(policy: &Placed, index: usize) -> String {
     )
 }
 
-/// Returns how Envoy Gateway's cluster names for a policy's backend begin. `NAMESPACE/GATEWAY/0` follows.
+/// Returns how Envoy Gateway's cluster names for a policy's backend begin. `NAMESPACE/GATEWAY/0`
+/// follows.
 pub fn backend_prefix(policy: &Placed, alias: &str) -> String {
     format!("{}/backend/{alias}/gateway/", policy_name(policy))
 }

@@ -17,7 +17,8 @@ pub struct Node {
     pub value: Value,
     /// A value without quotes or a tag, as it is written. Its type depends on who reads it.
     pub unquoted: Option<String>,
-    /// Whether a value has the tag of another program, such as `!ENV`, which nothing here carries out.
+    /// Whether a value has the tag of another program, such as `!ENV`, which nothing here carries
+    /// out.
     pub has_foreign_tag: bool,
 }
 
@@ -59,7 +60,8 @@ impl Node {
         }
     }
 
-    /// Makes the line numbers of a document that was parsed from this string refer to the outer file.
+    /// Makes the line numbers of a document that was parsed from this string refer to the outer
+    /// file.
     pub fn rebase_lines(&self, document: &mut Self) {
         document.set_file(self.file);
         document.shift_lines(self.lines_before_text(), self.last_line);
@@ -152,8 +154,8 @@ impl Node {
         Ok(node)
     }
 
-    /// Puts a member at the end of a map, in place of any that `get` finds by this name. Does nothing
-    /// to other values.
+    /// Puts a member at the end of a map, in place of any that `get` finds by this name. Does
+    /// nothing to other values.
     pub fn set(&mut self, name: &str, node: Self) {
         self.remove(name);
         if let Value::Map(members) = &mut self.value {
@@ -223,7 +225,8 @@ impl Node {
         self.get(name).is_some_and(Self::is_true)
     }
 
-    /// The value of a wrapper such as `google.protobuf.UInt32Value` that is written as a message, or else this node.
+    /// The value of a wrapper such as `google.protobuf.UInt32Value` that is written as a message,
+    /// or else this node.
     pub(super) fn unwrapped(&self) -> &Self {
         match self.members() {
             [(name, value)] if name == "value" => value,
@@ -250,7 +253,8 @@ impl Node {
         self.text()?.strip_suffix('s')?.parse().ok()
     }
 
-    /// Returns the last segment of an extension's `@type` and its fields, unwrapping a `TypedStruct`.
+    /// Returns the last segment of an extension's `@type` and its fields, unwrapping a
+    /// `TypedStruct`.
     pub fn typed(&self) -> Option<(&str, &Self)> {
         fn short(url: &str) -> &str {
             url.rsplit('.').next().unwrap_or(url)

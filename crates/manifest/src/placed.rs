@@ -18,7 +18,8 @@ impl Placed {
         self.node.text_field("kind").unwrap_or_default()
     }
 
-    /// Name and namespace of a resource; the namespace is empty where the file leaves it to `kubectl`.
+    /// Name and namespace of a resource; the namespace is empty where the file leaves it to
+    /// `kubectl`.
     pub fn identity(&self) -> (&str, &str) {
         let part = |name| {
             self.node

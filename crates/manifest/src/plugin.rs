@@ -318,7 +318,8 @@ impl Plugin {
             .is_some_and(|tree| tree.find(path).is_ok())
     }
 
-    /// Returns the span of a setting in the rule or in `defaults`, falling back to that of the rule.
+    /// Returns the span of a setting in the rule or in `defaults`, falling back to that of the
+    /// rule.
     pub fn setting_span(&self, rule: usize, setting: &str) -> Span {
         let in_rule = format!("rules[{rule}].{setting}");
         let in_defaults = format!("defaults.{setting}");

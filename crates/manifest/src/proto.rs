@@ -1,6 +1,8 @@
-//! Rewrites the other spellings that protobuf's JSON allows to the one of a `/config_dump`, which the checks know.
+//! Rewrites the other spellings that protobuf's JSON allows to the one of a `/config_dump`, which
+//! the checks know.
 //!
-//! The command has no descriptors of Envoy's messages. A check that reads another enum, boolean or list adds it here.
+//! The command has no descriptors of Envoy's messages. A check that reads another enum, boolean or
+//! list adds it here.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Makes nodes of a document as its reader does, with that reader's rules for repeated, merged and ignored names.
+//! Makes nodes of a document as its reader does, with that reader's rules for repeated, merged and
+//! ignored names.
 //!
 //! A *reader* is the program that will parse the file in production: Envoy, kubectl or this
 //! command. They give the same YAML different types.

@@ -31,7 +31,8 @@ pub struct Set {
     named_bootstraps: HashSet<usize>,
 }
 
-/// Files that are checked together: Kubernetes resources, or one other file with those that it refers to.
+/// Files that are checked together: Kubernetes resources, or one other file with those that it
+/// refers to.
 #[derive(Debug)]
 pub struct Group {
     pub manifest: Manifest,
@@ -264,7 +265,8 @@ impl Set {
         indices
     }
 
-    /// Adds a group for each combination of these files of Kubernetes resources that can be applied together.
+    /// Adds a group for each combination of these files of Kubernetes resources that can be applied
+    /// together.
     fn group_resource_files(
         &mut self,
         resource_documents: &HashMap<usize, Documents>,
@@ -362,7 +364,8 @@ impl Group {
             }
         }
 
-        // A patch in one file can change a filter in another, whose path then keeps the name of its file.
+        // A patch in one file can change a filter in another, whose path then keeps the name of its
+        // file.
         let file = self.holder(path, span);
         let path = match self.split_file_prefix(path) {
             Some((path_file, rest)) if path_file == file => rest,

@@ -1,6 +1,7 @@
 //! Where something is written.
 
-/// A line of one of the files that are read together. Spans are ordered as the files and their lines are.
+/// A line of one of the files that are read together. Spans are ordered as the files and their
+/// lines are.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Span {
     /// The index in [`Set::files`](crate::Set::files); `None` for a file that is read alone.

@@ -50,7 +50,8 @@ pub struct Position {
 /// Explains an error of the YAML parser in `text`.
 pub fn explain_yaml_error(text: &str, error: &ScanError) -> Error {
     let line = error.marker().line();
-    // The parser reads ahead in brackets, and so meets its own limit before the command's lower one.
+    // The parser reads ahead in brackets, and so meets its own limit before the command's lower
+    // one.
     if error.info() == "recursion limit exceeded" {
         return Error::over_limit(Limit::Depth, line);
     }
@@ -75,7 +76,8 @@ pub fn is_invisible(c: char) -> bool {
         || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
 }
 
-/// Whether the bytes are UTF-16 or UTF-32, by their byte order mark or by a zero in their first character.
+/// Whether the bytes are UTF-16 or UTF-32, by their byte order mark or by a zero in their first
+/// character.
 pub fn is_utf16_or_utf32(bytes: &[u8]) -> bool {
     matches!(
         bytes,
@@ -204,8 +206,8 @@ fn has_content(line: &str) -> bool {
     !content.is_empty() && !content.starts_with('#')
 }
 
-/// What is wrong with the line of this number, if that explains an error at `error_line`. `previous_line` is the last one
-/// with content before the error.
+/// What is wrong with the line of this number, if that explains an error at `error_line`.
+/// `previous_line` is the last one with content before the error.
 fn cause_in_line(
     line: &str,
     number: usize,

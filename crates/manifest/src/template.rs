@@ -1,4 +1,5 @@
-//! Recognises a template, such as one of Helm, Jinja, ERB or `envsubst`, in a text that can't be parsed.
+//! Recognises a template, such as one of Helm, Jinja, ERB or `envsubst`, in a text that can't be
+//! parsed.
 
 /// What begins a placeholder or a statement.
 const MARKERS: [&str; 5] = ["{{", "{%", "<%", "${", "%{"];
@@ -7,8 +8,9 @@ const MAX_LINES_FROM_ERROR: usize = 2;
 
 pub const ADVICE: &str = "this is a template: fill it in first, as with `helm template` or `envsubst`, and give the result";
 
-/// Returns the line of a placeholder that explains a syntax error at `error_line`. One that is elsewhere counts only at
-/// the start of its line, because `${HOST}` is a valid value of YAML, and `{{` is valid Lua.
+/// Returns the line of a placeholder that explains a syntax error at `error_line`. One that is
+/// elsewhere counts only at the start of its line, because `${HOST}` is a valid value of YAML, and
+/// `{{` is valid Lua.
 pub fn placeholder_line(text: &str, error_line: usize) -> Option<usize> {
     for (line, number) in text.lines().zip(1_usize..) {
         let line = line.trim_start();

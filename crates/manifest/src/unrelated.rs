@@ -68,7 +68,8 @@ pub fn is_foreign(content: &Content) -> bool {
             .any(|(name, value)| resembles_plugin_field(name, value))
 }
 
-/// Whether the name is at most one typo away from a field of the filter, or the value is a whole configuration.
+/// Whether the name is at most one typo away from a field of the filter, or the value is a whole
+/// configuration.
 fn resembles_plugin_field(name: &str, value: &serde_json::Value) -> bool {
     let name = name.to_ascii_lowercase();
     let is_similar = PLUGIN_FIELDS

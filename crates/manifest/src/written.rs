@@ -1,4 +1,5 @@
-//! The documents of a text as they are written, before a reader gives them types and merges their keys.
+//! The documents of a text as they are written, before a reader gives them types and merges their
+//! keys.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -112,7 +113,8 @@ pub fn indent_brackets(text: &str) -> Option<String> {
     None
 }
 
-/// Like [`parse_yaml`], for a text that is known to be JSON. YAML's parser refuses some JSON, and `serde_json` has no lines.
+/// Like [`parse_yaml`], for a text that is known to be JSON. YAML's parser refuses some JSON, and
+/// `serde_json` has no lines.
 pub fn parse_json(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Written>, Error> {
     let mut tree = Tree::new(depth, used);
     json_events(text, |event, line, _| tree.on_event(event, line, line))?;

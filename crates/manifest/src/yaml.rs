@@ -157,7 +157,8 @@ fn is_null(spelling: &str) -> bool {
     matches!(spelling, "" | "~" | "null" | "Null" | "NULL")
 }
 
-/// Types the values of a plugin configuration by their settings, so that `name: no` is a text and `log_fields: no` is not.
+/// Types the values of a plugin configuration by their settings, so that `name: no` is a text and
+/// `log_fields: no` is not.
 pub fn retype_as_settings(configuration: &mut Node) {
     retype_as_kind(configuration, &Kind::Object(settings(), Members::Any));
 }

@@ -42,7 +42,8 @@ impl<'m> Reach<'_, 'm> {
         matches!(self, Self::Istio(proxies) if proxies.kind == Proxy::Waypoint || proxies.is_waypoint_of_the_chart())
     }
 
-    /// Whether the proxies are known to send requests through their routes in an execution listener.
+    /// Whether the proxies are known to send requests through their routes in an execution
+    /// listener.
     pub fn detaches_routes(&self) -> bool {
         match self {
             Self::Istio(proxies) => !proxies.is_waypoint_of_the_chart(),

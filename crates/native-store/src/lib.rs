@@ -2,7 +2,8 @@
 //!
 //! Nothing here calls Envoy, so ordinary test binaries can link it.
 
-// The module's logger tells its own lines from those of other crates by the prefix `idempotency` of this crate's name.
+// The module's logger tells its own lines from those of other crates by the prefix `idempotency` of
+// this crate's name.
 
 #![forbid(unsafe_code)]
 

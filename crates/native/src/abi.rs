@@ -1,11 +1,14 @@
-//! Envoy's C ABI for modules: the part of `source/extensions/dynamic_modules/abi/abi.h` that this module uses, in that file's order.
+//! Envoy's C ABI for modules: the part of `source/extensions/dynamic_modules/abi/abi.h` that this
+//! module uses, in that file's order.
 //!
-//! Functions newer than Envoy 1.38 are resolved at run time, or older versions would fail with only a missing symbol name.
+//! Functions newer than Envoy 1.38 are resolved at run time, or older versions would fail with only
+//! a missing symbol name.
 
 use std::ffi::c_void;
 use std::ptr;
 
-/// `envoy_dynamic_module_type_envoy_buffer` and `…_module_buffer`: bytes lent for a call, by either side.
+/// `envoy_dynamic_module_type_envoy_buffer` and `…_module_buffer`: bytes lent for a call, by either
+/// side.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct Buffer {
@@ -36,12 +39,14 @@ impl Buffer {
     /// Borrows the buffer's bytes.
     ///
     /// # Safety
-    /// Envoy must have filled the buffer in the current hook, and its source must be unchanged since.
+    /// Envoy must have filled the buffer in the current hook, and its source must be unchanged
+    /// since.
     pub const unsafe fn bytes<'a>(self) -> &'a [u8] {
         if self.length == 0 {
             return &[];
         }
-        // SAFETY: Envoy's buffers are valid for their length, until the hook returns or a setter changes them.
+        // SAFETY: Envoy's buffers are valid for their length, until the hook returns or a setter
+        // changes them.
         unsafe { std::slice::from_raw_parts(self.pointer, self.length) }
     }
 }
@@ -93,7 +98,8 @@ pub const RESPONSE_BODY: Body = Body {
     are_same: http_received_buffered_response_body,
 };
 
-/// `envoy_dynamic_module_type_on_http_filter_…_status` for headers, bodies and trailers. Envoy buffers a stopped body.
+/// `envoy_dynamic_module_type_on_http_filter_…_status` for headers, bodies and trailers. Envoy
+/// buffers a stopped body.
 pub const CONTINUE: u32 = 0;
 pub const STOP: u32 = 1;
 /// For bodies only.
@@ -105,7 +111,8 @@ pub const STOP_ALL_AND_WATERMARK: u32 = 4;
 pub const DYNAMIC_METADATA: u32 = 0;
 pub const ROUTE_METADATA: u32 = 1;
 
-/// `envoy_dynamic_module_type_filter_state_life_span`, which outlives an internal redirect, and `…_stream_sharing`.
+/// `envoy_dynamic_module_type_filter_state_life_span`, which outlives an internal redirect, and
+/// `…_stream_sharing`.
 pub const WHOLE_REQUEST: u32 = 1;
 pub const NOT_SHARED: u32 = 0;
 
@@ -137,7 +144,8 @@ pub struct Config(*mut c_void);
 #[derive(Debug, Clone, Copy)]
 pub struct Filter(*mut c_void);
 
-/// `envoy_dynamic_module_type_http_filter_scheduler_module_ptr`, and `…_config_scheduler_module_ptr`.
+/// `envoy_dynamic_module_type_http_filter_scheduler_module_ptr`, and
+/// `…_config_scheduler_module_ptr`.
 #[repr(transparent)]
 #[derive(Clone, Copy)]
 pub struct SchedulerPointer(*mut c_void);

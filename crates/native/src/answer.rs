@@ -6,7 +6,8 @@
 use idempotency::http::headers::HeaderBlock;
 use idempotency::worker::host::{CalloutError, CalloutId};
 
-/// The longest body of a response. Envoy has the same limit for the Wasm module's callouts, and none for a stream.
+/// The longest body of a response. Envoy has the same limit for the Wasm module's callouts, and
+/// none for a stream.
 const MAX_BODY_BYTES: usize = 32 << 20;
 
 /// Takes a worker's answers, from any thread.
@@ -61,7 +62,8 @@ impl Response {
         true
     }
 
-    /// Frees the body, and only counts the rest of it. The head and the trailers still say how the request ended.
+    /// Frees the body, and only counts the rest of it. The head and the trailers still say how the
+    /// request ended.
     pub fn drop_body(&mut self) {
         self.dropped_bytes += std::mem::take(&mut self.body).len();
     }

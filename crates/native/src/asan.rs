@@ -1,4 +1,5 @@
-//! Allocates from AddressSanitizer, for `make native-asan`. Envoy's own `malloc` hides the sanitizer's.
+//! Allocates from AddressSanitizer, for `make native-asan`. Envoy's own `malloc` hides the
+//! sanitizer's.
 
 use std::alloc::{GlobalAlloc, Layout};
 

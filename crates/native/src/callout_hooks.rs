@@ -1,7 +1,7 @@
 //! The entry points through which a callout's response arrives, on Envoy's main thread.
 //!
-//! Envoy ends each callout with `…_complete` or `…_reset`, unless it destroys the configuration first. An error of its own before the
-//! head, such as a timeout, arrives as a complete response.
+//! Envoy ends each callout with `…_complete` or `…_reset`, unless it destroys the configuration
+//! first. An error of its own before the head, such as a timeout, arrives as a complete response.
 
 use std::slice;
 

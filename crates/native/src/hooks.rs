@@ -1,7 +1,8 @@
 //! The entry points that Envoy resolves by their names in `abi.h`.
 //!
-//! Envoy holds a reference to a [`StreamHandle`] from `on_http_filter_new` to `on_http_filter_destroy`. Each hook takes its own reference,
-//! because sending a response may destroy the stream.
+//! Envoy holds a reference to a [`StreamHandle`] from `on_http_filter_new` to
+//! `on_http_filter_destroy`. Each hook takes its own reference, because sending a response may
+//! destroy the stream.
 
 use std::ffi::{CStr, c_char, c_void};
 use std::ptr;
@@ -64,7 +65,8 @@ pub unsafe extern "C" fn envoy_dynamic_module_on_http_filter_new(
     plugin: &Plugin,
     filter: Filter,
 ) -> *const StreamHandle {
-    // Never null: Envoy would pass that to the other hooks. A cell without a worker refuses the request.
+    // Never null: Envoy would pass that to the other hooks. A cell without a worker refuses the
+    // request.
     let cell = catch_panic("filter_new", || plugin.cell_of(filter)).flatten();
     Arc::into_raw(StreamHandle::new(filter, cell.unwrap_or_default()))
 }
@@ -142,7 +144,8 @@ stream_hooks! {
         });
     }
 
-    // A thread of this module has woken this one (see `worker_cell`). The stream only carries the wake-up.
+    // A thread of this module has woken this one (see `worker_cell`). The stream only carries the
+    // wake-up.
     fn envoy_dynamic_module_on_http_filter_scheduled(stream, _event: u64) {
         stream.cell.enter(|worker| {
             worker.host().is_scheduled = false;

@@ -1,4 +1,5 @@
-//! The filter as a native Envoy module: a shared library behind Envoy's C ABI, in Envoy's own process.
+//! The filter as a native Envoy module: a shared library behind Envoy's C ABI, in Envoy's own
+//! process.
 //!
 //! ```text
 //!  Envoy ──hooks──> a WorkerCell for each thread ─────> the library's Worker ──host──> Envoy
@@ -6,8 +7,9 @@
 //!               ticker, redis                           table, redis: records
 //! ```
 //!
-//! The library makes all decisions, as in the Wasm module: see [`idempotency::worker`]. The table and the Redis client need
-//! no Envoy, and are in `idempotency_native_store` and `idempotency_redis_client`.
+//! The library makes all decisions, as in the Wasm module: see [`idempotency::worker`]. The table
+//! and the Redis client need no Envoy, and are in `idempotency_native_store` and
+//! `idempotency_redis_client`.
 
 #![deny(clippy::undocumented_unsafe_blocks)]
 

@@ -3,7 +3,8 @@
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Panics not yet counted in a metric. Some occur outside a worker, so any worker's next tick counts them.
+/// Panics not yet counted in a metric. Some occur outside a worker, so any worker's next tick
+/// counts them.
 pub static UNCOUNTED: AtomicU64 = AtomicU64::new(0);
 
 #[cfg(any(test, feature = "test-hooks"))]

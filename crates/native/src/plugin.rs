@@ -1,4 +1,5 @@
-//! One configuration of the filter: opens its workers, and sends their callouts on Envoy's main thread.
+//! One configuration of the filter: opens its workers, and sends their callouts on Envoy's main
+//! thread.
 
 use std::sync::Arc;
 
@@ -21,7 +22,8 @@ pub struct Plugin {
 }
 
 impl Plugin {
-    /// Creates a worker per Envoy thread. Runs on the main thread. An error is a message for the operator.
+    /// Creates a worker per Envoy thread. Runs on the main thread. An error is a message for the
+    /// operator.
     pub fn open(envoy: abi::Config, name: &str, json: &[u8]) -> Result<Self, String> {
         // Each worker loads its own configuration, because sharing would need locks.
         let load =
@@ -64,7 +66,8 @@ impl Plugin {
         self.cells.get(index as usize).cloned()
     }
 
-    /// Sends callouts of the worker with this number, and continues its tasks. Only the main thread may call it.
+    /// Sends callouts of the worker with this number, and continues its tasks. Only the main thread
+    /// may call it.
     pub fn on_main_thread(&self, envoy: abi::Config, number: u64) {
         let Some(cell) = usize::try_from(number)
             .ok()

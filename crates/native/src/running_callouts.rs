@@ -1,4 +1,5 @@
-//! The callouts that Envoy's main thread has sent: collects each response, and hands it to the worker that waits for it.
+//! The callouts that Envoy's main thread has sent: collects each response, and hands it to the
+//! worker that waits for it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -12,7 +13,8 @@ use crate::host::Callout;
 use crate::panics::catch_panic;
 use crate::worker_cell::WorkerCell;
 
-/// A body up to this size arrives without a check of its reservation, which takes the worker's lock.
+/// A body up to this size arrives without a check of its reservation, which takes the worker's
+/// lock.
 const UNCHECKED_BYTES: usize = 16 << 10;
 
 /// The running callouts of one configuration, by Envoy's ids. Only the main thread may use it.
@@ -69,7 +71,8 @@ impl RunningCallouts {
             .is_some_and(|running| !running.receive(add));
         if has_failed {
             self.fail(id);
-            // SAFETY: this is a hook of the configuration. Envoy calls `…_stream_reset` at once, so no lock is held.
+            // SAFETY: this is a hook of the configuration. Envoy calls `…_stream_reset` at once, so
+            // no lock is held.
             unsafe { abi::http_filter_config_reset_http_stream(envoy, id) };
         }
     }

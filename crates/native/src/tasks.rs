@@ -10,7 +10,8 @@ use crate::answer::{Answer, Response};
 use crate::host::Envoy;
 use crate::panics::{UNCOUNTED, catch_panic};
 
-/// The most answers that one callback delivers, and the most callouts that it sends. Another callback continues.
+/// The most answers that one callback delivers, and the most callouts that it sends. Another
+/// callback continues.
 pub const MAX_PER_CALLBACK: usize = 64;
 
 /// Runs pending tasks on the current thread, and schedules the rest on the main thread. Without a

@@ -1,8 +1,9 @@
 //! Keeps a worker for each of Envoy's threads, and decides which thread runs it.
 //!
-//! Stream hooks run on the stream's thread. Ticks and Redis replies arrive on this module's threads, because Envoy has no timer for HTTP
-//! filters. An Envoy worker thread is reachable only through a stream, so such a task is scheduled through an open one. If
-//! none is open, the task cannot affect a stream and runs immediately.
+//! Stream hooks run on the stream's thread. Ticks and Redis replies arrive on this module's
+//! threads, because Envoy has no timer for HTTP filters. An Envoy worker thread is reachable only
+//! through a stream, so such a task is scheduled through an open one. If none is open, the task
+//! cannot affect a stream and runs immediately.
 
 use std::sync::{Arc, Mutex};
 
@@ -107,6 +108,6 @@ impl Inbox for WorkerCell {
 
 /// A worker that threads take turns to run.
 struct SendableWorker(Worker<Envoy>);
-// SAFETY: the worker's `Rc`s and `Cell`s never escape it, and the thread that runs it holds the cell's lock. While it has streams, only
-// their thread runs it.
+// SAFETY: the worker's `Rc`s and `Cell`s never escape it, and the thread that runs it holds the
+// cell's lock. While it has streams, only their thread runs it.
 unsafe impl Send for SendableWorker {}

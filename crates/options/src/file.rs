@@ -52,7 +52,8 @@ impl ConfigFile {
 }
 
 impl RunSection {
-    /// Reads the options under `run`, whose paths are relative to the file of this name. `None` if the configuration has no field `run`.
+    /// Reads the options under `run`, whose paths are relative to the file of this name. `None` if
+    /// the configuration has no field `run`.
     pub fn read(plugin: &Plugin, file_name: &str) -> Result<Option<Self>, Vec<ConfigError>> {
         let Some(node) = plugin.run() else {
             return Ok(None);

@@ -1,10 +1,12 @@
-//! Turns the flags, the environment and the file of the `idempotency` command into one value, [`Settings`].
+//! Turns the flags, the environment and the file of the `idempotency` command into one value,
+//! [`Settings`].
 //!
 //! For `run --config idempotency.yaml --redis redis://127.0.0.1`:
 //!
 //! 1. `options/` declares each option once: its flag, its help, and its form under `run` in a file.
 //! 2. [`ConfigFile`] reads the file: its rules, and its field `run`.
-//! 3. [`Settings::resolve`] lets flags and variables override that field, and `store/` decides which [`Store`] is meant.
+//! 3. [`Settings::resolve`] lets flags and variables override that field, and `store/` decides
+//!    which [`Store`] is meant.
 //! 4. `completion/` adds to the rules what the command provides, such as that store.
 //!
 //! The crate prints nothing and asks no server.

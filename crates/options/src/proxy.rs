@@ -11,7 +11,8 @@ use crate::endpoint::Endpoint;
 use crate::invalid_option::InvalidOption;
 use crate::options::{Handling, LISTEN, Peers, ProxyOptions};
 
-/// An option that needs no check has no field here: its user reads [`Settings::options`](crate::Settings::options).
+/// An option that needs no check has no field here: its user reads
+/// [`Settings::options`](crate::Settings::options).
 pub struct Proxy {
     /// The service.
     pub upstream: Address,

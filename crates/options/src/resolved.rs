@@ -15,7 +15,8 @@ use crate::options::{Given, Handling, Origin, ProxyOptions, StoreArgs};
 use crate::proxy::Proxy;
 use crate::store::{Client, Store};
 
-/// The options of the command line, of the environment and of the file, in this order of precedence.
+/// The options of the command line, of the environment and of the file, in this order of
+/// precedence.
 #[derive(Clone, Default)]
 pub struct Settings {
     pub store: Store,

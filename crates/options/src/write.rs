@@ -17,7 +17,8 @@ const DEFAULT_FILE: &str = "records.db";
 const CLOCK_SKEW: Duration = Duration::from_secs(30);
 
 impl Given {
-    /// The field `run` for `init`, with a file for the records if no store is named. `rebase` gives each path as the file needs it.
+    /// The field `run` for `init`, with a file for the records if no store is named. `rebase` gives
+    /// each path as the file needs it.
     pub fn write(&self, rebase: impl Fn(&Path) -> PathBuf) -> Result<Vec<RunSetting>, InputError> {
         let mut proxy = self.proxy.clone();
         proxy.listen.get_or_insert(LISTEN);

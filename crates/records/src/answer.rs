@@ -213,7 +213,8 @@ fn is_json(body: &[u8]) -> bool {
         && serde_json::from_slice::<IgnoredAny>(body).is_ok()
 }
 
-/// The syntax error in a body that looks like JSON, or is declared so. It has a position, and nothing of the body.
+/// The syntax error in a body that looks like JSON, or is declared so. It has a position, and
+/// nothing of the body.
 fn json_syntax_error(headers: &[Line], body: &[u8]) -> Option<serde_json::Error> {
     let is_meant_as_json = match header(headers, "content-type") {
         Some(content_type) => is_json_type(content_type),

@@ -20,7 +20,8 @@ pub trait Records {
     /// Like `read`, and also returns the server's working time if it has to be paced.
     fn read_with_load(&mut self, key: &str) -> Result<(Option<Found>, Option<Load>), Error>;
 
-    /// Applies `change` only if the record's state allows that, and it is still the one that was shown.
+    /// Applies `change` only if the record's state allows that, and it is still the one that was
+    /// shown.
     fn apply(
         &mut self,
         found: &Found,

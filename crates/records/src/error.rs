@@ -6,7 +6,8 @@
 pub struct Error {
     pub kind: ErrorKind,
     pub message: String,
-    /// Whether the change that has failed may have been made. The error then says so behind its message.
+    /// Whether the change that has failed may have been made. The error then says so behind its
+    /// message.
     pub is_unconfirmed: bool,
 }
 

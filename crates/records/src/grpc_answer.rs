@@ -1,4 +1,5 @@
-//! Makes an operator's response that of a gRPC call. It refuses what a client could not read, since retries would get it until the record expires.
+//! Makes an operator's response that of a gRPC call. It refuses what a client could not read, since
+//! retries would get it until the record expires.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;

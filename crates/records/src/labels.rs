@@ -10,7 +10,8 @@ use serde_json::{Map, Value};
 /// A client has chosen the values, so whoever shows one has to keep it text.
 #[derive(Debug, Clone, Default)]
 pub struct Labels {
-    /// Strings by name. `caller` is a list if the scope has several parts, and `null` if all callers share it.
+    /// Strings by name. `caller` is a list if the scope has several parts, and `null` if all
+    /// callers share it.
     pub values: Map<String, Value>,
     /// The parts that [`Self::reveal`] has not opened.
     sealed: Vec<(LabelPart, String)>,
@@ -59,12 +60,14 @@ impl Labels {
             .find_map(|(_, text)| label_sealed_with(text))
     }
 
-    /// Whether the labels have the whole key and say whose it is. Only then can a service tell which request is meant.
+    /// Whether the labels have the whole key and say whose it is. Only then can a service tell
+    /// which request is meant.
     pub fn identify_request(&self) -> bool {
         self.values.get("key").is_some_and(Value::is_string) && self.values.contains_key("caller")
     }
 
-    /// The texts of a label: none if it is absent or a shared scope, and several for a caller with several parts.
+    /// The texts of a label: none if it is absent or a shared scope, and several for a caller with
+    /// several parts.
     pub fn texts(&self, name: &str) -> Vec<&str> {
         match self.values.get(name) {
             Some(Value::Array(parts)) => parts.iter().filter_map(Value::as_str).collect(),
@@ -72,7 +75,8 @@ impl Labels {
         }
     }
 
-    /// Names and values for people: the request first, then the operator's own values, then the error.
+    /// Names and values for people: the request first, then the operator's own values, then the
+    /// error.
     pub fn shown(&self) -> Vec<(&str, String)> {
         const FIRST: [&str; 4] = ["method", "path", "key", "caller"];
         let custom = self

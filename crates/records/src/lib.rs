@@ -1,7 +1,7 @@
 //! Reads and changes records in Redis, SQLite or PostgreSQL, for the command and its console.
 //!
-//! A change is fenced like the filter's writes: the record is compared with the one shown, and written atomically.
-//! [`store::Records`] is all that differs between the stores.
+//! A change is fenced like the filter's writes: the record is compared with the one shown, and
+//! written atomically. [`store::Records`] is all that differs between the stores.
 
 #![forbid(unsafe_code)]
 

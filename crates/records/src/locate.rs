@@ -17,7 +17,8 @@ use crate::scan::DIGITS;
 /// Computes the store keys under which a rule may have the record of `key`. `caller` needs a text
 /// for each of the rule's `caller_parts`, or the result is empty.
 ///
-/// There can be several places, because a text doesn't say whether a claim was a string or a number.
+/// There can be several places, because a text doesn't say whether a claim was a string or a
+/// number.
 pub fn store_keys(rule: &Rule, key_prefix: &str, key: &str, caller: &[&str]) -> BTreeSet<String> {
     let parts = caller_parts(rule);
     if parts.len() != caller.len() {
@@ -71,8 +72,8 @@ fn possible_callers(parts: &[&ScopePart], texts: &[&str]) -> Vec<CallerValues> {
     callers
 }
 
-/// Whether a record's labels prove that none of these rules has made it, as if another application with its own `namespace` has.
-/// [Reveal](crate::seal::reveal_labels) the labels first.
+/// Whether a record's labels prove that none of these rules has made it, as if another application
+/// with its own `namespace` has. [Reveal](crate::seal::reveal_labels) the labels first.
 pub fn is_foreign(found: &Found, rules: &[Rc<Rule>]) -> bool {
     let labels = &found.labels;
     if !labels.identify_request() {

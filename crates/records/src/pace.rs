@@ -6,13 +6,16 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// A server rests this many times as long as it has worked. That is 4 %, and leaves room for single records below 5 %.
+/// A server rests this many times as long as it has worked. That is 4 %, and leaves room for single
+/// records below 5 %.
 const REST_FACTOR: u32 = 24;
-/// A step takes milliseconds. If it seems to take much longer, the server has stalled or served others.
+/// A step takes milliseconds. If it seems to take much longer, the server has stalled or served
+/// others.
 const MAX_STEP: Duration = Duration::from_millis(200);
 /// Shorter rests are saved up: a server that wakes for every step needs a fifth more time.
 const MIN_REST: Duration = Duration::from_millis(100);
-/// The additional rest before a step that gives way. It is not endless, so that every progress bar moves.
+/// The additional rest before a step that gives way. It is not endless, so that every progress bar
+/// moves.
 const GIVE_WAY: Duration = Duration::from_secs(2);
 /// An urgent pass that is this late for its step has paused or failed.
 const LATE: Duration = Duration::from_millis(200);

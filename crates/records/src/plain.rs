@@ -2,7 +2,8 @@
 
 use std::fmt::Write as _;
 
-/// Writes each control, direction or invisible character as an escape such as `\u{202e}`. The result is one line.
+/// Writes each control, direction or invisible character as an escape such as `\u{202e}`. The
+/// result is one line.
 pub fn text(text: &str) -> String {
     let mut plain = String::with_capacity(text.len());
     for c in text.chars() {
@@ -31,7 +32,8 @@ pub fn json(json: &str) -> String {
     plain
 }
 
-/// Controls, the separators of lines and paragraphs, and Unicode's invisible format characters, among them all `Bidi_Control`.
+/// Controls, the separators of lines and paragraphs, and Unicode's invisible format characters,
+/// among them all `Bidi_Control`.
 fn is_hidden(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{ad}' | '\u{61c}' | '\u{180e}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}')

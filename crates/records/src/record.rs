@@ -38,7 +38,8 @@ pub enum State {
     Unreadable {
         why: String,
     },
-    /// A rule in shadow mode has made the record. No enforced rule reads it, so it needs no decision.
+    /// A rule in shadow mode has made the record. No enforced rule reads it, so it needs no
+    /// decision.
     Shadow {
         /// What the state would be if the rule were enforced.
         would_be: Box<State>,
@@ -93,7 +94,8 @@ impl State {
         }
     }
 
-    /// Whether the key is older than the store's memory, so that it is refused even without a record.
+    /// Whether the key is older than the store's memory, so that it is refused even without a
+    /// record.
     pub const fn is_forgotten(&self) -> bool {
         matches!(
             self,
@@ -174,7 +176,8 @@ pub struct Found {
     pub request: String,
     /// Only an open record has any.
     pub labels: Labels,
-    /// Set while the response of a completed record is on its way to the store: how much longer retries wait for it.
+    /// Set while the response of a completed record is on its way to the store: how much longer
+    /// retries wait for it.
     pub response_pending: Option<Duration>,
     /// The encoded response, if it was requested.
     pub response: Option<Vec<u8>>,

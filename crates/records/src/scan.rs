@@ -45,7 +45,8 @@ pub trait Scan {
     /// Reads the wanted ones of the next records, without their responses.
     fn step(&mut self, is_wanted: &mut dyn FnMut(&str) -> bool) -> Result<Read, Error>;
 
-    /// Returns for how long the steps since the last call have kept the server from its other clients.
+    /// Returns for how long the steps since the last call have kept the server from its other
+    /// clients.
     fn take_busy_time(&mut self) -> Duration;
 }
 

@@ -1,4 +1,5 @@
-//! Handles encrypted responses. The keys come from the environment variables named in the configuration.
+//! Handles encrypted responses. The keys come from the environment variables named in the
+//! configuration.
 
 use idempotency::config::ProtectConfig;
 use idempotency::record::encryption::Protection;

@@ -19,7 +19,8 @@ const CALLER: &str = "caller";
 const PATH: &str = "path";
 const REQUEST_ID: &str = "request_id";
 
-/// One search: read its [`Self::store_keys`], scan if it [needs that](Self::needs_scan), and give it each record once.
+/// One search: read its [`Self::store_keys`], scan if it [needs that](Self::needs_scan), and give
+/// it each record once.
 #[derive(Debug, Clone, Default)]
 pub struct Search {
     clues: Vec<Clue>,
@@ -38,7 +39,8 @@ pub struct Search {
     denied: usize,
 }
 
-/// One thing that is known. Values are compared whole, or with a segment of the path, and their case counts.
+/// One thing that is known. Values are compared whole, or with a segment of the path, and their
+/// case counts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Clue {
     /// The value of any label, or the id of the request or its trace.
@@ -143,7 +145,8 @@ impl Search {
             return true;
         }
 
-        // A clue without a name excludes nothing: it may be the value of a label that the record lacks.
+        // A clue without a name excludes nothing: it may be the value of a label that the record
+        // lacks.
         let is_excluded = clues
             .iter()
             .any(|clue| clue.whole.name().is_some() && clue.fit(found) == Fit::No);

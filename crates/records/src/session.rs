@@ -26,7 +26,8 @@ pub const URL: &str = "IDEMPOTENCY_REDIS_URL";
 /// Where the user and the password are set.
 pub const LOGIN_ADVICE: &str = "check --redis-user, and REDIS_PASSWORD or --redis-password-file";
 
-/// An allowance for the work of Redis that no command can time: receiving a pipeline, and sending the replies.
+/// An allowance for the work of Redis that no command can time: receiving a pipeline, and sending
+/// the replies.
 const ROUND_TRIP: Duration = Duration::from_micros(300);
 
 /// How to reach Redis, and how long to wait for it.
@@ -85,7 +86,8 @@ impl Session {
         Ok(session)
     }
 
-    /// Connects to one server, for a caller that has yet to find out whether it is a node of a cluster.
+    /// Connects to one server, for a caller that has yet to find out whether it is a node of a
+    /// cluster.
     pub fn open_seed(store: Store) -> Result<Self, Error> {
         let client = Client::new(&store.access, store.timeout)
             .map_err(|error| Error::store(error.to_string()))?;
@@ -187,8 +189,8 @@ impl Session {
         self.node_at(owner)
     }
 
-    /// The number of the server that owns `key`, for `node_at`. It takes no round trip, but knows no
-    /// hash tags: the server redirects a key that has one.
+    /// The number of the server that owns `key`, for `node_at`. It takes no round trip, but knows
+    /// no hash tags: the server redirects a key that has one.
     pub fn owner_of(&self, key: &str) -> Result<usize, Error> {
         if self.primaries.is_none() {
             return Ok(0);

@@ -15,7 +15,8 @@ pub struct Access {
     pub servers: Vec<ConnectionInfo>,
     pub role: Role,
     pub certificates: Certificates,
-    /// Where the password is from. Each new connection reads it again, since it may be a token that expires.
+    /// Where the password is from. Each new connection reads it again, since it may be a token that
+    /// expires.
     pub password_file: Option<PathBuf>,
     /// Tells the operator where the user and the password are set, if Redis refuses them.
     pub login_advice: &'static str,
@@ -32,7 +33,8 @@ pub enum Role {
 }
 
 impl Role {
-    /// The role of `count` addresses: several are nodes of a cluster, unless `sentinel` names their primary.
+    /// The role of `count` addresses: several are nodes of a cluster, unless `sentinel` names their
+    /// primary.
     #[must_use]
     pub fn of(count: usize, sentinel: Option<String>) -> Self {
         match sentinel {

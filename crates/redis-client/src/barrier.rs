@@ -1,17 +1,18 @@
 //! Waits until replicas have everything that a primary has written so far. A barrier is one such
 //! wait: a write that changes nothing, followed by `WAIT`.
 //!
-//! `WAIT` alone can't: since Redis 7.2, and in Valkey, it covers only the writes of its own connection. A retried claim or result finds
-//! its record and writes nothing, so `WAIT` would return at once. Replication is one ordered stream, so a replica that has a new write
-//! has all earlier ones.
+//! `WAIT` alone can't: since Redis 7.2, and in Valkey, it covers only the writes of its own
+//! connection. A retried claim or result finds its record and writes nothing, so `WAIT` would
+//! return at once. Replication is one ordered stream, so a replica that has a new write has all
+//! earlier ones.
 
 use redis::{ErrorKind, RedisError, RedisResult, ServerErrorKind, Value};
 
 use crate::context::Context;
 use crate::node::Node;
 
-/// A write that leaves the record as it is: a compact one gets its first byte again. A full Redis allows `HSET` and `SETRANGE` only
-/// after another write of the same script, even one that failed.
+/// A write that leaves the record as it is: a compact one gets its first byte again. A full Redis
+/// allows `HSET` and `SETRANGE` only after another write of the same script, even one that failed.
 const NO_OP_WRITE: &str = "if type(redis.pcall('HDEL', KEYS[1], 'barrier')) == 'table' \
         and redis.pcall('GETRANGE', KEYS[1], 0, 0) == '\\255' then \
         redis.call('SETRANGE', KEYS[1], 0, '\\255') return 1 \

@@ -1,4 +1,5 @@
-//! Connections for a command that waits for each reply, and stops at the first failure instead of connecting again.
+//! Connections for a command that waits for each reply, and stops at the first failure instead of
+//! connecting again.
 
 use std::io;
 use std::rc::Rc;

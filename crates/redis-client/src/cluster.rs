@@ -19,7 +19,8 @@ pub struct Cluster {
     pub shards: Shards,
 }
 
-/// Each slot's index in [`Cluster::primaries`]. It selects connections, not nodes. Workers read it for every operation, without a lock.
+/// Each slot's index in [`Cluster::primaries`]. It selects connections, not nodes. Workers read it
+/// for every operation, without a lock.
 #[derive(Clone)]
 pub struct Shards(Arc<[AtomicU16]>);
 

@@ -32,7 +32,8 @@ impl Connection {
         matches!(self, Self::Server(server) if server.node.is_closed())
     }
 
-    /// Waits until a single server's connection has closed. The cluster client reopens its connections itself.
+    /// Waits until a single server's connection has closed. The cluster client reopens its
+    /// connections itself.
     pub async fn closed(&self) {
         match self {
             Self::Server(server) => server.node.closed().await,

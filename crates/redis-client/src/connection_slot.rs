@@ -21,8 +21,8 @@ use crate::topology::Topology;
 use crate::warnings::Topic;
 use crate::{CONNECT_TIMEOUT, POLL_INTERVAL, RETRY_INTERVAL};
 
-/// A connection that waits for its replacement is closed once commands of this total size have timed out on it. The cluster client
-/// keeps them in memory while it waits for the slots.
+/// A connection that waits for its replacement is closed once commands of this total size have
+/// timed out on it. The cluster client keeps them in memory while it waits for the slots.
 const MAX_TIMED_OUT_BYTES: usize = 4 << 20;
 
 /// The current connection and its number, or `None` while there is none.
@@ -181,7 +181,8 @@ const fn is_unusable(topology: &Topology, reason: DisconnectReason) -> bool {
     is_broken && matches!(topology, Topology::Server(_) | Topology::Sentinels(_))
 }
 
-/// Waits until the connection with this `number` must be replaced. Returns `None` when the slot has no handle left.
+/// Waits until the connection with this `number` must be replaced. Returns `None` when the slot has
+/// no handle left.
 async fn wait_for_disconnect(
     context: &Arc<Context>,
     topology: &mut Topology,

@@ -14,9 +14,11 @@ use crate::tls::Tls;
 use crate::wait_limit::WaitLimit;
 use crate::warnings::Warnings;
 
-/// The settings and the state that outlive a connection. Each [`Redis`](crate::Redis) and each blocking client has its own.
+/// The settings and the state that outlive a connection. Each [`Redis`](crate::Redis) and each
+/// blocking client has its own.
 ///
-/// Only one thread uses it. It has locks because the `redis` crate demands connections that are `Send`.
+/// Only one thread uses it. It has locks because the `redis` crate demands connections that are
+/// `Send`.
 pub struct Context {
     pub resolver: Resolver,
     pub tls: Tls,

@@ -28,7 +28,8 @@ pub fn endpoint_of(info: &ConnectionInfo) -> Option<Endpoint> {
     Some((host.clone(), *port))
 }
 
-/// Returns the same credentials and TLS settings for a server that `info` has announced. An empty host is that of `info`.
+/// Returns the same credentials and TLS settings for a server that `info` has announced. An empty
+/// host is that of `info`.
 #[must_use]
 pub fn moved_to(info: &ConnectionInfo, (new_host, new_port): Endpoint) -> ConnectionInfo {
     let mut address = info.addr().clone();

@@ -1,8 +1,9 @@
 //! Finds and reaches Redis, for the native module, the store service and the record commands.
 //!
-//! [`Redis`] is a thread that many workers share. The library encodes commands, retries them and interprets replies; the thread only
-//! transports them. A separate task connects at startup and then at most every 100 ms, so a waiting command can time out.
-//! [`blocking`] has the same connections for a command that runs once.
+//! [`Redis`] is a thread that many workers share. The library encodes commands, retries them and
+//! interprets replies; the thread only transports them. A separate task connects at startup and
+//! then at most every 100 ms, so a waiting command can time out. [`blocking`] has the same
+//! connections for a command that runs once.
 
 #![forbid(unsafe_code)]
 
@@ -54,9 +55,11 @@ pub use self::url::{RedisUrl, UrlError};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum interval between connection attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// The polling interval for DNS and Sentinels. A replaced primary may still accept writes, which are lost.
+/// The polling interval for DNS and Sentinels. A replaced primary may still accept writes, which
+/// are lost.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The most connections to a cluster. Each serves one shard if possible, since a hung shard blocks the whole connection.
+/// The most connections to a cluster. Each serves one shard if possible, since a hung shard blocks
+/// the whole connection.
 const MAX_CLUSTER_CONNECTIONS: usize = 16;
 /// The positions of the script, the key and the nonce among the words of `EVAL script 1 key nonce
 /// …`. The nonce is a number that the script's reply repeats.
@@ -79,8 +82,8 @@ impl Redis {
 
     /// Starts the thread, which connects. An error is a message for the operator.
     ///
-    /// A write of the filter's scripts is answered only when `min_replicas` replicas have it. If they are late, its outcome is the
-    /// error `NOREPLICAS` or [`Outcome::Missing`].
+    /// A write of the filter's scripts is answered only when `min_replicas` replicas have it. If
+    /// they are late, its outcome is the error `NOREPLICAS` or [`Outcome::Missing`].
     pub fn start(access: Access, min_replicas: u32) -> Result<Self, String> {
         let topology = Topology::of(&access).ok_or("Redis has no address")?;
         let (requests, inbox) = unbounded_channel();

@@ -21,7 +21,8 @@ type Lookup = watch::Receiver<Option<Result<Addresses, String>>>;
 pub struct Resolver(Arc<Mutex<HashMap<Endpoint, Lookup>>>);
 
 impl Resolver {
-    /// Resolves a server's name. A lookup may take longer than a connection attempt, so later attempts share it.
+    /// Resolves a server's name. A lookup may take longer than a connection attempt, so later
+    /// attempts share it.
     pub async fn resolve(&self, info: &ConnectionInfo) -> io::Result<Addresses> {
         let Some(endpoint) = endpoint_of(info) else {
             return Ok(Addresses::new());

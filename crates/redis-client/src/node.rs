@@ -213,7 +213,8 @@ async fn open_tcp(address: SocketAddr) -> io::Result<TcpStream> {
     let socket = TcpStream::connect(address).await?;
     // With Nagle's algorithm, a command would wait for the reply to the one before it.
     socket.set_nodelay(true)?;
-    // Otherwise the kernel would keep sending the commands of a closed connection, and delay those of the next one.
+    // Otherwise the kernel would keep sending the commands of a closed connection, and delay those
+    // of the next one.
     socket.set_zero_linger()?;
     Ok(socket)
 }
@@ -235,7 +236,8 @@ pub fn nonce_of(command: &Cmd) -> Option<u64> {
     str::from_utf8(nonce).ok()?.parse().ok()
 }
 
-/// Whether the command has a nonce, and the reply is neither an error nor an array that begins with that nonce.
+/// Whether the command has a nonce, and the reply is neither an error nor an array that begins with
+/// that nonce.
 fn is_stray(command: &Cmd, reply: &Value) -> bool {
     let Some(nonce) = nonce_of(command) else {
         return false;
@@ -258,8 +260,8 @@ fn require_slots(reply: RedisResult<Value>) -> RedisResult<Value> {
     Ok(ranges)
 }
 
-/// Delays an error, because the cluster client retries without a pause. The delay is short, because that client sends no commands
-/// during it.
+/// Delays an error, because the cluster client retries without a pause. The delay is short, because
+/// that client sends no commands during it.
 async fn fail_slowly<T>(result: RedisResult<T>) -> RedisResult<T> {
     if result.is_err() {
         sleep(RETRY_INTERVAL / 5).await;

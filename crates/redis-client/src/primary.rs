@@ -1,4 +1,5 @@
-//! The connection to a primary, which holds the reply to a write back until `min_replicas` replicas have the write.
+//! The connection to a primary, which holds the reply to a write back until `min_replicas` replicas
+//! have the write.
 
 use std::cell::RefCell;
 use std::io;
@@ -45,7 +46,8 @@ const UNAWAITED_REPLIES: [&[u8]; 15] = [
     b"not_noted",
 ];
 
-// The cluster client passes no state to the connections that it opens. Each context that uses it has a thread of its own.
+// The cluster client passes no state to the connections that it opens. Each context that uses it
+// has a thread of its own.
 thread_local!(static CLUSTER_CONTEXT: RefCell<Option<Arc<Context>>> = RefCell::default());
 
 /// Gives `context` to the connections that the cluster client opens on this thread.
@@ -67,7 +69,8 @@ struct Replication {
     server: ConnectionInfo,
     /// The number of the latest barrier that has begun.
     begun: AtomicU64,
-    /// The number of the latest barrier that the replicas have passed. Whoever holds the lock runs the next one.
+    /// The number of the latest barrier that the replicas have passed. Whoever holds the lock runs
+    /// the next one.
     passed: Mutex<u64>,
 }
 
@@ -172,7 +175,8 @@ impl Replication {
     }
 }
 
-/// Begins a shortage if a barrier is given up, as when its command times out. The delay lets a stall of the primary pass.
+/// Begins a shortage if a barrier is given up, as when its command times out. The delay lets a
+/// stall of the primary pass.
 struct PendingBarrier<'a> {
     replication: &'a Replication,
     key: &'a [u8],

@@ -31,7 +31,8 @@ pub struct Request {
     /// The bytes of the command's words.
     pub size: usize,
     pub slot: u16,
-    /// `None` for a probe, whose timeout says nothing about the time that the filters leave to the replicas.
+    /// `None` for a probe, whose timeout says nothing about the time that the filters leave to the
+    /// replicas.
     pub timeout: Option<Duration>,
     pub deadline: Instant,
     /// The outcome so far. Dropping the request passes it to the callback.

@@ -44,7 +44,8 @@ struct Sentinel {
     /// The Sentinel's address, with the Redis settings.
     info: ConnectionInfo,
     connection: Option<Node>,
-    /// This Sentinel timed out while another one answered. An outage of the network marks none, so all are heard after it.
+    /// This Sentinel timed out while another one answered. An outage of the network marks none, so
+    /// all are heard after it.
     hangs: bool,
 }
 

@@ -1,8 +1,8 @@
 //! Remembers which primaries have too few replicas, and watches for their return. A shortage is the
 //! time in which fewer than `min_replicas` replicas confirm a primary's writes.
 //!
-//! A shortage outlives the connection that found it, because a timeout replaces that connection. It only saves waits and writes: no
-//! reply counts as replicated because there is none.
+//! A shortage outlives the connection that found it, because a timeout replaces that connection. It
+//! only saves waits and writes: no reply counts as replicated because there is none.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,7 +63,8 @@ async fn wait_for_recovery(
     key: &[u8],
 ) -> RedisResult<()> {
     loop {
-        // After a failover the address leads to the new primary, while an open connection stays with the old one.
+        // After a failover the address leads to the new primary, while an open connection stays
+        // with the old one.
         let mut node = timeout(CONNECT_TIMEOUT, Node::open(context, server))
             .await
             .map_err(std::io::Error::from)??;
@@ -77,7 +78,8 @@ async fn wait_for_recovery(
             )
             .await;
             match verdict.map_err(std::io::Error::from)?? {
-                // An idle Redis ends `WAIT` up to 100 ms late, and counts the replicas that have answered by then.
+                // An idle Redis ends `WAIT` up to 100 ms late, and counts the replicas that have
+                // answered by then.
                 Verdict::Replicated if asked_at.elapsed() > context.wait_limit.get() => {}
                 Verdict::Replicated | Verdict::NoWrite(_) => return Ok(()),
                 Verdict::TooFewReplicas => {}

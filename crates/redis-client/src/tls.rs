@@ -19,13 +19,15 @@ use tokio_rustls::client::TlsStream;
 use crate::lock;
 use crate::warnings::{Topic, Warnings};
 
-/// How long the loaded certificates are reused. Loading takes milliseconds, and a replaced file must count without a restart.
+/// How long the loaded certificates are reused. Loading takes milliseconds, and a replaced file
+/// must count without a restart.
 const CERTIFICATES_TTL: Duration = Duration::from_secs(1);
 
 /// The PEM files for TLS.
 #[derive(Debug, Clone, Default)]
 pub struct Certificates {
-    /// The only CAs to trust. `None` trusts those in `SSL_CERT_FILE` and `SSL_CERT_DIR`, or else the system's.
+    /// The only CAs to trust. `None` trusts those in `SSL_CERT_FILE` and `SSL_CERT_DIR`, or else
+    /// the system's.
     pub ca_file: Option<PathBuf>,
     /// The client's certificate and its private key.
     pub client: Option<(PathBuf, PathBuf)>,
@@ -72,8 +74,8 @@ impl Tls {
 
     /// Returns the names that the certificate of `host` may have.
     ///
-    /// A node that a cluster or a Sentinel announces may also have a configured name. Managed clusters announce addresses, and have one
-    /// certificate for the name of the whole cluster.
+    /// A node that a cluster or a Sentinel announces may also have a configured name. Managed
+    /// clusters announce addresses, and have one certificate for the name of the whole cluster.
     pub fn accepted_names(&self, host: &str) -> Vec<String> {
         let mut names = vec![host.to_owned()];
         if !self.hosts.iter().any(|configured| configured == host) {

@@ -1,7 +1,8 @@
 //! A TLS connection that remembers why the server has refused it.
 //!
-//! In TLS 1.3 a server refuses a client's certificate after the client has finished its handshake. If no command is waiting then, the
-//! `redis` crate drops the reason, and the next command fails with a broken pipe.
+//! In TLS 1.3 a server refuses a client's certificate after the client has finished its handshake.
+//! If no command is waiting then, the `redis` crate drops the reason, and the next command fails
+//! with a broken pipe.
 
 use std::io;
 use std::pin::Pin;

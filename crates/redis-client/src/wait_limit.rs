@@ -16,8 +16,8 @@ const RECENT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub struct WaitLimit {
-    /// The longest recent timeout of a script, and when it was seen. A shorter one, of a retry or of another filter, must not make
-    /// healthy replicas count as missing for all.
+    /// The longest recent timeout of a script, and when it was seen. A shorter one, of a retry or
+    /// of another filter, must not make healthy replicas count as missing for all.
     longest_timeout: Mutex<Option<(Duration, Instant)>>,
 }
 
@@ -30,7 +30,8 @@ impl WaitLimit {
         }
     }
 
-    /// How long the replicas may take. `WAIT` blocks its connection, so it ends before the commands behind it time out.
+    /// How long the replicas may take. `WAIT` blocks its connection, so it ends before the commands
+    /// behind it time out.
     pub fn get(&self) -> Duration {
         match *lock(&self.longest_timeout) {
             Some((timeout, _)) => (timeout * 3 / 4).clamp(MIN_WAIT, MAX_WAIT),

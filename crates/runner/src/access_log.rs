@@ -1,4 +1,5 @@
-//! Reads the entries of Envoy's access log, whose format is in `templates/run/access-log.yaml` of the crate `envoy-config`.
+//! Reads the entries of Envoy's access log, whose format is in `templates/run/access-log.yaml` of
+//! the crate `envoy-config`.
 
 use idempotency::response::replay::EXECUTED;
 use serde::{Deserialize, Serialize};

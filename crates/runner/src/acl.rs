@@ -57,7 +57,8 @@ fn compact_prefix(config: &Config) -> Option<&str> {
 /// Tries each command of `PROBES`, and returns the rights that the user lacks, in the words of `ACL
 /// SETUSER`.
 fn missing_rights(node: &mut Node, prefix: &str) -> Result<Vec<String>, Error> {
-    // The key has the form of a record's name, which the user's key pattern may demand, but is no request's hash.
+    // The key has the form of a record's name, which the user's key pattern may demand, but is no
+    // request's hash.
     let key = format!("{prefix}{}", "0".repeat(64));
     let replies = node.query_each(|probes| {
         for (command, arguments) in PROBES {

@@ -88,10 +88,12 @@ impl Admin {
         self.call(Method::GET, "/stats/prometheus")
     }
 
-    /// Closes the port for clients, and refuses new requests on open connections. Running requests go on.
+    /// Closes the port for clients, and refuses new requests on open connections. Running requests
+    /// go on.
     pub fn close_for_clients(&self) -> Option<()> {
-        // The first call makes Envoy close each connection after its response, and the last closes the port. Workers
-        // take these in order, so once the port is closed, each of them refuses requests.
+        // The first call makes Envoy close each connection after its response, and the last closes
+        // the port. Workers take these in order, so once the port is closed, each of them refuses
+        // requests.
         let steps = [
             "/drain_listeners?inboundonly&graceful&skip_exit",
             "/runtime_modify?stopping=100",

@@ -7,7 +7,8 @@ use idempotency::config::Config;
 use idempotency_lint::change::{self, Change, Deployment, Kind, Version};
 use idempotency_options::metadata_key;
 
-/// The replaced configurations whose records may still exist, also those of a rule that has been off or absent since.
+/// The replaced configurations whose records may still exist, also those of a rule that has been
+/// off or absent since.
 #[derive(Default)]
 pub struct History(Vec<Replaced>);
 

@@ -22,10 +22,12 @@ pub struct ReservedConsole {
     records: Records,
 }
 
-/// A console that serves. Its drop waits for the changes that are under way, so that each gets its audit line.
+/// A console that serves. Its drop waits for the changes that are under way, so that each gets its
+/// audit line.
 pub struct Console {
     pub url: String,
-    /// The configuration that Envoy runs with, as JSON, because a `Config` can't pass to another thread.
+    /// The configuration that Envoy runs with, as JSON, because a `Config` can't pass to another
+    /// thread.
     config: Arc<Mutex<String>>,
     /// Dropping this sender stops the console.
     open: Option<oneshot::Sender<()>>,

@@ -1,4 +1,5 @@
-//! The SQLite file or the PostgreSQL in which the runner keeps the records, and the service through which Envoy reaches it.
+//! The SQLite file or the PostgreSQL in which the runner keeps the records, and the service through
+//! which Envoy reaches it.
 
 use std::path::Path;
 use std::time::Duration;

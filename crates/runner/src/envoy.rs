@@ -32,7 +32,8 @@ pub struct Envoy {
 }
 
 impl Envoy {
-    /// Starts Envoy. Call it on the main thread: the kernel kills Envoy when the calling thread ends.
+    /// Starts Envoy. Call it on the main thread: the kernel kills Envoy when the calling thread
+    /// ends.
     pub fn start(
         binary: &Path,
         files: &EnvoyFiles,
@@ -76,7 +77,8 @@ impl Envoy {
         Ok(Self { child, lines })
     }
 
-    /// Waits for the next line. `Disconnected` means that Envoy has closed its output, because it has ended.
+    /// Waits for the next line. `Disconnected` means that Envoy has closed its output, because it
+    /// has ended.
     pub fn next_line(&self, timeout: Duration) -> Result<Line, RecvTimeoutError> {
         self.lines.recv_timeout(timeout)
     }

@@ -30,7 +30,8 @@ const CERTIFICATE: &str = "certificate.yaml";
 const RENEWALS: &str = "renewals";
 const KEY_SET: &str = "keys.json";
 const ROOTS: &str = "roots.pem";
-/// The path of a Unix socket has about 100 bytes, of which the folder's name and the socket's take 30.
+/// The path of a Unix socket has about 100 bytes, of which the folder's name and the socket's
+/// take 30.
 const MAX_PARENT_PATH_BYTES: usize = 64;
 
 /// Envoy's private folder. It is removed on drop.
@@ -123,8 +124,8 @@ impl EnvoyFiles {
 
     /// Gives Envoy a filter. Each `version` must be used once.
     pub fn write_filter(&self, plugin: &Plugin, version: usize) -> Result<(), Error> {
-        // Envoy reuses the filter of a text that it still knows, and can then end that filter's executions early. The
-        // spaces make the text a new one when a change is undone.
+        // Envoy reuses the filter of a text that it still knows, and can then end that filter's
+        // executions early. The spaces make the text a new one when a change is undone.
         let json = plugin.json.replacen('{', &format!("{{{:version$}", ""), 1);
         self.write(FILTER, self.run.filter(&json))
     }

@@ -51,12 +51,14 @@ pub enum Event<'a> {
     /// The previous configuration stays in use.
     NotReloaded(&'a Error),
     Warning(&'a str),
-    /// A POST without a key has passed, because no rule covers it. `more` have done so since the last of these events.
+    /// A POST without a key has passed, because no rule covers it. `more` have done so since the
+    /// last of these events.
     Uncovered {
         path: &'a str,
         more: u64,
     },
-    /// A detached rule has held back an event stream. `more` were held back since the last of these events.
+    /// A detached rule has held back an event stream. `more` were held back since the last of these
+    /// events.
     BufferedStream {
         path: &'a str,
         more: u64,

@@ -1,14 +1,18 @@
-//! Runs Envoy with the filter in front of one service, from its start to its stop. This is `idempotency run` without its
-//! arguments and its output.
+//! Runs Envoy with the filter in front of one service, from its start to its stop. This is
+//! `idempotency run` without its arguments and its output.
 //!
-//! For `run --upstream http://127.0.0.1:8080 --config idempotency.yaml --redis redis://127.0.0.1`, [`run`] does this:
+//! For `run --upstream http://127.0.0.1:8080 --config idempotency.yaml --redis
+//! redis://127.0.0.1`, [`run`] does this:
 //!
-//! 1. `redis` checks that the filter can work with that Redis. For a file or PostgreSQL, `database` is the store service.
+//! 1. `redis` checks that the filter can work with that Redis. For a file or PostgreSQL, `database`
+//!    is the store service.
 //! 2. `plugin` loads the user's file with what the settings add to it, such as the store.
 //! 3. `envoy_binary` finds an Envoy, or downloads one.
 //! 4. `envoy_files` writes Envoy's listeners, routes and filter into a private folder.
-//! 5. `supervisor` waits for Envoy's start, gives it each change of the file, and drains it after a signal.
-//! 6. `journal` notes each configuration in the store, so that a later start can compare its own with it.
+//! 5. `supervisor` waits for Envoy's start, gives it each change of the file, and drains it after a
+//!    signal.
+//! 6. `journal` notes each configuration in the store, so that a later start can compare its own
+//!    with it.
 //!
 //! The crate prints nothing: all that the user should know goes to a [`Reporter`] as an [`Event`].
 

@@ -30,7 +30,8 @@ pub fn check_free(listen: SocketAddr, admin: Option<SocketAddr>) -> Result<(), E
     check_bind("--admin", admin)
 }
 
-/// Raises the limit of open files, which Envoy inherits, and returns how many connections of clients it allows.
+/// Raises the limit of open files, which Envoy inherits, and returns how many connections of
+/// clients it allows.
 pub fn raise_connection_limit() -> u64 {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;

@@ -80,7 +80,8 @@ impl Plugin {
         })
     }
 
-    /// The time after which a request without any progress hangs, also one whose client has left or has had its 504.
+    /// The time after which a request without any progress hangs, also one whose client has left or
+    /// has had its 504.
     pub fn hang_timeout(&self) -> Duration {
         self.max_request_time(self.execute_timeout)
     }

@@ -92,7 +92,8 @@ impl Probed for State {
     fn metrics(&self) -> BoxFuture<'_, Option<(&'static str, String)>> {
         Box::pin(async {
             let admin = self.admin.get()?.clone();
-            // A scrape whose client has left is skipped, so that the queue is no longer than the open connections.
+            // A scrape whose client has left is skipped, so that the queue is no longer than the
+            // open connections.
             let (sender, text) = tokio::sync::oneshot::channel();
             tokio::task::spawn_blocking(move || {
                 if !sender.is_closed() {

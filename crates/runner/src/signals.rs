@@ -44,7 +44,8 @@ fn stop_signals() -> impl Iterator<Item = libc::c_int> {
 }
 
 fn is_ignored(signal: libc::c_int) -> bool {
-    // SAFETY: all zeros are a valid `sigaction`, and without a new action the call only writes the current one into it.
+    // SAFETY: all zeros are a valid `sigaction`, and without a new action the call only writes the
+    // current one into it.
     unsafe {
         let mut current: libc::sigaction = std::mem::zeroed();
         libc::sigaction(signal, std::ptr::null(), &raw mut current) == 0

@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use idempotency_manifest::limits::read;
 
-/// For how many polls a new content must stay the same, so that a file that is being written is not used.
+/// For how many polls a new content must stay the same, so that a file that is being written is not
+/// used.
 const STEADY_POLLS: u8 = 3;
 
 /// The bytes of the files, or why one can't be read.

@@ -1,4 +1,5 @@
-//! Says which record is asked about next. Callers take turns, and each has a share of the open questions and of the memory.
+//! Says which record is asked about next. Callers take turns, and each has a share of the open
+//! questions and of the memory.
 //!
 //! A question is a webhook request about one record, and its subject is the ID of that record's
 //! attempt and state. A caller is the client whose request made the record. A pass is one scan of
@@ -103,7 +104,8 @@ impl Agenda {
         });
     }
 
-    /// Like `note_found`, for a record that has just failed. Its first question overtakes the backlog.
+    /// Like `note_found`, for a record that has just failed. Its first question overtakes the
+    /// backlog.
     pub fn note_recent(&mut self, item: Item, now: Instant) {
         self.note_found(item, now);
 
@@ -233,10 +235,10 @@ impl Agenda {
         }
     }
 
-    /// Returns whether a new record of `caller` may be added. At a limit, about `EVICTIONS_PER_PASS`
-    /// records of a pass are chosen at random, and each evicts the one that is due last: of the
-    /// same caller if that has its full share, and otherwise of the largest. Without this, records
-    /// that are never settled would keep the same others out for ever.
+    /// Returns whether a new record of `caller` may be added. At a limit, about
+    /// `EVICTIONS_PER_PASS` records of a pass are chosen at random, and each evicts the one that is
+    /// due last: of the same caller if that has its full share, and otherwise of the largest.
+    /// Without this, records that are never settled would keep the same others out for ever.
     fn make_room(&mut self, caller: Caller) -> bool {
         let has_its_share = self
             .queues

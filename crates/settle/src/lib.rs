@@ -1,12 +1,16 @@
-//! Asks the service about open records, and stores its answers. This is `idempotency settle` without its arguments and its output.
+//! Asks the service about open records, and stores its answers. This is `idempotency settle`
+//! without its arguments and its output.
 //!
-//! 1. `pass` finds the records that `rules` calls open, again and again. On Redis, the ring of open records names new ones sooner.
+//! 1. `pass` finds the records that `rules` calls open, again and again. On Redis, the ring of open
+//!    records names new ones sooner.
 //! 2. `agenda` says which of them is next. Callers take turns.
 //! 3. `question` is what the service gets, with the signature of `secret`. `client` sends it.
-//! 4. `verdict` says whether the reply is a response to store. `ledger` stores it, fenced by the record that was asked about.
+//! 4. `verdict` says whether the reply is a response to store. `ledger` stores it, fenced by the
+//!    record that was asked about.
 //!
-//! **It only ever completes a record.** That the service knows nothing of a request proves nothing while the request may still run.
-//! All state is in the store, so a restart, or a second instance, only repeats questions.
+//! **It only ever completes a record.** That the service knows nothing of a request proves nothing
+//! while the request may still run. All state is in the store, so a restart, or a second instance,
+//! only repeats questions.
 
 #![forbid(unsafe_code)]
 

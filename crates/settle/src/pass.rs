@@ -16,7 +16,8 @@ use crate::metrics::Census;
 
 /// The least time between two passes.
 pub const PAUSE: Duration = Duration::from_secs(2);
-/// Passes begin at least this many times as far apart as their steps take, which bounds the load on a database.
+/// Passes begin at least this many times as far apart as their steps take, which bounds the load on
+/// a database.
 const SPACING: u32 = 10;
 
 pub struct Pass {

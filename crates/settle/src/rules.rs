@@ -1,4 +1,5 @@
-//! What the configuration means for settling: which records are open, and which can never get an answer.
+//! What the configuration means for settling: which records are open, and which can never get an
+//! answer.
 //!
 //! An open record is a failed or abandoned one whose retries are refused until someone decides its
 //! outcome.
@@ -38,7 +39,8 @@ impl Rules {
         self.all.iter().find(|rule| rule.name == name)
     }
 
-    /// Whether another application has made the record. This service would know nothing of the request, and cancel it.
+    /// Whether another application has made the record. This service would know nothing of the
+    /// request, and cancel it.
     pub fn is_foreign(&self, found: &Found) -> bool {
         is_foreign(found, &self.all)
     }
@@ -49,8 +51,9 @@ impl Rules {
             .filter(|rule| rule.mode == Mode::Enforce)
     }
 
-    /// Whether retries are refused until someone decides. A question may make the service close the key, which would break a retry
-    /// that is allowed to run: a takeover, or one under a rule that is not enforced.
+    /// Whether retries are refused until someone decides. A question may make the service close the
+    /// key, which would break a retry that is allowed to run: a takeover, or one under a rule that
+    /// is not enforced.
     pub fn is_open(&self, found: &Found) -> bool {
         match found.state {
             // A failed record is open unless its rule exists and is not enforced.
@@ -67,7 +70,8 @@ impl Rules {
         }
     }
 
-    /// Whether the record is abandoned under a rule that was renamed or removed, so that nothing tells if a retry may take it over.
+    /// Whether the record is abandoned under a rule that was renamed or removed, so that nothing
+    /// tells if a retry may take it over.
     pub fn is_orphan(&self, found: &Found) -> bool {
         matches!(found.state, State::Abandoned { .. }) && self.named(&found.rule).is_none()
     }

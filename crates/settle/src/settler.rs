@@ -28,7 +28,8 @@ pub struct Options {
     pub warn: Warn,
 }
 
-/// Settles records until it is dropped. The drop gives up open questions, and waits until a change that is under way has its audit line.
+/// Settles records until it is dropped. The drop gives up open questions, and waits until a change
+/// that is under way has its audit line.
 pub struct Settler {
     outbox: Sender<Message>,
     is_stopping: Arc<AtomicBool>,

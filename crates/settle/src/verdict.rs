@@ -150,7 +150,8 @@ fn call_status(
     ))
 }
 
-/// The headers as lines, without those that are meant for `settle`: a rule without the setting `control` would keep them.
+/// The headers as lines, without those that are meant for `settle`: a rule without the setting
+/// `control` would keep them.
 fn lines(headers: &HeaderBlock) -> Result<Vec<String>, String> {
     let for_settle = [CONTROL, GRPC_STATUS, GRPC_MESSAGE].map(str::as_bytes);
 

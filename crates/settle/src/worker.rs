@@ -1,4 +1,5 @@
-//! The thread that works with the store. It never waits for the service: replies come to it as messages.
+//! The thread that works with the store. It never waits for the service: replies come to it as
+//! messages.
 //!
 //! An open record is a failed or abandoned one whose retries are refused until someone decides its
 //! outcome. A pass scans the store for such records, in steps, and puts them on the agenda. A
@@ -43,7 +44,8 @@ pub struct Links {
     pub runtime: Handle,
     pub outbox: Sender<Message>,
     pub metrics: Arc<Metrics>,
-    /// This flag overtakes the replies in front of [`Message::Stop`], each of which could wait for a store that is down.
+    /// This flag overtakes the replies in front of [`Message::Stop`], each of which could wait for
+    /// a store that is down.
     pub is_stopping: Arc<AtomicBool>,
 }
 
@@ -151,8 +153,8 @@ impl Worker {
         }
     }
 
-    /// Switches to the rules in `json`, and shows those of their warnings that are new. It keeps the old rules if the
-    /// new ones are invalid or have another key prefix.
+    /// Switches to the rules in `json`, and shows those of their warnings that are new. It keeps
+    /// the old rules if the new ones are invalid or have another key prefix.
     fn configure(&mut self, json: &str) {
         match Rules::load(json) {
             // `run` refuses such a file, and goes on with the former prefix.
@@ -207,7 +209,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Counts a record that `pass` has found, and puts it on the agenda, if it is open and this application's.
+    /// Counts a record that `pass` has found, and puts it on the agenda, if it is open and this
+    /// application's.
     fn visit(&mut self, mut found: Found, pass: &mut Pass) -> Result<(), Error> {
         if found.is_denied() {
             return Err(Error::store(format!("a record is unreadable: {DENIED}")));
@@ -252,7 +255,8 @@ impl Worker {
         })
     }
 
-    /// Sends the question about a record. It reads the record again, because the pass may be long ago.
+    /// Sends the question about a record. It reads the record again, because the pass may be long
+    /// ago.
     fn ask(&mut self, item: Item) {
         let key = [&*self.rules.key_prefix, &hex::encode(item.store_key)].concat();
         let mut found = match self.ledger.read(&key) {

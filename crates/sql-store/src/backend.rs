@@ -17,16 +17,18 @@ pub trait Backend: Send {
     /// Returns the row of each key as of one moment, also an expired one, and the time.
     fn read(&mut self, wanted: &[Wanted<'_>]) -> Result<(Vec<Option<Row>>, Now), Error>;
 
-    /// Writes the rows that still have their expected version, in one transaction, and says which those were. It returns when
-    /// the commit is safe. The keys are distinct and ascending.
+    /// Writes the rows that still have their expected version, in one transaction, and says which
+    /// those were. It returns when the commit is safe. The keys are distinct and ascending.
     ///
-    /// It writes nothing, and fails with `Conflict`, if more than `within` has passed since the time of the latest read.
+    /// It writes nothing, and fails with `Conflict`, if more than `within` has passed since the
+    /// time of the latest read.
     fn swap(&mut self, swaps: &[Swap<'_>], within: Duration) -> Result<Vec<bool>, Error>;
 
     /// Deletes up to `max_rows` rows that have expired by `now`, and returns their number.
     fn sweep(&mut self, now: Timestamp, max_rows: usize) -> Result<usize, Error>;
 
-    /// Returns rows without their responses in the order of their keys, also expired ones, and the time.
+    /// Returns rows without their responses in the order of their keys, also expired ones, and the
+    /// time.
     fn page(&mut self, page: &Page<'_>) -> Result<(Vec<Listed>, Now), Error>;
 
     /// About how many rows there are.
@@ -35,7 +37,8 @@ pub trait Backend: Send {
     /// Why there is no room for new records, if there is none.
     fn lack_of_room(&mut self, limit: Option<u64>) -> Result<Option<String>, Error>;
 
-    /// The ways in which it can lose records or outgrow `limit` at the moment, each as a sentence about "it".
+    /// The ways in which it can lose records or outgrow `limit` at the moment, each as a sentence
+    /// about "it".
     fn risks(&mut self, limit: Option<u64>) -> Result<Vec<String>, Error>;
 }
 
@@ -48,7 +51,8 @@ pub struct Wanted<'a> {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
-    /// A random number, which is new with each write. A counter would repeat after the row was deleted.
+    /// A random number, which is new with each write. A counter would repeat after the row was
+    /// deleted.
     pub version: i64,
     pub expires: Timestamp,
     pub head: Vec<u8>,

@@ -19,7 +19,8 @@ use crate::forgotten;
 use crate::key::Key;
 use crate::uploads::Uploads;
 
-/// How often a request is decided, if others keep changing its row. A record has a few writes in all, so each loss is progress.
+/// How often a request is decided, if others keep changing its row. A record has a few writes in
+/// all, so each loss is progress.
 const MAX_ROUNDS: usize = 8;
 /// The longest time between the read of a row and its write, whatever the request's deadline.
 const MAX_WAIT: Duration = Duration::from_secs(5);
@@ -257,7 +258,8 @@ impl Slot {
         self.changed.as_ref().unwrap_or(&self.stored)
     }
 
-    /// The `wanted` bytes of the response: of one that this round has put, or else those that were read with the row.
+    /// The `wanted` bytes of the response: of one that this round has put, or else those that were
+    /// read with the row.
     fn piece<'a>(&'a self, row: Option<&'a Row>, wanted: Range<usize>) -> &'a [u8] {
         if let Some(whole) = &self.response {
             let end = wanted.end.min(whole.len());
@@ -317,7 +319,8 @@ impl Slot {
         }
     }
 
-    /// Answers the jobs whose write has failed: with what the stored row says if that is enough, and otherwise with `error`.
+    /// Answers the jobs whose write has failed: with what the stored row says if that is enough,
+    /// and otherwise with `error`.
     fn answer_without_write(self, jobs: &[Job], error: &Error, now: Now, answer: &mut Answer<'_>) {
         for (index, _) in self.pending_replies {
             let reply = jobs
@@ -364,7 +367,8 @@ fn note_key(job: &Job) -> Option<Key> {
     }
 }
 
-/// Commits the slots by the earliest deadline of their jobs, and returns which of them were written.
+/// Commits the slots by the earliest deadline of their jobs, and returns which of them were
+/// written.
 fn write(
     backend: &mut dyn Backend,
     jobs: &[Job],

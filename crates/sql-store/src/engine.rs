@@ -1,4 +1,5 @@
-//! The thread that owns the connection: it takes batches of calls, sweeps between them, and connects again after a failure.
+//! The thread that owns the connection: it takes batches of calls, sweeps between them, and
+//! connects again after a failure.
 //!
 //! A call with a job reads or changes one record. A call without one is a filter's eviction check,
 //! which asks whether the store may drop records. Room is space for new records, and a risk is a
@@ -18,7 +19,8 @@ use crate::error::{Error, ErrorKind};
 use crate::key::Key;
 use crate::wire::{Call, encode_reply};
 
-/// The bounds of a batch. The bytes are those of responses in either direction; one call may exceed them.
+/// The bounds of a batch. The bytes are those of responses in either direction; one call may exceed
+/// them.
 const MAX_BATCH_CALLS: usize = 256;
 const MAX_BATCH_BYTES: usize = 32 << 20;
 /// How often the risks are looked at, since a setting or another session can add one at any time.
@@ -50,7 +52,8 @@ pub enum Outcome {
     Unknown,
 }
 
-/// A handle to the thread, which ends when the last one is dropped. Its user bounds the calls that wait.
+/// A handle to the thread, which ends when the last one is dropped. Its user bounds the calls that
+/// wait.
 #[derive(Clone)]
 pub struct Engine {
     calls: Sender<Queued>,
@@ -135,7 +138,8 @@ impl Engine {
         })
     }
 
-    /// Drops the last handle, and waits for the database to be closed. That leaves an SQLite file without a log beside it.
+    /// Drops the last handle, and waits for the database to be closed. That leaves an SQLite file
+    /// without a log beside it.
     pub fn close(self, timeout: Duration) {
         drop(self.calls);
         if let Ok(ended) = self.ended.lock() {

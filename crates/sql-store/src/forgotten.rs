@@ -1,7 +1,8 @@
 //! Remembers the completed records that an operator has deleted.
 //!
-//! Each worker asks now and then for a record that it has completed, and raises an alert if the store has lost it. For a forgotten
-//! record, a row of its own answers in its place. Its key is too short to be a record's.
+//! Each worker asks now and then for a record that it has completed, and raises an alert if the
+//! store has lost it. For a forgotten record, a row of its own answers in its place. Its key is too
+//! short to be a record's.
 
 use std::time::Duration;
 

@@ -4,10 +4,12 @@ use idempotency::request::key::{hex, parse_hex};
 
 /// The length of a store key in hexadecimal digits.
 const DIGITS: usize = 64;
-/// Far more than a configuration allows. A key that is too long for an index of PostgreSQL would fail its whole batch.
+/// Far more than a configuration allows. A key that is too long for an index of PostgreSQL would
+/// fail its whole batch.
 const MAX_PREFIX_BYTES: usize = 1024;
 
-/// The `key_prefix`, and the 32 bytes of a store key. Its name has those as digits, like a key of Redis.
+/// The `key_prefix`, and the 32 bytes of a store key. Its name has those as digits, like a key of
+/// Redis.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key(pub(crate) Vec<u8>);
 

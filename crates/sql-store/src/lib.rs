@@ -1,13 +1,15 @@
 //! Keeps the filter's records in SQLite or PostgreSQL.
 //!
 //! ```text
-//! wire ─> engine ─> batch: read rows and clock ─> record::row decides ─> compare and swap ─> commit ─> reply
-//!                            └──────────────────── a Backend: sqlite, postgres ────────────────────┘
+//! wire ─> engine ─> batch ─> reply
+//!                     └─ on a Backend (sqlite, postgres):
+//!                        read rows and clock ─> record::row decides ─> compare and swap ─> commit
 //! ```
 //!
-//! The filter speaks to it as to Redis: [`Call`] takes a script's name for that of an operation. The [`Engine`] is one thread, and its
-//! batch is whatever has arrived since the previous one. SQL holds no rule: a [`Backend`] reads, swaps, pages and sweeps. The record
-//! commands open a [`Location`] themselves, and make their changes through [`execute`].
+//! The filter speaks to it as to Redis: [`Call`] takes a script's name for that of an operation.
+//! The [`Engine`] is one thread, and its batch is whatever has arrived since the previous one. SQL
+//! holds no rule: a [`Backend`] reads, swaps, pages and sweeps. The record commands open a
+//! [`Location`] themselves, and make their changes through [`execute`].
 
 #![forbid(unsafe_code)]
 #![allow(clippy::disallowed_methods, reason = "a database works in real time")]

@@ -42,7 +42,8 @@ pub struct Opened {
 }
 
 impl Location {
-    /// Reads a `postgres://` URL, or a path that is relative to `folder`. No error repeats the text, which may have a password.
+    /// Reads a `postgres://` URL, or a path that is relative to `folder`. No error repeats the
+    /// text, which may have a password.
     pub fn parse(text: &str, folder: &Path) -> Result<Self, Error> {
         const EXPECTED: &str =
             "expected a file such as records.db, or a URL with postgres://, redis:// or rediss://";
@@ -76,7 +77,8 @@ impl Location {
         Ok(Self::File(path))
     }
 
-    /// The limit that applies if the operator states none. Only a file's disk is known to have other uses.
+    /// The limit that applies if the operator states none. Only a file's disk is known to have
+    /// other uses.
     pub fn default_size_limit(&self) -> Option<u64> {
         if let Self::File(path) = self {
             Some(sqlite::default_size_limit(path))
@@ -85,8 +87,9 @@ impl Location {
         }
     }
 
-    /// Notes that the records of a file are written under this configuration from now on, and returns the earlier ones whose records
-    /// may still exist. PostgreSQL, which several applications may share, has a [`NoteRow`](crate::NoteRow) instead.
+    /// Notes that the records of a file are written under this configuration from now on, and
+    /// returns the earlier ones whose records may still exist. PostgreSQL, which several
+    /// applications may share, has a [`NoteRow`](crate::NoteRow) instead.
     pub fn follow_configuration(&self, json: &str) -> Result<Vec<String>, Error> {
         match self {
             Self::File(path) => {
@@ -106,7 +109,8 @@ impl Location {
         }
     }
 
-    /// Starts the engine. A file is served by one process at a time. Beyond `size_limit` bytes, no new key is claimed.
+    /// Starts the engine. A file is served by one process at a time. Beyond `size_limit` bytes, no
+    /// new key is claimed.
     pub fn serve(&self, purpose: Purpose, size_limit: Option<u64>) -> Result<Opened, Error> {
         match self {
             Self::File(path) => serve_file(path, purpose, size_limit),

@@ -1,4 +1,5 @@
-//! Tells a file's name from a typo in an address or a template. Each instance would make an empty store of that name.
+//! Tells a file's name from a typo in an address or a template. Each instance would make an empty
+//! store of that name.
 
 /// Usual ends of host names, which no file has.
 const DOMAINS: [&str; 8] = [
@@ -46,7 +47,8 @@ pub fn is_address(text: &str) -> bool {
         || KINDS_OF_STORE.contains(&first_segment)
 }
 
-/// Whether the text stands for a value that was not filled in, or is a host in a country's domain. A folder with such a name would have to exist, so only the file's counts.
+/// Whether the text stands for a value that was not filled in, or is a host in a country's domain.
+/// A folder with such a name would have to exist, so only the file's counts.
 pub fn is_placeholder(text: &str) -> bool {
     if text.starts_with("./") {
         return false;

@@ -1,7 +1,7 @@
 //! The parts of large responses, until the last one arrives.
 //!
-//! They are in memory, because a row would be written anew for each. The record's outcome is on disk before them, and the filter sends
-//! again what a restart or another instance lacks.
+//! They are in memory, because a row would be written anew for each. The record's outcome is on
+//! disk before them, and the filter sends again what a restart or another instance lacks.
 //!
 //! An upload is such a response on its way. The record's head, which is all of it but the response,
 //! says which upload it waits for.

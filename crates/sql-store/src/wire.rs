@@ -1,4 +1,5 @@
-//! The filter's calls and their replies. docs/dev/store-protocol.md has the arguments of each operation.
+//! The filter's calls and their replies. docs/dev/store-protocol.md has the arguments of each
+//! operation.
 
 use std::time::Duration;
 
@@ -37,7 +38,8 @@ impl Call {
 
         let job = match operation {
             "eviction" => None,
-            // A database has an index of its open records. It answers as to an eviction check, so the filter pauses its notes.
+            // A database has an index of its open records. It answers as to an eviction check, so
+            // the filter pauses its notes.
             "note" if arguments.len() == 2 => None,
             _ => Some(Job {
                 key: Key::parse(key)?,

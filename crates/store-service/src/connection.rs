@@ -35,7 +35,8 @@ use crate::token;
 /// A silent peer gets a ping after this time, and as long again to answer it.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 const MAX_STREAMS: u32 = 1024;
-/// HTTP/2's windows for commands that the service has not read. One stream that waits leaves room for the others.
+/// HTTP/2's windows for commands that the service has not read. One stream that waits leaves room
+/// for the others.
 const STREAM_WINDOW: u32 = 256 << 10;
 const CONNECTION_WINDOW: u32 = 1 << 20;
 const MAX_HEADER_BYTES: u32 = 64 << 10;

@@ -1,12 +1,13 @@
-//! The store service: carries the filter's gRPC streams to Redis or to a database, and keeps no state of its own.
+//! The store service: carries the filter's gRPC streams to Redis or to a database, and keeps no
+//! state of its own.
 //!
 //! ```text
 //! server ─> connection ─> stream ─> message ─> script ─> store: Redis or SQL
 //!   └─> admin               └──────── reply <──────────────────┘
 //! ```
 //!
-//! `idempotency::store::redis::service` has the protocol. The service never repeats a command, and needs no clock for safety: each
-//! command carries the time after which the store ignores it.
+//! `idempotency::store::redis::service` has the protocol. The service never repeats a command, and
+//! needs no clock for safety: each command carries the time after which the store ignores it.
 
 #![forbid(unsafe_code)]
 

@@ -38,8 +38,9 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
         }
     }
 
-    /// Returns the next message with its permit from `budget`, or `None` at the end. The permit is taken whole and first, so that
-    /// halves of messages can't use the budget up and wait for each other.
+    /// Returns the next message with its permit from `budget`, or `None` at the end. The permit is
+    /// taken whole and first, so that halves of messages can't use the budget up and wait for each
+    /// other.
     pub async fn next(
         &mut self,
         limits: &Limits,

@@ -25,13 +25,15 @@ enum Condition {
     Silent,
 }
 
-/// Probes Redis for as long as the service runs. A refusal also makes the client connect again, before a filter meets it.
+/// Probes Redis for as long as the service runs. A refusal also makes the client connect again,
+/// before a filter meets it.
 pub async fn watch(state: &State, redis: &Redis, has_lost_redis: watch::Sender<bool>) {
     let mut logged = None;
     let mut key_number = 0_u64;
 
     loop {
-        // It has the form of a record's name, which the user's key pattern may demand, but is no request's hash.
+        // It has the form of a record's name, which the user's key pattern may demand, but is no
+        // request's hash.
         let key = format!("{}{key_number:064x}", state.settings.key_prefix);
         let probed = probe(state, redis, &key).await;
         if probed.is_err() {

@@ -104,7 +104,8 @@ impl Replies {
         Self { queue, first: None }
     }
 
-    /// Waits for the next reply, and returns one message of all that are ready. Cancelling it loses nothing.
+    /// Waits for the next reply, and returns one message of all that are ready. Cancelling it loses
+    /// nothing.
     pub async fn next_message(&mut self) -> Option<Bytes> {
         let first = match &mut self.first {
             Some(first) => first,

@@ -22,7 +22,8 @@ pub struct Script {
 }
 
 impl Script {
-    /// What a database does in its place. `None` for the versions whose arguments are not those of docs/dev/store-protocol.md.
+    /// What a database does in its place. `None` for the versions whose arguments are not those of
+    /// docs/dev/store-protocol.md.
     pub fn operation(self) -> Option<&'static str> {
         match self.version {
             "0.1.0" | "0.2.0" => None,
@@ -37,7 +38,8 @@ impl Script {
 pub fn check(words: &[&[u8]], key_prefix: &str) -> Result<Script, OfCommand> {
     let (script, key) = match words {
         [b"EVALSHA", name, b"1", key, ..] => (SCRIPTS.get(name), key),
-        // Another text for a given digest is a second preimage, which is out of reach even for SHA-1.
+        // Another text for a given digest is a second preimage, which is out of reach even for
+        // SHA-1.
         [b"EVAL", text, b"1", key, ..] => {
             let name = hex::encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, text));
             (SCRIPTS.get(name.as_bytes()), key)

@@ -22,13 +22,15 @@ use crate::state::State;
 use crate::store::Store;
 use crate::{admin, connection, database, probe, risks};
 
-/// Envoy may choose this instance again, and all instances may have lost the store. Each move then costs a connection.
+/// Envoy may choose this instance again, and all instances may have lost the store. Each move then
+/// costs a connection.
 const DISMISSAL_PAUSE: Duration = Duration::from_secs(1);
 
-/// Serves the filter on `listener`, and probes and metrics on `admin`. After `stop`, it returns when the last stream has left.
+/// Serves the filter on `listener`, and probes and metrics on `admin`. After `stop`, it returns
+/// when the last stream has left.
 ///
-/// It expects a runtime with one thread. The futures are boxed so that the service is compiled in this crate,
-/// which `cargo install` optimizes, and not in the command.
+/// It expects a runtime with one thread. The futures are boxed so that the service is compiled in
+/// this crate, which `cargo install` optimizes, and not in the command.
 #[must_use]
 pub fn serve<'a>(
     listener: TcpListener,
@@ -40,7 +42,8 @@ pub fn serve<'a>(
     Box::pin(serve_until(listener, admin, store, settings, stop))
 }
 
-/// Runs the future of [`serve`]. Tokio's event loop is generic too, so it is compiled where it is called.
+/// Runs the future of [`serve`]. Tokio's event loop is generic too, so it is compiled where it is
+/// called.
 pub fn block_on(runtime: &Runtime, service: BoxFuture<'_, ()>) {
     runtime.block_on(service);
 }
@@ -126,8 +129,8 @@ async fn accept_filters(
     }
 }
 
-/// Asks the filters to move for as long as the store is lost. If another instance still reaches it, the requests there see no outage,
-/// and would take over the leases that can't be renewed here.
+/// Asks the filters to move for as long as the store is lost. If another instance still reaches it,
+/// the requests there see no outage, and would take over the leases that can't be renewed here.
 async fn retire_while_store_is_lost(
     mut has_lost_store: watch::Receiver<bool>,
     connections: watch::Sender<()>,

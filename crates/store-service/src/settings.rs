@@ -31,7 +31,8 @@ pub struct Limits {
     /// The replies of all streams that have not been sent.
     pub reply_bytes: usize,
     pub stream_reply_bytes: usize,
-    /// How long a peer may take to open its first stream, to finish a message, to read a reply, or to leave.
+    /// How long a peer may take to open its first stream, to finish a message, to read a reply, or
+    /// to leave.
     pub patience: Duration,
 }
 

@@ -40,7 +40,8 @@ pub const RETIRED: (u32, &str) = (
 
 pub struct Stream {
     pub state: Arc<State>,
-    /// How long the filter waits for a reply. Only a filter that says so understands the greeting and the farewell.
+    /// How long the filter waits for a reply. Only a filter that says so understands the greeting
+    /// and the farewell.
     pub filter_timeout: Option<Duration>,
     /// Whether the connection is about to close.
     pub is_retired: watch::Sender<bool>,
@@ -120,7 +121,8 @@ impl Stream {
             while !rest.is_empty() {
                 let words = take_command(&mut rest)?;
 
-                // The reply takes its place in the queue before the command runs, which keeps the replies in order.
+                // The reply takes its place in the queue before the command runs, which keeps the
+                // replies in order.
                 let Ok(queue_slot) = queue.reserve().await else {
                     return Ok(());
                 };

@@ -7,7 +7,8 @@ use subtle::{Choice, ConstantTimeEq as _};
 pub struct Token(Digest);
 
 impl Token {
-    /// Returns `None` for a text that the filter can't send: an empty one, or one with other than visible ASCII characters.
+    /// Returns `None` for a text that the filter can't send: an empty one, or one with other than
+    /// visible ASCII characters.
     #[must_use]
     pub fn parse(text: &[u8]) -> Option<Self> {
         (!text.is_empty() && text.iter().all(u8::is_ascii_graphic))

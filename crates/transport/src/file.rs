@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 pub const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// Reads a file of at most `max_kib`. `-` is standard input. The limit also ends the reading of a device that has no end.
+/// Reads a file of at most `max_kib`. `-` is standard input. The limit also ends the reading of a
+/// device that has no end.
 pub fn read(file: &Path, max_kib: usize) -> Result<Vec<u8>, FileError> {
     // One byte more shows that the file is too large.
     let enough = (max_kib as u64) * 1024 + 1;

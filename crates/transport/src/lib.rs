@@ -1,4 +1,5 @@
-//! What the clients of Redis, PostgreSQL and HTTP share: passwords in files, TLS, and the cause of an error.
+//! What the clients of Redis, PostgreSQL and HTTP share: passwords in files, TLS, and the cause of
+//! an error.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,5 @@
-//! HTTP clients that send a request once, on a connection of its own, and only where they are told to.
+//! HTTP clients that send a request once, on a connection of its own, and only where they are told
+//! to.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;

@@ -88,7 +88,8 @@ impl Response {
         self.is_call && self.status.is_success() && self.grpc_status().is_none()
     }
 
-    /// The status by which the checks classify the response: for a call, the HTTP status that means the same as its `grpc-status`.
+    /// The status by which the checks classify the response: for a call, the HTTP status that means
+    /// the same as its `grpc-status`.
     pub fn effective_status(&self) -> StatusCode {
         if self.is_call && self.status.is_success() {
             call::as_http(self.grpc_status().as_ref())
@@ -133,7 +134,8 @@ impl Response {
                 | "execution-unavailable"
                 | "misconfigured",
             ) => false,
-            // `failed` is also the filter's answer to an execution that gave none. A call gets the same status for both.
+            // `failed` is also the filter's answer to an execution that gave none. A call gets the
+            // same status for both.
             Some("failed") if self.is_call => false,
             Some("failed") | None => {
                 let status = self.effective_status();
@@ -188,7 +190,8 @@ pub enum Timing {
     Plain,
     /// The body is held back until all requests of this barrier are connected.
     Together(Arc<Barrier>),
-    /// The connection is closed this long after the request was sent, unless the response has begun.
+    /// The connection is closed this long after the request was sent, unless the response has
+    /// begun.
     HangUp(Duration),
 }
 

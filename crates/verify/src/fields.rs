@@ -1,4 +1,5 @@
-//! Finds and adds fields in a query, a form or JSON. All other bytes stay as they are, so no number is ever rewritten.
+//! Finds and adds fields in a query, a form or JSON. All other bytes stay as they are, so no number
+//! is ever rewritten.
 
 use std::ops::Range;
 

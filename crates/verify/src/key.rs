@@ -83,7 +83,8 @@ impl Format {
         self.fill(&format!("{:1<MALFORMED_LENGTH$}", self.pattern))
     }
 
-    /// Makes a key by replacing each `x` and `n` of `pattern` with a random digit, and `TIME` with the time.
+    /// Makes a key by replacing each `x` and `n` of `pattern` with a random digit, and `TIME` with
+    /// the time.
     fn fill(&self, pattern: &str) -> Result<String, String> {
         let millis = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
         let time = format!("{:08x}-{:04x}", millis >> 16, millis & 0xffff);
@@ -126,7 +127,8 @@ fn is_uuid(text: &str) -> bool {
     })
 }
 
-/// The first word of a key with its separator, such as `order-`. Empty if it has a digit, or is the whole key.
+/// The first word of a key with its separator, such as `order-`. Empty if it has a digit, or is the
+/// whole key.
 fn word_prefix(key: &str) -> &str {
     let word = key
         .split_inclusive(['-', '_', ':'])

@@ -1,10 +1,13 @@
-//! Tests from outside that a server runs each idempotency key once. This is `idempotency verify` without its arguments and
-//! its text. It works on any server, so it needs neither Envoy nor the module.
+//! Tests from outside that a server runs each idempotency key once. This is `idempotency verify`
+//! without its arguments and its text. It works on any server, so it needs neither Envoy nor the
+//! module.
 //!
-//! The user gives one request, such as `curl https://api.test/payments -d amount=1`. From it, [`Verification::plan`] makes every
-//! request in advance: the same one again, one with another body, twenty at once, and so on. So the [`Preview`] can state the
-//! most executions that they cause. [`Verification::run`] sends them, and gives each [`Check`] a [`Verdict`] by its *evidence* of
-//! an execution: a replay header, a value that differs for each execution, or the service's own count.
+//! The user gives one request, such as `curl https://api.test/payments -d amount=1`. From it,
+//! [`Verification::plan`] makes every request in advance: the same one again, one with another
+//! body, twenty at once, and so on. So the [`Preview`] can state the most executions that they
+//! cause. [`Verification::run`] sends them, and gives each [`Check`] a [`Verdict`] by its
+//! *evidence* of an execution: a replay header, a value that differs for each execution, or the
+//! service's own count.
 //!
 //! Requests and responses leave the crate only through `redact`.
 //!
@@ -100,7 +103,8 @@ impl Verification {
         Preview::new(&self.plan)
     }
 
-    /// Sends the requests, and stops at the first double execution. The run fails, and sends none, if the counter doesn't answer.
+    /// Sends the requests, and stops at the first double execution. The run fails, and sends none,
+    /// if the counter doesn't answer.
     pub async fn run(
         self,
         progress: &mut dyn FnMut(Progress),

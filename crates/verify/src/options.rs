@@ -6,7 +6,8 @@ use reqwest::header::HeaderName;
 
 use crate::check::Check;
 
-/// The fields are the arguments of `idempotency verify`, which docs/reference/checks.md#verify explains. Messages name them as arguments.
+/// The fields are the arguments of `idempotency verify`, which docs/reference/checks.md#verify
+/// explains. Messages name them as arguments.
 #[derive(Debug, Clone)]
 pub struct Options {
     pub curl: String,

@@ -13,7 +13,8 @@ use crate::request::Request;
 /// How the name of a key ends. Others, such as `idempotency_ttl`, are settings.
 const ENDINGS: [&str; 5] = ["key", "token", "id", "idempotency", "idempotence"];
 
-/// How the names end that APIs and senders of webhooks give their keys, in lower case and without punctuation.
+/// How the names end that APIs and senders of webhooks give their keys, in lower case and without
+/// punctuation.
 const OTHER_NAMES: &str = "requestid requestkey requesttoken clienttoken operationid eventid messageid webhookid deliveryid \
     githubdelivery svixid txnid pspreference deduplicationid deduplicationkey dedupid dedupkey dedupekey";
 
@@ -167,7 +168,8 @@ impl Places {
         Ok(all)
     }
 
-    /// The place to replace among the parts of one key, if the request has them all. A name like that of a key wins.
+    /// The place to replace among the parts of one key, if the request has them all. A name like
+    /// that of a key wins.
     fn from_key_parts(request: &Request, parts: &[KeyPart]) -> Option<Self> {
         let found: Vec<_> = parts
             .iter()

@@ -1,4 +1,5 @@
-//! Every request that a run may send. The checks send only these, so the stated bound and `--dry-run` hold.
+//! Every request that a run may send. The checks send only these, so the stated bound and
+//! `--dry-run` hold.
 
 use idempotency::config::{Config, Rule};
 use reqwest::header::HeaderMap;

@@ -1,4 +1,5 @@
-//! What a run will send, as it may be shown: for the statement before the confirmation, and for `--dry-run`.
+//! What a run will send, as it may be shown: for the statement before the confirmation, and for
+//! `--dry-run`.
 
 use serde::Serialize;
 use serde_json::{Value, json};

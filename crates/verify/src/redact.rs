@@ -1,6 +1,7 @@
 //! Requests and responses as they may be shown.
 //!
-//! No name tells for sure whether a value is a credential, so only values that are known to be harmless are shown.
+//! No name tells for sure whether a value is a credential, so only values that are known to be
+//! harmless are shown.
 
 use std::cmp::Reverse;
 

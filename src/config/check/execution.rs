@@ -57,7 +57,8 @@ pub(super) fn check_detached(
     }
 }
 
-/// Checks that the settings of the execution listener are given if, and only if, a rule needs that listener.
+/// Checks that the settings of the execution listener are given if, and only if, a rule needs that
+/// listener.
 fn check_listener(
     cluster: &Field<String>,
     conditions: &Field<Vec<Condition>>,
@@ -94,7 +95,8 @@ pub(super) fn check_alternatives(
     }
 }
 
-/// Warns about the timeouts of detached executions in inline rules. One in `defaults` may be meant for another rule.
+/// Warns about the timeouts of detached executions in inline rules. One in `defaults` may be meant
+/// for another rule.
 fn warn_about_unused_timeouts(rules: &[RuleSettings], problems: &mut Problems) {
     let any_detached = rules.iter().any(|rule| is_detached(&rule.shared));
 

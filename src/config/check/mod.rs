@@ -109,7 +109,8 @@ pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> O
     })
 }
 
-/// Fills absent settings with their built-in defaults. Takes out the rules, and returns them merged with `defaults`.
+/// Fills absent settings with their built-in defaults. Takes out the rules, and returns them merged
+/// with `defaults`.
 ///
 /// A rule's own setting wins, then that of `defaults`, then the top level's `statuses` and
 /// `refusals`, then the built-in one. `inherit` fills the gaps of one setting, and `merge` does so

@@ -177,8 +177,8 @@ fn check_records_fit(max_records: &Field<u32>, max_bytes: &Field<u64>, problems:
     }
 }
 
-/// A lease is renewed after a third of its TTL, and retried by two thirds. A timeout of a quarter lets the retry finish before the
-/// lease expires.
+/// A lease is renewed after a third of its TTL, and retried by two thirds. A timeout of a quarter
+/// lets the retry finish before the lease expires.
 const TIMEOUTS_IN_LEASE: u32 = 4;
 
 /// The longest `store.redis.timeout` that the rules allow.

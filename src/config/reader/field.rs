@@ -1,4 +1,5 @@
-//! Reads the members of an object, and detects repeated and unknown names. It doesn't interpret values.
+//! Reads the members of an object, and detects repeated and unknown names. It doesn't interpret
+//! values.
 //!
 //! A `Field` is one setting. It is *given* if the user wrote a valid value, in a rule or in
 //! `defaults`. Its *effective* value is the given one, or else the built-in default. A path, often
@@ -8,7 +9,8 @@ use super::json::{Json, got, quoted};
 use super::problem::Problems;
 use super::value::Value;
 
-/// Settings of `store.redis` in version 0.1.0. They are accepted with any value, and have no effect.
+/// Settings of `store.redis` in version 0.1.0. They are accepted with any value, and have no
+/// effect.
 pub const OBSOLETE_REDIS_SETTINGS: [&str; 2] = ["max_in_flight_batches", "near_cache"];
 
 /// The parse state of a setting.

@@ -22,7 +22,8 @@ pub(crate) enum Json {
 }
 
 impl Json {
-    /// Parses a whole document. Nesting is bounded by serde_json (128), and so is every recursion over the tree.
+    /// Parses a whole document. Nesting is bounded by serde_json (128), and so is every recursion
+    /// over the tree.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
         if matches!(
             bytes,

@@ -1,5 +1,5 @@
-//! The machinery that reads settings from JSON or a protobuf `Struct`, and collects every error. The settings themselves are
-//! in the parent module.
+//! The machinery that reads settings from JSON or a protobuf `Struct`, and collects every error.
+//! The settings themselves are in the parent module.
 
 #[macro_use]
 pub(super) mod table;

@@ -42,8 +42,8 @@ impl fmt::Display for ConfigWarning {
     }
 }
 
-/// Collects errors and warnings. It drops duplicates, because an error in `defaults` recurs in every rule
-/// that inherits it.
+/// Collects errors and warnings. It drops duplicates, because an error in `defaults` recurs in
+/// every rule that inherits it.
 #[derive(Debug, Default)]
 pub(crate) struct Problems {
     errors: Vec<ConfigError>,

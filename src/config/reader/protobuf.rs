@@ -1,11 +1,13 @@
-//! Decodes metadata values and `google.protobuf.Struct`, which Envoy passes in binary form (seen on 1.40.0).
+//! Decodes metadata values and `google.protobuf.Struct`, which Envoy passes in binary form (seen on
+//! 1.40.0).
 
 use super::json::Json;
 
 /// Deeper nesting is refused; serde_json's own limit for JSON.
 const MAX_DEPTH: u32 = 128;
 
-/// Reads a serialized `google.protobuf.Struct` (`google/protobuf/struct.proto`). `None` for anything else.
+/// Reads a serialized `google.protobuf.Struct` (`google/protobuf/struct.proto`). `None` for
+/// anything else.
 pub(crate) fn parse_struct(bytes: &[u8]) -> Option<Json> {
     read_struct(bytes, MAX_DEPTH)
 }
@@ -24,7 +26,8 @@ pub(crate) fn metadata_value(metadata: &[u8], path: &[&str]) -> Option<Json> {
     read_value(map_value(members, name)?, MAX_DEPTH)
 }
 
-/// Looks up `key` in the map in field 1. Each entry has its key in field 1 and its value in field 2.
+/// Looks up `key` in the map in field 1. Each entry has its key in field 1 and its value in
+/// field 2.
 fn map_value<'a>(message: &'a [u8], key: &str) -> Option<&'a [u8]> {
     let mut rest = message;
     while !rest.is_empty() {
@@ -70,7 +73,8 @@ fn read_struct(bytes: &[u8], levels_left: u32) -> Option<Json> {
 /// Decodes one entry of a `Struct`: its name in field 1, and its value in field 2.
 fn read_entry(bytes: &[u8], levels_left: u32) -> Option<(String, Json)> {
     let mut rest = bytes;
-    // Absent fields have their default: an empty name, and a value of no kind, which JSON writes as null.
+    // Absent fields have their default: an empty name, and a value of no kind, which JSON writes as
+    // null.
     let mut name = String::new();
     let mut value = Json::Null;
 

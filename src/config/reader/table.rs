@@ -91,13 +91,13 @@ macro_rules! words {
 
 /// Defines a [`Group`]: a struct that holds the settings as written.
 ///
-/// Each is `name: type [what is allowed] = default;`. The default is JSON, and read as if it had been given;
-/// `required` and no default at all are the alternatives. A setting without a comment is described by that on its
-/// type.
+/// Each is `name: type [what is allowed] = default;`. The default is JSON, and read as if it had
+/// been given; `required` and no default at all are the alternatives. A setting without a comment
+/// is described by that on its type.
 ///
-/// With `: Any "…"` or `: One "…"`, the struct is the type of a setting, too: an object with any of them, or with
-/// exactly one. The text describes valid values in errors. `Written => Checked` also defines a struct of plain
-/// values, for an object whose settings all have defaults.
+/// With `: Any "…"` or `: One "…"`, the struct is the type of a setting, too: an object with any of
+/// them, or with exactly one. The text describes valid values in errors. `Written => Checked` also
+/// defines a struct of plain values, for an object whose settings all have defaults.
 macro_rules! settings {
     ($(#[doc = $about:literal])+ $name:ident => $checked:ident: $members:ident $expected:literal {
         $($(#[doc = $description:literal])* $setting:ident: $type:ty $([$allowed:expr])? = $default:tt;)+

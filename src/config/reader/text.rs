@@ -33,8 +33,8 @@ pub(crate) enum Text {
     HeaderValue,
     /// A `content-type` (RFC 9110 section 8.3.1).
     MediaType,
-    /// Prefix of the problem types' URIs. It appears between `<` and `>` in a `Link` header (RFC 8288 section
-    /// 3).
+    /// Prefix of the problem types' URIs. It appears between `<` and `>` in a `Link` header (RFC
+    /// 8288 section 3).
     ProblemTypeBase,
 }
 

@@ -78,7 +78,8 @@ pub enum Kind {
         pattern: String,
         /// What is allowed, in words.
         allowed: String,
-        /// Values that are refused although they match. Case is ignored, and `*` matches any suffix.
+        /// Values that are refused although they match. Case is ignored, and `*` matches any
+        /// suffix.
         refused: Vec<&'static str>,
     },
     List {

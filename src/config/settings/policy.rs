@@ -22,8 +22,8 @@ words! {
         /// A UUID in its form of 36 characters (RFC 9562 section 4), in either case.
         Uuid = "uuid",
         /// A UUID of version 7, which contains its time. A key that is [older than the store's
-        /// memory](reference/guarantees.md#a-key-that-is-older-than-the-stores-memory) gets 424, and doesn't run. `record_ttl` and
-        /// `failed_ttl` must be at least an hour.
+        /// memory](reference/guarantees.md#a-key-that-is-older-than-the-stores-memory) gets 424,
+        /// and doesn't run. `record_ttl` and `failed_ttl` must be at least an hour.
         Uuid7 = "uuid7",
     }
 
@@ -43,7 +43,8 @@ words! {
         Pass = "pass",
     }
 
-    /// What happens to a covered request that can't be protected, because it has no one response to keep.
+    /// What happens to a covered request that can't be protected, because it has no one response to
+    /// keep.
     pub enum Unprotectable {
         /// It is refused.
         Reject = "reject",
@@ -77,17 +78,21 @@ words! {
 
     /// Who sends a claimed request to the upstream.
     pub(in crate::config) enum ExecutionKind {
-        /// Envoy, in the client's stream. When the client disconnects, Envoy also cancels the upstream request.
+        /// Envoy, in the client's stream. When the client disconnects, Envoy also cancels the
+        /// upstream request.
         Inline = "inline",
-        /// The filter, so that the request runs to its end, see [Detached execution](reference/execution.md).
+        /// The filter, so that the request runs to its end, see [Detached
+        /// execution](reference/execution.md).
         Detached = "detached",
-        /// The filter, straight to the route's cluster and without an execution listener, see [Direct execution](reference/execution.md#direct-execution).
+        /// The filter, straight to the route's cluster and without an execution listener, see
+        /// [Direct execution](reference/execution.md#direct-execution).
         DetachedDirect = "detached_direct",
     }
 
     /// When the client gets the end of a response.
     pub enum Commit {
-        /// Once its record is written: a client that got the whole response finds it replayable. A last piece over 16 KiB does not wait.
+        /// Once its record is written: a client that got the whole response finds it replayable. A
+        /// last piece over 16 KiB does not wait.
         BeforeResponseEnd = "before_response_end",
         /// At once.
         AfterResponse = "after_response",

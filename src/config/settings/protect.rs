@@ -17,16 +17,18 @@ const SEAL_KEYS: Items<SealKey> = list(
 
 settings! {
     /// Encrypts the responses in the store, and computes fingerprints with a secret key, see
-    /// [Encrypt records](deploy/encryption.md). Each key is 64 hexadecimal digits in an environment variable of the VM
-    /// (`vm_config.environment_variables`).
+    /// [Encrypt records](deploy/encryption.md). Each key is 64 hexadecimal digits in an environment
+    /// variable of the VM (`vm_config.environment_variables`).
     ProtectSettings: Any "an object with keys and hash_key_env, such as {\"keys\": [{\"id\": \"2026-12\", \"env\": \"IDEM_KEY_2026_12\"}], \
          \"seal_with\": \"2026-12\", \"hash_key_env\": \"IDEM_HASH_KEY\"}" {
-        /// The keys that decrypt responses. A key is needed as long as there are records that were encrypted with it.
+        /// The keys that decrypt responses. A key is needed as long as there are records that were
+        /// encrypted with it.
         keys: Vec<SealKey> [SEAL_KEYS] = required;
-        /// The `id` of the key that encrypts new responses. Without it, new records are not protected, and protected ones can be read.
+        /// The `id` of the key that encrypts new responses. Without it, new records are not
+        /// protected, and protected ones can be read.
         seal_with: String [Text::Name];
-        /// The environment variable that holds the key for fingerprints. If it changes, retries of earlier requests get 422 until their
-        /// records expire.
+        /// The environment variable that holds the key for fingerprints. If it changes, retries of
+        /// earlier requests get 422 until their records expire.
         hash_key_env: String [Text::Name] = required;
     }
 }

@@ -94,7 +94,8 @@ settings! {
     MatchSettings: Any "an object with any of: methods, hosts, path" {
         /// The methods.
         methods: Vec<String> [METHODS] = ["POST", "PATCH"];
-        /// The hosts, in any case; all of them if left out. The port counts only where the pattern has one.
+        /// The hosts, in any case; all of them if left out. The port counts only where the pattern
+        /// has one.
         hosts: Vec<HostPattern> [HOSTS];
         path: PathSettings;
     }
@@ -103,14 +104,15 @@ settings! {
 settings! {
     /// The path without its query; every path if left out.
     PathSettings: One "an object with exactly one of: exact, prefix, regex, such as {\"prefix\": \"/api/\"}" {
-        /// The whole path, however a client writes it: in any case, with escapes, `;parameters`, empty or dot segments, or a
-        /// final slash.
+        /// The whole path, however a client writes it: in any case, with escapes, `;parameters`,
+        /// empty or dot segments, or a final slash.
         exact: String [Text::Path];
-        /// The beginning of the path, with the same spellings. `/api` also covers `/apis`, so write `/api/`, which also
-        /// covers `/api` itself.
+        /// The beginning of the path, with the same spellings. `/api` also covers `/apis`, so write
+        /// `/api/`, which also covers `/api` itself.
         prefix: String [Text::Path];
-        /// A regular expression that matches the **whole** path, as Envoy's `safe_regex` does: at most 4096 bytes, and
-        /// 1 MiB when compiled. It has no look-around, no back-references and no `\p{…}`. It covers the same spellings.
+        /// A regular expression that matches the **whole** path, as Envoy's `safe_regex` does: at
+        /// most 4096 bytes, and 1 MiB when compiled. It has no look-around, no back-references and
+        /// no `\p{…}`. It covers the same spellings.
         regex: Regex;
     }
 }
@@ -126,86 +128,104 @@ settings! {
         grpc: GrpcPolicy = "reject";
         /// The statuses of protected calls that are kept and replayed.
         grpc_replay_statuses: Vec<Code> [CODES] = ["OK", "INVALID_ARGUMENT", "NOT_FOUND", "ALREADY_EXISTS", "PERMISSION_DENIED", "FAILED_PRECONDITION", "ABORTED", "OUT_OF_RANGE"];
-        /// The statuses of protected calls that mean "not processed": nothing is kept, and a retry runs again. A status that you
-        /// write into one of the two lists leaves the default of the other. A status in neither is a failure.
+        /// The statuses of protected calls that mean "not processed": nothing is kept, and a retry
+        /// runs again. A status that you write into one of the two lists leaves the default of the
+        /// other. A status in neither is a failure.
         grpc_release_statuses: Vec<Code> [CODES] = ["UNIMPLEMENTED", "UNAUTHENTICATED"];
-        /// How long a protected call may stay open after its first whole message. Then it is refused as a streaming call.
+        /// How long a protected call may stay open after its first whole message. Then it is
+        /// refused as a streaming call.
         grpc_end_timeout: Duration [Span("1ms", MAX_DURATION, "1s")] = "1s";
         event_streams: EventStreamSettings;
-        /// Whether requests are calls of the [Model Context Protocol](reference/recipes.md#model-context-protocol). A replay then has the retry's
+        /// Whether requests are calls of the [Model Context
+        /// Protocol](reference/recipes.md#model-context-protocol). A replay then has the retry's
         /// JSON-RPC `id`, and a response that asks for input releases the key.
         mcp: bool = false;
         /// What happens to covered requests that ask for another protocol, such as WebSocket.
         upgrade: Unprotectable = "reject";
         /// Separates APIs that share a store: in each, a caller may use the same key.
         namespace: String [Text::Printable(0, 128)] = "";
-        /// Who the caller is, see [Scope](#scope): `"shared"` for all callers together, or what tells them apart. It is
-        /// required, here or in `defaults`.
+        /// Who the caller is, see [Scope](#scope): `"shared"` for all callers together, or what
+        /// tells them apart. It is required, here or in `defaults`.
         scope: Scope;
-        /// Set it if the scope is what authenticates a request, such as a claim from a `jwt_authn` filter that lets every request
-        /// pass. A request without a valid scope then gets 401 before anything else, also one that would pass without a key.
-        /// If `jwt_authn` has `failed_status_in_metadata: idempotency-failure`, the 401 names the cause, and is a 503 while the
-        /// issuer's keys can't be fetched.
+        /// Set it if the scope is what authenticates a request, such as a claim from a `jwt_authn`
+        /// filter that lets every request pass. A request without a valid scope then gets 401
+        /// before anything else, also one that would pass without a key. If `jwt_authn` has
+        /// `failed_status_in_metadata: idempotency-failure`, the 401 names the cause, and is a 503
+        /// while the issuer's keys can't be fetched.
         require_caller: bool = false;
         /// The longest value of one part of the scope, in bytes.
         max_scope_length: usize [1..=4096] = 255;
         fingerprint: FingerprintSettings = {};
-        /// If no byte of the request's body arrives for this long, the request is refused with 408; nothing is claimed.
+        /// If no byte of the request's body arrives for this long, the request is refused with 408;
+        /// nothing is claimed.
         body_timeout: Duration [Span("1ms", MAX_DURATION, "60s")] = "15s";
-        /// If the request's body is not complete after this time, the request is refused in the same way. Under `max_request_body_bytes: "unlimited"` it applies only if you set it, and the outcome is then unknown.
+        /// If the request's body is not complete after this time, the request is refused in the
+        /// same way. Under `max_request_body_bytes: "unlimited"` it applies only if you set it, and
+        /// the outcome is then unknown.
         body_deadline: Duration [Span("1ms", MAX_DURATION, "60s")] = "60s";
-        /// The longest request body, in bytes. A longer one is refused with 413 before any claim. `"unlimited"` lets any size
-        /// pass without holding it. It needs an inline rule with `fingerprint.body` `false` and no key in the body.
+        /// The longest request body, in bytes. A longer one is refused with 413 before any claim.
+        /// `"unlimited"` lets any size pass without holding it. It needs an inline rule with
+        /// `fingerprint.body` `false` and no key in the body.
         max_request_body_bytes: SizeLimit [BODY_BYTES] = 1048576;
-        /// The longest response body that is kept, in bytes. Of a longer response, only status, `Location` and `ETag` are kept.
+        /// The longest response body that is kept, in bytes. Of a longer response, only status,
+        /// `Location` and `ETag` are kept.
         max_response_body_bytes: u64 [BODY_BYTES] = 262144;
         /// The lease of a claim. It is renewed while the upstream works.
         lock_ttl: Duration [Span("100ms", MAX_DURATION, "60s")] = "60s";
         /// How long a completed record is kept and replayed: at least 2 × `lock_ttl`.
         record_ttl: Duration [Span("1ms", MAX_DURATION, "60s")] = "24h";
-        /// How long a failed record is kept: at least 2 × `lock_ttl`. Raise it with `record_ttl`, or a late retry runs again.
+        /// How long a failed record is kept: at least 2 × `lock_ttl`. Raise it with `record_ttl`,
+        /// or a late retry runs again.
         failed_ttl: Duration [Span("1ms", MAX_DURATION, "60s")] = "24h";
         /// Responses that are kept and replayed.
         replay_statuses: Vec<ListedStatus> [REPLAYED] = ["2xx", "3xx", "4xx"];
-        /// Responses that mean "not processed": nothing is kept, and a retry runs again. A status here wins over its
-        /// class in `replay_statuses`, and must not also be listed there. Your list replaces the default, so repeat that in it.
-        /// 307 and 308 always mean this, unless `replay_statuses` lists them singly: the client sends the same request to
-        /// another target.
+        /// Responses that mean "not processed": nothing is kept, and a retry runs again. A status
+        /// here wins over its class in `replay_statuses`, and must not also be listed there. Your
+        /// list replaces the default, so repeat that in it. 307 and 308 always mean this, unless
+        /// `replay_statuses` lists them singly: the client sends the same request to another
+        /// target.
         release_statuses: Vec<ListedStatus> [RELEASED] = [401, 407, 408, 421, 425, 429, 501, 503];
         not_processed: NotProcessedSettings;
         control: ControlSettings;
         /// What happens to the claim when the upstream answered with any other status.
         on_failure: OnFailure = "retain";
-        /// What happens to the claim after a timeout, a reset or an incomplete response, or when the client
-        /// disconnected.
+        /// What happens to the claim after a timeout, a reset or an incomplete response, or when
+        /// the client disconnected.
         on_unknown: OnFailure = "retain";
-        /// What happens to a record whose lease has expired. The default of a detached rule is `"retain"`.
+        /// What happens to a record whose lease has expired. The default of a detached rule is
+        /// `"retain"`.
         on_abandoned: OnAbandoned = "takeover";
         in_flight: InFlight = "reject";
-        /// How long a request waits if `in_flight` is `"wait"`: at least `store.redis.timeout`. Then it gets 409.
+        /// How long a request waits if `in_flight` is `"wait"`: at least `store.redis.timeout`.
+        /// Then it gets 409.
         wait_timeout: Duration [Span("100ms", "5m", "10s")] = "10s";
-        /// Set it if retries below this filter resend only what never reached the upstream. The filter can't check that. Without
-        /// it, request headers by which a client makes Envoy retry (`x-envoy-retry-on`, …) are [removed](#headers). Behind [the retry
+        /// Set it if retries below this filter resend only what never reached the upstream. The
+        /// filter can't check that. Without it, request headers by which a client makes Envoy retry
+        /// (`x-envoy-retry-on`, …) are [removed](#headers). Behind [the retry
         /// guard](reference/execution.md#the-retry-guard), leave it off.
         trust_route_retries: bool = false;
         commit: Commit = "before_response_end";
         execution: ExecutionKind = "inline";
-        /// How long the upstream may take, with all retries of the execution listener: above the route's own timeout,
-        /// and below the `stream_idle_timeout` of the main listener. A detached rule must have it.
+        /// How long the upstream may take, with all retries of the execution listener: above the
+        /// route's own timeout, and below the `stream_idle_timeout` of the main listener. A
+        /// detached rule must have it.
         execute_timeout: Duration [Span("100ms", "1h", "60s")];
-        /// How long the client of a detached execution waits: below `execute_timeout`. Then it gets 504, which tells it to retry
-        /// with the same key, and the execution goes on. Without it, the client waits for the end.
+        /// How long the client of a detached execution waits: below `execute_timeout`. Then it gets
+        /// 504, which tells it to retry with the same key, and the execution goes on. Without it,
+        /// the client waits for the end.
         respond_timeout: Duration [Span("100ms", "1h", "10s")];
-        /// What is stored with a claim, so that a failed or abandoned record [says which request it was](operate/resolve.md#labels). A completed
-        /// record drops it.
+        /// What is stored with a claim, so that a failed or abandoned record [says which request it
+        /// was](operate/resolve.md#labels). A completed record drops it.
         labels: Vec<Label> [LABELS] = [];
         /// The header that marks a replay.
         replay_header: String [REPLAY_HEADER] = "Idempotent-Replayed";
         /// Response headers that are not kept, beside [those that never are](#headers).
         drop_response_headers: Vec<String> [headers(Text::Header(&[]))] = [];
-        /// Response headers that are kept although [they are not by default](#headers), such as `set-cookie`.
+        /// Response headers that are kept although [they are not by default](#headers), such as
+        /// `set-cookie`.
         keep_response_headers: Vec<String> [headers(KEPT_HEADER)] = [];
-        /// The HTTP statuses of this rule's refusals, where they differ from those of the top level, see [Statuses](#statuses).
+        /// The HTTP statuses of this rule's refusals, where they differ from those of the top
+        /// level, see [Statuses](#statuses).
         statuses: StatusSettings = {};
         refusals: Formats = {};
         cors: CorsSettings;
@@ -218,13 +238,13 @@ settings! {
         /// The longest key, decoded, in bytes.
         max_length: usize [1..=1024] = 255;
         format: KeyFormat = "any";
-        /// With `format: uuid7`: a key from before this time gets 424 unless it has a record. After a loss of records, set it to
-        /// the moment at which the last of them was written.
+        /// With `format: uuid7`: a key from before this time gets 424 unless it has a record. After
+        /// a loss of records, set it to the moment at which the last of them was written.
         not_before: UnixTime;
         syntax: KeySyntax = "lenient";
-        /// Where the key is, in place of `header`, see [the guide](guides/keys.md). The first of these that the request
-        /// has is the key. If it has several, they must be the same, except for a fallback: a later source with just some parts
-        /// of an `all`.
+        /// Where the key is, in place of `header`, see [the guide](guides/keys.md). The first of
+        /// these that the request has is the key. If it has several, they must be the same, except
+        /// for a fallback: a later source with just some parts of an `all`.
         from: Vec<KeySource> [KEY_SOURCES];
     }
 }

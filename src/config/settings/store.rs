@@ -24,12 +24,13 @@ words! {
         EvictCompleted = "evict_completed",
     }
 
-    /// How new records are written. Both formats are always read. A running installation changes it in
-    /// [two steps](operate/upgrade.md#change-the-record-format).
+    /// How new records are written. Both formats are always read. A running installation changes it
+    /// in [two steps](operate/upgrade.md#change-the-record-format).
     pub enum RecordFormat {
         /// A Redis hash, which every version reads.
         Hash = "hash",
-        /// A Redis string with a compressed response, in less memory. Versions 0.1.0 and 0.2.0 refuse its retries with 503.
+        /// A Redis string with a compressed response, in less memory. Versions 0.1.0 and 0.2.0
+        /// refuse its retries with 503.
         Compact = "compact",
     }
 
@@ -62,16 +63,18 @@ settings! {
 }
 
 settings! {
-    /// Records are in the memory of this Envoy process: its workers share them, and a restart deletes them.
+    /// Records are in the memory of this Envoy process: its workers share them, and a restart
+    /// deletes them.
     SharedDataSettings: Any "an object with any of: namespace, max_records, max_bytes, when_full" {
-        /// The name of the table. Filters with the same `vm_id` share a table if they give it the same name. Without a name, it is
-        /// that of the plugin: filters with the same `vm_id`, `name` and `root_id` then share one, and each of them needs a name of
-        /// its own here if they have different rules.
+        /// The name of the table. Filters with the same `vm_id` share a table if they give it the
+        /// same name. Without a name, it is that of the plugin: filters with the same `vm_id`,
+        /// `name` and `root_id` then share one, and each of them needs a name of its own here if
+        /// they have different rules.
         namespace: String [Text::Name];
         /// How many records fit at least.
         max_records: u32 [1..=16_777_216] = 131072;
-        /// The size of all records together, in bytes. 320 × `max_records` of it is set aside for the records, and the
-        /// rest holds their responses.
+        /// The size of all records together, in bytes. 320 × `max_records` of it is set aside for
+        /// the records, and the rest holds their responses.
         max_bytes: u64 [TABLE_BYTES] = 134217728;
         when_full: WhenFull = "reject";
     }
@@ -80,37 +83,42 @@ settings! {
 settings! {
     /// Records are in Redis, and all Envoys share them.
     RedisSettings: Any "an object such as {\"cluster\": \"redis-link\"}" {
-        /// The Envoy cluster that leads to the Redis listener or to the `service`; not that of Redis itself. It is required, unless there is a `url`.
+        /// The Envoy cluster that leads to the Redis listener or to the `service`; not that of
+        /// Redis itself. It is required, unless there is a `url`.
         cluster: String [Text::Cluster];
-        /// The address of Redis, such as `"rediss://user@redis.example.com:6379/0"`. Only the [native module](reference/native.md) has a Redis
-        /// client of its own, and takes this in place of `cluster`.
+        /// The address of Redis, such as `"rediss://user@redis.example.com:6379/0"`. Only the
+        /// [native module](reference/native.md) has a Redis client of its own, and takes this in
+        /// place of `cluster`.
         url: String [Text::Printable(1, 512)];
-        /// In place of `url`: the addresses of some nodes of a Redis Cluster, which know the others, or of Sentinels.
+        /// In place of `url`: the addresses of some nodes of a Redis Cluster, which know the
+        /// others, or of Sentinels.
         urls: Vec<String> [URLS];
         /// The primary's name in Sentinel. If it is set, `urls` lists the Sentinels.
         sentinel: String [Text::Name];
         /// The environment variable of Envoy that holds the password for `url`.
         password_env: String [Text::Name];
-        /// With `url` or `urls`: a claim or a result counts only when this many replicas have it. It must cover every replica that
-        /// can be promoted.
+        /// With `url` or `urls`: a claim or a result counts only when this many replicas have it.
+        /// It must cover every replica that can be promoted.
         min_replicas: u32 [0..=64] = 0;
-        /// How long a command and its retry may take. While the store answers others, a request waits for its turn
-        /// for up to 8 times as long. After that, `on_store_error` decides.
-        /// The `lock_ttl` of every rule must be at least 4 times as long, and the `wait_timeout` of a rule that waits
-        /// at least as long.
+        /// How long a command and its retry may take. While the store answers others, a request
+        /// waits for its turn for up to 8 times as long. After that, `on_store_error` decides. The
+        /// `lock_ttl` of every rule must be at least 4 times as long, and the `wait_timeout` of a
+        /// rule that waits at least as long.
         timeout: Duration [Span("10ms", "30s", "250ms")] = "250ms";
         /// The prefix of every key in Redis.
         key_prefix: String [Text::KeyPrefix] = "idem:";
         format: RecordFormat = "hash";
-        /// How many records this Envoy may have in Redis at the same time. If it is set, no caller can take all of these records: one that
-        /// has too many gets 429 `over-share`, and the others are served. Redis needs memory for as many records of each Envoy.
+        /// How many records this Envoy may have in Redis at the same time. If it is set, no caller
+        /// can take all of these records: one that has too many gets 429 `over-share`, and the
+        /// others are served. Redis needs memory for as many records of each Envoy.
         max_records: u32 [1..=16_777_216];
-        /// How many bytes of responses this Envoy may have in Redis at the same time. If it is set, no caller can take all of them. A
-        /// response over its caller's share reaches the client, but its retries get 409 `response-not-kept`.
+        /// How many bytes of responses this Envoy may have in Redis at the same time. If it is set,
+        /// no caller can take all of them. A response over its caller's share reaches the client,
+        /// but its retries get 409 `response-not-kept`.
         max_bytes: u64 [TABLE_BYTES];
-        /// How many streams one worker keeps open to Redis. Each carries the operations of a part of the slots, so
-        /// that a shard that hangs delays its own part only: 1 for one server, 16 for a Redis Cluster. Gateways have
-        /// none.
+        /// How many streams one worker keeps open to Redis. Each carries the operations of a part
+        /// of the slots, so that a shard that hangs delays its own part only: 1 for one server, 16
+        /// for a Redis Cluster. Gateways have none.
         streams: u32 [1..=16] = 1;
         gateway: GatewaySettings;
         service: ServiceSettings;
@@ -118,11 +126,13 @@ settings! {
 }
 
 settings! {
-    /// `cluster` is an ordinary HTTP/2 cluster that leads to the [store service](deploy/store-service.md), and not to the Redis listener.
+    /// `cluster` is an ordinary HTTP/2 cluster that leads to the [store
+    /// service](deploy/store-service.md), and not to the Redis listener.
     ServiceSettings: Any "an object such as {}" {
         /// The host name in requests to the service.
         authority: String [Text::Authority] = "idempotency-store";
-        /// The environment variable of the VM (`vm_config.environment_variables`) that holds the service's token.
+        /// The environment variable of the VM (`vm_config.environment_variables`) that holds the
+        /// service's token.
         token_env: String [Text::Name];
     }
 }
@@ -134,8 +144,8 @@ settings! {
         dialect: Dialect = required;
         /// The host name in requests to the gateway.
         authority: String [Text::Authority] = "redis";
-        /// The environment variable of the VM (`vm_config.environment_variables`) that holds the bearer token.
-        /// `webdis` has none by default.
+        /// The environment variable of the VM (`vm_config.environment_variables`) that holds the
+        /// bearer token. `webdis` has none by default.
         token_env: String [Text::Name] = "UPSTASH_REDIS_REST_TOKEN";
     }
 }

@@ -105,7 +105,8 @@ fn unreported_source(
     execution_source(facts, rule.trust_route_retries)
 }
 
-/// Returns the warning for a response which shows that the way to the service is misconfigured or down.
+/// Returns the warning for a response which shows that the way to the service is misconfigured or
+/// down.
 fn setup_warning(
     report: Option<ExecutionReport<'_>>,
     source: ResponseSource,

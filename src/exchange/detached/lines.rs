@@ -11,8 +11,9 @@ use crate::response::replay::HopByHop;
 
 /// Returns the headers for the callout, or `None` if they lack `:path` or are not UTF-8.
 ///
-/// Drops hop-by-hop headers (RFC 9110 section 7.6.1) except `te: trailers`, which gRPC requires. The callout sets `content-length` if there is a
-/// body; otherwise the client's is kept. `attempt` is set from the second attempt on.
+/// Drops hop-by-hop headers (RFC 9110 section 7.6.1) except `te: trailers`, which gRPC requires.
+/// The callout sets `content-length` if there is a body; otherwise the client's is kept. `attempt`
+/// is set from the second attempt on.
 #[must_use]
 pub fn execution_lines<'a>(
     headers: &'a HeaderBlock,

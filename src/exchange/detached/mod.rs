@@ -1,9 +1,10 @@
-//! Detached execution: the filter sends the claimed request itself, so that it runs to its end whether or not the
-//! client stays.
+//! Detached execution: the filter sends the claimed request itself, so that it runs to its end
+//! whether or not the client stays.
 //!
-//! The request goes to the execution listener, an internal listener of the same Envoy with the same routes. That
-//! listener reports the outcome in headers ([`DETAILS_HEADER`] and the others), which this module removes. A response
-//! without them was generated before the listener. A direct rule sends the request to its route's cluster instead.
+//! The request goes to the execution listener, an internal listener of the same Envoy with the same
+//! routes. That listener reports the outcome in headers ([`DETAILS_HEADER`] and the others), which
+//! this module removes. A response without them was generated before the listener. A direct rule
+//! sends the request to its route's cluster instead.
 
 mod answer;
 mod classify;
@@ -144,7 +145,8 @@ impl Request {
 }
 
 impl Executing {
-    /// Renews the lease until the execution deadline, and answers a client that has waited for `respond_timeout`.
+    /// Renews the lease until the execution deadline, and answers a client that has waited for
+    /// `respond_timeout`.
     pub fn on_ticked(&mut self, cx: &mut StepContext<'_>) {
         if cx.now >= self.until {
             return;
@@ -215,7 +217,8 @@ impl Executing {
                 (Outcome::NotSent, None, close_if(has_route_id, refusal))
             }
             ExecutionAnswer::Unanswered => {
-                // Envoy's timers count from the start of an event loop iteration, so they may fire early.
+                // Envoy's timers count from the start of an event loop iteration, so they may fire
+                // early.
                 let reason = if until.since(cx.now) > TIMER_SLACK {
                     Reason::Reset
                 } else {

@@ -1,15 +1,19 @@
-//! Shadow mode: counts and logs what `enforce` would have done. It never pauses or refuses a request, and only removes
-//! forged copies of the filter's headers, and the headers of `control` and `not_processed`.
+//! Shadow mode: counts and logs what `enforce` would have done. It never pauses or refuses a
+//! request, and only removes forged copies of the filter's headers, and the headers of `control`
+//! and `not_processed`.
 //!
-//! Shadow records use separate store keys, so `enforce` never reads them. They store only a status, whether a replay would
-//! have been possible, and a hash of the raw request body.
-//! Store errors are counted and otherwise ignored. Shadow mode has its own table, counter and budget, so it takes no room from `enforce`.
+//! Shadow records use separate store keys, so `enforce` never reads them. They store only a status,
+//! whether a replay would have been possible, and a hash of the raw request body. Store errors are
+//! counted and otherwise ignored. Shadow mode has its own table, counter and budget, so it takes no
+//! room from `enforce`.
 //!
 //! ```text
-//! Hashing ──end of the request──> Asking ──claimed──> Holding ──response ended, or closed──> Ending ──answered──> Done
-//!                                   │  ├──completed: counted──> Comparing ──response ended, or closed──> Done
-//!                                   │  └──anything else: counted──> Done
-//!                                   └─ the response may end first: its outcome waits for the answer
+//! Hashing
+//!  │ end of the request
+//! Asking ──claimed──> Holding ──response ended, or closed──> Ending ──answered──> Done
+//!  │  ├──completed: counted──> Comparing ──response ended, or closed──> Done
+//!  │  └──anything else: counted──> Done
+//!  └─ the response may end first: its outcome waits for the answer
 //! ```
 
 mod record;
@@ -430,7 +434,8 @@ impl Shadow {
         self.report_answer(Counter::ShadowRejected, outcome, cx);
     }
 
-    /// Holds the claim, unless its record exceeds a quota. `ended` is set if the response has come first.
+    /// Holds the claim, unless its record exceeds a quota. `ended` is set if the response has come
+    /// first.
     fn on_granted(
         &mut self,
         claim: ClaimRef,

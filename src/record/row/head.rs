@@ -1,18 +1,19 @@
 //! All of a record but its response and its expiry, and its bytes in a row.
 //!
-//! | bytes | hold, with numbers big-endian |
-//! |---|---|
-//! | 1 | the format, 1 |
-//! | 16, 32, 1 | the owner, the fingerprint and its version |
-//! | 4, 8, 8 | the attempt, and when it was claimed: on the store's clock, and since 1970 |
-//! | 1 | the state |
-//! | 8 | `i`, in flight: the end of the lease |
-//! | 1, 2 | `f`, failed: the code of the reason, and the service's status |
-//! | 4 | `c`, completed: the length of the response |
-//! | 4, 8, 4 | `u`, completed while its response is uploaded: that of the tombstone, how long retries wait, the whole length |
-//! | | the rule, the trace and the request id, each after 2 bytes of length |
-//! | 8 | only if an operator has resolved it: when; then the former state, who and why, as texts |
-//! | | only in `i` and `f`, if it has either: the labels and the error, as texts |
+//! The fields by their sizes in bytes, with numbers big-endian:
+//!
+//! - 1: the format, 1
+//! - 16, 32, 1: the owner, the fingerprint and its version
+//! - 4, 8, 8: the attempt, and when it was claimed: on the store's clock, and since 1970
+//! - 1: the state
+//! - 8: `i`, in flight: the end of the lease
+//! - 1, 2: `f`, failed: the code of the reason, and the service's status
+//! - 4: `c`, completed: the length of the response
+//! - 4, 8, 4: `u`, completed while its response is uploaded: that of the tombstone, how long
+//!   retries wait, the whole length
+//! - any size: the rule, the trace and the request id, each after 2 bytes of length
+//! - 8: only if an operator has resolved it: when; then the former state, who and why, as texts
+//! - any size: only in `i` and `f`, if it has either: the labels and the error, as texts
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
 //! A record as a row of a database, and what each request does to it.
 //!
-//! A database only reads rows and swaps them, so [`decide`] has all that the Lua scripts have for Redis: besides the rules of
-//! [`super`], the deadline, the fingerprint's version, the grace after an outage, responses in parts, and the operator's fence.
+//! A database only reads rows and swaps them, so [`decide`] has all that the Lua scripts have for
+//! Redis: besides the rules of [`super`], the deadline, the fingerprint's version, the grace after
+//! an outage, responses in parts, and the operator's fence.
 
 mod head;
 mod rules;
@@ -70,7 +71,8 @@ pub struct Claim {
     pub grace: Duration,
     /// Whether the store may just have had an outage.
     pub suspects_outage: bool,
-    /// Whether its sender can read a reply with the id of the request that ran. Version 0.3.0 can't.
+    /// Whether its sender can read a reply with the id of the request that ran. Version 0.3.0
+    /// can't.
     pub reads_request_id: bool,
 }
 
@@ -206,8 +208,8 @@ pub enum Reply {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
     None,
-    /// Writes the row as it is, or its absence. A row that can be read may not be safe yet, and a write that was given up may
-    /// still be on its way: this write waits for both.
+    /// Writes the row as it is, or its absence. A row that can be read may not be safe yet, and a
+    /// write that was given up may still be on its way: this write waits for both.
     Confirm,
     Remove,
     /// `None` keeps the row's response.

@@ -243,7 +243,8 @@ impl Situation<'_> {
             WriteDecision::Stale => return confirmed(Reply::Stale),
         }
 
-        // An earlier attempt may have run: the next one has to know, so its record stays, without a lease.
+        // An earlier attempt may have run: the next one has to know, so its record stays, without a
+        // lease.
         if let Some(head) = self.found.head()
             && head.record.attempt > 1
         {

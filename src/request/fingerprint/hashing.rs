@@ -1,9 +1,11 @@
-//! Hashes a request with one recipe: a `fingerprint` setting, which says what parts of a request count.
+//! Hashes a request with one recipe: a `fingerprint` setting, which says what parts of a request
+//! count.
 //!
-//! The framing is injective: every piece follows its length and every list its count, so different requests
-//! hash different bytes. Nothing is decoded or normalized but the authority and the order of query parameters of
-//! different names: `%7E` is not `~`, and `%2f` is not `%2F`, although RFC 3986 section
-//! 6.2.2 lets them be. The cost of a spelling that changed between two attempts is a 422.
+//! The framing is injective: every piece follows its length and every list its count, so different
+//! requests hash different bytes. Nothing is decoded or normalized but the authority and the order
+//! of query parameters of different names: `%7E` is not `~`, and `%2f` is not `%2F`, although RFC
+//! 3986 section 6.2.2 lets them be. The cost of a spelling that changed between two attempts is
+//! a 422.
 
 use sha2::{Digest, Sha256};
 
@@ -13,7 +15,8 @@ use crate::encoding::framing::{frame_length, update_framed};
 use crate::http::headers::{RequestHead, trim_ows};
 use crate::request::payload::{Canonical, CanonicalizeError, Kind, Pointer, Selection};
 
-/// The framing version. Records carry it, since fingerprints of different versions can't be compared.
+/// The framing version. Records carry it, since fingerprints of different versions can't be
+/// compared.
 pub const FINGERPRINT_VERSION: u8 = 1;
 
 /// The hash state for one recipe.
@@ -29,7 +32,8 @@ const NO_BODY: u8 = 0;
 const BYTES: u8 = 1;
 /// Tags a fallback to bytes, so that it never equals a parsed value.
 const UNPARSED: u8 = 2;
-/// Precedes the tag of a gRPC call, which must not get the response of a plain request, nor give it its own. [`Kind::tag`] has 3 to 6.
+/// Precedes the tag of a gRPC call, which must not get the response of a plain request, nor give it
+/// its own. [`Kind::tag`] has 3 to 6.
 const CALL: u8 = 7;
 const MESSAGE: u8 = 8;
 
@@ -147,7 +151,8 @@ impl Hashing {
     }
 }
 
-/// Returns the fingerprint suffix that identifies a recipe. Recipes from version 0.1.0 have none, so their fingerprints are unchanged.
+/// Returns the fingerprint suffix that identifies a recipe. Recipes from version 0.1.0 have none,
+/// so their fingerprints are unchanged.
 fn recipe_mark(recipe: &FingerprintSpec) -> Option<[u8; 8]> {
     let mut hasher = Sha256::new();
     match (&recipe.body, recipe.authority) {
@@ -191,7 +196,8 @@ fn update_target(hasher: &mut Sha256, target: &[u8]) {
     }
 }
 
-/// Hashes the pairs sorted by name. The sort is stable, because the order of repeated names matters.
+/// Hashes the pairs sorted by name. The sort is stable, because the order of repeated names
+/// matters.
 ///
 /// An empty pair, as in `a&&b`, is one with an empty name, and counts.
 fn update_query(hasher: &mut Sha256, query: &[u8]) {

@@ -17,7 +17,8 @@ const INITIAL_BUFFER_BYTES: usize = 4096;
 /// one of 10 bits, so every further block needs `BYTES_PER_BLOCK` of output.
 const FREE_BLOCKS: usize = 16;
 const BYTES_PER_BLOCK: usize = 1024;
-/// Budgets count the bytes that a caller sends, so a message above `FREE_BYTES` may grow only by `MAX_GROWTH` times.
+/// Budgets count the bytes that a caller sends, so a message above `FREE_BYTES` may grow only by
+/// `MAX_GROWTH` times.
 const FREE_BYTES: usize = 64 << 10;
 const MAX_GROWTH: usize = 100;
 /// The checksum and the length that end a gzip member. The service checks them.

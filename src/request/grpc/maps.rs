@@ -1,8 +1,10 @@
-//! Sorts the entries of a protobuf message's maps, which each serialization may write in another order.
+//! Sorts the entries of a protobuf message's maps, which each serialization may write in another
+//! order.
 //!
-//! Without a descriptor, a map is known only by its form: adjacent fields of one number, each of which consists of the fields 1 and 2,
-//! with distinct fields 1. Such entries are moved, and nothing else changes. So two messages have the same result only if they differ in
-//! nothing but that order.
+//! Without a descriptor, a map is known only by its form: adjacent fields of one number, each of
+//! which consists of the fields 1 and 2, with distinct fields 1. Such entries are moved, and
+//! nothing else changes. So two messages have the same result only if they differ in nothing but
+//! that order.
 
 use std::ops::Range;
 

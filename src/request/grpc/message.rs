@@ -97,7 +97,8 @@ impl OpenMessage<'_> {
             .collect())
     }
 
-    /// Copies a field's string. Returns `None` for an empty one, and [`NO_STRING`] for another type.
+    /// Copies a field's string. Returns `None` for an empty one, and [`NO_STRING`] for another
+    /// type.
     fn string(&self, value: Value) -> Option<Vec<u8>> {
         match value {
             Value::Delimited(span) => {

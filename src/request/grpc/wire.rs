@@ -1,4 +1,5 @@
-//! Reads the fields of one level of a protobuf message (<https://protobuf.dev/programming-guides/encoding/>).
+//! Reads the fields of one level of a protobuf message
+//! (<https://protobuf.dev/programming-guides/encoding/>).
 
 use std::ops::Range;
 

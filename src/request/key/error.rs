@@ -21,7 +21,8 @@ pub enum KeyError {
         /// The value's offset.
         index: usize,
     },
-    /// The value begins like another structured type: a Boolean or a Byte Sequence (RFC 9651 sections 3.3.5, 3.3.6).
+    /// The value begins like another structured type: a Boolean or a Byte Sequence (RFC 9651
+    /// sections 3.3.5, 3.3.6).
     #[error("begins like another structured field type at byte {index}")]
     OtherType {
         /// The value's offset.

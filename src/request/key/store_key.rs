@@ -1,4 +1,5 @@
-//! The name of a record in every store. Its derivation never changes, because records outlive a release.
+//! The name of a record in every store. Its derivation never changes, because records outlive a
+//! release.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -56,7 +57,8 @@ impl StoreKey {
         }
     }
 
-    /// Derives the key that stores the redirect for the fingerprint `request`. The redirected request uses the original key.
+    /// Derives the key that stores the redirect for the fingerprint `request`. The redirected
+    /// request uses the original key.
     #[doc(hidden)]
     #[must_use]
     pub fn of_redirect(&self, request: &[u8; 32]) -> StoreKey {

@@ -136,7 +136,8 @@ impl Fields {
             position: 0,
         });
 
-        // Limit expansion: a two-byte field needs far more memory, and a control character needs six bytes.
+        // Limit expansion: a two-byte field needs far more memory, and a control character needs
+        // six bytes.
         (self.fields.len() <= MAX_FIELDS && self.text.len() <= self.max_text_bytes).then_some(())
     }
 
@@ -147,8 +148,8 @@ impl Fields {
         } = self;
         let name = |field: &Field| text.get(field.start..field.name_end).unwrap_or_default();
 
-        // Many services group `item[][sku]=a&item[][quantity]=1` into one item. Field order then matters, so positions are
-        // appended to the values.
+        // Many services group `item[][sku]=a&item[][quantity]=1` into one item. Field order then
+        // matters, so positions are appended to the values.
         let order_matters = fields
             .iter()
             .any(|field| name(field).windows(2).any(|pair| pair == b"[]"));

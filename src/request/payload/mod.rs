@@ -17,7 +17,8 @@ pub use crate::encoding::json_pointer::{MAX_POINTERS, Pointer, Selection};
 
 use crate::http::headers::HeaderBlock;
 
-/// A body's values at a rule's `key_pointers` (for a gRPC call: in its protobuf fields), or why it can't be read.
+/// A body's values at a rule's `key_pointers` (for a gRPC call: in its protobuf fields), or why it
+/// can't be read.
 pub type Found = Result<Vec<Option<Vec<u8>>>, CanonicalizeError>;
 
 /// The name of [`CanonicalizeError`] in version 0.2.

@@ -16,7 +16,8 @@ const DISPOSITION: &[u8] = b"content-disposition:";
 
 /// Returns the fields in order, or `None` for a truncated or malformed body.
 ///
-/// A part with only a name and text becomes a string. Any other becomes an object with its raw headers and content hash.
+/// A part with only a name and text becomes a string. Any other becomes an object with its raw
+/// headers and content hash.
 pub(super) fn fields(body: &[u8], boundary: &[u8]) -> Option<Fields> {
     let mut fields = Fields::sized_for(body);
     each_part(body, boundary, |head, content| {
@@ -25,7 +26,8 @@ pub(super) fn fields(body: &[u8], boundary: &[u8]) -> Option<Fields> {
     Some(fields)
 }
 
-/// Visits each part's head and content. `None` for a truncated or malformed body, or if `visit` returns it.
+/// Visits each part's head and content. `None` for a truncated or malformed body, or if `visit`
+/// returns it.
 pub(super) fn each_part<'a>(
     body: &'a [u8],
     boundary: &[u8],

@@ -19,8 +19,8 @@ pub enum Coverage<'c> {
     Covered(&'c Rc<Rule>),
     /// The request passes unchanged.
     Bypass(Bypass),
-    /// The route names a rule that doesn't exist. The request is refused: passing it would drop the protection
-    /// that the operator configured.
+    /// The route names a rule that doesn't exist. The request is refused: passing it would drop the
+    /// protection that the operator configured.
     Misconfigured,
 }
 
@@ -80,8 +80,8 @@ pub enum RouteOverride {
     Rule(Vec<u8>),
 }
 
-/// Finds the rule for a request. Safe methods and CONNECT pass even where the route names a rule. Another spelling of a
-/// covered method is covered, since services may take it for the same.
+/// Finds the rule for a request. Safe methods and CONNECT pass even where the route names a rule.
+/// Another spelling of a covered method is covered, since services may take it for the same.
 #[must_use]
 pub fn decide_coverage<'c>(
     rules: &'c [Rc<Rule>],
@@ -147,8 +147,8 @@ fn choose_rule<'c>(
 
 /// Finds the strictest rule that applies under any reading of the path.
 ///
-/// A service may read the path in any of these ways, and none may avoid a stricter rule. Of equally strict rules, the first
-/// one applies.
+/// A service may read the path in any of these ways, and none may avoid a stricter rule. Of equally
+/// strict rules, the first one applies.
 fn strictest_match<'c>(
     rules: &'c [Rc<Rule>],
     method: &[u8],
@@ -193,7 +193,8 @@ fn leniency(rule: &Rule) -> (Mode, bool, bool, bool) {
     )
 }
 
-/// Whether `..` in the path leads from one enforced rule to another. Either rule is then the wrong one for some services.
+/// Whether `..` in the path leads from one enforced rule to another. Either rule is then the wrong
+/// one for some services.
 #[must_use]
 pub fn is_between_rules(rules: &[Rc<Rule>], head: &RequestHead<'_>) -> bool {
     let path = head.path_and_query();
@@ -257,8 +258,8 @@ pub fn why_not_covered(
     }
 }
 
-/// Returns the covered method that differs from `method` only in case. Methods are case-sensitive (RFC 9110 section
-/// 9.1), but not every service compares them so.
+/// Returns the covered method that differs from `method` only in case. Methods are case-sensitive
+/// (RFC 9110 section 9.1), but not every service compares them so.
 #[must_use]
 pub fn misspelt_method<'r>(rule: &'r Rule, method: &[u8]) -> Option<&'r str> {
     let meant = rule

@@ -13,7 +13,8 @@ use crate::http::path::plain_path;
 pub struct RuleIndex {
     /// The distinct lengths of the beginnings, in ascending order.
     lengths: Vec<usize>,
-    /// Maps the hash of a beginning to the position of its first rule. A collision only adds candidates.
+    /// Maps the hash of a beginning to the position of its first rule. A collision only adds
+    /// candidates.
     first: BTreeMap<u64, u64>,
 }
 
@@ -33,8 +34,9 @@ impl RuleIndex {
         index
     }
 
-    /// Skips the leading `rules` that can't affect [`decide_coverage`](super::decide_coverage). Returns `None` if its result is certainly
-    /// [`NotCovered`](super::Bypass::NotCovered). `rules` must be those of [`Self::of`], and `method` must not be safe.
+    /// Skips the leading `rules` that can't affect [`decide_coverage`](super::decide_coverage).
+    /// Returns `None` if its result is certainly [`NotCovered`](super::Bypass::NotCovered). `rules`
+    /// must be those of [`Self::of`], and `method` must not be safe.
     #[must_use]
     pub fn candidates<'c>(
         &self,

@@ -78,8 +78,8 @@ fn path_matches(matcher: &PathMatcher, path: &[u8], is_lenient: bool) -> bool {
         PathMatcher::Prefix(prefix) => {
             !prefix.ends_with('/') || rest.starts_with(b"/") || (is_lenient && rest.is_empty())
         }
-        // The expression is anchored when it is loaded. Bytes that aren't UTF-8 are replaced rather than left
-        // uncovered: `/pay/.*` has to see `/pay/\xff`.
+        // The expression is anchored when it is loaded. Bytes that aren't UTF-8 are replaced rather
+        // than left uncovered: `/pay/.*` has to see `/pay/\xff`.
         PathMatcher::Regex(regex) => regex.is_match(&String::from_utf8_lossy(path)),
     }
 }

@@ -1,6 +1,7 @@
 //! Matches requests to rules.
 //!
-//! Services read paths in different ways: many ignore case, decode escapes or drop parameters. So a rule covers every spelling of its paths.
+//! Services read paths in different ways: many ignore case, decode escapes or drop parameters. So a
+//! rule covers every spelling of its paths.
 
 mod coverage;
 #[cfg(test)]

@@ -1,9 +1,11 @@
-//! Finds the JSON-RPC response among the events of a stream (HTML standard, "Parsing an event stream").
+//! Finds the JSON-RPC response among the events of a stream (HTML standard, "Parsing an event
+//! stream").
 
 use super::message::Response;
 use crate::response::event_stream::split_field;
 
-/// A place in a stream that may still grow. Each event is searched once, however the stream is cut into frames.
+/// A place in a stream that may still grow. Each event is searched once, however the stream is cut
+/// into frames.
 #[derive(Debug, Default)]
 pub(super) struct Events {
     /// Where the current event begins.
@@ -14,7 +16,8 @@ pub(super) struct Events {
 }
 
 impl Events {
-    /// Returns the data of the next event that is a response. `stream` begins with all that earlier calls were given.
+    /// Returns the data of the next event that is a response. `stream` begins with all that earlier
+    /// calls were given.
     pub fn next_response(&mut self, stream: &[u8]) -> Option<Vec<u8>> {
         std::iter::from_fn(|| self.next_event(stream))
             .filter_map(message_in)

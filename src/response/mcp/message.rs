@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use crate::encoding::json_tokens::find_members;
 
-/// The errors after which the specification has the client send the call again: with other headers, capabilities or another version, or
-/// (until 2025-11-25) when the user has visited a URL.
+/// The errors after which the specification has the client send the call again: with other headers,
+/// capabilities or another version, or (until 2025-11-25) when the user has visited a URL.
 const ERRORS_BEFORE_A_RETRY: [&[u8]; 4] = [b"-32020", b"-32021", b"-32022", b"-32042"];
 
 /// The error with which a server ends a call that its client has cancelled.

@@ -1,4 +1,5 @@
-//! Responses of the Model Context Protocol: which of them end a call, and their replay under another JSON-RPC `id`.
+//! Responses of the Model Context Protocol: which of them end a call, and their replay under
+//! another JSON-RPC `id`.
 
 mod events;
 mod message;

@@ -46,7 +46,8 @@ pub(crate) fn replay_to(call: &McpCall, mut reply: LocalReply) -> Option<LocalRe
     reply.headers = without_stale_headers(&headers, call, rewritten.is_some());
 
     if let Some(message) = rewritten {
-        // The other events belong to the first request: its progress token, and questions that have been answered.
+        // The other events belong to the first request: its progress token, and questions that have
+        // been answered.
         reply.content = if is_stream {
             stream_of(&message)
         } else {

@@ -1,10 +1,12 @@
 //! A bucket's value: a header and its entries, changed in place.
 //!
 //! ```text
-//! "IDM" | format u8 | entry size u16 | count u16 | version u64 | granted u32 | count entries, see the entry module
+//! "IDM" | format u8 | entry size u16 | count u16 | version u64 | granted u32
+//!   | count entries, see the entry module
 //! ```
-//! Numbers are little-endian. The version counts the bucket's writes: it is the generation of a body that the
-//! write publishes, and it orders the ledger updates. `granted` is how much its slots may hold together.
+//! Numbers are little-endian. The version counts the bucket's writes: it is the generation of a
+//! body that the write publishes, and it orders the ledger updates. `granted` is how much its slots
+//! may hold together.
 
 use std::collections::BTreeMap;
 
@@ -171,7 +173,8 @@ impl Bucket {
 
         Account {
             granted: self.granted,
-            // The low half is enough to tell which of two versions is newer: they lie close together.
+            // The low half is enough to tell which of two versions is newer: they lie close
+            // together.
             version: self.next_version() as u32,
             held: u32::try_from(held).unwrap_or(u32::MAX),
             holder: Caller::from_number(holder),

@@ -254,8 +254,8 @@ impl<C: Cas> SharedDataStore<C> {
         }))
     }
 
-    /// Reserves space for the draft in the bucket, with a larger grant if needed. Failing that, frees space or shrinks the draft. The
-    /// caller then retries.
+    /// Reserves space for the draft in the bucket, with a larger grant if needed. Failing that,
+    /// frees space or shrinks the draft. The caller then retries.
     fn reserve_for_draft(
         &mut self,
         completion: &Completion<'_>,

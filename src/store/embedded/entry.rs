@@ -6,8 +6,8 @@
 //!  80 created u64 | 88 expires u64 | 96 lease end or body generation u64 | 104 body checksum u64
 //! 112 caller u64
 //! ```
-//! Numbers are little-endian, moments in milliseconds. Unused fields are zero. While a record is in flight, the body length is the
-//! room that is set aside for it.
+//! Numbers are little-endian, moments in milliseconds. Unused fields are zero. While a record is in
+//! flight, the body length is the room that is set aside for it.
 
 use super::body::{BodyMark, MARK_BYTES};
 use crate::clock::Timestamp;

@@ -1,12 +1,14 @@
 //! How many buckets, ways and ledger groups a table has, and what that costs in the worst case.
 //!
-//! A bucket of `W` ways refuses its `W+1`th record, so a table refuses before it is full. With `N` records thrown
-//! into `B` buckets, the chance that some bucket gets more than `W` is at most `B × P(Poisson(N/B) > W)`
-//! (a bucket's load is binomial, whose upper tail is below the Poisson's). `B` is the smallest number that keeps
-//! this at one in a thousand for `N = max_records`.
+//! A bucket of `W` ways refuses its `W+1`th record, so a table refuses before it is full. With `N`
+//! records thrown into `B` buckets, the chance that some bucket gets more than `W` is at most
+//! `B × P(Poisson(N/B) > W)` (a bucket's load is binomial, whose upper tail is below the
+//! Poisson's). `B` is the smallest number that keeps this at one in a thousand for
+//! `N = max_records`.
 //!
-//! The sum uses additions, multiplications and divisions only: IEEE 754 fixes their results, so that the same
-//! configuration makes the same table in every build. `exp` and `ln` differ between libraries.
+//! The sum uses additions, multiplications and divisions only: IEEE 754 fixes their results, so
+//! that the same configuration makes the same table in every build. `exp` and `ln` differ between
+//! libraries.
 
 use std::fmt;
 
@@ -81,9 +83,11 @@ impl Geometry {
             + buckets * ledger::ACCOUNT_BYTES as u64
     }
 
-    /// Counts the keys the table can write: the geometry, each bucket, each bucket's body slots, each ledger.
+    /// Counts the keys the table can write: the geometry, each bucket, each bucket's body slots,
+    /// each ledger.
     ///
-    /// The host never frees a name. Each costs it some 150 bytes beside the value (the name and a map node).
+    /// The host never frees a name. Each costs it some 150 bytes beside the value (the name and a
+    /// map node).
     #[must_use]
     pub fn host_keys(&self) -> u64 {
         1 + u64::from(self.groups) + u64::from(self.buckets) * (1 + u64::from(self.ways))
@@ -254,8 +258,8 @@ mod tests {
         }
     }
 
-    /// The bound is on a chance, so it is tried: tables of several sizes, filled with random keys to their first
-    /// refusal.
+    /// The bound is on a chance, so it is tried: tables of several sizes, filled with random keys
+    /// to their first refusal.
     #[test]
     fn max_records_random_keys_fit_but_for_one_chance_in_a_thousand() {
         let mut random = fastrand::Rng::with_seed(1);

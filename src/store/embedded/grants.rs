@@ -20,7 +20,8 @@ use crate::store::StoreError;
 const SWEEP_BUCKETS: u32 = 64;
 /// Attempts per bucket before a sweep skips it.
 const MAX_SWEEP_TRIES: u32 = 8;
-/// Time between two sweeps of a group for expired records, or a full table would sweep at each response.
+/// Time between two sweeps of a group for expired records, or a full table would sweep at each
+/// response.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// This worker's sweep position in a group.
@@ -138,7 +139,8 @@ impl<C: Cas> SharedDataStore<C> {
         self.write_accounts(group, &settled);
     }
 
-    /// Writes accounts to their positions in the group's ledger. After an error, a later sweep reclaims their grants.
+    /// Writes accounts to their positions in the group's ledger. After an error, a later sweep
+    /// reclaims their grants.
     fn write_accounts(&mut self, group: u32, accounts: &[(usize, Account)]) {
         for _ in 0..MAX_TRIES {
             let Ok((mut ledger, seen)) = self.load_ledger(group) else {
@@ -206,7 +208,8 @@ impl<C: Cas> SharedDataStore<C> {
 
     /// Turns the oldest bodies into tombstones until `missing` is free; returns their count.
     ///
-    /// Their records stay: the keys are not run again, and retries learn that the response was not kept.
+    /// Their records stay: the keys are not run again, and retries learn that the response was not
+    /// kept.
     fn evict_bodies(
         &mut self,
         index: u32,

@@ -3,15 +3,17 @@
 //! ```text
 //! "IDL" | format u8 | total u64 | per bucket: granted u32 | version u32 | held u32 | holder u64
 //! ```
-//! Numbers are little-endian. A bucket stores its own grant, so most requests don't read the ledger.
+//! Numbers are little-endian. A bucket stores its own grant, so most requests don't read the
+//! ledger.
 //!
-//! **A bucket's own `granted` is never more than its ledger says.** An increase is written here first, with the `version` that the bucket's
-//! next write makes, and then in the bucket. A decrease is written in the bucket first, and then here with the version that this made. The
-//! newer version wins: a worker that has read an older version of the bucket also fails to write the bucket. A crash between the two writes
-//! leaks a grant, which a sweep reclaims.
+//! **A bucket's own `granted` is never more than its ledger says.** An increase is written here
+//! first, with the `version` that the bucket's next write makes, and then in the bucket. A decrease
+//! is written in the bucket first, and then here with the version that this made. The newer version
+//! wins: a worker that has read an older version of the bucket also fails to write the bucket. A
+//! crash between the two writes leaks a grant, which a sweep reclaims.
 //!
-//! `holder` is the bucket's largest caller and `held` its bytes, as of the last change. Summing these finds a caller that fills the group,
-//! without per-caller accounts.
+//! `holder` is the bucket's largest caller and `held` its bytes, as of the last change. Summing
+//! these finds a caller that fills the group, without per-caller accounts.
 
 use super::entry::Fields;
 use crate::request::caller::Caller;
@@ -88,7 +90,8 @@ impl Ledger {
         total.map_or(u64::MAX, |total| u64::from_le_bytes(*total))
     }
 
-    /// Returns how much must be freed before `bytes` more fit in the group's budget and the caller's share.
+    /// Returns how much must be freed before `bytes` more fit in the group's budget and the
+    /// caller's share.
     pub(super) fn shortfall(&self, bytes: u64, budget: u64, caller: Caller) -> Shortfall {
         let total = self.total();
         let free_bytes = budget.saturating_sub(total);
@@ -149,7 +152,8 @@ impl Ledger {
             granted = wanted.granted.saturating_add(spare_bytes);
         }
 
-        // Written even if nothing changes: a sweep that takes grants back must see that the bucket relies on this one.
+        // Written even if nothing changes: a sweep that takes grants back must see that the bucket
+        // relies on this one.
         self.set_account(position, Account { granted, ..wanted });
         Ok(granted)
     }
@@ -300,7 +304,8 @@ mod tests {
         Settles(Account),
     }
 
-    /// Workers change the grant of one bucket, each step between any of the others', and some stop halfway.
+    /// Workers change the grant of one bucket, each step between any of the others', and some stop
+    /// halfway.
     #[test]
     fn a_bucket_never_counts_on_more_than_its_ledger_says() {
         let mut random = fastrand::Rng::with_seed(1);

@@ -3,32 +3,40 @@
 //! The host neither deletes nor expires, so the table uses a fixed number of names (see
 //! [`Geometry::host_keys`]), each of them written by compare-and-swap:
 //!
-//! | name | value |
-//! |---|---|
-//! | `idem:<namespace>:geometry` | which table the namespace holds, and the seed that places its records |
-//! | `idem:<namespace>:rules` | which rules used it last |
-//! | `idem:<namespace>:<buckets>x<ways>:b<bucket>` | a bucket: its records, without their responses |
-//! | `…:s<bucket>.<slot>` | a body slot: one record's response, and the mark that identifies it |
-//! | `…:l<group>` | a ledger: what each bucket of a group may hold in its slots |
+//! The names and their values:
 //!
-//! **A record is its bucket entry.** One bucket swap commits each operation; earlier steps can be repeated and
-//! later steps can be lost. A record owns one slot exclusively from its claim until its removal.
+//! - `idem:<namespace>:geometry`: which table the namespace holds, and the seed that places its
+//!   records
+//! - `idem:<namespace>:rules`: which rules used it last
+//! - `idem:<namespace>:<buckets>x<ways>:b<bucket>`: a bucket: its records, without their responses
+//! - `…:s<bucket>.<slot>`: a body slot: one record's response, and the mark that identifies it
+//! - `…:l<group>`: a ledger: what each bucket of a group may hold in its slots
 //!
-//! **Complete** loads the entry's slot, which the worker remembers from the claim; loads the bucket; swaps the slot; swaps the bucket. The slot is read *before*
-//! the bucket confirms ownership, so a worker that publishes a body there later has changed the slot in between, and a stale owner's swap fails. **A replay** loads
-//! bucket, then slot, and takes the bytes only if their mark is the entry's (tag, owner, generation, length, checksum). If not, it rereads the bucket and, if the
-//! entry is unchanged, returns a tombstone with the entry's status.
+//! **A record is its bucket entry.** One bucket swap commits each operation; earlier steps can be
+//! repeated and later steps can be lost. A record owns one slot exclusively from its claim until
+//! its removal.
 //!
-//! **Removal.** A body that is dropped (expired, evicted) is emptied first, then its entry changes: a VM that dies
-//! in between leaves an entry without a body, never a body without an entry. Bytes that were never published are
-//! emptied after the bucket was swapped: from then on, no worker can publish them.
+//! **Complete** loads the entry's slot, which the worker remembers from the claim; loads the
+//! bucket; swaps the slot; swaps the bucket. The slot is read *before* the bucket confirms
+//! ownership, so a worker that publishes a body there later has changed the slot in between, and a
+//! stale owner's swap fails. **A replay** loads bucket, then slot, and takes the bytes only if
+//! their mark is the entry's (tag, owner, generation, length, checksum). If not, it rereads the
+//! bucket and, if the entry is unchanged, returns a tombstone with the entry's status.
 //!
-//! **Bytes.** `max_bytes` bounds the sum of all values: buckets, ledgers and the geometry count as if full ([`Geometry::index_bytes`]), the rest is
-//! the bodies' budget, divided evenly over the groups. Each bucket has a grant of that, and its entries never hold more together: a record in
-//! flight holds the space reserved for its response. So most requests need no ledger. A bucket whose grant is used up asks its ledger for more;
-//! when the group has none left, a sweep takes back what other buckets don't use, whichever worker set it aside, and what still finds no room is
-//! kept as a tombstone. The sum exceeds `max_bytes` only where two workers die within the same microseconds at the same slot, by the body that is
-//! left there until the slot is used again. The host's overhead, some 150 bytes for each of [`Geometry::host_keys`], comes on top.
+//! **Removal.** A body that is dropped (expired, evicted) is emptied first, then its entry changes:
+//! a VM that dies in between leaves an entry without a body, never a body without an entry. Bytes
+//! that were never published are emptied after the bucket was swapped: from then on, no worker can
+//! publish them.
+//!
+//! **Bytes.** `max_bytes` bounds the sum of all values: buckets, ledgers and the geometry count as
+//! if full ([`Geometry::index_bytes`]), the rest is the bodies' budget, divided evenly over the
+//! groups. Each bucket has a grant of that, and its entries never hold more together: a record in
+//! flight holds the space reserved for its response. So most requests need no ledger. A bucket
+//! whose grant is used up asks its ledger for more; when the group has none left, a sweep takes
+//! back what other buckets don't use, whichever worker set it aside, and what still finds no room
+//! is kept as a tombstone. The sum exceeds `max_bytes` only where two workers die within the same
+//! microseconds at the same slot, by the body that is left there until the slot is used again. The
+//! host's overhead, some 150 bytes for each of [`Geometry::host_keys`], comes on top.
 
 mod body;
 mod bucket;
@@ -58,10 +66,11 @@ use crate::clock::Timestamp;
 use crate::config::{SharedDataConfig, WhenFull};
 use crate::record::{ClaimDecision, Owner, WriteDecision, decide_claim, decide_write, in_flight};
 
-/// The compare-and-swap retry limit. Each conflict means another worker succeeded, so only a broken host
-/// reaches it.
+/// The compare-and-swap retry limit. Each conflict means another worker succeeded, so only a broken
+/// host reaches it.
 const MAX_TRIES: u32 = 256;
-/// The size of the cache of slots, which usually exceeds the number of one worker's running requests.
+/// The size of the cache of slots, which usually exceeds the number of one worker's running
+/// requests.
 const REMEMBERED_SLOTS: usize = 1024;
 
 /// Table events since the last report.

@@ -1,9 +1,11 @@
 //! A namespace's table descriptor, written once and checked on every open.
 //!
 //! ```text
-//! "IDMG" | table format u32 | buckets u32 | ways u32 | groups u32 | max_records u32 | first grant u32 | seed 16
+//! "IDMG" | table format u32 | buckets u32 | ways u32 | groups u32 | max_records u32
+//!   | first grant u32 | seed 16
 //! ```
-//! The seed is secret: with it, a client could choose keys that share a bucket. Numbers are little-endian. `max_records` is the creator's, kept for the message to an operator only.
+//! The seed is secret: with it, a client could choose keys that share a bucket. Numbers are
+//! little-endian. `max_records` is the creator's, kept for the message to an operator only.
 
 use sha2::{Digest as _, Sha256};
 
@@ -64,7 +66,8 @@ pub(super) struct Descriptor {
     pub(super) seed: Seed,
 }
 
-/// Stores `wanted` in a new namespace, or checks the geometry of an existing one. Returns the namespace's descriptor.
+/// Stores `wanted` in a new namespace, or checks the geometry of an existing one. Returns the
+/// namespace's descriptor.
 pub(super) fn open_namespace<C: Cas>(
     cas: &C,
     namespace: &str,

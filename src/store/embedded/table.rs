@@ -59,7 +59,8 @@ impl Place {
 pub(super) struct LoadedBucket {
     pub(super) bucket: Bucket,
     pub(super) seen: Seen,
-    /// Slots that may hold bytes which were never published, to be emptied once the bucket is swapped.
+    /// Slots that may hold bytes which were never published, to be emptied once the bucket is
+    /// swapped.
     pub(super) leftovers: Vec<u8>,
 }
 
@@ -147,9 +148,11 @@ impl<C: Cas> SharedDataStore<C> {
         })
     }
 
-    /// Evicts a record if the bucket is full or the caller is over its share. Returns the number of evicted records.
+    /// Evicts a record if the bucket is full or the caller is over its share. Returns the number of
+    /// evicted records.
     fn make_room(&mut self, place: &Place, bucket: &mut Bucket) -> Result<u64, StoreError> {
-        // Seeded hashing makes each bucket a random sample, so it reflects a caller's share of the table.
+        // Seeded hashing makes each bucket a random sample, so it reflects a caller's share of the
+        // table.
         let ways = u64::from(self.geometry.ways());
         let free_ways = ways.saturating_sub(bucket.len() as u64);
         let held_records = bucket.held_by(place.caller);
@@ -277,7 +280,8 @@ impl<C: Cas> SharedDataStore<C> {
 
     /// Clears an unpublished body written for this bucket version or an earlier one.
     ///
-    /// No worker can publish it any more. An empty slot is rewritten too, so that a concurrent swap fails.
+    /// No worker can publish it any more. An empty slot is rewritten too, so that a concurrent swap
+    /// fails.
     fn clear_leftovers(&mut self, index: u32, slot: u8, bucket: &Bucket, version: u64) {
         let published = bucket
             .entries()

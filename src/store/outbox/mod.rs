@@ -4,9 +4,11 @@
 //! that has not run. A tombstone is a response without its body, and to degrade a write is to
 //! replace it with a smaller one.
 //!
-//! A failed store write never frees its claim, so its lease is renewed meanwhile. Memory is bounded, and what does not fit degrades: over
-//! the byte limit or its caller's share, a response becomes a tombstone or its status, then a failure. Outcomes are dropped only beyond [`MAX_WRITES`]. Releases over their limit
-//! are dropped too: nothing ran, and the lease expires. At shutdown, pending writes are [`spilled`](Outbox::spill) for another worker on the same store.
+//! A failed store write never frees its claim, so its lease is renewed meanwhile. Memory is
+//! bounded, and what does not fit degrades: over the byte limit or its caller's share, a response
+//! becomes a tombstone or its status, then a failure. Outcomes are dropped only beyond
+//! [`MAX_WRITES`]. Releases over their limit are dropped too: nothing ran, and the lease expires.
+//! At shutdown, pending writes are [`spilled`](Outbox::spill) for another worker on the same store.
 
 mod pace;
 mod spill;
@@ -43,7 +45,8 @@ pub const MAX_AT_ONCE: usize = 256;
 const MIN_RENEWAL: Duration = Duration::from_millis(1);
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
-/// A write counts as too large after this many successful renewals in a row, each preceded by `FAILURES_PER_ROUND` failures.
+/// A write counts as too large after this many successful renewals in a row, each preceded by
+/// `FAILURES_PER_ROUND` failures.
 const MAX_FAILED_ROUNDS: u8 = 3;
 const FAILURES_PER_ROUND: u8 = 3;
 
@@ -199,7 +202,8 @@ impl Outbox {
         std::mem::take(&mut self.inflated_bytes)
     }
 
-    /// Returns how many of the writes that were adopted since the last call are in the gauge already.
+    /// Returns how many of the writes that were adopted since the last call are in the gauge
+    /// already.
     pub fn take_adopted_in_gauge(&mut self) -> usize {
         std::mem::take(&mut self.adopted_in_gauge)
     }
@@ -402,7 +406,8 @@ impl Outbox {
         }
 
         match answer {
-            // The write itself may have been applied, and its reply lost. Only another attempt tells that from a takeover.
+            // The write itself may have been applied, and its reply lost. Only another attempt
+            // tells that from a takeover.
             Ok(WriteReply::Stale) if was_renewal => {
                 entry.next_try = now;
                 entry.renew_at = now.after(entry.lock_ttl);
@@ -456,7 +461,8 @@ impl Outbox {
         }
     }
 
-    /// Makes every write due now, and every release at `releases_at`, because the worker is shutting down.
+    /// Makes every write due now, and every release at `releases_at`, because the worker is
+    /// shutting down.
     pub fn hurry(&mut self, now: Timestamp, releases_at: Timestamp) {
         for entry in self.entries.values_mut() {
             entry.next_try = if entry.is_release() { releases_at } else { now };
@@ -477,7 +483,8 @@ impl Outbox {
         }
     }
 
-    /// Tries up to [`MAX_AT_ONCE`] due writes on a synchronous store. Returns whether more may be due.
+    /// Tries up to [`MAX_AT_ONCE`] due writes on a synchronous store. Returns whether more may be
+    /// due.
     pub fn flush(
         &mut self,
         store: &mut impl Store,
@@ -503,7 +510,8 @@ impl Outbox {
 /// Makes a tombstone of an encoded response.
 type Reduce = fn(&[u8]) -> Option<Vec<u8>>;
 
-/// Reserves room for a write. Also returns a smaller write if the response exceeds the budget or the caller's share.
+/// Reserves room for a write. Also returns a smaller write if the response exceeds the budget or
+/// the caller's share.
 fn reserve_or_degrade(
     write: &Write,
     caller: Caller,
@@ -522,7 +530,8 @@ fn reserve_or_degrade(
     }
 }
 
-/// Reduces a response to what fits `max_bytes` bytes: a tombstone, its status, or else a failure. Returns `None` for other writes.
+/// Reduces a response to what fits `max_bytes` bytes: a tombstone, its status, or else a failure.
+/// Returns `None` for other writes.
 fn degraded(write: &Write, max_bytes: u64, reduce: Reduce) -> Option<Write> {
     let Write::Complete {
         response,

@@ -1,4 +1,5 @@
-//! Limits the retries of writes that keep failing, so that an outage costs an idle worker next to nothing.
+//! Limits the retries of writes that keep failing, so that an outage costs an idle worker next to
+//! nothing.
 
 use crate::clock::Timestamp;
 
@@ -21,7 +22,8 @@ impl Pace {
         millis_per_token: 2,
         full_at: 0,
     };
-    /// 40 a second. Nothing has run under these claims, and there may be one for each refused request.
+    /// 40 a second. Nothing has run under these claims, and there may be one for each refused
+    /// request.
     pub const OF_RELEASES: Self = Self {
         millis_per_token: 25,
         full_at: 0,

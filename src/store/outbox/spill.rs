@@ -7,7 +7,8 @@
 //! version u8 = 1 | per entry: length u32, then one of
 //!   caller u64       of the next write; version 0.1.0 skips it
 //!   in gauge u32     versions up to 0.3.0 skip it
-//!   a write          key 32, owner 16, fingerprint 32, attempt u32, lock_ttl, record_ttl, remaining,
+//!   a write          key 32, owner 16, fingerprint 32, attempt u32, lock_ttl, record_ttl,
+//!                    remaining,
 //!     complete       1 u8, 0 u8, record_ttl, response
 //!     fail           2 u8, reason u8, failed_ttl, status u16
 //!     release        3 u8, 0 u8, wait
@@ -42,7 +43,8 @@ const STATUS_BYTES: usize = 2;
 const FRAMING_BYTES: usize = 16;
 /// The longest timeout of any store operation.
 const MAX_WAIT: Duration = Duration::from_secs(30);
-/// A spill is one callback. After this many tombstones, it keeps only the status of a response that it would have to inflate.
+/// A spill is one callback. After this many tombstones, it keeps only the status of a response that
+/// it would have to inflate.
 const MAX_INFLATED_RESPONSES: u64 = 64;
 /// An adopted write counts once more for each part of this size that is inflated for its tombstone.
 const INFLATED_BYTES_PER_WRITE: usize = 16 << 10;
@@ -80,11 +82,12 @@ impl Spill {
 impl Outbox {
     /// Serializes all pending writes, after those of the `earlier` spill. Responses beyond
     /// `max_bytes` in all, or beyond their caller's share of that, are degraded: reduced to a
-    /// tombstone, which has only the status and the headers that lead to the result, or to a failure
-    /// if not even the status fits.
+    /// tombstone, which has only the status and the headers that lead to the result, or to a
+    /// failure if not even the status fits.
     #[must_use]
     pub fn spill(&self, earlier: &[u8], max_bytes: u64, now: Timestamp) -> Spill {
-        // A VM's memory never shrinks, so a buffer that grows by doubling would take three times its size for good.
+        // A VM's memory never shrinks, so a buffer that grows by doubling would take three times
+        // its size for good.
         let capacity = self.spill_capacity(earlier, max_bytes);
         let mut spill = Spill {
             bytes: Vec::with_capacity(capacity),
@@ -448,8 +451,8 @@ mod tests {
         );
     }
 
-    /// The renewal says how long the record is kept: with the time that is left for trying, a claim that nobody may
-    /// take over would be forgotten with its lease.
+    /// The renewal says how long the record is kept: with the time that is left for trying, a claim
+    /// that nobody may take over would be forgotten with its lease.
     #[test]
     fn an_adopted_claim_is_renewed_for_as_long_as_before() {
         let rule = Rc::new(fixture::rule());
@@ -494,7 +497,8 @@ mod tests {
         let (rule, now) = (Rc::new(fixture::rule()), Timestamp::from_millis(5_000));
         let complete = completion();
         let release = &Write::Release;
-        // The flood is pushed to each of `workers`, which spill in turn. `kept` of its writes stay whole. The other caller comes last.
+        // The flood is pushed to each of `workers`, which spill in turn. `kept` of its writes stay
+        // whole. The other caller comes last.
         for (write, flood, workers, in_outbox, in_spill, kept, own) in [
             (&complete, 2_000, 1, 20_000, 1 << 20, 10..20, &complete),
             (&complete, 2_000, 1, 4 << 20, 20_000, 10..20, &complete),

@@ -5,7 +5,8 @@ use std::time::Duration;
 use super::slot::RANGES;
 use crate::clock::Timestamp;
 
-/// How far Redis's clock is ahead of this process's, in milliseconds, for each range of slots: each shard has a clock of its own.
+/// How far Redis's clock is ahead of this process's, in milliseconds, for each range of slots: each
+/// shard has a clock of its own.
 #[derive(Debug)]
 pub struct RedisClock {
     ahead: [Option<i64>; RANGES],

@@ -4,16 +4,21 @@
 //! sending of a step is an attempt, and has a nonce: a number that its reply repeats. A script's
 //! text is its Lua source.
 //!
-//! | a reply | its operation |
-//! |---|---|
-//! | what its script says | is answered, or takes its next step |
-//! | `-NOSCRIPT` | was not executed: once more, with the script's text, unless another job is about to bring it |
-//! | `late` | was not executed: once more, by the clock that the reply shows |
-//! | another `-` reply that is transient | may have been executed: once more while time remains, else unavailable |
-//! | one with another nonce | is not this operation's reply: nothing on this stream can be trusted any more |
-//! | none in time, or the stream ended | may have been executed: once more while time remains, else unavailable |
+//! What a reply says of its operation:
 //!
-//! Each step has the store's timeout. A job that waits for its turn while Redis answers others has not timed out, until its queue deadline.
+//! - what its script says: is answered, or takes its next step
+//! - `-NOSCRIPT`: was not executed: once more, with the script's text, unless another job is about
+//!   to bring it
+//! - `late`: was not executed: once more, by the clock that the reply shows
+//! - another `-` reply that is transient: may have been executed: once more while time remains,
+//!   else unavailable
+//! - one with another nonce: is not this operation's reply: nothing on this stream can be trusted
+//!   any more
+//! - none in time, or the stream ended: may have been executed: once more while time remains, else
+//!   unavailable
+//!
+//! Each step has the store's timeout. A job that waits for its turn while Redis answers others has
+//! not timed out, until its queue deadline.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -39,7 +44,8 @@ use crate::store::{ClaimReply, StoreError, Write, WriteReply};
 const MAX_LATE_REPLIES: u8 = 3;
 /// A job waits for its turn for this many timeouts.
 const MAX_QUEUED_TIMEOUTS: u32 = 8;
-/// A download takes at most this many timeouts: by default twice what the largest response needs at 10 Mbit/s.
+/// A download takes at most this many timeouts: by default twice what the largest response needs at
+/// 10 Mbit/s.
 const MAX_DOWNLOAD_TIMEOUTS: u32 = 120;
 /// The usual size of a command without a response.
 const COMMAND_BYTES: usize = 400;
@@ -55,8 +61,8 @@ pub enum Answer {
     Write(Result<WriteReply, StoreError>),
     /// The store is unavailable, and the operation was not executed.
     NotSent,
-    /// The upload of a response has ended early, and not for its size: the store has refused it, or its turn has not come. It may have
-    /// been applied in part.
+    /// The upload of a response has ended early, and not for its size: the store has refused it, or
+    /// its turn has not come. It may have been applied in part.
     UploadInterrupted,
 }
 
@@ -67,7 +73,8 @@ pub enum Command {
     Operation { ticket: u64, operation: Operation },
     /// A check of the server that has this range of slots.
     Eviction(usize),
-    /// Hints for the ring of open records. They get one attempt, whose failure says nothing about Redis.
+    /// Hints for the ring of open records. They get one attempt, whose failure says nothing about
+    /// Redis.
     Note(Note),
 }
 
@@ -80,11 +87,13 @@ pub struct PendingCommand {
     pub(super) number: u64,
     /// The most bytes of a response that the current attempt carries.
     room_bytes: usize,
-    /// Redis may have been unreachable lately, so an expired lease doesn't show that its owner has crashed.
+    /// Redis may have been unreachable lately, so an expired lease doesn't show that its owner has
+    /// crashed.
     suspects_outage: bool,
     /// Whether the next attempt names the script by its digest, or sends its source.
     call: Call,
-    /// The job has relied on another one to send the script's text. That one may have gone to another shard, so this happens only once.
+    /// The job has relied on another one to send the script's text. That one may have gone to
+    /// another shard, so this happens only once.
     has_relied_on_other_job: bool,
     slot: u16,
     asked_at: Timestamp,
@@ -109,8 +118,8 @@ pub struct PendingCommand {
 /// The result of a reply.
 #[derive(Debug)]
 pub enum Settled {
-    /// The operation has finished. The owner's next one must wait until the timestamp, because an earlier attempt may still reach
-    /// Redis.
+    /// The operation has finished. The owner's next one must wait until the timestamp, because an
+    /// earlier attempt may still reach Redis.
     Answered(u64, Answer, Timestamp),
     /// What a server says about itself, if it has answered.
     Eviction(Option<ServerInfo>),

@@ -1,15 +1,18 @@
-//! Reads a compact record: a Redis string that holds what a hash holds in fields. `scripts/compact.lua` writes it.
+//! Reads a compact record: a Redis string that holds what a hash holds in fields.
+//! `scripts/compact.lua` writes it.
 //!
-//! | bytes | hold, with numbers big-endian and moments as doubles |
-//! |---|---|
-//! | 2 | [`MAGIC`] |
-//! | 1 | the state: `i` in flight, `c` completed, `f` failed, `u` completed while its response is uploaded |
-//! | 16, 32, 1 | `owner`, `fingerprint`, `fingerprint_version` |
-//! | 4, 8 | `attempt`, `created` |
-//! | 4, 2 | the lengths of the response and of the texts |
-//! | | the [`TEXTS`], each ended by a zero byte, up to the last one that the record has |
-//! | 8, 8, 8, 4 | only in `i` and `u`: `lease_until` or `response_until`, `grace_lease`, `grace_until`, `part:total`; 0 for none |
-//! | | `response`; in `u`, the parts so far follow it |
+//! The fields by their sizes in bytes, with numbers big-endian and moments as doubles:
+//!
+//! - 2: [`MAGIC`]
+//! - 1: the state: `i` in flight, `c` completed, `f` failed, `u` completed while its response is
+//!   uploaded
+//! - 16, 32, 1: `owner`, `fingerprint`, `fingerprint_version`
+//! - 4, 8: `attempt`, `created`
+//! - 4, 2: the lengths of the response and of the texts
+//! - any size: the [`TEXTS`], each ended by a zero byte, up to the last one that the record has
+//! - 8, 8, 8, 4: only in `i` and `u`: `lease_until` or `response_until`, `grace_lease`,
+//!   `grace_until`, `part:total`; 0 for none
+//! - any size: `response`; in `u`, the parts so far follow it
 
 use crate::request::key::hex;
 
@@ -37,7 +40,8 @@ pub const TEXTS: [&str; 11] = [
 /// Names and values, as in a hash.
 pub type Fields = Vec<(&'static str, Vec<u8>)>;
 
-/// Returns the fields that a hash of this record would have, with `response` last. `None` for a foreign or truncated string.
+/// Returns the fields that a hash of this record would have, with `response` last. `None` for a
+/// foreign or truncated string.
 #[must_use]
 pub fn fields(value: &[u8]) -> Option<Fields> {
     let Head {

@@ -1,4 +1,5 @@
-//! What the jobs of one worker share: settings, nonces, the clock of Redis and the memory for downloads.
+//! What the jobs of one worker share: settings, nonces, the clock of Redis and the memory for
+//! downloads.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -70,8 +71,9 @@ impl Context {
         }
     }
 
-    /// Adds the owner and the fingerprint as bytes to claims and completions. Decoding their digits for a compact record would take a
-    /// fifth of Redis's instructions. Not for a gateway, which may carry bytes only in a response.
+    /// Adds the owner and the fingerprint as bytes to claims and completions. Decoding their digits
+    /// for a compact record would take a fifth of Redis's instructions. Not for a gateway, which
+    /// may carry bytes only in a response.
     pub const fn send_identity(&mut self) {
         self.sends_identity = true;
     }

@@ -1,7 +1,9 @@
-//! Periodically checks whether Redis evicts keys, has no append-only file, or is too old. On a cluster, it asks the server of each range of slots.
+//! Periodically checks whether Redis evicts keys, has no append-only file, or is too old. On a
+//! cluster, it asks the server of each range of slots.
 //!
-//! If a record is evicted, its request can run again. Every record has an expiry, so the `volatile-*` policies evict it as the `allkeys-*`
-//! ones do. `CONFIG` does not pass `redis_proxy`; a script's `INFO` does.
+//! If a record is evicted, its request can run again. Every record has an expiry, so the
+//! `volatile-*` policies evict it as the `allkeys-*` ones do. `CONFIG` does not pass `redis_proxy`;
+//! a script's `INFO` does.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -157,7 +159,8 @@ impl EvictionWatch {
         self.asking
     }
 
-    /// Records a server's report, and returns the worst result of all servers if it changed. An initial `Keeps` is not a change.
+    /// Records a server's report, and returns the worst result of all servers if it changed. An
+    /// initial `Keeps` is not a change.
     pub fn on_answer(&mut self, report: Option<ServerInfo>, now: Timestamp) -> Option<Eviction> {
         let range = self.asking?;
 

@@ -140,7 +140,8 @@ impl Cause {
         }
     }
 
-    /// Whether a new connection may do better: the address may lead to another primary by now, or the login may succeed.
+    /// Whether a new connection may do better: the address may lead to another primary by now, or
+    /// the login may succeed.
     #[must_use]
     pub const fn needs_new_connection(self) -> bool {
         matches!(

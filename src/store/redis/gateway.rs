@@ -1,10 +1,13 @@
 //! Encodes commands for HTTP gateways to Redis, and converts their replies to RESP.
 //!
-//! | dialect | a command | its answer |
-//! |---|---|---|
-//! | Webdis | words with `/` between them, all percent-encoded, `.raw` at the end | RESP; integers within arrays come as text |
-//! | Upstash | `POST /pipeline`, a JSON array that holds the command | `resp2`: RESP, perhaps within an array; `base64`: JSON with `result` or `error` |
-//! | Upstash, a command whose last word is not UTF-8 | `POST /word/word/…`, that word as the body | the same |
+//! A command in each dialect:
+//!
+//! - Webdis: words with `/` between them, all percent-encoded, `.raw` at the end. The answer: RESP;
+//!   integers within arrays come as text
+//! - Upstash: `POST /pipeline`, a JSON array that holds the command. The answer: `resp2`: RESP,
+//!   perhaps within an array; `base64`: JSON with `result` or `error`
+//! - Upstash, a command whose last word is not UTF-8: `POST /word/word/…`, that word as the body.
+//!   The answer: the same
 
 use std::borrow::Cow;
 
@@ -120,7 +123,8 @@ fn push_json(out: &mut Vec<u8>, argv: &[Cow<'_, [u8]>]) {
     out.extend(serde_json::to_vec(&[words]).unwrap_or_default());
 }
 
-/// Unwraps a pipeline's one-element array. Scripts return arrays or errors, so a one-word reply is not mistaken for a wrapper.
+/// Unwraps a pipeline's one-element array. Scripts return arrays or errors, so a one-word reply is
+/// not mistaken for a wrapper.
 fn unwrap_pipeline(answer: &[u8]) -> Option<&[u8]> {
     let framed = answer.strip_prefix(b"*1\r\n")?;
     let (value, rest) = decode(framed).ok()?;

@@ -18,16 +18,18 @@ pub enum Operation {
     Claim(Claim),
     /// Carry out a fenced operation.
     Write(ClaimRef, Write),
-    /// Ask whether the record has this owner: [`WriteReply::Applied`] if so. It changes nothing, and fails if the store refuses writes.
+    /// Ask whether the record has this owner: [`WriteReply::Applied`] if so. It changes nothing,
+    /// and fails if the store refuses writes.
     Probe(StoreKey, Owner),
 }
 
-/// The longest TTL that is sent to Redis. One that overflows its clock would leave the record without an expiry.
+/// The longest TTL that is sent to Redis. One that overflows its clock would leave the record
+/// without an expiry.
 const MAX_TTL: Duration = Duration::from_secs(100 * 366 * 24 * 3_600);
 
 impl Operation {
-    /// Builds the single-key command. Its reply starts with `nonce`. It has no effect after `not_after` (milliseconds on Redis's
-    /// clock).
+    /// Builds the single-key command. Its reply starts with `nonce`. It has no effect after
+    /// `not_after` (milliseconds on Redis's clock).
     #[must_use]
     pub fn argv<'a>(
         &'a self,

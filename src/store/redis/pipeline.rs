@@ -1,7 +1,7 @@
 //! A pipelined stream to Redis. Replies arrive in order, in arbitrary chunks.
 //!
-//! This module does no I/O. A nonce ties each reply to its operation. After a wrong nonce or a timeout the stream is closed, and its pending
-//! operations may have run.
+//! This module does no I/O. A nonce ties each reply to its operation. After a wrong nonce or a
+//! timeout the stream is closed, and its pending operations may have run.
 
 use std::collections::VecDeque;
 
@@ -141,7 +141,8 @@ impl Pipeline {
     ) -> bool {
         self.waiting.expire(context, now, settled);
 
-        // Wait one more tick: after a long iteration of the event loop, a tick may precede replies that have already arrived.
+        // Wait one more tick: after a long iteration of the event loop, a tick may precede replies
+        // that have already arrived.
         let is_overdue = self.sent.iter().any(|attempt| attempt.job.is_overdue(now));
         let was_overdue = std::mem::replace(&mut self.was_overdue, is_overdue);
         !(is_overdue && was_overdue)

@@ -1,4 +1,5 @@
-//! Jobs that wait to be sent. Groups, such as callers, take turns, and each group's jobs keep their order.
+//! Jobs that wait to be sent. Groups, such as callers, take turns, and each group's jobs keep their
+//! order.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -55,7 +56,8 @@ impl FairQueue {
         self.jobs.remove(&position)
     }
 
-    /// Removes the jobs for which `has_expired` holds. In a long queue, the next call goes on where this one ends.
+    /// Removes the jobs for which `has_expired` holds. In a long queue, the next call goes on where
+    /// this one ends.
     pub fn take_expired(
         &mut self,
         has_expired: impl Fn(&PendingCommand) -> bool,

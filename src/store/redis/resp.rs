@@ -1,7 +1,7 @@
 //! Encodes RESP2 commands and decodes replies.
 //!
-//! The decoder borrows its input and never panics. It limits depth and element count to what the scripts need,
-//! which bounds its memory.
+//! The decoder borrows its input and never panics. It limits depth and element count to what the
+//! scripts need, which bounds its memory.
 
 use crate::encoding::digits::parse_decimal;
 

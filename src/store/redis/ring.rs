@@ -1,4 +1,5 @@
-//! The ring of open records: hints that spare the record commands a scan. The record stays the truth.
+//! The ring of open records: hints that spare the record commands a scan. The record stays the
+//! truth.
 //!
 //! The ring is one hash. Entry `i`, counted from 0, is the field `i mod CAPACITY`, and holds the
 //! 64 digits of a record that has failed, or for which a client got 424. The field `expires`
@@ -22,7 +23,8 @@ pub const CAPACITY: u64 = 65_536;
 /// The most entries that one note adds.
 pub const MAX_NOTE_KEYS: usize = 64;
 
-/// The script that adds entries. Notes are rare, so each sends this text, and none finds it missing.
+/// The script that adds entries. Notes are rare, so each sends this text, and none finds it
+/// missing.
 pub const SCRIPT: &str = concat!(
     include_str!("scripts/now.lua"),
     include_str!("scripts/deadline.lua"),

@@ -13,16 +13,19 @@ use super::slot::{RANGES, range_of_slot};
 use super::window::{ByClass, Charge, Class, Window};
 use crate::clock::Timestamp;
 
-/// A response of this size is written at once, however many writes wait. A second command would cost about as much.
+/// A response of this size is written at once, however many writes wait. A second command would
+/// cost about as much.
 const SMALL_RESPONSE_BYTES: usize = 1024;
-/// The most expired jobs that wait for the next tick. Until then, no further job is taken from a queue.
+/// The most expired jobs that wait for the next tick. Until then, no further job is taken from a
+/// queue.
 const MAX_EXPIRED: usize = 1024;
 /// The most jobs that one call moves to the queues for failing ranges.
 const MAX_DEMOTED: usize = 1024;
 /// The most downloads that one call admits.
 const MAX_ADMITTED: usize = 16;
 
-/// A job that has its part of the window. It returns to the scheduler with its reply, or without one.
+/// A job that has its part of the window. It returns to the scheduler with its reply, or without
+/// one.
 #[derive(Debug)]
 pub struct Attempt {
     pub job: PendingCommand,
@@ -41,7 +44,8 @@ pub struct Scheduler {
     /// When Redis last answered on this path.
     replied_at: Timestamp,
     ticked_at: Option<Timestamp>,
-    /// When the worker was last too busy to read replies in time. The silence before that is not that of Redis.
+    /// When the worker was last too busy to read replies in time. The silence before that is not
+    /// that of Redis.
     busy_at: Timestamp,
     /// An attempt has failed since the last reply.
     is_failing: bool,
@@ -243,7 +247,8 @@ impl Scheduler {
             settled @ (Settled::Answered(..) | Settled::Eviction(_) | Settled::Again(_)) => settled,
         };
 
-        // `redis_proxy` makes errors of its own, so most errors don't even prove that Redis is there.
+        // `redis_proxy` makes errors of its own, so most errors don't even prove that Redis is
+        // there.
         self.is_failing = matches!(reply, Value::Error(error) if !error.starts_with(b"NOSCRIPT"));
         self.failing_ranges.set(slot, self.is_failing);
         self.is_connected = true;
@@ -324,7 +329,8 @@ impl Scheduler {
         }
         self.ticked_at = Some(now);
 
-        // After a long iteration of the event loop, a tick may precede replies that have already arrived.
+        // After a long iteration of the event loop, a tick may precede replies that have already
+        // arrived.
         let awaits_reply = !self.is_failing && self.window.bytes_in_flight() > 0;
         let silence = self.silence(if awaits_reply { now } else { self.replied_at });
         let has_expired = |job: &PendingCommand, is_suspect| {

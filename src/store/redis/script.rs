@@ -21,7 +21,8 @@ pub const RECORD_LUA: &str = concat!(
 pub struct Script {
     /// The script's text, for EVAL.
     pub source: &'static str,
-    /// SHA-1 of the text in hexadecimal, for EVALSHA. A wrong one costs an EVAL each time, and nothing else.
+    /// SHA-1 of the text in hexadecimal, for EVALSHA. A wrong one costs an EVAL each time, and
+    /// nothing else.
     pub sha1: &'static str,
 }
 
@@ -77,7 +78,8 @@ macro_rules! script {
     };
 }
 
-// `tests/redis_store` asks a real Redis for the digests and prints the right ones when a script was changed.
+// `tests/redis_store` asks a real Redis for the digests and prints the right ones when a script was
+// changed.
 macro_rules! hash_scripts {
     ($join:ident) => {
         Scripts {
@@ -186,7 +188,8 @@ pub const SCRIPTS: Scripts = hash_scripts!(concat);
 pub const COMPACT_SCRIPTS: Scripts = compact_scripts!(concat, SCRIPTS);
 
 impl Scripts {
-    /// Returns [`SCRIPTS`] or [`COMPACT_SCRIPTS`]. They are joined on first use, so that a module holds their shared parts only once.
+    /// Returns [`SCRIPTS`] or [`COMPACT_SCRIPTS`]. They are joined on first use, so that a module
+    /// holds their shared parts only once.
     #[must_use]
     pub fn writing(format: RecordFormat) -> Self {
         static HASH: LazyLock<Scripts> = LazyLock::new(|| hash_scripts!(join));

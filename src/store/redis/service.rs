@@ -1,10 +1,12 @@
 //! What the filter and the store service say to each other, besides commands and replies.
 //!
-//! The filter opens a gRPC stream, and sends nothing before [`GREETING`]. So a stream that is refused, or that leads elsewhere, costs no
-//! command an attempt. Each later message holds whole commands or whole replies. After [`FAREWELL`], the service still answers; the filter
-//! waits for its replies, closes the stream and opens another.
+//! The filter opens a gRPC stream, and sends nothing before [`GREETING`]. So a stream that is
+//! refused, or that leads elsewhere, costs no command an attempt. Each later message holds whole
+//! commands or whole replies. After [`FAREWELL`], the service still answers; the filter waits for
+//! its replies, closes the stream and opens another.
 //!
-//! A stream without [`TIMEOUT_METADATA`] is that of a filter which takes the service for the link. It gets replies only.
+//! A stream without [`TIMEOUT_METADATA`] is that of a filter which takes the service for the link.
+//! It gets replies only.
 
 /// The path of the stream.
 pub const PATH: &str = "/idempotency/redis";
@@ -16,9 +18,11 @@ pub const GREETING: &[u8] = b"+READY\r\n";
 /// A message that asks the filter to move to another stream.
 pub const FAREWELL: &[u8] = b"+GOAWAY\r\n";
 
-/// The error for a command that has not reached Redis, and never will. Every filter knows it from `redis_proxy`.
+/// The error for a command that has not reached Redis, and never will. Every filter knows it from
+/// `redis_proxy`.
 pub const NOT_SENT: &str = "no upstream host";
-/// The error for a claim that the Redis client has kept back, because the primary has too few replicas.
+/// The error for a claim that the Redis client has kept back, because the primary has too few
+/// replicas.
 pub const NOT_WRITTEN: &str = "NOREPLICAS the claim was not written";
 /// The error for a command that may have run. Every filter knows it from `redis_proxy`.
 pub const NO_REPLY: &str = "upstream failure";

@@ -5,8 +5,9 @@
 //! Claim ──── the record's response is too large ─> Download ─> Download … ─> completed
 //! ```
 //!
-//! [`Step::Outcome`] completes the record with a tombstone, so the request can't run again whatever becomes of its response. The last
-//! upload joins the parts, and the record is then the same as one that was written at once.
+//! [`Step::Outcome`] completes the record with a tombstone, so the request can't run again whatever
+//! becomes of its response. The last upload joins the parts, and the record is then the same as one
+//! that was written at once.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -44,7 +45,8 @@ pub struct Upload<'a> {
 }
 
 impl<'a> Upload<'a> {
-    /// Appends the arguments that store the outcome. Retries wait for the response for at least `wait`.
+    /// Appends the arguments that store the outcome. Retries wait for the response for at least
+    /// `wait`.
     pub fn push_outcome(&self, argv: &mut Vec<Cow<'a, [u8]>>, wait: Duration) {
         let tombstone = tombstone_of(self.response)
             .filter(|tombstone| tombstone.len() <= MAX_OUTCOME_BYTES)
@@ -76,7 +78,8 @@ impl<'a> Upload<'a> {
         argv.extend([millis(self.record_ttl), decimal(self.response.len() as u64)]);
     }
 
-    /// Returns the step that `upload.lua` asks for, or `None` if its reply is that of a whole write.
+    /// Returns the step that `upload.lua` asks for, or `None` if its reply is that of a whole
+    /// write.
     pub fn next_step(&self, words: &[Value<'_>]) -> Option<Step> {
         match words {
             [Value::Bulk(b"no_outcome")] => Some(Step::Outcome),
@@ -95,7 +98,8 @@ impl<'a> Upload<'a> {
 /// round trips away, so the claim is repeated for as long as parts arrive at that pace.
 #[derive(Debug)]
 pub struct Arrival {
-    /// The result if the claim goes no further. A store error could let the request run unprotected.
+    /// The result if the claim goes no further. A store error could let the request run
+    /// unprotected.
     pub reply: ClaimReply,
     /// The bytes of the response that Redis had at the last claim.
     received: u64,

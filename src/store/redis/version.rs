@@ -5,8 +5,9 @@ pub const TOO_OLD: &str = "its scripts ignore min-replicas-to-write, so a former
 
 /// Whether scripts on a server with this `redis_version` ignore `min-replicas-to-write`.
 ///
-/// Such a server accepts claims as a former primary, and loses them when it becomes a replica. The check came with
-/// 6.0.17, 6.2.7 and 7.0. A version that can't be read proves nothing and gives `false`.
+/// Such a server accepts claims as a former primary, and loses them when it becomes a replica. The
+/// check came with 6.0.17, 6.2.7 and 7.0. A version that can't be read proves nothing and gives
+/// `false`.
 #[must_use]
 pub fn ignores_min_replicas(version: &str) -> bool {
     let mut numbers = version.trim().split('.');

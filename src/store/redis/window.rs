@@ -1,8 +1,9 @@
 //! Congestion control for one path to Redis.
 //!
-//! All commands of a worker share one connection, also behind `redis_proxy`, so a small command waits for every byte that was sent before
-//! it. The window keeps those bytes to what the path carries in a few dozen milliseconds. It grows only by what the path has delivered,
-//! and shrinks as soon as replies take longer, before anything times out.
+//! All commands of a worker share one connection, also behind `redis_proxy`, so a small command
+//! waits for every byte that was sent before it. The window keeps those bytes to what the path
+//! carries in a few dozen milliseconds. It grows only by what the path has delivered, and shrinks
+//! as soon as replies take longer, before anything times out.
 
 use std::time::Duration;
 
@@ -18,15 +19,18 @@ const MAX_BYTES: usize = 2 << 20;
 const MAX_QUEUEING: Duration = Duration::from_millis(40);
 /// How long a measurement of the path holds.
 const MEASUREMENT_TTL: Duration = Duration::from_secs(1);
-/// A response of this size costs no more than the command around it, so it always comes with the reply to a claim.
+/// A response of this size costs no more than the command around it, so it always comes with the
+/// reply to a claim.
 const MIN_OFFER_BYTES: usize = 512;
 
-/// The kinds of commands, in the order in which they get the free part of the window. Each is sure of a quarter or more.
+/// The kinds of commands, in the order in which they get the free part of the window. Each is sure
+/// of a quarter or more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
     /// Renewals and outcomes. A request runs again if they are too late.
     Write,
-    /// Writes for a range of slots whose latest command has failed. A shard that hangs must not fill the window of the others.
+    /// Writes for a range of slots whose latest command has failed. A shard that hangs must not
+    /// fill the window of the others.
     SuspectWrite,
     /// Claims, releases and probes.
     Claim,
@@ -110,7 +114,8 @@ pub struct Window {
     in_flight: ByClass<usize>,
     /// Bytes of unanswered attempts. They may still be on the path until Redis answers a later one.
     lost: usize,
-    /// Bytes of responses that claims in flight may bring. Most bring none, so these bytes keep no command waiting.
+    /// Bytes of responses that claims in flight may bring. Most bring none, so these bytes keep no
+    /// command waiting.
     offered: usize,
     delivered: u64,
     /// Since when the path has been carrying bytes that `delivered` doesn't count yet.
@@ -288,7 +293,8 @@ impl Window {
     /// time for queueing.
     fn target_round_trip(&self, timeout: Duration) -> Duration {
         let shortest = if self.shortest_round_trip < timeout {
-            // The queues of other workers look like a longer path, and each would raise the target of the next.
+            // The queues of other workers look like a longer path, and each would raise the target
+            // of the next.
             self.shortest_round_trip.min(timeout / 2)
         } else {
             Duration::ZERO

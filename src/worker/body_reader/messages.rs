@@ -3,11 +3,13 @@
 /// The name of the filter state.
 pub const STATE: &str = "idempotency_body_reader";
 
-/// An offer has the reader's version, and an ask the one that both speak. A later reader must serve the asks of all earlier versions, and may
-/// only append fields to its offer. An earlier reader ignores fields that are appended to an ask.
+/// An offer has the reader's version, and an ask the one that both speak. A later reader must serve
+/// the asks of all earlier versions, and may only append fields to its offer. An earlier reader
+/// ignores fields that are appended to an ask.
 const VERSION: u64 = 1;
 
-/// The value of [`STATE`]. A chain may have several readers, and the last one in front of a filter serves it.
+/// The value of [`STATE`]. A chain may have several readers, and the last one in front of a filter
+/// serves it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
     /// This reader has seen the head, and nothing of the body.
@@ -30,7 +32,8 @@ pub struct Ask {
     pub exchange: u64,
     /// A longer body is not copied.
     pub max_bytes: u64,
-    /// How many of the first bytes are reported before the end. A reader of version 0.2 reports none.
+    /// How many of the first bytes are reported before the end. A reader of version 0.2 reports
+    /// none.
     pub start_bytes: usize,
 }
 
@@ -95,7 +98,8 @@ pub struct BodyReport {
     /// The bytes that have arrived so far.
     pub size: u64,
     pub progress: Progress,
-    /// All of a body that has ended, unless Envoy refused to return it. Before that, as much of [`Ask::start_bytes`] as has arrived.
+    /// All of a body that has ended, unless Envoy refused to return it. Before that, as much of
+    /// [`Ask::start_bytes`] as has arrived.
     pub body: Vec<u8>,
 }
 

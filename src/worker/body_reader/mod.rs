@@ -1,7 +1,9 @@
-//! Gets a request's body to a filter that Envoy doesn't show it to: one without `allow_on_headers_stop_iteration`.
+//! Gets a request's body to a filter that Envoy doesn't show it to: one without
+//! `allow_on_headers_stop_iteration`.
 //!
-//! The same module runs in front of the filter as a [`BodyReader`]. The two agree in a filter state of the request, which no client can
-//! set. The body travels in a shared queue, which wakes the filter in any VM, and which no access log can show.
+//! The same module runs in front of the filter as a [`BodyReader`]. The two agree in a filter state
+//! of the request, which no client can set. The body travels in a shared queue, which wakes the
+//! filter in any VM, and which no access log can show.
 //!
 //! ```text
 //! reader                                     filter

@@ -5,7 +5,8 @@ use crate::http::headers::HeaderBlock;
 use crate::response::replay::are_annotations;
 use crate::worker::host::Action;
 
-/// A proxy, as a reader sees it in a callback of one stream. If a call fails, the filter refuses the request.
+/// A proxy, as a reader sees it in a callback of one stream. If a call fails, the filter refuses
+/// the request.
 pub trait ReaderHost {
     /// Reads the filter state [`super::STATE`].
     fn state(&self) -> Option<Vec<u8>>;
@@ -42,7 +43,8 @@ enum Phase {
 }
 
 impl BodyReader {
-    /// Offers the body to the filters behind. `id` differs from that of any other reader of this request.
+    /// Offers the body to the filters behind. `id` differs from that of any other reader of this
+    /// request.
     pub fn on_head(host: &mut impl ReaderHost, id: u64, end: bool) -> Self {
         if end {
             return Self::default();

@@ -1,4 +1,5 @@
-//! Carries commands through the host's own Redis client. Each shard has a window of its own, so a hung one holds no other up.
+//! Carries commands through the host's own Redis client. Each shard has a window of its own, so a
+//! hung one holds no other up.
 
 use rustc_hash::FxHashMap;
 

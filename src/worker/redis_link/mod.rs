@@ -1,4 +1,5 @@
-//! Connects one worker to Redis, by open streams, by callouts to an HTTP gateway, or by the host's own client.
+//! Connects one worker to Redis, by open streams, by callouts to an HTTP gateway, or by the host's
+//! own client.
 //!
 //! This connection is called the link. A job is a command with its retries, and it is settled once
 //! an attempt has decided what becomes of it.
@@ -181,8 +182,8 @@ impl Link {
         }
     }
 
-    /// Sends queued operations. `may_open` allows new streams and callouts, and must be `false` in stream callbacks. Returns `false`
-    /// if another callback is needed.
+    /// Sends queued operations. `may_open` allows new streams and callouts, and must be `false` in
+    /// stream callbacks. Returns `false` if another callback is needed.
     pub fn send<H: Host>(&mut self, host: &mut H, now: Timestamp, may_open: bool) -> bool {
         // Queue the check last, so that it delays nothing.
         if may_open && !self.transport.is_idle() && self.eviction.begin(now) {

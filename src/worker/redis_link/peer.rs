@@ -1,4 +1,5 @@
-//! What a stream leads to, Envoy's listener for Redis (`Link`) or the store service, and what the log advises when it fails.
+//! What a stream leads to, Envoy's listener for Redis (`Link`) or the store service, and what the
+//! log advises when it fails.
 
 use super::token::bearer;
 use crate::config::RedisConfig;

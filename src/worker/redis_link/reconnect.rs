@@ -1,8 +1,11 @@
-//! Replaces the link's connection to a server that refuses the filter's commands, such as a primary that has become a replica.
+//! Replaces the link's connection to a server that refuses the filter's commands, such as a primary
+//! that has become a replica.
 //!
-//! `redis_proxy` keeps that connection when the filter closes its stream, and ends it only if a reply takes longer than `op_timeout`.
-//! The link holds back commands below `max_buffer_size_before_flush`, and all scripts are longer. So one short command that nothing
-//! follows gets no reply, and the proxy connects again. A link without `redis_proxy` does so when its streams are closed.
+//! `redis_proxy` keeps that connection when the filter closes its stream, and ends it only if a
+//! reply takes longer than `op_timeout`. The link holds back commands below
+//! `max_buffer_size_before_flush`, and all scripts are longer. So one short command that nothing
+//! follows gets no reply, and the proxy connects again. A link without `redis_proxy` does so when
+//! its streams are closed.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Carries commands on streams that stay open. Each stream serves a range of slots, so a hung shard blocks only its own range.
+//! Carries commands on streams that stay open. Each stream serves a range of slots, so a hung shard
+//! blocks only its own range.
 
 use std::time::Duration;
 
@@ -47,7 +48,8 @@ struct Stream {
     phase: Phase,
     /// The current stream has received data.
     has_answered: bool,
-    /// The stream is delivering data. If that is its last, a write makes Envoy close it re-entrantly, and the VM traps.
+    /// The stream is delivering data. If that is its last, a write makes Envoy close it
+    /// re-entrantly, and the VM traps.
     is_delivering: bool,
     /// The earliest reconnect time after a failure.
     reopen_at: Timestamp,
@@ -222,8 +224,9 @@ impl Streams {
             stream.phase = Phase::Leaving;
             stream.reopen_at = now.after(self.route.reopen_pause);
         } else {
-            // If a new stream begins with a wrong reply, the connection of `redis_proxy` to Redis has lost one. Each command then
-            // brings the reply of another, and only a silence of `op_timeout` makes the proxy reconnect.
+            // If a new stream begins with a wrong reply, the connection of `redis_proxy` to Redis
+            // has lost one. Each command then brings the reply of another, and only a silence of
+            // `op_timeout` makes the proxy reconnect.
             if !stream.has_answered {
                 self.paused_until = now.after(session.context.attempt_timeout());
             }
@@ -306,7 +309,8 @@ impl Stream {
         may_open: bool,
     ) -> bool {
         if self.phase == Phase::Leaving && !self.pipeline.awaits_reply() {
-            // Envoy may be amid several messages of this stream, also in a request's callback, and a close frees their receiver.
+            // Envoy may be amid several messages of this stream, also in a request's callback, and
+            // a close frees their receiver.
             if self.is_delivering || !may_open {
                 return false;
             }

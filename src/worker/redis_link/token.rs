@@ -2,7 +2,8 @@
 
 use crate::worker::error::SetupError;
 
-/// Builds the `authorization` value. `section` is the setting that has `token_env`. The token is never logged.
+/// Builds the `authorization` value. `section` is the setting that has `token_env`. The token is
+/// never logged.
 pub(super) fn bearer(section: &'static str, token_env: &str) -> Result<String, SetupError> {
     let token = std::env::var(token_env).unwrap_or_default();
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {

@@ -30,7 +30,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// Copies the command without its hidden options and subcommands, which `clap_complete` would offer too.
+/// Copies the command without its hidden options and subcommands, which `clap_complete` would offer
+/// too.
 fn visible(command: &Command) -> Command {
     // The copy has no argument groups, so the constraints that may name one are reset.
     let args = command

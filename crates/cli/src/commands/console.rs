@@ -22,15 +22,16 @@ use crate::records::source::{self, ConfigChoice, Rules};
 
 /// Serve pages on which to find, resolve, release and forget records.
 ///
-/// It prints its address, which has the token that every access needs. Each change prints an audit line in JSON.
+/// It prints its address, which has the token that every access needs. Each change prints an audit
+/// line in JSON.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     idempotency console --redis redis://127.0.0.1 --config filter.json\n  \
     idempotency console --config filter.json --admin http://127.0.0.1:9901 \\\n      \
         --trace-url 'https://jaeger.internal/trace/{trace_id}'")]
 pub struct Args {
-    /// A plugin configuration, or a file that contains one: see `validate`. Without one, records can't be resolved
-    /// [default: idempotency.yaml, without --store or --redis].
+    /// A plugin configuration, or a file that contains one: see `validate`. Without one, records
+    /// can't be resolved [default: idempotency.yaml, without --store or --redis].
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// The filter to use, if that file has several.
@@ -52,7 +53,8 @@ pub struct Args {
     /// A file with the token, in place of a random one. It is not printed.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// A host name under which operators open the console, besides localhost. Repeat it for several.
+    /// A host name under which operators open the console, besides localhost. Repeat it for
+    /// several.
     #[arg(long, value_name = "NAME", value_parser = parse_host)]
     allow_host: Vec<String>,
     /// Also append the audit lines to this file.

@@ -25,7 +25,8 @@ pub struct Args {
     /// Also show the stored body, which can contain anything that the service returns.
     #[arg(long)]
     show_body: bool,
-    /// Decrypt a response. It needs the configuration, and the keys of `protect` in the environment variables that it names.
+    /// Decrypt a response. It needs the configuration, and the keys of `protect` in the environment
+    /// variables that it names.
     #[arg(long)]
     reveal: bool,
     #[command(flatten)]

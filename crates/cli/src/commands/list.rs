@@ -66,7 +66,8 @@ pub struct Args {
     /// The value of `store.redis.key_prefix` [default: from --config, or idem:].
     #[arg(long, value_name = "TEXT")]
     key_prefix: Option<String>,
-    /// Read the store, its key_prefix and the keys of encrypted labels from this configuration [default: idempotency.yaml, without --store or --redis].
+    /// Read the store, its key_prefix and the keys of encrypted labels from this configuration
+    /// [default: idempotency.yaml, without --store or --redis].
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]

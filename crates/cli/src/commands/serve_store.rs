@@ -21,10 +21,12 @@ use crate::output::Output;
 const TOKEN: &str = "IDEMPOTENCY_STORE_TOKEN";
 const SECOND_TOKEN: &str = "IDEMPOTENCY_STORE_SECOND_TOKEN";
 
-/// Serve PostgreSQL or Redis to filters that reach it through an ordinary HTTP/2 cluster, as in a mesh.
+/// Serve PostgreSQL or Redis to filters that reach it through an ordinary HTTP/2 cluster, as in a
+/// mesh.
 ///
-/// The service keeps no state, and carries out only the filter's operations. Filters must send the token in IDEMPOTENCY_STORE_TOKEN, or
-/// during a rotation the one in IDEMPOTENCY_STORE_SECOND_TOKEN. Only on a loopback address is a token optional.
+/// The service keeps no state, and carries out only the filter's operations. Filters must send the
+/// token in IDEMPOTENCY_STORE_TOKEN, or during a rotation the one in
+/// IDEMPOTENCY_STORE_SECOND_TOKEN. Only on a loopback address is a token optional.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The IP address and port for the filters, such as 0.0.0.0:9000. Port 0 takes a free one.
@@ -36,13 +38,15 @@ pub struct Args {
     /// Refuse keys that don't begin with this: the value of `store.redis.key_prefix`.
     #[arg(long, value_name = "PREFIX", default_value = DEFAULT_KEY_PREFIX)]
     key_prefix: String,
-    /// Answer a claim or a result only when this many replicas of Redis have it. It must cover every replica that can be promoted.
+    /// Answer a claim or a result only when this many replicas of Redis have it. It must cover
+    /// every replica that can be promoted.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=64))]
     min_replicas: u32,
     /// Require no token, because a mesh's mTLS and policy keep everyone else away from --listen.
     #[arg(long)]
     no_token: bool,
-    /// How long to keep serving after SIGTERM, so that the filters' Envoys learn that this instance is not ready.
+    /// How long to keep serving after SIGTERM, so that the filters' Envoys learn that this instance
+    /// is not ready.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_drain_time)]
     drain_time: Duration,
     /// Ask filters to reconnect after this time, which spreads them over new instances.

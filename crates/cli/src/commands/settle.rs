@@ -30,9 +30,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Ask the service about each failed record, and store its answer.
 ///
-/// Each question is a POST, signed as in Standard Webhooks with IDEMPOTENCY_SETTLE_SECRET, and repeated with backoff. An answer with
-/// `x-idempotency-control: outcome=complete` becomes the record's response, and prints an audit line in JSON. Any other answer changes
-/// nothing, and no record is ever released.
+/// Each question is a POST, signed as in Standard Webhooks with IDEMPOTENCY_SETTLE_SECRET, and
+/// repeated with backoff. An answer with `x-idempotency-control: outcome=complete` becomes the
+/// record's response, and prints an audit line in JSON. Any other answer changes nothing, and no
+/// record is ever released.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     export IDEMPOTENCY_SETTLE_SECRET=\"whsec_$(openssl rand -base64 32)\"\n  \
@@ -44,7 +45,8 @@ pub struct Args {
     // No parser of clap's, whose error would repeat a token.
     #[arg(long, value_name = "URL")]
     url: String,
-    /// A plugin configuration, or a file that contains one: see `validate` [default: idempotency.yaml].
+    /// A plugin configuration, or a file that contains one: see `validate` [default:
+    /// idempotency.yaml].
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// The filter to use, if that file has several.

@@ -20,12 +20,14 @@ const STYLES: Styles = Styles {
 
 /// Check a plugin configuration, or the files of Envoy, Istio or Envoy Gateway as one set.
 ///
-/// A file is a plugin configuration (JSON or YAML), or contains some: an Envoy bootstrap, xDS file or /config_dump, EnvoyFilter, WasmPlugin,
-/// TrafficExtension, EnvoyExtensionPolicy, EnvoyPatchPolicy, or a ConfigMap with one of them, with any number of
-/// documents. Kubernetes resources are compared across files. Files that an Envoy file refers to are read too. Each configuration is read by the filter's own loader.
-/// In Envoy's configuration, it also checks everything that the filter relies on: how it is loaded, the filters in front
-/// of it and behind it, the body reader, the way to Redis, the execution listener, and what copies requests. If a part is missing from the
-/// file, the finding is only a warning.
+/// A file is a plugin configuration (JSON or YAML), or contains some: an Envoy bootstrap, xDS file
+/// or /config_dump, EnvoyFilter, WasmPlugin, TrafficExtension, EnvoyExtensionPolicy,
+/// EnvoyPatchPolicy, or a ConfigMap with one of them, with any number of documents. Kubernetes
+/// resources are compared across files. Files that an Envoy file refers to are read too. Each
+/// configuration is read by the filter's own loader. In Envoy's configuration, it also checks
+/// everything that the filter relies on: how it is loaded, the filters in front of it and behind
+/// it, the body reader, the way to Redis, the execution listener, and what copies requests. If a
+/// part is missing from the file, the finding is only a warning.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Exit code 0: no errors; 1: errors, or warnings with --strict; 2: a file can't be read.\n\
@@ -35,15 +37,16 @@ pub struct Args {
     /// The files and folders to check; - is standard input [default: idempotency.yaml].
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Also report the changes since this file or folder that make retries of earlier requests run again or fail; - is standard
-    /// input. May be repeated.
+    /// Also report the changes since this file or folder that make retries of earlier requests run
+    /// again or fail; - is standard input. May be repeated.
     #[arg(long, value_name = "OLD")]
     against: Vec<PathBuf>,
     /// Treat warnings as errors.
     #[arg(long)]
     strict: bool,
-    /// Don't report this finding: its code, or for a `config` warning the setting, such as on_failure. CODE@PLACE allows it
-    /// in one place: FILE, FILE:LINE, FILE:PATH, KIND/NAME or rule/NAME. May be repeated.
+    /// Don't report this finding: its code, or for a `config` warning the setting, such as
+    /// on_failure. CODE@PLACE allows it in one place: FILE, FILE:LINE, FILE:PATH, KIND/NAME or
+    /// rule/NAME. May be repeated.
     #[arg(long, value_name = "CODE")]
     allow: Vec<String>,
     /// Check each file alone, and not as one set.
@@ -52,7 +55,8 @@ pub struct Args {
     /// Treat a module path that doesn't exist on this machine as an error.
     #[arg(long)]
     require_module: bool,
-    /// Check a plugin configuration as under `run --redis URL`, whatever store it has. No server is asked.
+    /// Check a plugin configuration as under `run --redis URL`, whatever store it has. No server is
+    /// asked.
     #[arg(long, value_name = "URL")]
     redis: Option<String>,
     /// The same for `run --store`.
@@ -108,7 +112,8 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let mut loader = RunLoader::with_store(store, &flag_settings);
     let validation = validate_with(&options, &mut |file, plugin| loader.complete(file, plugin))?;
 
-    // These warnings are about the command line, so they are no findings that could fail a check of the file.
+    // These warnings are about the command line, so they are no findings that could fail a check of
+    // the file.
     output.warn_of(loader.warnings);
     if !loader.is_used
         && let Some(flag) = flag_settings.store.named_by()

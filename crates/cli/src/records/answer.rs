@@ -16,11 +16,12 @@ use crate::exit::Failure;
 #[group(skip)]
 #[command(group = clap::ArgGroup::new("answer").args(["status", "grpc_status"]))]
 pub struct Args {
-    /// The request took effect: answer retries with this status. It needs the configuration, because the rule defines what is stored.
+    /// The request took effect: answer retries with this status. It needs the configuration,
+    /// because the rule defines what is stored.
     #[arg(long, value_name = "STATUS", required_unless_present_any = ["release", "grpc_status"])]
     status: Option<u16>,
-    /// The same for a gRPC call: OK, NOT_FOUND or another status that the rule replays. OK needs the response's message in
-    /// --body or --data, as binary protobuf without gRPC's prefix.
+    /// The same for a gRPC call: OK, NOT_FOUND or another status that the rule replays. OK needs
+    /// the response's message in --body or --data, as binary protobuf without gRPC's prefix.
     #[arg(long, value_name = "NAME", value_parser = grpc_answer::parse_code)]
     grpc_status: Option<Code>,
     /// The text that goes with --grpc-status.
@@ -31,11 +32,12 @@ pub struct Args {
         conflicts_with = "status"
     )]
     grpc_message: Option<String>,
-    /// The request was plain HTTP, although its rule also protects gRPC calls. A record doesn't show which it was.
+    /// The request was plain HTTP, although its rule also protects gRPC calls. A record doesn't
+    /// show which it was.
     #[arg(long, requires = "status", conflicts_with = "grpc_status")]
     plain_http: bool,
-    /// A header of the response; those that the rule doesn't store are left out. A JSON body gets its content-type
-    /// without one.
+    /// A header of the response; those that the rule doesn't store are left out. A JSON body gets
+    /// its content-type without one.
     #[arg(long, short = 'H', value_name = "NAME: VALUE", requires = "answer")]
     header: Vec<String>,
     /// A trailer of the response; those that the rule doesn't store are left out.

@@ -21,8 +21,8 @@ pub struct Batch {
     pub skipped: usize,
 }
 
-/// Resolves the lines of standard input into whole names, each once, and completes short IDs with one
-/// scan. A line without a name, or with an ambiguous ID, is skipped with a warning. A name that
+/// Resolves the lines of standard input into whole names, each once, and completes short IDs with
+/// one scan. A line without a name, or with an ambiguous ID, is skipped with a warning. A name that
 /// fits no record is kept, and gets its warning when it is read.
 pub fn read(text: &str, source: &Source, output: &Output) -> Result<Batch, Failure> {
     let key_prefix = source.key_prefix();

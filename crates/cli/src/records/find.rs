@@ -23,8 +23,9 @@ pub const HINT: &str =
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 pub struct Args {
-    /// Search for a whole key, caller, label, segment of the path or request id, such as ORD-42, order=ORD-42 or request_id=…; repeat it to narrow the
-    /// search. With the configuration, key=KEY and caller=CALLER find a record in any state, even without labels.
+    /// Search for a whole key, caller, label, segment of the path or request id, such as ORD-42,
+    /// order=ORD-42 or request_id=…; repeat it to narrow the search. With the configuration,
+    /// key=KEY and caller=CALLER find a record in any state, even without labels.
     #[arg(long, value_name = "[NAME=]VALUE", value_parser = parse_clue, allow_hyphen_values = true)]
     find: Vec<Clue>,
 }
@@ -74,7 +75,8 @@ impl Args {
             reveal_labels(&mut found, &label_keys);
             let is_unreadable = matches!(found.state, State::Unreadable { .. });
             unreadable += usize::from(is_unreadable);
-            // An unreadable record may be in any state and of any rule, so it is a blind spot of every search.
+            // An unreadable record may be in any state and of any rule, so it is a blind spot of
+            // every search.
             let fits = (is_unreadable || is_wanted(&found)) && search.take(&found);
             if fits && is_wanted(&found) {
                 take(found);

@@ -1,4 +1,5 @@
-//! What `inspect`, `list`, `forget` and `resolve` share: finding records, showing them, and changing them.
+//! What `inspect`, `list`, `forget` and `resolve` share: finding records, showing them, and
+//! changing them.
 
 pub mod answer;
 pub mod batch;

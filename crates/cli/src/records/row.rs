@@ -1,4 +1,5 @@
-//! Reads the names of records from a line that was pasted, or that a program or a spreadsheet wrote.
+//! Reads the names of records from a line that was pasted, or that a program or a spreadsheet
+//! wrote.
 //!
 //! A line is a JSON object, a *list* of nothing but names, or a *row* whose first cell is a name.
 //! A *short ID* is the first digits of the hash in a store key, as the access log shows them.
@@ -126,7 +127,8 @@ pub fn cells<'a>(line: &'a str, key_prefix: &'a str) -> impl Iterator<Item = &'a
 }
 
 impl Candidate {
-    /// Reads a key, the `instance` of a refusal, or digits, even those of a short ID that lacks one.
+    /// Reads a key, the `instance` of a refusal, or digits, even those of a short ID that lacks
+    /// one.
     fn read(cell: &str, key_prefix: &str) -> Option<Self> {
         let behind_prefix = cell
             .strip_prefix(key_prefix)

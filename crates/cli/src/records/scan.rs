@@ -60,7 +60,8 @@ pub fn read_or_scan(
     scan(records, selection, take)
 }
 
-/// Finds, in one pass, the keys of the records that begin with each of `beginnings`. These all begin with `prefix`.
+/// Finds, in one pass, the keys of the records that begin with each of `beginnings`. These all
+/// begin with `prefix`.
 pub fn completions<'a>(
     records: Box<dyn Records>,
     prefix: &str,

@@ -58,7 +58,8 @@ pub struct Rules {
 }
 
 impl Args {
-    /// Finds the store and the rules. Looks for a file in the current folder only if the command line is not complete without one.
+    /// Finds the store and the rules. Looks for a file in the current folder only if the command
+    /// line is not complete without one.
     pub fn load_source(
         &self,
         wanted: ConfigChoice<'_>,
@@ -100,12 +101,14 @@ impl Args {
         Ok(source)
     }
 
-    /// Like [`Self::load_source`], but with the file at `path` or none, and without printing anything.
+    /// Like [`Self::load_source`], but with the file at `path` or none, and without printing
+    /// anything.
     pub fn resolve(&self, path: Option<&Path>, filter: Option<&str>) -> Result<Source, Failure> {
         self.read_source(path, filter, false)
     }
 
-    /// With `follows_envoy`, a store that nothing else names is the one to which the file leads Envoy.
+    /// With `follows_envoy`, a store that nothing else names is the one to which the file leads
+    /// Envoy.
     fn read_source(
         &self,
         path: Option<&Path>,
@@ -190,7 +193,8 @@ impl Source {
         Ok(Some(RecordName::new(self.key_prefix(), &digits)))
     }
 
-    /// Whether the store has this key. It opens the store into `records`, which further calls reuse.
+    /// Whether the store has this key. It opens the store into `records`, which further calls
+    /// reuse.
     pub fn has_record(
         &self,
         key: &str,

@@ -26,20 +26,24 @@ use crate::output::Output;
 #[command(next_help_heading = "Which record")]
 #[group(skip)]
 pub struct Args {
-    /// The `record` of a refusal (64 digits), its `instance` (urn:envoy-idempotency:records/…), or anything else that --redis-key takes.
+    /// The `record` of a refusal (64 digits), its `instance` (urn:envoy-idempotency:records/…), or
+    /// anything else that --redis-key takes.
     #[arg(value_name = "RECORD", conflicts_with_all = ["redis_key", "key", "scope", "scope_file"])]
     record: Option<String>,
-    /// A plugin configuration, or a file that contains one: see `validate` [default: idempotency.yaml, if one is needed].
+    /// A plugin configuration, or a file that contains one: see `validate` [default:
+    /// idempotency.yaml, if one is needed].
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// The filter to use, if that file has several.
     #[arg(long, value_name = "NAME")]
     filter: Option<String>,
-    /// The rule that covers the request; only needed with --key, or for a record that names none, if there are several.
+    /// The rule that covers the request; only needed with --key, or for a record that names none,
+    /// if there are several.
     #[arg(long, value_name = "NAME")]
     rule: Option<String>,
-    /// A part of the rule's scope; repeat it for each part except constants. NAME is the header, the cookie, the claim, the field of the
-    /// certificate or the property (joined with dots); NAME:number, NAME:integer or NAME:boolean for other values than strings.
+    /// A part of the rule's scope; repeat it for each part except constants. NAME is the header,
+    /// the cookie, the claim, the field of the certificate or the property (joined with dots);
+    /// NAME:number, NAME:integer or NAME:boolean for other values than strings.
     #[arg(long, value_name = "NAME=VALUE", conflicts_with = "redis_key")]
     scope: Vec<String>,
     /// Like --scope, but reads the value from a file. Use it for credentials.
@@ -48,8 +52,8 @@ pub struct Args {
     /// The key header's value, as the client sent it.
     #[arg(long, value_name = "KEY", required_unless_present_any = ["redis_key", "record"])]
     key: Option<String>,
-    /// The record's key in the store (from `list`), or its short ID (from the access log); - reads several
-    /// from standard input, one per line, or the output of `list --json`.
+    /// The record's key in the store (from `list`), or its short ID (from the access log); - reads
+    /// several from standard input, one per line, or the output of `list --json`.
     #[arg(long, value_name = "KEY", conflicts_with = "key")]
     redis_key: Option<String>,
 }

@@ -22,17 +22,20 @@ pub use self::tally::MAX_MATCHES;
 pub use self::walk::{Findings, Progress, Reach};
 use self::walk::{Shared, Survey};
 
-/// The most surveys that are kept. A further one replaces the search that was asked for longest ago.
+/// The most surveys that are kept. A further one replaces the search that was asked for longest
+/// ago.
 const MAX_SURVEYS: usize = 8;
 /// How long a page waits for the end of its survey, before it shows what there is.
 const PAGE_WAIT: Duration = Duration::from_millis(700);
-/// An overview that stays open beside its chart is repeated after this many times as long as it took.
+/// An overview that stays open beside its chart is repeated after this many times as long as it
+/// took.
 const RECOUNT_FACTOR: u32 = 10;
 
 /// Why a page asks for a survey.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Visit {
-    /// The page is opened. A survey is repeated once it has been over for as long as it took, so a small store is always read anew.
+    /// The page is opened. A survey is repeated once it has been over for as long as it took, so a
+    /// small store is always read anew.
     Load,
     /// The page is open, and fills itself in.
     Poll,

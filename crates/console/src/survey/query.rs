@@ -26,7 +26,8 @@ pub struct Query {
     pub id: Option<String>,
     /// The whole text as the value of a label.
     pub value: Option<String>,
-    /// The text as one or several values, each perhaps with its name. A record has to fit all of them.
+    /// The text as one or several values, each perhaps with its name. A record has to fit all of
+    /// them.
     pub clues: Vec<Clue>,
     pub filter: Filter,
     /// Whether to read all records, even if an index or a computed store key gives a quick result.

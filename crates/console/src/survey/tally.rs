@@ -33,7 +33,8 @@ pub struct Tally {
     pub listed: Shortlist,
     /// Oldest first.
     pub running: Shortlist,
-    /// Newest first: the records whose digits merely begin like a value, as some do for any order number.
+    /// Newest first: the records whose digits merely begin like a value, as some do for any order
+    /// number.
     pub alike: Shortlist,
     /// The search, which notes the records of which it can't tell whether they match.
     pub search: Search,

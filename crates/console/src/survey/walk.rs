@@ -220,7 +220,8 @@ impl Survey {
 
     /// Scans for the query's digits, if it has any, and then reads all records if it has more.
     fn scan_for(&self, shared: &Shared, query: &Query) -> Result<(), Error> {
-        // Digits get a pass of their own, which is several times as quick: the store compares the keys, and few records are read.
+        // Digits get a pass of their own, which is several times as quick: the store compares the
+        // keys, and few records are read.
         let is_redis = shared.store.kind() == Kind::Redis;
         let digits = if is_redis {
             query.likely_digits()

@@ -43,7 +43,8 @@ pub struct Bootstrap<L: Display = Listener> {
 pub enum Node {
     ForRds,
     ForEcds,
-    /// This node comes with the runtime layers by which `run` stops Envoy, and with its limit of connections.
+    /// This node comes with the runtime layers by which `run` stops Envoy, and with its limit of
+    /// connections.
     Run {
         max_connections: u64,
     },

@@ -1,7 +1,8 @@
-//! A *gate* is a composite filter that creates one of our filters only for the requests that need it.
+//! A *gate* is a composite filter that creates one of our filters only for the requests that need
+//! it.
 //!
-//! The module itself never gets one: a route's own matcher could replace the gate's action, and with
-//! it the module. Nor does `idempotency-grpc`, which would lose the message of a replay.
+//! The module itself never gets one: a route's own matcher could replace the gate's action, and
+//! with it the module. Nor does `idempotency-grpc`, which would lose the message of a replay.
 
 use std::fmt::Display;
 
@@ -27,8 +28,8 @@ pub enum Passes {
 }
 
 impl Gate {
-    /// The filter states that mark a claimed request, each with a regex for its value. The module of
-    /// 0.5.0 has only the second, its log line.
+    /// The filter states that mark a claimed request, each with a regex for its value. The module
+    /// of 0.5.0 has only the second, its log line.
     pub const CLAIM_STATES: [(&str, &str); 2] = [
         ("wasm.idempotency.claimed", "true"),
         ("wasm.idempotency", "(executing|unprotected).*"),

@@ -5,9 +5,10 @@
 //!                '------ http_filters -----'          '------ upstream_http_filters ------'
 //! ```
 //!
-//! Envoy adds up the bytes that it sends over all attempts of a request. A script can't read that sum, so a header mutation hands it
-//! to each script in a header, which the script removes. The guard script stops an attempt, and the report script tells the filter
-//! how all attempts ended. They keep their notes in dynamic metadata: see [`idempotency::http::retry_guard`].
+//! Envoy adds up the bytes that it sends over all attempts of a request. A script can't read that
+//! sum, so a header mutation hands it to each script in a header, which the script removes. The
+//! guard script stops an attempt, and the report script tells the filter how all attempts ended.
+//! They keep their notes in dynamic metadata: see [`idempotency::http::retry_guard`].
 
 use std::fmt::Display;
 
@@ -45,7 +46,8 @@ impl RetryGuard {
     pub const GUARD_SCRIPT: &str = include_str!("../../templates/blocks/guard/guard.lua");
     pub const REPORT_SCRIPT: &str = include_str!("../../templates/blocks/guard/report.lua");
 
-    /// The flag in a route's metadata by which the guard lets the router retry a refused HTTP/2 stream.
+    /// The flag in a route's metadata by which the guard lets the router retry a refused HTTP/2
+    /// stream.
     pub const ONLY_SAFE_RESETS: &str = "only_safe_resets";
 
     /// The list of `http_filters` that stand right before the router.

@@ -32,7 +32,8 @@ pub struct Link {
     pub has_numbered_steps: bool,
 }
 
-/// Who writes the rest of Envoy's configuration. Beside the parts of another author, the link's names have a prefix.
+/// Who writes the rest of Envoy's configuration. Beside the parts of another author, the link's
+/// names have a prefix.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Platform {
     Envoy,

@@ -1,4 +1,5 @@
-//! The pieces of an Envoy configuration, with their templates in `templates/blocks/`. A [`Bootstrap`] is the whole:
+//! The pieces of an Envoy configuration, with their templates in `templates/blocks/`. A
+//! [`Bootstrap`] is the whole:
 //!
 //! ```text
 //! client -> Listener: HttpFilter.., Routes ---------------------> Service
@@ -6,9 +7,10 @@
 //!                       '- records -> Store, such as the Link --> Redis
 //! ```
 //!
-//! The text of a block begins in column 0 and has no final line break. The template around it gives it its dash and its
-//! indentation, as in `- {{ filter|indent(8) }}`. A line `{%- if … %}` leaves nothing behind, not even the blank lines above it.
-//! `indent` writes 16 spaces at most, so what stands deeper needs a template of its own in between.
+//! The text of a block begins in column 0 and has no final line break. The template around it gives
+//! it its dash and its indentation, as in `- {{ filter|indent(8) }}`. A line `{%- if … %}` leaves
+//! nothing behind, not even the blank lines above it. `indent` writes 16 spaces at most, so what
+//! stands deeper needs a template of its own in between.
 
 mod bootstrap;
 mod execution;

@@ -7,7 +7,8 @@ use super::scalar::Scalar;
 use super::socket::Nodes;
 use super::tls::Tls;
 
-/// A store, whose text is one or two items of `clusters`, with their dashes. `name` is the plugin configuration's `store.redis.cluster`.
+/// A store, whose text is one or two items of `clusters`, with their dashes. `name` is the plugin
+/// configuration's `store.redis.cluster`.
 #[derive(Template)]
 #[template(path = "blocks/store.yaml", escape = "none")]
 pub enum Store {

@@ -15,12 +15,14 @@ pub struct Tls {
     pub ca_file: Scalar,
     /// The server's certificate must have one of these hosts.
     pub names: Vec<Socket>,
-    /// Whether the server may have any key that curl accepts. A build of Envoy for FIPS refuses that.
+    /// Whether the server may have any key that curl accepts. A build of Envoy for FIPS refuses
+    /// that.
     pub allows_any_key: bool,
     pub client: Option<ClientCertificate>,
 }
 
-/// The kind of server. It decides the comments, and a service may use TLS 1.3, beyond Envoy's own limit for a cluster.
+/// The kind of server. It decides the comments, and a service may use TLS 1.3, beyond Envoy's own
+/// limit for a cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Peer {
     Service,

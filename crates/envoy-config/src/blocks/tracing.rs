@@ -1,9 +1,9 @@
 //! Keeps a detached request in its trace.
 //!
 //! Envoy's router adds the trace headers, and a detached request doesn't pass the router of the
-//! listener that traces. But a call from Lua gets them too. So a script calls a listener that echoes
-//! them, and puts each into a *carrier*, a header of our own, which leaves the request's fingerprint
-//! as it is. The execution listener turns the carriers back into trace headers.
+//! listener that traces. But a call from Lua gets them too. So a script calls a listener that
+//! echoes them, and puts each into a *carrier*, a header of our own, which leaves the request's
+//! fingerprint as it is. The execution listener turns the carriers back into trace headers.
 
 use std::fmt::{Display, Write as _};
 

@@ -90,7 +90,8 @@ fn loopback_and<'a>(ranges: &[IpNet]) -> Peers<'a> {
     Peers::Trusted(ranges.iter().map(IpNet::trunc).chain(loopback).collect())
 }
 
-/// The listener for detached requests. It is always there, because a change of the configuration may add a detached rule.
+/// The listener for detached requests. It is always there, because a change of the configuration
+/// may add a detached rule.
 pub fn execution(run: &Run) -> Execution {
     Execution {
         idle_timeout: Seconds::Millis(run.idle_timeout),
@@ -112,7 +113,8 @@ pub fn execution(run: &Run) -> Execution {
     }
 }
 
-/// Whether only a trusted peer may send this header. Envoy itself sets those with the peer's address and protocol.
+/// Whether only a trusted peer may send this header. Envoy itself sets those with the peer's
+/// address and protocol.
 fn needs_trust(name: &str) -> bool {
     let name = name.replace('_', "-");
     let is_forwarded =

@@ -1,13 +1,17 @@
-//! What `idempotency run` gives to Envoy. The runner fills in a [`Run`] at its start, and writes its texts to files:
+//! What `idempotency run` gives to Envoy. The runner fills in a [`Run`] at its start, and writes
+//! its texts to files:
 //!
-//! | text | written |
-//! |---|---|
-//! | [`Run::bootstrap`], with the listeners of `listener.rs` and the clusters of `clusters.rs` | once |
-//! | [`Run::certificate`] | once, with TLS for clients |
-//! | [`Run::filter`], [`Run::routes`] and [`Run::execution_routes`] | at each change of the configuration |
+//! When each text is written:
 //!
-//! The filter and the routes are files of their own, so that a change replaces no listener: it closes no connection, and
-//! applies to the next request of each. The blocks that only `run` has are in `templates/run/`.
+//! - [`Run::bootstrap`], with the listeners of `listener.rs` and the clusters of `clusters.rs`:
+//!   once
+//! - [`Run::certificate`]: once, with TLS for clients
+//! - [`Run::filter`], [`Run::routes`] and [`Run::execution_routes`]: at each change of the
+//!   configuration
+//!
+//! The filter and the routes are files of their own, so that a change replaces no listener: it
+//! closes no connection, and applies to the next request of each. The blocks that only `run` has
+//! are in `templates/run/`.
 
 mod clusters;
 mod headers;
@@ -56,7 +60,8 @@ pub struct Run {
     pub upstream: Address,
     /// `None` for the embedded store, and for a database.
     pub redis: Option<Redis>,
-    /// After this time, the listeners end a request that hangs, unless its route has a time of its own.
+    /// After this time, the listeners end a request that hangs, unless its route has a time of its
+    /// own.
     pub idle_timeout: Duration,
     /// How many connections of clients may be open.
     pub max_connections: u64,
@@ -123,7 +128,8 @@ impl Run {
         bootstrap.to_string()
     }
 
-    /// The link to Redis, or the runner's store service for a database; `None` for the embedded store.
+    /// The link to Redis, or the runner's store service for a database; `None` for the embedded
+    /// store.
     fn store(&self) -> Option<Store> {
         let store = self.config.redis()?;
 

@@ -11,7 +11,8 @@ use crate::blocks::{Routes, Scalar, Seconds};
 /// The names by which the listeners ask for their routes.
 pub const INGRESS: &str = "ingress";
 pub const EXECUTION: &str = "execution";
-/// What Envoy gives a request of HTTP/1.0 without `Host`. It is the empty name, so the filter sees that there is none.
+/// What Envoy gives a request of HTTP/1.0 without `Host`. It is the empty name, so the filter sees
+/// that there is none.
 pub const NO_HOST: &str = ".";
 
 #[derive(Template)]

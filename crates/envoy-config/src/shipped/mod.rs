@@ -1,7 +1,9 @@
-//! The generated files of `envoy/` and `deploy/`. Each is a function that changes a few fields of a plain example:
-//! `envoy/redis.yaml`, for one, is `bootstraps::redis`, which adds the link to the bootstrap of `envoy/embedded.yaml`.
+//! The generated files of `envoy/` and `deploy/`. Each is a function that changes a few fields of a
+//! plain example: `envoy/redis.yaml`, for one, is `bootstraps::redis`, which adds the link to the
+//! bootstrap of `envoy/embedded.yaml`.
 //!
-//! The comment at the top of each file is in `templates/shipped/about/`. `make configurations` writes the files.
+//! The comment at the top of each file is in `templates/shipped/about/`. `make configurations`
+//! writes the files.
 
 /// The comment at the top of a file.
 macro_rules! about {

@@ -2,7 +2,8 @@
 //!
 //! That also holds for a rule that is off, since pages still send its key.
 //!
-//! `policies` extends the CORS policies of a route table in the bootstrap. `unedited` warns of CORS that is set in any other way.
+//! `policies` extends the CORS policies of a route table in the bootstrap. `unedited` warns of CORS
+//! that is set in any other way.
 
 mod policies;
 mod unedited;
@@ -62,8 +63,8 @@ impl<'c> HeaderList<'c> {
         }
     }
 
-    /// The needed headers that `text` doesn't name, separated by commas, or `None` if it names all. The text is a list, or a
-    /// script with one.
+    /// The needed headers that `text` doesn't name, separated by commas, or `None` if it names all.
+    /// The text is a list, or a script with one.
     fn missing_in(&self, text: &str) -> Option<String> {
         let words: Vec<&str> = text
             .split(|c: char| c.is_whitespace() || ",\"'[]".contains(c))
@@ -78,8 +79,9 @@ impl<'c> HeaderList<'c> {
         (!missing.is_empty()).then(|| missing.join(","))
     }
 
-    /// Like `missing_in`, for the field of a policy. Envoy answers `allow_headers: "*"` with the headers that were asked
-    /// for. Any other `*` reaches the browser, which takes it for a name if the request has credentials.
+    /// Like `missing_in`, for the field of a policy. Envoy answers `allow_headers: "*"` with the
+    /// headers that were asked for. Any other `*` reaches the browser, which takes it for a name if
+    /// the request has credentials.
     fn missing_in_policy(&self, text: &str) -> Option<String> {
         if self.field == "allow_headers" && text == "*" {
             return None;

@@ -7,8 +7,8 @@ use super::HeaderList;
 use crate::diagnostic::Diagnostic;
 use crate::routes::TABLE;
 
-/// Whether a higher level has a policy, from which a lower one takes each list that it lacks. Envoy doesn't mix the two
-/// ways to write a policy.
+/// Whether a higher level has a policy, from which a lower one takes each list that it lacks. Envoy
+/// doesn't mix the two ways to write a policy.
 #[derive(Clone, Copy, Default)]
 struct Above {
     has_typed_policy: bool,
@@ -51,7 +51,8 @@ struct Extension<'a> {
 }
 
 impl Extension<'_> {
-    /// Extends the policies of a table, a virtual host, a route or a weighted cluster, and of all below it.
+    /// Extends the policies of a table, a virtual host, a route or a weighted cluster, and of all
+    /// below it.
     fn extend_level(&mut self, level: &mut Part, above: Above) {
         let mut for_lower = above;
         let mut needs_header = false;

@@ -1,4 +1,5 @@
-//! Warns of CORS that `--into` doesn't edit: fixed headers, scripts, and policies outside the bootstrap's route table.
+//! Warns of CORS that `--into` doesn't edit: fixed headers, scripts, and policies outside the
+//! bootstrap's route table.
 
 use idempotency::config::Config;
 use idempotency_manifest::{Manifest, Node};
@@ -48,7 +49,8 @@ pub fn warn_of_unedited(
             warnings.add(Harm::Failures, [gap]);
         }
 
-        // The lines of another file are not those of the bootstrap, so its warnings point to where it is named.
+        // The lines of another file are not those of the bootstrap, so its warnings point to where
+        // it is named.
         let line = manager.route_source_span().line;
         let cause = "the CORS of these routes is set elsewhere, and is not changed";
         if let Some(table) = &other_table {
@@ -84,8 +86,9 @@ fn warning(
     Diagnostic::at(line, message)
 }
 
-/// The line and the missing headers of each fixed or scripted list below `root`. If an origin is allowed that way and
-/// there is no list, all headers are missing there, unless Envoy's CORS filter provides the list.
+/// The line and the missing headers of each fixed or scripted list below `root`. If an origin is
+/// allowed that way and there is no list, all headers are missing there, unless Envoy's CORS filter
+/// provides the list.
 fn gaps(root: &Node, list: &HeaderList<'_>, has_cors_filter: bool) -> Vec<(usize, String)> {
     let mut lists = setters(root, list.header);
     if lists.is_empty() && !has_cors_filter {

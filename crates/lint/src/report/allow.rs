@@ -1,4 +1,5 @@
-//! Suppresses the findings that the user has reviewed: `--allow CODE`, `--allow CODE@PLACE`, and the same in a comment.
+//! Suppresses the findings that the user has reviewed: `--allow CODE`, `--allow CODE@PLACE`, and
+//! the same in a comment.
 
 use std::path::Path;
 
@@ -101,7 +102,8 @@ pub fn is_allowed(finding: &Finding, file: &str, allowed: &[String]) -> bool {
         .any(|text| Allowance::new(text).try_suppress(file, finding))
 }
 
-/// The warnings about `config` that the comments of a file allow. `written` is the configuration as that file has it.
+/// The warnings about `config` that the comments of a file allow. `written` is the configuration as
+/// that file has it.
 pub fn allowed_warnings(
     file: &File,
     written: &Plugin,
@@ -152,7 +154,8 @@ fn is_file(name: &str, file: &str) -> bool {
     name == file || canonical(name).is_some_and(|name| Some(name) == canonical(file))
 }
 
-/// Whether the finding is in a part, which is a path, `KIND/NAME`, `KIND/NAMESPACE/NAME` or `rule/NAME`.
+/// Whether the finding is in a part, which is a path, `KIND/NAME`, `KIND/NAMESPACE/NAME` or
+/// `rule/NAME`.
 fn is_part(part: &str, finding: &Finding) -> bool {
     if part.is_empty() {
         return false;

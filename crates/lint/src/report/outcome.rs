@@ -123,7 +123,8 @@ impl Outcome {
         }
     }
 
-    /// Lists a filter under the file in which it is written, and under `holder` if that only refers to it.
+    /// Lists a filter under the file in which it is written, and under `holder` if that only refers
+    /// to it.
     fn record_filter(&mut self, group: &Group, holder: usize, filter: FilterSummary) {
         let origin = group.origin(&filter.path, Span::NONE);
         let Some(origin_file) = self.files.get_mut(origin.file) else {

@@ -1,7 +1,8 @@
 //! Has the resource that loads a filter checked by the rules of its control plane.
 //!
-//! `docs/dev/control-planes.md` has the behaviour of the control planes, and its sources. A check is silent if the set lacks another resource that
-//! it needs, and `unread` names the fields that no check reads.
+//! `docs/dev/control-planes.md` has the behaviour of the control planes, and its sources. A check
+//! is silent if the set lacks another resource that it needs, and `unread` names the fields that no
+//! check reads.
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Host, Manifest};

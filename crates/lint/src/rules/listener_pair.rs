@@ -99,8 +99,8 @@ impl<'m> ListenerPair<'m> {
             .map_or(&[], Vec::as_slice)
     }
 
-    /// Visits the routes of one of the execution listener's tables. A pinned copy doesn't show which
-    /// requests it takes, so it has those of its original.
+    /// Visits the routes of one of the execution listener's tables. A pinned copy doesn't show
+    /// which requests it takes, so it has those of its original.
     pub fn walk_execution(&self, table: &Placed, mut visit: impl FnMut(&VisitedRoute<'_, '_>)) {
         if self.hop().routing == Routing::Repeated {
             return route_table::walk(&table.node, self.config, visit);

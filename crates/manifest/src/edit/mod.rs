@@ -1,7 +1,8 @@
 //! Changes a file of Envoy, and keeps its comments, its order and its anchors.
 //!
-//! A [`Document`] is a text and the tree of its [`Part`]s. The caller changes the tree. [`Document::print`] then inserts text
-//! for each difference, parses the result, and compares it with the tree. JSON stays JSON.
+//! A [`Document`] is a text and the tree of its [`Part`]s. The caller changes the tree.
+//! [`Document::print`] then inserts text for each difference, parses the result, and compares it
+//! with the tree. JSON stays JSON.
 
 mod part;
 mod read;
@@ -45,7 +46,8 @@ pub struct Printed {
     pub text: String,
     /// Maps each line that is kept or copied from the source to its line there.
     pub source_lines: BTreeMap<usize, usize>,
-    /// The source's lines with an alias that is written out, because it no longer has the value of its anchor.
+    /// The source's lines with an alias that is written out, because it no longer has the value of
+    /// its anchor.
     pub written_out: Vec<usize>,
 }
 

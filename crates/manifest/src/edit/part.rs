@@ -197,7 +197,8 @@ impl Part {
         }
     }
 
-    /// A member, by its proto name or the JSON spelling of it. As for Envoy, one without a value is absent.
+    /// A member, by its proto name or the JSON spelling of it. As for Envoy, one without a value is
+    /// absent.
     pub fn get(&self, name: &str) -> Option<&Self> {
         let Content::Map(members) = &self.content else {
             return None;

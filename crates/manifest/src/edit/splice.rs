@@ -121,7 +121,8 @@ impl<'d> Splicer<'d> {
             last = Some(next);
         }
 
-        // The remaining new entries go behind the last one of the source, or else behind the opening bracket.
+        // The remaining new entries go behind the last one of the source, or else behind the
+        // opening bracket.
         let at = last.map_or(after_bracket, |last| last.value.end);
         for (index, (name, child)) in new.into_iter().enumerate() {
             let (entry, space) = self.render_beside(last, name, child);

@@ -1,4 +1,5 @@
-//! Walks through a configuration of Envoy, and collects its listeners, clusters, routes and filters.
+//! Walks through a configuration of Envoy, and collects its listeners, clusters, routes and
+//! filters.
 
 use std::rc::Rc;
 
@@ -139,7 +140,8 @@ impl Manifest {
     }
 }
 
-/// The context that the walk has collected from a node's ancestors. Each node copies it, so it owns no tree.
+/// The context that the walk has collected from a node's ancestors. Each node copies it, so it owns
+/// no tree.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Ancestors<'n> {
     listener: Option<Rc<Placed>>,

@@ -15,7 +15,8 @@ const EXPLICIT: &str = "explicit_http_config";
 const HTTP2: &str = "http2_protocol_options";
 const COMMON: &str = "common_http_protocol_options";
 const UPSTREAM: &str = "upstream_config";
-/// Extensions that take the host from the request. Envoy hashes the `Host` header of a Wasm callout.
+/// Extensions that take the host from the request. Envoy hashes the `Host` header of a Wasm
+/// callout.
 const HOST_CHOICES: [&str; 5] = [
     "original_dst",
     "dynamic_forward_proxy",
@@ -308,7 +309,8 @@ impl<'m> Cluster<'m> {
             .is_some_and(Node::is_true)
     }
 
-    /// Whether a retry policy stands on the cluster itself rather than in its `HttpProtocolOptions`.
+    /// Whether a retry policy stands on the cluster itself rather than in its
+    /// `HttpProtocolOptions`.
     pub fn has_misplaced_retry_policy(self) -> bool {
         RouteLevel::from(&self.0.node).retry_policy().is_some()
     }

@@ -72,8 +72,8 @@ impl<'m> ConnectionManager<'m> {
         HttpFilter::list(&self.0.manager)
     }
 
-    /// The filters whose retry headers reach the router. The idempotency filter at `position` removes those of earlier filters, unless
-    /// a rule trusts the retries.
+    /// The filters whose retry headers reach the router. The idempotency filter at `position`
+    /// removes those of earlier filters, unless a rule trusts the retries.
     pub fn retry_header_sources(self, position: usize, config: &Config) -> Vec<HttpFilter<'m>> {
         let is_trusting = config.enforced_rules().any(|rule| rule.trust_route_retries);
         let first = if is_trusting { 0 } else { position };

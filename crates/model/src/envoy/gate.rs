@@ -1,4 +1,5 @@
-//! Recognises the gates of `envoy-snippet --into`: composite filters with exactly one filter in them.
+//! Recognises the gates of `envoy-snippet --into`: composite filters with exactly one filter in
+//! them.
 
 use envoy_config::blocks::Gate;
 use idempotency_manifest::Node;

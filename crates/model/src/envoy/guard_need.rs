@@ -2,7 +2,8 @@
 //!
 //! Without the guard, a file relies on two things: a pinned route's own policy decides its retries,
 //! and `x-envoy-max-retries: 0` reaches the router of the listener for clients. `--into` keeps the
-//! guard if it finds anything that may undo either, and `validate` finds the same in an edited file.
+//! guard if it finds anything that may undo either, and `validate` finds the same in an edited
+//! file.
 
 use idempotency::config::Config;
 use idempotency_manifest::{Manifest, Node, Span};
@@ -84,7 +85,8 @@ impl GuardNeed {
         })
     }
 
-    /// Looks at the clusters of a detached route, whose policy would replace that of its pinned copy.
+    /// Looks at the clusters of a detached route, whose policy would replace that of its pinned
+    /// copy.
     pub fn of_clusters(manifest: &Manifest, action: RouteAction<'_>) -> Option<Self> {
         if !action.names_all_clusters() {
             return Some(Self::seen("a route may choose any cluster", action.span()));

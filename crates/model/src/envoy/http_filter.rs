@@ -55,7 +55,8 @@ impl<'m> HttpFilter<'m> {
             .unwrap_or_default()
     }
 
-    /// Whether its type, or else its name, is that of one of Envoy's extensions, such as `grpc_web`.
+    /// Whether its type, or else its name, is that of one of Envoy's extensions, such as
+    /// `grpc_web`.
     pub fn is_extension(self, extension: &str) -> bool {
         let kind = self
             .raw_config()
@@ -176,12 +177,14 @@ impl<'m> HttpFilter<'m> {
         })
     }
 
-    /// Whether the filter runs on a route. Any setting of a route enables a filter that is disabled by default.
+    /// Whether the filter runs on a route. Any setting of a route enables a filter that is disabled
+    /// by default.
     pub fn is_enabled(self, levels: &Levels<'_>) -> bool {
         !self.route_setting(levels).unwrap_or(self.0).flag(DISABLED)
     }
 
-    /// Whether the filter may change a request's route. One that is discovered later may be of any kind.
+    /// Whether the filter may change a request's route. One that is discovered later may be of any
+    /// kind.
     pub fn may_reroute(self) -> bool {
         // The router's own filters run after the route is final.
         if self.is_router() || self.is_of_retry_guard() || self.is_of_tracing() {

@@ -105,7 +105,8 @@ impl<'m> Listener<'m> {
             .span_at(&["typed_config", "@type"])
     }
 
-    /// Whether its clients have IP addresses, unlike those of a Unix socket or an internal listener.
+    /// Whether its clients have IP addresses, unlike those of a Unix socket or an internal
+    /// listener.
     pub(crate) fn has_ip_clients(self) -> bool {
         self.0.node.at(&["address", "socket_address"]).is_some()
     }

@@ -99,7 +99,8 @@ impl<'m> Matcher<'m> {
         })
     }
 
-    /// Each condition on a request header at any depth, as a regular expression for its whole value.
+    /// Each condition on a request header at any depth, as a regular expression for its whole
+    /// value.
     pub fn conditions_on(self, header: &str) -> Vec<(ConditionId<'m>, String)> {
         let tests = find_all([self.0], |node| {
             (input(node)?.request_header()? == header).then_some(node)

@@ -1,6 +1,7 @@
 //! Typed views of Envoy's configuration.
 //!
-//! A view is a reference into the parsed tree. It knows the field names of one of Envoy's messages, so that the rules don't:
+//! A view is a reference into the parsed tree. It knows the field names of one of Envoy's messages,
+//! so that the rules don't:
 //!
 //! ```yaml
 //! name: main                        # Listener
@@ -18,7 +19,8 @@
 //!               retry_policy: {}    # RetryPolicy
 //! ```
 //!
-//! Views validate nothing, because a file may be a fragment or a patch. A field of the wrong type reads as an absent one.
+//! Views validate nothing, because a file may be a fragment or a patch. A field of the wrong type
+//! reads as an absent one.
 
 /// Declares a view of a node.
 macro_rules! view {

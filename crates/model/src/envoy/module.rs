@@ -11,7 +11,8 @@ const ENVOY_VARIABLES: [&str; 2] = [VM, "environment_variables"];
 const ISTIO_VARIABLES: [&str; 2] = ["vmConfig", "env"];
 const VALUES: &str = "key_values";
 
-/// Envoy's `PluginConfig` or `DynamicModuleFilter`, or what a resource of Istio or Envoy Gateway has in its place.
+/// Envoy's `PluginConfig` or `DynamicModuleFilter`, or what a resource of Istio or Envoy Gateway
+/// has in its place.
 #[derive(Debug, Clone, Copy)]
 pub struct ModuleSettings<'m> {
     node: &'m Node,
@@ -202,7 +203,8 @@ impl<'m> ModuleSettings<'m> {
         module.at(&["source", "local", "path"])
     }
 
-    /// The line of a native module's remote source, unless Envoy refuses the configuration while it lacks the module.
+    /// The line of a native module's remote source, unless Envoy refuses the configuration while it
+    /// lacks the module.
     pub fn unguarded_download(self) -> Option<Span> {
         let native = self
             .native()

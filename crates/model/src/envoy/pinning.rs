@@ -11,8 +11,8 @@ use super::http_filter::HttpFilter;
 use super::route::{Route, RouteTable};
 
 impl HttpFilter<'_> {
-    /// Whether `envoy-snippet` or `run` has added the filter to serve the idempotency filter. Such a
-    /// filter changes nothing that the service or the client sees.
+    /// Whether `envoy-snippet` or `run` has added the filter to serve the idempotency filter. Such
+    /// a filter changes nothing that the service or the client sees.
     pub fn is_generated(self) -> bool {
         let is_body_reader = self.mentions("body_reader") && self.contains_type(".Wasm");
 
@@ -130,7 +130,8 @@ impl<'m> Route<'m> {
         self.pinning_setting("route_id")
     }
 
-    /// Whether the route's requests run inline, because it lacks the mark that `execute_if` asks for.
+    /// Whether the route's requests run inline, because it lacks the mark that `execute_if` asks
+    /// for.
     pub fn lacks_detached_mark(self, execute_if: &[Condition]) -> bool {
         let asks_for_mark = execute_if.contains(&Pinning::condition());
 

@@ -192,13 +192,15 @@ impl<'m> HttpFilter<'m> {
         source.is_some_and(|source| source.trim() == script.trim())
     }
 
-    /// Only an execution listener has such a filter. Elsewhere the idempotency filter sets the state.
+    /// Only an execution listener has such a filter. Elsewhere the idempotency filter sets the
+    /// state.
     fn marks_as_claimed(self) -> bool {
         self.filter_state_formats(&format!("wasm.{CLAIMED_STATE}"))
             .any(|value| value == "true")
     }
 
-    /// The list, the header and the value of a `header_mutation` that overwrites one header, and does nothing else.
+    /// The list, the header and the value of a `header_mutation` that overwrites one header, and
+    /// does nothing else.
     fn only_mutation(self) -> Option<(&'static str, &'m str, &'m str)> {
         let mutations = self
             .setting(&["mutations"])

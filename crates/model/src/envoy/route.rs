@@ -14,7 +14,8 @@ pub const SAFE_RETRIES: [&str; 3] = ["connect-failure", "refused-stream", "reset
 const HOSTS: &str = "virtual_hosts";
 const ROUTES: &str = "routes";
 const OWN_METADATA: [&str; 2] = ["filter_metadata", "idempotency"];
-/// Settings of a route's action, or of a weighted cluster, that change the request or where it goes.
+/// Settings of a route's action, or of a weighted cluster, that change the request or where it
+/// goes.
 const REWRITES: [&str; 13] = [
     "prefix_rewrite",
     "regex_rewrite",
@@ -209,7 +210,8 @@ impl<'m> VirtualHost<'m> {
         self.0.list(ROUTES).iter().map(Route)
     }
 
-    /// Each route with its path below the host, and then the host itself if a patch has a route in its place.
+    /// Each route with its path below the host, and then the host itself if a patch has a route in
+    /// its place.
     pub fn routes_with_paths(self) -> impl Iterator<Item = (String, Route<'m>)> {
         let listed = self
             .routes()

@@ -1,4 +1,5 @@
-//! All that makes Envoy's router send a request of one route again, and whether the retry guard is certain to stop it.
+//! All that makes Envoy's router send a request of one route again, and whether the retry guard is
+//! certain to stop it.
 
 use idempotency::config::Config;
 use idempotency_manifest::{Manifest, Node, Span};
@@ -67,11 +68,13 @@ pub enum GuardGap {
     OlderModule,
 }
 
-/// What a route's retries do after an HTTP/2 stream was refused. The guard can't tell such a stream from one that ran.
+/// What a route's retries do after an HTTP/2 stream was refused. The guard can't tell such a stream
+/// from one that ran.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RefusedStreams {
     NotRetried,
-    /// Refused streams are retried, and no reset that may follow an execution is. So the guard may let them pass.
+    /// Refused streams are retried, and no reset that may follow an execution is. So the guard may
+    /// let them pass.
     RetriedAlone,
     /// The route retries unsafe resets, and each such condition includes refused streams.
     RetriedWithUnsafeResets,

@@ -9,7 +9,8 @@ view! {
     StatsMatcher
 }
 
-/// Which statistics are kept. Each pattern is a regex for the whole name, or `None` if its kind is unknown.
+/// Which statistics are kept. Each pattern is a regex for the whole name, or `None` if its kind is
+/// unknown.
 pub enum KeptStats {
     Only(Vec<Option<String>>),
     AllBut(Vec<Option<String>>),

@@ -35,7 +35,8 @@ impl<'m> GatewayClass<'m> {
     }
 }
 
-/// What a Gateway or a class says about its control plane. Each is read with the fields of both, which are easily mixed up.
+/// What a Gateway or a class says about its control plane. Each is read with the fields of both,
+/// which are easily mixed up.
 impl<'m> Resource<'m> {
     pub fn controller_name(self) -> Option<&'m str> {
         self.spec("controllerName")?.text()

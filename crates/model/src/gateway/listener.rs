@@ -69,7 +69,8 @@ impl<'m> Listener<'m> {
         (self.gateway.path(), self.node.span())
     }
 
-    /// Whether `allowedRoutes` leaves out some routes, by their kind or by the labels of their namespace.
+    /// Whether `allowedRoutes` leaves out some routes, by their kind or by the labels of their
+    /// namespace.
     pub fn restricts_routes(self) -> bool {
         self.node.get("allowedRoutes").is_some_and(|allowed| {
             allowed.get("kinds").is_some() || allowed.at(&["namespaces", "selector"]).is_some()

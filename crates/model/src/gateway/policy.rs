@@ -23,7 +23,8 @@ impl<'m> ClientTrafficPolicy<'m> {
         (self.spec("scheme")?.text()? == "MatchBackend").then(|| self.spec_location("scheme"))
     }
 
-    /// The limits that it sets for the buffer of a listener and the window of a stream, each with its name.
+    /// The limits that it sets for the buffer of a listener and the window of a stream, each with
+    /// its name.
     pub fn buffer_limits(self) -> impl Iterator<Item = (&'m str, &'m Node)> {
         let limits = [("connection", Self::BUFFER), ("http2", Self::WINDOW)];
         limits

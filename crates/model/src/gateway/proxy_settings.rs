@@ -97,7 +97,8 @@ impl<'m> ProxySettings<'m> {
     }
 }
 
-/// The `EnvoyProxy` with `mergeGateways` of a Gateway's class, which then is the only one that applies.
+/// The `EnvoyProxy` with `mergeGateways` of a Gateway's class, which then is the only one that
+/// applies.
 #[derive(Clone, Copy)]
 pub struct Merging<'m> {
     pub proxy: EnvoyProxy<'m>,

@@ -105,7 +105,8 @@ impl<'m> RouteRule<'m> {
         })
     }
 
-    /// The types of the filters by which the rule or one of its backends changes a request or a response.
+    /// The types of the filters by which the rule or one of its backends changes a request or a
+    /// response.
     pub fn changes(self) -> Vec<(&'m str, Span)> {
         const CHANGING: [&str; 4] = [
             "URLRewrite",
@@ -120,7 +121,8 @@ impl<'m> RouteRule<'m> {
             .collect()
     }
 
-    /// The `set`, `add` and `remove` by which the rule or one of its backends changes a request's headers.
+    /// The `set`, `add` and `remove` by which the rule or one of its backends changes a request's
+    /// headers.
     pub fn header_changes(self) -> impl Iterator<Item = &'m Node> {
         self.all_filters()
             .filter_map(|filter| filter.get("requestHeaderModifier"))

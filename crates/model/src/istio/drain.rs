@@ -24,7 +24,8 @@ impl Proxies<'_, '_> {
             return Some(time);
         }
 
-        // A patch of a Deployment has no labels to select it by, and a Gateway passes annotations on to its pods.
+        // A patch of a Deployment has no labels to select it by, and a Gateway passes annotations
+        // on to its pods.
         let patches = index
             .workloads
             .iter()

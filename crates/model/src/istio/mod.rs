@@ -8,9 +8,10 @@
 //!   match: [{ mode: SERVER }]
 //! ```
 //!
-//! This resource is an [`Extension`], as a `TrafficExtension` or an `EnvoyFilter` would be. Its [`Selection`] is what it says
-//! itself: the inbound listeners of the pods with `app: pay` in `shop`. Its [`Proxies`] add what the other files show: that those
-//! pods belong to the Deployment `pay`, and that their [`Proxy`] is a sidecar, not a gateway or a waypoint.
+//! This resource is an [`Extension`], as a `TrafficExtension` or an `EnvoyFilter` would be. Its
+//! [`Selection`] is what it says itself: the inbound listeners of the pods with `app: pay` in
+//! `shop`. Its [`Proxies`] add what the other files show: that those pods belong to the Deployment
+//! `pay`, and that their [`Proxy`] is a sidecar, not a gateway or a waypoint.
 
 mod drain;
 mod extension;

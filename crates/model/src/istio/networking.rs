@@ -180,7 +180,8 @@ impl<'m> VirtualRoute<'m> {
             .collect()
     }
 
-    /// The `set`, `add` and `remove` by which it or one of its destinations changes a request's headers.
+    /// The `set`, `add` and `remove` by which it or one of its destinations changes a request's
+    /// headers.
     pub fn header_changes(self) -> impl Iterator<Item = &'m Node> {
         let places = self.0.list("route").iter().chain([self.0]);
         places.filter_map(|node| node.at(&["headers", "request"]))

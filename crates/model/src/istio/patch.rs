@@ -215,7 +215,8 @@ impl<'m> ConfigPatch<'m> {
     }
 }
 
-/// Whether a field of the node changes headers, the path or the cluster. Its name may be in snake case or camel case.
+/// Whether a field of the node changes headers, the path or the cluster. Its name may be in snake
+/// case or camel case.
 fn has_changing_field(node: &Node) -> bool {
     node.members().iter().any(|(name, _)| {
         let name = name.replace('_', "").to_ascii_lowercase();

@@ -40,7 +40,8 @@ impl<'m> PatchContent<'m> {
             .any(|name| !name.is_empty())
     }
 
-    /// The limits that it sets for the buffer of a listener and the window of a stream, each with its name.
+    /// The limits that it sets for the buffer of a listener and the window of a stream, each with
+    /// its name.
     pub fn buffer_limits(self) -> impl Iterator<Item = (&'static str, &'m Node)> {
         let buffer = self.value().and_then(|listener| listener.get(BUFFER));
         let window = self

@@ -67,7 +67,8 @@ impl<'i, 'm> Proxies<'i, 'm> {
         self.selection.labels.is_empty() && self.selection.targets.is_empty()
     }
 
-    /// Whether the filter is only in the sidecar of the service, behind the retries of its clients' proxies.
+    /// Whether the filter is only in the sidecar of the service, behind the retries of its clients'
+    /// proxies.
     pub fn is_only_in_server_sidecars(&self) -> bool {
         let mut insertions = self
             .resource

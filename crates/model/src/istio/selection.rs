@@ -95,7 +95,8 @@ impl<'m> Selection<'m> {
         self.covers(other) || other.covers(self)
     }
 
-    /// Whether the file proves that the two share no traffic. Different labels may be those of one pod.
+    /// Whether the file proves that the two share no traffic. Different labels may be those of one
+    /// pod.
     pub fn is_apart(&self, other: &Self) -> bool {
         let shares_namespace = self.reaches_namespace(other) || other.reaches_namespace(self);
         let shares_listener = self

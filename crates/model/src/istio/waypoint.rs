@@ -16,7 +16,8 @@ pub const USE_CANARY: &str = "istio.io/use-waypoint-canary";
 const USE_WAYPOINT: &str = "istio.io/use-waypoint";
 
 impl<'m> Service<'m> {
-    /// The name and the namespace of its waypoint. The Service's label wins over that of its namespace.
+    /// The name and the namespace of its waypoint. The Service's label wins over that of its
+    /// namespace.
     pub fn waypoint(self, index: &Index<'m>) -> Option<(&'m str, &'m str)> {
         self.labelled_waypoint(USE_WAYPOINT, index.namespace(*self))
     }

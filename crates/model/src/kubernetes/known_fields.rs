@@ -4,8 +4,9 @@ use idempotency_manifest::Node;
 
 use super::resource::Resource;
 
-/// A kind, a path below its `spec` that passes through lists, and the fields there that the model reads or that decide neither
-/// whether a proxy exists, nor which hosts it serves, nor which settings it takes.
+/// A kind, a path below its `spec` that passes through lists, and the fields there that the model
+/// reads or that decide neither whether a proxy exists, nor which hosts it serves, nor which
+/// settings it takes.
 pub type KnownFields = (&'static str, &'static str, &'static str);
 
 impl Resource<'_> {

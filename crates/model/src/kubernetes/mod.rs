@@ -1,6 +1,7 @@
 //! Typed views of Kubernetes resources, and an index to find them.
 //!
-//! A *view* is a `Copy` wrapper around a parsed resource that knows its field names. For a file with
+//! A *view* is a `Copy` wrapper around a parsed resource that knows its field names. For a file
+//! with
 //!
 //! ```yaml
 //! kind: Service
@@ -8,8 +9,9 @@
 //! spec: { clusterIP: None }
 //! ```
 //!
-//! `index.get::<Service>("pay", "shop")` returns a [`Service`] whose `is_headless()` is true. Each view dereferences to
-//! [`Resource`], which has what all kinds share. A field that is missing, or has another type, reads as absent.
+//! `index.get::<Service>("pay", "shop")` returns a [`Service`] whose `is_headless()` is true. Each
+//! view dereferences to [`Resource`], which has what all kinds share. A field that is missing, or
+//! has another type, reads as absent.
 
 mod index;
 mod known_fields;

@@ -13,7 +13,8 @@ pub(crate) const ISTIO_GATEWAY: &str = "Gateway of networking.istio.io";
 /// The kind, the name and the namespace of a resource.
 pub type Id<'m> = (&'m str, &'m str, &'m str);
 
-/// The path and the line of a finding. For a field that is missing, the line is that of its closest ancestor.
+/// The path and the line of a finding. For a field that is missing, the line is that of its closest
+/// ancestor.
 pub type Location<'m> = (&'m str, Span);
 
 /// A view of the resources of one kind.
@@ -21,9 +22,11 @@ pub trait Kind<'m>: From<Resource<'m>> {
     const KIND: &'static str;
 }
 
-/// Declares a view that dereferences to a more general one: `view!(HttpRoute(Route) = "HTTPRoute")`.
+/// Declares a view that dereferences to a more general one:
+/// `view!(HttpRoute(Route) = "HTTPRoute")`.
 ///
-/// Without a kind, the view is for several kinds. Its `From` doesn't check the kind; [`Resource::cast`] does.
+/// Without a kind, the view is for several kinds. Its `From` doesn't check the kind;
+/// [`Resource::cast`] does.
 macro_rules! view {
     ($(#[$doc:meta])* $name:ident($inner:ident) $(= $kind:expr)?) => {
         $(#[$doc])*

@@ -52,7 +52,8 @@ impl Hop<'_> {
             .map(|difference| difference.name)
     }
 
-    /// Whether a filter in front may change the status of a response, or set a flag on a request that passes.
+    /// Whether a filter in front may change the status of a response, or set a flag on a request
+    /// that passes.
     fn may_change_outcome(&self) -> bool {
         self.filters_in_front
             .iter()

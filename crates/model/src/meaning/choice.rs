@@ -1,4 +1,5 @@
-//! Finds where the execution listener may choose another route or cluster than the listener for clients.
+//! Finds where the execution listener may choose another route or cluster than the listener for
+//! clients.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -17,8 +18,8 @@ use crate::paths::route_table::VisitedRoute;
 const TARGET_HEADERS: [&str; 5] = [":method", ":path", ":authority", "\"host\"", "'host'"];
 
 impl Hop<'_> {
-    /// Whether a filter in front may change the method, the path or the host, and leave the request on
-    /// its route. A rule may then cover requests of any route.
+    /// Whether a filter in front may change the method, the path or the host, and leave the request
+    /// on its route. A rule may then cover requests of any route.
     pub fn may_change_target(&self) -> bool {
         let is_suspect = self.filters_in_front.iter().any(|filter| {
             is_processor(*filter) || self.names_target(*filter) || self.hides_script(*filter)
@@ -31,8 +32,8 @@ impl Hop<'_> {
                 .any(Effects::may_keep_route_of_changed_target)
     }
 
-    /// Reports each filter that may make such a change. After a script's, a request may find no pinned
-    /// route. After a processor's too, a listener that chooses again may take another one.
+    /// Reports each filter that may make such a change. After a script's, a request may find no
+    /// pinned route. After a processor's too, a listener that chooses again may take another one.
     pub(super) fn changed_target_differences(&self) -> Vec<Difference> {
         let Some(main) = self.main else {
             return Vec::new();
@@ -57,7 +58,8 @@ impl Hop<'_> {
         found
     }
 
-    /// Whether this is a script that keeps the route, and mentions the method, the path or the host.
+    /// Whether this is a script that keeps the route, and mentions the method, the path or the
+    /// host.
     fn names_target(&self, filter: HttpFilter<'_>) -> bool {
         filter.is_lua_that_keeps_route()
             && !filter.is_generated()
@@ -85,7 +87,8 @@ fn is_processor_that_may_keep_route(filter: HttpFilter<'_>) -> bool {
 }
 
 impl Difference {
-    /// Reports that the manager's routes are not written in it. The user vouches for a table from RDS by its name.
+    /// Reports that the manager's routes are not written in it. The user vouches for a table from
+    /// RDS by its name.
     pub fn of_route_source(manager: ConnectionManager<'_>) -> Option<Self> {
         if manager.inline_routes().is_some() || manager.is_bare_list() {
             return None;

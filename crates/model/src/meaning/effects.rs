@@ -94,8 +94,8 @@ impl<'m> Effects<'m> {
             .collect()
     }
 
-    /// Whether a matcher at `position` may not learn of an internal redirect, because its header has
-    /// another name, or a filter in front removes it.
+    /// Whether a matcher at `position` may not learn of an internal redirect, because its header
+    /// has another name, or a filter in front removes it.
     pub fn on_redirect_header(
         manifest: &Manifest,
         manager: ConnectionManager<'m>,
@@ -267,7 +267,8 @@ impl<'m> Effects<'m> {
         self.of_scripts(name).max(self.of(Area::Headers))
     }
 
-    /// Like [`Self::of_header`], but a change counts only if it also applies to the client's own value.
+    /// Like [`Self::of_header`], but a change counts only if it also applies to the client's own
+    /// value.
     pub fn of_clients_header(&self, name: &str) -> Change {
         if self.defaulted_headers.iter().any(|header| header == name) {
             return Change::No;
@@ -298,7 +299,8 @@ impl<'m> Effects<'m> {
         }
     }
 
-    /// Whether the filter may change the method, the host or the path, and leave the request on its route.
+    /// Whether the filter may change the method, the host or the path, and leave the request on its
+    /// route.
     pub fn may_keep_route_of_changed_target(&self) -> bool {
         let filter = self.filter.without_matcher();
         let chooses_again = match filter.package() {

@@ -72,7 +72,9 @@ impl Hop<'_> {
 
         // That count differs for a detached request, but only the module reads the report.
         if filter.mentions(ATTEMPTS_HEADER) {
-            reader.found.retain(|difference| difference.name != "%UPSTREAM_WIRE_BYTES_SENT%");
+            reader
+                .found
+                .retain(|difference| difference.name != "%UPSTREAM_WIRE_BYTES_SENT%");
         }
 
         reader
@@ -101,7 +103,8 @@ impl Hop<'_> {
         named_after(filter, reader.found)
     }
 
-    /// Whether a filter in front has one of these texts, in any case, in its own settings or in those of a route.
+    /// Whether a filter in front has one of these texts, in any case, in its own settings or in
+    /// those of a route.
     pub(super) fn has_text_in_settings(&self, filter: HttpFilter<'_>, texts: &[&str]) -> bool {
         let has_text = |node: &Node| {
             let written = node.text().unwrap_or_default().to_ascii_lowercase();
@@ -119,7 +122,8 @@ impl Hop<'_> {
         settings.into_iter().any(test)
     }
 
-    /// Whether a filter of the execution listener writes the metadata namespace or the filter state `key`.
+    /// Whether a filter of the execution listener writes the metadata namespace or the filter state
+    /// `key`.
     pub(super) fn writes_behind(&self, key: &str) -> bool {
         self.filters_behind
             .iter()
@@ -127,8 +131,9 @@ impl Hop<'_> {
     }
 }
 
-/// Whether this is a `set_filter_state` that writes more than a string which only other settings read.
-/// Envoy's own keys, and state that is shared with the upstream connection, may act on the router.
+/// Whether this is a `set_filter_state` that writes more than a string which only other settings
+/// read. Envoy's own keys, and state that is shared with the upstream connection, may act on the
+/// router.
 fn may_steer_by_state(filter: HttpFilter<'_>) -> bool {
     let may_steer = |state: &Node| {
         state.text_field("object_key").is_some_and(|key| {
@@ -141,8 +146,8 @@ fn may_steer_by_state(filter: HttpFilter<'_>) -> bool {
     filter.package() == Some("set_filter_state") && filter.node().any(&may_steer)
 }
 
-/// Reports an `ext_proc` with these settings that sees responses. The response of a detached request
-/// is a local reply, which Envoy may not send to the processor.
+/// Reports an `ext_proc` with these settings that sees responses. The response of a detached
+/// request is a local reply, which Envoy may not send to the processor.
 fn response_processing(
     filter: HttpFilter<'_>,
     settings: Option<&Node>,

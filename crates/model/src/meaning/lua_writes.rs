@@ -61,7 +61,8 @@ impl LuaWrites {
     }
 }
 
-/// Returns the code from the first argument on, for each call of a function whose name ends like this.
+/// Returns the code from the first argument on, for each call of a function whose name ends like
+/// this.
 fn arguments_of<'c>(code: &'c str, function: &str) -> Vec<&'c str> {
     let mut found = Vec::new();
 

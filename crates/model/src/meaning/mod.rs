@@ -1,8 +1,8 @@
 //! Decides whether a detached request is treated as an inline one would be.
 //!
-//! A detached request makes a *hop*: it passes the filters in front in the listener for clients, and
-//! meets the later filters, its route and its cluster in the execution listener. There it has its
-//! headers and its body, but not its client's connection. So each setting is one of these:
+//! A detached request makes a *hop*: it passes the filters in front in the listener for clients,
+//! and meets the later filters, its route and its cluster in the execution listener. There it has
+//! its headers and its body, but not its client's connection. So each setting is one of these:
 //!
 //! - *kept*: [`table`] has it, and the listener that evaluates it has all that it needs;
 //! - *lost*: the table has it, and that listener lacks something;

@@ -115,7 +115,8 @@ impl<'h> Reader<'h> {
         self.found.extend(inside.found);
     }
 
-    /// Searches a value at any depth for the fields, types and texts that count wherever they stand.
+    /// Searches a value at any depth for the fields, types and texts that count wherever they
+    /// stand.
     pub fn search(&mut self, node: &Node) {
         if let Some(text) = node.text() {
             return self.text(text, node.span());

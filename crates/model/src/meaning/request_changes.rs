@@ -17,7 +17,8 @@ pub(crate) struct RequestChanges<'m> {
     /// Whether a pattern matches, for the names so far. Many routes ask for the same one.
     matched_names: RefCell<BTreeMap<String, bool>>,
     pub(crate) has_query: bool,
-    /// Whether a server or a script may change other headers too, without a new choice of the route.
+    /// Whether a server or a script may change other headers too, without a new choice of the
+    /// route.
     pub(crate) has_hidden_changes: bool,
 }
 
@@ -84,7 +85,8 @@ impl<'m> RequestChanges<'m> {
     }
 }
 
-/// The headers that a provider of `jwt_authn` sets, and the one with the token unless it forwards that.
+/// The headers that a provider of `jwt_authn` sets, and the one with the token unless it forwards
+/// that.
 fn headers_of_jwt_provider(provider: &Node) -> Vec<&str> {
     let mut names = texts(&[provider], &["header_name", "forward_payload_header"]);
     if provider.flag("forward") {

@@ -102,7 +102,8 @@ pub enum Place {
     AnyType,
     /// Texts that count in any string: the names of metadata and of filter state.
     AnyText,
-    /// The packages of the filters that write the metadata or filter state which their settings name.
+    /// The packages of the filters that write the metadata or filter state which their settings
+    /// name.
     StateWriter,
 }
 
@@ -400,8 +401,8 @@ pub const TABLE: &[Row] = &[
     ]),
 ];
 
-/// The user vouches for anything unknown in one of these fields by the field's name, which files and
-/// scripts for 0.6.0 have.
+/// The user vouches for anything unknown in one of these fields by the field's name, which files
+/// and scripts for 0.6.0 have.
 const VOUCHED_AS_A_WHOLE: &[&str] = &[
     "cluster_type",
     "early_header_mutation_extensions",

@@ -16,7 +16,8 @@ pub struct TooComplex;
 pub struct Automaton(dense::DFA<Vec<u32>>);
 
 impl Automaton {
-    /// Returns an anchored automaton, or `None` if the pattern is invalid or needs more than `limit` bytes.
+    /// Returns an anchored automaton, or `None` if the pattern is invalid or needs more than
+    /// `limit` bytes.
     pub fn new(pattern: &str, config: dense::Config, limit: usize) -> Option<Self> {
         let config = config
             .start_kind(StartKind::Anchored)

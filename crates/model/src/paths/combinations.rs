@@ -1,6 +1,7 @@
 //! Finds a path for each combination of path matchers that some path has.
 //!
-//! All matchers read a path together, byte by byte, as in a trie. So the work grows with the number of rules, not of their pairs.
+//! All matchers read a path together, byte by byte, as in a trie. So the work grows with the number
+//! of rules, not of their pairs.
 
 use std::cell::{Cell, OnceCell};
 use std::collections::{HashSet, VecDeque};
@@ -38,7 +39,8 @@ pub struct Pattern<'a> {
     is_lenient: bool,
     /// Only paths of such patterns are looked for.
     pub is_wanted: bool,
-    /// Built when a path gets beyond `beginning`. `None` if that fails, as for a very large expression.
+    /// Built when a path gets beyond `beginning`. `None` if that fails, as for a very large
+    /// expression.
     automaton: OnceCell<Option<Automaton>>,
     /// What is left of [`MAX_TOTAL_AUTOMATON_BYTES`].
     bytes_left: &'a Cell<usize>,

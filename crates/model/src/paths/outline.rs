@@ -13,7 +13,8 @@ pub(crate) const SEGMENT: u8 = 0;
 pub const REST: u8 = 1;
 const MAX_SAMPLE_BYTES: usize = 4096;
 
-/// Text in lower case that ends with a slash or with [`REST`]. It describes every path of a set, and may describe more.
+/// Text in lower case that ends with a slash or with [`REST`]. It describes every path of a set,
+/// and may describe more.
 #[derive(Debug, Clone, Default)]
 pub struct Outline(pub Vec<u8>);
 

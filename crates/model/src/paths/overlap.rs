@@ -1,7 +1,8 @@
 //! Decides whether a route takes requests of a rule: no, maybe or yes.
 //!
-//! Case, escapes, parameters and empty segments count as spellings of a rule's path. Dot segments and escaped slashes don't: they lead
-//! from every prefix to every other, and `path-normalization` reports them.
+//! Case, escapes, parameters and empty segments count as spellings of a rule's path. Dot segments
+//! and escaped slashes don't: they lead from every prefix to every other, and `path-normalization`
+//! reports them.
 
 use std::cell::Cell;
 use std::collections::HashMap;

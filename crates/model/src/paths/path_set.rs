@@ -305,7 +305,8 @@ impl<'a> PathSet<'a> {
         }
     }
 
-    /// Whether the set has a path of the rule, in the rule's own spelling, that passes the test; `false` if that is not certain.
+    /// Whether the set has a path of the rule, in the rule's own spelling, that passes the test;
+    /// `false` if that is not certain.
     pub(crate) fn shares_written_path(
         &self,
         rule: &PathMatcher,

@@ -154,7 +154,8 @@ fn matching_methods<'a>(methods: &BTreeSet<&'a str>, pattern: &str) -> Option<Ve
     Some(matching.copied().collect())
 }
 
-/// How the route matches the path, if that is a known kind. `template` is its URI template as a regex.
+/// How the route matches the path, if that is a known kind. `template` is its URI template as a
+/// regex.
 fn route_path<'p>(
     condition: RouteCondition<'p>,
     template: Option<&'p str>,

@@ -1,4 +1,5 @@
-//! Goes through a route table as Envoy does: the closest domain wins, and then the first route that matches.
+//! Goes through a route table as Envoy does: the closest domain wins, and then the first route that
+//! matches.
 
 use std::collections::HashSet;
 
@@ -219,7 +220,8 @@ impl<'w, 'm> VisitedRoute<'w, 'm> {
         })
     }
 
-    /// Whether the table leaves this entry of `http_filters` on. `None` stands for a filter whose chain is unknown.
+    /// Whether the table leaves this entry of `http_filters` on. `None` stands for a filter whose
+    /// chain is unknown.
     pub fn runs(&self, entry: Option<HttpFilter<'_>>) -> bool {
         entry.is_none_or(|entry| entry.is_enabled(&self.levels))
     }

@@ -8,7 +8,8 @@ use idempotency::http::authority::split_port;
 use super::automaton::TooComplex;
 use super::outline::{Outline, REST, SEGMENT};
 
-/// All searches together may take this many steps, and [`STEPS_PER_SEARCH`] more for each. That keeps their time linear.
+/// All searches together may take this many steps, and [`STEPS_PER_SEARCH`] more for each. That
+/// keeps their time linear.
 const BASE_STEPS: usize = 2_000_000;
 const STEPS_PER_SEARCH: usize = 1_000;
 /// The cost of comparing an entry.
@@ -300,7 +301,8 @@ fn search_keys(hosts: &Hosts, outlines: &[Outline]) -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// Joins a host's key and an outline. The slash ends the host even if the outline begins with a wildcard.
+/// Joins a host's key and an outline. The slash ends the host even if the outline begins with a
+/// wildcard.
 fn key(host: &[u8], outline: &Outline) -> Vec<u8> {
     [host, b"/", outline.0.strip_prefix(b"/").unwrap_or(&[REST])].concat()
 }

@@ -1,10 +1,11 @@
 //! The embedded store: one table for each namespace, for all workers of the process.
 //!
-//! The table is sharded, with one lock per shard, and no operation holds two locks. It follows the rules of [`idempotency::record`].
-//! Expired records are removed by later claims on their shard, or when space is needed.
+//! The table is sharded, with one lock per shard, and no operation holds two locks. It follows the
+//! rules of [`idempotency::record`]. Expired records are removed by later claims on their shard, or
+//! when space is needed.
 //!
-//! The table always fits `max_records` records, and their responses share the rest of `max_bytes`. [`idempotency::quota::share`] limits each
-//! caller's use of both.
+//! The table always fits `max_records` records, and their responses share the rest of `max_bytes`.
+//! [`idempotency::quota::share`] limits each caller's use of both.
 
 mod shards;
 mod usage;

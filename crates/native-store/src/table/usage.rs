@@ -1,4 +1,5 @@
-//! Counts the records and bytes of a table, in all and by caller, and refuses what exceeds a limit or a share.
+//! Counts the records and bytes of a table, in all and by caller, and refuses what exceeds a limit
+//! or a share.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;

@@ -100,8 +100,8 @@ fn route_metadata_bool(filter: Filter, key: &str) -> Option<Vec<u8>> {
 
 /// Whether the route has metadata for this filter. Asking may make Envoy choose the route again.
 fn has_route_metadata(filter: Filter) -> bool {
-    // Metadata is that of the route that Envoy chose last. If a filter has discarded that one, asking for the cluster
-    // makes Envoy choose again.
+    // Metadata is that of the route that Envoy chose last. If a filter has discarded that one,
+    // asking for the cluster makes Envoy choose again.
     let mut cluster = Buffer::NONE;
     // SAFETY: the stream is open, and `cluster` is writable.
     unsafe { abi::http_get_cluster_name(filter, &mut cluster) };

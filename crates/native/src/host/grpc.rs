@@ -1,6 +1,7 @@
 //! The gRPC status of a local reply, as Envoy chooses it for the Wasm module.
 
-/// Whether Envoy turns a local reply to a request of this content type into a gRPC status (`source/common/grpc/common.cc`).
+/// Whether Envoy turns a local reply to a request of this content type into a gRPC status
+/// (`source/common/grpc/common.cc`).
 pub(super) fn is_grpc(content_type: &[u8]) -> bool {
     matches!(
         content_type.strip_prefix(b"application/grpc"),

@@ -42,7 +42,8 @@ pub struct Envoy {
     /// The open streams that have or may get an exchange. Ids are never reused.
     streams: FxHashMap<u64, Arc<Stream>>,
     last_stream: u64,
-    /// Wakes this worker's thread. The scheduler belongs to one of the streams, and ends with that stream.
+    /// Wakes this worker's thread. The scheduler belongs to one of the streams, and ends with that
+    /// stream.
     scheduler: Option<(StreamId, Scheduler)>,
     /// A wake-up of the thread is pending.
     pub is_scheduled: bool,
@@ -51,7 +52,8 @@ pub struct Envoy {
     pub tasks: PendingTasks,
     /// Whether the worker is running on a non-Envoy thread.
     pub is_outside_envoy: bool,
-    /// The per-configuration name of the filter state that carries a claim across an internal redirect.
+    /// The per-configuration name of the filter state that carries a claim across an internal
+    /// redirect.
     handover_state: String,
     set_state: Option<SetState>,
     redis: Option<Redis>,
@@ -128,7 +130,8 @@ impl Envoy {
             return;
         }
 
-        // `values().next()` takes time in proportion to the capacity of the map, so it is the last resort.
+        // `values().next()` takes time in proportion to the capacity of the map, so it is the last
+        // resort.
         let newest = self.streams.get(&self.last_stream);
         if let Some(stream) = newest.or_else(|| self.streams.values().next()) {
             self.scheduler = Some((stream.id.get(), Scheduler::of(stream.filter)));
@@ -136,7 +139,8 @@ impl Envoy {
         }
     }
 
-    /// Schedules the tasks on the worker's thread. Returns `false` if no stream is open, in which case any thread may run them.
+    /// Schedules the tasks on the worker's thread. Returns `false` if no stream is open, in which
+    /// case any thread may run them.
     pub fn schedule(&mut self) -> bool {
         let Some((_, scheduler)) = &self.scheduler else {
             return false;
@@ -156,7 +160,8 @@ impl Envoy {
         }
     }
 
-    /// Hands up to `limit` callouts to the main thread, which has woken up. Schedules it again for the rest.
+    /// Hands up to `limit` callouts to the main thread, which has woken up. Schedules it again for
+    /// the rest.
     pub fn take_callouts(&mut self, limit: usize) -> Vec<Callout> {
         let count = self.callouts.len().min(limit);
         let due = self.callouts.drain(..count).collect();
@@ -196,7 +201,8 @@ impl Host for Envoy {
         now()
     }
 
-    /// Miri has no wall clock unless it also gives up its virtual time, which keeps the slow tests within their timeouts.
+    /// Miri has no wall clock unless it also gives up its virtual time, which keeps the slow tests
+    /// within their timeouts.
     #[cfg(miri)]
     fn unix_seconds(&self) -> u64 {
         now().as_millis() / 1_000

@@ -1,4 +1,5 @@
-//! One HTTP stream in Envoy: its exchange, its bodies, and the responses that the filter sends on it.
+//! One HTTP stream in Envoy: its exchange, its bodies, and the responses that the filter sends on
+//! it.
 
 use std::cell::Cell;
 use std::ptr;
@@ -178,11 +179,13 @@ impl Stream {
         let headers = HeaderBlock::parse(std::mem::take(&mut reply.headers)).ok();
         let lines = lines_of(headers.as_ref());
 
-        // `local_reply_config` would replace the message of a gRPC status, and no hook sees the module's own local reply.
+        // `local_reply_config` would replace the message of a gRPC status, and no hook sees the
+        // module's own local reply.
         let is_grpc_status = headers
             .as_ref()
             .is_some_and(|headers| headers.first(STATUS).is_some());
-        // Envoy adds the route's response headers to a local reply, but an upstream response already has them.
+        // Envoy adds the route's response headers to a local reply, but an upstream response
+        // already has them.
         let is_from_upstream = [REPLAYED, EXECUTED].contains(&reply.code_details);
 
         if is_grpc_status || is_from_upstream {
@@ -193,7 +196,8 @@ impl Stream {
         }
     }
 
-    /// Sends a reply part by part, as a response of the upstream arrives. The stream must be open, and each part may destroy it.
+    /// Sends a reply part by part, as a response of the upstream arrives. The stream must be open,
+    /// and each part may destroy it.
     fn send_response(&self, reply: LocalReply, mut lines: Vec<Line>) {
         let filter = self.filter;
         let has_body = !reply.body().is_empty();
@@ -235,7 +239,8 @@ fn lines_of(block: Option<&HeaderBlock>) -> Vec<Line> {
         .collect()
 }
 
-/// An action on a stream. Envoy re-enters the module during it, so it runs after the worker's lock is released.
+/// An action on a stream. Envoy re-enters the module during it, so it runs after the worker's lock
+/// is released.
 pub enum StreamAction {
     Reply(LocalReply),
     Resume(Direction),

@@ -1,4 +1,5 @@
-//! Runs the hooks against a mock Envoy so that Miri can check their `unsafe` code: `make native-miri`.
+//! Runs the hooks against a mock Envoy so that Miri can check their `unsafe` code:
+//! `make native-miri`.
 
 #![allow(
     clippy::undocumented_unsafe_blocks,

@@ -1,4 +1,5 @@
-//! Completes a configuration with what the command provides: the store, the way of detached executions, and verified callers.
+//! Completes a configuration with what the command provides: the store, the way of detached
+//! executions, and verified callers.
 
 mod scopes;
 mod store;
@@ -71,7 +72,8 @@ impl Provided<'_> {
         })
     }
 
-    /// Like [`Self::complete`], and also checks that the configuration can work under `run`. It looks at nothing but the text.
+    /// Like [`Self::complete`], and also checks that the configuration can work under `run`. It
+    /// looks at nothing but the text.
     pub fn check_for_run(self, source: &Plugin) -> Result<Completed, Vec<ConfigError>> {
         let Completed {
             json,

@@ -16,7 +16,8 @@ use crate::store::Store;
 
 const LINK_CLUSTER: &str = "redis-link";
 const SERVICE_CLUSTER: &str = "idempotency-store";
-/// The store's timeout. It leaves time for the TLS handshake with a remote Redis, or for a flush, which the filter's own default doesn't.
+/// The store's timeout. It leaves time for the TLS handshake with a remote Redis, or for a flush,
+/// which the filter's own default doesn't.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The settings of `store.redis` that name a server, which is the job of `--store`.
 const SERVER_SETTINGS: [&str; 5] = ["url", "urls", "sentinel", "password_env", "gateway"];

@@ -1,6 +1,7 @@
 //! Declares a group of options.
 
-/// Each line is one option: its help, its flag for clap, its name and type, and its [codec](super::codec) for a file.
+/// Each line is one option: its help, its flag for clap, its name and type, and its
+/// [codec](super::codec) for a file.
 ///
 /// ```text
 /// /// How many workers Envoy has.
@@ -8,7 +9,8 @@
 /// workers: Option<u16> = value(str::parse).comment("What `init` writes above it."),
 /// ```
 ///
-/// That gives the flag `--workers`, the setting `run.workers` with its schema, the flag's precedence, and the field.
+/// That gives the flag `--workers`, the setting `run.workers` with its schema, the flag's
+/// precedence, and the field.
 macro_rules! options {
     (
         $(#[$attribute:meta])*

@@ -21,8 +21,9 @@ options! {
         #[arg(long, value_name = "DURATION", value_parser = parse_timeout, help_heading = REQUESTS)]
         timeout: Option<Duration> = duration(parse_timeout).comment("How long the service may take to begin its response to a covered request."),
 
-        /// How long a request may run in all. One that ends after its client's 504 is stored, and the retry gets its response
-        /// [default: --timeout; with init --upstream twice that, and at least 2m].
+        /// How long a request may run in all. One that ends after its client's 504 is stored, and
+        /// the retry gets its response [default: --timeout; with init --upstream twice that, and at
+        /// least 2m].
         #[arg(long, value_name = "DURATION", value_parser = parse_timeout, conflicts_with = "inline", help_heading = REQUESTS)]
         execute_timeout: Option<Duration> = duration(parse_timeout),
 

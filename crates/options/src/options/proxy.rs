@@ -44,25 +44,28 @@ options! {
         #[arg(long, value_name = "AUDIENCE", help_heading = TOKENS)]
         jwt_audience: Vec<String> = texts(),
 
-        /// What a token must have as `client_id` or `azp`, for an issuer that sets no `aud`; repeat it to accept several.
+        /// What a token must have as `client_id` or `azp`, for an issuer that sets no `aud`; repeat
+        /// it to accept several.
         #[arg(long, value_name = "ID", help_heading = TOKENS)]
         jwt_client: Vec<String> = texts(),
 
-        /// How far the issuer's clock may differ, at a token's `nbf` and `exp` [default: 1s; 30s with init].
+        /// How far the issuer's clock may differ, at a token's `nbf` and `exp` [default: 1s; 30s
+        /// with init].
         #[arg(long, value_name = "DURATION", value_parser = parse_clock_skew, help_heading = TOKENS)]
         jwt_clock_skew: Option<Duration> = duration(parse_clock_skew).comment("How far the issuer's clock may differ."),
 
-        /// Addresses besides loopback whose X-Forwarded-* and x-request-id reach the service; repeat it for several. With `none`,
-        /// not even those of loopback do.
+        /// Addresses besides loopback whose X-Forwarded-* and x-request-id reach the service;
+        /// repeat it for several. With `none`, not even those of loopback do.
         #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = parse_peers, help_heading = NETWORK)]
         trusted_proxy: Vec<Peers> = list(parse_peers).comment("Whose X-Forwarded-* headers reach the service, besides loopback's."),
 
-        /// Give the service the key in this header, and remove Idempotency-Key, with which a proxy written in Go may send a
-        /// request twice.
+        /// Give the service the key in this header, and remove Idempotency-Key, with which a proxy
+        /// written in Go may send a request twice.
         #[arg(long, value_name = "HEADER", value_parser = ForwardedKey::parse_name, help_heading = NETWORK)]
         forward_key_as: Option<String> = value(ForwardedKey::parse_name).comment("The service gets the key in this header alone."),
 
-        /// Serve HTTPS and HTTP/2 with the certificate chain in this PEM file. A renewal needs no restart.
+        /// Serve HTTPS and HTTP/2 with the certificate chain in this PEM file. A renewal needs no
+        /// restart.
         #[arg(long, value_name = "FILE", help_heading = NETWORK)]
         tls_cert: Option<PathBuf> = path().comment("HTTPS. A renewed certificate needs no restart."),
 
@@ -74,13 +77,13 @@ options! {
         #[arg(long, value_name = "HOST:PORT", value_parser = parse_local, help_heading = OPERATION)]
         admin_listen: Option<SocketAddr> = value(parse_local).comment("/healthz, /readyz and /metrics."),
 
-        /// Also serve the console, in which to find and resolve failed requests. It needs --store. Without an address, it takes a free
-        /// port of 127.0.0.1.
+        /// Also serve the console, in which to find and resolve failed requests. It needs --store.
+        /// Without an address, it takes a free port of 127.0.0.1.
         #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, default_missing_value = ANY_PORT, value_parser = parse_local, help_heading = OPERATION)]
         console: Option<SocketAddr> = address_or_switch().comment("The pages on which to find and resolve failed requests."),
 
-        /// Ask the service at this URL about each failed request, and store its answer, as `settle` does. It needs --store, and
-        /// IDEMPOTENCY_SETTLE_SECRET.
+        /// Ask the service at this URL about each failed request, and store its answer, as `settle`
+        /// does. It needs --store, and IDEMPOTENCY_SETTLE_SECRET.
         #[arg(long, value_name = "URL", help_heading = OPERATION)]
         settle: Option<String> =
             checked(Endpoint::parse).comment("The service is asked here about failed requests. It needs IDEMPOTENCY_SETTLE_SECRET."),

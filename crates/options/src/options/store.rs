@@ -21,7 +21,8 @@ const REDIS: &str = "Redis";
 
 options! {
     pub struct StoreOptions {
-        /// Where the records are: an SQLite file such as records.db, postgres://USER@HOST:PORT/DATABASE, or redis://HOST:PORT.
+        /// Where the records are: an SQLite file such as records.db,
+        /// postgres://USER@HOST:PORT/DATABASE, or redis://HOST:PORT.
         #[arg(long, value_name = "FILE|URL", env = STORE_URL, hide_env_values = true, help_heading = RECORDS)]
         store: Option<String> =
             file_or_url().comment("The records, which survive a crash. For several instances, take postgres://USER@HOST/DATABASE."),
@@ -30,13 +31,15 @@ options! {
         #[arg(long, value_name = "FILE", help_heading = RECORDS)]
         store_password_file: Option<PathBuf> = path(),
 
-        /// Beyond this size of SQLite or of PostgreSQL's table, new keys get 503 [default: 10GiB for SQLite].
+        /// Beyond this size of SQLite or of PostgreSQL's table, new keys get 503 [default: 10GiB
+        /// for SQLite].
         #[arg(long, value_name = "SIZE", value_parser = parse_limit, help_heading = RECORDS)]
         store_limit: Option<String> = value(parse_limit).comment("Beyond this size, new keys get 503."),
 
-        /// The address of Redis: redis://HOST:PORT/DATABASE, rediss:// for TLS, unix:///PATH, or HOST:PORT. Put the password into the
-        /// environment variable REDIS_PASSWORD or a file: every user of the machine can read the arguments of a process.
-        /// For several Sentinels or nodes of a cluster, repeat the option or separate the URLs with commas.
+        /// The address of Redis: redis://HOST:PORT/DATABASE, rediss:// for TLS, unix:///PATH, or
+        /// HOST:PORT. Put the password into the environment variable REDIS_PASSWORD or a file:
+        /// every user of the machine can read the arguments of a process. For several Sentinels or
+        /// nodes of a cluster, repeat the option or separate the URLs with commas.
         #[arg(long, value_name = "URL", env = REDIS_URL, hide_env_values = true, help_heading = REDIS)]
         redis: Vec<String> = one_redis().comment("The records. A password is in REDIS_PASSWORD, or in redis_password_file."),
 
@@ -70,7 +73,8 @@ options! {
     }
 }
 
-/// The options of the store on the command line and in the environment. Flatten it into the arguments of a subcommand.
+/// The options of the store on the command line and in the environment. Flatten it into the
+/// arguments of a subcommand.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct StoreArgs {
     pub options: StoreOptions,

@@ -18,7 +18,8 @@ use crate::invalid_option::usage;
 
 #[derive(Clone, Default)]
 pub enum Store {
-    /// No option names one, so the plugin configuration says where the records are, or they are in Envoy's memory.
+    /// No option names one, so the plugin configuration says where the records are, or they are in
+    /// Envoy's memory.
     #[default]
     Unnamed,
     Redis(Box<RedisStore>),

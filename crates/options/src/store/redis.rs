@@ -1,4 +1,5 @@
-//! A Redis, and how the command's own client reaches it: the servers, the password and the certificates.
+//! A Redis, and how the command's own client reaches it: the servers, the password and the
+//! certificates.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Fetches records from Redis: each key in the likelier form, and then the others in the other form.
+//! Fetches records from Redis: each key in the likelier form, and then the others in the other
+//! form.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -50,7 +51,8 @@ pub fn read_one(node: &mut Node, redis_key: &str) -> Result<Option<Found>, Error
     Ok(read.found.pop())
 }
 
-/// Reads the records under `keys`, skipping missing ones. It takes one round trip, and a second if some are not in the `likely` form.
+/// Reads the records under `keys`, skipping missing ones. It takes one round trip, and a second if
+/// some are not in the `likely` form.
 pub fn read(
     node: &mut Node,
     keys: &[&str],
@@ -228,7 +230,8 @@ fn bytes(value: Value) -> Option<Vec<u8>> {
 /// The answers to the `N` commands for one key.
 type Answers<const N: usize> = [RedisResult<Value>; N];
 
-/// Sends the `N` commands that `add` adds for each key. Returns their answers, and the time of Redis in milliseconds.
+/// Sends the `N` commands that `add` adds for each key. Returns their answers, and the time of
+/// Redis in milliseconds.
 fn query_per_key<const N: usize>(
     node: &mut Node,
     keys: &[&str],

@@ -1,4 +1,5 @@
-//! The records in SQLite or PostgreSQL. The rules of `record::row` decide each change, as they do for the filter.
+//! The records in SQLite or PostgreSQL. The rules of `record::row` decide each change, as they do
+//! for the filter.
 
 mod row;
 mod scan;

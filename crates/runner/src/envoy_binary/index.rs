@@ -1,4 +1,5 @@
-//! Downloads from a Python package index (PEP 503), and keeps the index's credentials out of every message.
+//! Downloads from a Python package index (PEP 503), and keeps the index's credentials out of every
+//! message.
 
 use std::io::Read;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Notes in the store under which configurations its records were written, since a store key doesn't tell.
+//! Notes in the store under which configurations its records were written, since a store key
+//! doesn't tell.
 //!
 //! An SQLite file serves one process, and keeps such a list itself. Redis and PostgreSQL are
 //! shared, so they get one *note* with an *entry* for each configuration of each service. Every
@@ -62,7 +63,8 @@ trait Place {
     /// whether it did.
     fn replace(&mut self, content: &[u8], life: Duration) -> Result<bool, Error>;
 
-    /// Returns the contents of the notes under other values of `key_prefix`, as far as it finds them.
+    /// Returns the contents of the notes under other values of `key_prefix`, as far as it finds
+    /// them.
     fn read_others(&mut self) -> Vec<Vec<u8>>;
 
     /// Whether the store is known to have no record.
@@ -135,7 +137,8 @@ impl<'a> Journal<'a> {
         });
     }
 
-    /// Reads the note, lets `change` edit it, and writes it back. Does nothing for the embedded store.
+    /// Reads the note, lets `change` edit it, and writes it back. Does nothing for the embedded
+    /// store.
     fn change_note(
         &self,
         config: &Config,

@@ -11,9 +11,11 @@ use crate::event::{Event, Work};
 /// Requests at either listener, claims, and results that the store has not accepted.
 const WORK_STATS: &str = r"^http.(ingress|idempotency_execute).downstream_rq_active$|^wasmcustom.idempotency.(in_flight|outbox|outbox_releases)$";
 
-/// How long event streams and WebSockets alone hold up a stop. They have no end to wait for, and their clients reconnect.
+/// How long event streams and WebSockets alone hold up a stop. They have no end to wait for, and
+/// their clients reconnect.
 const STREAM_GRACE: Duration = Duration::from_secs(3);
-/// How long the keys that the store has yet to release hold up a stop. They have no result that could be lost.
+/// How long the keys that the store has yet to release hold up a stop. They have no result that
+/// could be lost.
 const RELEASE_GRACE: Duration = Duration::from_secs(5);
 /// The least time between two lines that say what a stop waits for.
 const REPORT_PAUSE: Duration = Duration::from_secs(1);
@@ -45,7 +47,8 @@ impl Supervisor<'_> {
         }
         let is_closed = self.admin.close_for_clients().is_some();
 
-        // A program that passes a signal on, such as `make` or `timeout`, makes the first one arrive twice.
+        // A program that passes a signal on, such as `make` or `timeout`, makes the first one
+        // arrive twice.
         let _ = self.relay_output(TICK);
         self.signals.take();
         self.reporter.event(Event::Stopping);
@@ -152,7 +155,8 @@ impl Drain {
             }
         }
 
-        // Two polls in a row, because the workers learn a moment later that they must refuse requests.
+        // Two polls in a row, because the workers learn a moment later that they must refuse
+        // requests.
         let was_idle = std::mem::replace(&mut self.was_idle, is_idle);
         was_idle && is_idle
     }

@@ -1,4 +1,5 @@
-//! Accompanies the running Envoy: waits for its start, passes on changes of the configuration, and drains it.
+//! Accompanies the running Envoy: waits for its start, passes on changes of the configuration, and
+//! drains it.
 
 #![allow(
     clippy::disallowed_methods,

@@ -1,7 +1,7 @@
 //! Says why Envoy has refused a response of the service as invalid HTTP.
 //!
-//! Only a debug line of Envoy's HTTP client has the cause, and that client logs each request. So it is switched on after a refusal,
-//! and off again at the next one, or after a number of lines.
+//! Only a debug line of Envoy's HTTP client has the cause, and that client logs each request. So it
+//! is switched on after a refusal, and off again at the next one, or after a number of lines.
 
 use std::time::Instant;
 
@@ -18,7 +18,8 @@ pub struct RefusedResponses {
     pace: LogThrottle,
     /// How many more lines the client may log. `None` while its log is off.
     lines_left: Option<u32>,
-    /// Whether the client has ever logged. Some of its lines are still on their way after it was switched off.
+    /// Whether the client has ever logged. Some of its lines are still on their way after it was
+    /// switched off.
     has_logged: bool,
 }
 

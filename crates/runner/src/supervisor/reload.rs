@@ -1,4 +1,5 @@
-//! Gives the running Envoy each change of the configuration file, and of the certificate for clients.
+//! Gives the running Envoy each change of the configuration file, and of the certificate for
+//! clients.
 
 use std::time::Duration;
 

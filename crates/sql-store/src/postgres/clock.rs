@@ -1,6 +1,8 @@
-//! Notices that the server's clock has jumped, as it may at a failover. A jump ahead would end leases and records early.
+//! Notices that the server's clock has jumped, as it may at a failover. A jump ahead would end
+//! leases and records early.
 //!
-//! Each instance compares the server's clock with its own uptime. The first that sees a jump writes the correction for all.
+//! Each instance compares the server's clock with its own uptime. The first that sees a jump writes
+//! the correction for all.
 
 use std::time::{Duration, Instant};
 
@@ -27,7 +29,8 @@ impl Reading {
         self.server.saturating_add(self.correction)
     }
 
-    /// The correction that undoes a jump since `before`, unless there was none, or another instance has dealt with it.
+    /// The correction that undoes a jump since `before`, unless there was none, or another instance
+    /// has dealt with it.
     pub fn correction_since(&self, before: &Self) -> Option<i64> {
         let millis = |time: Duration| signed(time.as_millis());
         let min_elapsed = millis(self.asked - before.answered);

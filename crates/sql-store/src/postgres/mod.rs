@@ -1,4 +1,5 @@
-//! The records in a table of PostgreSQL, which any number of instances share. A batch takes two statements.
+//! The records in a table of PostgreSQL, which any number of instances share. A batch takes two
+//! statements.
 
 mod clock;
 mod options;
@@ -25,8 +26,9 @@ use crate::key::Key;
 
 pub const SCHEMA: &str = include_str!("schema.sql");
 const SWAP: &str = concat!(include_str!("settings.sql"), include_str!("swap.sql"));
-/// Each row of a statement that begins so has the time. Without a record, there is one row with nothing else.
-/// Autovacuum never analyzes a table of one row, so without `LIMIT` the planner expects thousands, and compiles the statement.
+/// Each row of a statement that begins so has the time. Without a record, there is one row with
+/// nothing else. Autovacuum never analyzes a table of one row, so without `LIMIT` the planner
+/// expects thousands, and compiles the statement.
 const WITH_TIME: &str =
     "SELECT (extract(epoch FROM statement_timestamp()) * 1000)::bigint, correction, found.*
     FROM (SELECT correction FROM idempotency_v1.clock LIMIT 1) AS clock LEFT JOIN";
@@ -48,14 +50,16 @@ const CORRECT: &str = concat!(
 const SET_REPLICA_IDENTITY: &str =
     "SET LOCAL lock_timeout = '200ms'; ALTER TABLE idempotency_v1.clock REPLICA IDENTITY FULL";
 const SIZE: &str = "SELECT pg_total_relation_size('idempotency_v1.records'), pg_relation_size('idempotency_v1.records')";
-/// The bytes of the rows in `$1` percent of the pages, with about what their headers and the indexes add.
+/// The bytes of the rows in `$1` percent of the pages, with about what their headers and the
+/// indexes add.
 const SAMPLE: &str =
     "SELECT coalesce(sum(octet_length(head) + octet_length(response) + 200), 0)::bigint
     FROM idempotency_v1.records TABLESAMPLE SYSTEM ($1)";
 /// About how much of the table is read to estimate the size of its live rows.
 const SAMPLED_BYTES: f64 = 4e6;
 
-/// The latest reading of the server's clock. It outlasts a connection, as a jump at a failover does.
+/// The latest reading of the server's clock. It outlasts a connection, as a jump at a failover
+/// does.
 type Latest = Arc<Mutex<Option<Reading>>>;
 
 pub struct Connection {

@@ -120,7 +120,8 @@ impl Options {
         let with_options = parse(&self.for_driver.join("&"))
             .map_err(|_| Error::invalid(self.describe_refused_option()))?;
 
-        // libpq takes the option in place of the address, and the driver would try the address first.
+        // libpq takes the option in place of the address, and the driver would try the address
+        // first.
         let given_twice = |name| {
             Error::invalid(format!(
                 "{name} is in the address and among the options: leave out one"

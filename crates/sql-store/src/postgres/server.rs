@@ -99,7 +99,8 @@ impl Postgres {
         self.tls.connector().map(drop)
     }
 
-    /// The settings of a connection to each host, with the password of the file, the URL or the environment.
+    /// The settings of a connection to each host, with the password of the file, the URL or the
+    /// environment.
     pub(super) fn configs(&self) -> Result<Vec<Config>, Error> {
         let password = match &self.password_file {
             Some(file) => Some(idempotency_transport::read_password(file).map_err(Error::invalid)?),

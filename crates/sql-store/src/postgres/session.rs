@@ -1,6 +1,7 @@
 //! One connection, with a time limit on each statement.
 //!
-//! A statement is unnamed and its own transaction, and sets nothing beyond it, so a pooler may give each to another server.
+//! A statement is unnamed and its own transaction, and sets nothing beyond it, so a pooler may give
+//! each to another server.
 
 use std::future::{Future, poll_fn};
 use std::sync::Arc;
@@ -21,7 +22,8 @@ use crate::error::{Error, ErrorKind};
 pub type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 type TlsStream = <MakeRustlsConnect as MakeTlsConnect<Socket>>::Stream;
 
-/// What undoes a statement although the next one may succeed. A swap divides by zero when it has missed its deadline.
+/// What undoes a statement although the next one may succeed. A swap divides by zero when it has
+/// missed its deadline.
 const CONFLICTS: [SqlState; 4] = [
     SqlState::T_R_SERIALIZATION_FAILURE,
     SqlState::T_R_DEADLOCK_DETECTED,
@@ -139,7 +141,8 @@ async fn drive(mut connection: Connection<Socket, TlsStream>, was_warned: Arc<At
     }
 }
 
-/// Tries each address of each host in turn. The driver would wait for ever at one that accepts the connection and is then silent.
+/// Tries each address of each host in turn. The driver would wait for ever at one that accepts the
+/// connection and is then silent.
 fn connect(
     runtime: &Runtime,
     name: &str,

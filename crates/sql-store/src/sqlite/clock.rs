@@ -1,8 +1,10 @@
 //! The clock of a file, which never jumps ahead.
 //!
-//! A record that expires early lets its request run again, and nothing tells a wrong time of day from a long pause. So the file has a
-//! time of its own. While it is open, that follows the machine's uptime. Of the time during which it was closed, only as much counts as
-//! both the uptime and the time of day confirm: after a reboot, none. Records then live longer than their TTL, and never shorter.
+//! A record that expires early lets its request run again, and nothing tells a wrong time of day
+//! from a long pause. So the file has a time of its own. While it is open, that follows the
+//! machine's uptime. Of the time during which it was closed, only as much counts as both the uptime
+//! and the time of day confirm: after a reboot, none. Records then live longer than their TTL, and
+//! never shorter.
 //!
 //! A mark pairs the store's time with what the machine's clocks said at that moment.
 

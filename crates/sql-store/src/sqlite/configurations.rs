@@ -1,4 +1,5 @@
-//! Remembers under which configurations the records of a file were written, since a store key doesn't tell.
+//! Remembers under which configurations the records of a file were written, since a store key
+//! doesn't tell.
 //!
 //! The table is made at its first use. Version 0.4.0 doesn't look at it.
 
@@ -12,7 +13,8 @@ const TABLE: &str = "CREATE TABLE IF NOT EXISTS configurations (json TEXT NOT NU
 const MAX_CONFIGURATIONS: i64 = 64;
 
 impl File {
-    /// Notes that `json` is in use from now on. Returns the earlier configurations whose records may still exist, the latest first.
+    /// Notes that `json` is in use from now on. Returns the earlier configurations whose records
+    /// may still exist, the latest first.
     pub fn follow_configuration(&mut self, json: &str) -> Result<Vec<String>, Error> {
         self.transact("BEGIN IMMEDIATE", |file| {
             let now = signed(file.read_time()?.store.as_millis());
@@ -29,7 +31,8 @@ impl File {
                 (json, latest),
             )?;
 
-            // The records of a file without this table are taken for those of its first configuration.
+            // The records of a file without this table are taken for those of its first
+            // configuration.
             connection.execute(
                 "INSERT INTO configurations SELECT ?1, iif(EXISTS (SELECT 1 FROM configurations), ?2, 0), false
                 WHERE NOT EXISTS (SELECT 1 FROM configurations WHERE NOT is_replaced)",

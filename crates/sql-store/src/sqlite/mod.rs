@@ -1,6 +1,7 @@
 //! The records in an SQLite file, with a write-ahead log that is flushed at each commit.
 //!
-//! This file has the transaction and its time. `open` makes the connection, and `rows` has the statements.
+//! This file has the transaction and its time. `open` makes the connection, and `rows` has the
+//! statements.
 //!
 //! A mark pairs the store's time with what the machine's clocks said at that moment. The process
 //! that serves the file is the one that runs the engine on it. The record commands open it beside
@@ -45,7 +46,8 @@ pub struct File {
     /// What the path was, and its `-wal` and `-shm` files.
     inode: Inode,
     wal_and_shm: [Option<Inode>; 2],
-    /// Only the process that serves the file has it, and with it a clock. Others go by the mark in the file.
+    /// Only the process that serves the file has it, and with it a clock. Others go by the mark in
+    /// the file.
     served: Option<Arc<Served>>,
     /// The mark that the file has.
     mark: Mark,

@@ -19,7 +19,8 @@ use crate::error::Error;
 const MIN_SQLITE: i32 = 3_051_003;
 /// How long the engine waits for another process's lock. It tries again while its calls have time.
 const BUSY_TIMEOUT: Duration = Duration::from_millis(50);
-/// `fullfsync` is what makes macOS flush. `secure_delete` overwrites a deleted response where that costs no write.
+/// `fullfsync` is what makes macOS flush. `secure_delete` overwrites a deleted response where that
+/// costs no write.
 const SETTINGS: &str = "PRAGMA synchronous = FULL; PRAGMA fullfsync = ON; PRAGMA secure_delete = FAST; PRAGMA cache_size = -65536;
     PRAGMA wal_autocheckpoint = 4000; PRAGMA journal_size_limit = 20000000";
 
@@ -92,8 +93,9 @@ impl File {
             .map_err(failed)?;
         let mark = read_mark(&file.connection).map_err(failed)?;
 
-        // The log may end in a commit whose flush has failed or never began. Linux doesn't try such pages again, and after a power cut
-        // their gap would hide all later commits. A full disk must not keep the replays from being served.
+        // The log may end in a commit whose flush has failed or never began. Linux doesn't try such
+        // pages again, and after a power cut their gap would hide all later commits. A full disk
+        // must not keep the replays from being served.
         match file.checkpoint() {
             Err(error) if error.sqlite_error_code() != Some(ErrorCode::DiskFull) => {
                 return Err(failed(error));

@@ -1,7 +1,7 @@
 //! What the process that serves a file knows of it from one connection to the next.
 //!
-//! SQLite goes on writing to a file that was deleted, replaced or overwritten, where no restart finds the records. So the file is
-//! looked at from outside before each transaction.
+//! SQLite goes on writing to a file that was deleted, replaced or overwritten, where no restart
+//! finds the records. So the file is looked at from outside before each transaction.
 
 use std::fs;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
@@ -24,7 +24,8 @@ const WAL_MODE: u8 = 2;
 
 pub struct Served {
     pub path: PathBuf,
-    /// The handle must outlive every connection: to close a file ends all locks that the process has on it.
+    /// The handle must outlive every connection: to close a file ends all locks that the process
+    /// has on it.
     handle: fs::File,
     inode: Inode,
     memory: Mutex<Memory>,
@@ -71,7 +72,8 @@ impl Served {
             ));
         }
 
-        // `VACUUM INTO` writes a file without a log. SQLite would mix the pages of another file's log into it.
+        // `VACUUM INTO` writes a file without a log. SQLite would mix the pages of another file's
+        // log into it.
         let wal = beside(&path, "-wal");
         if !is_wal_mode && wal.metadata().is_ok_and(|log| log.len() > 0) {
             return Err(invalid(
@@ -139,8 +141,8 @@ impl Served {
         self.memory().damaged_as_of = Some(self.changed_at());
     }
 
-    /// Fails if the file was found damaged, unless it has changed since and `is_intact` confirms the
-    /// repair. A write can spread damage, so the file stays closed until then.
+    /// Fails if the file was found damaged, unless it has changed since and `is_intact` confirms
+    /// the repair. A write can spread damage, so the file stays closed until then.
     pub fn check_repair(
         &self,
         is_intact: impl FnOnce() -> Result<bool, Error>,

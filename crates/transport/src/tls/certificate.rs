@@ -1,4 +1,5 @@
-//! Reads the certificates that OpenSSL accepts and webpki doesn't: X.509 version 1, a self-signed CA, a name in the subject alone.
+//! Reads the certificates that OpenSSL accepts and webpki doesn't: X.509 version 1, a self-signed
+//! CA, a name in the subject alone.
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};

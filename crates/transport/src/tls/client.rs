@@ -28,7 +28,8 @@ impl Identity {
             .map_err(|_| format!("the client's key is not supported: use {SUPPORTED_KEYS}"))?;
         let certified = CertifiedKey::new(chain, key);
 
-        // rustls can't compare a key with a certificate of version 1, which the server may well accept.
+        // rustls can't compare a key with a certificate of version 1, which the server may well
+        // accept.
         match certified.keys_match() {
             Err(error @ rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => {
                 Err(error.to_string())

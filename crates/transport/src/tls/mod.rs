@@ -92,7 +92,8 @@ pub fn check_for_envoy(file: &Path) -> Result<(), FileError> {
     }
 }
 
-/// Whether a line goes on after `-----END …-----`, as it does if two files were joined without a line break.
+/// Whether a line goes on after `-----END …-----`, as it does if two files were joined without a
+/// line break.
 fn has_text_after_end(line: &str) -> bool {
     line.strip_prefix("-----END ")
         .and_then(|rest| rest.split_once("-----"))

@@ -1,4 +1,5 @@
-//! `retry` and `new-key`: a retry is replayed, and a new key runs. They also find out which evidence works.
+//! `retry` and `new-key`: a retry is replayed, and a new key runs. They also find out which
+//! evidence works.
 
 use std::time::Duration;
 
@@ -9,7 +10,8 @@ use crate::exchange::{Exchange, Response, Step};
 use crate::outcome::Outcome;
 use crate::plan::Plan;
 
-/// Headers that are part of a result. Any other may be set anew for each response by a proxy in front.
+/// Headers that are part of a result. Any other may be set anew for each response by a proxy in
+/// front.
 const RESULT_HEADERS: [&str; 7] = [
     "content-type",
     "content-language",

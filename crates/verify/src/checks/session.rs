@@ -20,7 +20,8 @@ pub struct Session {
     pub timeout: Duration,
     pub notes: Vec<String>,
     pub requests_sent: usize,
-    /// Set when a single request was counted more than once. This outcome overrules the verdict of the check that sent it.
+    /// Set when a single request was counted more than once. This outcome overrules the verdict of
+    /// the check that sent it.
     pub repeated_run: Option<Outcome>,
 }
 

@@ -1,4 +1,5 @@
-//! Splits a command line into words as Bash does, and refuses or marks what it would take a shell to know.
+//! Splits a command line into words as Bash does, and refuses or marks what it would take a shell
+//! to know.
 
 use std::iter::Peekable;
 use std::str::Chars;

@@ -12,7 +12,8 @@ pub struct Canonical {
     pub(super) text: Vec<u8>,
     /// Objects that [`Self::write`] reorders, sorted by offset.
     pub(super) objects: Vec<Object>,
-    /// The value for each pointer that was sought: a string with its quotes, a number or a word; empty for a container.
+    /// The value for each pointer that was sought: a string with its quotes, a number or a word;
+    /// empty for a container.
     pub found: Vec<Option<Vec<u8>>>,
 }
 
@@ -54,7 +55,8 @@ impl Canonical {
                 piece.push(b',');
             }
 
-            // Stop at the first unsorted object. Its members come next, and then the rest of this part.
+            // Stop at the first unsorted object. Its members come next, and then the rest of this
+            // part.
             let mut end = part.end;
             let next = self
                 .objects

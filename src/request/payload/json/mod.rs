@@ -1,11 +1,13 @@
 //! Canonical JSON (RFC 8259): two texts have the same form if and only if their values are equal.
 //!
-//! The form is JSON without white space, its members sorted by name, and each character and number written in one way. A
-//! number is its exact decimal value: unlike in RFC 8785, it never goes through a double, which would conflate
-//! 9007199254740993 and 9007199254740992. Unselected members are omitted, and unselected items become `_`.
+//! The form is JSON without white space, its members sorted by name, and each character and number
+//! written in one way. A number is its exact decimal value: unlike in RFC 8785, it never goes
+//! through a double, which would conflate 9007199254740993 and 9007199254740992. Unselected members
+//! are omitted, and unselected items become `_`.
 //!
-//! The parser makes one pass without recursion. It keeps the canonical text in source order and records unsorted objects, which
-//! [`Canonical::write`] reorders. The text takes up to 5 bytes per source byte, and the objects up to 8 MB.
+//! The parser makes one pass without recursion. It keeps the canonical text in source order and
+//! records unsorted objects, which [`Canonical::write`] reorders. The text takes up to 5 bytes per
+//! source byte, and the objects up to 8 MB.
 //!
 //! Two lists of JSON pointers steer it. The selected ones say which values count for the
 //! fingerprint. The sought ones name values that are also copied out, such as the parts of a key.
@@ -152,7 +154,8 @@ struct Container {
 impl<'a> Reader<'a> {
     /// Parses the whole text, one value in each turn of the outer loop.
     fn read(&mut self) -> Result<(), CanonicalizeError> {
-        // Hot functions pass the text and offset by value to keep them in registers. The others use `self`.
+        // Hot functions pass the text and offset by value to keep them in registers. The others use
+        // `self`.
         let text = self.text;
         let mut at = 0;
 
@@ -180,7 +183,8 @@ impl<'a> Reader<'a> {
                 _ => at = self.read_literal(at)?,
             }
 
-            // A value has ended. Close containers until a comma announces the next one, or the text ends.
+            // A value has ended. Close containers until a comma announces the next one, or the text
+            // ends.
             loop {
                 if self.container.tracks_pointers {
                     self.at = at;
@@ -435,8 +439,8 @@ impl<'a> Reader<'a> {
         Ok(at + 1)
     }
 
-    /// Sorts the members from `first` on, whose object ends at `at`. Short objects are rewritten now. Long ones are left to
-    /// [`Canonical::write`], to avoid a copy per nesting level.
+    /// Sorts the members from `first` on, whose object ends at `at`. Short objects are rewritten
+    /// now. Long ones are left to [`Canonical::write`], to avoid a copy per nesting level.
     fn put_in_order(&mut self, first: usize, at: usize) -> Result<(), CanonicalizeError> {
         let Some(&Member { start, .. }) = self.pending.get(first) else {
             return Ok(());

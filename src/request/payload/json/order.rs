@@ -38,8 +38,8 @@ pub(in crate::request::payload) fn prefix(text: &[u8], length: usize) -> u64 {
     }
 }
 
-/// Fills `order` with the members' sort keys in name order, rejecting duplicates. Returns whether they are known to be sorted already.
-/// `object` is the canonical text from `start`.
+/// Fills `order` with the members' sort keys in name order, rejecting duplicates. Returns whether
+/// they are known to be sorted already. `object` is the canonical text from `start`.
 #[inline(always)]
 pub(super) fn sort_member_keys(
     members: &[Member],

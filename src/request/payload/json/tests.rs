@@ -85,7 +85,8 @@ fn a_character_is_the_same_however_it_is_written() {
     assert_ne!(canonical("\"\u{e4}\""), canonical("\"a\u{308}\""));
 }
 
-/// The examples of RFC 8785, sections 3.2.2 and 3.2.3: an input is the same value as the canonical form that it has there.
+/// The examples of RFC 8785, sections 3.2.2 and 3.2.3: an input is the same value as the canonical
+/// form that it has there.
 #[test]
 fn the_vectors_of_rfc_8785_are_the_same_values() {
     for (input, output) in [

@@ -1,4 +1,5 @@
-//! Searches JSON by its brackets, commas and quotes alone, in one pass. Only the sought values have to be valid.
+//! Searches JSON by its brackets, commas and quotes alone, in one pass. Only the sought values have
+//! to be valid.
 //!
 //! A set of pointers, such as `paths`, is a bit mask: bit `n` stands for `sought[n]`.
 
@@ -17,7 +18,8 @@ pub(super) fn begins_like_json(text: &[u8]) -> bool {
 /// row, because a value in one of them does not identify the whole body.
 pub(super) fn search(mut text: &[u8], sought: &[Pointer]) -> Option<Hits> {
     let mut found: Vec<Option<&[u8]>> = vec![None; sought.len()];
-    // Only containers that a pointer leads into are remembered, so the depth of the text takes no memory.
+    // Only containers that a pointer leads into are remembered, so the depth of the text takes no
+    // memory.
     let mut open: Vec<Container> = Vec::new();
     let all = (1 << sought.len().min(MAX_POINTERS)) - 1;
     let mut name: &[u8] = &[];
@@ -89,7 +91,8 @@ struct Container {
 }
 
 impl Container {
-    /// Takes the container's next token. If that begins a value, returns the pointers that lead to it.
+    /// Takes the container's next token. If that begins a value, returns the pointers that lead to
+    /// it.
     ///
     /// `name` holds a member's name until its value comes. `depth` is that of the container.
     fn advance<'a>(

@@ -1,4 +1,5 @@
-//! Finds single values in a body that has no canonical form, and passes over whatever else it holds.
+//! Finds single values in a body that has no canonical form, and passes over whatever else it
+//! holds.
 
 mod fields;
 mod hits;
@@ -42,7 +43,8 @@ pub(crate) fn search(declared: &Declared, body: &[u8], sought: &[Pointer]) -> Op
     Some(hits)
 }
 
-/// Removes a byte order mark, and converts UTF-16 and UTF-32, which many JSON parsers detect by the first character.
+/// Removes a byte order mark, and converts UTF-16 and UTF-32, which many JSON parsers detect by the
+/// first character.
 fn as_utf8(body: &[u8]) -> Cow<'_, [u8]> {
     let converted = decode_wide(body, u32::from_le_bytes, utf32)
         .or_else(|| decode_wide(body, u32::from_be_bytes, utf32))

@@ -6,9 +6,10 @@ const DEFAULT_CA: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// Print the Envoy configuration that a plugin configuration needs.
 ///
-/// With --into: your own bootstrap with all that the filter needs, and on standard error what else is different in it. With
-/// --whole: a new bootstrap in front of one service. Without either: one YAML document with the parts to paste, under
-/// http_filters, bootstrap_extensions, layered_runtime, listeners and clusters.
+/// With --into: your own bootstrap with all that the filter needs, and on standard error what else
+/// is different in it. With --whole: a new bootstrap in front of one service. Without either: one
+/// YAML document with the parts to paste, under http_filters, bootstrap_extensions,
+/// layered_runtime, listeners and clusters.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     idempotency envoy-snippet idempotency.yaml --into envoy.yaml --against protected.yaml --output protected.yaml\n  \
@@ -17,28 +18,31 @@ const DEFAULT_CA: &str = "/etc/ssl/certs/ca-certificates.crt";
 pub struct Args {
     /// A plugin configuration, or a file that contains one: see `validate`; - is standard input.
     pub file: PathBuf,
-    /// Print this bootstrap of Envoy with the filter added; - is standard input. The file is not changed. Exit code 4 says that
-    /// it has the filter already, or that a request could run twice.
+    /// Print this bootstrap of Envoy with the filter added; - is standard input. The file is not
+    /// changed. Exit code 4 says that it has the filter already, or that a request could run twice.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["whole", "upstream", "port", "admin_port"])]
     pub into: Option<PathBuf>,
-    /// Write to this file, and not to standard output. It is replaced in one step and only on success, so an error leaves Envoy
-    /// the file that it has. Changes that affect retries of earlier requests get a warning. It can't be one of the input
-    /// files. A name that ends in .json gets JSON.
+    /// Write to this file, and not to standard output. It is replaced in one step and only on
+    /// success, so an error leaves Envoy the file that it has. Changes that affect retries of
+    /// earlier requests get a warning. It can't be one of the input files. A name that ends in
+    /// .json gets JSON.
     #[arg(long, value_name = "FILE")]
     pub output: Option<PathBuf>,
-    /// Compare the result with this file or folder, as `validate --against` does. After an error, nothing is written, and the
-    /// exit code is 1. It may be missing if it is also --output. May be repeated.
+    /// Compare the result with this file or folder, as `validate --against` does. After an error,
+    /// nothing is written, and the exit code is 1. It may be missing if it is also --output. May be
+    /// repeated.
     #[arg(long, value_name = "OLD")]
     pub against: Vec<PathBuf>,
     /// Don't report the finding with this code, as in `validate`. May be repeated.
     #[arg(long, value_name = "CODE")]
     pub allow: Vec<String>,
-    /// The listener that gets the filter, if the file of --into has several for HTTP. May be repeated.
+    /// The listener that gets the filter, if the file of --into has several for HTTP. May be
+    /// repeated.
     #[arg(long, value_name = "NAME|PORT", requires = "into")]
     pub listener: Vec<String>,
-    /// With --into, a route runs inline if a filter, a field, a cluster or a route table is not known to keep its meaning for
-    /// a detached request. This says that the one of this name does. rule:NAME lets a rule with `on_unknown: release` run
-    /// inline. May be repeated.
+    /// With --into, a route runs inline if a filter, a field, a cluster or a route table is not
+    /// known to keep its meaning for a detached request. This says that the one of this name does.
+    /// rule:NAME lets a rule with `on_unknown: release` run inline. May be repeated.
     #[arg(long, value_name = "NAME", requires = "into")]
     pub vouch_for: Vec<String>,
     /// The filter to use, if the file has several.
@@ -50,8 +54,9 @@ pub struct Args {
     /// The kind of store; by default that of the configuration.
     #[arg(long, value_enum)]
     pub topology: Option<Topology>,
-    /// The address or URL of Redis or of its HTTP gateway; several for a Redis Cluster. It replaces the embedded store, and that of the
-    /// field `run` [default: 127.0.0.1:6379, for a configuration with store.redis].
+    /// The address or URL of Redis or of its HTTP gateway; several for a Redis Cluster. It replaces
+    /// the embedded store, and that of the field `run` [default: 127.0.0.1:6379, for a
+    /// configuration with store.redis].
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub redis: Vec<String>,
     /// The address of `idempotency serve-store`, for a configuration with store.redis.service.
@@ -60,7 +65,8 @@ pub struct Args {
     /// Connect to Redis with TLS.
     #[arg(long)]
     pub tls: bool,
-    /// The CAs that Envoy trusts for Redis, and for an https:// service [default: /etc/ssl/certs/ca-certificates.crt].
+    /// The CAs that Envoy trusts for Redis, and for an https:// service [default:
+    /// /etc/ssl/certs/ca-certificates.crt].
     #[arg(long, value_name = "FILE")]
     pub ca: Option<String>,
     /// A file that holds the password of Redis, without a line break.
@@ -72,11 +78,13 @@ pub struct Args {
     /// Has no effect: the Redis listener has no socket.
     #[arg(long, value_name = "PATH")]
     pub socket: Option<String>,
-    /// The path from which Envoy loads the module [default: the one beside this program, or in dist/].
+    /// The path from which Envoy loads the module [default: the one beside this program, or in
+    /// dist/].
     #[arg(long, value_name = "FILE")]
     pub module: Option<String>,
-    /// Also skip the filter for paths that no rule covers, not only for safe methods. Don't use it if routes name a rule in
-    /// their metadata. `--into` decides this itself for the routes in its file.
+    /// Also skip the filter for paths that no rule covers, not only for safe methods. Don't use it
+    /// if routes name a rule in their metadata. `--into` decides this itself for the routes in its
+    /// file.
     #[arg(long)]
     pub skip_uncovered: bool,
     /// Print a complete bootstrap.

@@ -1,4 +1,5 @@
-//! `envoy-snippet --into`: prints a user's bootstrap with the filter, and says what else is different in it.
+//! `envoy-snippet --into`: prints a user's bootstrap with the filter, and says what else is
+//! different in it.
 
 use std::path::Path;
 

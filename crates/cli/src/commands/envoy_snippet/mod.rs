@@ -84,7 +84,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     Ok(delivery.finish(output))
 }
 
-/// Whether the snippet is for the native module. Fails if that build can't use the configured store.
+/// Whether the snippet is for the native module. Fails if that build can't use the configured
+/// store.
 fn is_native_build(args: &Args, config: &Config) -> Result<bool, Failure> {
     let has_url = config.redis().is_some_and(|redis| redis.server.is_some());
     let is_native = args.host.map_or(has_url, |host| host == Build::Native);
@@ -127,8 +128,8 @@ fn load(args: &Args, file: &ConfigFile, output: &Output) -> Result<Loaded, Failu
     let settings = Settings::for_rules(&StoreArgs::default(), file)?;
     output.warn_of(settings.warnings.iter().chain(&file.warning()));
 
-    // With `--into`, or with `--redis` in place of its store, a file that doesn't load on its own is
-    // completed below, as under `run`.
+    // With `--into`, or with `--redis` in place of its store, a file that doesn't load on its own
+    // is completed below, as under `run`.
     let has_store_as_flag = !args.redis.is_empty() && file.plugin.lacks_store();
     let can_complete = (args.into.is_some() && !names_server(file)) || has_store_as_flag;
     let loaded = match settings.load(file) {

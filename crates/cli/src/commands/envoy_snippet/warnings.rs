@@ -56,7 +56,8 @@ pub fn warn_of_unused_options(
     }
 }
 
-/// Warns of what the user must add to a snippet, which knows neither the user's routes nor their clusters.
+/// Warns of what the user must add to a snippet, which knows neither the user's routes nor their
+/// clusters.
 pub fn warn_of_missing_parts(args: &Args, config: &Config, output: &Output) {
     if snippet::has_direct_rule(config) && !args.whole {
         output

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 /// Explain what the filter does with a request.
 ///
-/// Shows which rule covers the request and why the others don't, its key, scope and fingerprint, the name of its record,
-/// what the client gets for each state of that record, and what happens after each response of the service. It sends
-/// nothing.
+/// Shows which rule covers the request and why the others don't, its key, scope and fingerprint,
+/// the name of its record, what the client gets for each state of that record, and what happens
+/// after each response of the service. It sends nothing.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     idempotency explain plugin.json --method POST --path /payments --authority api.example.com \\\n      \
@@ -16,7 +16,8 @@ use std::path::PathBuf;
     -H 'Idempotency-Key: order-1' --body call.bin\n\n\
     Exit code 0: the request would be forwarded; 1: it would be refused; 2: wrong usage, or a configuration with errors.")]
 pub struct Args {
-    /// A plugin configuration, or a file that contains one: see `validate` [default: idempotency.yaml].
+    /// A plugin configuration, or a file that contains one: see `validate` [default:
+    /// idempotency.yaml].
     pub file: Option<PathBuf>,
     /// The filter to use, if the file has several.
     #[arg(long, value_name = "NAME")]
@@ -27,10 +28,12 @@ pub struct Args {
     /// Path and query as the client sends them.
     #[arg(long, required_unless_present_any = ["curl", "har"])]
     pub path: Option<String>,
-    /// The request as a curl command line, such as `curl -X POST https://api.example.com/payments -H …`.
+    /// The request as a curl command line, such as
+    /// `curl -X POST https://api.example.com/payments -H …`.
     #[arg(long, value_name = "COMMAND", conflicts_with_all = ["har", "path"])]
     pub curl: Option<String>,
-    /// The request as a HAR entry. From a whole HAR file, the last request with an unsafe method is used.
+    /// The request as a HAR entry. From a whole HAR file, the last request with an unsafe method is
+    /// used.
     #[arg(long, value_name = "FILE", conflicts_with = "path")]
     pub har: Option<PathBuf>,
     /// The host that the client asks for; it is part of the fingerprint by default.
@@ -39,7 +42,8 @@ pub struct Args {
     /// A header line; may be repeated.
     #[arg(short = 'H', long = "header", value_name = "NAME: VALUE")]
     pub headers: Vec<String>,
-    /// A file with the body; - is standard input. That of a gRPC call is its message with the 5-byte prefix.
+    /// A file with the body; - is standard input. That of a gRPC call is its message with the
+    /// 5-byte prefix.
     #[arg(long, value_name = "FILE")]
     pub body: Option<PathBuf>,
     /// The request body as text.
@@ -48,7 +52,8 @@ pub struct Args {
     /// A claim that jwt_authn verified, for a scope with `jwt_claim`.
     #[arg(long = "claim", value_name = "NAME=VALUE")]
     pub claims: Vec<String>,
-    /// A field of the client's certificate (uri_san, subject, sha256), for a scope with `peer_certificate`.
+    /// A field of the client's certificate (uri_san, subject, sha256), for a scope with
+    /// `peer_certificate`.
     #[arg(long = "certificate", value_name = "FIELD=VALUE")]
     pub certificates: Vec<String>,
     /// An Envoy attribute, its path with slashes, for a scope with `property`.

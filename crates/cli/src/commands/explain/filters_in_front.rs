@@ -1,4 +1,5 @@
-//! Warns where Envoy's other filters make the idempotency filter see another request than the given one.
+//! Warns where Envoy's other filters make the idempotency filter see another request than the given
+//! one.
 
 use idempotency_lint::{Code, findings};
 use idempotency_manifest::File;

@@ -1,7 +1,7 @@
 //! `idempotency explain`: what the filter would do with a request.
 //!
-//! The request goes through the filter's own worker: once up to its claim, and once for each answer that the store may
-//! give. This module duplicates none of the filter's logic.
+//! The request goes through the filter's own worker: once up to its claim, and once for each answer
+//! that the store may give. This module duplicates none of the filter's logic.
 
 mod args;
 mod covered;

@@ -14,7 +14,8 @@ pub struct Outcome {
     pub statuses: String,
 }
 
-/// Groups the upstream's statuses by how they end the claim: those of gRPC for a call, else those of HTTP.
+/// Groups the upstream's statuses by how they end the claim: those of gRPC for a call, else those
+/// of HTTP.
 pub fn outcomes(rule: &Rule, request: &HeaderBlock) -> Vec<Outcome> {
     if is_call(rule, request) {
         let ends = Code::ALL.map(|code| (code.name(), claim_end(rule, grpc_outcome(rule, code))));

@@ -94,7 +94,8 @@ impl Request {
         })
     }
 
-    /// Fails if a variable of the shell stands in a header that the filter reads. Returns a warning for each other one.
+    /// Fails if a variable of the shell stands in a header that the filter reads. Returns a warning
+    /// for each other one.
     pub fn check_variables(&self, rules: &[Rc<Rule>]) -> Result<Vec<String>, Failure> {
         let rule = match self.coverage(rules, &self.route) {
             Coverage::Covered(rule) => Some(rule),

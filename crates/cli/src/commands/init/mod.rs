@@ -1,4 +1,5 @@
-//! `idempotency init`: the short configuration with which `run` starts, or that of recipes, as a file to edit.
+//! `idempotency init`: the short configuration with which `run` starts, or that of recipes, as a
+//! file to edit.
 
 mod recipe;
 
@@ -32,8 +33,10 @@ const OWN_NAMESPACE: &str = "If several applications share this store, give each
 
 /// Write a short configuration with comments.
 ///
-/// With --upstream, the file also has the options of `run`, and the other subcommands need no flag in its folder. The records
-/// are then in records.db beside it, unless you give --store. Without --upstream, the file is for `run --config` or `envoy-snippet`. The scope is header:x-account-id unless you give another.
+/// With --upstream, the file also has the options of `run`, and the other subcommands need no flag
+/// in its folder. The records are then in records.db beside it, unless you give --store. Without
+/// --upstream, the file is for `run --config` or `envoy-snippet`. The scope is header:x-account-id
+/// unless you give another.
 #[derive(Debug, clap::Args)]
 #[command(
     mut_args = for_envoy,
@@ -56,11 +59,12 @@ pub struct Args {
     /// Replace the file if it exists.
     #[arg(long, display_order = 100)]
     force: bool,
-    /// How long a retry gets the stored response, and at least how long it gets the 424 of a failure [default: 24h, or the
-    /// recipe's].
+    /// How long a retry gets the stored response, and at least how long it gets the 424 of a
+    /// failure [default: 24h, or the recipe's].
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, help_heading = "Records")]
     record_ttl: Option<Duration>,
-    /// How many new keys per second the embedded store must sustain [default: 10, or less if a recipe keeps them beyond a day].
+    /// How many new keys per second the embedded store must sustain [default: 10, or less if a
+    /// recipe keeps them beyond a day].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Records", conflicts_with_all = ["upstream", "store", "redis"])]
     rate: Option<u32>,
     #[command(flatten)]

@@ -1,4 +1,5 @@
-//! The command line that `run` suggests for a first try: a request that a rule covers, with its key where the rule reads it.
+//! The command line that `run` suggests for a first try: a request that a rule covers, with its key
+//! where the rule reads it.
 
 use std::net::SocketAddr;
 use std::time::UNIX_EPOCH;

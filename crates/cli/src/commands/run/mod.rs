@@ -35,11 +35,13 @@ const RULE_OPTIONS: [&str; 7] = [
 
 /// Protect a service: start Envoy with the filter in front of it.
 ///
-/// Each POST and PATCH needs an Idempotency-Key header, and runs at most once per key. A retry gets the stored response, also
-/// if the client had given up on the first attempt. Ctrl-C lets running requests finish.
+/// Each POST and PATCH needs an Idempotency-Key header, and runs at most once per key. A retry gets
+/// the stored response, also if the client had given up on the first attempt. Ctrl-C lets running
+/// requests finish.
 ///
-/// Without --scope and --config, it uses the idempotency.yaml that `init` has written into the current folder. An option on
-/// the command line overrides the same one under `run` in that file, and none of its rules.
+/// Without --scope and --config, it uses the idempotency.yaml that `init` has written into the
+/// current folder. An option on the command line overrides the same one under `run` in that file,
+/// and none of its rules.
 #[derive(Debug, clap::Args)]
 #[command(
     mut_args = for_envoy,
@@ -54,7 +56,8 @@ const RULE_OPTIONS: [&str; 7] = [
 pub struct Args {
     #[command(flatten)]
     rules: RuleArgs,
-    /// A configuration such as `init` writes, in place of --scope. Changes of its rules are applied.
+    /// A configuration such as `init` writes, in place of --scope. Changes of its rules are
+    /// applied.
     #[arg(long, value_name = "FILE", conflicts_with = "scope")]
     config: Option<PathBuf>,
     #[command(flatten)]

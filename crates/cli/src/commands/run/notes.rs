@@ -72,7 +72,8 @@ pub fn risks(started: &Started<'_>) -> Vec<String> {
     lines
 }
 
-/// What a record takes in Redis with a response of 1 KiB that doesn't compress: see docs/reference/benchmarks.md.
+/// What a record takes in Redis with a response of 1 KiB that doesn't compress: see
+/// docs/reference/benchmarks.md.
 const fn redis_record_bytes(format: RecordFormat) -> f64 {
     match format {
         RecordFormat::Hash => 2300.0,
@@ -175,7 +176,8 @@ pub fn after_a_crash(config: &Config) -> Option<String> {
         return has_enforced_rules.then_some(note);
     };
 
-    // A rule for webhooks wants another run after any unknown outcome, and would lose events with `retain`.
+    // A rule for webhooks wants another run after any unknown outcome, and would lose events with
+    // `retain`.
     let is_wanted = taking_over().all(|rule| rule.on_unknown == OnFailure::Release);
     let advice = if is_wanted {
         ""

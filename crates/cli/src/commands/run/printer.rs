@@ -110,7 +110,8 @@ impl<T: Send + 'static> Printer<T> {
 }
 
 impl<T> PrioritySender<T> {
-    /// Calls `write` between two events, and returns its result. If the reader stalls, this fails, and `write` is called later.
+    /// Calls `write` between two events, and returns its result. If the reader stalls, this fails,
+    /// and `write` is called later.
     pub fn print(&self, write: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
         let written = self.send(write).recv_timeout(READER_TIMEOUT);
         written.unwrap_or_else(|_| {

@@ -390,7 +390,8 @@ impl TerminalReporter {
     }
 }
 
-/// Collects the notes that follow the addresses at the start, in the order in which they are printed.
+/// Collects the notes that follow the addresses at the start, in the order in which they are
+/// printed.
 fn start_notes(started: &Started<'_>, store_note: String, capacity: Option<String>) -> Vec<String> {
     let mut notes = vec![store_note];
     if let Some(endpoint) = started.settle {

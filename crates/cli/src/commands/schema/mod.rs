@@ -1,4 +1,5 @@
-//! `idempotency schema`: generates the configuration schema and reference from the loader's table of settings.
+//! `idempotency schema`: generates the configuration schema and reference from the loader's table
+//! of settings.
 
 mod allowed;
 mod json_schema;
@@ -9,8 +10,8 @@ use crate::output::Output;
 
 /// Print the JSON Schema of the plugin configuration.
 ///
-/// A JSON Schema (2020-12) with every setting, its meaning, default and bounds: for editors, and for pipelines
-/// without the filter. It can't compare settings with each other; `validate` does.
+/// A JSON Schema (2020-12) with every setting, its meaning, default and bounds: for editors, and
+/// for pipelines without the filter. It can't compare settings with each other; `validate` does.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Print the settings as Markdown tables instead.

@@ -9,8 +9,10 @@ use reqwest::header::HeaderName;
 
 /// Test a running endpoint from outside, with a request of your own.
 ///
-/// Sends the request several times with fresh keys, and checks that each key runs once. The requests are real: it states the most executions that it can cause, asks before it begins, and stops at the first double execution. It works
-/// on any server that takes an idempotency key. A request with `content-type: application/grpc` is sent as a unary gRPC call.
+/// Sends the request several times with fresh keys, and checks that each key runs once. The
+/// requests are real: it states the most executions that it can cause, asks before it begins, and
+/// stops at the first double execution. It works on any server that takes an idempotency key. A
+/// request with `content-type: application/grpc` is sent as a unary gRPC call.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     idempotency verify --distinct /id --curl \"curl https://api.example.com/payments -H 'x-account-id: test' -d amount=1\"\n  \
@@ -18,8 +20,8 @@ use reqwest::header::HeaderName;
     Exit code 0: a retry is replayed, and no check failed; 1: a check failed, or nothing was shown; 2: wrong usage; \
     3: the server didn't respond; 5: not confirmed.")]
 pub struct Args {
-    /// The request as a curl command line, or @FILE with one. Its key is replaced; name an unusual place of it
-    /// with --key-header, --key-field or --config.
+    /// The request as a curl command line, or @FILE with one. Its key is replaced; name an unusual
+    /// place of it with --key-header, --key-field or --config.
     #[arg(
         long,
         value_name = "COMMAND",
@@ -28,23 +30,26 @@ pub struct Args {
         allow_hyphen_values = true
     )]
     pub curl: String,
-    /// The filter's configuration, or a file that contains it. The checks then take the key's place from the request's rule, and
-    /// expect what that rule promises.
+    /// The filter's configuration, or a file that contains it. The checks then take the key's place
+    /// from the request's rule, and expect what that rule promises.
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// The filter to use, if the file has several.
     #[arg(long, value_name = "NAME", requires = "config")]
     pub filter: Option<String>,
-    /// The rule, if the route names it, or if the proxy rewrites the request in front of the filter.
+    /// The rule, if the route names it, or if the proxy rewrites the request in front of the
+    /// filter.
     #[arg(long, value_name = "NAME", requires = "config")]
     pub rule: Option<String>,
-    /// The header that carries the key [default: Idempotency-Key, or one of the request such as X-Idempotency-Token].
+    /// The header that carries the key [default: Idempotency-Key, or one of the request such as
+    /// X-Idempotency-Token].
     #[arg(long, value_name = "NAME")]
     pub key_header: Option<HeaderName>,
     /// The query parameter, form field or JSON field that carries the key.
     #[arg(long, value_name = "NAME")]
     pub key_field: Option<String>,
-    /// What differs for each execution: a JSON pointer into the response, such as /id, or a response header or trailer.
+    /// What differs for each execution: a JSON pointer into the response, such as /id, or a
+    /// response header or trailer.
     #[arg(long, value_name = "POINTER|HEADER")]
     pub distinct: Option<String>,
     /// A URL that tells the number of executions so far. It gets a GET without credentials.
@@ -59,7 +64,8 @@ pub struct Args {
     /// The response header that marks a replay, if it is none of the usual ones.
     #[arg(long, value_name = "NAME")]
     pub replay_header: Option<HeaderName>,
-    /// A header that makes the request another caller's, or @FILE with one on each line; may be repeated.
+    /// A header that makes the request another caller's, or @FILE with one on each line; may be
+    /// repeated.
     #[arg(
         long,
         value_name = "NAME: VALUE",
@@ -67,10 +73,12 @@ pub struct Args {
         hide_env_values = true
     )]
     pub other_caller: Vec<String>,
-    /// Scheme, host and port of a second proxy; may be repeated. It gets the request with its credentials.
+    /// Scheme, host and port of a second proxy; may be repeated. It gets the request with its
+    /// credentials.
     #[arg(long, value_name = "URL")]
     pub also: Vec<String>,
-    /// A curl command line, or @FILE, that the service answers with 5xx. With --count, it shows whether a proxy retries.
+    /// A curl command line, or @FILE, that the service answers with 5xx. With --count, it shows
+    /// whether a proxy retries.
     #[arg(
         long,
         value_name = "COMMAND",

@@ -1,6 +1,7 @@
 //! `idempotency wait-for-proxies`: the first step of the chart's `helm test`.
 //!
-//! Only the chart of the same version calls it, so it is hidden, and its messages name that chart's values.
+//! Only the chart of the same version calls it, so it is hidden, and its messages name that chart's
+//! values.
 
 mod statistics;
 

@@ -1,4 +1,5 @@
-//! `validate --against`: pairs the filters with those that they replace, and reports what the change does to retries.
+//! `validate --against`: pairs the filters with those that they replace, and reports what the
+//! change does to retries.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;

@@ -1,4 +1,5 @@
-//! Finds what a change of the configuration does to the retries of earlier requests, for `run` and `validate --against`.
+//! Finds what a change of the configuration does to the retries of earlier requests, for `run` and
+//! `validate --against`.
 
 pub mod against;
 mod browsers;

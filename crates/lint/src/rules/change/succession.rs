@@ -1,6 +1,8 @@
-//! Finds the new rules that get the requests of each old one. A record doesn't depend on the name of its rule.
+//! Finds the new rules that get the requests of each old one. A record doesn't depend on the name
+//! of its rule.
 //!
-//! The search makes up a request for each combination of rules that match together, and asks the filter which rule takes it.
+//! The search makes up a request for each combination of rules that match together, and asks the
+//! filter which rule takes it.
 //!
 //! Such a new rule is a *successor* of the old one.
 
@@ -16,7 +18,8 @@ use idempotency_model::paths::combinations::{self, Budget, Pattern};
 
 use super::{Change, Kind, Version, rule};
 
-/// The limit on the steps of one comparison. 10,000 rules with a path or a host each take a small part of them.
+/// The limit on the steps of one comparison. 10,000 rules with a path or a host each take a small
+/// part of them.
 const MAX_STEPS: usize = 100_000_000;
 /// What it costs to match a request against a rule, in steps.
 const MATCH_STEPS: usize = 8;

@@ -65,7 +65,8 @@ pub fn check_chain(
     }
 }
 
-/// Checks the limits of routes and virtual hosts. Returns whether covered requests get the limit of the listener.
+/// Checks the limits of routes and virtual hosts. Returns whether covered requests get the limit of
+/// the listener.
 fn check_routes(
     manifest: &Manifest,
     manager: ConnectionManager<'_>,

@@ -1,4 +1,5 @@
-//! Finds what changes a request before the filter sees it, so that a rule may cover less than it seems to.
+//! Finds what changes a request before the filter sees it, so that a rule may cover less than it
+//! seems to.
 
 use std::collections::BTreeSet;
 
@@ -120,8 +121,8 @@ fn changed_inputs(effects: &Effects<'_>, config: &Config) -> Vec<ChangedInput> {
     }
 
     if is_authorization(effects) {
-        // Setting headers is its job, and most files have such a filter. So what its server might do
-        // counts only where a rule depends on a certain path or host.
+        // Setting headers is its job, and most files have such a filter. So what its server might
+        // do counts only where a rule depends on a certain path or host.
         let is_narrow = config.active_rules().any(|rule| {
             !matches!(rule.matcher.path, PathMatcher::Any) || !rule.matcher.hosts.is_empty()
         });

@@ -28,8 +28,8 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
 }
 
-/// Reports each `cluster_header` by which a client can send a request to the filter's Redis cluster or
-/// execution cluster. It looks at all listeners, since one without the filter reaches them too.
+/// Reports each `cluster_header` by which a client can send a request to the filter's Redis cluster
+/// or execution cluster. It looks at all listeners, since one without the filter reaches them too.
 fn check_clusters(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     let redis_cluster = config
         .redis()

@@ -1,7 +1,8 @@
 //! Checks whether a matcher lets covered requests skip the filter.
 //!
-//! Envoy's `ExtensionWithMatcher` can skip the filter, which leaves requests unprotected and uncounted. This check runs the automata of
-//! the rule and of the matcher in lockstep over all paths.
+//! Envoy's `ExtensionWithMatcher` can skip the filter, which leaves requests unprotected and
+//! uncounted. This check runs the automata of the rule and of the matcher in lockstep over all
+//! paths.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -16,7 +17,8 @@ use crate::codes::Code;
 use crate::report::Report;
 
 const ADVICE: &str = "skip safe methods only, or print the matcher with `idempotency envoy-snippet --skip-uncovered`";
-/// Paths that a service may normalise: those with escapes, parameters, backslashes, non-ASCII bytes, empty segments or dot segments.
+/// Paths that a service may normalise: those with escapes, parameters, backslashes, non-ASCII
+/// bytes, empty segments or dot segments.
 const OTHER_SPELLINGS: &str = r".*([%;\\\x80-\xff]|/[/.]).*";
 /// Each condition on the path takes an automaton.
 const MAX_CONDITIONS: usize = 1_000;

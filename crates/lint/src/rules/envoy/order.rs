@@ -11,7 +11,8 @@ use idempotency_model::paths::overlap::Overlap;
 use crate::codes::Code;
 use crate::report::Report;
 
-/// Authentication and authorization filters. They must come first, so that a revoked caller gets no replay.
+/// Authentication and authorization filters. They must come first, so that a revoked caller gets no
+/// replay.
 const AUTH_FILTERS: [&str; 9] = [
     "JwtAuthentication",
     "ExtAuthz",

@@ -1,4 +1,5 @@
-//! Finds filters that change the route, so that a request takes another than the one that the filter saw.
+//! Finds filters that change the route, so that a request takes another than the one that the
+//! filter saw.
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Manifest, Placed};
@@ -40,7 +41,8 @@ impl<'m> Rerouting<'m> {
         })
     }
 
-    /// The earlier filters that can change the route without the module noticing, the nearest first.
+    /// The earlier filters that can change the route without the module noticing, the nearest
+    /// first.
     pub fn unnoticed(&self) -> Vec<HttpFilter<'m>> {
         if !self.sees_first_route {
             return Vec::new();
@@ -107,7 +109,8 @@ impl<'m> Rerouting<'m> {
         earlier.filter(|(_, entry)| entry.is_header_mutation())
     }
 
-    /// The filters from a position on that can change the route, other than this one and its readers.
+    /// The filters from a position on that can change the route, other than this one and its
+    /// readers.
     fn rerouters(&self, first: usize) -> impl DoubleEndedIterator<Item = (usize, HttpFilter<'m>)> {
         self.entries
             .iter()

@@ -1,4 +1,5 @@
-//! Checks retries, hedging and mirrors, which copy a request behind the filter, unless the retry guard stops them.
+//! Checks retries, hedging and mirrors, which copy a request behind the filter, unless the retry
+//! guard stops them.
 //!
 //! The *retry guard* is generated Envoy configuration that stops the router from sending a claimed
 //! request again. A *gap* is a reason why it fails to do so on a route.
@@ -199,7 +200,8 @@ impl<'a> RetryCheck<'a> {
         self.check_headers(retries, unguarded, report);
     }
 
-    /// Checks the settings that a patch merges into routes. The first of the `levels` that has a setting decides.
+    /// Checks the settings that a patch merges into routes. The first of the `levels` that has a
+    /// setting decides.
     pub fn check_patch(
         &self,
         levels: &[RouteLevel<'_>],
@@ -490,7 +492,8 @@ fn check_refused_streams(retries: &RouteRetries<'_>, at: (&str, Span), report: &
     match retries.refused_streams() {
         RefusedStreams::NotRetried => {}
         RefusedStreams::RetriedAlone => report.warn(Code::RefusedStreams, at, MESSAGE, MARK),
-        // `--into` puts a copy in front of such a route, which takes the usual spelling of a covered path.
+        // `--into` puts a copy in front of such a route, which takes the usual spelling of a
+        // covered path.
         RefusedStreams::RetriedWithUnsafeResets => {
             let advice = format!(
                 "replace 5xx, gateway-error and reset by {}, and {MARK}",

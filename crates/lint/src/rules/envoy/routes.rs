@@ -207,7 +207,8 @@ impl Check<'_> {
     }
 }
 
-/// Warns of a cluster that may use HTTP/1.1, and leaves it to the service to close idle connections.
+/// Warns of a cluster that may use HTTP/1.1, and leaves it to the service to close idle
+/// connections.
 fn check_idle_connections(cluster: Cluster<'_>, report: &mut Report) {
     const SETTING: &str = "common_http_protocol_options: { idle_timeout: 4s }";
     const OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";

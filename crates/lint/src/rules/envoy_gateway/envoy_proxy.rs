@@ -1,4 +1,5 @@
-//! Checks the `EnvoyProxy` of a filter's Gateways: its order of filters, its variables and its clusters.
+//! Checks the `EnvoyProxy` of a filter's Gateways: its order of filters, its variables and its
+//! clusters.
 //!
 //! A *gate* is an authentication or authorization filter that a `SecurityPolicy` switches on.
 
@@ -13,7 +14,8 @@ use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::mesh::severity::error_unless;
 
-/// Whether a `SecurityPolicy` uses an authentication or authorization filter on the filter's routes.
+/// Whether a `SecurityPolicy` uses an authentication or authorization filter on the filter's
+/// routes.
 #[derive(Clone, Copy)]
 struct GateUsage<'a> {
     /// The type of that filter.

@@ -1,4 +1,5 @@
-//! Checks that Envoy Gateway applies the filter's policy, and that this policy switches off no other.
+//! Checks that Envoy Gateway applies the filter's policy, and that this policy switches off no
+//! other.
 
 use idempotency::config::Config;
 use idempotency_manifest::Filter;

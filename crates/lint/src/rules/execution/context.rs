@@ -1,4 +1,5 @@
-//! Reports what a detached request needs from the listener for clients, and the execution listener lacks.
+//! Reports what a detached request needs from the listener for clients, and the execution listener
+//! lacks.
 
 use idempotency_manifest::Span;
 use idempotency_model::envoy::{ConnectionManager, HttpFilter, RouteTable};
@@ -129,7 +130,8 @@ fn check_forwarding(pair: &ListenerPair<'_>, report: &mut Report) {
     }
 }
 
-/// Reports an execution listener that trusts the headers of the context, where a client could set them.
+/// Reports an execution listener that trusts the headers of the context, where a client could set
+/// them.
 fn check_context_headers(pair: &ListenerPair<'_>, report: &mut Report) {
     let execution = pair.execution;
     let mut add_error =

@@ -57,8 +57,8 @@ fn check_originals(pair: &ListenerPair<'_>, table: &Placed, report: &mut Report)
     });
 }
 
-/// Describes what a route does with a request, once for each of its weighted clusters. It leaves out
-/// what decides only whether a request gets there.
+/// Describes what a route does with a request, once for each of its weighted clusters. It leaves
+/// out what decides only whether a request gets there.
 fn effects(levels: &Levels<'_>, later_filters: &[HttpFilter<'_>]) -> Vec<Value> {
     let [route, ..] = levels;
     let route = Route::from(*route);

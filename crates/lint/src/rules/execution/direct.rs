@@ -1,4 +1,5 @@
-//! Checks what a direct execution skips, and what would let a client steer it or mislead the service.
+//! Checks what a direct execution skips, and what would let a client steer it or mislead the
+//! service.
 //!
 //! A *direct* execution (`detached_direct`) is sent by the filter straight to the route's cluster,
 //! past later filters and the route's own settings.

@@ -41,7 +41,8 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
 }
 
-/// Follows a cluster to its execution listener, and checks the cluster, the listener and its routes.
+/// Follows a cluster to its execution listener, and checks the cluster, the listener and its
+/// routes.
 fn check_target(
     manifest: &Manifest,
     filter: &Filter,

@@ -13,7 +13,8 @@ use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::listener_pair::ListenerPair;
 
-/// Settings that decide neither who the caller is nor what they reach, and the lists that are compared by their items.
+/// Settings that decide neither who the caller is nor what they reach, and the lists that are
+/// compared by their items.
 const UNCOMPARED: [&str; 21] = [
     "cors",
     "decorator",

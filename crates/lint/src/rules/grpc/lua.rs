@@ -66,7 +66,8 @@ impl Fault {
     }
 }
 
-/// Whether a matcher is the generated one, which skips Lua for the responses that don't ask for a body.
+/// Whether a matcher is the generated one, which skips Lua for the responses that don't ask for a
+/// body.
 pub fn skips_only_unmarked(matcher: Matcher<'_>) -> bool {
     let entries: Vec<_> = matcher.list().collect();
     let [(predicate, _)] = entries.as_slice() else {

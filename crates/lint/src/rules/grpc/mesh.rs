@@ -1,4 +1,5 @@
-//! Looks for the Lua filter in the resources of Istio and Envoy Gateway. Any that a set lacks may be in another file.
+//! Looks for the Lua filter in the resources of Istio and Envoy Gateway. Any that a set lacks may
+//! be in another file.
 
 use std::cmp::Ordering;
 
@@ -15,8 +16,8 @@ use crate::report::Report;
 const ELSEWHERE: &str = "it may be in a file that was not given";
 const UNKNOWN_PLACE: &str = "the Lua filter for gRPC replays may not be right behind the filter";
 
-/// Finds why calls miss the Lua filter under Istio, or behind a filter whose chain is in none of the files.
-/// One Lua filter in the right position is enough.
+/// Finds why calls miss the Lua filter under Istio, or behind a filter whose chain is in none of
+/// the files. One Lua filter in the right position is enough.
 pub fn fault_in_istio(manifest: &Manifest, filter: &Filter) -> Option<Fault> {
     let mut faults = Vec::new();
     if let Some(loader) = Resource::from_instance(manifest, filter).map(Extension::from) {

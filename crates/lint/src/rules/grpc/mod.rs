@@ -1,4 +1,5 @@
-//! Checks what gRPC calls need of Envoy: the order of the filters that translate them, HTTP/2, and the Lua filter.
+//! Checks what gRPC calls need of Envoy: the order of the filters that translate them, HTTP/2, and
+//! the Lua filter.
 //!
 //! The *Lua filter* is the one of `envoy/grpc.yaml`. The Wasm module needs it right behind itself
 //! to replay a gRPC call.

@@ -9,7 +9,8 @@ use crate::codes::Code;
 use crate::report::Report;
 
 pub const ADVICE: &str = "set grpc: protect in the rule, or give the calls that need no key a rule with mode: \"off\" in front of it";
-/// The filters that make gRPC calls of other requests: a part of the name or type, and the code of the finding.
+/// The filters that make gRPC calls of other requests: a part of the name or type, and the code of
+/// the finding.
 const TRANSLATORS: [(&str, Code); 4] = [
     ("grpc_web", Code::GrpcWeb),
     ("grpc_http1_bridge", Code::GrpcRefused),

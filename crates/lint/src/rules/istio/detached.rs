@@ -1,4 +1,5 @@
-//! Finds the extensions that a detached request would skip under Istio, and the ports that would get another protocol.
+//! Finds the extensions that a detached request would skip under Istio, and the ports that would
+//! get another protocol.
 
 use idempotency::config::Config;
 use idempotency_model::gateway::{Gateway, GatewayClass};

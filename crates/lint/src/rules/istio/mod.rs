@@ -1,7 +1,9 @@
-//! Checks that Istio puts the filter where the requests are. It accepts a resource that has no effect, and says nothing.
+//! Checks that Istio puts the filter where the requests are. It accepts a resource that has no
+//! effect, and says nothing.
 //!
-//! For a `WasmPlugin` with a selector and `mode: SERVER`, for example, `selectors` asks whether any pod has those labels, `sidecars`
-//! whether those pods have a proxy, and `listeners` whether that proxy has a listener of this mode.
+//! For a `WasmPlugin` with a selector and `mode: SERVER`, for example, `selectors` asks whether any
+//! pod has those labels, `sidecars` whether those pods have a proxy, and `listeners` whether that
+//! proxy has a listener of this mode.
 
 mod detached;
 mod jwt;

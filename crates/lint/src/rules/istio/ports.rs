@@ -1,4 +1,5 @@
-//! Finds Services whose ports Istio gives no HTTP filters, because they are declared as another protocol.
+//! Finds Services whose ports Istio gives no HTTP filters, because they are declared as another
+//! protocol.
 
 use idempotency_model::kubernetes::Service;
 

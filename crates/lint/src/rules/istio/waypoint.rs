@@ -1,4 +1,5 @@
-//! Checks that the requests of a Service pass the filter in its waypoint, and that the waypoint can reach the store.
+//! Checks that the requests of a Service pass the filter in its waypoint, and that the waypoint can
+//! reach the store.
 
 use idempotency::config::Config;
 use idempotency_manifest::Filter;

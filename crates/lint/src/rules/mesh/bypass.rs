@@ -1,4 +1,5 @@
-//! Finds the routes of a gateway on which a covered path reaches a protected backend without the filter.
+//! Finds the routes of a gateway on which a covered path reaches a protected backend without the
+//! filter.
 //!
 //! A backend is *protected* if a route for which the filter is meant leads covered requests to it.
 

@@ -20,7 +20,8 @@ use super::older_module;
 
 /// The retry guard of a gateway.
 pub struct GatewayGuard<'a> {
-    /// The rules that it leaves out, because they have `trust_route_retries`. `None` if no rule has.
+    /// The rules that it leaves out, because they have `trust_route_retries`. `None` if no rule
+    /// has.
     pub trusting_rules: Option<RuleSet<'a>>,
     cluster_gaps: Vec<ClusterGap<'a>>,
 }

@@ -26,7 +26,8 @@ pub fn covered_entries<'m>(
         .collect()
 }
 
-/// Whether the target of a policy of Envoy Gateway takes covered requests. One that isn't a known route may take any.
+/// Whether the target of a policy of Envoy Gateway takes covered requests. One that isn't a known
+/// route may take any.
 pub fn target_overlap<'m>(index: &Index<'m>, rules: &RuleSet<'_>, target: Target<'m>) -> Overlap {
     let route = index
         .find(target.id)

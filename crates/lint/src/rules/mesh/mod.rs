@@ -1,7 +1,8 @@
 //! The checks that Istio and Envoy Gateway share.
 //!
-//! Under both, for example, an `HTTPRoute` may retry a covered request behind the filter. `istio` and `envoy_gateway` find out which
-//! routes reach the filter's proxies, and call [`routes::check`] with that.
+//! Under both, for example, an `HTTPRoute` may retry a covered request behind the filter. `istio`
+//! and `envoy_gateway` find out which routes reach the filter's proxies, and call [`routes::check`]
+//! with that.
 
 pub mod bypass;
 pub mod detached;

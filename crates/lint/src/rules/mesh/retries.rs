@@ -35,8 +35,9 @@ impl Faults {
         self.gap = Some(GuardGap::PerTryTimeout);
     }
 
-    /// Adds each change of a header that steers the router's retries. A route changes headers behind
-    /// the filter, so it can ask for retries without a policy, or undo the filter's ban on them.
+    /// Adds each change of a header that steers the router's retries. A route changes headers
+    /// behind the filter, so it can ask for retries without a policy, or undo the filter's ban on
+    /// them.
     fn add_retry_headers<'m>(&mut self, changes: impl Iterator<Item = &'m Node>, path: &str) {
         const ADVICE: &str = "leave the x-envoy-* headers for retries alone on covered routes";
         const SETS: &str = "the route sets an x-envoy-* header for retries, which may send a request again that the service has executed";
@@ -203,7 +204,8 @@ fn traffic_policy_retries(retry: &Retry<'_>) -> Option<Fault> {
         .triggers()
         .map(|mut triggers| triggers.all(|trigger| SAFE_RETRIES.contains(&trigger)));
 
-    // Status codes count only with the trigger retriable-status-codes, which is among the default ones.
+    // Status codes count only with the trigger retriable-status-codes, which is among the default
+    // ones.
     match are_triggers_safe {
         None if !retry_on.has_status_codes() => {
             let message = format!("Envoy Gateway's default triggers {ON_GRPC_STATUS}");

@@ -1,7 +1,8 @@
 //! Finds the routes that rewrite a path which no rule covers into a covered one.
 //!
 //! The filter sees the client's path. With a rule for `/payments`, a route that rewrites `/api` to
-//! `/payments` therefore runs payments unprotected. The chart's `_check-rewrites.tpl` does the same.
+//! `/payments` therefore runs payments unprotected. The chart's `_check-rewrites.tpl` does the
+//! same.
 
 use idempotency::config::{PathMatcher, Rule};
 use idempotency_model::entries::{Entry, Source};

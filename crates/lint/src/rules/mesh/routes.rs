@@ -1,4 +1,5 @@
-//! Finds the routes of a mesh that take covered requests behind the filter, and has their retries and mirrors checked.
+//! Finds the routes of a mesh that take covered requests behind the filter, and has their retries
+//! and mirrors checked.
 
 use std::cell::LazyCell;
 use std::time::Duration;

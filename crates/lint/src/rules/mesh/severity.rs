@@ -1,4 +1,5 @@
-//! Reports a fault as an error if the files prove it, and otherwise as a warning that says why they don't.
+//! Reports a fault as an error if the files prove it, and otherwise as a warning that says why they
+//! don't.
 
 use idempotency_manifest::Span;
 

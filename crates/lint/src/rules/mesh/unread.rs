@@ -1,4 +1,5 @@
-//! Names the fields that may decide whether a proxy exists, which hosts it serves or which settings it takes, and that no check reads.
+//! Names the fields that may decide whether a proxy exists, which hosts it serves or which settings
+//! it takes, and that no check reads.
 
 use idempotency_model::gateway::known_fields::GATEWAY_API;
 use idempotency_model::gateway::{Gateway, GatewayClass, Route};

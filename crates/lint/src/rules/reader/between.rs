@@ -1,4 +1,5 @@
-//! Knows what each kind of filter does to a request on its way from the reader to the idempotency filter.
+//! Knows what each kind of filter does to a request on its way from the reader to the idempotency
+//! filter.
 
 use idempotency_manifest::Span;
 use idempotency_model::envoy::HttpFilter;
@@ -28,7 +29,8 @@ pub enum Effect {
     None,
 }
 
-/// Filters by their package below `envoy.extensions.filters.http`, which is also the end of their usual name.
+/// Filters by their package below `envoy.extensions.filters.http`, which is also the end of their
+/// usual name.
 const EFFECTS: [(Effect, &[&str]); 4] = [
     (
         Effect::ChangesBody,

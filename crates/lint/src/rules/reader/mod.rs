@@ -26,7 +26,8 @@ const REFUSED: &str = "covered requests with a body are refused";
 struct ReaderUser<'m> {
     filter: &'m Filter,
     needs_body: bool,
-    /// The index of the chain, and the filter's position in it. `None` if the files don't show the chain.
+    /// The index of the chain, and the filter's position in it. `None` if the files don't show the
+    /// chain.
     place: Option<(usize, usize)>,
     /// The index of each reader, and where that reader is relative to the filter.
     positions: Vec<(usize, ReaderPosition)>,
@@ -131,7 +132,8 @@ fn hosted_readers(manifest: &Manifest) -> impl Iterator<Item = (usize, &Filter)>
         .filter(|(_, reader)| reader.host != Host::None)
 }
 
-/// Whether a filter that Envoy loads gets its bodies from a reader. The native module reads them itself.
+/// Whether a filter that Envoy loads gets its bodies from a reader. The native module reads them
+/// itself.
 fn uses_reader(filter: &Filter, config: &Config) -> bool {
     config.body_from == BodyFrom::Reader && filter.host != Host::None && !filter.is_native
 }

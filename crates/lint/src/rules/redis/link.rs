@@ -1,4 +1,5 @@
-//! Checks each part of the Redis link: the TCP cluster, its framing filter, `redis_proxy` and Redis.
+//! Checks each part of the Redis link: the TCP cluster, its framing filter, `redis_proxy` and
+//! Redis.
 //!
 //! The *link* is the Wasm module's way to Redis. The module can't open a socket, so it sends a gRPC
 //! stream to a cluster that strips the framing and passes the bytes to an internal listener with
@@ -199,7 +200,8 @@ fn count_link_filters(manifest: &Manifest, manager: ConnectionManager<'_>) -> us
         .count()
 }
 
-/// Follows the link of version 0.1.0: two filters, a route to a cluster, a Unix socket, and `redis_proxy`.
+/// Follows the link of version 0.1.0: two filters, a route to a cluster, a Unix socket, and
+/// `redis_proxy`.
 fn check_old_link(
     manifest: &Manifest,
     manager: ConnectionManager<'_>,

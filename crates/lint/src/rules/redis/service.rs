@@ -97,7 +97,8 @@ fn check_port(manifest: &Manifest, cluster: &str, report: &mut Report) {
     }
 }
 
-/// Whether the mesh speaks HTTP/2 to a port. Istio also reads the port's name and `DestinationRule`s.
+/// Whether the mesh speaks HTTP/2 to a port. Istio also reads the port's name and
+/// `DestinationRule`s.
 fn is_marked_as_http2(manifest: &Manifest, port: ServicePort<'_>, is_istio: bool) -> bool {
     let protocol = match port.app_protocol() {
         Some(protocol) => protocol,
