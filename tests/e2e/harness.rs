@@ -6,7 +6,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 
 use testkit::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn broken_off_request_is_no_execution() {
     let (envoy, origin) = Envoy::builder().without_filter().with_origin().await;
     let mut client = H1::connect(envoy.addr()).await.unwrap();
@@ -41,7 +41,7 @@ async fn broken_off_request_is_no_execution() {
     assert_eq!(origin.executions(|seen| seen.path == "/whole"), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 #[should_panic(expected = "died of signal 11")]
 async fn crash_of_envoy_fails_the_test() {
     let envoy = Envoy::builder().without_filter().start().await;
@@ -52,7 +52,7 @@ async fn crash_of_envoy_fails_the_test() {
 
 const CHILD: &str = "IDEMPOTENCY_E2E_DOOMED";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn envoy_dies_with_the_test_process() {
     if std::env::var_os(CHILD).is_some() {
         let envoy = Envoy::builder().without_filter().start().await;

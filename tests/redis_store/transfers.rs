@@ -262,7 +262,7 @@ fn redis_reads_a_huge_response_twice_however_many_parts_it_sends() {
     assert!(stored(&redis) == large(3_000_000));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn replicas_get_no_copy_of_a_huge_response_and_replay_it_after_a_failover() {
     let redis = Replicated::start(&[]).await;
     let (primary, replica) = (redis.primary.blocking(), redis.replica.blocking());

@@ -21,7 +21,7 @@ use testkit::{Envoy, Origin, Port, Redis, Wasm, envoy, eventually, move_cluster,
 
 const RETRYING_SHOP: &str = include_str!("released/0.5.0/into-source.yaml");
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_table_holds_on_shared_data_until_a_restart() {
     let (mut shop, table, origin) = Shop::open("").await;
     table.assert_rows_without_a_crash(&origin).await;
@@ -33,7 +33,7 @@ async fn the_table_holds_on_shared_data_until_a_restart() {
     assert_eq!(origin.executions_of(&key), 2);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_table_holds_on_redis() {
     let redis = Redis::start().await;
     let (mut shop, table, origin) = Shop::open(&format!("store: redis://{}", redis.addr())).await;
@@ -53,7 +53,7 @@ async fn the_table_holds_on_redis() {
     assert_eq!(origin.executions_of(&key), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_table_holds_on_sqlite() {
     let (mut shop, table, origin) = Shop::open("store: records.db").await;
     table.assert_rows_without_a_crash(&origin).await;
@@ -62,7 +62,7 @@ async fn the_table_holds_on_sqlite() {
         .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_table_holds_in_a_users_own_envoy() {
     let service = Port::new();
     let defaults = "{ scope: [{ header: x-account-id }], execution: detached, in_flight: wait, wait_timeout: 30s }";

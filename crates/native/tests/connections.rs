@@ -76,7 +76,7 @@ fn builder(origin: &Origin, redis: Value) -> envoy::Builder {
         .origin_addr(origin.addr())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_lost_handshake_does_not_hold_up_the_next_one() {
     let (origin, redis) = (Origin::start().await, Redis::start().await);
     let (path, server) = Path::to(redis.addr());
@@ -103,7 +103,7 @@ async fn a_lost_handshake_does_not_hold_up_the_next_one() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_connection_with_a_stray_reply_is_replaced() {
     let (origin, redis) = (Origin::start().await, Redis::start().await);
     let (path, server) = Path::to(redis.addr());
@@ -118,7 +118,7 @@ async fn a_connection_with_a_stray_reply_is_replaced() {
     assert!(!path.strays.load(SeqCst), "no reply has strayed");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_hung_sentinel_does_not_delay_a_reconnect() {
     let (origin, redis) = (Origin::start().await, Redis::start().await);
     let (working, hung) = tokio::join!(redis::Sentinel::of(&redis), redis::Sentinel::of(&redis));
@@ -140,7 +140,7 @@ async fn a_hung_sentinel_does_not_delay_a_reconnect() {
     assert_eq!(origin.executions_of(&key), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn claims_that_had_no_connection_are_not_released() {
     let (origin, mut redis) = (Origin::start().await, Redis::start().await);
     redis.kill();
@@ -198,7 +198,7 @@ async fn tls_cluster(tls: &Tls, bus: &Port) -> Redis {
     node
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_announced_node_may_have_a_certificate_for_the_configured_name_or_for_its_address() {
     let origin = Origin::start().await;
     all_at_once(
@@ -219,7 +219,7 @@ async fn an_announced_node_may_have_a_certificate_for_the_configured_name_or_for
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn broken_root_certificates_are_skipped() {
     let (origin, tls) = (Origin::start().await, Tls::new("IP:127.0.0.1"));
     let _redis = Redis::start_with(&tls.arguments()).await;
@@ -240,7 +240,7 @@ async fn broken_root_certificates_are_skipped() {
     assert!(envoy.log_contains("root certificates that can't be read are skipped: 2"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 #[rustfmt::skip]
 async fn the_first_warning_names_a_wrong_certificate_or_password() {
     let (origin, dead) = (Origin::start().await, Port::new());

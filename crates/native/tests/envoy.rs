@@ -23,7 +23,7 @@ async fn start(origin: &Origin, rule: serde_json::Value) -> Envoy {
         .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_request_runs_once_and_its_retry_is_replayed() {
     let origin = Origin::start().await;
     let envoy = start(&origin, json!({})).await;
@@ -66,7 +66,7 @@ async fn a_request_runs_once_and_its_retry_is_replayed() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_replay_has_once_what_the_route_adds() {
     let origin = Origin::start().await;
     let route = json!({"match": {"prefix": "/"}, "route": {"cluster": "origin"},
@@ -92,7 +92,7 @@ async fn a_replay_has_once_what_the_route_adds() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_duplicate_is_refused_while_the_first_request_runs() {
     let origin = Origin::start().await;
     let envoy = start(&origin, json!({})).await;
@@ -115,7 +115,7 @@ async fn a_duplicate_is_refused_while_the_first_request_runs() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_key_whose_client_left_is_not_run_again() {
     let (origin, barrier) = (Origin::start().await, Barrier::new());
     origin.on("/slow", Behaviour::first_waits(&barrier));
@@ -135,7 +135,7 @@ async fn a_key_whose_client_left_is_not_run_again() {
     assert_eq!(origin.executions_of(&key), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn of_fifty_racers_on_two_workers_one_executes() {
     let origin = Origin::start().await;
     let envoy = start(&origin, json!({"in_flight": "wait"})).await;
@@ -158,7 +158,7 @@ async fn of_fifty_racers_on_two_workers_one_executes() {
 }
 
 // The module's own thread drives the clock.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn time_passes_for_held_requests_and_for_leases() {
     let (origin, barrier) = (Origin::start().await, Barrier::new());
     origin.on("/slow", Behaviour::first_waits(&barrier));
@@ -186,7 +186,7 @@ async fn time_passes_for_held_requests_and_for_leases() {
     assert_eq!(first.finish().await.unwrap().status, 200);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn records_outlive_their_configuration() {
     let origin = Origin::start().await;
     let mut envoy = start(&origin, json!({})).await;
@@ -207,7 +207,7 @@ async fn records_outlive_their_configuration() {
 }
 
 /// Envoy closes a library that no listener uses.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn records_outlive_a_time_in_which_no_listener_has_the_module() {
     let (origin, key) = (Origin::start().await, unique_key());
     let mut envoy = start(&origin, json!({})).await;
@@ -247,7 +247,7 @@ async fn records_outlive_a_time_in_which_no_listener_has_the_module() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_detached_response_is_replayed_with_its_trailers() {
     let origin = Origin::start().await;
     origin.on(
@@ -285,7 +285,7 @@ fn on_server(redis: &Redis, timeout: &str) -> serde_json::Value {
     plugin
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_wasm_and_a_native_envoy_share_one_redis() {
     let (origin, redis) = (Origin::start().await, Redis::start().await);
     let builder = |plugin| Envoy::builder().plugin(plugin).origin_addr(origin.addr());
@@ -352,7 +352,7 @@ const TOKEN: &str = "Bearer \
     5OTEsImZsYWciOnRydWUsImluZXhhY3QiOjkwMDcxOTkyNTQ3NDA5OTMsImZyYWN0aW9uIjowLjEsIm9iamVjdCI6eyJhIjoxfSw\
     ibGlzdCI6WyJhIl0sIm51bGwiOm51bGwsImVtcHR5IjoiIn0.uWjgeEB-GZe3SiLhFRUPgtipL2NOo-niZW_QTkjXWWI";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn what_ran_under_a_claim_on_wasm_is_replayed_natively() {
     let taken = [
         "sub", "eight", "digits", "escapes", "number", "round", "largest", "flag",
@@ -416,7 +416,7 @@ async fn what_ran_under_a_claim_on_wasm_is_replayed_natively() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn redis_may_hang_and_go_and_come_back() {
     let (origin, mut redis) = (Origin::start().await, Redis::start().await);
     let builder = Envoy::builder()
@@ -457,7 +457,7 @@ async fn redis_may_hang_and_go_and_come_back() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 #[rustfmt::skip]
 async fn what_only_the_wasm_module_can_do_is_refused_when_it_is_loaded() {
     let unreadable = json!([{"property": ["metadata", "filter_metadata", "own", "id"]}]);
@@ -486,7 +486,7 @@ async fn what_only_the_wasm_module_can_do_is_refused_when_it_is_loaded() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn redis_may_want_tls_and_a_password() {
     let (origin, tls) = (Origin::start().await, Tls::new("IP:127.0.0.1"));
     let redis = Redis::start_with(&tls.arguments()).await;
@@ -519,7 +519,7 @@ async fn redis_may_want_tls_and_a_password() {
     assert!(ask(&envoy, Protocol::Http1, &request).await.is_replay());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn nothing_runs_until_redis_takes_the_password_of_the_acl_user() {
     let (origin, redis) = (Origin::start().await, Redis::start().await);
     let rights = "+eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire";
@@ -553,7 +553,7 @@ async fn nothing_runs_until_redis_takes_the_password_of_the_acl_user() {
     assert!(!envoy.log_contains("s3cret"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_sentinel_that_wants_a_password_is_found_beside_dead_ones() {
     let (origin, redis, dead) = (Origin::start().await, Redis::start().await, Port::new());
     let sentinel = redis::Sentinel::of(&redis).await;
@@ -590,7 +590,7 @@ async fn a_sentinel_that_wants_a_password_is_found_beside_dead_ones() {
     assert!(redis.command("INFO keyspace").await.contains("db1:"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_redis_cluster_is_found_by_one_of_its_nodes() {
     let (origin, cluster) = (Origin::start().await, RedisCluster::start(&[]).await);
     let mut plugin = plugin_with(json!({"lock_ttl": "40s"}));
@@ -622,7 +622,7 @@ async fn a_redis_cluster_is_found_by_one_of_its_nodes() {
 }
 
 /// For a panic in each hook, checks the status, the execution count and the retry's response.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_panic_in_a_hook_costs_one_request_at_most() {
     let origin = Origin::start().await;
     // The count of executions tells the first from the last.
@@ -691,7 +691,7 @@ async fn a_panic_in_a_hook_costs_one_request_at_most() {
     assert_eq!(envoy.metric("panics").await, hooks.len() as u64);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_grpc_call_that_meets_a_panic_is_unavailable() {
     let hooks = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/test-hooks");
     let builder = Envoy::builder()
@@ -713,7 +713,7 @@ async fn a_grpc_call_that_meets_a_panic_is_unavailable() {
 }
 
 /// Redis and the clock wake streams from other threads while clients disconnect. `IDEMPOTENCY_ABORTS=100000` sets the count.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn clients_that_leave_while_they_are_woken_break_nothing() {
     const CLIENTS: usize = 32;
     let aborts =
@@ -766,7 +766,7 @@ async fn clients_that_leave_while_they_are_woken_break_nothing() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_that_is_down_is_logged_without_each_failed_attempt() {
     let (origin, nodes) = (Origin::start().await, [Port::new(), Port::new()]);
     let urls = nodes

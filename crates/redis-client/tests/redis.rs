@@ -128,7 +128,7 @@ const TRY: Duration = Duration::from_millis(125);
 /// It allows for a busy machine, but is below the client's own time-outs of one and two seconds.
 const IN_TIME: Duration = Duration::from_millis(900);
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn whatever_happens_to_a_server_commands_are_answered_in_time_and_it_is_found_again() {
     let mut server = testkit::Redis::start().await;
     let relay = Relay::to(server.addr()).await;
@@ -169,7 +169,7 @@ async fn whatever_happens_to_a_server_commands_are_answered_in_time_and_it_is_fo
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_command_is_unsent_only_if_it_never_runs() {
     let server = testkit::Redis::start().await;
     let relay = Relay::to(server.addr()).await;
@@ -195,7 +195,7 @@ async fn a_command_is_unsent_only_if_it_never_runs() {
     assert_eq!(server.ask(&["GET", "runs"]).await, "1");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn commands_that_time_out_while_redis_stands_still_are_not_written_later() {
     let server = testkit::Redis::start().await;
     let client = open(&[format!("redis://{}", server.addr())], None);
@@ -260,7 +260,7 @@ fn forward(
 }
 
 /// An address may move to a new server while the old one becomes a replica.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_became_a_replica_is_left_for_the_one_that_its_address_leads_to() {
     let (old, new) = tokio::join!(testkit::Redis::start(), testkit::Redis::start());
     let target = Arc::new(Mutex::new(old.addr()));
@@ -285,7 +285,7 @@ async fn a_server_that_became_a_replica_is_left_for_the_one_that_its_address_lea
     road.abort();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn sentinels_lead_to_the_new_primary() {
     let mut old = testkit::Redis::start_with(&["--repl-diskless-sync-delay", "0"]).await;
     let of = format!("127.0.0.1 {}", old.addr().port());
@@ -319,7 +319,7 @@ async fn until_written_to(client: &Redis, server: &testkit::Redis) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failover_is_followed_while_the_old_primary_takes_writes_and_a_sentinel_still_names_it() {
     let old = testkit::Redis::start_with(&["--repl-diskless-sync-delay", "0"]).await;
     let new =
@@ -464,7 +464,7 @@ unsafe extern "C" fn getaddrinfo(
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_name_that_moves_is_followed_while_the_old_primary_takes_writes() {
     let (old, new) = tokio::join!(testkit::Redis::start(), testkit::Redis::start());
     let (port, target) = (old.addr().port(), new.addr());
@@ -479,7 +479,7 @@ async fn a_name_that_moves_is_followed_while_the_old_primary_takes_writes() {
     road.abort();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_is_found_by_any_node_and_survives_the_loss_of_one() {
     let mut cluster = testkit::RedisCluster::start(&[]).await;
     let urls = urls_of(&cluster);
@@ -745,7 +745,7 @@ async fn assert_pauses(client: &Redis, attempts: impl AsyncFn() -> u32) {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn each_wording_of_a_former_primary_gets_a_new_connection() {
     let redis = testkit::Redis::start().await;
     let client = open(&[redis.blocking().url()], None);

@@ -111,7 +111,7 @@ async fn calls(server: &testkit::Redis, command: &str) -> usize {
     count.map_or(0, |count| count.parse().unwrap())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_note_waits_for_no_replica() {
     let alone = testkit::Redis::start().await;
     let client = open(alone.blocking().url(), None, 1);
@@ -130,7 +130,7 @@ async fn a_note_waits_for_no_replica() {
     assert_eq!(calls(&alone, "wait").await, 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_write_and_its_retry_are_answered_only_when_the_replica_has_it() {
     let redis = Replicated::start(&[]).await;
     let [client, for_claim, for_result, hasty] = [(); 4].map(|()| open(redis.url(), None, 1));
@@ -181,7 +181,7 @@ async fn a_write_and_its_retry_are_answered_only_when_the_replica_has_it() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn writes_share_a_wait_which_needs_one_more_right_and_no_memory() {
     let redis = Replicated::start(&[]).await;
     let user = "ACL SETUSER filter on nopass ~idem:* +eval +time +hmget +hget +exists +hset +hdel +del +pexpire";
@@ -230,7 +230,7 @@ async fn writes_share_a_wait_which_needs_one_more_right_and_no_memory() {
     assert_eq!(redis.replica.ask(&["EXISTS", "idem:on"]).await, "0");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_compact_record_waits_for_the_replica_even_on_a_full_redis() {
     let redis = Replicated::start(&[]).await;
     let (client, digits) = (open(redis.url(), None, 1), "a".repeat(64));
@@ -268,7 +268,7 @@ async fn a_compact_record_waits_for_the_replica_even_on_a_full_redis() {
     assert_eq!(claim().await, REFUSED);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_slow_replica_counts_as_missing_until_a_timeout_covers_it() {
     let redis = Replicated::start(&[]).await;
     let detour = Detour::to(redis.primary.addr(), Duration::from_millis(200)).await;
@@ -291,7 +291,7 @@ async fn a_slow_replica_counts_as_missing_until_a_timeout_covers_it() {
     until_claimed(&client, "second").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_shortage_ends_when_its_address_leads_to_a_primary_with_replicas() {
     let (old, new) = tokio::join!(testkit::Redis::start(), Replicated::start(&[]));
     let name = Detour::to(old.addr(), Duration::ZERO).await;
@@ -311,7 +311,7 @@ async fn a_shortage_ends_when_its_address_leads_to_a_primary_with_replicas() {
     assert_eq!(new.replica.ask(&["EXISTS", "after"]).await, "1");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn behind_a_sentinel_a_new_primary_grants_claims_once_it_has_a_replica() {
     let no_delay = ["--repl-diskless-sync-delay", "0"];
     let mut old = testkit::Redis::start_with(&no_delay).await;
@@ -339,7 +339,7 @@ async fn behind_a_sentinel_a_new_primary_grants_claims_once_it_has_a_replica() {
     assert_eq!(replica.ask(&["EXISTS", "new"]).await, "1");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn in_a_cluster_each_shard_waits_for_its_own_replica_also_while_a_slot_moves() {
     let cluster = RedisCluster::start(&[]).await;
     let client = open(format!("redis://{}", cluster.nodes[0].addr()), None, 1);

@@ -15,7 +15,7 @@ use testkit::{
 /// Twice the default `lock_ttl`.
 const AFTER_THE_LEASE: Duration = Duration::from_secs(120);
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_request_that_was_running_at_a_crash_does_not_run_again() {
     // The demo starts the command that lies beside it.
     built("IDEMPOTENCY_MODULE", "build-demo", "dist/idempotency.wasm");

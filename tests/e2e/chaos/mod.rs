@@ -121,7 +121,7 @@ async fn survive(store: Store) -> Summary {
 mod storms {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn storm_on_redis_breaks_no_guarantee() {
         let summary = survive(Store::Redis).await;
         assert_happened(
@@ -145,7 +145,7 @@ mod storms {
         );
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn storm_on_the_embedded_store_breaks_no_guarantee() {
         survive(Store::SharedData).await;
     }

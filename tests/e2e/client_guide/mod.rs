@@ -289,7 +289,7 @@ fn answered(outcome: &Value) -> (u64, bool) {
     )
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_guides_clients_run_an_intent_at_most_once() {
     let folder = tempfile::tempdir().unwrap();
     let origin = Origin::start().await;
@@ -501,7 +501,7 @@ fn refusals() -> Vec<(String, u16, Advice)> {
     rows.collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_guides_clients_do_what_its_table_says() {
     let folder = tempfile::tempdir().unwrap();
     let origin = Origin::start().await;

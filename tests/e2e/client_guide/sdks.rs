@@ -236,7 +236,7 @@ async fn call(sdk: &str, envoy: &Envoy, cases: &[Case]) -> Vec<Value> {
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_sdks_say_what_happened_and_retry_only_what_a_retry_can_mend() {
     let origin = Origin::start().await;
     let mut cases = provoked(&origin);

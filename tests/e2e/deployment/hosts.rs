@@ -120,7 +120,7 @@ impl Ecds {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_execution_without_a_client_outlives_its_configuration() {
     all_at_once(Store::EACH.map(async |store| {
         let ecds = Ecds::start(store, false).await;
@@ -139,7 +139,7 @@ async fn an_execution_without_a_client_outlives_its_configuration() {
 }
 
 /// Envoy destroys a waiting root without telling it if its VM ends, or if another root with the same configuration waits too.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_execution_that_cannot_outlive_its_configuration_is_recorded_as_failed() {
     all_at_once(Store::EACH.map(async |store| {
         let ecds = Ecds::start(store, false).await;
@@ -179,7 +179,7 @@ fn released(version: &str, path: &str, origin: &Origin) -> Value {
     bootstrap
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_capabilities_of_version_0_2_are_enough() {
     let origin = Origin::start().await;
     let bootstrap = released("0.2.0", "envoy/least-privilege.yaml", &origin);
@@ -188,7 +188,7 @@ async fn the_capabilities_of_version_0_2_are_enough() {
     envoy.assert_sound().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_link_of_version_0_1_works_with_a_warning() {
     let (origin, redis) = (Origin::start().await, Redis::start().await);
     // The link cuts the commands for these responses, and their replies, into several pieces.
@@ -260,7 +260,7 @@ async fn the_link_of_version_0_1_works_with_a_warning() {
 mod also_native {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_refused_grpc_call_gets_the_status_of_an_error() {
         let (envoy, origin) = Envoy::builder().with_origin().await;
         for content_type in ["application/grpc", "application/grpc+proto"] {
@@ -285,7 +285,7 @@ mod also_native {
     }
 
     /// Envoy cancels the callouts of a native module together with their configuration.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn an_update_by_ecds_ends_an_execution_without_a_client_only_in_the_native_module() {
         let ecds = Ecds::start(Store::SharedData, native::is_asked_for(0)).await;
         let execution = ecds.leave().await;

@@ -80,7 +80,7 @@ fn blob(image: &Path, descriptor: &Value) -> Vec<u8> {
     data
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_image_holds_a_module_that_runs_and_nothing_else() {
     let out = packed(|_| ());
     let image = out.path().join("image");

@@ -53,7 +53,7 @@ async fn refuses(addr: SocketAddr, origin: &Origin) -> Response {
     answer
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_configurations_that_need_no_more_run_a_key_once() {
     let origin = Origin::start().await;
     for file in ["least-privilege", "detached", "detached-rds"] {
@@ -85,7 +85,7 @@ fn with_short_times(file: &str, service: &Port) -> Value {
     bootstrap
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_configuration_on_shared_data_gives_the_table_until_a_restart() {
     let service = Port::new();
     let envoy = Envoy::shipped(with_short_times("envoy/embedded.yaml", &service))
@@ -97,7 +97,7 @@ async fn the_configuration_on_shared_data_gives_the_table_until_a_restart() {
         .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_configuration_on_redis_gives_the_table() {
     let (service, redis) = (Port::new(), Redis::start().await);
     let mut bootstrap = with_short_times("envoy/redis.yaml", &service);
@@ -115,7 +115,7 @@ async fn the_configuration_on_redis_gives_the_table() {
     table.assert_crash_runs_nothing_again(&origin, crash).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_configuration_for_grpc_replays_a_call() {
     let origin = Origin::start().await;
     let envoy = Envoy::shipped(shipped(
@@ -174,7 +174,7 @@ async fn tls_envoy(redis: &Tls, origin: &Origin, trusted: &Tls, password: &str) 
         .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_redis_that_is_not_the_one_meant_or_a_wrong_password_refuses() {
     let origin = Origin::start().await;
     let [ours, foreign, other_name] =
@@ -192,7 +192,7 @@ async fn a_redis_that_is_not_the_one_meant_or_a_wrong_password_refuses() {
     assert!(!redis.command("KEYS *").await.contains("idem:"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_envoy_that_starts_while_its_redis_cluster_is_down_serves_other_routes_and_recovers() {
     let (origin, bus) = (Origin::start().await, Port::new());
     let bus = bus.number().to_string();
@@ -256,7 +256,7 @@ fn remote_code(artifacts: SocketAddr, origin: &Origin, digest: &str) -> Value {
     bootstrap
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
     let origin = Origin::start().await;
     let folder = tempfile::tempdir().unwrap();
@@ -327,7 +327,7 @@ async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
 }
 
 /// Without the file the listener does not open; nothing passes unprotected.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_filter_that_ecds_does_not_have_lets_nothing_pass() {
     let origin = Origin::start().await;
     let folder = tempfile::tempdir().unwrap();
@@ -353,7 +353,7 @@ async fn a_filter_that_ecds_does_not_have_lets_nothing_pass() {
 }
 
 /// What `deploy/compose.yaml` starts, without containers: its Envoy, its demo service, and a Redis with its arguments.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn what_compose_starts_takes_one_payment_for_two_requests() {
     let compose = documents_of("deploy/compose.yaml").remove(0);
     let command = compose["services"]["redis"]["command"].as_array().unwrap();
@@ -401,7 +401,7 @@ async fn what_compose_starts_takes_one_payment_for_two_requests() {
 mod wasm_only {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn redis_over_tls_with_a_password_runs_a_key_once() {
         let (ours, origin) = (Tls::new(REDIS_NAME), Origin::start().await);
         let redis = tls_redis(&ours).await;
@@ -414,7 +414,7 @@ mod wasm_only {
         assert!(redis.command("KEYS *").await.contains("idem:"));
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_wrong_password_or_a_missing_right_is_the_first_cause_in_the_log() {
         let (tls, origin) = (Tls::new(REDIS_NAME), Origin::start().await);
         let redis = tls_redis(&tls).await;
@@ -440,7 +440,7 @@ mod wasm_only {
         }
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_module_fetched_over_http_runs_a_key_once() {
         let (artifacts, origin) = (Origin::start().await, Origin::start().await);
         artifacts.respond("/envoy-idempotency/", Reply::ok(module()));
@@ -451,7 +451,7 @@ mod wasm_only {
     }
 
     /// With a wrong digest, a missing file or an unreachable server, even uncovered requests are refused.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_module_that_is_not_fetched_lets_nothing_pass() {
         let (artifacts, origin) = (Origin::start().await, Origin::start().await);
         artifacts.respond("/", Reply::status(404));
@@ -479,7 +479,7 @@ mod wasm_only {
         assert_eq!(origin.requests().len(), 0);
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn the_least_privileges_are_what_the_module_needs() {
         const CAPABILITIES: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config/http_filters/0/typed_config/config/\
                                 vm_config/capability_restriction_config/allowed_capabilities";

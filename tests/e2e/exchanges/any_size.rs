@@ -141,7 +141,7 @@ async fn check_deadline(envoy: &Envoy, origin: &Origin) {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_upload_waits_outside_envoy_and_then_reaches_the_service_whole() {
     all_at_once(Store::EACH.map(async |store| {
         let (redis, origin) = (Redis::start().await, Origin::start().await);
@@ -194,7 +194,7 @@ async fn an_upload_waits_outside_envoy_and_then_reaches_the_service_whole() {
 mod wasm_only {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_client_that_reads_only_after_its_upload_gets_the_replay() {
         let origin = Origin::start().await;
         let builder = Envoy::builder().workers(1).origin_addr(origin.addr());

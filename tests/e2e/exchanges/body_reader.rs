@@ -86,7 +86,7 @@ async fn assert_protected(
 mod wasm_only {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn both_kinds_of_envoy_share_the_records_of_all_kinds_of_bodies() {
         let (origin, redis) = tokio::join!(Origin::start(), Redis::start());
         let limited = |settings: Value| {
@@ -184,7 +184,7 @@ mod wasm_only {
         read.assert_sound().await;
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn every_order_of_readers_and_filters_protects_or_refuses() {
         let (one, two) = (
             filter("one", &["one", "both"]),

@@ -14,7 +14,7 @@ fn redirect(status: u16, to: &str) -> Behaviour {
 }
 
 /// See envoyproxy/envoy#5123 and envoyproxy/envoy#44128.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once() {
     let route = |prefix: &str| {
         let policy =
@@ -99,7 +99,7 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
 }
 
 /// The inner filter's scope is shared, so a second caller hits the first caller's record.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_ones_answer() {
     let second = FilterSpec::new(
         "idempotency_second",
@@ -172,7 +172,7 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
 }
 
 /// Two Envoys in a row, both with the filter and a store of their own.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_second_hop_that_sees_the_same_key_runs_it_once() {
     for http2 in [false, true] {
         let origin = Origin::start().await;

@@ -69,7 +69,7 @@ fn mutation(name: &str, mutations: Value) -> Value {
     filter
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_request_is_protected_on_the_route_that_an_earlier_filter_gives_it() {
     let mut in_front = vec![lua(
         "function envoy_on_request(h) h:headers():remove('x-route') end",
@@ -89,7 +89,7 @@ async fn a_request_is_protected_on_the_route_that_an_earlier_filter_gives_it() {
 }
 
 /// `header_mutation` leaves the route as it is, until a Wasm module changes a header.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_forged_header_takes_no_request_without_a_claim_to_another_route() {
     let removal = mutation(
         "remove",

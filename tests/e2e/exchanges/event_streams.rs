@@ -27,7 +27,7 @@ fn stream_of(first: &'static str, barrier: &Barrier, second: &'static str) -> Re
 }
 
 /// Envoy 1.36 loses what follows a frame that it was told to buffer.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_first_client_gets_what_follows_the_last_event() {
     let (envoy, origin, _redis) = start().await;
     for proto in Protocol::BOTH {
@@ -50,7 +50,7 @@ async fn the_first_client_gets_what_follows_the_last_event() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_leaves_before_the_last_event_leaves_an_unknown_outcome() {
     let (envoy, origin, _redis) = start().await;
     for proto in Protocol::BOTH {

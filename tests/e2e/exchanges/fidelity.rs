@@ -136,7 +136,7 @@ const UPSTREAMS: [&str; 2] = ["/1/", "/2/"];
 /// A replay has the same body, whatever the bytes, the framing and the protocol.
 /// On encodings, see VibeTensor/attestix#128 and svix/svix-webhooks#367.
 /// On tests that compare a replay's body, see mikkelchokolate/Veil#567.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn bodies_are_replayed_byte_for_byte() {
     let gzip: &[u8] = b"\x1f\x8b\x08\0\0\0\0\0\0\x03\xcbH\xcd\xc9\xc9\x07\0\x86\xa6\x106\x05\0\0\0";
     let all_bytes: Vec<u8> = (0..=255).collect();
@@ -231,7 +231,7 @@ const MANY_LINES: &str = "201 Created\r\nlink: </a>; rel=a\r\nx-one: 1\r\nvary: 
 /// On repeated headers, see php-vcr/php-vcr#478 and fossasia/eventyay#1605.
 /// On the content type, see chuanghiduoc/nestjs-fastify-nx#127.
 /// On a replay without a body, see envoyproxy/envoy#36435.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn heads_are_replayed_line_by_line() {
     let origin = RawOrigin::start_with(|seen, _| {
         let Ok(row) = seen.path[1..].parse::<usize>() else {
@@ -299,7 +299,7 @@ async fn heads_are_replayed_line_by_line() {
 
 /// Trailers end a message, and a response is replayed with them.
 /// See corazawaf/coraza-proxy-wasm#288.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn trailers_end_a_request_and_are_replayed_with_a_response() {
     let origin = Origin::start().await;
     origin.respond(
@@ -409,7 +409,7 @@ async fn trailers_end_a_request_and_are_replayed_with_a_response() {
 }
 
 /// Capturing a response does not delay its chunks.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_slow_response_is_not_delayed() {
     let origin = Origin::start().await;
     let envoy = both_upstreams(Envoy::builder(), origin.addr())
@@ -464,7 +464,7 @@ async fn a_slow_response_is_not_delayed() {
 }
 
 /// With `before_response_end`, any worker can replay a response once its client has seen the end.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_response_that_was_seen_whole_is_replayable_at_once() {
     const ROUNDS: usize = 200;
     let origin = Origin::start().await;
@@ -505,7 +505,7 @@ async fn a_response_that_was_seen_whole_is_replayable_at_once() {
 
 /// A compressor nearer the client compresses the replay for the client that asks, from one and the same
 /// record.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_compressor_in_front_works_on_replays_as_on_first_responses() {
     let compressor = json!({
         "name": "compressor",
@@ -555,7 +555,7 @@ async fn a_compressor_in_front_works_on_replays_as_on_first_responses() {
 
 /// A length that disagrees with the bytes is never kept, however Envoy takes it.
 /// See envoyproxy/envoy#35884 and envoyproxy/envoy#36227.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_content_length_over_http2_is_not_kept() {
     let origin = Origin::start().await;
     for (path, length) in [("/2/long", "100"), ("/2/short", "2")] {
@@ -588,7 +588,7 @@ async fn a_wrong_content_length_over_http2_is_not_kept() {
 }
 
 /// HTTP/1 clients that compare names by case need the same ones on a replay.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_replays_names_have_the_case_that_the_connection_manager_sets() {
     let origin = RawOrigin::start(RawReply::whole(201, &[("X-MADE", b"1")], b"x")).await;
     let proper = json!({"header_key_format": {"proper_case_words": {}}});
@@ -624,7 +624,7 @@ mod wasm_only {
 
     /// Envoy adds route and virtual host headers to replays too. Stored headers are not duplicated, and the others get
     /// fresh values.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn lines_that_the_route_adds_are_not_doubled_on_a_replay() {
         let add = |name: &str, value: &str, action: &str| json!({"header": {"key": name, "value": value}, "append_action": action});
         let routes = vec![json!({

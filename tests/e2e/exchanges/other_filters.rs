@@ -24,7 +24,7 @@ fn routes(named: &[(&str, Value)]) -> Vec<Value> {
 }
 
 /// The claim fixes a request's identity, so its retry finds the record despite later rewrites.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_request_rewritten_below_the_filter_keeps_the_record_of_its_claim() {
     let rewrite = lua("function envoy_on_request(handle)
            local headers = handle:headers()
@@ -146,7 +146,7 @@ fn authenticating(plugin: Value) -> envoy::Builder {
 }
 
 /// A verified subject is one caller across tokens. An unverified one is refused.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_verified_subject_is_one_caller_whatever_its_token() {
     let (envoy, origin) = authenticating(by_subject()).with_origin().await;
     for proto in Protocol::BOTH {
@@ -207,7 +207,7 @@ const ACCOUNTS: [(&str, bool); 5] = [
 
 /// Envoy serializes object members in arbitrary order, so each retry would look like a new caller. It also
 /// reads 1152921504606846977 and …978 as one number.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_claim_that_is_an_object_or_a_large_number_is_refused() {
     let plugin =
         plugin_with(json!({"scope": [{"jwt_claim": "account", "metadata_key": "payload"}]}));
@@ -241,7 +241,7 @@ async fn a_claim_that_is_an_object_or_a_large_number_is_refused() {
 /// Behind authentication and authorization a replay does not outlive the grant.
 /// On revoked access, see MCKRUZ/microsoft-agentic-harness#127.
 /// On one-time tokens, see openid/authzen#664.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_replay_does_not_outlive_a_revoked_grant() {
     let (mut envoy, origin) = authenticating(by_subject()).with_origin().await;
     let mut done = Vec::new();
@@ -291,7 +291,7 @@ async fn a_replay_does_not_outlive_a_revoked_grant() {
 
 /// A CORS preflight has no key, and CORS headers are generated per exchange.
 /// See superseriousbusiness/gotosocial#1664.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_browsers_preflight_is_answered_and_its_replay_is_readable() {
     let cors = json!({
         "name": "envoy.filters.http.cors",
@@ -358,7 +358,7 @@ async fn a_browsers_preflight_is_answered_and_its_replay_is_readable() {
 /// A body that a filter nearer the upstream unpacks or rewrites is kept as it was delivered, with its own
 /// length.
 /// See meziantou/Meziantou.Framework#2155 and envoyproxy/envoy#31420.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_body_that_a_later_filter_changed_is_replayed_as_it_was_delivered() {
     let decompressor = json!({
         "name": "decompressor",
@@ -423,7 +423,7 @@ async fn a_body_that_a_later_filter_changed_is_replayed_as_it_was_delivered() {
 /// A claim does not cover the router's retries. Retrying on a response runs the request again, but retrying
 /// an unsent request does not.
 /// See istio/istio#13851 and envoyproxy/envoy#68.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn route_retries_of_answers_run_a_request_again_and_safe_ones_do_not() {
     let retries = |on: &str| {
         json!({"route": {"retry_policy": {"retry_on": on, "num_retries": 2,
@@ -468,7 +468,7 @@ async fn route_retries_of_answers_run_a_request_again_and_safe_ones_do_not() {
 
 /// A hedged or mirrored request is sent more than once for one claim. Retries still get one answer, and are
 /// not copied.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn hedging_and_mirroring_send_more_than_one_request_for_one_claim() {
     #[rustfmt::skip]
     let named = [

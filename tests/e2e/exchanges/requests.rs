@@ -11,7 +11,7 @@ use testkit::*;
 
 /// Upgrades and CONNECT are tunnels; nothing of them is held, and their bytes flow.
 /// See envoyproxy/envoy#47081 and envoyproxy/envoy#15790.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn websocket_upgrades_and_connect_pass_promptly() {
     let reply = b"HTTP/1.1 101 Switching Protocols\r\nupgrade: websocket\r\nconnection: upgrade\r\n\r\nhello";
     let origin = RawOrigin::start(RawReply::new(reply, End::HangForever)).await;
@@ -113,7 +113,7 @@ async fn extended_connect(
 }
 
 /// Route metadata selects a rule or none. Invalid metadata is refused, without falling back to the matchers.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_routes_metadata_overrides_the_rules_matchers() {
     // The metadata, how often two equal requests run, and the mark of the replay.
     let cases = [
@@ -161,7 +161,7 @@ async fn the_routes_metadata_overrides_the_rules_matchers() {
 }
 
 /// If Envoy's limit is lower, its own 413 comes first and no key is claimed.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn envoys_own_limit_claims_nothing_either() {
     let options = Envoy::builder()
         .workers(1)
@@ -210,7 +210,7 @@ async fn envoys_own_limit_claims_nothing_either() {
 
 /// An empty body has many encodings, and they are one request.
 /// See RFC 9112 section 6.3.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn every_encoding_of_no_body_is_one_request() {
     let (envoy, origin) = Envoy::builder().with_origin().await;
     let framings = [Framing::Length, Framing::NoLength, Framing::Chunks(vec![1])];
@@ -252,7 +252,7 @@ async fn every_encoding_of_no_body_is_one_request() {
 /// A large body is held until the claim, then forwarded intact. A duplicate's body is not.
 /// On the last byte of a large body, see MisskeyIO/misskey#683.
 /// On chunks and frames, see corazawaf/coraza-proxy-wasm#252 and tetratelabs/proxy-wasm-go-sdk#414.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn large_bodies_arrive_whole_and_duplicates_never_do() {
     let (envoy, origin) = Envoy::builder().with_origin().await;
     let barrier = origin.hold("/held");
@@ -332,7 +332,7 @@ async fn large_bodies_arrive_whole_and_duplicates_never_do() {
 /// A client that waits for 100 (Continue) gets it, and every answer, without a deadlock.
 /// HTTP/1.1 only: the HTTP/2 clients that there are don't wait.
 /// See envoyproxy/envoy#2560 and lalinsky/dusty#163.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn expect_100_continue_does_not_deadlock() {
     let (envoy, origin) = Envoy::builder().with_origin().await;
     let key = unique_key();
@@ -372,7 +372,7 @@ async fn expect_100_continue_does_not_deadlock() {
 }
 
 /// Shadow mode does not buffer, so it sees each chunk only once.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_shadow_knows_a_body_that_it_does_not_hold() {
     let plugin = plugin_with(json!({"mode": "shadow"}));
     let (envoy, origin) = Envoy::builder().plugin(plugin).with_origin().await;

@@ -86,7 +86,7 @@ async fn try_every_length(
 }
 
 /// Regression: holding a final chunk larger than Envoy's buffer made Envoy reset the response.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn every_first_answer_arrives_whole() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let body = longest_body();

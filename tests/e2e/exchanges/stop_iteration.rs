@@ -15,7 +15,7 @@ async fn envoy(rule: Value) -> (Envoy, Origin) {
 }
 
 /// `fingerprint.body: false` is the mode for hosts that can't set it: protection, replay and whole bodies.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn without_the_setting_the_head_alone_still_protects() {
     let rule = json!({"fingerprint": {"body": false, "headers": ["content-digest"]}});
     let (envoy, origin) = envoy(rule).await;
@@ -66,7 +66,7 @@ mod wasm_only {
     use super::*;
 
     /// A request with a body is refused after `body_timeout`, and log and metric name the cause.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn without_the_setting_a_body_is_refused_and_nothing_hangs() {
         let (envoy, origin) = envoy(json!({"body_timeout": "300ms"})).await;
         let mut refused = 0;

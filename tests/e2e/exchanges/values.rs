@@ -24,7 +24,7 @@ fn pay(key: &str, body: &str) -> Request {
 }
 
 /// Old and new Envoys share a Redis while clients retry, so adjacent rollout steps overlap.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_recipe_changes_under_load_and_only_other_requests_get_422() {
     const KEYS: usize = 24;
     let (redis, origin) = (Redis::start().await, Origin::start().await);
@@ -83,7 +83,7 @@ async fn a_recipe_changes_under_load_and_only_other_requests_get_422() {
 mod also_native {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_retry_in_other_words_is_replayed_on_both_stores_inline_and_detached() {
         for store in [Store::SharedData, Store::Redis] {
             let rule = json!({"fingerprint": {"body": body()}});

@@ -108,7 +108,7 @@ async fn assert_all_run_at_once(mut bootstrap: Value, origin: &Origin, files_of_
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn fifteen_hundred_payments_run_at_once_on_one_worker() {
     let origin = Origin::start().await;
 
@@ -119,7 +119,7 @@ async fn fifteen_hundred_payments_run_at_once_on_one_worker() {
 mod native_only {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn the_native_module_protects_fifteen_hundred_payments_at_once() {
         let origin = Origin::start().await;
         let folder = Scratch::new();
@@ -130,7 +130,7 @@ mod native_only {
         assert_all_run_at_once(bootstrap, &origin, 3).await;
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn the_native_module_protects_a_payment_that_finds_the_backlog_of_its_socket_full() {
         let origin = Origin::start().await;
         let folder = Scratch::new();

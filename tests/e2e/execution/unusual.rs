@@ -39,12 +39,12 @@ async fn assert_table(file: &str, to_service: Protocol, change: impl FnOnce(&mut
     assert_like_plain_envoy(envoy.addr(), bootstrap, &service).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn no_case_harms_another_payment_in_the_shipped_file() {
     assert_table(WASM_FILE, Protocol::Http1, |_| {}).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn no_case_harms_another_payment_of_a_service_with_http2() {
     assert_table(WASM_FILE, Protocol::Http2, use_http2_to_the_service).await;
 }
@@ -53,7 +53,7 @@ async fn no_case_harms_another_payment_of_a_service_with_http2() {
 mod native_only {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn the_native_module_protects_other_payments_from_each_case() {
         let folder = Scratch::new();
 
@@ -64,7 +64,7 @@ mod native_only {
         .await;
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn the_native_module_protects_other_payments_of_a_service_with_http2() {
         let folder = Scratch::new();
 

@@ -175,7 +175,7 @@ mod wasm_only {
     use super::*;
 
     // After a crash, the key recovers when the lease expires, a day before the record would.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_crash_between_claim_and_completion_heals_after_the_lease() {
         let (envoy, origin) = trapping_envoy().await;
         for path in ["/takeover", "/retain"] {
@@ -209,7 +209,7 @@ mod wasm_only {
         assert!(envoy.metric("failed_replies").await >= 4);
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_trap_on_one_worker_leaves_the_others_and_every_record_alone() {
         let (envoy, origin) = trapping_envoy().await;
         for proto in Protocol::BOTH {
@@ -292,7 +292,7 @@ mod wasm_only {
     }
 
     /// Envoy tells the new VM of the reader's report, under the id that the queue's owner had in the old one. There it is a payment's.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn an_upload_from_before_a_trap_does_no_harm_to_the_next_vm() {
         let filter = |name: &str| {
             let plugin = json!({"store": {"shared_data": {}}, "rules": [rule_for(name, json!({"lock_ttl": "4s"}))]});

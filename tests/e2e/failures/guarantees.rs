@@ -90,7 +90,7 @@ async fn assert_abandoned(
 
 /// All waiters receive the execution's failure, and none of them runs.
 /// See novuhq/novu#12418.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn two_hundred_duplicates_wait_for_one_execution_and_share_its_end() {
     const WAITERS: usize = 200;
     for store in Store::EACH {
@@ -144,7 +144,7 @@ async fn two_hundred_duplicates_wait_for_one_execution_and_share_its_end() {
 // ---- crashes, and owners that fall silent
 
 /// The claim is in Redis, its reply never came, and its Envoy is dead: nothing ran.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_claim_whose_envoy_died_before_it_forwarded_heals_after_its_lease() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let relay = Relay::to(redis.addr()).await;
@@ -269,14 +269,14 @@ async fn a_silent_owner(silence: Silence) {
 /// The late completion of an owner that lost its lease is fenced off; every later retry gets one and the same
 /// answer.
 /// See ArcadeData/arcadedb#5174.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_owner_that_slept_past_its_lease_overwrites_nothing() {
     a_silent_owner(Silence::Asleep).await;
 }
 
 // ---- Redis outage without data loss
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let plugin = leases("1600ms");
@@ -323,7 +323,7 @@ async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
 
 /// Records in Redis survive a restart, with the expected names and TTLs.
 /// On a crash after the commit, see hyperb1iss/sibyl#349.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     origin.respond("/fails", Reply::status(500));
@@ -403,7 +403,7 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
 }
 
 /// The embedded store is lost with its process, so every key counts as new.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_restart_of_envoy_forgets_the_embedded_store() {
     let (mut envoy, origin) = Envoy::builder().with_origin().await;
     envoy
@@ -489,7 +489,7 @@ mod also_native {
     use super::*;
 
     /// An execution outlives an update of its listener and keeps its lease; what had failed stays failed.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_listener_update_keeps_failures_and_renews_leases() {
         all_at_once(Store::EACH.map(|store| async move {
             let (redis, origin) = (Redis::start().await, Origin::start().await);
@@ -542,7 +542,7 @@ mod also_native {
 
     /// The old configuration is destroyed with an unwritten result, and its successor gets no request until long after the lease
     /// expires.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_push_loses_no_result_when_no_request_follows_it() {
         tokio::join!(push_without_requests(false), push_without_requests(true));
     }
@@ -553,13 +553,13 @@ mod both_builds {
     use super::*;
 
     /// Fencing also applies to an owner that could not reach Redis to renew.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn an_owner_cut_off_from_redis_past_its_lease_overwrites_nothing() {
         a_silent_owner(Silence::CutOff).await;
     }
 
     /// A retry gets the answer that its record calls for, whichever Envoy and whichever store is asked.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn each_store_gives_each_record_its_answer_on_every_envoy() {
         let routes = vec![
             json!({"match": {"prefix": "/impatient"}, "route": {"cluster": "origin", "timeout": "0.4s"}}),

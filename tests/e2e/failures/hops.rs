@@ -47,7 +47,7 @@ fn plugins() -> [Value; 2] {
     ]
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_request_that_a_second_envoy_lost_runs_once_whatever_the_format_of_its_error() {
     let (service, nowhere) = (
         RawOrigin::start(RawReply::reset_before_response()).await,
@@ -93,7 +93,7 @@ async fn a_request_that_a_second_envoy_lost_runs_once_whatever_the_format_of_its
 }
 
 /// Envoy reports such a timeout like that of a request which it has sent.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_timeout_in_the_connection_pool_is_an_unknown_outcome() {
     let hasty =
         json!({"match": {"path": "/queued"}, "route": {"cluster": "origin", "timeout": "0.1s"}});

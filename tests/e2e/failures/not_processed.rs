@@ -42,7 +42,7 @@ fn plugins() -> [Value; 2] {
 }
 
 /// See RFC 9113 section 8.7.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_refused_stream_runs_at_the_retry() {
     for plugin in plugins() {
         let services =
@@ -83,7 +83,7 @@ async fn a_refused_stream_runs_at_the_retry() {
 }
 
 /// `curl -L`, `fetch` and others send the key along.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_follows_a_307_or_308_runs_once() {
     let origin = Origin::start().await;
     for (status, path) in [(307, "/service307"), (308, "/service308")] {

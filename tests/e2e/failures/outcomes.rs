@@ -432,7 +432,7 @@ async fn ended_claims(envoy: &Envoy) -> BTreeMap<String, u64> {
 /// On an incomplete response, see apache/polaris#3803.
 /// On ending the claim however a response ends, see julik/idempo#22.
 /// On a claim whose request was never sent, see Particular/NServiceBus#5557.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn what_was_not_sent_is_released_and_what_may_have_run_is_retained() {
     let faulty = Faulty::start(Envoy::builder()).await;
     let mut plays = vec![];
@@ -452,7 +452,7 @@ async fn what_was_not_sent_is_released_and_what_may_have_run_is_retained() {
 }
 
 /// With two chained Envoys, the inner one's local replies are recognised.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
     // The inner Envoy's fault, its status, whether the outer one keeps the claim, how often the service ran.
     const CASES: [(&str, u16, bool, usize); 13] = [
@@ -528,7 +528,7 @@ async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
 }
 
 /// A request rejected by a circuit breaker was not sent.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_overflow_is_released() {
     let origin = Origin::start().await;
     let breaker = |limits: Value| json!({"circuit_breakers": {"thresholds": [limits]}});
@@ -612,7 +612,7 @@ enum Leaving {
 }
 
 /// A disconnect after forwarding leaves the outcome unknown, unless the status has arrived.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_leaves_is_an_unknown_outcome_unless_the_status_had_decided() {
     let (envoy, origin) = Envoy::builder().access_log_format(LOG).with_origin().await;
     // The status that the client saw before it left, what the access log says, how often the service runs in all.

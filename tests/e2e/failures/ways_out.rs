@@ -142,7 +142,7 @@ const HTTP1: &[(&str, Outcome)] = &[
     ("POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\ncontent-length: 0\r\n", Never),
 ];
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_negated_class_or_an_anchor_lets_no_spelling_run_twice() {
     let path = json!({"regex": r"/w/[^A-Z]+|^/carts/\d+/$"});
     let rule = json!({"name": "r", "scope": "shared", "match": {"path": path}});
@@ -159,7 +159,7 @@ async fn a_negated_class_or_an_anchor_lets_no_spelling_run_twice() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn no_way_of_writing_a_request_runs_it_twice() {
     // Envoy itself removes the retry headers of a client that is not internal, and refuses upgrades that are not enabled.
     let permissive = json!({

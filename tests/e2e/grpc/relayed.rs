@@ -7,7 +7,7 @@ use testkit::envoy::config::cluster;
 use testkit::grpc::{call, new_call, refusal};
 use testkit::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_handler_that_passes_on_no_healthy_upstream_runs_once() {
     let origin = Origin::start().await;
     let relayed = Reply::trailers_only(14, "no healthy upstream");

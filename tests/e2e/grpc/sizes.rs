@@ -336,7 +336,7 @@ async fn assert_heads_keep_their_message(envoy: &Envoy, origin: &Origin) {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn replays_with_trailers_arrive_whole_around_each_limit_of_envoys_buffers() {
     let builder = Envoy::builder().workers(1).grpc().main(|main| {
         *main = listener(&main.name, 16 * KIB, MIN_WINDOW);

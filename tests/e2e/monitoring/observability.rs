@@ -155,7 +155,7 @@ fn each_alert_fires_when_it_should_and_not_else() {
 mod wasm_only {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn the_access_log_says_what_the_filter_did() {
         let origin = Origin::start().await;
         origin.on("/fails", Behaviour::Respond(Reply::status(500)));
@@ -229,7 +229,7 @@ mod wasm_only {
         }
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_vm_that_traps_shows_in_the_metrics_that_the_alert_watches() {
         let origin = Origin::start().await;
         let envoy = Envoy::builder()
@@ -252,7 +252,7 @@ mod wasm_only {
         .await;
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn every_query_of_the_dashboard_tells_what_happened() {
         let (mut redis, origin, envoy) = world().await;
         let ask = async |request: &Request| ask(&envoy, Protocol::Http1, request).await.status;
@@ -484,7 +484,7 @@ mod wasm_only {
         );
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_module_that_never_came_shows_as_the_alert_on_an_absent_filter_asks() {
         let origin = Origin::start().await;
         let nowhere = Port::new();

@@ -38,7 +38,7 @@ async fn pay(envoy: &Envoy, origin: &Origin, path: &str) -> (u16, usize) {
 mod also_native {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn no_traffic_is_no_evidence_and_a_retry_that_hides_a_500_is_named() {
         let retrying = json!({
             "match": {"prefix": "/"},
@@ -57,7 +57,7 @@ mod also_native {
         assert_check_prints(&envoy, "shadow_several_attempts 1\nNOT YET: 2 claimed\n").await;
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_redis_that_refuses_the_filter_or_has_gone_fails_the_check() {
         let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
         redis.command("ACL SETUSER default -eval -evalsha").await;
@@ -88,7 +88,7 @@ mod also_native {
         assert!(check(&envoy).contains("NOT YET"));
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_hidden_counter_and_a_key_that_no_rule_covers_fail_the_check() {
         let hidden = json!({"exclusion_list": {"patterns": [{"suffix": ".store_errors"}]}});
         let (envoy, origin) = Envoy::builder()
@@ -108,7 +108,7 @@ mod also_native {
 mod wasm_only {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_crashed_vm_fails_the_check() {
         let builder = Envoy::builder().workers(1).wasm(Wasm::TestHooks);
         let (envoy, origin) = builder.plugin(in_shadow()).with_origin().await;

@@ -79,7 +79,7 @@ async fn envoy(origin: &Origin, collector: &Origin, trail: &Path) -> Result<Envo
         .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector() {
     let (origin, collector) = (Origin::start().await, Origin::start().await);
     let trail = tempfile::NamedTempFile::new().unwrap();
@@ -209,7 +209,7 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
     assert_eq!(origin.executions_of(&key), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn each_of_up_to_64_rules_has_counters_of_its_own() {
     let origin = Origin::start().await;
     origin.on("/63/fails", Behaviour::Respond(Reply::status(500)));

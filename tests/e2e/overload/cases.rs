@@ -47,7 +47,7 @@ async fn assert_unharmed(site: &Site, due: Instant, allowance: Allowance) {
     assert!(site.findings().is_empty(), "{}", site.findings());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn hundreds_of_claims_that_fail_together_get_503_and_a_running_payment_runs_once() {
     let site = Site::start(Kind::Server, Inline, compact(short_lease())).await;
     let burst = site
@@ -75,7 +75,7 @@ async fn hundreds_of_claims_that_fail_together_get_503_and_a_running_payment_run
     assert_eq!(outcomes, [(Outcome::StoreUnavailable, CROWD)].into());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn hundreds_of_waiters_get_their_replay_together() {
     let site = Site::start(Kind::Embedded, Inline, json!({})).await;
     let first = Payment::new("payer", SMALL).held().awaited();
@@ -96,7 +96,7 @@ async fn hundreds_of_waiters_get_their_replay_together() {
     assert_eq!(outcomes, [(Outcome::Replayed, CROWD)].into());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn hundreds_of_waiters_and_unfinished_bodies_time_out_in_one_tick() {
     // The test has to outwait both, and their defaults are 10 s and 15 s.
     let timeouts = json!({"defaults": {"wait_timeout": "1s", "body_timeout": "1s"}});
@@ -166,7 +166,7 @@ async fn pay_beside_backlog(site: &Site, direction: Direction, bytes: usize, due
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn large_responses_that_end_together_are_stored_over_a_slow_path() {
     let (site, speed) = (
         Site::start(Kind::Server, Inline, compact(short_lease())).await,
@@ -187,7 +187,7 @@ async fn large_responses_that_end_together_are_stored_over_a_slow_path() {
     assert_eq!(outcomes, [(Outcome::Ran, heavy.len())].into());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn large_replays_that_begin_together_arrive_over_a_slow_path() {
     let (site, speed) = (
         Site::start(Kind::Server, Inline, compact(json!({}))).await,
@@ -211,7 +211,7 @@ async fn large_replays_that_begin_together_arrive_over_a_slow_path() {
     assert_eq!(outcomes, [(Outcome::Replayed, heavy.len())].into());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn payments_that_ended_while_their_shard_hung_are_not_taken_over_when_it_returns() {
     // The shard has to hang for longer than a lease.
     let site = Site::start(
@@ -255,7 +255,7 @@ async fn payments_that_ended_while_their_shard_hung_are_not_taken_over_when_it_r
     assert!(!outcomes.contains_key(&Outcome::Ran), "{outcomes:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn requests_that_were_refused_in_an_outage_leave_an_idle_envoy_idle() {
     const CONNECTIONS: usize = 250;
     const EACH: usize = 8;
@@ -293,7 +293,7 @@ async fn requests_that_were_refused_in_an_outage_leave_an_idle_envoy_idle() {
     assert_unharmed(&site, Instant::now(), Allowance::default()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn huge_responses_stay_within_the_budgets_while_redis_stands_still() {
     let settings = json!({"defaults": {"max_response_body_bytes": MAX_LENGTH}});
     let site = Site::start(Kind::Server, Inline, settings).await;

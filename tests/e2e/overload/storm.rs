@@ -35,7 +35,7 @@ struct Summary {
     failures: Vec<String>,
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_storm_runs_nothing_twice_and_service_returns() {
     let (begin, mut summary) = (Instant::now(), Summary::default());
     let minutes = variable("OVERLOAD_MINUTES");

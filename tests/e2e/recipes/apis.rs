@@ -107,7 +107,7 @@ impl Api {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn each_api_runs_a_request_as_often_as_its_specification_says() {
     let origin = Origin::start().await;
     let bootstrap = shipped("envoy/recipes/apis.yaml", &[("payments", &[origin.addr()])]);

@@ -70,7 +70,7 @@ fn payments() -> FileDescriptorSet {
     FileDescriptorSet { file: vec![file] }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_transcoded_response_is_replayed() {
     const PATH: &str = "/payments.v1.Payments/Create";
     let origin = Origin::start().await;
@@ -118,7 +118,7 @@ async fn a_transcoded_response_is_replayed() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_large_upload_is_known_by_its_digest() {
     let plugin = recipe("Protect large uploads", "json");
     let (envoy, origin) = Envoy::builder().plugin(plugin).with_origin().await;
@@ -145,7 +145,7 @@ async fn a_large_upload_is_known_by_its_digest() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_request_runs_after_a_402_or_419_that_the_rule_lists() {
     let plugin = testkit::plugin_with(
         json!({"release_statuses": [401, 402, 407, 408, 419, 421, 425, 429, 501, 503]}),
@@ -159,7 +159,7 @@ async fn a_request_runs_after_a_402_or_419_that_the_rule_lists() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_routes_buffer_limit_admits_a_body_beyond_the_http2_window() {
     let mut routes = default_routes();
     routes.insert(0, json!({"match": {"path": "/raised"}, "route": {"cluster": "origin"}, "request_body_buffer_limit": 2 << 20}));
@@ -191,7 +191,7 @@ async fn a_routes_buffer_limit_admits_a_body_beyond_the_http2_window() {
 }
 
 /// The service closes each connection at the moment its second request arrives.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_idle_timeout_keeps_requests_off_connections_that_the_service_closes() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
@@ -237,7 +237,7 @@ async fn an_idle_timeout_keeps_requests_off_connections_that_the_service_closes(
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_limit_behind_the_filter_counts_new_keys_only() {
     const NEW_KEYS: usize = 100;
     let filters = recipe("Limit new keys", "yaml").as_array().unwrap().clone();
@@ -284,7 +284,7 @@ async fn a_limit_behind_the_filter_counts_new_keys_only() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_key_can_come_from_the_filter_state_of_another_filter() {
     let filter = json!({"name": "state", "typed_config": {
         "@type": "type.googleapis.com/envoy.extensions.filters.http.set_filter_state.v3.Config",

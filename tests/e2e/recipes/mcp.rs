@@ -13,7 +13,7 @@ async fn python(program: &str) -> Command {
     python
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_tool_runs_once_and_each_call_under_its_key_gets_the_result() {
     let (port, logs) = (Port::new(), tempfile::tempdir().unwrap());
     let mut server = python("mcp_server.py").await;

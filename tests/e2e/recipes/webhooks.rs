@@ -64,7 +64,7 @@ fn event(path: &str, body: impl AsRef<[u8]>) -> Request {
     post(path, "application/json", body)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_shipped_recipes_lose_no_event_and_acknowledge_each_duplicate() {
     let origin = Origin::start().await;
     origin.respond("/webhooks/", Reply::ok("done"));

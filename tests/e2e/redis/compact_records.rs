@@ -6,7 +6,7 @@ use testkit::*;
 
 const ITEM: &str = r#"{"card": "4111 1111 1111 1111", "amount": 100},"#;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn duplicates_run_once_and_each_response_is_replayed_from_a_sealed_string() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let mut plugin = on_redis(default_plugin(), Pace::PATIENT);

@@ -87,7 +87,7 @@ async fn states(redis: &Redis) -> String {
 }
 
 /// Replicated records survive a failover.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failover_that_loses_nothing_changes_nothing() {
     let mut pair = Pair::start(&[], vec![plugin(json!({}))]).await;
     pair.origin.respond("/fails", Reply::status(500));
@@ -124,7 +124,7 @@ async fn a_failover_that_loses_nothing_changes_nothing() {
 /// write was lost counts as new.
 /// On the lost write, see redis/redis#6062.
 /// On reading from a replica that lags, see aembke/fred.rs#32 and envoyproxy/envoy#7496.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
     let mut pair = Pair::start(&[], vec![plugin(json!({})); 3]).await;
     let kept = Request::payment(unique_key());
@@ -211,7 +211,7 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
 }
 
 /// A claim that was lost is only lost until its owner renews it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_running_claim_that_a_failover_lost_is_made_again_by_its_renewal() {
     let rule = json!({"lock_ttl": "4800ms"});
     let mut pair = Pair::start(&[], vec![plugin(rule)]).await;
@@ -250,7 +250,7 @@ async fn a_running_claim_that_a_failover_lost_is_made_again_by_its_renewal() {
 
 /// With `min-replicas-to-write`, a primary without replicas refuses claims, and results wait for a writable
 /// primary.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn min_replicas_to_write_refuses_claims_that_a_failover_would_lose() {
     let primary = [
         "--min-replicas-to-write",
@@ -315,7 +315,7 @@ async fn flood(redis: &Redis, mut enough: impl AsyncFnMut(&str) -> bool) {
 /// Every record has an expiry, so `volatile-*` evicts claims like `allkeys-*` does, and a duplicate runs
 /// beside the execution. Under `noeviction` a full Redis refuses what is new, and keeps what it has.
 /// See Aureliolo/synthorg#1693 and adcontextprotocol/adcp#1863.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
     for policy in ["noeviction", "allkeys-lru", "volatile-lru"] {
         let (redis, origin) = (

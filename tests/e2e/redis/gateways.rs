@@ -117,19 +117,19 @@ async fn runs_each_key_once(dialect: &str) {
 mod wasm_only {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn each_key_runs_once_over_webdis() {
         runs_each_key_once("webdis").await;
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn each_key_runs_once_over_the_rest_dialect_of_upstash() {
         for dialect in ["upstash_resp2", "upstash_base64"] {
             runs_each_key_once(dialect).await;
         }
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_gateway_that_fails_or_refuses_forwards_nothing() {
         #[rustfmt::skip]
         let cases = [
@@ -167,7 +167,7 @@ mod wasm_only {
         }
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn an_envoy_without_the_token_does_not_start() {
         let refused = Envoy::builder()
             .plugin(plugin("upstash_resp2", "hash"))

@@ -57,7 +57,7 @@ fn answer(query: &[u8], last: u8) -> Vec<u8> {
 }
 
 /// The former primary keeps its connections, and answers each write on them with an error.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_address_that_follows_the_primary_gets_a_new_connection() {
     for (is_direct, is_demoted) in [(false, true), (false, false), (true, true)] {
         let old = Redis::start_with(&["--repl-diskless-sync-delay", "0"]).await;
@@ -110,7 +110,7 @@ mod wasm_only {
     use super::*;
 
     /// All servers are in Envoy's cluster, and the health check lets only the primary in.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_sentinel_failover_is_followed() {
         let own = [
             "--min-replicas-to-write",
@@ -202,7 +202,7 @@ mod wasm_only {
     }
 
     /// A managed Redis moves the primary's DNS name when the primary dies or is demoted.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_name_that_moves_to_the_new_primary_is_followed() {
         for dies in [false, true] {
             let mut old = Redis::start_with(&["--repl-diskless-sync-delay", "0"]).await;

@@ -199,7 +199,7 @@ async fn redirects(envoy: &Envoy) -> u64 {
         .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_dead_shard_fails_its_own_keys_only() {
     // A failover could lose acknowledged writes, which is the subject of the next test.
     let cluster = RedisCluster::start(&["--cluster-replica-no-failover", "yes"]).await;
@@ -306,7 +306,7 @@ async fn a_dead_shard_fails_its_own_keys_only() {
 mod wasm_only {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn keys_are_spread_over_the_shards_and_each_runs_once() {
         let (cluster, origin) = (RedisCluster::start(&[]).await, Origin::start().await);
         let (one, two) = tokio::join!(
@@ -351,7 +351,7 @@ mod wasm_only {
     }
 
     /// Nodes name themselves by a host name, so a redirect has to be resolved.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn slots_that_move_under_load_lose_no_key_and_no_answer() {
         const MOVED: Range<usize> = 1_000..1_060;
         let by_name = [
@@ -447,7 +447,7 @@ mod storms {
 
     /// Primaries crash and hang under load, and replicas take over. Only keys whose acknowledged writes were not
     /// replicated may run once more.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn storm_of_failovers_runs_nothing_twice_but_what_a_primary_took_with_it() {
         let minutes: Option<u64> = std::env::var("CHAOS_MINUTES")
             .ok()

@@ -26,7 +26,7 @@ async fn world(redis: &Redis, wasm: Wasm) -> (Origin, Envoy) {
     (origin, envoy)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_redis_that_evicts_is_told_of_with_what_to_set() {
     let redis =
         Redis::start_with(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]).await;
@@ -59,7 +59,7 @@ async fn a_redis_that_evicts_is_told_of_with_what_to_set() {
     assert_eq!(redis.command("DBSIZE").await.lines().next(), Some(":2"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_redis_that_hides_its_policy_is_warned_of_and_so_is_a_loss() {
     let redis = Redis::start_with(&["--rename-command", "INFO", ""]).await;
     let (origin, envoy) = world(&redis, Wasm::Dist).await;
@@ -93,7 +93,7 @@ async fn a_redis_that_hides_its_policy_is_warned_of_and_so_is_a_loss() {
 mod wasm_only {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn an_acl_without_info_and_a_redis_that_is_gone_are_no_store_errors() {
         let mut redis =
             Redis::start_with(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]).await;

@@ -100,7 +100,7 @@ async fn send_until_ok(envoy: &Envoy, request: &Request) -> Response {
     .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_dead_redis_refuses_requests_until_it_is_back() {
     for link in Wiring::BOTH {
         let (mut redis, origin, envoy) = world(link, json!({})).await;
@@ -118,7 +118,7 @@ async fn a_dead_redis_refuses_requests_until_it_is_back() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_redis_that_dies_during_an_execution_and_comes_back_empty_gets_its_result() {
     for link in Wiring::BOTH {
         let (mut redis, origin, envoy) = world(link, json!({})).await;
@@ -134,7 +134,7 @@ async fn a_redis_that_dies_during_an_execution_and_comes_back_empty_gets_its_res
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_redis_that_hangs_during_a_claim_costs_a_timeout_and_leaves_the_key_usable() {
     for link in Wiring::BOTH {
         let (redis, origin, envoy) = world(link, json!({})).await;
@@ -154,7 +154,7 @@ async fn a_redis_that_hangs_during_a_claim_costs_a_timeout_and_leaves_the_key_us
 }
 
 /// On a client that disconnects, see envoyproxy/envoy-wasm#272 and tetratelabs/proxy-wasm-go-sdk#437.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_redis_that_hangs_during_a_completion_costs_a_timeout_and_the_result_is_kept() {
     for link in Wiring::BOTH {
         let (redis, origin, envoy) = world(link, json!({})).await;
@@ -174,7 +174,7 @@ async fn a_redis_that_hangs_during_a_completion_costs_a_timeout_and_the_result_i
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_lease_of_a_long_execution_is_renewed_in_redis() {
     const LEASE: Duration = Duration::from_secs(1);
     let (redis, origin, envoy) = world(Wiring::Proxied, json!({"lock_ttl": "1s"})).await;
@@ -207,7 +207,7 @@ async fn the_lease_of_a_long_execution_is_renewed_in_redis() {
 }
 
 /// A claim that arrives after its release would hold a key for a request that never ran, and so would a renewal. Redis ignores both.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
     const RENEWED: Duration = Duration::from_millis(1600);
     let (redis, origin) = (Redis::start().await, Origin::start().await);
@@ -284,7 +284,7 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
 }
 
 /// After a lost reply, `redis_proxy` pairs each command with the reply of the next, for as long as commands keep coming.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_link_recovers_from_a_lost_reply_under_steady_load() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let relay = Relay::to(redis.addr()).await;

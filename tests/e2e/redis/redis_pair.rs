@@ -43,7 +43,7 @@ async fn is_named(cluster: &str, says: &[&str], change: impl Fn(&str, &mut Value
 mod wasm_only {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_mistake_in_the_link_is_named() {
         const FILTERS: &str = "/typed_extension_protocol_options/envoy.extensions.upstreams.http.v3.HttpProtocolOptions/http_filters";
         const WRONG_WAY: [&str; 2] = [
@@ -85,7 +85,7 @@ mod wasm_only {
 mod both_builds {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn of_racing_duplicates_on_two_envoys_one_runs() {
         let world =
             Deployment::start(Store::Redis, default_plugin(), |builder| builder.workers(4)).await;

@@ -37,7 +37,7 @@ async fn warm(envoy: &Envoy) {
 
 /// If Envoy times out during a claim, the claim's reply causes no second response and leaves no claim behind.
 /// See envoyproxy/envoy#28826.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn envoys_own_time_out_while_a_claim_is_asked_for_is_the_only_answer() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let envoy = envoy(&redis, default_plugin(), |builder| {
@@ -126,7 +126,7 @@ fn patient_processor() -> Server {
 
 /// A headers-only claim may be answered at any point of the body, and nothing is lost.
 /// See proxy-wasm/proxy-wasm-rust-sdk#54 and proxy-wasm/proxy-wasm-rust-sdk#43.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn claims_answered_between_the_pieces_of_a_body_lose_none_of_them() {
     const LANES: usize = 8;
     const ROUNDS: usize = 125;
@@ -197,7 +197,7 @@ async fn claims_answered_between_the_pieces_of_a_body_lose_none_of_them() {
 /// each of its connections once.
 /// On values with any bytes, see nicolasff/webdis#154.
 /// On a hang on a large response, see nicolasff/webdis#194.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn records_of_every_size_come_back_from_redis_whole() {
     let plugin = plugin_with(json!({"max_response_body_bytes": 2 << 20}));
     let world = Deployment::start(Store::Redis, plugin, |builder| builder).await;
@@ -233,7 +233,7 @@ mod wasm_only {
 
     /// A callout that fails immediately because a cluster has no hosts is a store failure.
     /// See istio/istio#31194.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_way_to_redis_without_hosts_is_a_store_failure() {
         let (redis, origin) = (Redis::start().await, Origin::start().await);
         let cases = [
@@ -286,7 +286,7 @@ mod wasm_only {
     /// A body is held while Redis is slow, then forwarded entirely or not at all.
     /// On a large duplicate, see tetratelabs/proxy-wasm-go-sdk#278 and proxy-wasm/proxy-wasm-cpp-host#417.
     /// On an upload that waited for its claim, see Kuadrant/wasm-shim#388 and envoyproxy/envoy#46842.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn bodies_are_held_while_redis_is_slow_and_go_on_whole_or_not_at_all() {
         let (redis, origin) = (Redis::start().await, Origin::start().await);
         let processor = json!({

@@ -23,7 +23,7 @@ async fn start(
     (redis, envoy, origin)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn without_min_replicas_a_failover_runs_acknowledged_claims_again() {
     let (mut redis, envoy, origin) = start(0, "takeover", "deny").await;
     assert_eq!(
@@ -36,7 +36,7 @@ async fn without_min_replicas_a_failover_runs_acknowledged_claims_again() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn with_min_replicas_the_same_failover_runs_nothing_twice() {
     let (mut redis, envoy, origin) = start(1, "takeover", "deny").await;
     assert_eq!(
@@ -49,7 +49,7 @@ async fn with_min_replicas_the_same_failover_runs_nothing_twice() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn too_few_replicas_refuse_new_keys_block_none_and_leave_replays_alone() {
     // With `retain`, a key that is left blocked stays so.
     let (redis, envoy, origin) = start(1, "retain", "deny").await;
@@ -84,7 +84,7 @@ async fn too_few_replicas_refuse_new_keys_block_none_and_leave_replays_alone() {
     envoy.settled().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn with_too_few_replicas_the_result_of_an_unprotected_request_stops_its_retries() {
     let (redis, envoy, origin) = start(1, "takeover", "allow").await;
     first_payment(&envoy).await;

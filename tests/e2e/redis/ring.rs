@@ -30,7 +30,7 @@ fn builder(origin: &Origin) -> envoy::Builder {
         .origin_addr(origin.addr())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failure_is_noted_and_a_ring_of_another_type_harms_no_request() {
     let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
     let envoy = linked(builder(&origin), redis.addr(), Pace::PATIENT);
@@ -48,7 +48,7 @@ async fn a_failure_is_noted_and_a_ring_of_another_type_harms_no_request() {
     envoy.assert_sound().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failure_is_noted_on_a_cluster() {
     let (cluster, origin) = tokio::join!(RedisCluster::start(&[]), Origin::start());
     let envoy = linked_to_cluster(builder(&origin), &cluster.addrs(), Pace::PATIENT);

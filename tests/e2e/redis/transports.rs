@@ -201,14 +201,14 @@ async fn link(change: impl FnOnce(envoy::Builder) -> envoy::Builder) -> (Envoy, 
     (builder.start().await, port)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_contract_holds_over_the_link() {
     let redis = Redis::start().await;
     let (_envoy, port) = link(|builder| linked(builder, redis.addr(), Pace::PATIENT)).await;
     keeps_the_contract(port.addr(), Road::Proxy).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_contract_holds_over_the_link_with_tls_and_a_password() {
     let tls = Tls::new("IP:127.0.0.1");
     let _redis =
@@ -228,7 +228,7 @@ async fn the_contract_holds_over_the_link_with_tls_and_a_password() {
     assert!(envoy.stat("cluster.redis.ssl.handshake").await >= 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_contract_holds_over_a_redis_cluster() {
     let cluster = RedisCluster::start(&[]).await;
     let (_envoy, port) =
@@ -244,14 +244,14 @@ async fn the_contract_holds_over_a_redis_cluster() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_contract_holds_over_webdis() {
     let redis = Redis::start().await;
     let webdis = Webdis::start(redis.addr()).await;
     keeps_the_contract(webdis.addr(), Road::Gateway(Dialect::Webdis)).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_contract_holds_over_the_rest_dialect_of_upstash() {
     let redis = Redis::start().await;
     let upstash = Upstash::start(redis.addr()).await;

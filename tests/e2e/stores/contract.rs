@@ -156,7 +156,7 @@ fn winners(replies: &[Vec<ClaimReply>]) -> Vec<usize> {
 mod wasm_only {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn the_store_contract_holds_through_the_compiled_filter_on_every_worker() {
         let envoy = driver().await;
         let addr = envoy.addr();
@@ -177,7 +177,7 @@ mod wasm_only {
 
     /// No claim is won twice, and a released key, whose place the host never forgets, is won once again.
     /// See `shared_data.cc` in proxy-wasm/proxy-wasm-cpp-host.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn of_racing_claims_exactly_one_is_claimed() {
         let envoy = driver().await;
         let addr = envoy.addr();

@@ -68,7 +68,7 @@ mod longest {
 
     /// The flood uses HTTP/1.1 pipelining for speed. The claims that must survive it use both protocols.
     /// See envoyproxy/envoy#28339, envoyproxy/envoy#17217 and gofiber/fiber#3262.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn floods_of_distinct_keys_leave_memory_bounded_and_live_claims_alone() {
         const MAX_RECORDS: u64 = 10_000;
         // The table is full after some 15,000 keys. From then on nothing may grow: not over the 90,000 keys that end the

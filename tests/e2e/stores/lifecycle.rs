@@ -89,7 +89,7 @@ async fn race(envoy: &Envoy, origin: &Origin, proto: Protocol, keys: usize, time
 }
 
 /// See mastodon/mastodon#37879.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn racing_duplicates_run_once_per_key_on_four_workers() {
     let (envoy, origin) = Envoy::builder().workers(4).with_origin().await;
     race(&envoy, &origin, Protocol::Http2, 200, 20).await;
@@ -106,7 +106,7 @@ mod wasm_only {
     use super::*;
 
     /// Starting empty would run live keys again.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_changed_geometry_is_refused_until_it_gets_a_namespace_of_its_own() {
         let (mut envoy, origin) = Envoy::builder()
             .plugin(with_store(json!({"max_records": 1000})))
@@ -158,7 +158,7 @@ mod wasm_only {
 
     /// Three more listeners beside the main one, all in the main one's VM: another plugin name, another root id, and
     /// another plugin name with the main one's namespace.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn plugins_of_one_vm_share_records_only_where_they_name_one_namespace() {
         let origin = Origin::start().await;
         let builder = || Envoy::builder().workers(4).origin_addr(origin.addr());

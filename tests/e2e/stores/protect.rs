@@ -25,7 +25,7 @@ async fn envoy(redis: &Redis, origin: &Origin, keys: &[&str], seal_with: &str) -
     linked(builder, redis.addr(), Pace::PATIENT).start().await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn keys_change_under_load_and_redis_shows_nothing() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     origin.respond(
@@ -76,7 +76,7 @@ async fn keys_change_under_load_and_redis_shows_nothing() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_configuration_without_its_keys_is_refused_by_the_name_of_the_variable() {
     let mut plugin = default_plugin();
     plugin["protect"] =

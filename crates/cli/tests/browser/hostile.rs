@@ -16,7 +16,7 @@ pub fn hostile(label: &str, length: usize) -> String {
     format!("{:W<length$}", [label, MARKUP].concat())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn hostile_texts_are_shown_as_text_and_fit_a_phone() {
     let (mut shop, browser) = tokio::join!(Shop::start(), Browser::start());
     let console = shop.console(&[]);

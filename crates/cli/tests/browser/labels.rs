@@ -7,7 +7,7 @@ use crate::hostile::{assert_inert, hostile};
 use crate::looks;
 use crate::shop::{Shop, charge, page};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_order_number_finds_its_record_and_several_are_released_at_once() {
     let (shop, browser) = tokio::join!(Shop::start(), Browser::start());
     let console = shop.console(&[]);

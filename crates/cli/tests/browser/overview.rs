@@ -20,7 +20,7 @@ const COPY: &str = "
         redis.call('RESTORE', 'idem:' .. digits .. digits:sub(1, 24), 0, record)
     end";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_overview_fills_in_and_refreshes_and_keeps_the_focus() {
     let (shop, browser) = tokio::join!(Shop::start(), Browser::start());
     let running = have_incidents(&shop).await;

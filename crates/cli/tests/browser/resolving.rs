@@ -9,7 +9,7 @@ use crate::shop::{Failure, Shop, TRACE_ID, charge, page, record_page};
 
 const RECEIPT: &str = "{\n  \"id\": \"pay_7\",\n  \"amount\": 4200\n}";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn operators_resolve_failed_charges_and_none_runs_twice() {
     let (shop, browser, traces) = tokio::join!(Shop::start(), Browser::start(), Origin::start());
     let console = shop.console(&[

@@ -80,7 +80,7 @@ async fn keep_paying(proxy: SocketAddr, origin: Origin, payer: usize) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_table_holds_through_run() {
     let origin = Origin::start().await;
     let scratch = Scratch::new();
@@ -91,7 +91,7 @@ async fn the_table_holds_through_run() {
     assert_table_holds_among_others(running.addr, &origin).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_table_holds_in_a_users_file_whose_routes_retry() {
     let origin = Origin::start().await;
     let mut shop = value_of(SHOP);

@@ -170,7 +170,7 @@ fn a_password_that_envoy_would_send_with_a_newline_is_an_error() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_filter_loads_these_spellings_from_a_struct_and_its_config_dump_is_read() {
     let plugin = json!({
         "$schema": "schema.json",

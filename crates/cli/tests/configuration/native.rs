@@ -97,7 +97,7 @@ fn claims_have_to_be_copied_after_they_are_verified() {
     assert_eq!(behind(&[&verify, &copy]), [""; 0]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_request_runs_once_through_the_native_snippet() {
     let (redis, origin, scratch) = (Redis::start().await, Origin::start().await, Scratch::new());
     let plugin = json!({

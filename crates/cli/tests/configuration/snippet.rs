@@ -160,7 +160,7 @@ fn the_parts_are_one_document_and_the_whole_is_made_of_them() {
     run(&["envoy-snippet", &file, "--topology", "embedded"]).expect(2, "store is redis");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_request_goes_through_the_snippet_and_its_record_has_the_explained_key() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let scratch = Scratch::new();
@@ -235,7 +235,7 @@ async fn a_request_goes_through_the_snippet_and_its_record_has_the_explained_key
     assert!(redis.command("DBSIZE").await.starts_with(":1"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn localhost_leads_to_servers_that_listen_on_ipv4_alone() {
     let redis = Redis::start().await;
     let origin = Origin::start().await;
@@ -296,7 +296,7 @@ fn each_store_on_localhost_is_tried_in_both_address_families() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn only_paths_that_no_spelling_makes_a_covered_one_skip_the_filter() {
     const MARK: &str = "x-idempotency-attempt";
     let origin = Origin::start().await;

@@ -94,7 +94,7 @@ const OF_FILES: &[Case] = &[
     ("IDEMPOTENCY_REDIS_URL=REDIS envoy-snippet memory.yaml", "IDEMPOTENCY_REDIS_URL: has no effect"),
 ];
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn each_option_of_the_store_has_an_effect_or_a_warning_in_each_subcommand() {
     let (redis, nowhere, scratch) = (Redis::start().await, Port::new(), Scratch::new());
     let with_run = |more: &str| {
@@ -238,7 +238,7 @@ fn assert_covers_the_help(cases: &[(String, &str)]) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn two_envoys_from_the_file_of_init_and_redis_run_a_payment_once() {
     let (origin, redis, scratch) = (Origin::start().await, Redis::start().await, Scratch::new());
     run_in(scratch.path(), &["init"]).expect(0, "wrote");

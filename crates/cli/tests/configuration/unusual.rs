@@ -69,7 +69,7 @@ fn snippet(options: &[&str]) -> Value {
     )
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn no_case_harms_another_payment_in_a_whole_bootstrap() {
     let service = Service::start(Protocol::Http1).await;
     let bootstrap = snippet(&["--whole", "--upstream", &service.addr().to_string()]);
@@ -81,7 +81,7 @@ async fn no_case_harms_another_payment_in_a_whole_bootstrap() {
     assert_like_plain_envoy(envoy.addr(), bootstrap, &service).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn no_case_harms_another_payment_in_a_users_bootstrap() {
     let service = Service::start(Protocol::Http1).await;
     let mut original = value_of(LENIENT_SHOP);

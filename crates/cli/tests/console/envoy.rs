@@ -252,7 +252,7 @@ impl Site<'_> {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_pages_foretell_each_retry_and_the_chart_counts_it() {
     let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
     let filter = FilterSpec::new("compact", plugin("compact"));

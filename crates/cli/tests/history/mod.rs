@@ -83,7 +83,7 @@ async fn check<S: Store>(mut store: S, way: Way, short: &[[S::Fault; 2]]) {
 mod longest {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn through_two_instances_of_run() {
         check(
             Servers::start().await,
@@ -98,7 +98,7 @@ mod longest {
         .await;
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn through_two_store_services() {
         check(
             Servers::start().await,

@@ -124,7 +124,7 @@ impl Store for Servers {
 mod longest {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn through_two_instances_of_run() {
         let pairs = [
             [Crash, Kill],
@@ -135,7 +135,7 @@ mod longest {
         check(Servers::start().await, Way::Run, &pairs).await;
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn through_two_store_services() {
         check(
             Servers::start().await,

@@ -90,7 +90,7 @@ impl Store for Disk {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn through_run() {
     let pairs = [
         [KillInWrite, Reload],

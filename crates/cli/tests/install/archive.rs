@@ -25,7 +25,7 @@ const FOLDERS: [&str; 10] = [
     "../",
 ];
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_archive_and_the_wheel_protect_a_service_and_need_nothing_outside_them() {
     let machine = Machine::new();
     let commands = machine.path("commands");

@@ -39,7 +39,7 @@ async fn assert_works(machine: &Machine, command: &Path, envoy: Option<PathBuf>)
 mod from_source {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn cargo_install_gives_a_command_that_protects_a_service() {
         let repository = project("").canonicalize().unwrap();
         let git =
@@ -80,7 +80,7 @@ mod from_source {
 mod of_release {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn the_archive_of_the_release_protects_a_service() {
         let machine = Machine::new();
         assert_works(
@@ -91,7 +91,7 @@ mod of_release {
         .await;
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn the_wheel_of_the_release_brings_its_envoy_after_pip_install() {
         let machine = Machine::new();
         run(Command::new("python3")
@@ -103,7 +103,7 @@ mod of_release {
         assert_works(&machine, &machine.path("venv/bin/idempotency"), None).await;
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn the_wheel_of_the_release_brings_its_envoy_after_pipx_install() {
         let machine = Machine::new();
         run(Command::new("python3")
@@ -121,7 +121,7 @@ mod of_release {
         assert_works(&machine, &machine.path("bin/idempotency"), None).await;
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn the_wheel_of_the_release_brings_its_envoy_after_uv_tool_install() {
         let machine = Machine::new();
         run(Command::new(format!("{}/bin/uv", installed("uv").await))

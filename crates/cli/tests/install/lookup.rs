@@ -54,14 +54,14 @@ fn pinned() -> String {
     read(".envoy-version").trim().to_owned()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_envoy_of_func_e_protects_a_service() {
     let machine = with_func_e();
     link(&testkit::envoy::binary(), &in_func_e(&machine, &pinned()));
     machine.assert_protects(Cli::path(), None).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn envoy_comes_from_the_variable_the_cache_the_own_folder_the_path_or_func_e_in_this_order() {
     let (machine, origin, pinned) = (with_func_e(), Origin::start().await, pinned());
     let program = installed_as_a_tool(&machine);
@@ -93,7 +93,7 @@ async fn envoy_comes_from_the_variable_the_cache_the_own_folder_the_path_or_func
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_envoy_of_another_version_beside_it_does_not_displace_that_on_the_path() {
     let (machine, origin) = (Machine::new(), Origin::start().await);
     let program = installed_as_a_tool(&machine);
@@ -106,7 +106,7 @@ async fn an_envoy_of_another_version_beside_it_does_not_displace_that_on_the_pat
 }
 
 /// With `--link-mode=symlink`, uv installs a link into its cache, and `uv tool` a link to that link.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_envoy_beside_a_link_to_the_program_is_found() {
     let machine = Machine::new();
     let origin = Origin::start().await;
@@ -124,7 +124,7 @@ async fn the_envoy_beside_a_link_to_the_program_is_found() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn without_a_usable_envoy_one_sentence_says_what_to_do() {
     let (machine, origin) = (with_func_e(), Origin::start().await);
     let old = envoy(machine.path("bin/envoy"), "1.35.9");

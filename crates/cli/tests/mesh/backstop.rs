@@ -91,7 +91,7 @@ async fn gateway() -> Release {
     release
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn it_refuses_what_the_filter_protects_and_never_what_that_lets_pass() {
     let release = gateway().await;
     let (only_filter, both, only_backstop) = tokio::join!(
@@ -131,7 +131,7 @@ async fn it_refuses_what_the_filter_protects_and_never_what_that_lets_pass() {
     assert!(refused > 100 && passed > 100, "{refused} and {passed}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn it_follows_the_metadata_of_a_route() {
     let mut release = gateway().await;
 
@@ -160,7 +160,7 @@ async fn pay(release: &Release, pod: Proxy) -> Outcome {
     send_twice(&release.site, &pod, &payment(&unique_key())).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn on_a_waypoint_it_spares_other_services() {
     let values = json!({"services": ["orders", "old-payments", "payments-old"]});
     let release = Release::install(Role::Waypoint, values).await;
@@ -169,7 +169,7 @@ async fn on_a_waypoint_it_spares_other_services() {
     assert_eq!(pay(&release, pod).await, PASSED);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn on_envoy_gateway_it_has_only_the_routes_of_the_filter() {
     for (routes, with_filter, without_filter) in [
         (json!([]), PROTECTED, REFUSED),

@@ -70,17 +70,17 @@ async fn replays_a_call(role: Role, more: Value) {
     assert_eq!(release.site.origin.executions_of(&key), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_patch_of_istio_lets_a_sidecar_replay_a_call() {
     replays_a_call(Role::Sidecar, json!({})).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_patch_of_istio_lets_a_gateway_answer_a_detached_call() {
     replays_a_call(Role::Gateway, detached()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_policy_of_envoy_gateway_lets_it_replay_a_call() {
     replays_a_call(Role::EnvoyGateway, json!({})).await;
 }

@@ -149,7 +149,7 @@ fn nothing_waits_if_that_is_switched_off_or_the_test_can_only_fail() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_wait_understands_the_statistics_of_a_real_envoy() {
     for (enabled, code, says) in [(true, 0, "has the filter"), (false, 1, "no metrics")] {
         let release = Release::install(Role::Gateway, json!({"enabled": enabled})).await;

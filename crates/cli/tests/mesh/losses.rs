@@ -77,22 +77,22 @@ async fn no_loss_repeats_a_payment(role: Role) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn on_a_gateway() {
     no_loss_repeats_a_payment(Role::Gateway).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn in_a_sidecar() {
     no_loss_repeats_a_payment(Role::Sidecar).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn on_a_waypoint() {
     no_loss_repeats_a_payment(Role::Waypoint).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_rule_that_trusts_the_retries_of_a_sidecar_keeps_them() {
     let values = json!({"filter": {"defaults": {"trust_route_retries": true}}});
     let release = retrying(Role::Sidecar, values).await;

@@ -37,27 +37,27 @@ async fn keeps_the_guarantee(role: Role) {
     release.site.roll_out(second, &third).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn istio_gateway_keeps_the_guarantee() {
     keeps_the_guarantee(Role::Gateway).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn istio_sidecar_keeps_the_guarantee() {
     keeps_the_guarantee(Role::Sidecar).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn istio_waypoint_keeps_the_guarantee() {
     keeps_the_guarantee(Role::Waypoint).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn envoy_gateway_keeps_the_guarantee() {
     keeps_the_guarantee(Role::EnvoyGateway).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn with_detached_direct_a_client_that_timed_out_gets_the_response_on_its_retry() {
     let release = Release::install(Role::Gateway, json!({"detachedDirect": [SERVICE]})).await;
     let (site, (first, second)) = (&release.site, tokio::join!(release.pod(), release.pod()));
@@ -90,7 +90,7 @@ async fn with_detached_direct_a_client_that_timed_out_gets_the_response_on_its_r
     site.roll_out(first, &second).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_detached_request_keeps_the_path_that_the_policies_have_seen() {
     let release = Release::install(Role::Sidecar, json!({"detached": true})).await;
     let site = &release.site;

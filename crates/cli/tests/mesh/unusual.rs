@@ -24,7 +24,7 @@ async fn assert_table(role: Role, mut values: Value) {
     assert_like_plain_envoy(pod.addr(), bootstrap, &service).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn no_case_harms_another_payment_on_a_gateway() {
     assert_table(
         Role::Gateway,
@@ -33,7 +33,7 @@ async fn no_case_harms_another_payment_on_a_gateway() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn no_case_harms_another_payment_in_a_sidecar() {
     assert_table(Role::Sidecar, json!({"detached": true})).await;
 }

@@ -111,7 +111,7 @@ async fn assert_resolved(envoys: &[&Envoy], origin: &Origin, key: &str, request:
     assert_eq!(origin.executions_of(key), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failed_request_is_resolved_or_released_by_whoever_knows_what_happened() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let plugin = plugin(json!({}));
@@ -171,7 +171,7 @@ async fn a_failed_request_is_resolved_or_released_by_whoever_knows_what_happened
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn what_a_killed_envoy_left_behind_is_found_and_resolved() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let plugin = plugin(json!({"lock_ttl": "4800ms", "on_abandoned": "retain"}));

@@ -129,7 +129,7 @@ fn an_answer_that_the_client_could_not_read_is_not_stored() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_retry_of_a_resolved_call_gets_the_operators_answer_and_does_not_run() {
     let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
     let mut plugin = plugin_with(json!({"grpc": "protect"}));

@@ -106,7 +106,7 @@ fn digits(key: &str) -> &str {
     &key[PREFIX.len()..]
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn settle_asks_about_what_only_the_ring_names() {
     for servers in Servers::one_and_cluster() {
         servers.deny_scans();
@@ -135,7 +135,7 @@ async fn settle_asks_about_what_only_the_ring_names() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failure_is_found_while_the_scans_are_under_way() {
     let servers = Servers(vec![RedisServer::start()]);
     servers.fill(600_000);
@@ -192,7 +192,7 @@ async fn the_console_and_the_cli_show_what_only_the_ring_names() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn results_are_the_same_whatever_the_ring_is() {
     for servers in Servers::one_and_cluster() {
         servers.fill(LARGE);

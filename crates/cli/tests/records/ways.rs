@@ -122,7 +122,7 @@ fn tls_trusts_the_given_authority_alone() {
     run(&[&inspect[..], &["none.crt"]].concat()).expect(2, "none.crt");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn sentinels_lead_to_the_primary_while_one_of_them_is_down() {
     let redis = testkit::Redis::start().await;
     let (sentinel, nobody) = (Sentinel::of(&redis).await, Port::new());

@@ -98,7 +98,7 @@ async fn assert_has_shares(envoy: &Envoy, origin: &Origin) {
     assert_eq!((served.status, served_runs), (200, 1));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn sealed_and_large_responses_races_and_quotas_work_on_a_file() {
     for build in ON_A_DATABASE {
         let folder = tempfile::tempdir().unwrap();
@@ -112,7 +112,7 @@ async fn sealed_and_large_responses_races_and_quotas_work_on_a_file() {
 }
 
 mod postgres {
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn sealed_and_large_responses_races_and_quotas_work() {
         for build in crate::ON_A_DATABASE {
             let server = testkit::Postgres::start();

@@ -88,7 +88,7 @@ async fn assert_each_replays_the_other(version: &'static str, plugin: &Value) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn each_version_replays_the_responses_of_the_other() {
     for version in VERSIONS {
         assert_each_replays_the_other(version, &default_plugin()).await;
@@ -100,7 +100,7 @@ async fn each_version_replays_the_responses_of_the_other() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn duplicates_that_race_on_both_versions_run_once() {
     for version in VERSIONS {
         let fleet = Fleet::start(version, &default_plugin(), Pace::PATIENT).await;
@@ -131,7 +131,7 @@ async fn duplicates_that_race_on_both_versions_run_once() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn after_a_crash_the_other_version_does_what_the_rule_says() {
     let rule = |name| rule_for(name, json!({"lock_ttl": "5s", "on_abandoned": name}));
     let plugin = json!({"rules": [rule("retain"), rule("takeover")]});
@@ -184,7 +184,7 @@ async fn after_a_crash_the_other_version_does_what_the_rule_says() {
 }
 
 /// This record is what an Envoy leaves when it crashes between the parts of a large response.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_release_refuses_retries_of_a_record_whose_response_is_pending() {
     for version in BEFORE_0_3_0 {
         let fleet = Fleet::start(
@@ -214,7 +214,7 @@ async fn a_release_refuses_retries_of_a_record_whose_response_is_pending() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_release_completes_a_record_in_which_a_grace_has_begun() {
     for version in VERSIONS {
         let fleet = Fleet::start(version, &default_plugin(), Pace::PATIENT).await;

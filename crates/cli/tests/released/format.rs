@@ -89,7 +89,7 @@ fn with_format(format: &str) -> Value {
     plugin
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn new_modules_then_compact_records_and_back_run_nothing_twice() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     origin.respond("/large", Reply::status(201).chunk(vec![b'x'; 200_000]));

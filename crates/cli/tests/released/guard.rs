@@ -10,7 +10,7 @@ use testkit::scratch::Scratch;
 
 use crate::build::Build;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn no_retry_runs_a_payment_twice_with_the_module_of_0_5_0() {
     for guards in [
         Guards::Both,

@@ -5,7 +5,7 @@ use testkit::{Envoy, Protocol, replace_text, shipped};
 
 use crate::build::Build;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn no_unusual_request_or_response_harms_another_payment() {
     let service = Service::start(Protocol::Http1).await;
     let module = Build::Released("0.5.0").module();

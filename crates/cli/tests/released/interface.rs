@@ -193,7 +193,7 @@ async fn the_command_prints_the_released_members_about_configurations() {
     assert_eq!((with_socket.code, with_socket.text), (0, plain.text));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_filter_has_every_released_metric() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let observe = async |build: Build| {

@@ -59,7 +59,7 @@ async fn start_with_todays_module(mut bootstrap: Value, origin: &Origin) -> Envo
     Envoy::shipped(bootstrap).native(false).start().await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_bootstrap_that_a_release_protected_is_valid_and_runs_a_payment_once() {
     for version in &VERSIONS[4..] {
         let file = protected_bootstrap(version).await;
@@ -113,7 +113,7 @@ async fn start_on_redis(mut bootstrap: Value, redis: &Redis, origin: &Origin) ->
     start_with_todays_module(bootstrap, origin).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_regenerated_bootstrap_keeps_the_store_keys_and_fingerprints() {
     for version in &VERSIONS[4..] {
         let redis = Redis::start().await;

@@ -7,7 +7,7 @@ use crate::build::{Build, VERSIONS, labelled};
 
 const H1: Protocol = Protocol::Http1;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_record_with_labels_is_in_flight_failed_or_replayed_for_each_release() {
     for (format, versions) in [("hash", &VERSIONS[..]), ("compact", &VERSIONS[2..])] {
         let (redis, origin) = (Redis::start().await, Origin::start().await);

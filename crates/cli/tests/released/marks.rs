@@ -155,12 +155,12 @@ async fn assert_marks_open(name: &str, change: fn(Value) -> Value) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn marked_hashes_and_their_ring_are_read_as_the_release_read_them() {
     assert_marks_open("marks", identity).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn marked_compact_records_and_their_ring_are_read_as_the_release_read_them() {
     assert_marks_open("marks-compact", |plugin| compact(sealing(plugin))).await;
 }
@@ -175,7 +175,7 @@ async fn start_on_file(build: Build, folder: &Path, origin: &Origin) -> Running 
     serving::start_run(build, folder, &line).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn marked_rows_are_read_as_the_release_read_them() {
     let store = format!("--json --store {SQLITE_FILE}");
     let record = async |build| {

@@ -4,7 +4,7 @@ use testkit::differential;
 
 use crate::build::Build;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_payment_keeps_its_meaning_with_the_module_of_0_5_0() {
     differential::assert_same_meaning(&Build::Released("0.5.0").module()).await;
 }

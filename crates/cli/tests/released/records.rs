@@ -262,7 +262,7 @@ async fn assert_records_open(version: &'static str, name: &str, change: fn(Value
 }
 
 /// The list is that of docs/deploy/redis.md in 0.2.0.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_released_rights_of_a_redis_user_are_enough() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let rights = "-@all +eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire +info";
@@ -298,57 +298,57 @@ async fn the_released_rights_of_a_redis_user_are_enough() {
     envoy.assert_sound().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_records_of_0_1_0_are_read_as_it_read_them() {
     assert_records_open("0.1.0", "records", identity).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_records_of_0_2_0_are_read_as_it_read_them() {
     assert_records_open("0.2.0", "records", identity).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_sealed_records_of_0_2_0_are_read_as_it_read_them() {
     assert_records_open("0.2.0", "sealed", sealing).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_records_of_0_3_0_are_read_as_it_read_them() {
     assert_records_open("0.3.0", "records", identity).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_sealed_records_of_0_3_0_are_read_as_it_read_them() {
     assert_records_open("0.3.0", "sealed", sealing).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_compact_records_of_0_3_0_are_read_as_it_read_them() {
     assert_records_open("0.3.0", "compact", compact).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_sealed_compact_records_of_0_3_0_are_read_as_it_read_them() {
     assert_records_open("0.3.0", "compact-sealed", |plugin| compact(sealing(plugin))).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_records_of_0_4_0_are_read_with_their_labels() {
     assert_records_open("0.4.0", "records", labelled).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_sealed_records_of_0_4_0_are_read_with_their_labels() {
     assert_records_open("0.4.0", "sealed", |plugin| sealing(labelled(plugin))).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_compact_records_of_0_4_0_are_read_with_their_labels() {
     assert_records_open("0.4.0", "compact", |plugin| compact(labelled(plugin))).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_sealed_compact_records_of_0_4_0_are_read_with_their_labels() {
     assert_records_open("0.4.0", "compact-sealed", |plugin| {
         compact(sealing(labelled(plugin)))
@@ -356,22 +356,22 @@ async fn the_sealed_compact_records_of_0_4_0_are_read_with_their_labels() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_records_of_0_5_0_are_read_with_their_labels() {
     assert_records_open("0.5.0", "records", labelled).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_sealed_records_of_0_5_0_are_read_with_their_labels() {
     assert_records_open("0.5.0", "sealed", |plugin| sealing(labelled(plugin))).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_compact_records_of_0_5_0_are_read_with_their_labels() {
     assert_records_open("0.5.0", "compact", |plugin| compact(labelled(plugin))).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_sealed_compact_records_of_0_5_0_are_read_with_their_labels() {
     assert_records_open("0.5.0", "compact-sealed", |plugin| {
         compact(sealing(labelled(plugin)))
@@ -379,22 +379,22 @@ async fn the_sealed_compact_records_of_0_5_0_are_read_with_their_labels() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_records_of_0_6_0_are_read_with_their_labels() {
     assert_records_open("0.6.0", "records", labelled).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_sealed_records_of_0_6_0_are_read_with_their_labels() {
     assert_records_open("0.6.0", "sealed", |plugin| sealing(labelled(plugin))).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_compact_records_of_0_6_0_are_read_with_their_labels() {
     assert_records_open("0.6.0", "compact", |plugin| compact(labelled(plugin))).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_sealed_compact_records_of_0_6_0_are_read_with_their_labels() {
     assert_records_open("0.6.0", "compact-sealed", |plugin| {
         compact(sealing(labelled(plugin)))

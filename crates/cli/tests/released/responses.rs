@@ -114,17 +114,17 @@ async fn assert_responses_open(version: &'static str, name: &str, change: fn(Val
     assert!(assert_kept(version, &format!("{name}-read"), &[], observe).await > 100);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_trailers_in_hashes_of_0_3_0_are_read_as_it_read_them() {
     assert_responses_open("0.3.0", "trailers", identity).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_trailers_in_compact_records_of_0_3_0_are_read_as_it_read_them() {
     assert_responses_open("0.3.0", "trailers-compact", compact).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_sealed_trailers_of_0_3_0_are_read_as_it_read_them() {
     assert_responses_open("0.3.0", "trailers-sealed", |plugin| {
         compact(sealing(plugin))
@@ -132,17 +132,17 @@ async fn the_sealed_trailers_of_0_3_0_are_read_as_it_read_them() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_trailers_in_hashes_of_0_4_0_are_read_as_it_read_them() {
     assert_responses_open("0.4.0", "trailers", identity).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_trailers_in_compact_records_of_0_4_0_are_read_as_it_read_them() {
     assert_responses_open("0.4.0", "trailers-compact", compact).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_sealed_trailers_of_0_4_0_are_read_as_it_read_them() {
     assert_responses_open("0.4.0", "trailers-sealed", |plugin| {
         compact(sealing(plugin))
@@ -150,17 +150,17 @@ async fn the_sealed_trailers_of_0_4_0_are_read_as_it_read_them() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_trailers_in_hashes_of_0_5_0_are_read_as_it_read_them() {
     assert_responses_open("0.5.0", "trailers", identity).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_trailers_in_compact_records_of_0_5_0_are_read_as_it_read_them() {
     assert_responses_open("0.5.0", "trailers-compact", compact).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_sealed_trailers_of_0_5_0_are_read_as_it_read_them() {
     assert_responses_open("0.5.0", "trailers-sealed", |plugin| {
         compact(sealing(plugin))
@@ -168,17 +168,17 @@ async fn the_sealed_trailers_of_0_5_0_are_read_as_it_read_them() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_trailers_in_hashes_of_0_6_0_are_read_as_it_read_them() {
     assert_responses_open("0.6.0", "trailers", identity).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_trailers_in_compact_records_of_0_6_0_are_read_as_it_read_them() {
     assert_responses_open("0.6.0", "trailers-compact", compact).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_sealed_trailers_of_0_6_0_are_read_as_it_read_them() {
     assert_responses_open("0.6.0", "trailers-sealed", |plugin| {
         compact(sealing(plugin))

@@ -174,17 +174,17 @@ impl Site {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_file_of_0_4_0_is_read_as_it_read_it() {
     assert_file_opens("0.4.0").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_file_of_0_5_0_is_read_as_it_read_it() {
     assert_file_opens("0.5.0").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_file_of_0_6_0_is_read_as_it_read_it() {
     assert_file_opens("0.6.0").await;
 }
@@ -211,17 +211,17 @@ mod postgres {
     /// Moves the lives of the records to the present.
     const REVIVE: &str = "UPDATE idempotency_v1.records SET expires = extract(epoch FROM now() + '1h') * 1000 WHERE head <> ''";
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn the_dump_of_0_4_0_is_read_as_it_read_it() {
         assert_dump_opens("0.4.0").await;
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn the_dump_of_0_5_0_is_read_as_it_read_it() {
         assert_dump_opens("0.5.0").await;
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn the_dump_of_0_6_0_is_read_as_it_read_it() {
         assert_dump_opens("0.6.0").await;
     }

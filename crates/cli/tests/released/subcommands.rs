@@ -112,7 +112,7 @@ async fn every_released_code_of_a_finding_can_be_allowed() {
     assert_ne!(allowing("no-such-code")["allow_mistakes"], json!([]));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn run_verify_and_the_console_print_the_released_members() {
     let observe = async |build| {
         let (redis, origin, folder) = (
@@ -224,7 +224,7 @@ async fn run_verify_and_the_console_print_the_released_members() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_store_service_has_the_released_members_paths_and_metrics() {
     let redis = Redis::start().await;
     let observe = async |build| {
@@ -256,7 +256,7 @@ async fn the_store_service_has_the_released_members_paths_and_metrics() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn settle_has_the_released_members_and_metrics() {
     let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
     let observe = async |build| {

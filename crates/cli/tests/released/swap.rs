@@ -32,27 +32,27 @@ async fn swap(envoy: &mut Envoy) -> Result<(), String> {
         .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_embedded_table_of_0_2_0_survives_the_swap() {
     assert_table_survives_the_swap("0.2.0").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_embedded_table_of_0_3_0_survives_the_swap() {
     assert_table_survives_the_swap("0.3.0").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_embedded_table_of_0_4_0_survives_the_swap() {
     assert_table_survives_the_swap("0.4.0").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_embedded_table_of_0_5_0_survives_the_swap() {
     assert_table_survives_the_swap("0.5.0").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_embedded_table_of_0_6_0_survives_the_swap() {
     assert_table_survives_the_swap("0.6.0").await;
 }
@@ -98,7 +98,7 @@ async fn assert_table_survives_the_swap(version: &'static str) {
     assert_runs_once(&envoy, &origin, "/new").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_embedded_table_of_0_1_0_stays_in_use_until_the_namespace_changes() {
     let (mut envoy, origin) = with_module_of("0.1.0").with_origin().await;
     let (_, request) = new_payment("/pay");
@@ -146,7 +146,7 @@ fn with_old_link(
         .internal_listeners()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_a_release_owes_is_made_after_the_swap() {
     for (version, size) in VERSIONS
         .into_iter()
@@ -192,7 +192,7 @@ async fn a_write_that_a_release_owes_is_made_after_the_swap() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn todays_module_runs_in_the_released_files() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     origin.respond("/large", Reply::ok(vec![b'x'; 200_000]));

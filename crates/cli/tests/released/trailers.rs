@@ -35,7 +35,7 @@ async fn load(envoy: &mut Envoy, build: Build) {
         .unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_release_on_the_same_redis_refuses_the_retry() {
     let plain = BEFORE_0_3_0.map(|version| (version, permissive_plugin()));
     for (version, plugin) in plain
@@ -65,7 +65,7 @@ async fn a_release_on_the_same_redis_refuses_the_retry() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn after_a_rollback_the_embedded_table_keeps_the_record() {
     let (mut envoy, origin) = Envoy::builder()
         .native(false)
@@ -87,7 +87,7 @@ async fn after_a_rollback_the_embedded_table_keeps_the_record() {
     assert_eq!(origin.executions_of(&key), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_release_writes_a_spilled_response_whole() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let relay = Relay::to(redis.addr()).await;
@@ -136,7 +136,7 @@ async fn a_release_writes_a_spilled_response_whole() {
     assert_eq!(origin.executions_of(&key), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn each_version_since_0_3_0_replays_the_trailers_of_the_other() {
     let plugins = [default_plugin(), sealing(default_plugin())];
     for (version, plugin) in VERSIONS[2..]

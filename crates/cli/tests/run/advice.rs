@@ -17,7 +17,7 @@ async fn settle(running: &Running) {
     running.wait_output("/last").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_scope_that_changes_with_each_request_gets_a_warning_and_a_metric() {
     const RULES: &str = "\
 rules:
@@ -81,7 +81,7 @@ rules:
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_page_that_cannot_read_a_refusal_gets_one_line_and_server_is_the_services() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     origin.respond("/pay", Reply::ok("").header("server", "gunicorn"));
@@ -118,7 +118,7 @@ async fn a_page_that_cannot_read_a_refusal_gets_one_line_and_server_is_the_servi
     assert_eq!(times(&running, "cors: { origins"), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_response_that_envoy_refuses_is_named_with_its_cause() {
     let reply = RawReply::new(
         "HTTP/1.1 204 No Content\r\nContent-Length: 2\r\n\r\n{}",
@@ -145,7 +145,7 @@ async fn a_response_that_envoy_refuses_is_named_with_its_cause() {
     assert!(!running.output().contains(&key));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_proxy_that_is_not_trusted_gets_one_line() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     // Tests have only loopback, so this Envoy takes it for a stranger.
@@ -191,7 +191,7 @@ async fn a_proxy_that_is_not_trusted_gets_one_line() {
     assert_eq!(times(&running, "--trusted-proxy"), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_release_statuses_that_has_lost_the_defaults_gets_a_warning() {
     let origin = Origin::start().await;
     let file = format!(

@@ -66,7 +66,7 @@ fn with(request: &Request, credentials: &str) -> Request {
     request.clone().header("authorization", credentials)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without_a_valid_one() {
     let (origin, scratch, issuer) = (Origin::start().await, Scratch::new(), Issuer::new());
     scratch.put("keys.json", &format!("\u{feff}{}\r\n", issuer.key_set()));
@@ -182,7 +182,7 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
     assert!(running.events("warning").is_empty() && !running.output().contains(payload));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn keys_that_a_server_gives_later_are_used() {
     let (origin, port, issuer) = (Origin::start().await, Port::new(), Issuer::new());
     let keys = format!("http://{}/.well-known/jwks.json?v=1", port.addr());
@@ -219,7 +219,7 @@ async fn keys_that_a_server_gives_later_are_used() {
 }
 
 /// The access tokens of Cognito and Clerk.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_token_without_an_audience_is_accepted_for_its_client_alone() {
     let (origin, scratch, issuer) = (Origin::start().await, Scratch::new(), Issuer::new());
     scratch.put("keys.json", &issuer.key_set());
@@ -268,7 +268,7 @@ async fn a_token_without_an_audience_is_accepted_for_its_client_alone() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_session_cookie_is_the_caller_whatever_cookies_surround_it() {
     let origin = Origin::start().await;
     let running = Running::start(

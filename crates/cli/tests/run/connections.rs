@@ -7,7 +7,7 @@ use testkit::cli::{Running, after_script, url};
 use testkit::scratch::Scratch;
 use testkit::{Origin, PATIENCE, Protocol, Request, Tls, eventually, new_payment, send_once};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_limit_of_connections_follows_the_open_files_and_gets_a_line() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let arguments = [
@@ -38,7 +38,7 @@ async fn the_limit_of_connections_follows_the_open_files_and_gets_a_line() {
     assert_eq!(origin.executions_of(&key), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn half_a_head_does_not_hold_up_a_stop_and_a_handshake_must_begin() {
     let (origin, tls) = (Origin::start().await, Tls::new("DNS:localhost"));
     let options = [

@@ -13,7 +13,7 @@ rules:
 - { name: pay, match: { path: { prefix: /pay } } }
 ";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failed_request_is_resolved_under_the_rule_that_envoy_runs_with() {
     let (origin, redis, scratch) = (Origin::start().await, Redis::start().await, Scratch::new());
     origin.respond("/refund", Reply::status(500));

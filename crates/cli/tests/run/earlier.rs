@@ -124,7 +124,7 @@ async fn set_rights(redis: &Redis, rights: &str) {
     assert_eq!(redis.ask(&command).await, "OK");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_slip_is_named_on_redis_with_the_rights_of_the_filter_alone() {
     let redis = Redis::start().await;
     set_rights(&redis, FILTER_RIGHTS).await;
@@ -140,7 +140,7 @@ async fn a_slip_is_named_on_redis_with_the_rights_of_the_filter_alone() {
     assert_lists_one_record(&shop);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_slip_is_named_on_postgres_with_a_role_that_may_create_nothing() {
     let postgres = Postgres::start();
     postgres.sql(idempotency_sql_store::POSTGRES_SCHEMA);
@@ -160,7 +160,7 @@ async fn a_slip_is_named_on_postgres_with_a_role_that_may_create_nothing() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn on_a_cluster_the_note_follows_a_reload_and_outlasts_a_kill_and_its_prefix() {
     let cluster = RedisCluster::start(&[]).await;
     let shop = Service::new(&format!("redis://{}", cluster.addrs()[0])).await;
@@ -187,7 +187,7 @@ async fn on_a_cluster_the_note_follows_a_reload_and_outlasts_a_kill_and_its_pref
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_redis_that_refuses_the_note_only_causes_a_warning() {
     let redis = Redis::start().await;
     // Only the names of records, which end in a hexadecimal digit.
@@ -202,7 +202,7 @@ async fn a_redis_that_refuses_the_note_only_causes_a_warning() {
     assert_eq!(stop(running).await.matches(NOT_NOTED).count(), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_rule_that_was_off_at_the_start_is_compared_when_a_reload_enforces_it() {
     let shop = Service::new("records.db").await;
     let running = shop.start(&json!({})).await;

@@ -18,7 +18,7 @@ fn start(folder: &Path, arguments: &[&str]) -> Ended {
         .run()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn after_init_and_run_a_424_is_resolved_without_a_flag() {
     let (origin, scratch, redis) = (Origin::start().await, Scratch::new(), Redis::start().await);
     let running = Running::init(

@@ -38,7 +38,7 @@ fn with_forgeries(request: Request) -> Request {
         .header("x-idempotency-key", "forged")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_service_gets_the_key_only_under_the_new_name_and_records_stay_the_same() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let file = scratch.put("rules.yaml", RULES);

@@ -56,7 +56,7 @@ async fn seen(origin: &Origin, running: &Running, sent: &[(&str, &str)]) -> Vec<
     all
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn loopback_is_believed_and_appended_and_no_key_or_fingerprint_depends_on_that() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let arguments = [
@@ -99,7 +99,7 @@ async fn loopback_is_believed_and_appended_and_no_key_or_fingerprint_depends_on_
     assert!(running.ask(&forwarded).await.replays(&first) && origin.executions_of(&key) == 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_peer_that_is_not_trusted_says_nothing_about_its_client() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let running = Running::start(
@@ -140,7 +140,7 @@ async fn a_peer_that_is_not_trusted_says_nothing_about_its_client() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_scope_that_would_be_the_address_of_a_proxy_gets_a_warning() {
     let origin = Origin::start().await;
     let running = Running::start(&url(&origin), &["--scope", "header:X-Forwarded-For"]).await;

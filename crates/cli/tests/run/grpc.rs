@@ -6,7 +6,7 @@ use testkit::{
     Behaviour, Client, Origin, PATIENCE, Protocol, Reply, Request, new_payment, send_once,
 };
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_call_runs_once_also_if_its_client_leaves_and_plain_http_still_works() {
     let origin = Origin::start().await;
     let running =

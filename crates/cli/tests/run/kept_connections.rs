@@ -25,7 +25,7 @@ const REQUESTS: &str = "cluster.idempotency-execute.upstream_rq_total";
 const CONNECTIONS: &str = "cluster.idempotency-execute.upstream_cx_total";
 const CLOSED: &str = "cluster.idempotency-execute.upstream_cx_destroy";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn each_key_runs_once_through_reloads_renewals_and_a_stop() {
     let shop = Shop::new().await;
     let mut running = shop.start().await;
@@ -81,7 +81,7 @@ async fn each_key_runs_once_through_reloads_renewals_and_a_stop() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn no_payment_waits_behind_a_call_whose_204_has_not_ended() {
     let origin = Origin::start().await;
     let arguments = ["--scope", "shared", "--grpc", "--timeout", "10m"];

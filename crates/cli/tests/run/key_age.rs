@@ -52,7 +52,7 @@ pub async fn start(origin: &Origin, scratch: &Scratch, store: &str, key: Value) 
     Running::start(&url(origin), &["--store", store, "--config", &config]).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn only_a_key_of_the_present_runs() {
     const DAY: Duration = Duration::from_secs(86_400);
     let (redis, scratch) = (Redis::start().await, Scratch::new());

@@ -6,7 +6,7 @@ use testkit::files::read;
 use testkit::scratch::Scratch;
 use testkit::{Origin, PATIENCE, Reply, Request, Response, new_payment, poll_until, refusal};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn with_the_file_of_init_a_slow_payment_is_replayed_and_a_failed_one_has_one_id_everywhere() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let running = Running::init(scratch.path(), &url(&origin), &["--timeout=1s"]).await;
@@ -71,7 +71,7 @@ async fn with_the_file_of_init_a_slow_payment_is_replayed_and_a_failed_one_has_o
     assert_eq!(running.events("warning"), [] as [Value; 0]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn only_detached_requests_get_the_longer_limit_and_a_stop_waits_for_them() {
     const RULES: &str = "defaults: { scope: shared, execution: detached, fingerprint: { authority: host } }\nrules:\n\
         - { name: inline, match: { path: { prefix: /held/inline } }, execution: inline }\n\

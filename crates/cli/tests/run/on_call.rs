@@ -18,7 +18,7 @@ async fn failed(running: &Running, path: &str) -> (String, Request, String) {
     )
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_typo_is_corrected_and_an_orders_number_selects_no_record() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     origin.respond("/orders", Reply::status(500));
@@ -71,7 +71,7 @@ async fn a_typo_is_corrected_and_an_orders_number_selects_no_record() {
     run(&own).expect(4, "it has the service's own response");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_list_is_changed_whole_or_not_at_all() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     origin.respond("/pay", Reply::status(500));
@@ -106,7 +106,7 @@ async fn a_list_is_changed_whole_or_not_at_all() {
 }
 
 /// Each worker asks for a record of its own now and then, and counts a loss if it gets `Stale`.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_record_that_an_operator_forgets_is_no_loss_of_the_store() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let running = Running::init(scratch.path(), &url(&origin), &[]).await;

@@ -37,7 +37,7 @@ fn handshake(addr: SocketAddr, tls: &Tls) -> Option<Vec<u8>> {
     connection.alpn_protocol().map(<[u8]>::to_vec)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_renewed_certificate_is_served_once_its_key_is_there_too() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let [old, new] = ["DNS:localhost"; 2].map(Tls::new);
@@ -92,7 +92,7 @@ async fn a_renewed_certificate_is_served_once_its_key_is_there_too() {
     assert!(running.events("renewed").len() == 1 && handshake(running.addr, &new).is_some());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_probes_follow_a_stop_that_says_what_it_waits_for() {
     let origin = Origin::start().await;
     let arguments = [
@@ -170,7 +170,7 @@ async fn the_probes_follow_a_stop_that_says_what_it_waits_for() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn streams_without_an_end_do_not_hold_up_a_stop_but_a_download_does() {
     let origin = RawOrigin::start_with(|seen, _| {
         let head = match &*seen.path {

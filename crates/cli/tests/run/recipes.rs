@@ -174,7 +174,7 @@ fn the_defaults_of_a_payment_api_do_not_change_a_webhook_that_is_copied_under_th
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn run_protects_a_webhook_and_an_api_with_the_file() {
     let (scratch, origin) = (Scratch::new(), Origin::start().await);
     let file = scratch.put("recipes.yaml", "");
@@ -209,7 +209,7 @@ async fn run_protects_a_webhook_and_an_api_with_the_file() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn run_protects_the_form_that_it_suggests() {
     let (scratch, origin) = (Scratch::new(), Origin::start().await);
     let file = scratch.put(

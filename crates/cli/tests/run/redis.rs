@@ -10,7 +10,7 @@ use testkit::{
 };
 use tokio::net::TcpStream;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let redis = Redis::start_with(&["--requirepass", "sesame", "--maxmemory", "2gb"]).await;
@@ -92,7 +92,7 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
         .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn hashes_need_no_further_rights_and_a_change_to_compact_records_waits_for_them() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let redis = Redis::start_with(&["--maxmemory", "2gb"]).await;
@@ -144,7 +144,7 @@ async fn hashes_need_no_further_rights_and_a_change_to_compact_records_waits_for
     assert_eq!(origin.executions_of(&key), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn one_node_of_a_cluster_is_enough() {
     let (origin, cluster) = (Origin::start().await, RedisCluster::start(&[]).await);
     let address = format!("redis://{}", cluster.addrs()[0]);
@@ -191,7 +191,7 @@ async fn one_node_of_a_cluster_is_enough() {
     assert!(cluster.keys().await[..3].iter().all(|keys| *keys > 0));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_stop_after_a_reload_waits_for_the_results_of_the_old_configuration() {
     let (origin, scratch, redis) = (Origin::start().await, Scratch::new(), Redis::start().await);
     let write = |ttl: &str| {
@@ -229,7 +229,7 @@ async fn a_stop_after_a_reload_waits_for_the_results_of_the_old_configuration() 
     assert_eq!(origin.executions_of(&key), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_start_lines_say_how_redis_can_lose_records() {
     let origin = Origin::start().await;
     for (arguments, warnings) in [

@@ -22,7 +22,7 @@ async fn answer(running: &Running, event: &str, change: impl FnOnce()) -> Value 
     .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothing() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let file = scratch.put("idempotency.yaml", FIRST);
@@ -127,7 +127,7 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_rule_that_was_off_comes_back_only_with_its_store_keys() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let file = scratch.put("idempotency.yaml", FIRST);

@@ -15,7 +15,7 @@ use testkit::{
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_stripe_sdk_times_out_and_gets_the_result_of_the_one_execution() {
     let sdk = testkit::provided::tool("stripe");
     let origin = Origin::start().await;
@@ -61,7 +61,7 @@ async fn the_stripe_sdk_times_out_and_gets_the_result_of_the_one_execution() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
     let origin = Origin::start().await;
     let upstream = format!("http://localhost:{}", origin.addr().port());
@@ -155,7 +155,7 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
     eventually("Envoy ends", async || has_ended(&envoy)).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_service_may_start_later_and_inline_it_streams_for_longer_than_the_timeout() {
     let port = Port::new();
     let arguments = [
@@ -220,7 +220,7 @@ async fn a_service_may_start_later_and_inline_it_streams_for_longer_than_the_tim
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_upload_that_breaks_off_is_reported_without_a_status() {
     let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let scratch = Scratch::new();

@@ -27,7 +27,7 @@ fn self_signed(scratch: &Scratch) -> Files {
     Files { certificate, key }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn verify_sends_requests_only_under_the_name_of_the_certificate() {
     let scratch = Scratch::new();
     let Files { certificate, key } = self_signed(&scratch);

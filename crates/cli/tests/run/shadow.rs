@@ -13,7 +13,7 @@ rules:
 - { name: pay, match: { path: { prefix: /pay } }, mode: shadow }
 ";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_log_names_a_status_whose_retry_succeeded_and_no_time_limit_is_added() {
     let origin = Origin::start().await;
     let scratch = Scratch::new();
@@ -51,7 +51,7 @@ async fn the_log_names_a_status_whose_retry_succeeded_and_no_time_limit_is_added
     assert_eq!(running.events("uncovered"), [] as [Value; 0]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failure_needs_no_decision_in_redis() {
     for format in ["hash", "compact"] {
         let redis = Redis::start().await;
@@ -60,7 +60,7 @@ async fn a_failure_needs_no_decision_in_redis() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failure_needs_no_decision_in_a_database() {
     let scratch = Scratch::new();
     let file = scratch.path().join("records.db");

@@ -77,7 +77,7 @@ impl Service {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secret() {
     let [own, untrusted, of_another] =
         ["DNS:localhost", "DNS:localhost", "DNS:other.test"].map(Tls::new);
@@ -159,7 +159,7 @@ async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secr
     assert!(!running.output().contains("sesame"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_service_with_a_key_of_p384_under_tls_1_2_is_reached() {
     let tls = Tls::on_curve("DNS:localhost", "P-384");
     let service = Service::start(&tls);

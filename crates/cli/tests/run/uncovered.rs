@@ -219,7 +219,7 @@ async fn assert_framing_is_checked(origin: &RawOrigin, running: &Running) {
     assert_eq!(origin.requests().len(), before);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_service_and_the_client_see_the_same_with_and_without_run() {
     let (origin, scratch) = (RawOrigin::start_with(answer).await, Scratch::new());
     let (upstream, options) = (
@@ -258,7 +258,7 @@ async fn the_service_and_the_client_see_the_same_with_and_without_run() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn only_covered_requests_have_the_time_limit_and_one_without_a_host_stays_in_its_rule() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let rules = "\

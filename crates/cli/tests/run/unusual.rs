@@ -32,7 +32,7 @@ fn keep_on_one_processor(command: &mut Command) {
     unsafe { command.pre_exec(set_affinity) };
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn no_case_harms_another_payment() {
     let service = Service::start(Protocol::Http1).await;
     let scratch = Scratch::new();

@@ -14,7 +14,7 @@ pub const ALERT: Played = (
     "failed",
 );
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn one_failure_before_the_first_scrape_fires() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     origin.respond("/fails", Reply::status(500));
@@ -40,7 +40,7 @@ async fn one_failure_before_the_first_scrape_fires() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_abandoned_record_fires_with_its_first_424() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let barrier = Barrier::new();
@@ -78,7 +78,7 @@ async fn an_abandoned_record_fires_with_its_first_424() {
     assert_eq!(origin.executions_of(&key), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn one_failure_fires_under_run_on_sqlite() {
     let (origin, folder) = (Origin::start().await, tempfile::tempdir().unwrap());
     origin.respond("/fails", Reply::status(500));

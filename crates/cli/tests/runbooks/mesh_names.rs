@@ -62,7 +62,7 @@ async fn alerts_fire(plugin_name: &str, stats: Value) {
     all_fire(&prometheus, &alerts).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_alerts_fire_with_the_names_of_istio() {
     alerts_fire(
         "shop.idempotency~istio-translated-wasmplugin",
@@ -71,7 +71,7 @@ async fn the_alerts_fire_with_the_names_of_istio() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_alerts_fire_with_the_names_of_envoy_gateway() {
     let stats = json!({"use_all_default_tags": true});
     alerts_fire("envoyextensionpolicy/shop/idempotency/wasm/0", stats).await;

@@ -254,7 +254,7 @@ fn pay(path: &str, key: &str) -> Request {
     Request::post(path).key(key).body("amount=1")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its_fault() {
     let (mut redis, origin) = (Redis::start().await, Origin::start().await);
     let mut plugin = on_redis(plugin_with(json!({})), Pace::STEADY);
@@ -428,7 +428,7 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
     run_first_command("store-unreachable", &envoy, &redis, 0, "RECORDS");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_alert_fires_for_the_native_module() {
     let (envoy, _origin) = Envoy::builder().native(true).workers(1).with_origin().await;
     let prometheus = watch(&[&envoy]).await;
@@ -459,7 +459,7 @@ fn faulty(origin: &Origin, plugin: Value) -> testkit::envoy::Builder {
     builder.origin_addr(origin.addr()).bootstrap_patch(flush)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let small = |when_full: &str| json!({"max_records": 64, "max_bytes": 1_048_576, "when_full": when_full});
@@ -564,7 +564,7 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_alerts_on_redis_lead_to_their_commands() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let protected = |key: &str| {

@@ -19,7 +19,7 @@ pub const ALERTS: [Played; 2] = [
     ("IdempotencySettleWithoutStore", "open-records", 3, "nothing accepts connections there"),
 ];
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_old_record_and_a_lost_store_alert_until_they_are_mended() {
     let (mut redis, config) = (
         Redis::start().await,

@@ -32,7 +32,7 @@ async fn envoy(origin: &Origin, name: &str, instances: &[SocketAddr]) -> Envoy {
         .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn two_envoys_share_a_redis_cluster_by_any_cluster_name_and_through_a_sidecar() {
     let (redis, origin) = tokio::join!(RedisCluster::start(&[]), Origin::start());
     let service = StoreService::start(redis.addrs()[0]).await;
@@ -132,7 +132,7 @@ async fn under_load(envoy: &Envoy, origin: &Origin, event: impl Future<Output = 
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_nothing() {
     let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
     let start =
@@ -189,7 +189,7 @@ async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_not
     envoy.assert_sound().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_filter_leaves_an_instance_that_has_lost_redis_and_stores_its_results_through_another()
 {
     let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
@@ -239,7 +239,7 @@ async fn the_filter_leaves_an_instance_that_has_lost_redis_and_stores_its_result
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_misconfigured_filter_runs_nothing_and_its_log_names_the_cause() {
     let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
     let service =
@@ -330,7 +330,7 @@ async fn a_token_that_the_vm_does_not_have_is_a_load_error() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_large_response_is_replayed_while_the_replica_is_down() {
     let (redis, origin) =
         tokio::join!(testkit::replicated::Replicated::start(&[]), Origin::start());

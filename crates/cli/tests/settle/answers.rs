@@ -285,7 +285,7 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn under_protect_labels_are_opened_and_the_answer_is_sealed() {
     let (stock, config) = (Stock::Redis(RedisServer::start()), seal::protected());
     let sealed = |number, id: &str| {

@@ -10,14 +10,14 @@ mod redis {
 
     use super::{answers, operation};
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn only_a_whole_answer_completes_a_record() {
         for redis in RedisServer::of_each_format() {
             answers::only_a_whole_answer_completes_a_record(Stock::Redis(redis)).await;
         }
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn an_outage_a_restart_and_a_second_instance_complete_each_record_once() {
         let stock = Stock::Redis(RedisServer::start());
         let Stock::Redis(redis) = &stock else {
@@ -40,7 +40,7 @@ mod sqlite {
     use super::answers;
     use testkit::cli::settle::stock::Stock;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn only_a_whole_answer_completes_a_record() {
         let folder = tempfile::tempdir().unwrap();
         let stock = Stock::database(folder.path().join("records.db").to_str().unwrap());
@@ -54,7 +54,7 @@ mod postgres {
 
     use super::{answers, operation};
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn only_a_whole_answer_completes_a_record_and_only_once_despite_a_crash() {
         let mut server = Postgres::start();
         answers::only_a_whole_answer_completes_a_record(Stock::database(&server.url())).await;

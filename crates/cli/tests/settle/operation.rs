@@ -73,7 +73,7 @@ pub async fn each_record_is_completed_once(stock: &Stock, mut set_open: impl FnM
     assert!(asked.len() >= 2 && asked.iter().all(|question| question.id == asked[0].id));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_caller_whose_questions_hang_holds_up_neither_another_nor_the_stop() {
     let (stock, config) = (Stock::Redis(RedisServer::start()), payments());
     stock.add((1..=100).map(|number| Record::of(FLOOD, number)));
@@ -112,7 +112,7 @@ async fn a_caller_whose_questions_hang_holds_up_neither_another_nor_the_stop() {
     assert!(began.elapsed() < Duration::from_secs(8));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn it_waits_for_its_file_and_follows_the_configuration() {
     let (config, service) = (payments(), Service::start(|_, _| paid()).await);
     let file = config.path("records.db");
@@ -148,7 +148,7 @@ async fn it_waits_for_its_file_and_follows_the_configuration() {
     assert_eq!(stock.numbers("completed"), [1, 2]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn no_change_of_the_file_hides_an_open_record() {
     let (stock, config) = (Stock::Redis(RedisServer::start()), payments());
     let service = Service::start(|_, _| paid()).await;
@@ -178,7 +178,7 @@ async fn no_change_of_the_file_hides_an_open_record() {
 }
 
 /// Its service knows nothing of those payments, and would cancel them.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn another_application_on_the_store_is_not_asked_about_our_payments() {
     let (stock, service) = (
         Stock::Redis(RedisServer::start()),
@@ -221,7 +221,7 @@ async fn another_application_on_the_store_is_not_asked_about_our_payments() {
     run(&[&by_hand[..], &[&other.file()]].concat()).expect(0, "it is another application's");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_pass_leaves_redis_most_of_its_time() {
     let (redis, config, service) = (
         RedisServer::start(),
@@ -251,7 +251,7 @@ async fn a_pass_leaves_redis_most_of_its_time() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn records_that_its_user_may_not_read_do_not_count_as_settled() {
     let (redis, config) = (
         RedisServer::start().writing(RecordFormat::Compact),
@@ -271,7 +271,7 @@ async fn records_that_its_user_may_not_read_do_not_count_as_settled() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_mistake_ends_it_at_the_start_and_no_error_repeats_a_secret() {
     let (redis, service) = (RedisServer::start(), Service::start(|_, _| paid()).await);
     let (url, plain, protected) = (service.url(), payments(), seal::protected());
@@ -313,7 +313,7 @@ async fn a_mistake_ends_it_at_the_start_and_no_error_repeats_a_secret() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_closed_terminal_stops_it_in_order() {
     let (stock, config) = (Stock::Redis(RedisServer::start()), payments());
     let service = Service::start(|_, _| paid()).await;

@@ -9,7 +9,7 @@ use testkit::files::read;
 use testkit::scratch::Scratch;
 use testkit::{Origin, RawReply, Reply, eventually, new_payment, refusal};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_retry_gets_the_answer_of_the_service_once_the_rule_has_its_labels() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     origin.respond("/pay", Reply::status(500));

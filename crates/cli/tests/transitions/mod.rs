@@ -103,7 +103,7 @@ impl Shop {
 mod under_load {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn no_operation_harms_a_payment_without_a_warning() {
         let seed = variable("TRANSITIONS_SEED").unwrap_or(1);
         let duration = Duration::from_secs(60 * variable("TRANSITIONS_MINUTES").unwrap_or(0));

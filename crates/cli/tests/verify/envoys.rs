@@ -9,7 +9,7 @@ use testkit::{Envoy, Reply, default_routes, rule_for, with_execution};
 use super::command;
 use super::rules::recipe;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
     let service = Service::start(command).await;
     let rules = [
@@ -131,7 +131,7 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
         .ended(1, 3);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_unchanged_recipe_passes_with_its_configuration() {
     let (service, scratch) = (Service::start(command).await, Scratch::new());
     service.slow("/webhooks");

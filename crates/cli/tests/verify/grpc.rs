@@ -33,7 +33,7 @@ impl Call {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_protected_call_passes_and_an_unprotected_one_does_not() {
     let service = Service::start(command).await;
     let rules = [
@@ -122,7 +122,7 @@ async fn lossy_server() -> Origin {
     server
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_call_is_judged_by_its_trailers_although_its_http_status_is_200() {
     let (service, server) = tokio::join!(Service::start(command), lossy_server());
     let call = Call::of(&frame(field(1, "card 4111")));
@@ -144,7 +144,7 @@ async fn a_call_is_judged_by_its_trailers_although_its_http_status_is_200() {
     verify("/nothing").has("retry", "fail", "200 without grpc-status");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn what_is_no_unary_call_is_not_sent() {
     let server = Origin::start().await;
     let calls =

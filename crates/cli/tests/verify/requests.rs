@@ -6,7 +6,7 @@ use testkit::scratch::Scratch;
 use testkit::verify::curl;
 use testkit::{Behaviour, Origin, Port, Reply};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
     let origin = Origin::start().await;
     let request = curl(origin.addr(), "/");
@@ -71,7 +71,7 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
         .expect(3, "larger than 8 MiB");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_request_is_sent_as_curl_sends_it_but_never_with_its_own_key() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let sent = |rest: &str, more: &[&str]| {
@@ -133,7 +133,7 @@ async fn the_request_is_sent_as_curl_sends_it_but_never_with_its_own_key() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn no_credential_is_shown_even_if_the_server_repeats_it() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     origin.on(

@@ -32,7 +32,7 @@ async fn hang_up(service: &Service, path: &str, more: &[&str], verdict: &str, sa
     run
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_run_stops_at_each_sign_of_a_second_execution() {
     let service = Service::start(command).await;
     service.origin.on(
@@ -74,7 +74,7 @@ async fn a_run_stops_at_each_sign_of_a_second_execution() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn misleading_responses_decide_no_verdict() {
     let (service, untimed) = (Service::start(command).await, "--skip=hang-up,race");
     verify(&service, "/leaking", &["COUNT", untimed])
@@ -103,7 +103,7 @@ async fn misleading_responses_decide_no_verdict() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_retry_after_a_hang_up_is_bounded_and_judged_by_what_ran() {
     let service = Service::start(command).await;
     hang_up(&service, "/slow-conflicting", &[], "fail", "got 409")
@@ -135,7 +135,7 @@ async fn the_retry_after_a_hang_up_is_bounded_and_judged_by_what_ran() {
         .ended(1, 3);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_retry_after_a_hang_up_goes_on_after_a_5xx() {
     let service = Service::start(command).await;
     hang_up(&service, "/slow-freeing", &["COUNT"], "fail", "ran 2 times")
@@ -158,7 +158,7 @@ async fn the_retry_after_a_hang_up_goes_on_after_a_5xx() {
         .ended(1, 4);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn only_the_key_is_replaced_and_its_place_is_stated() {
     let service = Service::start(command).await;
     let ran = |rest: &str, more: &[&str], code, says: &str, executions| {
@@ -282,7 +282,7 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_error_that_repeats_the_body_shows_none_of_its_values() {
     let service = Service::start(command).await;
     let repeat = Behaviour::func(async |seen, _| {

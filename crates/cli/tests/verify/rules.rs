@@ -15,7 +15,7 @@ pub fn recipe(scratch: &Scratch, name: &str) -> String {
     )
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn only_the_place_that_the_rule_reads_gets_a_fresh_key() {
     let (service, scratch) = (Service::start(command).await, Scratch::new());
     let item = json!({"eventCode": "KEPT", "pspReference": "REAL", "success": "true"});
@@ -87,7 +87,7 @@ async fn only_the_place_that_the_rule_reads_gets_a_fresh_key() {
     assert_eq!(service.origin.requests().len(), before);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_keys_form_and_the_marker_are_the_rules_and_a_broken_promise_fails() {
     let (service, scratch) = (Service::start(command).await, Scratch::new());
     let rule = json!({

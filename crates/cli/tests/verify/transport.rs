@@ -7,7 +7,7 @@ use testkit::{Envoy, Origin, Reply, Tls};
 
 use super::command;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn tls_is_verified_and_each_request_has_its_own_connection() {
     let (service, tls) = (Service::start(command).await, Tls::new("DNS:localhost"));
     let (certificate, key) = (tls.certificate(), tls.key());
@@ -58,7 +58,7 @@ async fn tls_is_verified_and_each_request_has_its_own_connection() {
         .ended(3, 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn neither_a_redirect_nor_the_environment_sends_the_request_elsewhere() {
     let (origin, elsewhere) = (Origin::start().await, Origin::start().await);
     let url = format!("http://{}/", elsewhere.addr());

@@ -11,6 +11,9 @@ use idempotency_model::meaning::{Hop, Routing};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table::{self, VisitedRoute};
 
+/// The remedy for a generated pair that was edited.
+pub const GENERATE: &str = "change the file without the filter, and generate this one again with `idempotency envoy-snippet --into`";
+
 pub struct ListenerPair<'m> {
     pub manifest: &'m Manifest,
     pub config: &'m Config,

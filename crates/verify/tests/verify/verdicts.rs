@@ -10,7 +10,7 @@ use super::in_process;
 const MARKER: &str = "--replay-header=x-seen-before";
 const UNTIMED: &str = "--skip=hang-up,race";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_server_of_another_make_passes_and_each_of_its_faults_is_found() {
     let service = Service::start(in_process).await;
     let front = mock::start(&service).await;
@@ -51,7 +51,7 @@ async fn a_server_of_another_make_passes_and_each_of_its_faults_is_found() {
         .ended(1, 7);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn nothing_passes_without_evidence() {
     let service = Service::start(in_process).await;
     let front = mock::start(&service).await;
@@ -123,7 +123,7 @@ async fn nothing_passes_without_evidence() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_refusal_of_the_filter_is_known_by_its_header_whatever_its_status() {
     let service = Service::start(in_process).await;
     let refusal = |status, kind: &str| Reply::status(status).header("x-idempotency-refusal", kind);
@@ -139,7 +139,7 @@ async fn a_refusal_of_the_filter_is_known_by_its_header_whatever_its_status() {
 }
 
 /// The replay is the slow response here, so no execution is long enough, however loaded the machine is.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_race_without_overlap_and_a_late_hang_up_are_not_testable() {
     let service = Service::start(in_process).await;
     let replay = Reply::ok("paid")

@@ -49,12 +49,12 @@ async fn assert_protects_behind_the_firewall(site: &mut Site) -> mesh::Proxy {
     pod
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_policy_protects_and_keeps_the_gateways_own_extensions() {
     assert_protects_behind_the_firewall(&mut site_with(file("envoy-gateway/embedded")).await).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_rollout_on_redis_refuses_nothing_and_does_not_wait_for_the_link() {
     let redis = Redis::start().await;
     let mut site = linked_site(file("envoy-gateway/redis"), &redis).await;
@@ -63,7 +63,7 @@ async fn a_rollout_on_redis_refuses_nothing_and_does_not_wait_for_the_link() {
     site.roll_out(first, &second).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_backend_carries_the_store_and_another_cluster_name_runs_nothing() {
     let redis = Redis::start().await;
     let webdis = Webdis::start(redis.addr()).await;
@@ -98,7 +98,7 @@ async fn a_backend_carries_the_store_and_another_cluster_name_runs_nothing() {
 mod native_only {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn the_native_module_protects_without_a_patch_policy() {
         let redis = Redis::start().await;
         let mut site = site_with(native_file("envoy-gateway/native", &redis).await).await;

@@ -45,7 +45,7 @@ async fn assert_protects_only_its_host(mut site: Site, gateway: &Workload) -> (S
     (site, pod)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_envoy_filter_protects_an_edge_gateway_whose_retries_repeat_nothing() {
     let site = site_with(file("istio/envoyfilter-embedded")).await;
     let (site, pod) = assert_protects_only_its_host(site, &edge_gateway()).await;
@@ -73,7 +73,7 @@ async fn the_envoy_filter_protects_an_edge_gateway_whose_retries_repeat_nothing(
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_rollout_of_gateways_on_redis_refuses_nothing_and_runs_nothing_twice() {
     let redis = Redis::start().await;
     let gateway = workload(Role::Gateway).patched(&file("istio/gateway-drain")[0]);
@@ -110,7 +110,7 @@ async fn a_rollout_of_gateways_on_redis_refuses_nothing_and_runs_nothing_twice()
     assert_cut_off_payment_runs_once(&site, &redis, second, &third).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_plugins_protect_a_gateway_and_compare_bodies() {
     for name in ["istio/wasmplugin", "istio/trafficextension"] {
         assert_protects_only_its_host(site_with(file(name)).await, &workload(Role::Gateway)).await;
@@ -118,7 +118,7 @@ async fn the_plugins_protect_a_gateway_and_compare_bodies() {
 }
 
 /// The file of 0.2.0 has `mode: SERVER`.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_released_wasm_plugin_is_not_inserted_on_a_gateway() {
     let site = site_with(json!(documents_of(
         "tests/e2e/deployment/mesh/released-wasmplugin.yaml"
@@ -138,7 +138,7 @@ async fn the_released_wasm_plugin_is_not_inserted_on_a_gateway() {
     assert_eq!(site.origin.executions_of(&key), 2);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_new_pod_that_cannot_download_the_module_runs_nothing() {
     for (name, status) in [
         ("istio/envoyfilter-embedded", 500),
@@ -161,7 +161,7 @@ async fn a_new_pod_that_cannot_download_the_module_runs_nothing() {
 mod native_only {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn the_native_module_protects_an_edge_gateway() {
         let redis = Redis::start().await;
         let mut gateway = edge_gateway();

@@ -6,7 +6,7 @@ use super::Canary;
 use testkit::*;
 
 /// A rule that compares values compares these byte by byte, or refuses them.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn bodies_that_are_no_value_run_once_and_cost_no_more_than_others() {
     const JSON: &str = "application/json";
     const PARTS: &str = "multipart/form-data; boundary=b";

@@ -30,7 +30,7 @@ fn malformed() -> [(Value, &'static str); 6] {
     ]
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_bad_reload_is_refused_by_its_path_and_the_old_listener_serves_on() {
     let (mut envoy, _origin, canary) = one_worker(default_plugin()).await;
     for (plugin, says) in malformed() {
@@ -75,7 +75,7 @@ async fn a_bad_reload_is_refused_by_its_path_and_the_old_listener_serves_on() {
 }
 
 /// A `Struct` has only doubles for numbers; it means the same as the text.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_struct_configures_the_filter_as_the_text_does() {
     let mut plugin = plugin_with(json!({
         "max_request_body_bytes": 100, "replay_header": "X-Again", "fingerprint": {"headers": ["content-type"]},

@@ -16,7 +16,7 @@ async fn send_raw(envoy: &Envoy, bytes: &[u8]) {
 }
 
 /// The SDK's own getters trap on such bytes; the filter's must not, in whatever header they come.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
     let mut plugin = plugin_with(json!({"fingerprint": {"headers": ["content-type", "x-listed"]}}));
     let rules = plugin["rules"].as_array_mut().unwrap();
@@ -157,7 +157,7 @@ async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
     canary.check_at_the_end(&envoy).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn requests_with_thousands_of_headers_are_protected_like_any_other() {
     let origin = RawOrigin::start(RawReply::whole(200, &[], b"fine")).await;
     let mut plugin = plugin_with(json!({}));

@@ -6,7 +6,7 @@ use super::Canary;
 use testkit::*;
 
 /// Responses that can't be kept are delivered as they are, and never run again.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn strange_responses_never_trap_and_never_run_twice() {
     let origin = RawOrigin::start(RawReply::whole(200, &[], b"fine")).await;
     let cluster = json!({"typed_extension_protocol_options": {

@@ -8,7 +8,7 @@ use serde_json::json;
 use testkit::*;
 
 /// The proxy-wasm crate panics on a header map or a buffer that isn't there.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn header_maps_that_are_not_there_never_trap() {
     let (envoy, origin) = Envoy::builder()
         .workers(1)
@@ -40,7 +40,7 @@ async fn header_maps_that_are_not_there_never_trap() {
 }
 
 /// The proxy-wasm crate panics where a root gives no context for a stream.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_plugin_without_a_configuration_refuses_every_request() {
     let origin = Origin::start().await;
     let builder = Envoy::builder()

@@ -336,7 +336,7 @@ async fn check(chains: Vec<Chain>) {
 }
 
 /// Each neighbour meets each place and size of buffers, and in each place both ways to a body and both stores.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn no_neighbour_changes_what_clients_get_or_how_often_the_service_runs() {
     let [_, minor, patch] = envoy::binary_version();
     let takes_duplex_in_front = matches!(
@@ -376,7 +376,7 @@ async fn no_neighbour_changes_what_clients_get_or_how_often_the_service_runs() {
 }
 
 /// Such a filter has emptied replays, and with small buffers crashed Envoy, so it meets every store and size.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_filter_that_delays_bodies_behind_the_module_leaves_its_replies_whole() {
     let chains = Store::EACH.into_iter().flat_map(|store| {
         [false, true].map(|has_small_buffers| {

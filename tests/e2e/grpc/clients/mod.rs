@@ -11,7 +11,7 @@ use testkit::{all_at_once, eventually, files};
 use self::driver::{Call, Driver, Library, Outcome, message};
 use self::site::Site;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn real_clients_get_the_answer_of_one_execution() {
     let site = Site::start().await;
     let libraries = [Library::Grpcio, Library::GrpcJs];

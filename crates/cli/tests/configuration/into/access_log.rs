@@ -34,7 +34,7 @@ async fn lines_of(envoy: &Envoy, request: &Request) -> Vec<String> {
     logged_lines(envoy, &label).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_payment_has_one_line_with_its_host_and_flags() {
     let service = Origin::start().await;
     service.respond("/payments/created", Reply::echo(201));
@@ -62,7 +62,7 @@ async fn a_payment_has_one_line_with_its_host_and_flags() {
     assert_eq!(detached_requests(&envoy).await, 4);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_request_that_is_not_detached_keeps_its_line() {
     let service = Origin::start().await;
     let envoy = protect(&shop("logging.yaml")).start(&service).await;
@@ -90,7 +90,7 @@ async fn a_request_that_is_not_detached_keeps_its_line() {
     assert_eq!(detached_requests(&envoy).await, 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_result_has_a_line_after_its_client_has_left() {
     let service = Origin::start().await;
     let envoy = protect(&shop("logging.yaml")).start(&service).await;
@@ -104,7 +104,7 @@ async fn the_result_has_a_line_after_its_client_has_left() {
     assert_eq!(service.executions_of(&key), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_result_has_a_line_after_respond_timeout() {
     let service = Origin::start().await;
     let barrier = Barrier::new();
@@ -128,7 +128,7 @@ async fn the_result_has_a_line_after_respond_timeout() {
     assert_eq!(service.executions_of(&key), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_payment_has_a_line_if_the_execution_listener_is_unreachable() {
     let service = Origin::start().await;
     let closed = Port::new();
@@ -144,7 +144,7 @@ async fn a_payment_has_a_line_if_the_execution_listener_is_unreachable() {
     assert_eq!(service.executions_of(&key), 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_format_that_needs_the_clients_connection_keeps_both_lines() {
     let source = edit(&shop("logging.yaml"), "%RESPONSE_FLAGS%", "%PROTOCOL%");
     let protected = protect(&source);
@@ -164,7 +164,7 @@ async fn a_format_that_needs_the_clients_connection_keeps_both_lines() {
     assert_eq!(detached_requests(&envoy).await, 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_native_module_keeps_both_lines() {
     let scratch = Scratch::new();
     let source = edit(&shop("logging.yaml"), "%PROTOCOL%", "any");
@@ -180,7 +180,7 @@ async fn the_native_module_keeps_both_lines() {
     assert_eq!(service.executions_of(&key), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_users_filter_applies_on_both_listeners() {
     const LOGGER: &str = "- name: envoy.access_loggers.stdout";
     // `logged_lines` needs the line of its own request, which gets 404.

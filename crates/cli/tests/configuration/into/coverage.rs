@@ -73,7 +73,7 @@ async fn executions(protected: Protected) -> usize {
     service.runs_of(&key).len()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_script_cuts_the_prefix_off_a_path() {
     let mistaken = Protected::new(&rule_for("/api/payments"), &with_script(), &[]);
     mistaken.assert_says("line 19: cut changes the path before the idempotency filter");
@@ -85,7 +85,7 @@ async fn a_script_cuts_the_prefix_off_a_path() {
     assert_eq!(executions(advised).await, 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_route_rewrites_a_path_into_the_rules() {
     let rewriting = "routes:\n              - { match: { prefix: /api/ }, route: { cluster: shop, prefix_rewrite: / } }\n";
     let source = edit(PLAIN, "routes:\n", rewriting);
@@ -110,7 +110,7 @@ fn with_first_route(route: &str) -> String {
     )
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn any_kind_of_rewrite_counts() {
     let by_regex = "{ match: { prefix: /api/ }, route: { cluster: shop, regex_rewrite: { pattern: { regex: '^/api' }, substitution: '' } } }";
     let with_group = r"{ match: { safe_regex: { regex: '/api/.*' } }, route: { cluster: shop, regex_rewrite: { pattern: { regex: '^/api/(.*)$' }, substitution: '/\1' } } }";

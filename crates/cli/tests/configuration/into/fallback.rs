@@ -28,7 +28,7 @@ async fn assert_ends_with_client(envoy: &Envoy, service: &Origin, path: &str) {
     assert_eq!(service.executions_of(&key), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_inline_route_keeps_its_timeout_and_the_retry_guard() {
     let service = Origin::start().await;
     service.respond("/payments/inline/failing", Reply::status(500));
@@ -57,7 +57,7 @@ async fn an_inline_route_keeps_its_timeout_and_the_retry_guard() {
     assert_eq!(service.executions_of(&key), 3);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_sibling_of_an_inline_route_stays_detached() {
     let protected = Protected::new(DETACHED_RULE, &shop("mixed.yaml"), &[]);
     protected.assert_says("this route runs inline because of `%PROTOCOL%`");
@@ -96,7 +96,7 @@ async fn user_of_payment(envoy: &Envoy, service: &Origin) -> String {
     String::from_utf8(runs[0].header_lines("x-user").concat()).unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_table_from_rds_runs_inline() {
     let scratch = Scratch::new();
     let protected = protect_discovering(&scratch, &shop("discovered-routes.yaml"), &[]);
@@ -111,7 +111,7 @@ async fn a_table_from_rds_runs_inline() {
     assert_eq!(detached_requests(&envoy).await, 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_table_from_rds_is_detached_if_the_user_vouches_for_it() {
     let scratch = Scratch::new();
     let routes = shop("discovered-routes.yaml");
@@ -127,7 +127,7 @@ async fn a_table_from_rds_is_detached_if_the_user_vouches_for_it() {
     assert_eq!(detached_requests(&envoy).await, 2);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_native_module_stays_detached_and_envoys_own_answers_stay() {
     let scratch = Scratch::new();
     let protected = Protected::native(&scratch, DETACHED_RULE, &shop("answering.yaml"));
@@ -153,7 +153,7 @@ async fn the_native_module_stays_detached_and_envoys_own_answers_stay() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_native_module_runs_a_whole_rule_inline_for_an_unknown_setting() {
     let source = edit(
         &shop("answering.yaml"),

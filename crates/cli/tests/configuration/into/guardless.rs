@@ -21,7 +21,7 @@ fn protect(source: &Value) -> Protected {
     Protected::new(DETACHED_RULE, &source.to_string(), &[])
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_log_names_the_host_that_crashed_and_each_host_gets_its_share() {
     let crashing = Origin::start().await;
     crashing.respond("/payments", Reply::hang_up());
@@ -49,7 +49,7 @@ async fn the_log_names_the_host_that_crashed_and_each_host_gets_its_share() {
     assert_eq!(failures, vec![format!("503 UC {}", crashing.addr()); 5]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_timeout_blocks_the_key_only_if_the_request_was_sent() {
     let service = Origin::start().await;
     let barrier = service.hold("/payments");
@@ -100,7 +100,7 @@ async fn runs_of_failures(protected: Protected) -> Vec<usize> {
     runs
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_guard_that_is_wrongly_left_out_charges_again_and_is_reported() {
     let mut source = retrying_shop();
 

@@ -49,17 +49,17 @@ layered_runtime:
   layers: [{ name: own, static_layer: { overload: { global_downstream_max_connections: 8 } } }]
 ";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_overload_manager_blocks_no_key_of_an_admitted_payment() {
     assert_overload_blocks_no_key(false).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_overload_manager_blocks_no_key_with_the_native_module() {
     assert_overload_blocks_no_key(true).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn abandoned_payments_take_no_connection_from_other_callers() {
     let service = Origin::start().await;
     let mut protected = Protected::new(RULE, &format!("{FEW_CONNECTIONS}{PLAIN_SHOP}"), &[]);

@@ -45,29 +45,29 @@ async fn start(rules: &str, bootstrap: &str, flags: &[&str], origin: &Origin) ->
     Envoy::shipped(protected).native(false).start().await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn no_retry_runs_a_payment_twice_and_harmless_ones_stay() {
     assert_shop_is_protected(Guards::Both, false).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn no_retry_runs_a_payment_twice_without_the_guard() {
     assert_shop_is_protected(Guards::MainListener, false).await;
     assert_shop_is_protected(Guards::Neither, false).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn no_retry_runs_a_payment_twice_under_rules_that_trust_the_routes() {
     assert_shop_is_protected(Guards::BothWithTrust, false).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn no_retry_runs_a_payment_twice_with_the_native_module() {
     assert_shop_is_protected(Guards::Both, true).await;
     assert_shop_is_protected(Guards::Neither, true).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_request_that_runs_without_its_store_is_not_retried() {
     let origin = Origin::start().await;
     let closed_redis = Port::new();
@@ -88,7 +88,7 @@ async fn a_request_that_runs_without_its_store_is_not_retried() {
     assert_eq!((response.status, origin.executions_of(&key)), (500, 1));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_shadow_rule_changes_no_route_and_stops_no_retry() {
     let origin = Origin::start().await;
     let rules = edit(INLINE_RULE, "scope:", "mode: shadow, scope:");
@@ -110,7 +110,7 @@ async fn a_shadow_rule_changes_no_route_and_stops_no_retry() {
     assert_eq!((response.status, origin.executions_of(&key)), (500, 3));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_target_of_an_internal_redirect_is_not_retried() {
     let origin = Origin::start().await;
     let mut shop = value_of(PLAIN_SHOP);
@@ -142,7 +142,7 @@ async fn the_target_of_an_internal_redirect_is_not_retried() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_client_gains_nothing_by_the_headers_of_the_guard() {
     let origin = Origin::start().await;
     let envoy = start(INLINE_RULE, PLAIN_SHOP, &[], &origin).await;
@@ -161,7 +161,7 @@ async fn a_client_gains_nothing_by_the_headers_of_the_guard() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_later_filter_cannot_use_the_exception_for_refused_streams() {
     let origin = Origin::start().await;
     let mut shop = value_of(&PLAIN_SHOP.replace("retry_on: 5xx", "retry_on: refused-stream"));

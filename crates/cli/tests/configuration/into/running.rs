@@ -55,7 +55,7 @@ pub async fn assert_table(mut one: Envoy, mut other: Envoy, service: SocketAddr)
     table.assert_crash_runs_nothing_again(&origin, crash).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn two_envoys_on_redis_give_the_table_of_the_readme() {
     let service = Port::new();
     let redis = Redis::start().await;
@@ -74,7 +74,7 @@ async fn two_envoys_on_redis_give_the_table_of_the_readme() {
     assert_table(one, other, service.addr()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_before() {
     let (origin, mirror, public) = (Origin::start().await, Origin::start().await, Port::new());
     let shop = with_public_listener(public.number());

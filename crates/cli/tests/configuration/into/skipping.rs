@@ -56,7 +56,7 @@ async fn send_twice(
     (statuses, runs() - before)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_uncovered_request_runs_none_of_our_filters_and_loses_our_headers() {
     let inline_rule =
         "rules: [{ name: all, match: { path: { prefix: /payments } }, scope: shared }]";
@@ -116,7 +116,7 @@ async fn an_uncovered_request_runs_none_of_our_filters_and_loses_our_headers() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_claim_survives_an_internal_redirect_to_an_uncovered_request() {
     let mut redirecting = route("/payments");
     redirecting["route"]["internal_redirect_policy"] =
@@ -145,7 +145,7 @@ async fn a_claim_survives_an_internal_redirect_to_an_uncovered_request() {
     assert_eq!(done, ([200, 200], 1));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn no_path_is_skipped_if_a_route_names_a_rule() {
     let mut naming = route("/refunds");
     naming["metadata"] = json!({"filter_metadata": {"idempotency": {"rule": "payments"}}});
@@ -189,7 +189,7 @@ fn validate_finds_an_edit_by_which_a_covered_request_skips_the_module() {
 }
 
 /// Each case defeats a cheaper way to skip the module.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn neither_a_filter_in_front_nor_a_routes_matcher_loses_the_module() {
     let script = "function envoy_on_request(handle)
   if handle:headers():get('x-legacy') then

@@ -79,7 +79,7 @@ impl Storefront {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn it_stays_detached_and_validate_agrees() {
     let protected = Storefront::new(RULES).await.protect(&Port::new());
     protected.assert_no_fallback();
@@ -96,7 +96,7 @@ async fn it_stays_detached_and_validate_agrees() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn two_envoys_on_redis_give_the_table_of_the_readme() {
     let storefront = Storefront::new(&table_rules()).await;
     let service = Port::new();
@@ -115,7 +115,7 @@ async fn two_envoys_on_redis_give_the_table_of_the_readme() {
     assert_table(one, other, service.addr()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_payment_keeps_its_caller_its_address_its_trace_and_its_line() {
     // All of them take the same cluster once in 2^29 runs.
     const PAYMENTS: u64 = 30;
@@ -176,7 +176,7 @@ async fn a_payment_keeps_its_caller_its_address_its_trace_and_its_line() {
     assert_eq!(detached_requests(&envoy).await, PAYMENTS);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn other_requests_keep_their_retries_and_their_websockets() {
     const UPGRADED: &str =
         "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";

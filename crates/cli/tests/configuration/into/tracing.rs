@@ -237,7 +237,7 @@ async fn assert_trace_outlives_client(shop: &TracedShop) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_payment_is_in_its_trace_with_opentelemetry() {
     let tracer = Tracer::OpenTelemetry;
     let shop = TracedShop::start(tracer, tracer.protect(DETACHED_RULE)).await;
@@ -246,7 +246,7 @@ async fn a_payment_is_in_its_trace_with_opentelemetry() {
     assert_trace_outlives_client(&shop).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_payment_is_in_its_trace_with_zipkin() {
     let tracer = Tracer::Zipkin;
     let shop = TracedShop::start(tracer, tracer.protect(DETACHED_RULE)).await;
@@ -255,7 +255,7 @@ async fn a_payment_is_in_its_trace_with_zipkin() {
     assert_trace_outlives_client(&shop).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_fingerprint_has_the_clients_traceparent_and_not_envoys() {
     let tracer = Tracer::OpenTelemetry;
     let rules = format!("{DETACHED_RULE}  fingerprint: {{ headers: [traceparent] }}\n");
@@ -274,7 +274,7 @@ async fn a_fingerprint_has_the_clients_traceparent_and_not_envoys() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failing_echo_does_not_fail_the_payment() {
     let tracer = Tracer::OpenTelemetry;
     let echo_port = Port::new();
@@ -304,7 +304,7 @@ async fn assert_runs_with_clients_header(shop: &TracedShop, case: &str) {
     assert_eq!(runs[0].header("traceparent"), payment.value("traceparent"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn only_a_request_that_may_be_detached_calls_the_echo() {
     let tracer = Tracer::OpenTelemetry;
     let shop = TracedShop::start(tracer, tracer.protect(DETACHED_RULE)).await;

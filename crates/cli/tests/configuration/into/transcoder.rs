@@ -78,12 +78,12 @@ async fn assert_call_outlives_client(source: &str) {
     assert_eq!(detached_requests(&envoy).await, 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_payment_takes_the_route_of_its_grpc_method() {
     assert_call_outlives_client(&shop("transcoding.yaml")).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_payment_keeps_its_route_with_match_incoming_request_route() {
     let source = shop("transcoding.yaml");
     let source = edit(&source, "request_route: false", "request_route: true");

@@ -112,7 +112,7 @@ fn a_cluster_without_idle_http1_connections_needs_no_idle_timeout() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_rate_limit_that_the_user_vouches_for_counts_new_keys_and_no_replays() {
     let limit = "          - name: limit
             typed_config:

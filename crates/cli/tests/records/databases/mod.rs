@@ -38,7 +38,7 @@ mod sqlite {
         cases::the_console_serves_many_records(&file().1, "SQLite").await;
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn under_run_failed_payments_are_resolved_and_replayed() {
         cases::failed_payments_are_resolved_and_replayed("records.db").await;
     }
@@ -82,7 +82,7 @@ mod postgres {
         assert!(expected < 1000, "{expected}");
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn the_console_serves_many_records_and_resolves_failed_payments() {
         let server = Postgres::start();
         cases::the_console_serves_many_records(&server.url(), "PostgreSQL").await;

@@ -7,7 +7,7 @@ use super::shop::Shop;
 
 const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_forwarded_before_the_standby_has_its_claim() {
     let mut primary = Postgres::start();
     let mut standby = primary.standby();

@@ -29,7 +29,7 @@ fn end_fault(postgres: &Postgres) {
     postgres.sql("DROP FUNCTION public.fault CASCADE");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn each_fault_gives_503_and_loses_nothing() {
     // With these, a commit that the store didn't make synchronous would be in memory at the kill.
     let mut postgres = Postgres::start_with(&["synchronous_commit=off", "wal_writer_delay=10s"]);
@@ -180,7 +180,7 @@ async fn missing_schema(postgres: &Postgres, shop: &mut Shop) {
     shop.assert_resumes().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn risks_that_come_later_get_a_warning_and_a_stop_does_not_wait_for_a_dead_store() {
     let (mut postgres, origin) = (Postgres::start(), Origin::start().await);
     let options = [
@@ -215,7 +215,7 @@ async fn risks_that_come_later_get_a_warning_and_a_stop_does_not_wait_for_a_dead
     assert!(!running.output().contains("may have run"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn it_works_through_pgbouncer_in_transaction_mode() {
     let mut postgres = Postgres::start_with(&["default_transaction_isolation=serializable"]);
     let pooler = PgBouncer::start(&postgres);

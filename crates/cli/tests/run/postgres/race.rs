@@ -29,7 +29,7 @@ async fn decided(client: &mut Client, request: &Request, refusals: &Cell<usize>)
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn two_instances_run_each_of_10_000_raced_keys_once_while_it_crashes() {
     let (origin, mut postgres) = (Origin::start().await, Postgres::start());
     let (upstream, store) = (url(&origin), postgres.url());

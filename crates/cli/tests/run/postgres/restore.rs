@@ -41,7 +41,7 @@ fn dump_in(scratch: &Scratch) -> String {
     scratch.path().join("backup.dump").display().to_string()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn no_restored_key_runs_again_at_any_step_of_a_restore() {
     let (postgres, scratch) = (Postgres::start(), Scratch::new());
     let dump = dump_in(&scratch);
@@ -87,7 +87,7 @@ async fn no_restored_key_runs_again_at_any_step_of_a_restore() {
     shop.assert_replayed(&request, &first).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn with_not_before_a_key_that_the_backup_lacks_does_not_run_again() {
     let (postgres, scratch, origin) = (Postgres::start(), Scratch::new(), Origin::start().await);
     let dump = dump_in(&scratch);

@@ -152,7 +152,7 @@ impl Site {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_disk_in_trouble_gives_503_and_loses_nothing() {
     let mut site = Site::start(Origin::start().await, Disk::new()).await;
     site.assert_replies_follow_the_flush().await;
@@ -194,7 +194,7 @@ async fn a_disk_in_trouble_gives_503_and_loses_nothing() {
     site.assert_all_survive_a_kill().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_file_in_trouble_gives_503_and_loses_nothing() {
     let mut site = Site::start(Origin::start().await, Disk::new()).await;
     let [file, aside, backup] =

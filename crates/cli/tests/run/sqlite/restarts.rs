@@ -12,7 +12,7 @@ use testkit::{Origin, PATIENCE, Redis, Reply, Rng, eventually, new_payment, poll
 use super::refusals::{RUN, refused};
 use super::{Paid, contents, kill, stop};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_payment_is_replayed_after_a_kill_and_only_one_process_has_the_file() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let folder = scratch.path().canonicalize().unwrap();
@@ -89,7 +89,7 @@ async fn a_payment_is_replayed_after_a_kill_and_only_one_process_has_the_file() 
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn with_the_file_of_init_a_payment_that_was_running_at_a_kill_never_runs_again() {
     const SECRET: &str = "the number of a card";
     let (origin, disk) = (Origin::start().await, Disk::new());
@@ -154,7 +154,7 @@ async fn with_the_file_of_init_a_payment_that_was_running_at_a_kill_never_runs_a
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_backup_has_what_was_answered_before_it_and_a_file_stops_at_its_limit() {
     let (origin, disk, scratch) = (Origin::start().await, Disk::new(), Scratch::new());
     // These quotas leave it to the file to refuse.
@@ -214,7 +214,7 @@ async fn a_backup_has_what_was_answered_before_it_and_a_file_stops_at_its_limit(
     assert!(disk.file().metadata().unwrap().len() < 5 << 19);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_option_also_takes_the_url_of_redis() {
     let (origin, redis, scratch) = (Origin::start().await, Redis::start().await, Scratch::new());
     let store = format!("--store=redis://{}", redis.addr());
@@ -232,7 +232,7 @@ async fn the_option_also_takes_the_url_of_redis() {
     assert!(contents(scratch.path()).is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_edit_that_hides_the_records_is_named_before_a_restart_and_after_it() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let running = Running::init(scratch.path(), &url(&origin), &["--store-limit", "8MiB"]).await;

@@ -8,7 +8,7 @@ use testkit::{Origin, Reply, Request, Rng, all_at_once, unique_key};
 use super::Paid;
 use super::refusals::create;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_file_that_once_filled_its_volume_has_room_and_the_limit_follows_the_volume() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let file = scratch.path().join("once.db");
@@ -36,7 +36,7 @@ async fn a_file_that_once_filled_its_volume_has_room_and_the_limit_follows_the_v
     running.wait_output("10 MiB").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn one_caller_gets_429_before_another_gets_503() {
     // A row of just over half a page takes a whole one, and a failed request keeps its labels.
     for (reply, padding) in [

@@ -15,13 +15,13 @@ use idempotency_model::paths::route_table::VisitedRoute;
 
 use crate::codes::Code;
 use crate::report::Report;
+use crate::rules::listener_pair::GENERATE;
 use crate::rules::resending::MIRRORED;
 
 const ONLY_SAFE: &str = "allow only retry_on: connect-failure,refused-stream,reset-before-request on covered routes, and then set \
                          trust_route_retries: true";
 const HEDGED: &str =
     "hedging sends a second request while the first still runs: both execute under one claim";
-const GENERATE: &str = "change the file without the filter, and generate this one again with `idempotency envoy-snippet --into`";
 const NO_HEADER: &str = "take this header out of covered routes";
 
 /// Checks the settings by which the router of one connection manager may send a request twice.

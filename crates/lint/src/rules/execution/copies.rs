@@ -6,10 +6,10 @@ use idempotency_model::envoy::{HttpFilter, Levels, Route};
 use serde_json::{Value, json};
 
 use super::routes_and_filters::route_effect;
-use super::stale::{self, ADVICE, Originals};
+use super::stale::{self, Originals};
 use crate::codes::Code;
 use crate::report::Report;
-use crate::rules::listener_pair::ListenerPair;
+use crate::rules::listener_pair::{GENERATE, ListenerPair};
 
 pub fn check(pair: &ListenerPair<'_>, report: &mut Report) {
     let Some(table) = pair.execution.pinned_routes() else {
@@ -23,7 +23,7 @@ pub fn check(pair: &ListenerPair<'_>, report: &mut Report) {
                 Code::ExecuteRoutes,
                 (pair.execution.path(), route.span()),
                 message,
-                ADVICE,
+                GENERATE,
             );
         }
     }
@@ -52,7 +52,7 @@ fn check_originals(pair: &ListenerPair<'_>, table: &Placed, report: &mut Report)
             let message = "the execution listener has no copy of this route with the same \
                            settings: a detached request goes elsewhere, or nowhere";
             let at = (table.path.as_str(), visited.route().span());
-            report.error(Code::ExecuteRoutes, at, message, ADVICE);
+            report.error(Code::ExecuteRoutes, at, message, GENERATE);
         }
     });
 }

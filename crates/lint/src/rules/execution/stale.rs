@@ -16,9 +16,7 @@ use serde_json::{Value, json};
 use super::routes_and_filters::has_same_config;
 use crate::codes::Code;
 use crate::report::Report;
-use crate::rules::listener_pair::{ListenerPair, RouteCopy};
-
-pub(super) const ADVICE: &str = "change the file without the filter, and generate this one again with `idempotency envoy-snippet --into`";
+use crate::rules::listener_pair::{GENERATE, ListenerPair, RouteCopy};
 
 /// The routes in one table of the listener for clients.
 pub struct Originals<'m> {
@@ -67,11 +65,11 @@ impl<'m> Originals<'m> {
             let message = "the IDs of the pinned routes are their positions, so an update of the listeners can send the requests \
                            of open connections to another route";
             let manager = (main.path(), main.span());
-            report.note(Code::ExecuteRoutes, manager, message, ADVICE);
+            report.note(Code::ExecuteRoutes, manager, message, GENERATE);
         } else if route.pinned_id() != Some(&main.route_id(host, route)) {
             let message = "this route or its listener has changed, but not its ID, so an update of the listeners can send the \
                            requests of open connections to the new route, past its filters";
-            report.warn(Code::ExecuteRoutes, at, message, ADVICE);
+            report.warn(Code::ExecuteRoutes, at, message, GENERATE);
         }
 
         let levels = [route.node(), host.node(), visited.table().node()];
@@ -80,7 +78,7 @@ impl<'m> Originals<'m> {
                 let message = format!(
                     "the execution listener's copy of this route differs in {name}, and a detached request gets that of the copy"
                 );
-                report.warn(Code::ExecuteRoutes, at, message, ADVICE);
+                report.warn(Code::ExecuteRoutes, at, message, GENERATE);
             }
         }
     }
@@ -192,7 +190,7 @@ pub fn check_manager(pair: &ListenerPair<'_>, report: &mut Report) {
             "the execution listener differs from this one in {name}, and a detached request gets that of the execution listener"
         );
         let at = (main.path(), main.span());
-        report.warn(Code::ExecuteRoutes, at, message, ADVICE);
+        report.warn(Code::ExecuteRoutes, at, message, GENERATE);
     }
 }
 

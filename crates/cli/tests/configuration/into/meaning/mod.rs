@@ -4,7 +4,7 @@ mod coverage;
 
 use testkit::{Wasm, differential};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_service_the_client_the_log_and_the_tracer_see_the_same_as_before() {
     differential::assert_same_meaning(&Wasm::Dist.path()).await;
 }
