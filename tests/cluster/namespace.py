@@ -35,6 +35,8 @@ class Namespace:
         # A node may have an earlier build under the same tag.
         self.names[r"-command:\S+"] = f"-command@{settings.command}"
         self.names[r"/envoy-idempotency:\S+"] = f"/envoy-idempotency@{settings.module}"
+        # The cases enforce from the first install on, with the default fingerprint and failed_ttl.
+        self.names[r"(?m)^    (mode|fingerprint|failed_ttl): .*\n"] = ""
         self.url = ""
         self.client = None
 

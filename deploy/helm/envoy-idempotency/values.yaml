@@ -25,6 +25,7 @@ grpcRoutes: []
 # What identifies a caller, such as [ { header: x-account-id } ].
 scope: []
 # POST and PATCH requests are protected if their path begins with one of these.
+# /payments also covers the gRPC call /payments.v1.Payments/Pay, which is refused without `grpc: protect`.
 paths: []
 # The hosts to protect, without a port, or "*". istio-gateway needs them.
 hosts: []
@@ -46,6 +47,7 @@ redis:
   # Without a password, such as rediss://redis.example.com:6379. Separate several Sentinels or nodes with commas.
   url: ""
   user: ""
+  # Restart the store service when this password is renewed.
   passwordSecret: { name: "", key: password }
   # The name of a Secret with ca.crt, if no public authority signed the certificate of Redis.
   caSecret: ""
@@ -63,32 +65,48 @@ redis:
 # of version 0.2.0 or earlier uses the same records. `store.redis` also applies to PostgreSQL, for which its `timeout` is 1s.
 filter: {}
 # true finishes a request whose client has left, and lets a retry wait for the response.
+# Each may take 30s: `execute_timeout` and `wait_timeout` in `filter.defaults`. The request keeps its headers, including
+# x-forwarded-client-cert, and the rewrites, CORS policy and backend of its route.
+# On envoy-gateway, a change of this, `routeTable` or `envoyGateway.scheme` replaces the pods of the Gateway.
 detached: false
 # With `detached` on a gateway: Envoy's names of the route tables that your clients reach, such as [ http.8080 ] on Istio, or
 # [ NAMESPACE/GATEWAY/LISTENER ] on Envoy Gateway. If one is wrong, the install lists the names. Requests of other tables run inline.
 # More than one table needs the module of 0.6.0 or newer. Keep the first entry first: moving it, or removing a table, ends
 # that table's running executions with 424.
+# Of the two names of an HTTPS listener on Istio with the Gateway API, the unused one causes a warning in istiod's log.
 routeTable: ""
 # With `detached`: true prints a line with the upstream host for each detached request, which the proxy's own access log lacks.
+# The line is JSON, with `upstream_host` and the `request_id` of the proxy's own line.
 detachedLog: false
 # istio-gateway, in place of `detached`: the full host names of all services behind the protected paths, such as
 # payments.default.svc.cluster.local. The filter then sends requests to them itself, and they skip their route.
-# Read "Direct execution" in the chart's reference first.
+# Nothing can check that this is safe, and `validate` needs `--allow direct-unchecked`. Make sure that:
+# - EVERY such service is listed. Any other gets `x-envoy-internal: true` with each request.
+# - The routes rewrite nothing, change no header, need no corsPolicy or consistent hash, and match on no JWT claim.
+# - No plugin or EnvoyFilter behind the filter has to see the requests.
+# - The ports are declared as HTTP and take HTTP/1.1, or the services are in `istio.grpcServices`. The chart replaces
+#   the HTTP options of their clusters, including a DestinationRule's idleTimeout.
 detachedDirect: []
 # The buffer of a connection and of an HTTP/2 stream in the proxies: above every max_request_body_bytes.
 bufferBytes: 2097152
 
 # false installs everything except the filter, so that the store and the proxies can get ready first.
+# A new Gateway of Envoy Gateway that names the chart's EnvoyProxy from the start can skip that step.
 enabled: true
 # Compares the values with the cluster. It needs the right to read the resources that they name.
+# It also lists pods, Services, routes and traffic policies, and with `detached` Istio's extensions. For a whole Gateway
+# of Envoy Gateway, each upgrade lists routes and policies in all namespaces; with `routes`, only the first install
+# does.
 checkCluster: true
 # Runs `idempotency validate --strict` in a Job before each install and upgrade.
 checkFilter: true
 # The codes of the warnings that you have reviewed, for its `--allow`.
+# CODE@KIND/NAMESPACE/NAME accepts one for a single resource. For the code `config`, name the setting instead.
 allowWarnings: []
 clusterDomain: cluster.local
 
 # The tag of both images is the chart's version. The chart of a release has their digests.
+# The module's image is marked as amd64. Mounting it as a volume is untested on other nodes.
 module:
   repository: envoy-idempotency
   # The tag or the digest of an earlier version keeps that module while an upgrade replaces the store's pods.
@@ -105,6 +123,9 @@ store:
   repository: envoy-idempotency-command
   digest: ""
   # The token that the proxies present. envoy-gateway needs it, also in the namespace of the proxies' pods.
+  # On Istio, an AuthorizationPolicy and a NetworkPolicy admit only the proxies, and with sidecars their service. If
+  # ztunnel doesn't capture the store's pods for a waypoint, only the NetworkPolicy does. To require a token too, set
+  # this, and give the proxies the variable IDEMPOTENCY_STORE_TOKEN from it.
   tokenSecret: { name: "", key: token }
   replicas: 2
   # "[::]" in a cluster with IPv6.
@@ -121,15 +142,20 @@ store:
 # `helm test` runs `idempotency verify`, which sends real requests and doesn't ask first.
 verify:
   # The name of a Secret whose key `curl` is a curl command. Without it, the test sends nothing and fails.
+  # For sidecars and waypoints, address the command to the Service.
   secret: ""
   # Further flags, such as [ --distinct=/id, --other-caller=@bob ]. Each key of the Secret is a file in the working directory.
   args: []
   # How long the test first waits until every proxy has the filter on all its connections. Keep it below Helm's --timeout.
   # 0 skips the wait, for a cluster that blocks the proxies' statistics. A test that passes then doesn't prove that you are protected.
+  # The wait handles up to 47 pods in one namespace. From outside the mesh, it reads their port 15090, or 19001 on
+  # envoy-gateway, so a NetworkPolicy must admit the label app.kubernetes.io/component=wait. On envoy-gateway, the test
+  # needs the right to create and delete a Service in `envoyGateway.proxyNamespace`.
   waitSeconds: 240
   # The identity of the test's pod, if a policy admits only some callers.
   serviceAccount: ""
   # The pod has a sidecar for istio-sidecar, is in ambient mode for istio-waypoint, and is outside the mesh otherwise.
+  # That sidecar is a native one, which needs Kubernetes 1.29. A label can choose a revision of Istio.
   podLabels: {}
   podAnnotations: {}
 
@@ -140,6 +166,8 @@ istio:
   # refused-stream. Istio's default sends a call again that may have run. Not needed with `detached`.
   hasSafeRetries: false
   # istio-gateway with `detached`: true if the gateway traces, so that a detached request stays in its trace.
+  # It works with Zipkin and, untested, OpenTelemetry. With `filter.log_fields` and Istio 1.29, a Telemetry can add the
+  # filter states to a span, as customTags with a formatter (untested).
   tracing: false
   # Those of `detachedDirect` that speak gRPC, and so HTTP/2.
   grpcServices: []
@@ -156,6 +184,7 @@ envoyGateway:
   createEnvoyProxy: true
   createClientTrafficPolicy: true
   # MatchBackend if the services need `scheme: MatchBackend`, or your own ClientTrafficPolicy has it. Detached requests then get it too.
+  # gRPC servers that check :scheme need it, such as those of .NET.
   scheme: ""
   # Your own `wasm` entries for the Gateway, which run before the filter. The chart's policy replaces any other list.
   # Don't shorten the list under traffic: open connections would lose the filter. Replace the entry with one that does nothing.
