@@ -51,7 +51,7 @@ impl BlindSpot {
         }
     }
 
-    /// The object that docs/reference/records.md describes.
+    /// The object that docs/reference/cli.md describes.
     pub fn to_json(&self) -> Value {
         let (records, name) = match self {
             Self::Unlabelled {

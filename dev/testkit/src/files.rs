@@ -58,10 +58,11 @@ pub fn files(path: impl AsRef<Path>, extension: &str) -> Vec<PathBuf> {
         .collect()
 }
 
-/// The file of this name that the guide to Envoy tells its reader to save.
+/// The file of this name that the guide to Envoy tells its reader to save, with its rule enforced.
 pub fn saved(name: &str) -> String {
     let guide = read("docs/deploy/envoy.md");
     let mark = format!("<!-- test: save {name} -->\n```yaml\n");
     let (_, rest) = guide.split_once(&mark).unwrap();
-    rest.split("```").next().unwrap().to_owned()
+    let (text, _) = rest.split_once("```").unwrap();
+    text.replace("mode: shadow", "mode: enforce")
 }

@@ -23,7 +23,7 @@ pub fn print_json_line(output: &Output, json: &Value) {
     output.print(&plain::json(&format!("{json}\n")));
 }
 
-/// Formats a record as the JSON described in docs/reference/records.md.
+/// Formats a record as the JSON described in docs/reference/cli.md.
 pub fn to_json(found: &Found, show_body: bool) -> Value {
     let (lease, reason) = match &found.state {
         State::InFlight { remaining } => (json!(millis(*remaining)), None),

@@ -69,11 +69,7 @@ fn claim(text: &str) -> Value {
 
 #[test]
 fn the_labels_of_the_payment_rules_change_no_store_key_and_no_fingerprint() {
-    let guide = read(GUIDE);
-    let (before, _) = guide.split_once("' >> idempotency.yaml").unwrap();
-    let (_, appended) = before.rsplit_once("echo '").unwrap();
-
-    let mut labelled = vec![(GUIDE.to_owned(), saved("idempotency.yaml") + appended)];
+    let mut labelled = vec![(GUIDE.to_owned(), saved("idempotency.yaml"))];
     for path in ["envoy", "deploy/envoy.yaml"]
         .map(|path| files(path, "yaml"))
         .concat()

@@ -183,6 +183,10 @@ fn section(Documented { path, setting, .. }: &Documented<'_>) -> Entry {
     ));
     text += &details;
     text += &item(&match setting.default {
+        // The loader's default holds only for some rules.
+        Some(default) if path == "on_abandoned" => {
+            format!("Default: `{default}` for an inline rule, `\"retain\"` for a detached one")
+        }
         Some(default) if path.ends_with("_bytes") => {
             format!("Default: `{}`", size(default.parse().unwrap()))
         }

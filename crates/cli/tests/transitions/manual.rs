@@ -5,7 +5,7 @@ use std::process::Command;
 
 use testkit::files::read;
 
-const PAGE: &str = "docs/operate/upgrade.md";
+const PAGE: &str = "docs/deploy/envoy.md";
 
 /// The script that drains the Envoy with this admin interface.
 pub fn drain_command(admin: SocketAddr, limit_seconds: u32) -> Command {
@@ -29,7 +29,8 @@ pub fn envoy_flags() -> Vec<String> {
     let page = read(PAGE);
     let flags = page
         .lines()
-        .find_map(|line| line.strip_prefix("envoy -c trial.yaml "));
+        .rev()
+        .find_map(|line| line.strip_prefix("envoy -c protected.yaml "));
 
     shlex::split(flags.unwrap()).unwrap()
 }

@@ -10,9 +10,14 @@ use super::protected::{DETACHED_RULE, Protected, detached_requests, send};
 const ROUTER: &str = "          - name: envoy.filters.http.router";
 const ACTION: &str = "                  cluster: shop";
 
-/// The warnings under the guide's rules. The text must have them in the order of the JSON.
+/// The warnings under the guide's rule, on the embedded store. The text must have them in the order
+/// of the JSON.
 fn warnings(bootstrap: &str) -> Vec<String> {
-    let rules = saved("idempotency.yaml");
+    let store = "store: { shared_data: { max_records: 1152000, max_bytes: 1751121920 } }";
+    let guide = saved("idempotency.yaml");
+    let rule = &guide[guide.find("execute_cluster").unwrap()..guide.find("  failed_ttl").unwrap()];
+    let rules = format!("{store}\n{rule}");
+
     let json = insert(&rules, bootstrap, &["--json"]).expect(0, "").json();
     let text = insert(&rules, bootstrap, &[]).err;
 
