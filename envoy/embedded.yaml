@@ -163,7 +163,7 @@ static_resources:
           # It accepts all that the main listener has accepted, with the headers that filters have added since.
           max_request_headers_kb: 8192
           common_http_protocol_options: { max_headers_count: 10000 }
-          http_protocol_options: { enable_trailers: true }
+          http_protocol_options: { enable_trailers: true, allow_custom_methods: true }
           # A truncated response shows when its connection closes.
           delayed_close_timeout: 0s
           access_log:

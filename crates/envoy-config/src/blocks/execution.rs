@@ -110,7 +110,8 @@ impl Default for Execution {
             is_pinned: false,
             is_traced: false,
             keeps_connections: false,
-            has_custom_methods: false,
+            // A user may add any rule to a shipped file, and a reload to that of `run`.
+            has_custom_methods: true,
             vouched: Vec::new(),
         }
     }

@@ -102,8 +102,6 @@ pub fn execution(run: &Run) -> Execution {
         // hop it has ended by then, so its reset would hit the connection's next request. A reload
         // can't add the first rule for calls.
         keeps_connections: !run.config.protects_grpc(),
-        // A reload may add a rule for any method. `run` doesn't show Envoy's warning.
-        has_custom_methods: true,
         // These two only change a request's headers, before any filter sees them.
         vouched: vec![
             "early_header_mutation_extensions".to_owned(),
