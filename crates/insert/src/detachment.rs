@@ -188,10 +188,7 @@ impl<'m> Detachment<'m> {
 /// Whether each covered route can get an ID, and a copy that only this ID selects.
 fn can_pin(inputs: Inputs<'_>, hop: &Hop<'_>) -> bool {
     let manager = hop.execution;
-    let Some(table) = manager
-        .inline_routes()
-        .filter(|table| !table.has_discovered_hosts())
-    else {
+    let Some(table) = manager.static_routes() else {
         return false;
     };
 

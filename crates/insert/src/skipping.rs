@@ -50,9 +50,7 @@ pub fn remove_own_headers(manager: &mut Part, carriers: &[String]) -> Result<(),
 }
 
 fn has_all_routes(manager: ConnectionManager<'_>) -> bool {
-    manager
-        .inline_routes()
-        .is_some_and(|table| !table.has_discovered_hosts())
+    manager.static_routes().is_some()
 }
 
 /// Metadata that the module can't read counts too, since it must refuse those requests.

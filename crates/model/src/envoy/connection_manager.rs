@@ -156,6 +156,12 @@ impl<'m> ConnectionManager<'m> {
         self.0.manager.get("route_config").map(RouteTable::from)
     }
 
+    /// The inline table, unless further virtual hosts come from VHDS.
+    pub fn static_routes(self) -> Option<RouteTable<'m>> {
+        self.inline_routes()
+            .filter(|table| !table.has_discovered_hosts())
+    }
+
     /// The field that has the manager's routes, or says where they are.
     pub(super) fn route_source(self) -> Option<&'m Node> {
         ["route_config", "rds", "scoped_routes"]

@@ -51,9 +51,9 @@ impl GuardNeed {
             return Some(Self::seen("a rule has trust_route_retries", manager.span()));
         }
 
-        match manager.inline_routes() {
-            Some(table) if !table.has_discovered_hosts() => Self::of_headers(table.node()),
-            Some(_) | None => {
+        match manager.static_routes() {
+            Some(table) => Self::of_headers(table.node()),
+            None => {
                 let reason = "routes come from elsewhere, and may have any setting";
                 Some(Self::seen(reason, manager.route_source_span()))
             }
