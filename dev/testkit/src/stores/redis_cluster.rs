@@ -286,7 +286,8 @@ pub fn three_primaries() -> Vec<RedisServer> {
             &first.to_string(),
             &last.to_string(),
         ]);
-        let (port, bus) = (node.addr().port().to_string(), bus.number().to_string());
+        let port = node.addr().port().to_string();
+        let bus = bus.number().to_string();
         nodes[0].command(&["CLUSTER", "MEET", "127.0.0.1", &port, &bus]);
     }
     for node in &nodes {

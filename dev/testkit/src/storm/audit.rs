@@ -100,7 +100,7 @@ pub fn audit(history: &History) -> Verdict {
 impl Verdict {
     /// Describes the first findings. It is empty if there are none.
     pub fn report(&self) -> String {
-        let line = |it: &Finding| format!("{:?}: {}\n", it.kind, it.what);
+        let line = |finding: &Finding| format!("{:?}: {}\n", finding.kind, finding.what);
         self.findings.iter().take(20).map(line).collect()
     }
 
@@ -241,7 +241,7 @@ impl KeyAudit<'_> {
             .history
             .faults
             .iter()
-            .filter(|it| it.until >= begin && it.from <= end)
+            .filter(|incident| incident.until >= begin && incident.from <= end)
         {
             lines.push((happened.from, format!("{happened:?}")));
         }
@@ -339,9 +339,11 @@ impl KeyAudit<'_> {
             return None;
         }
         // An answer that came after the fault shows that it struck another worker.
-        let died = self.history.faults.iter().any(|it| {
-            let in_time = it.until >= own.sent && it.from <= next.start;
-            kills(it.fault) == Some(own.envoy) && in_time && heard.is_none_or(|at| at <= it.until)
+        let died = self.history.faults.iter().any(|incident| {
+            let in_time = incident.until >= own.sent && incident.from <= next.start;
+            kills(incident.fault) == Some(own.envoy)
+                && in_time
+                && heard.is_none_or(|at| at <= incident.until)
         });
         died.then_some(if told {
             Licence::TakenOver
@@ -391,14 +393,14 @@ impl KeyAudit<'_> {
             self.key
                 .tries
                 .iter()
-                .any(|it| it.variant != one.variant && it.sent <= one.ended)
+                .any(|other_try| other_try.variant != one.variant && other_try.sent <= one.ended)
         };
         let begin = self.key.tries.iter().map(|one| one.sent).min().unwrap_or(0);
         let unheard = || {
             self.key
                 .tries
                 .iter()
-                .any(|it| !matches!(it.got, Got::Whole(_)))
+                .any(|other_try| !matches!(other_try.got, Got::Whole(_)))
         };
         let broken = || self.key.executions.iter().any(|run| run.broken);
         let scenario = self.history.scenario;
@@ -420,18 +422,16 @@ impl KeyAudit<'_> {
                 .key
                 .tries
                 .iter()
-                .any(|it| it.id != one.id && it.sent <= one.ended),
+                .any(|other_try| other_try.id != one.id && other_try.sent <= one.ended),
             (409, "response-not-kept") => self.key.executions.iter().any(|run| {
                 // If the client disconnects after the response's headers, only the status is stored.
-                let has_left = self
-                    .key
-                    .tries
-                    .iter()
-                    .any(|it| it.id == run.by && matches!(it.got, Got::HungUp));
+                let has_left = self.key.tries.iter().any(|other_try| {
+                    other_try.id == run.by && matches!(other_try.got, Got::HungUp)
+                });
                 // A crash between the outcome and the last part loses the response. After a failed write, small ones go in parts too.
                 let is_cut_off = self.history.store == Store::Redis
                     && !self.is_written(run)
-                    && self.history.faults.iter().any(|it| {
+                    && self.history.faults.iter().any(|incident| {
                         let by = self
                             .key
                             .tries
@@ -439,9 +439,9 @@ impl KeyAudit<'_> {
                             .find(|by| by.id == run.by)
                             .map(|by| by.envoy);
                         by.is_some()
-                            && kills(it.fault) == by
-                            && it.until >= run.start
-                            && it.from <= one.ended
+                            && kills(incident.fault) == by
+                            && incident.until >= run.start
+                            && incident.from <= one.ended
                     });
                 run.length > self.history.largest_kept
                     || is_cut_off
@@ -584,13 +584,11 @@ impl KeyAudit<'_> {
 
     /// Whether the embedded store's process exited in the interval.
     fn forgot(&self, from: Millis, until: Millis) -> bool {
-        let ended = |it: &Fault| matches!(it, Fault::EnvoyKilled(_));
+        let ended = |fault: &Fault| matches!(fault, Fault::EnvoyKilled(_));
         self.history.store == Store::SharedData
-            && self
-                .history
-                .faults
-                .iter()
-                .any(|it| ended(&it.fault) && it.until >= from && it.from <= until)
+            && self.history.faults.iter().any(|incident| {
+                ended(&incident.fault) && incident.until >= from && incident.from <= until
+            })
     }
 
     /// Whether a fault in the interval could lose a claim.
@@ -598,18 +596,19 @@ impl KeyAudit<'_> {
         if self.history.scenario == Scenario::Outages {
             return true;
         }
-        self.history.faults.iter().any(|it| {
-            let loses = kills(it.fault).is_some()
-                || matches!(it.fault, Fault::RedisPaused | Fault::RedisRestarted);
-            loses && it.until >= from && it.from <= until
+        self.history.faults.iter().any(|incident| {
+            let loses = kills(incident.fault).is_some()
+                || matches!(incident.fault, Fault::RedisPaused | Fault::RedisRestarted);
+            loses && incident.until >= from && incident.from <= until
         })
     }
 
     /// The filter forwards a response if Redis does not store it in time.
     fn may_be_unwritten(&self, at: Millis) -> bool {
-        self.history.faults.iter().any(|it| {
-            let hinders = kills(it.fault).is_none() && !matches!(it.fault, Fault::Reloaded(_));
-            hinders && it.from <= at && at <= it.until + UNWRITTEN
+        self.history.faults.iter().any(|incident| {
+            let hinders =
+                kills(incident.fault).is_none() && !matches!(incident.fault, Fault::Reloaded(_));
+            hinders && incident.from <= at && at <= incident.until + UNWRITTEN
         })
     }
 }

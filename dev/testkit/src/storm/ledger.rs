@@ -41,8 +41,8 @@ impl Ledger {
 
     pub fn end_try(&self, key: &str, begun: Try, got: Got) {
         let ended = self.clock.now();
-        self.key(key, |it| {
-            it.tries.push(Try {
+        self.key(key, |of_key| {
+            of_key.tries.push(Try {
                 ended,
                 got,
                 ..begun
@@ -52,8 +52,8 @@ impl Ledger {
 
     pub fn answered(&self, key: &str, nth: usize) {
         let now = self.clock.now();
-        self.key(key, |it| {
-            if let Some(run) = it.executions.iter_mut().find(|run| run.nth == nth) {
+        self.key(key, |of_key| {
+            if let Some(run) = of_key.executions.iter_mut().find(|run| run.nth == nth) {
                 run.answered = Some(now);
             }
         });
@@ -72,7 +72,7 @@ impl Ledger {
         let mut faults = self.faults.lock().unwrap();
         if let Some(trap) = faults
             .iter_mut()
-            .rfind(|it| matches!(it.fault, Fault::TrapAtResponse(_)))
+            .rfind(|incident| matches!(incident.fault, Fault::TrapAtResponse(_)))
         {
             trap.until = self.clock.now();
         }

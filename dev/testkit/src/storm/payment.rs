@@ -31,7 +31,7 @@ pub fn execute(ledger: &Ledger, seen: &Seen, nth: usize) -> Reply {
         length,
         ..Execution::default()
     };
-    ledger.key(key, |it| it.executions.push(run));
+    ledger.key(key, |of_key| of_key.executions.push(run));
 
     let line = mark(key, nth, 0) + "\n";
     let rest = filling(key, length - line.len()).expect("a UUID");

@@ -122,7 +122,7 @@ fn spoiled(what: &str, mut history: History, kind: Kind, spoil: impl FnOnce(&mut
     spoil(&mut history);
     let verdict = audit(&history);
     assert!(
-        verdict.findings.iter().any(|it| it.kind == kind),
+        verdict.findings.iter().any(|finding| finding.kind == kind),
         "{what}: {:?}",
         verdict.findings
     );
@@ -177,55 +177,60 @@ fn audit_allows_a_run_that_was_on_its_way_when_its_client_left() {
 
 #[test]
 fn audit_finds_a_run_without_a_licence() {
-    spoiled("nothing was broken", healthy(), Kind::RanTwice, |it| {
-        key(it).executions.push(run(2, 3, 1101));
+    spoiled("nothing was broken", healthy(), Kind::RanTwice, |history| {
+        key(history).executions.push(run(2, 3, 1101));
     });
     let takeover = || taken_over(Store::Redis, Rule::Takeover);
-    spoiled("nobody was killed", takeover(), Kind::RanTwice, |it| {
-        it.faults.clear()
+    spoiled("nobody was killed", takeover(), Kind::RanTwice, |history| {
+        history.faults.clear()
     });
     spoiled(
         "another Envoy was killed",
         takeover(),
         Kind::RanTwice,
-        |it| {
-            it.faults[0].fault = Fault::EnvoyKilled(1);
+        |history| {
+            history.faults[0].fault = Fault::EnvoyKilled(1);
         },
     );
-    spoiled("a reload is no licence", takeover(), Kind::RanTwice, |it| {
-        it.faults[0].fault = Fault::Reloaded(0);
-    });
-    spoiled("within the lease", takeover(), Kind::RanTwice, |it| {
-        key(it).executions[1].start = 2900;
-        key(it).tries[1].sent = 2890;
+    spoiled(
+        "a reload is no licence",
+        takeover(),
+        Kind::RanTwice,
+        |history| {
+            history.faults[0].fault = Fault::Reloaded(0);
+        },
+    );
+    spoiled("within the lease", takeover(), Kind::RanTwice, |history| {
+        key(history).executions[1].start = 2900;
+        key(history).tries[1].sent = 2890;
     });
     spoiled(
         "the attempt is not told",
         takeover(),
         Kind::RanTwice,
-        |it| key(it).executions[1].attempt = 1,
+        |history| key(history).executions[1].attempt = 1,
     );
-    spoiled("under retain", takeover(), Kind::RanTwice, |it| {
-        key(it).rule = Rule::Retain
+    spoiled("under retain", takeover(), Kind::RanTwice, |history| {
+        key(history).rule = Rule::Retain
     });
     spoiled(
         "though the client had its answer",
         takeover(),
         Kind::RanTwice,
-        |it| {
-            key(it).executions[0].answered = Some(1007);
-            key(it).tries[0].got = made(1, false);
-            key(it).tries[0].ended = 1009;
+        |history| {
+            key(history).executions[0].answered = Some(1007);
+            key(history).tries[0].got = made(1, false);
+            key(history).tries[0].ended = 1009;
         },
     );
     spoiled(
         "another worker's VM trapped",
         takeover(),
         Kind::RanTwice,
-        |it| {
-            it.faults[0].fault = Fault::TrapAtRequest(0);
-            key(it).executions[0].answered = Some(4000);
-            key(it).tries[0] = Try {
+        |history| {
+            history.faults[0].fault = Fault::TrapAtRequest(0);
+            key(history).executions[0].answered = Some(4000);
+            key(history).tries[0] = Try {
                 ended: 4010,
                 ..try_of(1, 1000, made(1, false))
             };
@@ -237,16 +242,16 @@ fn audit_finds_a_run_without_a_licence() {
         "the embedded store's process lived on",
         forgotten,
         Kind::RanTwice,
-        |it| it.faults.clear(),
+        |history| history.faults.clear(),
     );
     spoiled(
         "the client left, that frees no key",
         takeover(),
         Kind::RanTwice,
-        |it| {
-            it.faults.clear();
-            key(it).tries[0].got = Got::HungUp;
-            key(it).executions[1] = run(2, 2, 1101);
+        |history| {
+            history.faults.clear();
+            key(history).tries[0].got = Got::HungUp;
+            key(history).executions[1] = run(2, 2, 1101);
         },
     );
 }
@@ -273,50 +278,53 @@ fn audit_finds_answers_that_are_not_the_keys() {
         ("a run that never was", body(KEY, 7, 0, 100)),
         ("cut short", body(KEY, 1, 0, 99)),
     ] {
-        spoiled(what, healthy(), Kind::ForeignBytes, |it| {
-            key(it).tries[2].got = replay(body)
+        spoiled(what, healthy(), Kind::ForeignBytes, |history| {
+            key(history).tries[2].got = replay(body)
         });
     }
     spoiled(
         "another body came to the upstream",
         healthy(),
         Kind::ForeignBytes,
-        |it| {
-            key(it).executions[0].variant = 1;
-            key(it).tries.iter_mut().for_each(|one| one.got = Got::Lost);
+        |history| {
+            key(history).executions[0].variant = 1;
+            key(history)
+                .tries
+                .iter_mut()
+                .for_each(|one| one.got = Got::Lost);
         },
     );
-    spoiled("another status", healthy(), Kind::ForeignBytes, |it| {
-        key(it).executions[0].status = 201
+    spoiled("another status", healthy(), Kind::ForeignBytes, |history| {
+        key(history).executions[0].status = 201
     });
     spoiled(
         "a refusal with a key's bytes",
         healthy(),
         Kind::ForeignBytes,
-        |it| {
-            let Got::Whole(answer) = &mut key(it).tries[1].got else {
+        |history| {
+            let Got::Whole(answer) = &mut key(history).tries[1].got else {
                 panic!("a refusal")
             };
             answer.body = Body::Strange("chaos-0-0-1".into());
         },
     );
-    spoiled("mixed bytes", healthy(), Kind::StrangeAnswer, |it| {
-        key(it).tries[2].got = replay(Body::Strange(String::new()));
+    spoiled("mixed bytes", healthy(), Kind::StrangeAnswer, |history| {
+        key(history).tries[2].got = replay(Body::Strange(String::new()));
     });
     spoiled(
         "somebody else's first answer",
         healthy(),
         Kind::NotItsOwnRun,
-        |it| {
-            key(it).tries[3].got = made(1, false);
+        |history| {
+            key(history).tries[3].got = made(1, false);
         },
     );
     spoiled(
         "replays of two runs",
         taken_over(Store::Redis, Rule::Takeover),
         Kind::ReplaysDiffer,
-        |it| {
-            key(it).tries.push(try_of(4, 3190, made(1, true)));
+        |history| {
+            key(history).tries.push(try_of(4, 3190, made(1, true)));
         },
     );
 }
@@ -357,32 +365,37 @@ fn audit_finds_a_key_that_does_not_stay_settled() {
         "in flight after a replay",
         healthy(),
         Kind::Unsettled,
-        |it| {
-            key(it)
+        |history| {
+            key(history)
                 .tries
                 .push(try_of(5, 1300, refused(409, "in-flight", None)));
         },
     );
-    spoiled("failed after a replay", healthy(), Kind::Unsettled, |it| {
-        key(it).executions[0].broken = true;
-        key(it)
-            .tries
-            .push(try_of(5, 1300, refused(424, "failed", Some("reset"))));
-    });
+    spoiled(
+        "failed after a replay",
+        healthy(),
+        Kind::Unsettled,
+        |history| {
+            key(history).executions[0].broken = true;
+            key(history)
+                .tries
+                .push(try_of(5, 1300, refused(424, "failed", Some("reset"))));
+        },
+    );
     spoiled(
         "a run after a replay",
         healthy(),
         Kind::RanAfterItsEnd,
-        |it| {
-            key(it).executions.push(run(2, 5, 1301));
+        |history| {
+            key(history).executions.push(run(2, 5, 1301));
         },
     );
     spoiled(
         "another body is answered after a replay",
         healthy(),
         Kind::Unsettled,
-        |it| {
-            key(it).tries.push(Try {
+        |history| {
+            key(history).tries.push(Try {
                 variant: 1,
                 ..try_of(5, 1300, made(1, true))
             });
@@ -402,16 +415,16 @@ fn audit_finds_refusals_without_a_cause() {
         ("a refusal that nobody asked for", refused(400, "invalid-key", None)),
     ];
     for (what, got) in cases {
-        spoiled(what, healthy(), Kind::UnjustRefusal, |it| {
-            key(it).tries[2].got = got
+        spoiled(what, healthy(), Kind::UnjustRefusal, |history| {
+            key(history).tries[2].got = got
         });
     }
     spoiled(
         "a second attempt though nothing broke",
         healthy(),
         Kind::StrangeAnswer,
-        |it| {
-            key(it).executions[0].attempt = 2;
+        |history| {
+            key(history).executions[0].attempt = 2;
         },
     );
 }
@@ -428,18 +441,21 @@ fn a_crash_excuses_a_lost_response_only_before_its_client_had_it() {
         from: 1030,
         until: 1031,
     });
-    spoiled("its client had it", cut_off, Kind::UnjustRefusal, |it| {
-        key(it).tries[0].got = made(1, false)
-    });
+    spoiled(
+        "its client had it",
+        cut_off,
+        Kind::UnjustRefusal,
+        |history| key(history).tries[0].got = made(1, false),
+    );
 }
 
 #[test]
 fn audit_finds_what_is_left_behind() {
-    spoiled("a wedge", healthy(), Kind::Wedged, |it| {
-        key(it).wedged = Some(9000)
+    spoiled("a wedge", healthy(), Kind::Wedged, |history| {
+        key(history).wedged = Some(9000)
     });
-    spoiled("a crash", healthy(), Kind::Crash, |it| {
-        it.crashes.push("Envoy 0".into())
+    spoiled("a crash", healthy(), Kind::Crash, |history| {
+        history.crashes.push("Envoy 0".into())
     });
     let (quiet, anomalies) = (
         Rest::default,
@@ -453,11 +469,13 @@ fn audit_finds_what_is_left_behind() {
         ("a host call that failed", Rest { anomalies, ..quiet() }),
     ];
     for (what, rest) in cases {
-        spoiled(what, healthy(), Kind::Metric, |it| it.rests.push(rest));
+        spoiled(what, healthy(), Kind::Metric, |history| {
+            history.rests.push(rest)
+        });
     }
-    spoiled("a leak", healthy(), Kind::Memory, |it| {
+    spoiled("a leak", healthy(), Kind::Memory, |history| {
         let (rss_begin, rss_end) = (100 << 20, 200 << 20);
-        it.lives.push(Life {
+        history.lives.push(Life {
             envoy: 0,
             from: 0,
             until: 9000,
@@ -474,15 +492,15 @@ fn without_chaos_only_an_interruption_excuses_a_second_run_or_a_loss() {
         key(&mut base).interruptions = 1;
         History::new(scenario, base.keys)
     };
-    let undisturbed = |it: &mut History| key(it).interruptions = 0;
+    let undisturbed = |history: &mut History| key(history).interruptions = 0;
 
     let twice = interrupted(Scenario::Outages, taken_over(Store::Redis, Rule::Takeover));
     spoiled("no kill", twice.clone(), Kind::RanTwice, undisturbed);
-    spoiled("under retain", twice.clone(), Kind::RanTwice, |it| {
-        key(it).rule = Rule::Retain
+    spoiled("under retain", twice.clone(), Kind::RanTwice, |history| {
+        key(history).rule = Rule::Retain
     });
-    spoiled("no last replay", twice, Kind::Unsettled, |it| {
-        key(it).tries.push(try_of(4, 4000, Got::Lost))
+    spoiled("no last replay", twice, Kind::Unsettled, |history| {
+        key(history).tries.push(try_of(4, 4000, Got::Lost))
     });
 
     for scenario in [
@@ -500,8 +518,8 @@ fn without_chaos_only_an_interruption_excuses_a_second_run_or_a_loss() {
         let not_kept = lost(refused(409, "response-not-kept", None));
         spoiled("failed", failed, Kind::UnjustRefusal, undisturbed);
         spoiled("lost", not_kept.clone(), Kind::UnjustRefusal, undisturbed);
-        spoiled("found again", not_kept, Kind::Unsettled, |it| {
-            key(it).tries.push(try_of(4, 1200, made(1, true)))
+        spoiled("found again", not_kept, Kind::Unsettled, |history| {
+            key(history).tries.push(try_of(4, 1200, made(1, true)))
         });
     }
 }
