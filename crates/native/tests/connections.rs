@@ -86,7 +86,7 @@ async fn a_lost_handshake_does_not_hold_up_the_next_one() {
     );
     let envoy = envoy.start().await;
     first_payment(&envoy).await;
-    let running = Running::start(&envoy, &origin, Protocol::Http1, "/pay").await;
+    let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/pay").await;
     path.drops.store(true, SeqCst);
     let (key, request, first) = running.finish().await;
     eventually("attempts overlap", async || {

@@ -652,7 +652,7 @@ async fn a_panic_in_a_hook_costs_one_request_at_most() {
         ("scheduled", 200, 1, &has_run),
     ];
     // The clock calls a worker only while it has a stream.
-    let bystander = Running::start(&envoy, &origin, Protocol::Http2, "/slow").await;
+    let bystander = HeldRequest::start(&envoy, &origin, Protocol::Http2, "/slow").await;
     for (count, (hook, status, executions, retried)) in hooks.into_iter().enumerate() {
         let key = unique_key();
         let request = Request::post("/pay")

@@ -49,8 +49,8 @@ pub use client::{
 };
 pub use console::Console;
 pub use deployment::{
-    Deployment, Running, Store, ask, ask_until_decided, assert_replayed, assert_runs_once, begin,
-    first_payment, linked, new_payment, on_redis,
+    Deployment, HeldRequest, Store, ask, ask_until_decided, assert_replayed, assert_runs_once,
+    begin, first_payment, linked, new_payment, on_redis,
 };
 pub use envoy::shipped::{documents_of, move_cluster, replace_text, shipped};
 pub use envoy::{BodyWay, Envoy, FilterSpec, ListenerSpec, Wasm};

@@ -289,7 +289,8 @@ mod also_native {
     async fn an_update_by_ecds_ends_an_execution_without_a_client_only_in_the_native_module() {
         let ecds = Ecds::start(Store::SharedData, native::is_asked_for(0)).await;
         let execution = ecds.leave().await;
-        let staying = Running::start(&ecds.envoy, &ecds.origin, Protocol::Http1, "/stays").await;
+        let staying =
+            HeldRequest::start(&ecds.envoy, &ecds.origin, Protocol::Http1, "/stays").await;
         ecds.update("x-second", json!({})).await;
         let (key, ..) = staying.finish().await;
         assert_eq!(ecds.origin.executions_of(&key), 1);

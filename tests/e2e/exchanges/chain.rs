@@ -207,7 +207,7 @@ async fn a_second_hop_that_sees_the_same_key_runs_it_once() {
             );
 
             // In flight at the inner hop: "not processed" for the outer one.
-            let running = Running::start(&inner, &origin, proto, "/held").await;
+            let running = HeldRequest::start(&inner, &origin, proto, "/held").await;
             for _ in 0..2 {
                 let refused = send(&outer, &running.request).await;
                 assert_eq!(

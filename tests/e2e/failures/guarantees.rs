@@ -47,14 +47,14 @@ async fn assert_failed(envoy: &Envoy, proto: Protocol, request: &Request, reason
 }
 
 /// An execution under each of the two rules of [`leases`], on each protocol.
-async fn run_each(envoy: &Envoy, origin: &Origin) -> Vec<(Protocol, &'static str, Running)> {
+async fn run_each(envoy: &Envoy, origin: &Origin) -> Vec<(Protocol, &'static str, HeldRequest)> {
     let mut running = Vec::new();
     for proto in Protocol::BOTH {
         for rule in ["/takeover", "/retain"] {
             running.push((
                 proto,
                 rule,
-                Running::start(envoy, origin, proto, rule).await,
+                HeldRequest::start(envoy, origin, proto, rule).await,
             ));
         }
     }
@@ -282,11 +282,11 @@ async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
     let plugin = leases("1600ms");
     let start = |number| on(redis.addr(), number, &origin, &plugin, Pace::BRISK);
     let (envoy, mut doomed) = tokio::join!(start(0), start(1));
-    let running = Running::start(&envoy, &origin, Protocol::Http1, "/pay").await;
-    let leaving = Running::start(&envoy, &origin, Protocol::Http2, "/pay").await;
+    let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/pay").await;
+    let leaving = HeldRequest::start(&envoy, &origin, Protocol::Http2, "/pay").await;
     let orphans = [
-        Running::start(&doomed, &origin, Protocol::Http1, "/takeover").await,
-        Running::start(&doomed, &origin, Protocol::Http2, "/retain").await,
+        HeldRequest::start(&doomed, &origin, Protocol::Http1, "/takeover").await,
+        HeldRequest::start(&doomed, &origin, Protocol::Http2, "/retain").await,
     ];
     redis.pause();
     for proto in Protocol::BOTH {
@@ -335,7 +335,7 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
     let first = ask(&envoy, Protocol::Http1, &done).await;
     let (fails_key, fails) = new_payment("/fails");
     assert_eq!(ask(&envoy, Protocol::Http2, &fails).await.status, 500);
-    let (gone_key, gone) = Running::start(&envoy, &origin, Protocol::Http1, "/pay")
+    let (gone_key, gone) = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/pay")
         .await
         .leave();
     assert_failed(&envoy, Protocol::Http1, &gone, "client_gone").await;
@@ -409,11 +409,11 @@ async fn a_restart_of_envoy_forgets_the_embedded_store() {
     envoy
         .wait_log("records live in this Envoy process only", PATIENCE)
         .await;
-    let running = Running::start(&envoy, &origin, Protocol::Http1, "/pay").await;
-    let (gone_key, gone) = Running::start(&envoy, &origin, Protocol::Http2, "/pay")
+    let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/pay").await;
+    let (gone_key, gone) = HeldRequest::start(&envoy, &origin, Protocol::Http2, "/pay")
         .await
         .leave();
-    let (done_key, done, _) = Running::start(&envoy, &origin, Protocol::Http2, "/pay")
+    let (done_key, done, _) = HeldRequest::start(&envoy, &origin, Protocol::Http2, "/pay")
         .await
         .finish()
         .await;
@@ -451,7 +451,7 @@ async fn push_without_requests(is_renamed: bool) {
     for proto in Protocol::BOTH {
         // The first retry wakes a worker. Under `takeover` it would get 409 until a late result is written.
         for rule in ["/retain", "/takeover"] {
-            running.push(Running::start(&envoy, &origin, proto, rule).await);
+            running.push(HeldRequest::start(&envoy, &origin, proto, rule).await);
         }
     }
     plugin["rules"][2]["replay_header"] = json!("x-new");
@@ -500,7 +500,7 @@ mod also_native {
                 builder = linked(builder, redis.addr(), Pace::BRISK);
             }
             let mut envoy = builder.plugin(plugin.clone()).start().await;
-            let (gone_key, gone) = Running::start(&envoy, &origin, Protocol::Http1, "/pay")
+            let (gone_key, gone) = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/pay")
                 .await
                 .leave();
             assert_failed(&envoy, Protocol::Http1, &gone, "client_gone").await;
@@ -580,7 +580,7 @@ mod both_builds {
                 let (first, other) = (world.first(), world.other());
 
                 // All Envoys report the key as in flight. A mismatch takes precedence and leaves the claim intact.
-                let running = Running::start(first, origin, proto, "/pay").await;
+                let running = HeldRequest::start(first, origin, proto, "/pay").await;
                 let request = running.request.clone();
                 for envoy in [other, first] {
                     for _ in 0..2 {
@@ -630,7 +630,9 @@ mod both_builds {
                 assert_eq!(ask(first, proto, &request).await.status, 504, "{what}");
                 assert_failed(other, proto, &request, "timeout").await;
                 assert_eq!(origin.executions_of(&key), 1, "{what}");
-                let (key, request) = Running::start(first, origin, proto, "/pay").await.leave();
+                let (key, request) = HeldRequest::start(first, origin, proto, "/pay")
+                    .await
+                    .leave();
                 assert_failed(other, proto, &request, "client_gone").await;
                 assert_eq!(origin.executions_of(&key), 1, "{what}");
 

@@ -103,7 +103,7 @@ async fn a_timeout_in_the_connection_pool_is_an_unknown_outcome() {
         .cluster_patch(json!({"circuit_breakers": {"thresholds": [{"max_connections": 1}]}}))
         .with_origin()
         .await;
-    let running = Running::start(&envoy, &origin, Protocol::Http1, "/held").await;
+    let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/held").await;
     let (key, request) = new_payment("/queued");
     assert_eq!(ask(&envoy, Protocol::Http1, &request).await.status, 504);
     running.finish().await;

@@ -98,7 +98,7 @@ async fn a_failover_that_loses_nothing_changes_nothing() {
         ask(&pair.envoys[0], Protocol::Http2, &fails).await.status,
         500
     );
-    let running = Running::start(&pair.envoys[0], &pair.origin, Protocol::Http2, "/held").await;
+    let running = HeldRequest::start(&pair.envoys[0], &pair.origin, Protocol::Http2, "/held").await;
     pair.replicated().await;
     pair.fail_over().await;
     let envoy = &pair.envoys[0];
@@ -151,14 +151,14 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
             );
         }
     }
-    let running = Running::start(other, &origin, Protocol::Http1, "/held").await;
-    let (gone_key, gone) = Running::start(other, &origin, Protocol::Http2, "/held")
+    let running = HeldRequest::start(other, &origin, Protocol::Http1, "/held").await;
+    let (gone_key, gone) = HeldRequest::start(other, &origin, Protocol::Http2, "/held")
         .await
         .leave();
     let (failed, _) = ask_until_decided(one, Protocol::Http1, &gone).await;
     assert_eq!(failed.kind(), refusal(424, "failed"));
     // One Envoy dies with a running execution and an unanswered claim.
-    let crashed = Running::start(doomed, &origin, Protocol::Http1, "/held").await;
+    let crashed = HeldRequest::start(doomed, &origin, Protocol::Http1, "/held").await;
     let (claimed_key, claimed) = new_payment("/pay");
     let before = pair.primary.command("DBSIZE").await;
     let client = Client::connect(doomed.addr(), Protocol::Http1).await;
@@ -216,7 +216,7 @@ async fn a_running_claim_that_a_failover_lost_is_made_again_by_its_renewal() {
     let rule = json!({"lock_ttl": "4800ms"});
     let mut pair = Pair::start(&[], vec![plugin(rule)]).await;
     pair.stop_replication().await;
-    let running = Running::start(&pair.envoys[0], &pair.origin, Protocol::Http1, "/held").await;
+    let running = HeldRequest::start(&pair.envoys[0], &pair.origin, Protocol::Http1, "/held").await;
     let name = pair
         .primary
         .command("KEYS *")
@@ -260,7 +260,7 @@ async fn min_replicas_to_write_refuses_claims_that_a_failover_would_lose() {
     ];
     let mut pair = Pair::start(&primary, vec![plugin(json!({}))]).await;
     first_payment(&pair.envoys[0]).await;
-    let running = Running::start(&pair.envoys[0], &pair.origin, Protocol::Http1, "/held").await;
+    let running = HeldRequest::start(&pair.envoys[0], &pair.origin, Protocol::Http1, "/held").await;
     pair.replicated().await;
     pair.stop_replication().await;
     let (new_key, new) = new_payment("/pay");
@@ -328,7 +328,7 @@ async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
         let envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
         first_payment(&envoy).await;
         redis.command("FLUSHDB").await;
-        let running = Running::start(&envoy, &origin, Protocol::Http1, "/held").await;
+        let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/held").await;
         let name = redis
             .command("KEYS *")
             .await

@@ -53,7 +53,7 @@ async fn send(envoy: &Envoy, request: &Request) -> Response {
 }
 
 /// Releases a held request and asserts a timely response.
-async fn finish(running: Running) -> (String, Request, Response) {
+async fn finish(running: HeldRequest) -> (String, Request, Response) {
     tokio::time::timeout(BOUND, running.finish())
         .await
         .expect("an answer in time")
@@ -122,7 +122,7 @@ async fn a_dead_redis_refuses_requests_until_it_is_back() {
 async fn a_redis_that_dies_during_an_execution_and_comes_back_empty_gets_its_result() {
     for link in Wiring::BOTH {
         let (mut redis, origin, envoy) = world(link, json!({})).await;
-        let running = Running::start(&envoy, &origin, Protocol::Http1, "/held").await;
+        let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/held").await;
         redis.kill();
         let (key, request, first) = finish(running).await;
         envoy.wait_metric("outbox_queued", 1, PATIENCE).await;
@@ -158,7 +158,7 @@ async fn a_redis_that_hangs_during_a_claim_costs_a_timeout_and_leaves_the_key_us
 async fn a_redis_that_hangs_during_a_completion_costs_a_timeout_and_the_result_is_kept() {
     for link in Wiring::BOTH {
         let (redis, origin, envoy) = world(link, json!({})).await;
-        let running = Running::start(&envoy, &origin, Protocol::Http1, "/held").await;
+        let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/held").await;
         redis.pause();
         let start = Instant::now();
         let (key, request, first) = finish(running).await;
@@ -178,7 +178,7 @@ async fn a_redis_that_hangs_during_a_completion_costs_a_timeout_and_the_result_i
 async fn the_lease_of_a_long_execution_is_renewed_in_redis() {
     const LEASE: Duration = Duration::from_secs(1);
     let (redis, origin, envoy) = world(Wiring::Proxied, json!({"lock_ttl": "1s"})).await;
-    let running = Running::start(&envoy, &origin, Protocol::Http1, "/held").await;
+    let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/held").await;
     let claimed = Instant::now();
     let record = redis.ask(&["KEYS", "*"]).await;
     let lease_until = async || {

@@ -31,7 +31,7 @@ async fn the_overview_fills_in_and_refreshes_and_keeps_the_focus() {
 }
 
 /// Leaves five failed records and an abandoned one of the last hours, and a request that runs.
-async fn have_incidents(shop: &Shop) -> Running {
+async fn have_incidents(shop: &Shop) -> HeldRequest {
     let redis = shop.redis.blocking();
     let paths = [
         "payments/slow",
@@ -59,7 +59,7 @@ async fn have_incidents(shop: &Shop) -> Running {
             );
         }
     }
-    Running::start(&shop.envoy, &shop.service, Protocol::Http1, "/payments").await
+    HeldRequest::start(&shop.envoy, &shop.service, Protocol::Http1, "/payments").await
 }
 
 async fn the_chart_follows_the_traffic(shop: &Shop, browser: &Browser) {

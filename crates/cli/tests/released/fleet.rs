@@ -144,8 +144,8 @@ async fn after_a_crash_the_other_version_does_what_the_rule_says() {
             origin,
             mut envoys,
         } = Fleet::start(version, &plugin, Pace::STEADY).await;
-        let retained = Running::start(&envoys[crashing], &origin, H1, "/retain").await;
-        let taken = Running::start(&envoys[crashing], &origin, H1, "/takeover").await;
+        let retained = HeldRequest::start(&envoys[crashing], &origin, H1, "/retain").await;
+        let taken = HeldRequest::start(&envoys[crashing], &origin, H1, "/takeover").await;
         envoys[crashing].kill9();
         let other = &envoys[1 - crashing];
         assert_eq!(
@@ -218,7 +218,7 @@ async fn a_release_refuses_retries_of_a_record_whose_response_is_pending() {
 async fn a_release_completes_a_record_in_which_a_grace_has_begun() {
     for version in VERSIONS {
         let fleet = Fleet::start(version, &default_plugin(), Pace::PATIENT).await;
-        let running = Running::start(&fleet.envoys[0], &fleet.origin, H1, "/pay").await;
+        let running = HeldRequest::start(&fleet.envoys[0], &fleet.origin, H1, "/pay").await;
         fleet
             .set(&["grace_lease", "1", "grace_until", "99999999999999"])
             .await;

@@ -113,7 +113,7 @@ async fn new_modules_then_compact_records_and_back_run_nothing_twice() {
     }
 
     println!("the setting");
-    let running = Running::start(&today, &origin, H1, "/pay").await;
+    let running = HeldRequest::start(&today, &origin, H1, "/pay").await;
     today.reload_listener(with_format("compact")).await.unwrap();
     let (key, request, response) = running.finish().await;
     hashes.push(Executed {
@@ -124,7 +124,7 @@ async fn new_modules_then_compact_records_and_back_run_nothing_twice() {
     let mut compact = execute_each(&today).await;
     assert_read(&today, &origin, &hashes).await;
     assert_read(&today, &origin, &compact).await;
-    let running = Running::start(&today, &origin, H1, "/pay").await;
+    let running = HeldRequest::start(&today, &origin, H1, "/pay").await;
     assert_refused(&releases, &origin, &running.key, &running.request).await;
 
     println!("back to hashes");

@@ -23,7 +23,7 @@ async fn a_record_with_labels_is_in_flight_failed_or_replayed_for_each_release()
             let release = Build::Released(version)
                 .envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &origin)
                 .await;
-            let running = Running::start(&today, &origin, H1, "/pay").await;
+            let running = HeldRequest::start(&today, &origin, H1, "/pay").await;
             assert_eq!(
                 ask(&release, H1, &running.request).await.kind(),
                 refusal(409, "in-flight"),

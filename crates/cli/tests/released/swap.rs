@@ -76,7 +76,7 @@ async fn assert_table_survives_the_swap(version: &'static str) {
     }
     let (failed_key, failed) = new_payment("/fail");
     assert_eq!(ask(&envoy, H1, &failed).await.status, 500);
-    let running = Running::start(&envoy, &origin, H1, "/pay").await;
+    let running = HeldRequest::start(&envoy, &origin, H1, "/pay").await;
 
     swap(&mut envoy).await.unwrap();
     assert_eq!(

@@ -208,22 +208,22 @@ pub async fn ask_until_decided(
 }
 
 /// A request whose first execution the service has begun, and holds. Later executions are answered at once.
-pub struct Running {
+pub struct HeldRequest {
     pub key: String,
     pub request: Request,
     pub pending: Pending,
     pub barrier: Barrier,
 }
 
-impl Running {
-    pub async fn start(envoy: &Envoy, origin: &Origin, proto: Protocol, path: &str) -> Running {
+impl HeldRequest {
+    pub async fn start(envoy: &Envoy, origin: &Origin, proto: Protocol, path: &str) -> HeldRequest {
         let (key, barrier) = (unique_key(), Barrier::new());
         let path = format!("{path}/{key}");
         origin.on(&path, Behaviour::first_waits(&barrier));
         let request = Request::post(&path).key(&key).body("amount=1");
         let pending = begin(envoy, proto, &request).await;
         barrier.wait_arrived(1, PATIENCE).await;
-        Running {
+        HeldRequest {
             key,
             request,
             pending,

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use crate::mesh::{self, Cluster, Proxy, REVOKED, Role, Workload};
 use crate::{
-    Barrier, Behaviour, Origin, PATIENCE, Protocol, Request, Response, Running, all_at_once, ask,
-    ask_until_decided, begin, documents_of, refusal, unique_key,
+    Barrier, Behaviour, HeldRequest, Origin, PATIENCE, Protocol, Request, Response, all_at_once,
+    ask, ask_until_decided, begin, documents_of, refusal, unique_key,
 };
 
 pub const HOST: &str = "payments.example.com";
@@ -162,14 +162,14 @@ impl Site {
     }
 
     /// A payment that has reached the service, which holds it.
-    pub async fn running(&self, pod: &Proxy) -> Running {
+    pub async fn running(&self, pod: &Proxy) -> HeldRequest {
         let (key, barrier) = (unique_key(), Barrier::new());
         let request = payment(&key);
         self.origin
             .on(&request.path, Behaviour::first_waits(&barrier));
         let pending = begin(pod, Protocol::Http1, &request).await;
         barrier.wait_arrived(1, PATIENCE).await;
-        Running {
+        HeldRequest {
             key,
             request,
             pending,

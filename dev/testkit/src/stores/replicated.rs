@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use crate::{
-    Envoy, Origin, Protocol, Redis, Relay, Request, Running, Server, ask, ask_until_decided,
+    Envoy, HeldRequest, Origin, Protocol, Redis, Relay, Request, Server, ask, ask_until_decided,
     first_payment, new_payment, refusal,
 };
 
@@ -147,7 +147,7 @@ pub async fn lose_writes_in_a_failover(
     origin: &Origin,
 ) -> Losses {
     first_payment(envoy).await;
-    let running = Running::start(envoy, origin, Protocol::Http1, "/held").await;
+    let running = HeldRequest::start(envoy, origin, Protocol::Http1, "/held").await;
     redis.catch_up().await;
     redis.cut_replication().await;
 

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use testkit::merge::{deep_merge, value_of};
 use testkit::scratch::Scratch;
 use testkit::{
-    Envoy, Origin, Protocol, Request, Running, assert_replayed, assert_runs_once, eventually,
+    Envoy, HeldRequest, Origin, Protocol, Request, assert_replayed, assert_runs_once, eventually,
 };
 
 use super::protected::{Protected, retry, send, wait_until_idle};
@@ -70,7 +70,7 @@ async fn abandoned_payments_take_no_connection_from_other_callers() {
 
     let mut abandoned = Vec::new();
     for _ in 0..10 {
-        let running = Running::start(&envoy, &service, Protocol::Http1, "/payments").await;
+        let running = HeldRequest::start(&envoy, &service, Protocol::Http1, "/payments").await;
         abandoned.push((running.barrier.clone(), running.leave()));
         wait_until_idle(&envoy, "ingress").await;
     }
@@ -136,7 +136,7 @@ async fn assert_overload_blocks_no_key(is_native: bool) {
     };
     protected.assert_no_fallback();
     let envoy = protected.start(&service).await;
-    let running = Running::start(&envoy, &service, Protocol::Http1, "/payments").await;
+    let running = HeldRequest::start(&envoy, &service, Protocol::Http1, "/payments").await;
 
     std::fs::rename(scratch.put("next", "1"), pressure).unwrap();
     wait_until_shedding(&envoy).await;
