@@ -160,7 +160,9 @@ impl Protector<'_> {
             detached.carriers.push(Pinning::ROUTE_ID_HEADER.to_owned());
         }
 
-        let tracing = tracing::fetching_filter(detachment, config);
+        let may_name_rule =
+            detachment.has_detached_route() && skipping::may_name_rule(self.inputs, hop.execution);
+        let tracing = tracing::fetching_filter(detachment, config, may_name_rule);
         if let Some(tracing) = &tracing {
             detached.in_front.push(tracing.to_string());
             detached.behind.push(Tracing::removing_filter().to_string());
@@ -170,9 +172,7 @@ impl Protector<'_> {
         let features = Features {
             is_traced: tracing.is_some(),
             has_retry_guard: guarded.execution_listener(),
-            has_custom_methods: covers_custom_method(config)
-                || (detachment.has_detached_route()
-                    && skipping::may_name_rule(self.inputs, hop.execution)),
+            has_custom_methods: covers_custom_method(config) || may_name_rule,
         };
         let listener = ExecutionListener::from_manager(
             manager,

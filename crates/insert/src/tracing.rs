@@ -12,7 +12,11 @@ use crate::detachment::Detachment;
 const COMMON_UNSAFE_METHODS: [&str; 4] = ["DELETE", "PATCH", "POST", "PUT"];
 
 /// Returns the filter that fetches the trace headers; `None` if the manager needs none.
-pub fn fetching_filter(detachment: &Detachment<'_>, config: &Config) -> Option<Tracing> {
+pub fn fetching_filter(
+    detachment: &Detachment<'_>,
+    config: &Config,
+    may_name_rule: bool,
+) -> Option<Tracing> {
     let manager = detachment.hop.execution;
     // A direct execution would carry the fetched headers to the service.
     if manager.tracing().is_none() || !detachment.has_detached_route() || has_direct_rule(config) {
@@ -31,10 +35,7 @@ pub fn fetching_filter(detachment: &Detachment<'_>, config: &Config) -> Option<T
         path_prefixes.insert(rule.matcher.path.beginning().to_ascii_lowercase());
     }
 
-    let may_name_rule = manager
-        .inline_routes()
-        .is_none_or(|table| table.has_metadata());
-    if config.route_metadata && may_name_rule {
+    if may_name_rule {
         methods.extend(COMMON_UNSAFE_METHODS.map(str::to_owned));
         path_prefixes.insert(String::new());
     }

@@ -65,12 +65,8 @@ impl Uncovered {
     pub fn by_method_and_path(config: &Config) -> Self {
         let rules = config.rules.iter();
         let prefixes = rules.map(|rule| rule.matcher.path.beginning());
-
-        Self::outside_of(prefixes, &config.key_headers)
-    }
-
-    fn outside_of<'a>(prefixes: impl IntoIterator<Item = &'a str>, key_headers: &[String]) -> Self {
         let prefixes = merge_prefixes(prefixes);
+
         let fits_every_path = |prefix: &String| prefix.len() <= "/".len();
         if prefixes.is_empty() || prefixes.iter().any(fits_every_path) {
             return Self::BY_METHOD;
@@ -78,20 +74,11 @@ impl Uncovered {
 
         let other_paths = OtherPaths {
             prefixes,
-            key_headers: key_headers.to_vec(),
+            key_headers: config.key_headers.clone(),
         };
         Self {
             other_paths: Some(other_paths),
         }
-    }
-}
-
-impl<F: Display> Skipping<F> {
-    /// Wraps a filter that only the paths with these prefixes need.
-    pub fn new<'a>(filter: F, prefixes: impl IntoIterator<Item = &'a str>) -> Self {
-        let list = SkipList::Plain(Uncovered::outside_of(prefixes, &[]));
-
-        Self { filter, list }
     }
 }
 

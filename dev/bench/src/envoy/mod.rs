@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use testkit::configuration::blocks::Skipping;
+use testkit::configuration::blocks::{SkipList, Skipping, Uncovered};
 use testkit::envoy::Builder;
 use testkit::envoy::config::{cluster, repository};
 use testkit::merge::value_of;
@@ -193,6 +193,15 @@ fn floor(name: &str) -> FilterSpec {
     }
 }
 
+/// What `envoy-snippet --skip-uncovered` skips for a rule with the prefix `/other`.
+fn all_but_other() -> Uncovered {
+    let rule = json!({"name": "other", "match": {"path": {"prefix": "/other"}}, "scope": [{"constant": "bench"}]});
+    let plugin = json!({"store": {"shared_data": {}}, "rules": [rule]});
+    let config = idempotency::config::load(plugin.to_string().as_bytes()).expect("a valid rule");
+
+    Uncovered::by_method_and_path(&config)
+}
+
 pub fn listener(variant: &Variant, redis: SocketAddr) -> ListenerSpec {
     let mut listener = ListenerSpec::new(variant.name, None);
     match &variant.filter {
@@ -223,7 +232,10 @@ pub fn listener(variant: &Variant, redis: SocketAddr) -> ListenerSpec {
                 );
                 listener.filters_before = vec![filter];
             } else if variant.has_matcher {
-                let skipping = Skipping::new(filter.to_json(), ["/other"]);
+                let skipping = Skipping {
+                    filter: filter.to_json(),
+                    list: SkipList::Plain(all_but_other()),
+                };
                 listener.filters_before = vec![value_of(&skipping.to_string())];
             } else {
                 listener
