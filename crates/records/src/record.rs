@@ -1,6 +1,7 @@
 //! Interprets a record's fields. It accepts the same records as the filter's scripts.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
 
 use idempotency::config::RecordFormat;
@@ -16,9 +17,35 @@ pub const DIGITS: usize = 64;
 /// The supported format of a hash. It must match `record.lua`.
 pub(crate) const FORMAT: &str = "1";
 
-/// Why a string is unreadable for a user who may read only hashes.
-pub const DENIED: &str =
-    "it is not a hash, and the user needs the permission +getrange to read compact records";
+/// Why a record is unreadable.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Obstacle {
+    /// It is a string, and the user may read only hashes.
+    Denied,
+    /// What is wrong with the stored value.
+    Content(String),
+}
+
+impl Obstacle {
+    pub(crate) fn content(flaw: &str) -> Self {
+        Self::Content(flaw.to_owned())
+    }
+
+    pub fn as_str(&self) -> &str {
+        match self {
+            Self::Denied => {
+                "it is not a hash, and the user needs the permission +getrange to read compact records"
+            }
+            Self::Content(flaw) => flaw,
+        }
+    }
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum State {
@@ -36,7 +63,7 @@ pub enum State {
     },
     /// The filter refuses requests with this key.
     Unreadable {
-        why: String,
+        why: Obstacle,
     },
     /// A rule in shadow mode has made the record. No enforced rule reads it, so it needs no
     /// decision.
@@ -60,17 +87,17 @@ impl State {
         }
     }
 
-    fn unreadable(why: &str) -> Self {
+    pub(crate) fn unreadable(flaw: &str) -> Self {
         Self::Unreadable {
-            why: why.to_owned(),
+            why: Obstacle::content(flaw),
         }
     }
 
     /// The state of a record whose fingerprint was computed by another version of the algorithm.
     pub(crate) fn of_other_fingerprint() -> Self {
-        Self::Unreadable {
-            why: format!("its fingerprint's version is not {FINGERPRINT_VERSION}"),
-        }
+        Self::unreadable(&format!(
+            "its fingerprint's version is not {FINGERPRINT_VERSION}"
+        ))
     }
 
     /// Whether the record is an enforced rule's, and without a response.
@@ -203,14 +230,14 @@ pub struct Stored {
 
 impl Found {
     /// A key whose value has no fields to show.
-    pub fn unreadable(key: &str, why: &str, expires_in: Option<Duration>) -> Self {
+    pub fn unreadable(key: &str, why: Obstacle, expires_in: Option<Duration>) -> Self {
         let nothing = Stored {
             form: RecordFormat::Hash,
             fields: BTreeMap::new(),
             has_response: false,
         };
         Self {
-            state: State::unreadable(why),
+            state: State::Unreadable { why },
             ..interpret(key, nothing, expires_in, 0)
         }
     }
@@ -249,7 +276,12 @@ impl Found {
 
     /// Whether the user's rights hide this record.
     pub fn is_denied(&self) -> bool {
-        matches!(&self.state, State::Unreadable { why } if why == DENIED)
+        matches!(
+            self.state,
+            State::Unreadable {
+                why: Obstacle::Denied
+            }
+        )
     }
 }
 
@@ -313,9 +345,7 @@ impl Stored {
             return State::unreadable("another program wrote this hash");
         }
         if self.form == RecordFormat::Hash && self.text("v") != FORMAT {
-            return State::Unreadable {
-                why: format!("its format is not {FORMAT}"),
-            };
+            return State::unreadable(&format!("its format is not {FORMAT}"));
         }
         if self.text("fingerprint_version") != FINGERPRINT_VERSION.to_string() {
             return State::of_other_fingerprint();

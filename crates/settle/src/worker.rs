@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use idempotency_records::answer::Answer;
 use idempotency_records::clock;
-use idempotency_records::record::{DENIED, Found};
+use idempotency_records::record::{Found, Obstacle};
 use idempotency_records::ring::Ring;
 use idempotency_records::{Error, ErrorKind, seal};
 use tokio::runtime::Handle;
@@ -213,7 +213,10 @@ impl Worker {
     /// application's.
     fn visit(&mut self, mut found: Found, pass: &mut Pass) -> Result<(), Error> {
         if found.is_denied() {
-            return Err(Error::store(format!("a record is unreadable: {DENIED}")));
+            return Err(Error::store(format!(
+                "a record is unreadable: {}",
+                Obstacle::Denied
+            )));
         }
         // An orphan is abandoned under a rule that no longer exists. It is counted like an open
         // record, but never asked about.

@@ -42,7 +42,7 @@ pub fn events(found: &Found) -> Vec<Event> {
     let mut events = vec![claim_event(found, now_ms)];
 
     match (&found.state, &found.resolved) {
-        (State::Unreadable { why }, _) => return vec![Event::untimed("Unreadable", why)],
+        (State::Unreadable { why }, _) => return vec![Event::untimed("Unreadable", why.as_str())],
         (State::Shadow { would_be }, _) => {
             let text = format!(
                 "Under an enforced rule, its state would be: {}.",

@@ -211,6 +211,7 @@ impl Tally {
 mod tests {
     use std::time::Duration;
 
+    use idempotency_records::record::Obstacle;
     use idempotency_records::scan::DIGITS;
 
     use super::*;
@@ -220,7 +221,7 @@ mod tests {
     fn a_tally_keeps_the_newest_and_counts_the_rest() {
         let mut tally = Tally::default();
         for number in (0..5_000_u64).map(|number| number * 7 % 5_000) {
-            let nothing = Found::unreadable(&format!("idem:{number:064x}"), "", None);
+            let nothing = Found::unreadable(&format!("idem:{number:064x}"), Obstacle::Denied, None);
             tally.count_and_list(&Found {
                 state: State::Abandoned {
                     since: Duration::ZERO,
@@ -249,7 +250,7 @@ mod tests {
     fn a_changed_record_moves_to_its_new_group_and_stays_a_match() {
         let record = |digit: &str, state| Found {
             state,
-            ..Found::unreadable(&digit.repeat(DIGITS), "", None)
+            ..Found::unreadable(&digit.repeat(DIGITS), Obstacle::Denied, None)
         };
         let [resolved, released] = ["a", "b"].map(|digit| {
             record(

@@ -9,7 +9,7 @@ use idempotency::store::redis::compact;
 use redis::{Pipeline, RedisResult, Value};
 
 use crate::Error;
-use crate::record::{DENIED, Found, Stored, interpret};
+use crate::record::{Found, Obstacle, Stored, interpret};
 use crate::scan::Read;
 use crate::session::{Node, has_moved};
 
@@ -72,7 +72,7 @@ pub fn read(
     // The keys that are left are no hashes. One that is no string either is unreadable, which needs
     // no time, hence the 0.
     for (key, pttl) in read.add_strings(node, &of_other_type, with_response)? {
-        read.add(node, key, Err(FOREIGN), pttl, 0)?;
+        read.add(node, key, Err(Obstacle::content(FOREIGN)), pttl, 0)?;
     }
 
     Ok(read)
@@ -145,13 +145,15 @@ impl Read {
         let mut of_other_type = Vec::new();
         for (key, [value, pttl]) in keys.iter().zip(answers) {
             let stored = match value {
-                Ok(Value::BulkString(value)) => unpack(&value, with_response).ok_or(FOREIGN),
+                Ok(Value::BulkString(value)) => {
+                    unpack(&value, with_response).ok_or_else(|| Obstacle::content(FOREIGN))
+                }
                 Err(error) if error.code() == Some("WRONGTYPE") => {
                     of_other_type.push((*key, pttl));
                     continue;
                 }
                 // Not a failure: the hashes beside it can still be listed.
-                Err(error) if error.code() == Some("NOPERM") => Err(DENIED),
+                Err(error) if error.code() == Some("NOPERM") => Err(Obstacle::Denied),
                 unexpected => {
                     self.skip_if_moved(node, unexpected)?;
                     continue;
@@ -168,7 +170,7 @@ impl Read {
         &mut self,
         node: &Node,
         key: &str,
-        stored: Result<Stored, &str>,
+        stored: Result<Stored, Obstacle>,
         pttl: RedisResult<Value>,
         now: u64,
     ) -> Result<(), Error> {

@@ -11,7 +11,7 @@ use idempotency::request::key::hex;
 
 use crate::kind::Kind;
 use crate::labels::Labels;
-use crate::record::{FORMAT, Found, Resolved, State};
+use crate::record::{FORMAT, Found, Obstacle, Resolved, State};
 
 /// Turns a row into the record that operators see, or returns `None` if it has expired. Leases and
 /// expiry go by the store's clock, and moments and ages by the time of day.
@@ -29,7 +29,11 @@ pub fn interpret(
         row::Found::Unreadable => {
             return Some(Found {
                 store,
-                ..Found::unreadable(&name, "it is not a record of this version", expires_in)
+                ..Found::unreadable(
+                    &name,
+                    Obstacle::content("it is not a record of this version"),
+                    expires_in,
+                )
             });
         }
         row::Found::Head(head) => *head,
@@ -105,9 +109,7 @@ fn state(head: &Head, response: Option<&[u8]>, now: Timestamp) -> State {
         RecordState::Completed { response: length }
             if response.is_some_and(|bytes| bytes.len() != length) =>
         {
-            State::Unreadable {
-                why: "its response is missing".to_owned(),
-            }
+            State::unreadable("its response is missing")
         }
         RecordState::Completed { .. } => State::Completed,
     }
