@@ -81,6 +81,12 @@ impl From<InputError> for Failure {
     }
 }
 
+impl From<idempotency_settle::StartError> for Failure {
+    fn from(error: idempotency_settle::StartError) -> Self {
+        Self::usage(error.to_string())
+    }
+}
+
 impl From<idempotency_runner::Error> for Failure {
     fn from(error: idempotency_runner::Error) -> Self {
         let exit = match error.kind {

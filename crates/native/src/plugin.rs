@@ -36,7 +36,10 @@ impl Plugin {
 
         let redis = match &config.store {
             StoreConfig::SharedData(_) => None,
-            StoreConfig::Redis(store) => store.server.as_ref().map(Redis::open).transpose()?,
+            StoreConfig::Redis(store) => {
+                let opened = store.server.as_ref().map(Redis::open).transpose();
+                opened.map_err(|error| error.to_string())?
+            }
         };
 
         let mut cells = Vec::new();

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use idempotency::config::ServerConfig;
 use redis::ConnectionInfo;
 
+use crate::start_error::StartError;
 use crate::tls::Certificates;
 use crate::url::RedisUrl;
 
@@ -46,8 +47,8 @@ impl Role {
 }
 
 impl Access {
-    /// Reads the native module's settings. An error is a message for the operator.
-    pub(crate) fn of(server: &ServerConfig) -> Result<Self, String> {
+    /// Reads the native module's settings.
+    pub(crate) fn of(server: &ServerConfig) -> Result<Self, StartError> {
         let password = server
             .password_env
             .as_deref()
@@ -68,25 +69,23 @@ impl Access {
     }
 }
 
-fn read_password_env(variable: &str) -> Result<String, String> {
+fn read_password_env(variable: &str) -> Result<String, StartError> {
     std::env::var(variable)
         .ok()
         .filter(|password| !password.is_empty())
-        .ok_or_else(|| {
-            format!("store.redis.password_env: Envoy's environment has no password in {variable}")
+        .ok_or_else(|| StartError::NoPassword {
+            variable: variable.to_owned(),
         })
 }
 
 /// Parses a configured URL and adds the password. Refuses a URL that has a password of its own.
-fn connection_info(url: &str, password: Option<&str>) -> Result<ConnectionInfo, String> {
+fn connection_info(url: &str, password: Option<&str>) -> Result<ConnectionInfo, StartError> {
     let info = RedisUrl::parse_with_scheme(url).and_then(|url| url.connection_info());
-    let info = info.map_err(|error| format!("store.redis.url: {error}"))?;
+    let info = info.map_err(StartError::Url)?;
 
     let settings = info.redis_settings().clone();
     if settings.password().is_some() {
-        return Err(
-            "store.redis.url: the password belongs in the variable that password_env names".into(),
-        );
+        return Err(StartError::PasswordInUrl);
     }
 
     let Some(password) = password else {

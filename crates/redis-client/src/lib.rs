@@ -22,6 +22,7 @@ mod reply;
 mod request;
 mod sentinel;
 mod shortage;
+mod start_error;
 mod tls;
 mod tls_socket;
 mod topology;
@@ -47,6 +48,7 @@ use self::connection_slot::ConnectionSlot;
 use self::context::Context;
 pub use self::request::{OnOutcome, Outcome};
 use self::request::{Request, execute};
+pub use self::start_error::StartError;
 pub use self::tls::Certificates;
 use self::topology::Topology;
 pub use self::url::{RedisUrl, UrlError};
@@ -75,23 +77,23 @@ pub struct Redis {
 }
 
 impl Redis {
-    /// Starts the thread for the native module's settings. An error is a message for the operator.
-    pub fn open(server: &ServerConfig) -> Result<Self, String> {
+    /// Starts the thread for the native module's settings.
+    pub fn open(server: &ServerConfig) -> Result<Self, StartError> {
         Self::start(Access::of(server)?, server.min_replicas)
     }
 
-    /// Starts the thread, which connects. An error is a message for the operator.
+    /// Starts the thread, which connects.
     ///
     /// A write of the filter's scripts is answered only when `min_replicas` replicas have it. If
     /// they are late, its outcome is the error `NOREPLICAS` or [`Outcome::Missing`].
-    pub fn start(access: Access, min_replicas: u32) -> Result<Self, String> {
-        let topology = Topology::of(&access).ok_or("Redis has no address")?;
+    pub fn start(access: Access, min_replicas: u32) -> Result<Self, StartError> {
+        let topology = Topology::of(&access).ok_or(StartError::NoAddress)?;
         let (requests, inbox) = unbounded_channel();
         let shards = Shards::default();
         let context = Context::new(&access, min_replicas);
         let serving = serve(context, topology, inbox, shards.clone());
 
-        spawn_thread(serving).map_err(|error| format!("no thread for Redis: {error}"))?;
+        spawn_thread(serving).map_err(StartError::Thread)?;
         Ok(Self { requests, shards })
     }
 

@@ -221,7 +221,8 @@ fn needs_system_roots(redis: &Redis) -> bool {
 
 /// The CAs that this machine trusts, as PEM. `SSL_CERT_FILE` and `SSL_CERT_DIR` replace them.
 fn system_roots() -> Result<String, Error> {
-    let roots = idempotency_transport::tls::require_system_certificates().map_err(Error::usage)?;
+    let roots = idempotency_transport::tls::require_system_certificates()
+        .map_err(|error| Error::usage(error.to_string()))?;
     Ok(roots.iter().map(|root| to_pem(root)).collect())
 }
 

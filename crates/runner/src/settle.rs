@@ -7,7 +7,7 @@ use std::sync::mpsc::{self, Receiver};
 use idempotency_options::Endpoint;
 use idempotency_records::audit::WriteAudit;
 use idempotency_records::store::Store;
-use idempotency_settle::{Client, Metrics, Options, Secret, Settler};
+use idempotency_settle::{Client, Metrics, Options, Secret, Settler, StartError};
 
 use crate::error::Error;
 use crate::plugin::Plugin;
@@ -37,7 +37,7 @@ impl PreparedSettle {
     }
 
     /// Starts the settler's thread with this configuration.
-    pub fn start(self, plugin: &Plugin, audit: WriteAudit) -> Result<Settle, String> {
+    pub fn start(self, plugin: &Plugin, audit: WriteAudit) -> Result<Settle, StartError> {
         let metrics = Arc::new(Metrics::default());
         let (sender, warnings) = mpsc::channel();
 

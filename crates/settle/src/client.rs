@@ -13,6 +13,7 @@ use reqwest::{Response, Version, redirect, retry};
 
 use crate::question::Question;
 use crate::secret::Secret;
+use crate::start_error::StartError;
 
 pub const CONTROL: &str = "x-idempotency-control";
 /// For a question and its whole reply.
@@ -42,14 +43,20 @@ pub enum Body {
 }
 
 impl Client {
-    pub fn new(endpoint: Endpoint, secret: Secret) -> Result<Self, String> {
+    pub fn new(endpoint: Endpoint, secret: Secret) -> Result<Self, StartError> {
+        let cannot_build = |cause: String| StartError::Client {
+            endpoint: endpoint.to_string(),
+            cause,
+        };
+
         let trusted = if endpoint.url().scheme() == "http" {
             Vec::new()
         } else {
-            tls::require_system_certificates().map_err(|why| format!("{endpoint}: {why}"))?
+            tls::require_system_certificates().map_err(|error| cannot_build(error.to_string()))?
         };
         let verifier = Verifier::new(Verification::Name, trusted);
-        let tls = tls::client_config(verifier, None, &["h2", "http/1.1"])?;
+        let tls =
+            tls::client_config(verifier, None, &["h2", "http/1.1"]).map_err(StartError::Tls)?;
 
         let http = reqwest::Client::builder()
             .redirect(redirect::Policy::none())
@@ -60,7 +67,7 @@ impl Client {
             .user_agent(concat!("idempotency-settle/", env!("CARGO_PKG_VERSION")))
             .tls_backend_preconfigured(tls)
             .build()
-            .map_err(|error| format!("{endpoint}: {}", describe(error)))?;
+            .map_err(|error| cannot_build(describe(error)))?;
         Ok(Self {
             http,
             endpoint,

@@ -5,6 +5,8 @@ use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 
+use crate::start_error::StartError;
+
 /// The environment variable that has the secret.
 pub const SECRET: &str = "IDEMPOTENCY_SETTLE_SECRET";
 
@@ -16,13 +18,13 @@ const MIN_BYTES: usize = 24;
 pub struct Secret(Hmac<Sha256>);
 
 impl Secret {
-    pub fn from_environment() -> Result<Self, String> {
+    pub fn from_environment() -> Result<Self, StartError> {
         let text = std::env::var_os(SECRET).unwrap_or_default();
         Self::parse(&text.to_string_lossy()).map_err(|why| {
-            format!(
+            StartError::Secret(format!(
                 "{SECRET} {why}. It signs the questions, and the service needs the same one. To make one: \
                  echo \"{PREFIX}$(openssl rand -base64 32)\""
-            )
+            ))
         })
     }
 

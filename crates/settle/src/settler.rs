@@ -15,6 +15,7 @@ use crate::client::Client;
 use crate::ledger::Ledger;
 use crate::metrics::Metrics;
 use crate::rules::Rules;
+use crate::start_error::StartError;
 use crate::warnings::{Warn, Warnings};
 use crate::worker::{Links, Message, Worker};
 
@@ -41,7 +42,7 @@ pub struct Settler {
 impl Settler {
     /// Starts both threads, and waits until the worker has loaded its rules. The store need not be
     /// up.
-    pub fn start(options: Options) -> Result<Self, String> {
+    pub fn start(options: Options) -> Result<Self, StartError> {
         let Options {
             store,
             config,
@@ -51,8 +52,7 @@ impl Settler {
             warn,
         } = options;
 
-        let cannot_start = |error: io::Error| format!("can't start: {error}");
-        let (runtime, keep_running) = start_runtime().map_err(cannot_start)?;
+        let (runtime, keep_running) = start_runtime().map_err(StartError::Thread)?;
 
         let (outbox, inbox) = mpsc::channel();
         let is_stopping = Arc::new(AtomicBool::new(false));
@@ -77,10 +77,12 @@ impl Settler {
                 let _ = loaded.send(why);
             }
         };
-        let worker = thread::Builder::new().spawn(work).map_err(cannot_start)?;
+        let worker = thread::Builder::new()
+            .spawn(work)
+            .map_err(StartError::Thread)?;
 
         match loading.recv() {
-            Ok(why) => Err(why),
+            Ok(why) => Err(StartError::Config(why)),
             Err(_) => Ok(Self {
                 outbox,
                 is_stopping,

@@ -18,7 +18,8 @@ pub fn client(transfer: &Transfer, url: &Url, timeout: Duration) -> Result<Clien
         Protocol::Http1 => &["http/1.1"],
         Protocol::Http2 => &["h2"],
     };
-    let tls = tls::client_config(verifier(transfer, url)?, identity(transfer)?, protocols)?;
+    let tls = tls::client_config(verifier(transfer, url)?, identity(transfer)?, protocols)
+        .map_err(|error| error.to_string())?;
 
     let mut builder = Client::builder()
         .redirect(redirect::Policy::none())
@@ -62,7 +63,9 @@ fn verifier(transfer: &Transfer, url: &Url) -> Result<Verifier, String> {
     let trusted = match &transfer.ca_file {
         Some(file) => tls::parse_certificates(&read_option_file("--cacert", file)?)
             .ok_or("--cacert: expected certificates in PEM format")?,
-        None if uses_tls && !transfer.is_insecure => tls::require_system_certificates()?,
+        None if uses_tls && !transfer.is_insecure => {
+            tls::require_system_certificates().map_err(|error| error.to_string())?
+        }
         None => Vec::new(),
     };
     let verification = if transfer.is_insecure {

@@ -1,12 +1,14 @@
 //! The findings as JUnit XML.
 
+use std::io;
+
 use quick_junit::{NonSuccessKind, TestCase, TestCaseStatus, TestSuite};
 
 use crate::outcome::{Checked, Findings, Verdict};
 use crate::report::VerificationReport;
 
 impl VerificationReport {
-    pub fn to_junit(&self) -> Result<String, String> {
+    pub fn to_junit(&self) -> io::Result<String> {
         let mut suite = TestSuite::new(xml_text(&self.request));
         suite.add_test_cases(
             self.findings
@@ -20,7 +22,7 @@ impl VerificationReport {
         report
             .add_test_suite(suite)
             .to_string()
-            .map_err(|error| error.to_string())
+            .map_err(io::Error::other)
     }
 
     /// Converts a check into a test case. One that makes the run unsuccessful without failing is an

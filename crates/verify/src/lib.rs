@@ -58,6 +58,11 @@ pub use crate::preview::{PlannedCheck, PlannedRequest, Preview};
 pub use crate::progress::Progress;
 pub use crate::report::VerificationReport;
 
+/// The counter of `--count` can't be read.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct CounterError(String);
+
 /// The requests of one run, of which none is sent yet.
 pub struct Verification {
     plan: Plan,
@@ -108,7 +113,7 @@ impl Verification {
     pub async fn run(
         self,
         progress: &mut dyn FnMut(Progress),
-    ) -> Result<VerificationReport, String> {
+    ) -> Result<VerificationReport, CounterError> {
         let Self {
             plan,
             detectors,
@@ -118,7 +123,9 @@ impl Verification {
 
         let requests = plan.steps().map(|step| &step.request);
         let redactor = Redactor::new(requests, &detectors.markers, detectors.distinct.as_ref());
-        let findings = checks::run(&plan, detectors, timeout, progress).await?;
+        let findings = checks::run(&plan, detectors, timeout, progress)
+            .await
+            .map_err(CounterError)?;
 
         Ok(VerificationReport {
             findings,

@@ -200,7 +200,7 @@ fn parse(command: &str, timeout: Duration) -> Result<(Request, Transfer), String
         mut transfer,
         unread_transfer,
         ..
-    } = Curl::parse(&line)?;
+    } = Curl::parse(&line).map_err(|error| error.0)?;
     if let Some(option) = unread_transfer {
         return Err(curl::not_understood(&option));
     }

@@ -120,7 +120,7 @@ impl Args {
             resolved::Store::Redis(redis) => {
                 return Redis::start(redis.access()?, self.min_replicas)
                     .map(Store::Redis)
-                    .map_err(Failure::usage);
+                    .map_err(|error| Failure::usage(error.to_string()));
             }
             resolved::Store::Database(database) => database,
             resolved::Store::Unnamed => {

@@ -71,7 +71,7 @@ struct WatchedConfig<'a> {
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let invalid_url = |why: String| Failure::usage(format!("--url: {why}"));
     let endpoint = Endpoint::parse(&args.url).map_err(|why| invalid_url(why.to_owned()))?;
-    let secret = Secret::from_environment().map_err(Failure::usage)?;
+    let secret = Secret::from_environment()?;
     if args
         .config
         .as_deref()
@@ -120,7 +120,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let options = Options {
         store: source.store,
         config,
-        client: Client::new(endpoint, secret).map_err(Failure::usage)?,
+        client: Client::new(endpoint, secret)?,
         metrics,
         audit: Box::new(|line| io::stdout().write_all(format!("{line}\n").as_bytes())),
         warn: Box::new(move |text| warner.warn(text)),
@@ -128,7 +128,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 
     // Hold the lock, so that the settler can't print an audit line before the start-up message.
     let stdout = io::stdout().lock();
-    let settler = Settler::start(options).map_err(Failure::usage)?;
+    let settler = Settler::start(options)?;
     output.print(&message);
     drop(stdout);
 

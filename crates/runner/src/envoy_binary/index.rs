@@ -105,7 +105,8 @@ fn basic_authorization(url: &Url) -> Option<String> {
 /// and `SSL_CERT_DIR`.
 fn client(scheme: &str) -> Result<Client, String> {
     let verifier = Verifier::new(Verification::Name, tls::system_certificates());
-    let tls = tls::client_config(verifier, None, &["http/1.1"])?;
+    let tls =
+        tls::client_config(verifier, None, &["http/1.1"]).map_err(|error| error.to_string())?;
 
     let mut builder = http::client().tls_backend_preconfigured(tls);
     if has_socks_proxy(scheme) {

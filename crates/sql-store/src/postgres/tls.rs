@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use idempotency_transport::tls::{
-    Identity, Verification, Verifier, client_config, read_certificates, read_private_key,
-    system_certificates,
+    Identity, SettingsError, Verification, Verifier, client_config, read_certificates,
+    read_private_key, system_certificates,
 };
 use tokio_postgres_rustls::MakeRustlsConnect;
 
@@ -36,7 +36,7 @@ impl Tls {
         let protocols: &[&str] = if self.is_direct { &["postgresql"] } else { &[] };
 
         let verifier = Verifier::new(self.verification, trusted);
-        let config = client_config(verifier, identity, protocols).map_err(|why| tls_error(&why))?;
+        let config = client_config(verifier, identity, protocols).map_err(tls_error)?;
         Ok(MakeRustlsConnect::new(config))
     }
 }
@@ -44,9 +44,9 @@ impl Tls {
 fn read_identity(chain: &Path, key: &Path) -> Result<Identity, Error> {
     let key = read_private_key(key).map_err(Error::invalid)?;
     let chain = read_certificates(chain).map_err(Error::invalid)?;
-    Identity::new(chain, key).map_err(|why| tls_error(&why))
+    Identity::new(chain, key).map_err(tls_error)
 }
 
-fn tls_error(why: &str) -> Error {
+fn tls_error(why: SettingsError) -> Error {
     Error::invalid(format!("TLS: {why}"))
 }

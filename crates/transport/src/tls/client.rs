@@ -13,6 +13,17 @@ use super::{parse_certificates, provider};
 /// The kinds of keys that the provider has.
 const SUPPORTED_KEYS: &str = "RSA with at least 2,048 bits, P-256, P-384 or Ed25519";
 
+/// Why a client's settings can't be built. No message quotes a key.
+#[derive(Debug, thiserror::Error)]
+pub enum SettingsError {
+    #[error("the client's key is not supported: use {SUPPORTED_KEYS}")]
+    UnsupportedKey,
+    #[error("expected a certificate and a key without a password, in PEM format")]
+    NotPem,
+    #[error("{0}")]
+    Rustls(rustls::Error),
+}
+
 /// A client's certificate chain and private key.
 pub struct Identity(CertifiedKey);
 
@@ -21,30 +32,28 @@ impl Identity {
     pub fn new(
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, SettingsError> {
         let key = provider()
             .key_provider
             .load_private_key(key)
-            .map_err(|_| format!("the client's key is not supported: use {SUPPORTED_KEYS}"))?;
+            .map_err(|_| SettingsError::UnsupportedKey)?;
         let certified = CertifiedKey::new(chain, key);
 
         // rustls can't compare a key with a certificate of version 1, which the server may well
         // accept.
         match certified.keys_match() {
             Err(error @ rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => {
-                Err(error.to_string())
+                Err(SettingsError::Rustls(error))
             }
             _ => Ok(Self(certified)),
         }
     }
 
     /// Like [`Self::new`], from the content of PEM files.
-    pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<Self, String> {
-        const EXPECTED: &str = "expected a certificate and a key without a password, in PEM format";
-
-        let chain = parse_certificates(chain).ok_or(EXPECTED)?;
+    pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<Self, SettingsError> {
+        let chain = parse_certificates(chain).ok_or(SettingsError::NotPem)?;
         // The parser's errors can quote the key.
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| EXPECTED)?;
+        let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| SettingsError::NotPem)?;
         Self::new(chain, key)
     }
 }
@@ -54,10 +63,10 @@ pub fn client_config(
     verifier: Verifier,
     identity: Option<Identity>,
     protocols: &[&str],
-) -> Result<ClientConfig, String> {
+) -> Result<ClientConfig, SettingsError> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
+        .map_err(SettingsError::Rustls)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
 

@@ -11,12 +11,18 @@ use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-pub use self::client::{Identity, advice, client_config};
+pub use self::client::{Identity, SettingsError, advice, client_config};
 pub use self::verifier::{Verification, Verifier};
 use crate::file::{BYTE_ORDER_MARK, FileError, read, read_text};
 
 /// Far above any bundle of certificates.
 const MAX_KIB: usize = 64 * 1024;
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "no CA was found: install the package ca-certificates, or name a PEM file in SSL_CERT_FILE"
+)]
+pub struct NoCaFound;
 
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
@@ -46,12 +52,10 @@ pub fn system_certificates() -> Vec<CertificateDer<'static>> {
 }
 
 /// Like [`system_certificates`], but fails if there is none.
-pub fn require_system_certificates() -> Result<Vec<CertificateDer<'static>>, &'static str> {
+pub fn require_system_certificates() -> Result<Vec<CertificateDer<'static>>, NoCaFound> {
     let certificates = system_certificates();
     if certificates.is_empty() {
-        return Err(
-            "no CA was found: install the package ca-certificates, or name a PEM file in SSL_CERT_FILE",
-        );
+        return Err(NoCaFound);
     }
     Ok(certificates)
 }

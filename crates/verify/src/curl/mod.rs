@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD as STANDARD, Engine as _};
-use idempotency_manifest::{File, limits};
+use idempotency_manifest::{File, InputError, limits};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 pub use self::request::ClientRequest;
@@ -108,18 +108,22 @@ struct Parser {
 
 impl Curl {
     /// Parses a shell command line, with or without the leading `curl`.
-    pub fn parse(line: &str) -> Result<Self, String> {
+    pub fn parse(line: &str) -> Result<Self, InputError> {
         let curl = Self::parse_with_variables(line)?;
 
         match curl.unexpanded.first() {
-            Some((_, why)) => Err(why.clone()),
+            Some((_, why)) => Err(InputError(why.clone())),
             None => Ok(curl),
         }
     }
 
     /// Parses a command line like `parse`, but allows a shell variable in a header's value. The
     /// variable stays as it is written, and the header is listed in `unexpanded`.
-    pub fn parse_with_variables(line: &str) -> Result<Self, String> {
+    pub fn parse_with_variables(line: &str) -> Result<Self, InputError> {
+        Self::read_words(line).map_err(InputError)
+    }
+
+    fn read_words(line: &str) -> Result<Self, String> {
         let is_program =
             |word: &Word| matches!(word.text.as_str(), "curl" | "curl.exe" | "/usr/bin/curl");
         let words = shell::split(line.trim_start_matches('\u{feff}').trim())?;
@@ -462,7 +466,7 @@ fn basic_authorization(user: &[u8]) -> String {
 }
 
 /// The value itself, or the content of the file for `@FILE`.
-pub fn literal_or_file(value: &str) -> Result<Vec<u8>, String> {
+pub(crate) fn literal_or_file(value: &str) -> Result<Vec<u8>, String> {
     let Some(file) = value.strip_prefix('@') else {
         return Ok(value.as_bytes().to_vec());
     };

@@ -279,7 +279,7 @@ fn property_reads_header(path: &[String], name: &str) -> bool {
 }
 
 fn parse_curl(line: &str) -> Result<Curl, String> {
-    let curl = Curl::parse_with_variables(line)?;
+    let curl = Curl::parse_with_variables(line).map_err(|error| error.0)?;
     // Versions of curl differ in how they encode spaces and characters outside ASCII.
     if !curl
         .request

@@ -94,15 +94,14 @@ fn send(verification: Verification) -> Result<VerificationReport, Failure> {
 
     // A name lookup that has timed out may still be running.
     runtime.shutdown_background();
-    report.map_err(Failure::store)
+    report.map_err(|error| Failure::store(error.to_string()))
 }
 
 fn write_junit(
     path: Option<&Path>,
-    xml: impl FnOnce() -> Result<String, String>,
+    xml: impl FnOnce() -> std::io::Result<String>,
 ) -> Result<(), Failure> {
     let Some(path) = path else { return Ok(()) };
-    let written =
-        xml().and_then(|xml| std::fs::write(path, xml).map_err(|error| error.to_string()));
+    let written = xml().and_then(|xml| std::fs::write(path, xml));
     written.map_err(|why| Failure::usage(format!("--junit {}: {why}", path.display())))
 }
