@@ -8,7 +8,7 @@ use idempotency::record::encryption::Protection;
 use idempotency::store::ClaimRef;
 
 use crate::answer::Answer;
-use crate::record::{Found, Obstacle, State};
+use crate::record::{Found, State};
 use crate::time::span;
 use crate::{Error, seal};
 
@@ -89,7 +89,7 @@ impl Change<'_> {
     pub fn check(&self, found: &Found) -> Result<(), Error> {
         let key = &found.name;
         let why = match (&found.state, self) {
-            (State::Unreadable { why: why @ Obstacle::Denied }, _) => format!("{key}: unreadable: {why}. Nothing was changed"),
+            (State::Unreadable { why }, _) if found.is_denied() => format!("{key}: unreadable: {why}. Nothing was changed"),
             (State::Unreadable { why }, _) => {
                 format!(
                     "{key}: unreadable: {why}. A newer version may have written it, so this one changes nothing"
