@@ -19,6 +19,10 @@ pub struct Entry<'m> {
     /// Where it is written.
     pub resource: Resource<'m>,
     number: usize,
+    /// That of the route that delegates to it.
+    parent_number: Option<usize>,
+    /// Whether it delegates to a resource that the files lack.
+    lacks_delegate: bool,
     pub source: Source<'m>,
     pub hosts: Vec<&'m str>,
     /// Empty if the entry delegates requests, or answers them itself.
@@ -62,12 +66,17 @@ impl<'m> Entry<'m> {
                 continue;
             }
 
-            for (route, entry) in root.routes().zip(Self::from_service(root, None, root)) {
+            for (route, mut entry) in root.routes().zip(Self::from_service(root, None, root)) {
+                let Some(id) = root.delegate(route) else {
+                    entries.push(entry);
+                    continue;
+                };
+
+                let parent = Some((entry.number, route));
+                entry.lacks_delegate = delegates.get(id).next().is_none();
                 entries.push(entry);
-                if let Some(id) = root.delegate(route) {
-                    for delegate in delegates.get(id) {
-                        entries.extend(Self::from_service(root, Some(route), *delegate));
-                    }
+                for delegate in delegates.get(id) {
+                    entries.extend(Self::from_service(root, parent, *delegate));
                 }
             }
         }
@@ -78,13 +87,17 @@ impl<'m> Entry<'m> {
 
     fn from_service(
         root: VirtualService<'m>,
-        parent: Option<VirtualRoute<'m>>,
+        parent: Option<(usize, VirtualRoute<'m>)>,
         service: VirtualService<'m>,
     ) -> impl Iterator<Item = Self> {
+        let (parent_number, parent) = parent.unzip();
+
         let routes = service.routes().enumerate();
         routes.map(move |(number, route)| Self {
             resource: *service,
             number,
+            parent_number,
+            lacks_delegate: false,
             source: Source::Virtual {
                 root,
                 parent,
@@ -102,6 +115,8 @@ impl<'m> Entry<'m> {
         route.rules().enumerate().map(move |(number, rule)| Self {
             resource: *route,
             number,
+            parent_number: None,
+            lacks_delegate: false,
             source: Source::GatewayApi { route, rule },
             hosts: hosts.clone(),
             backends: rule.backends(route.namespace()).collect(),
@@ -149,9 +164,33 @@ impl<'m> Entry<'m> {
 
     pub fn timeout(&self) -> Option<Duration> {
         match self.source {
-            Source::Virtual { route, .. } => route.timeout(),
+            Source::Virtual { parent, route, .. } => route.origin_of("timeout", parent).timeout(),
             Source::GatewayApi { rule, .. } => rule.timeout(),
         }
+    }
+
+    /// The route of a `VirtualService` that decides the retries of this entry, and its path.
+    pub fn origin_of_retries(&self) -> Option<(VirtualRoute<'m>, String)> {
+        let Source::Virtual {
+            root,
+            parent,
+            route,
+        } = self.source
+        else {
+            return None;
+        };
+
+        let may_be_inherited_unseen = self.lacks_delegate && route.has("retries");
+        if !route.forwards() && !may_be_inherited_unseen {
+            return None;
+        }
+
+        let origin = route.origin_of("retries", parent);
+        let path = match self.parent_number {
+            Some(number) if origin.delegates() => root.route_path(number),
+            Some(_) | None => self.path(),
+        };
+        Some((origin, path))
     }
 
     /// The requests that each condition takes on `hosts`. Empty stands for all hosts.

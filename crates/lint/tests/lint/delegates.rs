@@ -59,6 +59,35 @@ fn a_delegates_routes_stand_in_its_parents_place_and_inherit_its_conditions() {
 }
 
 #[test]
+fn a_delegates_route_inherits_the_retries_and_the_rewrite_that_it_lacks() {
+    const FORWARD: &str = "route: [{ destination: { host: pay } }]";
+    let retrying = |policy| at("/", &format!("retries: {{ {policy} }}, {DELEGATE}"));
+    let on_5xx = retrying("attempts: 2, retryOn: 5xx");
+    let short_tries = retrying("attempts: 2, retryOn: connect-failure, perTryTimeout: 1s");
+    let rewriting = at("/api/", &format!("rewrite: {{ uri: / }}, {DELEGATE}")) + &at("/pay", SAFE);
+    let rewrite_elsewhere = format!("rewrite: {{ uri: /cart/ }}, {SAFE}");
+
+    let mut cases = Cases::default();
+    #[rustfmt::skip]
+    let rows = [
+        (&on_5xx, delegate(&at("/pay", FORWARD)), RETRIES),
+        (&on_5xx, delegate(&(at("/pay/a", FORWARD) + &at("/pay/b", FORWARD))), RETRIES),
+        (&on_5xx, delegate(&(at("/pay", SAFE) + &at("/cart", FORWARD))), &[]),
+        (&short_tries, delegate(&at("/pay", FORWARD)), &["warning/route-retries perTryTimeout"]),
+        (&retrying("attempts: 0"), delegate(&at("/pay", FORWARD)), &[]),
+        (&rewriting, delegate(&on("POST", SAFE)), &["warning/bypassed may rewrite /api/pay to"]),
+        (&rewriting, delegate(&on("POST", &rewrite_elsewhere)), &[]),
+        // The files lack the delegate.
+        (&on_5xx, String::new(), RETRIES),
+    ];
+    for (outer, inner, findings) in rows {
+        let routes = root("v", "pay.example", outer) + &inner;
+        cases.add(istio(INGRESS) + &routes, findings);
+    }
+    cases.check();
+}
+
+#[test]
 fn half_a_delegation_says_nothing_about_other_routes() {
     let pay = |action| root("d", "pay.example", &at("/pay", action));
     let delegating = at("/pay", DELEGATE);

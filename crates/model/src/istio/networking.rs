@@ -129,19 +129,27 @@ impl<'m> VirtualRoute<'m> {
     }
 
     pub fn delegates(self) -> bool {
-        self.0.get("delegate").is_some_and(|node| !node.is_null())
+        self.has("delegate")
+    }
+
+    pub fn has(self, setting: &str) -> bool {
+        self.0.get(setting).is_some_and(|node| !node.is_null())
+    }
+
+    /// The route whose `setting` applies: in a delegate, a route without it inherits its parent's.
+    pub fn origin_of(self, setting: &str, parent: Option<Self>) -> Self {
+        match parent {
+            Some(parent) if self.forwards() && !self.has(setting) && parent.has(setting) => parent,
+            Some(_) | None => self,
+        }
     }
 
     pub fn timeout(self) -> Option<Duration> {
         parse_duration(self.0.get("timeout")?)
     }
 
-    /// Whether the route retries. Without a `retries` setting it does, by Istio's default.
+    /// Whether forwarded requests are retried. Without `retries` they are, by Istio's default.
     pub fn retries(self) -> bool {
-        if !self.forwards() {
-            return false;
-        }
-
         match self.0.get("retries") {
             Some(policy) if !policy.is_null() => {
                 policy.get("attempts").and_then(Node::integer).unwrap_or(0) > 0

@@ -38,11 +38,17 @@ The scan's `tables` has a dict for each listener: gateway, listener, the names t
 {{- $service := index . 1 }}
 {{- $parent := index . 3 }}
 {{- $isShadowed := false }}
+{{- $inheritedUris := list }}
+{{- range dig "rule" "match" list $parent | default (list dict) }}
+  {{- $inheritedUris = append $inheritedUris (.uri | default (dict "prefix" "/")) }}
+{{- end }}
 {{- range $number, $rule := $service.spec.http }}
   {{- $matches := list }}
   {{- range .match | default (dig "rule" "match" list $parent) | default (list dict) }}
     {{- $conditions := dict "method" (dig "method" "exact" "" .) "isPathOnly" (not (omit . "uri" "name" "ignoreUriCase")) }}
-    {{- $matches = append $matches (merge (include "idempotency.pathMatch" (.uri | default (dict "prefix" "/")) | fromJson) $conditions) }}
+    {{- range compact (list .uri) | default $inheritedUris }}
+      {{- $matches = append $matches (merge (include "idempotency.pathMatch" . | fromJson) $conditions) }}
+    {{- end }}
   {{- end }}
   {{- $backends := list }}
   {{- $changes := list .headers }}

@@ -20,10 +20,12 @@ The scan's `rewrites` has a mapping for each match of such a route, a dict of:
 {{- $root := $scan.root }}
 {{- $route := last . }}
 {{- $rewrites := list }}
-{{- with dig "rewrite" "uriRegexRewrite" nil $route.rule }}
+{{- $inherited := and $route.rule.route $route.parent $route.parent.rule.rewrite }}
+{{- $istioRewrite := $route.rule.rewrite | default $inherited | default dict }}
+{{- with $istioRewrite.uriRegexRewrite }}
   {{- $rewrites = list (include "idempotency.regexRewrite" (list .match .rewrite) | fromJson) }}
 {{- end }}
-{{- with dig "rewrite" "uri" "" $route.rule }}
+{{- with $istioRewrite.uri }}
   {{- $rewrites = list (dict "kind" "prefix" "to" .) }}
 {{- end }}
 {{- range $route.changes }}

@@ -22,7 +22,8 @@
 {{- with $route.retry }}
   {{- include "idempotency.checkRetry" (list $scan $route $resource .) }}
 {{- end }}
-{{- $hasDefaultRetries := and $route.rule.route (or (not (hasKey $route.rule "retries")) (and $route.retry (not $route.rule.retries.retryOn))) }}
+{{- $origin := ternary $route ($route.parent | default $route) (hasKey $route.rule "retries") }}
+{{- $hasDefaultRetries := and $route.rule.route (or (not (hasKey $origin.rule "retries")) (and $origin.retry (not $origin.rule.retries.retryOn))) }}
 {{- if and $hasDefaultRetries $route.forwards (or $scan.gap $route.gap) }}
   {{- $doubt := printf "has Istio's default retries in %s, which resend a request whose response has the header grpc-status: 1 or 14" $route.place }}
   {{- include "idempotency.report" (list $scan "route-retries" $resource $doubt "warnings") }}

@@ -106,13 +106,28 @@ impl Fault {
 
 pub fn entry_faults(entry: &Entry<'_>) -> Faults {
     match entry.source {
-        Source::Virtual { route, .. } => virtual_route_faults(route, &entry.path()),
+        Source::Virtual { route, .. } => virtual_route_faults(entry, route),
         Source::GatewayApi { rule, .. } => http_rule_faults(rule, &entry.path()),
     }
 }
 
 /// Finds the unsafe retries and the mirrors in an entry of a `VirtualService`'s `http`.
-fn virtual_route_faults(route: VirtualRoute<'_>, path: &str) -> Faults {
+fn virtual_route_faults(entry: &Entry<'_>, route: VirtualRoute<'_>) -> Faults {
+    let mut faults = match entry.origin_of_retries() {
+        Some((origin, path)) => retry_policy_faults(origin, &path),
+        None => Faults::default(),
+    };
+
+    let path = entry.path();
+    faults.add_retry_headers(route.header_changes(), &path);
+    for span in route.mirror_spans() {
+        faults.others.push(Fault::mirror(&path, span));
+    }
+
+    faults
+}
+
+fn retry_policy_faults(route: VirtualRoute<'_>, path: &str) -> Faults {
     let mut faults = Faults {
         retries: virtual_route_retries(route, path),
         ..Faults::default()
@@ -126,10 +141,6 @@ fn virtual_route_faults(route: VirtualRoute<'_>, path: &str) -> Faults {
     }
     if let Some(span) = route.per_try_timeout_span() {
         faults.add_per_try_timeout("perTryTimeout", (path, span));
-    }
-    faults.add_retry_headers(route.header_changes(), path);
-    for span in route.mirror_spans() {
-        faults.others.push(Fault::mirror(path, span));
     }
 
     faults

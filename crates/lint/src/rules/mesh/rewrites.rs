@@ -156,11 +156,16 @@ fn mappings<'m>(
 
     for entry in entries {
         let rewrites = match entry.source {
-            Source::Virtual { route, .. } if route.rewrite().is_some() => vec![route.rewrite()],
+            Source::Virtual { parent, route, .. } => {
+                match route.origin_of("rewrite", parent).rewrite() {
+                    Some(rewrite) => vec![Some(rewrite)],
+                    None => continue,
+                }
+            }
             Source::GatewayApi { route, rule } if route.is::<HttpRoute>() => {
                 rule.rewrites(index, route.namespace())
             }
-            Source::Virtual { .. } | Source::GatewayApi { .. } => continue,
+            Source::GatewayApi { .. } => continue,
         };
 
         for rewrite in rewrites {
