@@ -22,7 +22,7 @@ pub struct Entry<'m> {
     /// That of the route that delegates to it.
     parent_number: Option<usize>,
     /// Whether it delegates to a resource that the files lack.
-    lacks_delegate: bool,
+    pub lacks_delegate: bool,
     pub source: Source<'m>,
     pub hosts: Vec<&'m str>,
     /// Empty if the entry delegates requests, or answers them itself.
@@ -200,7 +200,11 @@ impl<'m> Entry<'m> {
                 let inherited = matches(parent.into_iter().flat_map(VirtualRoute::conditions), &[]);
                 matches(route.conditions(), hosts)
                     .iter()
-                    .flat_map(|own| inherited.iter().map(|parent| inherit(own.clone(), parent)))
+                    .flat_map(|own| {
+                        inherited
+                            .iter()
+                            .filter_map(|parent| inherit(own.clone(), parent))
+                    })
                     .collect()
             }
             Source::GatewayApi { route, .. } if route.is::<GrpcRoute>() => {
@@ -308,7 +312,16 @@ fn call_matches<'a>(prefixes: &'a [Option<String>], hosts: &[&'a str]) -> Vec<Ro
 }
 
 /// Fills in what a delegate's condition leaves open, as Istio's `mergeHTTPMatchRequest` does.
-fn inherit<'m>(mut own: RouteMatch<'m>, parent: &RouteMatch<'m>) -> RouteMatch<'m> {
+/// `None` if the two have no path in common.
+fn inherit<'m>(mut own: RouteMatch<'m>, parent: &RouteMatch<'m>) -> Option<RouteMatch<'m>> {
+    if let RoutePath::Exact(inner) | RoutePath::Prefix(inner) = own.path
+        && let RoutePath::Exact(outer) | RoutePath::Prefix(outer) = parent.path
+        && !inner.starts_with(outer)
+        && !outer.starts_with(inner)
+    {
+        return None;
+    }
+
     if matches!(own.path, RoutePath::Any) {
         own.path = parent.path;
         own.ignores_case |= parent.ignores_case;
@@ -317,5 +330,5 @@ fn inherit<'m>(mut own: RouteMatch<'m>, parent: &RouteMatch<'m>) -> RouteMatch<'
         own.methods.clone_from(&parent.methods);
     }
 
-    own
+    Some(own)
 }

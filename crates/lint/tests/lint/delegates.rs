@@ -77,6 +77,8 @@ fn a_delegates_route_inherits_the_retries_and_the_rewrite_that_it_lacks() {
         (&retrying("attempts: 0"), delegate(&at("/pay", FORWARD)), &[]),
         (&rewriting, delegate(&on("POST", SAFE)), &["warning/bypassed may rewrite /api/pay to"]),
         (&rewriting, delegate(&on("POST", &rewrite_elsewhere)), &[]),
+        (&rewriting, delegate(&at("/api/v1/", SAFE)), &["warning/bypassed inherits the rewrite from"]),
+        (&rewriting, delegate(&at("/shop/", SAFE)), &[]),
         // The files lack the delegate.
         (&on_5xx, String::new(), RETRIES),
     ];

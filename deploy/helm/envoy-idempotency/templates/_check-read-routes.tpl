@@ -32,24 +32,37 @@ The scan's `tables` has a dict for each listener: gateway, listener, the names t
 {{- $_ := set $scan "routes" (append $scan.routes $route) }}
 {{- end }}
 
+{{/* Takes the `match` of a route in a VirtualService, and that of its parent. The route's matches, with isOwnPathOnly, as JSON. */}}
+{{- define "idempotency.virtualMatches" -}}
+{{- $matches := list }}
+{{- range $own := first . | default (list dict) }}
+  {{- range $inherited := last $ | default (list dict) }}
+    {{- $path := include "idempotency.pathMatch" ($own.uri | default $inherited.uri | default (dict "prefix" "/")) | fromJson }}
+    {{- $isOwnPathOnly := not (omit $own "uri" "name" "ignoreUriCase") }}
+    {{- $conditions := dict
+      "method" (dig "exact" "" ($own.method | default $inherited.method | default dict))
+      "isOwnPathOnly" $isOwnPathOnly "isPathOnly" (and $isOwnPathOnly (not (omit $inherited "uri" "name" "ignoreUriCase"))) }}
+
+    {{- /* Istio drops a path that is outside the parent's. A wider one is checked all the same, but shadows nothing. */}}
+    {{- $outer := dig "uri" "exact" (dig "uri" "prefix" "" $inherited) $inherited | lower }}
+    {{- if or (not $path.written) (hasPrefix $outer $path.written) }}
+      {{- $matches = append $matches (merge $path $conditions) }}
+    {{- else if hasPrefix $path.written $outer }}
+      {{- $matches = append $matches (merge $path (pick $conditions "method")) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- uniq $matches | toJson }}
+{{- end }}
+
 {{/* Takes the scan, a VirtualService, its binding, the route that delegates to it, and the VirtualServices to which it may delegate. */}}
 {{- define "idempotency.readVirtualService" -}}
 {{- $scan := first . }}
 {{- $service := index . 1 }}
 {{- $parent := index . 3 }}
 {{- $isShadowed := false }}
-{{- $inheritedUris := list }}
-{{- range dig "rule" "match" list $parent | default (list dict) }}
-  {{- $inheritedUris = append $inheritedUris (.uri | default (dict "prefix" "/")) }}
-{{- end }}
 {{- range $number, $rule := $service.spec.http }}
-  {{- $matches := list }}
-  {{- range .match | default (dig "rule" "match" list $parent) | default (list dict) }}
-    {{- $conditions := dict "method" (dig "method" "exact" "" .) "isPathOnly" (not (omit . "uri" "name" "ignoreUriCase")) }}
-    {{- range compact (list .uri) | default $inheritedUris }}
-      {{- $matches = append $matches (merge (include "idempotency.pathMatch" . | fromJson) $conditions) }}
-    {{- end }}
-  {{- end }}
+  {{- $matches := include "idempotency.virtualMatches" (list .match (dig "rule" "match" list $parent)) | fromJsonArray }}
   {{- $backends := list }}
   {{- $changes := list .headers }}
   {{- range .route }}
@@ -75,9 +88,15 @@ The scan's `tables` has a dict for each listener: gateway, listener, the names t
       {{- end }}
     {{- end }}
   {{- end }}
-  {{- /* The first route that matches wins. */}}
+  {{- /* The first route that matches wins. What a delegate leaves goes on to the next. */}}
   {{- range $matches }}
-    {{- $isShadowed = or $isShadowed (not $rule.match) (include "idempotency.takesAllPaths" (list $scan.rules .)) }}
+    {{- if or (not $rule.delegate) $route.delegateTakesAll }}
+      {{- $own := set (deepCopy .) "isPathOnly" .isOwnPathOnly }}
+      {{- $isShadowed = or $isShadowed (not $rule.match) (include "idempotency.takesAllPaths" (list $scan.rules $own)) }}
+    {{- end }}
+    {{- if and $parent (include "idempotency.takesAllPaths" (list $scan.rules .)) }}
+      {{- $_ := set $parent "delegateTakesAll" true }}
+    {{- end }}
   {{- end }}
 {{- end }}
 {{- end }}

@@ -4,6 +4,7 @@ The scan's `rewrites` has a mapping for each match of such a route, a dict of:
   resource, backends, method, isPathOnly
   path, isPrefix  the clients' paths
   to              the beginning of each rewritten path
+  inheritedFrom   the VirtualService that has the rewrite, if it is another
   kind            what is replaced: full, prefix, segments or regex
 */}}
 
@@ -20,7 +21,7 @@ The scan's `rewrites` has a mapping for each match of such a route, a dict of:
 {{- $root := $scan.root }}
 {{- $route := last . }}
 {{- $rewrites := list }}
-{{- $inherited := and $route.rule.route $route.parent $route.parent.rule.rewrite }}
+{{- $inherited := and $route.rule.route (not $route.rule.rewrite) $route.parent $route.parent.rule.rewrite }}
 {{- $istioRewrite := $route.rule.rewrite | default $inherited | default dict }}
 {{- with $istioRewrite.uriRegexRewrite }}
   {{- $rewrites = list (include "idempotency.regexRewrite" (list .match .rewrite) | fromJson) }}
@@ -48,6 +49,7 @@ The scan's `rewrites` has a mapping for each match of such a route, a dict of:
 {{- range $rewrite := $rewrites }}
   {{- range $route.matches }}
     {{- $mapping := dict "resource" $route.resource "backends" $route.backends "kind" $rewrite.kind "to" (lower $rewrite.to) "path" (.written | default .path) }}
+    {{- $_ := set $mapping "inheritedFrom" (and $inherited $route.parent.resource.metadata.name) }}
     {{- if and (ne $mapping.kind "regex") (has .type (list "exact" "regex")) }}
       {{- $_ := set $mapping "kind" "full" }}
     {{- else if eq $mapping.kind "segments" }}
@@ -132,6 +134,9 @@ Takes the scan, a mapping and a rule. Not empty if a route takes the rule's path
         {{- if include "idempotency.isUncovered" (list $ $mapping $rule .) }}
           {{- $path := .path | default "/" }}
           {{- $fault := printf "may rewrite %s to a covered path, which then runs unprotected, because the filter sees the client's path: add %s to `paths`" $path $path }}
+          {{- with $mapping.inheritedFrom }}
+            {{- $fault = printf "%s. It inherits the rewrite from %s" $fault . }}
+          {{- end }}
           {{- include "idempotency.addFinding" (list $ "bypassed" $mapping.resource $fault) }}
         {{- end }}
       {{- end }}

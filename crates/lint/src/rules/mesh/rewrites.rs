@@ -139,10 +139,17 @@ fn warn(entry: &Entry<'_>, client: &Paths, report: &mut Report) {
         &client.text
     };
 
+    let origin = match entry.source {
+        Source::Virtual { route, .. } if !route.has("rewrite") => {
+            format!(". It inherits the rewrite from {}", entry.root().title())
+        }
+        Source::Virtual { .. } | Source::GatewayApi { .. } => String::new(),
+    };
+
     report.warn(
         Code::Bypassed,
         entry.location(),
-        format!("{} may rewrite {path} to a covered path, which then runs unprotected: the filter sees the client's path", entry.resource.title()),
+        format!("{} may rewrite {path} to a covered path, which then runs unprotected: the filter sees the client's path{origin}", entry.resource.title()),
         format!("cover {path} with a rule, in the chart by adding it to paths"),
     );
 }
@@ -167,6 +174,10 @@ fn mappings<'m>(
             }
             Source::GatewayApi { .. } => continue,
         };
+
+        if entry.lacks_delegate {
+            report.add_unchecked("the rewrites of a delegate that the files lack");
+        }
 
         for rewrite in rewrites {
             let Some(rewrite) = rewrite else {
