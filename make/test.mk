@@ -65,7 +65,7 @@ test-mesh: setup setup-redis build build-tests ## test the Helm chart with a Kub
 .PHONY: cluster-test
 cluster-test: ## follow the guides on a cluster with Istio or Envoy Gateway; CONTEXT=NAME ARGS='sidecar gateway', see docs/dev/testing.md
 	@[ '$(origin CONTEXT)' = 'command line' ] && [ -n '$(CONTEXT)' ] || { echo 'usage: make cluster-test CONTEXT=NAME, with the context of a test cluster' >&2; exit 2; }
-	@scripts/require.sh python3 git openssl skopeo helm kubectl
+	@scripts/require.sh python3 curl git openssl skopeo helm kubectl
 	@$(if $(IMAGES),,$(MAKE) images)
 	@$(if $(RELEASED),,$(MAKE) $(RELEASED_IMAGES))
 	@python3 -B tests/cluster/main.py --context '$(CONTEXT)' --images '$(or $(IMAGES),dist/images)' --released '$(or $(RELEASED),$(RELEASED_IMAGES))' $(ARGS)

@@ -8,6 +8,7 @@ import uuid
 from cases import RELEASED, WITH_GRPC
 from namespace import NOT_PORTABLE
 from recoveries import CONTROLLER, SYSTEM, Recoveries
+from shadow import Shadow
 from shell import expect, until
 
 NAME = "idempotency-test"
@@ -40,8 +41,9 @@ spec:
 MARKING_LUA = {"type": "Inline", "inline": 'function envoy_on_response(handle) handle:headers():add("x-policy", "applies") end'}
 
 
-class EnvoyGateway(Recoveries):
+class EnvoyGateway(Recoveries, Shadow):
     page = "deploy/envoy-gateway.md"
+    metrics_port = 19001
 
     def check(self):
         self.create_gateway()
@@ -74,6 +76,7 @@ class EnvoyGateway(Recoveries):
         self.check_module_change()
         self.check_grpc_and_named_routes()
         self.check_uninstall()
+        self.check_from_shadow_mode(self.guide("values") + self.registry_values(), self.proxies(), SYSTEM)
         with self.without_patch_policies():
             self.check_update_without_backstop()
 
@@ -128,7 +131,7 @@ class EnvoyGateway(Recoveries):
     def follow_guide(self):
         if self.settings.registry_ca:
             self.run(f"kubectl create secret generic registry --from-file=ca.crt={shlex.quote(self.settings.registry_ca)}")
-        self.shell.write("values.yaml", self.guide("values") + self.registry_values())
+        self.shell.write("values.yaml", self.enforcing_values("values") + self.registry_values())
 
         # The install replaces the Gateway's pods, and with them all connections. Only its last command enables the filter.
         *install, enable = self.guide("install").splitlines(keepends=True)

@@ -3,8 +3,9 @@
 import json
 import uuid
 
-from cases import RELEASED, STORE, WITH_GRPC, Cases
+from cases import RELEASED, STORE, WITH_GRPC
 from namespace import NOT_PORTABLE, QUICK
+from shadow import Shadow
 from shell import expect, until
 
 SHORT_TRIES = '[ { "op": "replace", "path": "/spec/http/0/retries/perTryTimeout", "value": "1s" } ]'
@@ -91,8 +92,9 @@ spec:
 """
 
 
-class Istio(Cases):
+class Istio(Shadow):
     page = "deploy/istio.md"
+    metrics_port = 15090
     proxies = ""
 
     def follow_guide(self, values, pods):
@@ -132,8 +134,7 @@ class Istio(Cases):
 
     def check_log(self, answer):
         request_id = json.loads(answer["body"])["headers"]["x-request-id"]
-        selector = self.run(f"kubectl get {self.proxies} -o jsonpath={{.spec.selector.matchLabels}}")
-        labels = ",".join(f"{name}={value}" for name, value in json.loads(selector).items())
+        labels = self.selector_of(self.proxies)
 
         def lines():
             log = self.run(f"kubectl logs -l {labels} -c istio-proxy --tail 200")
@@ -157,7 +158,7 @@ class Sidecar(Istio):
     def check(self):
         self.url = "http://payments:8080"
         self.names["NS=default"] = f"NS={self.namespace}"
-        self.follow_guide(self.guide("sidecar-values"), ["sidecar-pods"])
+        self.follow_guide(self.enforcing_values("sidecar-values"), ["sidecar-pods"])
         self.check_refusal(f"Service {self.namespace}/undeclared", manifests=UNDECLARED_PORT)
         self.check_refusal(f"EnvoyFilter {self.namespace}/audit", manifests=LATER_FILTER)
         self.check_the_table()
@@ -261,7 +262,7 @@ class Gateway(Istio):
         }
         self.apply("istio-gateway.yaml")
         self.settle(self.proxies)
-        self.follow_guide(self.guide("values"), ["pods", "gateway-names"])
+        self.follow_guide(self.enforcing_values("values"), ["pods", "gateway-names"])
         self.check_refusal("http.8080", "--set routeTable=http.80")
         self.check_refusal(f"VirtualService {self.namespace}/admins", manifests=BY_CLAIM)
         self.check_first_install_refuses(f"route-retries@VirtualService/{self.namespace}/retrying", RETRYING)
@@ -286,6 +287,9 @@ class Gateway(Istio):
         until("requests are detached again", lambda: all(self.after_a_timeout()["status"] == 201 for _ in range(3)))
         self.check_module_change()
         self.check_uninstall()
+        # These proxies have counted the store's faults, and their draining listeners would lend a new release the old settings.
+        self.restart(self.proxies)
+        self.check_from_shadow_mode(self.guide("values"), self.proxies, self.namespace, self.guide("gateway-names") + self.guide("restart"))
         self.check_update_with_old_pods("values", ["pods", "gateway-names"])
 
     def check_later_retries(self):
@@ -355,7 +359,7 @@ class GatewayApi(Istio):
         self.apply("istio-gateway-api.yaml")
         self.run(f"kubectl wait --for create --timeout 1m {self.proxies}")
         self.settle(self.proxies)
-        self.follow_guide(self.guide("values"), ["pods", "gateway-names"])
+        self.follow_guide(self.enforcing_values("values"), ["pods", "gateway-names"])
         self.check_the_table()
         self.check_routes()
         self.check_detached("http://shop-istio", "HTTP, beside HTTPS")

@@ -51,6 +51,14 @@ def push_other_module(shell, registry):
     return layout.digest
 
 
+def unpack_cli(shell, folder):
+    """Takes the CLI that the guides call out of its image in `folder`. Returns its place."""
+    image = shlex.quote(str(folder / "command-image"))
+    [layer] = json.loads(shell.run(f"skopeo inspect oci:{image}"))["Layers"]
+    shell.run(f"mkdir bin; tar -xzf {image}/blobs/{layer.replace(':', '/')} -C bin idempotency")
+    return shell.folder / "bin"
+
+
 def installed(shell):
     """The targets of the cluster's control planes, and the GatewayClass of Envoy Gateway."""
     has_istio = shell.run("kubectl get deployments -A -l app=istiod -o name")
@@ -74,6 +82,7 @@ def check(arguments, folder):
     settings.chart, settings.version, settings.module, settings.command = push(shell, arguments.images.resolve(), settings.registry)
     settings.released_chart, _, settings.released_module, settings.released_command = push(shell, arguments.released.resolve(), f"{settings.registry}/released")
     settings.other_module = push_other_module(shell, settings.registry)
+    settings.cli_folder = unpack_cli(shell, arguments.images.resolve())
 
     chosen = arguments.targets or present
     for name in chosen:

@@ -28,15 +28,13 @@ class Namespace:
         self.name, self.settings = name, settings
         self.namespace = f"idempotency-test-{name}"
         self.shell = Shell(settings.context, folder / name, self.namespace)
-        self.shell.env |= {"CHART": settings.chart, "NS": self.namespace}
+        self.shell.env |= {"CHART": settings.chart, "NS": self.namespace, "PATH": f"{settings.cli_folder}:{self.shell.env['PATH']}"}
         self.run = self.shell.run
         # The guides' sample names, and what they are here.
         self.names = {r"registry\.example": settings.registry, r"rediss://redis\.example\.com": "redis://redis"}
         # A node may have an earlier build under the same tag.
         self.names[r"-command:\S+"] = f"-command@{settings.command}"
         self.names[r"/envoy-idempotency:\S+"] = f"/envoy-idempotency@{settings.module}"
-        # The cases enforce from the first install on, with the default fingerprint and failed_ttl.
-        self.names[r"(?m)^    (mode|fingerprint|failed_ttl): .*\n"] = ""
         self.url = ""
         self.client = None
 
@@ -45,6 +43,10 @@ class Namespace:
         for sample, own in self.names.items():
             text = re.sub(sample, own, text)
         return text
+
+    def enforcing_values(self, name):
+        """Most cases enforce from the first install on, with the default fingerprint and failed_ttl."""
+        return re.sub(r"(?m)^    (mode|fingerprint|failed_ttl): .*\n", "", self.guide(name))
 
     def apply(self, name):
         text = (ROOT / "tests/cluster/manifests" / name).read_text()
@@ -123,9 +125,12 @@ class Namespace:
         """Returns when the old pods have ended."""
         kubectl = f"kubectl -n {namespace or self.namespace}"
         self.run(f"{kubectl} rollout status --timeout 5m {deployment}")
-        labels = json.loads(self.run(f"{kubectl} get {deployment} -o jsonpath={{.spec.selector.matchLabels}}"))
-        selector = ",".join(f"{name}={value}" for name, value in labels.items())
+        selector = self.selector_of(deployment, namespace)
         until("the old pods have ended", lambda: not self.run(f"{kubectl} get pods -l {selector} -o jsonpath={{..deletionTimestamp}}"), 180)
+
+    def selector_of(self, deployment, namespace=None):
+        labels = self.run(f"kubectl -n {namespace or self.namespace} get {deployment} -o jsonpath={{.spec.selector.matchLabels}}")
+        return ",".join(f"{name}={value}" for name, value in json.loads(labels).items())
 
     @contextlib.contextmanager
     def without_registry(self):

@@ -78,7 +78,7 @@ class Waypoint(Istio):
             {USE_WAYPOINT}""")
         self.settle(self.proxies)
         self.admit_only_the_waypoint()
-        self.follow_guide(self.guide("waypoint-values"), ["pods", "waypoint-names"])
+        self.follow_guide(self.enforcing_values("waypoint-values"), ["pods", "waypoint-names"])
         self.check_other_service()
         self.check_ways_around()
         self.check_refusal(f"DestinationRule {self.namespace}/sticky", manifests=STICKY)
