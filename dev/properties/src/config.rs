@@ -270,15 +270,15 @@ fn host_matches(pattern: &str, authority: &[u8]) -> bool {
     let authority = authority.to_ascii_lowercase();
     let (name, port) = split_port(&authority);
     let has_colon = name.contains(&b':') && !name.ends_with(b"]");
+    let name = name.strip_suffix(b".").unwrap_or(name);
     // A request with an ambiguous host, or with none, is refused.
     if pattern == "*"
-        || authority.is_empty()
+        || name.is_empty()
         || has_colon
         || authority.iter().any(|byte| b"@,/\\?#% ".contains(byte))
     {
         return true;
     }
-    let name = name.strip_suffix(b".").unwrap_or(name);
     let number = |port: &[u8]| {
         String::from_utf8_lossy(port)
             .trim_start_matches('0')
