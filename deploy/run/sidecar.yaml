@@ -80,7 +80,8 @@ spec:
         startupProbe:
           httpGet: { port: admin, path: /readyz }
           periodSeconds: 1
-          failureThreshold: 60
+          # With a CPU limit of 100m, Envoy may compile the filter for a minute or more. `run` itself ends if Envoy hangs.
+          failureThreshold: 1200
         readinessProbe:
           httpGet: { port: admin, path: /readyz }
           periodSeconds: 5

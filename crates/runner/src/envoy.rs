@@ -12,6 +12,7 @@ use idempotency_settle::SECRET;
 use idempotency_sql_store as sql;
 use rustix::process::{Pid, Signal};
 
+use crate::activity::Activity;
 use crate::envoy_files::{ADMIN_ADDRESS, BOOTSTRAP, EnvoyFiles};
 use crate::error::Error;
 
@@ -81,6 +82,10 @@ impl Envoy {
     /// has ended.
     pub fn next_line(&self, timeout: Duration) -> Result<Line, RecvTimeoutError> {
         self.lines.recv_timeout(timeout)
+    }
+
+    pub fn activity(&self) -> Activity {
+        Activity::of_family(self.child.id())
     }
 
     /// Asks Envoy to write out its access log and end. It doesn't wait for requests.

@@ -34,6 +34,10 @@ pub enum Event<'a> {
         total: u64,
     },
     DownloadEnded,
+    /// Envoy is still at work on its start, or on a change.
+    WaitingForEnvoy {
+        waited: Duration,
+    },
     Started(Started<'a>),
     Request(Request<'a>),
     /// The service is reached differently than before.

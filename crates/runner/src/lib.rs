@@ -18,6 +18,7 @@
 
 mod access_log;
 mod acl;
+mod activity;
 mod admin;
 mod advice;
 mod change;

@@ -51,6 +51,11 @@ async fn the_sidecar_answers_its_probes_and_stops_within_its_grace_period() {
     let [startup, readiness, liveness] = ["startupProbe", "readinessProbe", "livenessProbe"]
         .map(|probe| &container[probe]["httpGet"]);
     assert!(startup["port"] == readiness["port"] && liveness["port"] == readiness["port"]);
+    // `run` lets Envoy use 120 s of CPU time, which at a limit of 100m takes ten times as long.
+    let [period, failures] = ["periodSeconds", "failureThreshold"]
+        .map(|field| container["startupProbe"][field].as_u64().unwrap());
+    assert!(period * failures >= 1200);
+
     let changes = [
         ("127.0.0.1:8080", &*origin.addr().to_string()),
         ("redis://redis:6379", &redis.blocking().url()),

@@ -23,6 +23,7 @@ mod reload;
 mod requests;
 mod self_signed;
 mod shadow;
+mod slow_envoy;
 mod sqlite;
 mod tls;
 mod uncovered;

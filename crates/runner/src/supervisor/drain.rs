@@ -59,7 +59,7 @@ impl Supervisor<'_> {
             was_idle: false,
             reported: None,
         };
-        let drained = self.wait_on(Some(self.max_request_time), |supervisor| {
+        let drained = self.wait(self.max_request_time, |supervisor| {
             let is_drained = drain.poll(supervisor);
             let is_audited = supervisor.is_audited(console.as_ref());
             (is_drained && is_audited).then_some(())
@@ -67,10 +67,10 @@ impl Supervisor<'_> {
 
         let left = self.admin.stats(WORK_STATS);
         let is_stored = match drained {
-            Ok(()) => true,
+            Ok(Some(())) => true,
             Err(Interruption::EnvoyEnded) => return Err(self.reap_envoy()),
             // What is left may be requests without a claim, such as downloads.
-            Err(_) => left.as_ref().is_some_and(has_stored_all_results),
+            Ok(None) | Err(_) => left.as_ref().is_some_and(has_stored_all_results),
         };
         if let Some(stats) = &left {
             self.warn_of_unreleased_keys(stats);
@@ -79,7 +79,7 @@ impl Supervisor<'_> {
         self.leave_note();
         self.envoy.terminate();
         // Relay Envoy's last lines until it has ended. The probe never has a result.
-        let _ = self.wait(Some(Duration::from_secs(5)), |_| None::<()>);
+        let _ = self.wait(Duration::from_secs(5), |_| None::<()>);
         if !is_stored {
             let message = "stopped before all results were stored: those requests may have run, as after a crash";
             return Err(Error::interrupted(message.to_owned()));

@@ -11,6 +11,7 @@ mod drain;
 mod earlier;
 mod log;
 mod pace;
+mod patience;
 mod refused_responses;
 mod reload;
 mod start;
@@ -22,6 +23,7 @@ use idempotency::config::Config;
 
 use self::earlier::Told;
 use self::pace::LogThrottle;
+use self::patience::{Hang, Patience, Verdict};
 use self::refused_responses::RefusedResponses;
 pub use self::reload::Watches;
 use crate::Setup;
@@ -41,8 +43,8 @@ use crate::signals::Signals;
 
 /// The time between two polls of the signals, the file or Envoy's statistics.
 const TICK: Duration = Duration::from_millis(100);
-/// How long Envoy may take to start, or to answer a change.
-const ENVOY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time between two looks at whether Envoy is at work. Each reads all of `/proc`.
+const ACTIVITY_PAUSE: Duration = Duration::from_secs(1);
 const REQUIREMENT: &str = "; it needs Envoy 1.36 or newer with V8, which ENVOY_PATH can name";
 const FILTER_STATS: &str = "^extension_config_discovery.http_filter.idempotency.";
 
@@ -100,7 +102,7 @@ struct FilterLoads {
 /// Why a wait ended without its result.
 enum Interruption {
     Signal,
-    Deadline,
+    EnvoyHangs(Hang),
     EnvoyEnded,
     /// Envoy runs, but has rejected the first filter.
     NoFilter,
@@ -164,9 +166,8 @@ impl<'a> Supervisor<'a> {
             .and_then(|()| self.reload_until_signal(watches));
         match served {
             Ok(()) | Err(Interruption::Signal) => self.stop(),
-            Err(Interruption::Deadline) => Err(Error::usage(format!(
-                "Envoy did not start within {} s{}",
-                ENVOY_TIMEOUT.as_secs(),
+            Err(Interruption::EnvoyHangs(hang)) => Err(Error::usage(format!(
+                "Envoy did not start {hang}{}",
                 self.take_held_log()
             ))),
             Err(Interruption::NoFilter) => Err(Error::usage(format!(
@@ -178,35 +179,52 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// Calls `probe` once a tick until it has a result, and reports Envoy's lines in the meantime.
-    fn wait<T>(
+    /// Asks Envoy's admin interface until `probe` has a result, or Envoy hangs.
+    fn wait_for_envoy<T>(
         &mut self,
-        limit: Option<Duration>,
         mut probe: impl FnMut(&Admin) -> Option<T>,
     ) -> Result<T, Interruption> {
-        self.wait_on(limit, |supervisor| probe(&supervisor.admin))
+        let start = Instant::now();
+        let mut patience = Patience::default();
+
+        loop {
+            let polled = self.wait(ACTIVITY_PAUSE, |supervisor| probe(&supervisor.admin))?;
+            if let Some(result) = polled {
+                return Ok(result);
+            }
+
+            // Our own poll has just woken Envoy, and that is no work.
+            self.relay_output(TICK)?;
+            let waited = start.elapsed();
+            match patience.observe(waited, self.envoy.activity()) {
+                Verdict::Wait => {}
+                Verdict::Report => self.reporter.event(Event::WaitingForEnvoy { waited }),
+                Verdict::GiveUp(hang) => return Err(Interruption::EnvoyHangs(hang)),
+            }
+        }
     }
 
-    /// Like [`Self::wait`], for a probe that needs more than the admin interface.
-    fn wait_on<T>(
+    /// Calls `probe` once a tick until it has a result, and reports Envoy's lines in the meantime.
+    /// Returns `None` after `limit`.
+    fn wait<T>(
         &mut self,
-        limit: Option<Duration>,
+        limit: Duration,
         mut probe: impl FnMut(&Self) -> Option<T>,
-    ) -> Result<T, Interruption> {
+    ) -> Result<Option<T>, Interruption> {
         let start = Instant::now();
         loop {
             if self.signals.take() {
                 return Err(Interruption::Signal);
             }
             if let Some(result) = probe(self) {
-                return Ok(result);
-            }
-            if limit.is_some_and(|limit| start.elapsed() > limit) {
-                return Err(Interruption::Deadline);
+                return Ok(Some(result));
             }
 
             self.report_database();
             self.report_settler_warnings();
+            if start.elapsed() > limit {
+                return Ok(None);
+            }
             self.relay_output(TICK)?;
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use idempotency_manifest::File;
 
-use super::{ENVOY_TIMEOUT, Interruption, Supervisor, TICK, read_filter_loads};
+use super::{Interruption, Supervisor, TICK, read_filter_loads};
 use crate::admin::Admin;
 use crate::error::Error;
 use crate::event::Event;
@@ -17,6 +17,7 @@ use crate::{acl, change};
 const ROUTE_STATS: &str = r"\.rds\.(ingress|execution)\.update_attempt$";
 const CERTIFICATE_STATS: &str =
     r"^listener\..*\.ssl_context_update_by_sds$|^sds\.certificate\.key_rotation_failed$";
+const NO_ANSWER: &str = "Envoy did not answer";
 /// The time between two looks at the conditions of Envoy.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -70,26 +71,25 @@ impl Supervisor<'_> {
             .as_ref()
             .map(|watch| watch.content().clone());
         loop {
-            match self.wait_on(Some(PAUSE), |_| watches.poll()) {
-                Ok(Changed::Config(content)) => self.reload(content)?,
+            match self.wait(PAUSE, |_| watches.poll())? {
+                Some(Changed::Config(content)) => self.reload(content)?,
                 // Envoy would not read what it serves already.
-                Ok(Changed::Certificate(content))
+                Some(Changed::Certificate(content))
                     if served_certificate.as_ref() == Some(&content) =>
                 {
                     self.reporter.event(Event::Renewed);
                 }
-                Ok(Changed::Certificate(content)) => match self.renew_certificate()? {
+                Some(Changed::Certificate(content)) => match self.renew_certificate()? {
                     Ok(()) => {
                         served_certificate = Some(content);
                         self.reporter.event(Event::Renewed);
                     }
                     Err(why) => self.warn(&format!("the previous certificate stays in use: {why}")),
                 },
-                Err(Interruption::Deadline) => {
+                None => {
                     self.check_conditions();
                     self.renew_note();
                 }
-                Err(interruption) => return Err(interruption),
             }
         }
     }
@@ -120,21 +120,26 @@ impl Supervisor<'_> {
             return Ok(Err(error.why));
         }
 
-        let before = self.wait(None, read_certificate_loads)?;
+        // Without a limit, since nothing would offer this certificate again.
+        let before = self.wait(Duration::MAX, |supervisor| {
+            read_certificate_loads(&supervisor.admin)
+        })?;
+        let Some(before) = before else {
+            return Ok(Err(NO_ANSWER.to_owned()));
+        };
         if let Err(error) = self.files.renew_certificate() {
             return Ok(Err(error.message));
         }
 
-        let after = self.wait(Some(ENVOY_TIMEOUT), |admin| {
-            read_certificate_loads(admin).filter(|now| *now != before)
-        });
+        let after =
+            self.wait_for_envoy(|admin| read_certificate_loads(admin).filter(|now| *now != before));
         match after {
             Ok(after) if after.rejected == before.rejected => Ok(Ok(())),
             Ok(_) => Ok(Err(
                 "Envoy has refused the new one: check each certificate of the chain, and the key"
                     .to_owned(),
             )),
-            Err(Interruption::Deadline) => Ok(Err("Envoy did not answer".to_owned())),
+            Err(Interruption::EnvoyHangs(_)) => Ok(Err(NO_ANSWER.to_owned())),
             Err(interruption) => Err(interruption),
         }
     }
@@ -191,7 +196,7 @@ impl Supervisor<'_> {
         self.held_log = Some(Vec::new());
 
         let pushed = match self.send_to_envoy(&plugin) {
-            Err(Interruption::Deadline) => Err(Error::usage("Envoy did not answer")),
+            Err(Interruption::EnvoyHangs(_)) => Err(Error::usage(NO_ANSWER)),
             pushed => pushed?,
         };
         if let Err(error) = pushed {
@@ -225,17 +230,15 @@ impl Supervisor<'_> {
     /// says why Envoy keeps the previous filter.
     fn send_to_envoy(&mut self, plugin: &Plugin) -> Result<Result<(), Error>, Interruption> {
         let route_updates = |admin: &Admin| Some(admin.stats(ROUTE_STATS)?.sum(""));
-        let (before, routes_before) = self.wait(Some(ENVOY_TIMEOUT), |admin| {
-            read_filter_loads(admin).zip(route_updates(admin))
-        })?;
+        let (before, routes_before) =
+            self.wait_for_envoy(|admin| read_filter_loads(admin).zip(route_updates(admin)))?;
 
         self.version += 1;
         if let Err(error) = self.files.write_filter(plugin, self.version) {
             return Ok(Err(error));
         }
-        let after = self.wait(Some(ENVOY_TIMEOUT), |admin| {
-            read_filter_loads(admin).filter(|now| *now != before)
-        })?;
+        let after =
+            self.wait_for_envoy(|admin| read_filter_loads(admin).filter(|now| *now != before))?;
         if after.rejected > before.rejected {
             // The reason is in the log, which arrives by another way.
             self.relay_output(TICK)?;
@@ -246,7 +249,7 @@ impl Supervisor<'_> {
             self.warn(&format!("the time limits stay as they were: {error}"));
             return Ok(Ok(()));
         }
-        self.wait(Some(ENVOY_TIMEOUT), |admin| {
+        self.wait_for_envoy(|admin| {
             // One update for the routes of each of the two listeners.
             route_updates(admin).filter(|now| *now >= routes_before + 2)
         })?;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use envoy_config::run::{Trust, forwarded_names, has_peer_as_caller};
 use idempotency_console::reachable;
 
-use super::{ENVOY_TIMEOUT, Interruption, Supervisor, TICK, read_filter_loads};
+use super::{Interruption, Supervisor, TICK, read_filter_loads};
 use crate::access_log::Contact;
 use crate::admin::Admin;
 use crate::console::ReservedConsole;
@@ -84,22 +84,19 @@ impl Supervisor<'_> {
         if self.setup.options.proxy.admin.is_some() {
             // Only Envoy knows which port 0 stands for.
             let files = self.files;
-            self.admin = self.wait(Some(ENVOY_TIMEOUT), |_| {
-                Admin::from_address(reachable(files.admin_address()?)).ok()
-            })?;
+            self.admin = self
+                .wait_for_envoy(|_| Admin::from_address(reachable(files.admin_address()?)).ok())?;
         }
 
-        let listen = self.wait(Some(ENVOY_TIMEOUT), |admin| {
-            admin.listener_address("ingress")
-        })?;
-        if self.wait(Some(ENVOY_TIMEOUT), read_filter_loads)?.rejected > 0 {
+        let listen = self.wait_for_envoy(|admin| admin.listener_address("ingress"))?;
+        if self.wait_for_envoy(read_filter_loads)?.rejected > 0 {
             self.relay_output(TICK)?;
             return Err(Interruption::NoFilter);
         }
 
         if self.setup.redis.is_some() {
             // Envoy doesn't wait for the slots of a Redis Cluster.
-            self.wait(Some(ENVOY_TIMEOUT), |admin| {
+            self.wait_for_envoy(|admin| {
                 admin
                     .stats("^cluster.redis.membership_total$")
                     .filter(|stats| stats.sum("membership_total") > 0)

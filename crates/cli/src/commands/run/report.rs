@@ -72,6 +72,7 @@ impl Reporter for TerminalReporter {
                     .show(|| format!("{} of {} MB", received / MEGABYTE, total / MEGABYTE));
             }
             Event::DownloadEnded => self.download.borrow_mut().end(),
+            Event::WaitingForEnvoy { waited } => self.print_waiting_for_envoy(waited),
             Event::Started(started) => self.print_started(&started),
             Event::Request(request) => self.print_request(&request),
             Event::Contact { upstream, contact } => self.print_contact_warning(upstream, contact),
@@ -145,6 +146,15 @@ impl TerminalReporter {
     /// Prints what is left.
     pub fn finish(self) {
         self.printer.finish();
+    }
+
+    /// The text goes to standard error, so that the standard output still begins with the address.
+    fn print_waiting_for_envoy(&self, waited: Duration) {
+        let seconds = waited.as_secs();
+        let text = format!(
+            "still waiting for Envoy after {seconds} s: it is at work, and loads the filter slowly if it gets little CPU"
+        );
+        self.print_problem("waiting_for_envoy", json!({ "seconds": seconds }), &text);
     }
 
     /// Prints the start-up message: the addresses, notes on the store and the rules, and a command

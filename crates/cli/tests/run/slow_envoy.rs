@@ -1,0 +1,219 @@
+//! `run` waits for an Envoy that is at work, and not for one that hangs. The tests set the clock of
+//! the command ahead, through `slow_envoy.c`.
+
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+
+use testkit::cli::{Running, command, url};
+use testkit::envoy::binary;
+use testkit::scratch::Scratch;
+use testkit::{Origin, Port, Process, Protocol, Request, eventually, new_payment, send_once};
+
+const RULES: &str = "rules: [{ name: pay, scope: shared, match: { path: { prefix: /pay } } }]";
+/// Works for as long as the file `busy` exists, which the end of a test removes too.
+const SPIN: &str = ": > busy; while [ -e busy ]; do :; done";
+const DAY: u64 = 86_400;
+
+/// The folder in which the command runs, with its configuration, its clock and its `ENVOY_PATH`.
+struct Site {
+    origin: Origin,
+    scratch: Scratch,
+}
+
+impl Site {
+    /// `script` stands in for Envoy, and finds the real one in `$ENVOY`.
+    async fn new(script: &str) -> Self {
+        let scratch = Scratch::with_files(&[
+            ("clock.c", include_str!("slow_envoy.c")),
+            ("skipped", ""),
+            ("idempotency.yaml", RULES),
+        ]);
+        testkit::process::run(
+            Command::new("cc")
+                .current_dir(scratch.path())
+                .args(["-shared", "-fPIC", "-o", "clock.so", "clock.c", "-ldl"]),
+        );
+
+        let script = format!(
+            "#!/bin/sh\nunset LD_PRELOAD\n[ \"$1\" != --version ] || exec \"$ENVOY\" --version\n{script}\n"
+        );
+        let envoy = scratch.put("envoy", &script);
+        fs::set_permissions(envoy, Permissions::from_mode(0o755)).unwrap();
+
+        let origin = Origin::start().await;
+        Self { origin, scratch }
+    }
+
+    fn command(&self, options: &[&str]) -> Command {
+        let folder = self.scratch.path();
+        let mut command = command(&["run", "--upstream", &url(&self.origin)]);
+        command
+            .args(["--config", "idempotency.yaml"])
+            .args(options)
+            .current_dir(folder)
+            .env("TMPDIR", folder)
+            .env("ENVOY", binary())
+            .env("ENVOY_PATH", folder.join("envoy"))
+            .env("LD_PRELOAD", folder.join("clock.so"))
+            .env("SKIPPED", folder.join("skipped"));
+        command
+    }
+
+    fn start(&self, options: &[&str]) -> Process {
+        Process::start(self.command(options), self.scratch.path().join("output"))
+    }
+
+    fn skip(&self, seconds: u64) {
+        let path = self.scratch.path().join("skipped");
+        let file = File::options().write(true).open(path).unwrap();
+        file.set_len(file.metadata().unwrap().len() + seconds)
+            .unwrap();
+    }
+
+    async fn skip_until(&self, what: &str, mut holds: impl FnMut() -> bool) {
+        eventually(what, async || {
+            self.skip(1);
+            holds()
+        })
+        .await;
+    }
+
+    async fn wait_until_busy(&self) {
+        let busy = self.scratch.path().join("busy");
+        eventually("the work begins", async || busy.exists()).await;
+    }
+
+    /// Lets the command wait for a day, by its own report, and then ends the work.
+    async fn work_for_a_day(&self, process: &Process) {
+        self.skip_until("the first report", || {
+            let output = process.output();
+            assert!(!output.contains("error"), "{output}");
+            output.contains("waiting_for_envoy")
+        })
+        .await;
+
+        self.skip(DAY);
+        process
+            .wait_object("the report of a day", |event| {
+                event["event"] == "waiting_for_envoy" && event["seconds"].as_u64() >= Some(DAY)
+            })
+            .await;
+        fs::remove_file(self.scratch.path().join("busy")).unwrap();
+    }
+}
+
+fn signal_group(group: i32, signal: libc::c_int) {
+    // SAFETY: the group is that of an Envoy whose command still runs.
+    assert_eq!(unsafe { libc::kill(-group, signal) }, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_lasts_as_long_as_envoy_works_also_behind_a_script() {
+    for script in [
+        format!("{SPIN}; exec \"$ENVOY\" \"$@\""),
+        format!("({SPIN}); \"$ENVOY\" \"$@\""),
+    ] {
+        let site = Site::new(&script).await;
+        let (clients, probes) = (Port::new(), Port::new());
+        let mut process = site.start(&[
+            "--json",
+            &format!("--listen={}", clients.addr()),
+            &format!("--admin-listen={}", probes.addr()),
+        ]);
+        let ask = async |port: &Port, request: &Request| {
+            let response = send_once(port.addr(), Protocol::Http1, request).await;
+            response.unwrap()
+        };
+
+        site.wait_until_busy().await;
+        assert_eq!(ask(&probes, &Request::get("/healthz")).await.status, 200);
+        assert_eq!(ask(&probes, &Request::get("/readyz")).await.status, 503);
+
+        site.work_for_a_day(&process).await;
+        process.wait_event("listening").await;
+        assert_eq!(ask(&probes, &Request::get("/readyz")).await.status, 200);
+
+        let (key, payment) = new_payment("/pay");
+        let first = ask(&clients, &payment).await;
+        assert!(ask(&clients, &payment).await.replays(&first));
+        assert_eq!(site.origin.executions_of(&key), 1);
+
+        process.terminate();
+        assert_eq!(process.exit_code().await, Some(0));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_start_is_also_reported_as_text() {
+    let site = Site::new(SPIN).await;
+    let process = site.start(&["--listen=0"]);
+
+    site.wait_until_busy().await;
+    site.skip_until("the report", || {
+        process.output().contains("still waiting for Envoy after ")
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_fails_if_envoy_is_stopped_or_only_answers_polls() {
+    let only_admin = r#"exec "$ENVOY" --disable-hot-restart --admin-address-path answers \
+        --config-yaml "admin: { address: { pipe: { path: '${2%/*}/admin.sock' } } }""#;
+
+    for script in [": > answers; kill -STOP $$", only_admin] {
+        let site = Site::new(script).await;
+        let mut process = site.start(&["--listen=0"]);
+        let answers = site.scratch.path().join("answers");
+        eventually("Envoy runs", async || answers.exists()).await;
+
+        site.skip_until("the command ends", || process.exited().is_some())
+            .await;
+        let output = process.output();
+        assert_eq!(process.exit_code().await, Some(2), "{output}");
+        assert!(
+            output.contains("Envoy did not start within 60 s"),
+            "{output}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_waits_for_an_envoy_that_works_and_fails_on_one_that_hangs() {
+    let site = Site::new("exec \"$ENVOY\" \"$@\"").await;
+    let running = Running::spawn(site.command(&["--json", "--listen=0"])).await;
+    let envoy = running.envoy();
+    let group = envoy.file_name().unwrap().to_str().unwrap();
+    let group: i32 = group.parse().unwrap();
+
+    // Envoy gives no answer, and a process of its group does the work.
+    signal_group(group, libc::SIGSTOP);
+    let mut work = Command::new("sh")
+        .args(["-c", SPIN])
+        .current_dir(site.scratch.path())
+        .process_group(group)
+        .spawn()
+        .unwrap();
+    site.wait_until_busy().await;
+    site.scratch
+        .put("idempotency.yaml", &RULES.replace("/pay", "/"));
+    site.work_for_a_day(&running.process).await;
+    work.wait().unwrap();
+
+    signal_group(group, libc::SIGCONT);
+    running.process.wait_event("reloaded").await;
+    let (key, refund) = new_payment("/refund");
+    let first = running.ask(&refund).await;
+
+    signal_group(group, libc::SIGSTOP);
+    site.scratch.put("idempotency.yaml", RULES);
+    site.skip_until("the change fails", || {
+        running.output().contains("Envoy did not answer")
+    })
+    .await;
+
+    signal_group(group, libc::SIGCONT);
+    assert!(running.ask(&refund).await.replays(&first));
+    assert_eq!(site.origin.executions_of(&key), 1);
+}

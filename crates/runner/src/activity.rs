@@ -1,0 +1,167 @@
+//! Reads from `/proc` whether a process, with all that it has started, is at work.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The unit of CPU time in `/proc`, which Linux keeps at 100 Hz whatever its own clock.
+const CLOCK_TICK_MS: u64 = 10;
+
+/// What a family of processes does at one moment. The default is that of one which can't be seen.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Activity {
+    /// A thread runs, or waits for nothing but a processor. CPU time can't show that: a starved
+    /// process may get less of it than an idle one needs for its timers.
+    pub is_runnable: bool,
+    /// All CPU time so far, with that of children that have ended.
+    pub cpu_time: Duration,
+}
+
+/// The fields that we need of a `stat` file, which each process and each thread has.
+struct Stat {
+    folder: PathBuf,
+    id: u32,
+    parent: u32,
+    group: u32,
+    is_runnable: bool,
+    cpu_time: Duration,
+}
+
+impl Activity {
+    /// Looks at the process group of `leader` and at its descendants, since the leader may be a
+    /// script that starts the program.
+    pub fn of_family(leader: u32) -> Self {
+        Self::read(Path::new("/proc"), leader)
+    }
+
+    fn read(proc_folder: &Path, leader: u32) -> Self {
+        let mut activity = Self::default();
+
+        for process in family(read_stats(proc_folder), leader) {
+            let threads = read_stats(&process.folder.join("task"));
+            activity.is_runnable |= threads.iter().any(|thread| thread.is_runnable);
+            activity.cpu_time = activity.cpu_time.saturating_add(process.cpu_time);
+        }
+
+        activity
+    }
+}
+
+impl Stat {
+    fn read(folder: PathBuf) -> Option<Self> {
+        let id = folder.file_name()?.to_str()?.parse().ok()?;
+        let bytes = fs::read(folder.join("stat")).ok()?;
+        let text = String::from_utf8_lossy(&bytes);
+
+        // The program's name stands in parentheses, and may hold any bytes.
+        let (_, after_name) = text.rsplit_once(") ")?;
+        let fields: Vec<&str> = after_name.split(' ').collect();
+
+        // `utime`, `stime`, `cutime` and `cstime` of proc_pid_stat(5).
+        let mut ticks: u64 = 0;
+        for field in fields.get(11..15)? {
+            ticks = ticks.saturating_add(field.parse().ok()?);
+        }
+
+        Some(Self {
+            folder,
+            id,
+            parent: fields.get(1)?.parse().ok()?,
+            group: fields.get(2)?.parse().ok()?,
+            is_runnable: *fields.first()? == "R",
+            cpu_time: Duration::from_millis(ticks.saturating_mul(CLOCK_TICK_MS)),
+        })
+    }
+}
+
+/// Reads the processes or threads of a folder, without those that are hidden or have just ended.
+fn read_stats(folder: &Path) -> Vec<Stat> {
+    let Ok(entries) = fs::read_dir(folder) else {
+        return Vec::new();
+    };
+
+    entries
+        .filter_map(|entry| Stat::read(entry.ok()?.path()))
+        .collect()
+}
+
+/// Keeps the processes in the group of `leader`, and their descendants.
+fn family(mut processes: Vec<Stat>, leader: u32) -> Vec<Stat> {
+    let mut members = BTreeSet::from([leader]);
+
+    let mut has_grown = true;
+    while has_grown {
+        has_grown = false;
+        for process in &processes {
+            if process.group == leader || members.contains(&process.parent) {
+                has_grown |= members.insert(process.id);
+            }
+        }
+    }
+
+    processes.retain(|process| members.contains(&process.id));
+    processes
+}
+
+#[cfg(test)]
+mod tests {
+    use tempfile::TempDir;
+
+    use super::*;
+
+    const LEADER: u32 = 50;
+
+    /// Adds a process that has used one second, and has a thread in each of these states.
+    fn add(proc_folder: &TempDir, id: u32, parent: u32, group: u32, states: &str) {
+        let write = |folder: &Path, state: char| {
+            let rest = format!(") R 1) {state} {parent} {group} 1 0 -1 0 9 9 9 9 40 30 20 10 20 0");
+            let line = [format!("{id} (").as_bytes(), b"\xff", rest.as_bytes()].concat();
+            fs::create_dir_all(folder).unwrap();
+            fs::write(folder.join("stat"), line).unwrap();
+        };
+
+        let folder = proc_folder.path().join(id.to_string());
+        write(&folder, states.chars().next().unwrap());
+        for (thread, state) in (id..).zip(states.chars()) {
+            write(&folder.join(format!("task/{thread}")), state);
+        }
+    }
+
+    #[test]
+    fn any_runnable_thread_is_work_and_a_sleeping_blocked_or_stopped_one_is_not() {
+        for (states, is_runnable) in [("R", true), ("SSR", true), ("SD", false), ("TT", false)] {
+            let proc_folder = TempDir::new().unwrap();
+            add(&proc_folder, LEADER, 1, LEADER, states);
+            add(&proc_folder, 60, 1, 60, "R");
+
+            let activity = Activity::read(proc_folder.path(), LEADER);
+            assert_eq!(activity.is_runnable, is_runnable, "{states}");
+            assert_eq!(activity.cpu_time, Duration::from_secs(1));
+        }
+    }
+
+    #[test]
+    fn an_orphan_of_the_group_and_a_descendant_in_another_group_count() {
+        let proc_folder = TempDir::new().unwrap();
+        add(&proc_folder, LEADER, 1, LEADER, "S");
+        add(&proc_folder, 51, 1, LEADER, "S");
+        add(&proc_folder, 52, LEADER, 52, "S");
+        add(&proc_folder, 7, 52, 52, "R");
+
+        let activity = Activity::read(proc_folder.path(), LEADER);
+        assert!(activity.is_runnable);
+        assert_eq!(activity.cpu_time, Duration::from_secs(4));
+    }
+
+    #[test]
+    fn what_cannot_be_read_shows_no_work() {
+        let proc_folder = TempDir::new().unwrap();
+        add(&proc_folder, LEADER, 1, LEADER, "R");
+        fs::write(proc_folder.path().join("50/stat"), "50 (envoy) R 1").unwrap();
+
+        for folder in [proc_folder.path(), &proc_folder.path().join("missing")] {
+            assert_eq!(Activity::read(folder, LEADER), Activity::default());
+        }
+    }
+}
