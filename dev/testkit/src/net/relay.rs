@@ -87,7 +87,7 @@ impl Relay {
         self.server.addr
     }
 
-    /// Closes all current and new connections. No request that is sent afterwards gets through.
+    /// Closes all current and new connections. Nothing that is sent afterwards gets through, in either direction.
     pub fn cut(&self) {
         self.road.send_replace(Road::Cut);
     }
@@ -226,7 +226,7 @@ async fn carry(client: TcpStream, mut roads: watch::Receiver<Road>, gate: Gate) 
                 Some(Damage::Repeated) => bytes.extend_from_within(..),
                 Some(Damage::Swapped) => overtaken = Some(std::mem::take(&mut bytes)),
             }
-            if !matches!(*replies_on.borrow(), Road::Mute(_)) {
+            if matches!(*replies_on.borrow(), Road::To(_)) {
                 // Requests are still forwarded after their sender has disconnected.
                 let _ = to_client.write_all(&bytes).await;
             }
@@ -238,5 +238,41 @@ async fn carry(client: TcpStream, mut roads: watch::Receiver<Road>, gate: Gate) 
         () = requests => {}
         () = replies => {}
         _ = led_elsewhere => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// On one thread, the connection's task finds the data and the cut at once. It picks one of
+    /// them at random, hence the rounds.
+    #[tokio::test]
+    async fn nothing_that_is_sent_after_a_cut_arrives_in_either_direction() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+
+        for round in 0..64 {
+            let relay = Relay::to(listener.local_addr().unwrap()).await;
+            let client = TcpStream::connect(relay.addr()).await.unwrap();
+            let (server, _) = listener.accept().await.unwrap();
+            let (mut sender, mut receiver) = if round % 2 == 0 {
+                (client, server)
+            } else {
+                (server, client)
+            };
+            sender.set_nodelay(true).unwrap();
+            sender.write_all(b"1").await.unwrap();
+            assert_eq!(receiver.read_u8().await.unwrap(), b'1');
+
+            sender.write_all(b"2").await.unwrap();
+            tokio::task::yield_now().await;
+            relay.cut();
+            sender.write_all(b"3").await.unwrap();
+
+            let mut arrived = Vec::new();
+            // The connection may end with a reset.
+            let _ = receiver.read_to_end(&mut arrived).await;
+            assert!(!arrived.contains(&b'3'), "round {round}");
+        }
     }
 }
