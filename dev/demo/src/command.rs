@@ -8,7 +8,9 @@ use std::process::Command;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use testkit::process::run;
-use testkit::{PATIENCE, Process, documents_of, poll_until, unique_key, wait_until};
+use testkit::{
+    PATIENCE, Process, START_PATIENCE, documents_of, poll_until, unique_key, wait_until,
+};
 
 use crate::proxy::Proxy;
 use crate::service::{SETTLED_RULE, Service};
@@ -112,7 +114,7 @@ impl Started {
     }
 
     async fn wait_for_start(&mut self, number: usize) {
-        poll_until(PATIENCE, "`idempotency run` listens", async || {
+        poll_until(START_PATIENCE, "`idempotency run` listens", async || {
             assert!(
                 self.is_running(),
                 "`idempotency run` has ended:\n{}",

@@ -75,7 +75,7 @@ pub use service_stream::ServiceStream;
 pub use simulation::{Rng, fake_cas, reference};
 pub use store_service::StoreService;
 pub use tls::Tls;
-pub use wait::{PATIENCE, all_at_once, eventually, poll_until, wait_until};
+pub use wait::{PATIENCE, START_PATIENCE, all_at_once, eventually, poll_until, wait_until};
 pub use wire::{Direction, Speed, Wire};
 
 /// A key no other test uses, in the form of a UUID.

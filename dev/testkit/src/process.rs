@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::wait::{PATIENCE, PAUSE, poll_until};
+use crate::wait::{PATIENCE, PAUSE, START_PATIENCE, poll_until};
 
 const LOG_TAIL: usize = 60;
 
@@ -64,7 +64,7 @@ impl Process {
 
     /// Blocks until `is_ready`. Fails with the log's tail on exit or timeout.
     pub fn wait_ready(&mut self, mut is_ready: impl FnMut() -> bool) -> Result<(), String> {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + START_PATIENCE;
         while !is_ready() {
             let status = self.exited();
             if status.is_some() || Instant::now() > end {

@@ -7,6 +7,10 @@ pub use futures_util::future::join_all as all_at_once;
 /// Long enough for a loaded two-core machine; a passing test never waits for it.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
+/// For a start, whose seconds of CPU time can take minutes beside other tests and a build. A wait
+/// this long must also end when its process does.
+pub const START_PATIENCE: Duration = Duration::from_mins(5);
+
 pub(crate) const PAUSE: Duration = Duration::from_millis(5);
 
 /// Calls `probe` until it returns a value. Panics with `what` at the deadline.

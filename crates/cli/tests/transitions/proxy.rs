@@ -11,7 +11,8 @@ use tempfile::TempDir;
 use testkit::envoy::binary;
 use testkit::merge::value_of;
 use testkit::{
-    PATIENCE, Port, Process, Protocol, Request, eventually, native, poll_until, send_once,
+    PATIENCE, Port, Process, Protocol, Request, START_PATIENCE, eventually, native, poll_until,
+    send_once,
 };
 
 use super::manual;
@@ -133,9 +134,10 @@ impl Proxy {
         self.epoch = 0;
         let mut process = self.spawn();
 
-        eventually("Envoy serves", async || {
+        poll_until(START_PATIENCE, "Envoy serves", async || {
             assert_eq!(process.exited(), None, "Envoy has not started");
-            self.stats().await.get("listener_manager.workers_started") == Some(&1)
+            let stats = self.stats().await;
+            (stats.get("listener_manager.workers_started") == Some(&1)).then_some(())
         })
         .await;
         self.process = Some(process);
@@ -146,7 +148,7 @@ impl Proxy {
         let mut parent = self.process.take().unwrap();
         let mut child = self.spawn();
 
-        let status = poll_until(PATIENCE, "the old Envoy ends", async || {
+        let status = poll_until(START_PATIENCE, "the old Envoy ends", async || {
             assert_eq!(child.exited(), None, "the new Envoy has not started");
             parent.exited()
         })

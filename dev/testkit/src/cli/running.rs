@@ -11,7 +11,7 @@ use super::{Cli, command, run_in};
 use crate::envoy::binary;
 use crate::{
     Client, H1, Operator, Origin, PATIENCE, Pending, Process, Protocol, Request, Response,
-    eventually, poll_until, send_once,
+    START_PATIENCE, eventually, poll_until, send_once,
 };
 
 pub struct Running {
@@ -60,7 +60,11 @@ impl Running {
         let running = Self::listening(command, directory).await;
 
         let is_json = !running.events("listening").is_empty();
-        assert!(is_json || running.output().starts_with("listening on "));
+        let output = running.output();
+        let first_line = output
+            .lines()
+            .find(|line| !line.starts_with("still waiting for Envoy"));
+        assert!(is_json || first_line.is_some_and(|line| line.starts_with("listening on ")));
         running
     }
 
@@ -71,7 +75,7 @@ impl Running {
 
     async fn listening(command: Command, directory: TempDir) -> Self {
         let mut process = Process::start(command, directory.path().join("output"));
-        let addr = poll_until(PATIENCE, "the command listens", async || {
+        let addr = poll_until(START_PATIENCE, "the command listens", async || {
             assert!(process.exited().is_none(), "{}", process.output());
             let output = process.output();
             let events = process.events("listening");

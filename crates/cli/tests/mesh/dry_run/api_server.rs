@@ -2,15 +2,20 @@
 
 use std::ffi::OsString;
 use std::fs;
+use std::net::TcpStream;
 use std::process::Command;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use testkit::files::project;
 use testkit::process::run;
-use testkit::{Port, Process, unique_key};
+use testkit::{Port, Process, START_PATIENCE, unique_key};
 
 use super::helm::{helm, output, tool};
+
+/// Each probe starts a `kubectl`, which takes CPU time from the server that it waits for.
+const PROBE_PAUSE: Duration = Duration::from_millis(500);
 
 /// The kinds that get a definition without a schema, unless `MESH_CRDS` names a folder with the real ones.
 #[rustfmt::skip]
@@ -83,10 +88,16 @@ impl ApiServer {
             "--etcd-servers=http://{clients} --bind-address=127.0.0.1 --advertise-address=127.0.0.1 --secure-port={}
              --endpoint-reconciler-type=none --cert-dir=. --token-auth-file=tokens.csv --service-account-issuer=test
              --service-account-key-file=key --service-account-signing-key-file=key
-             --service-cluster-ip-range=10.0.0.0/24 --authorization-mode=RBAC --disable-admission-plugins=ServiceAccount",
+             --service-cluster-ip-range=10.0.0.0/24 --authorization-mode=RBAC --disable-admission-plugins=ServiceAccount
+             --request-timeout={START_PATIENCE:?}",
             api.port()
         );
-        let processes = [start("etcd", etcd), start("kube-apiserver", server)];
+
+        // The API server ends if it has to wait long for etcd.
+        let mut etcd = start("etcd", etcd);
+        etcd.wait_ready(|| TcpStream::connect(clients).is_ok())
+            .unwrap();
+        let processes = [etcd, start("kube-apiserver", server)];
         let crds = std::env::var_os("MESH_CRDS").filter(|path| !path.is_empty());
         let mut server = ApiServer {
             processes,
@@ -96,8 +107,10 @@ impl ApiServer {
         };
         let mut probe = server.connected(tool("kubectl"));
         probe.args(["get", "--raw", "/api/v1/namespaces/default"]);
-        let is_ready =
-            || std::net::TcpStream::connect(api).is_ok() && output(&mut probe, "").is_ok();
+        let is_ready = || {
+            std::thread::sleep(PROBE_PAUSE);
+            TcpStream::connect(api).is_ok() && output(&mut probe, "").is_ok()
+        };
         server.processes[1].wait_ready(is_ready).unwrap();
         server.prepare();
         server
@@ -116,7 +129,7 @@ impl ApiServer {
             &[
                 "wait",
                 "--for=condition=Established",
-                "--timeout=120s",
+                &format!("--timeout={START_PATIENCE:?}"),
                 "crd",
                 "--all",
             ],
