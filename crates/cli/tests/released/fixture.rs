@@ -177,10 +177,7 @@ pub fn command(build: Build, folder: &Path, line: &str) -> Output {
 
 /// Compiles a file of this folder against a release's library, and returns the result of its `report()`.
 pub fn report_of(version: &str, file: &str) -> String {
-    let (folder, built) = (
-        tempfile::tempdir().unwrap(),
-        released(version, "build/debug"),
-    );
+    let folder = tempfile::tempdir().unwrap();
     std::fs::copy(
         project("crates/cli/tests/released").join(file),
         folder.path().join("program.rs"),
@@ -195,10 +192,11 @@ pub fn report_of(version: &str, file: &str) -> String {
         &format!("--cfg=release={version:?}"),
     ]);
     rustc.arg(format!(
-        "--extern=idempotency={}/libidempotency.rlib",
-        built.display()
+        "--extern=idempotency={}",
+        released(version, "libidempotency.rlib").display()
     ));
-    testkit::process::run(rustc.arg("-L").arg(built.join("deps")));
+    let dependencies = project("target/released/build/debug/deps");
+    testkit::process::run(rustc.arg(format!("-Ldependency={}", dependencies.display())));
     testkit::process::run(&mut Command::new(folder.path().join("main")))
 }
 

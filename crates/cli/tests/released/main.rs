@@ -22,6 +22,7 @@ mod interface;
 mod into;
 mod marks;
 mod memory;
+mod notes;
 mod program;
 mod records;
 mod responses;

@@ -1,0 +1,269 @@
+//! What 0.7.0 was the first to store: the note of `run` in Redis and in PostgreSQL, which lists the
+//! configurations whose records may still exist. An SQLite file has that list in a table.
+//!
+//! A recorded store has two of them. They differ only in the name of their rule, which says how
+//! their instance has ended, and which a warning repeats.
+
+use std::path::PathBuf;
+use std::time::SystemTime;
+
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use tempfile::TempDir;
+use testkit::cli::{Running, url};
+use testkit::files::read;
+use testkit::*;
+
+use crate::build::{Build, VERSIONS};
+use crate::fixture::{Facts, assert_kept, command, fixture, fixture_file};
+use crate::{dump, serving};
+
+/// The rule of each recorded configuration, and the key of its payment.
+const RULES: [&str; 2] = ["stopped", "killed"];
+const CONFIG_FILE: &str = "plugin.json";
+const SQLITE_FILE: &str = "records.db";
+/// How long ago a restored note was written. The lease of the killed instance has ended since.
+const NOTE_AGE_MS: u64 = 3_600_000;
+
+/// A service, and the folder with its configuration.
+struct Site {
+    origin: Origin,
+    folder: TempDir,
+}
+
+/// A note has only the digest of the constant.
+fn recorded_scope() -> Value {
+    json!([{"header": "x-account-id"}, {"constant": "shop"}])
+}
+
+fn payment(key: &str) -> Request {
+    Request::post("/pay").key(key).body("amount=1")
+}
+
+fn digest(text: &str) -> String {
+    hex::encode(Sha256::digest(text))
+}
+
+impl Site {
+    async fn new() -> Self {
+        Self {
+            origin: Origin::start().await,
+            folder: tempfile::tempdir().unwrap(),
+        }
+    }
+
+    fn config_file(&self) -> PathBuf {
+        self.folder.path().join(CONFIG_FILE)
+    }
+
+    /// Writes a configuration with one rule.
+    fn configure(&self, rule: &str, scope: &Value) {
+        let config = json!({"rules": [{"name": rule, "scope": scope}]});
+        std::fs::write(self.config_file(), config.to_string()).unwrap();
+    }
+
+    async fn start(&self, build: Build, store: &str, upstream: &Origin) -> Running {
+        let line = format!(
+            "run --config {:?} --upstream {} --listen 127.0.0.1:0 --store {store}",
+            self.config_file(),
+            url(upstream)
+        );
+        serving::start_run(build, self.folder.path(), &line).await
+    }
+
+    /// Pays once under each configuration.
+    async fn record(&self, build: Build, store: &str) {
+        for (index, rule) in RULES.into_iter().enumerate() {
+            self.configure(rule, &recorded_scope());
+            let mut run = self.start(build, store, &self.origin).await;
+            assert!(run.ask(&payment(rule)).await.ran());
+
+            let line = format!("list --state completed --json --store {store}");
+            eventually("the response is stored", async || {
+                command(build, self.folder.path(), &line).values().len() > index
+            })
+            .await;
+
+            // Only an orderly stop moves SQLite's log into the file.
+            if rule == "killed" && store != SQLITE_FILE {
+                run.process.kill();
+            } else {
+                serving::stop(&mut run.process, "run", &mut Facts::new()).await;
+            }
+        }
+    }
+
+    /// Moves a recorded note to the present, and gives it this site's upstream and file.
+    fn adopt(&self, note: &str) -> String {
+        let mut note: Value = serde_json::from_str(note).unwrap();
+        let entries = note["entries"].as_array_mut().unwrap();
+        assert_eq!(entries.len(), RULES.len());
+
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis();
+        let written = u64::try_from(now).unwrap() - NOTE_AGE_MS;
+        let recorded = entries[0]["since"].as_u64().unwrap();
+        let shift = |time: &mut Value| match time.as_u64().unwrap() {
+            0 => {}
+            millis => *time = json!(millis - recorded + written),
+        };
+
+        let machine = read("/proc/sys/kernel/hostname");
+        let file = format!("{machine}{}", self.config_file().display());
+        for entry in entries {
+            entry["upstream"] = json!(digest(&url(&self.origin)));
+            entry["files"][0] = json!(digest(&file));
+
+            for time in ["since", "seen", "expires"] {
+                shift(&mut entry[time]);
+            }
+            let leases = entry["leases"].as_object_mut().unwrap();
+            leases.values_mut().for_each(shift);
+        }
+        note.to_string()
+    }
+
+    /// Starts with another scope, which each recorded configuration must be warned of.
+    async fn observe_slip(&self, build: Build, store: &str, upstream: &Origin) -> Facts {
+        self.configure("slip", &json!([{"header": "x-account-id"}]));
+        let mut run = self.start(build, store, upstream).await;
+        let mut facts = Facts::new();
+        serving::stop(&mut run.process, "another scope", &mut facts).await;
+
+        let warnings = warnings_of(&run);
+        assert_eq!(warnings.len(), RULES.len(), "{warnings:#?}");
+        for rule in RULES {
+            let effect = format!("requests of rule {rule} would get another scope");
+            let is_named = warnings.iter().any(|warning| warning.contains(&effect));
+            assert!(is_named, "{rule}: {warnings:#?}");
+        }
+        facts
+    }
+
+    /// Starts with the last recorded configuration, which gets no warning and finds each payment.
+    async fn observe_restart(&self, build: Build, store: &str) -> Facts {
+        self.configure("killed", &recorded_scope());
+        let mut run = self.start(build, store, &self.origin).await;
+        for key in RULES {
+            let retry = run.ask(&payment(key)).await;
+            assert!(retry.is_replay(), "{key}: {retry:?}");
+            assert_eq!(self.origin.executions_of(key), 0, "{key}");
+        }
+
+        let mut facts = Facts::new();
+        serving::stop(&mut run.process, "no change", &mut facts).await;
+        assert_eq!(warnings_of(&run), [] as [String; 0]);
+        facts
+    }
+
+    /// A shared store knows a service by its upstream, and also by its file.
+    async fn observe_shared(&self, build: Build, store: &str) -> Facts {
+        let other = Self::new().await;
+
+        let mut facts = other.observe_slip(build, store, &self.origin).await;
+        facts.extend(self.observe_slip(build, store, &other.origin).await);
+        facts.extend(self.observe_restart(build, store).await);
+        facts
+    }
+}
+
+/// The warnings about earlier configurations, and about a note that can't be read or written.
+fn warnings_of(run: &Running) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for event in run.events("warning") {
+        let message = event["message"].as_str().unwrap();
+        if message.contains("earlier configuration") || message.contains("can't be noted") {
+            warnings.push(message.to_owned());
+        }
+    }
+    warnings
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_note_in_redis_warns_of_a_change_as_it_did_in_the_release() {
+    const KEY: &str = "idem:run-configurations";
+    let record = async |build| {
+        let redis = Redis::start().await;
+        let store = format!("redis://{}", redis.addr());
+        Site::new().await.record(build, &store).await;
+        dump::take_with_ring(&redis).await
+    };
+
+    for version in &VERSIONS[6..] {
+        let released = fixture(version, "notes", record).await;
+        let observe = async |build| {
+            let redis = Redis::start().await;
+            dump::restore(&redis, &released, None).await;
+
+            let site = Site::new().await;
+            let note = site.adopt(&redis.ask(&["HGET", KEY, "note"]).await);
+            redis.ask(&["HSET", KEY, "note", &note]).await;
+
+            let store = format!("redis://{}", redis.addr());
+            site.observe_shared(build, &store).await
+        };
+        assert!(assert_kept(version, "notes-read", &[], observe).await > 10);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_configurations_in_a_file_warn_of_a_change_as_they_did_in_the_release() {
+    let record = async |build| {
+        let site = Site::new().await;
+        site.record(build, SQLITE_FILE).await;
+        std::fs::read(site.folder.path().join(SQLITE_FILE)).unwrap()
+    };
+
+    for version in &VERSIONS[6..] {
+        let released = fixture_file(version, "notes.sqlite", record).await;
+        let observe = async |build| {
+            let site = Site::new().await;
+            dump::restore_sqlite(&released, &site.folder.path().join(SQLITE_FILE));
+
+            let mut facts = site.observe_slip(build, SQLITE_FILE, &site.origin).await;
+            facts.extend(site.observe_restart(build, SQLITE_FILE).await);
+            facts
+        };
+        assert!(assert_kept(version, "notes-sqlite-read", &[], observe).await > 10);
+    }
+}
+
+mod postgres {
+    use super::*;
+
+    /// Moves the lives of all rows to the present.
+    const REVIVE: &str =
+        "UPDATE idempotency_v1.records SET expires = extract(epoch FROM now() + '1h') * 1000";
+
+    fn adopt_note(server: &Postgres, site: &Site) {
+        let recorded = server.sql(
+            "SELECT convert_from(response, 'UTF8') FROM idempotency_v1.records WHERE key = 'run-configurations'",
+        );
+        let digits = hex::encode(site.adopt(&recorded));
+        server.sql(&format!(
+            "UPDATE idempotency_v1.records SET response = decode('{digits}', 'hex') WHERE key = 'run-configurations'"
+        ));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_note_warns_of_a_change_as_it_did_in_the_release() {
+        let record = async |build| {
+            let server = Postgres::start();
+            Site::new().await.record(build, &server.url()).await;
+            server.dump().into_bytes()
+        };
+
+        for version in &VERSIONS[6..] {
+            let dump = read(fixture_file(version, "notes.sql", record).await);
+            let observe = async |build| {
+                let server = Postgres::start();
+                server.restore(&dump);
+                server.sql(REVIVE);
+
+                let site = Site::new().await;
+                adopt_note(&server, &site);
+                site.observe_shared(build, &server.url()).await
+            };
+            assert!(assert_kept(version, "notes-postgres-read", &[], observe).await > 10);
+        }
+    }
+}
