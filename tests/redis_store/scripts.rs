@@ -212,7 +212,7 @@ fn a_lease_runs_out_in_redis_own_time() {
     {
         assert_eq!(elapsed + remaining, SHORT);
         assert!(
-            claimed.elapsed() < Duration::from_secs(10),
+            claimed.elapsed() < testkit::PATIENCE,
             "the lease does not end"
         );
         std::thread::sleep(Duration::from_millis(5));
@@ -243,7 +243,7 @@ fn a_record_ends_in_redis_own_time() {
     let began = Instant::now();
     while worker.claim(claim(&claim_ref(1, 2))).unwrap() != (ClaimReply::Claimed { attempt: 1 }) {
         assert!(
-            began.elapsed() < Duration::from_secs(10),
+            began.elapsed() < testkit::PATIENCE,
             "the record does not end"
         );
         std::thread::sleep(Duration::from_millis(5));

@@ -179,6 +179,8 @@ async fn time_passes_for_held_requests_and_for_leases() {
         .start(&request)
         .await
         .unwrap();
+    barrier.wait_arrived(1, PATIENCE).await;
+    // Over three leases, counted from the claim.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let duplicate = ask(&envoy, Protocol::Http1, &request).await;
     assert_eq!(duplicate.kind(), refusal(409, "in-flight"));

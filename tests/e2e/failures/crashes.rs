@@ -1,6 +1,7 @@
 //! The filter's VM crashes: a key is blocked for one lease at most, and no other key is affected.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
@@ -258,16 +259,30 @@ mod wasm_only {
 
             barrier.open();
             let survivors = HELD - before[trapped] as usize;
-            let answers = held
-                .into_iter()
-                .map(|pending| tokio::time::timeout(Duration::from_secs(2), pending.finish()));
+            // The survivors may take their time. Only the others are given up, some time after them.
+            let answered = &AtomicUsize::new(0);
+            let give_up = async || {
+                eventually("the survivors' responses", async || {
+                    answered.load(Ordering::Relaxed) >= survivors
+                })
+                .await;
+                tokio::time::sleep(Duration::from_secs(2)).await;
+            };
+            let answers = held.into_iter().map(async |pending| {
+                let answer = tokio::select! {
+                    answer = pending.finish() => answer.ok()?,
+                    () = give_up() => return None,
+                };
+                answered.fetch_add(usize::from(answer.status == 200), Ordering::Relaxed);
+                Some(answer)
+            });
             let mut finished = Vec::new();
             for (key, answer) in keys.iter().zip(all_at_once(answers).await) {
                 match answer {
-                    Ok(Ok(answer)) if answer.status == 200 => finished.push((key, answer)),
+                    Some(answer) if answer.status == 200 => finished.push((key, answer)),
                     // With its VM gone, the request hangs or Envoy fails it.
-                    Ok(Ok(answer)) => assert_eq!(answer.status, 503, "{answer:?}"),
-                    Ok(Err(_)) | Err(_) => {}
+                    Some(answer) => assert_eq!(answer.status, 503, "{answer:?}"),
+                    None => {}
                 }
             }
             assert_eq!(

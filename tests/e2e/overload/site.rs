@@ -1,7 +1,7 @@
 //! What is under test: an Envoy with one worker, a wire to its Redis, a second Envoy, the service and the clients.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use serde_json::{Value, json};
 use testkit::envoy::Builder;
@@ -221,7 +221,7 @@ fn envoy(service: &Service, execution: Execution) -> Builder {
 /// Waits until several payments in a row have run. Their records are not audited.
 async fn warm_up(envoy: &Envoy, clients: &Clients) {
     let mut in_a_row = 0;
-    poll_until(Duration::from_secs(30), "the store works", async || {
+    poll_until(PATIENCE, "the store works", async || {
         let ran = clients
             .pay(envoy.addr(), &Payment::new("warm-up", SMALL))
             .await
