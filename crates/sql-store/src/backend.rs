@@ -20,8 +20,8 @@ pub trait Backend: Send {
     /// Writes the rows that still have their expected version, in one transaction, and says which
     /// those were. It returns when the commit is safe. The keys are distinct and ascending.
     ///
-    /// It writes nothing, and fails with `Conflict`, if more than `within` has passed since the
-    /// time of the latest read.
+    /// It writes nothing if more than `within` has passed since the time of the latest read. If a
+    /// row still had its expected version, it then fails with `Conflict`.
     fn swap(&mut self, swaps: &[Swap<'_>], within: Duration) -> Result<Vec<bool>, Error>;
 
     /// Deletes up to `max_rows` rows that have expired by `now`, and returns their number.

@@ -1,5 +1,8 @@
 //! The records in a table of PostgreSQL, which any number of instances share. A batch takes two
 //! statements.
+//!
+//! PostgreSQL parses and plans each statement anew, which costs more than the work on one row. So a
+//! read or a swap of one row has a simpler statement, with the same safeguards.
 
 mod clock;
 mod options;
@@ -10,7 +13,7 @@ mod setup;
 mod tls;
 
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use idempotency::clock::Timestamp;
 use idempotency::record::row::Now;
@@ -25,27 +28,29 @@ use crate::error::{Error, ErrorKind};
 use crate::key::Key;
 
 pub const SCHEMA: &str = include_str!("schema.sql");
-const SWAP: &str = concat!(include_str!("settings.sql"), include_str!("swap.sql"));
-/// Each row of a statement that begins so has the time. Without a record, there is one row with
-/// nothing else. Autovacuum never analyzes a table of one row, so without `LIMIT` the planner
-/// expects thousands, and compiles the statement.
-const WITH_TIME: &str =
-    "SELECT (extract(epoch FROM statement_timestamp()) * 1000)::bigint, correction, found.*
-    FROM (SELECT correction FROM idempotency_v1.clock LIMIT 1) AS clock LEFT JOIN";
-const READ: &str = "(
-    SELECT place, version, expires, head, piece FROM unnest($1, $2, $3) WITH ORDINALITY AS wanted (key, start, bytes, place),
-    LATERAL (SELECT version, expires, head, substr(response, start + 1, bytes) AS piece FROM idempotency_v1.records
-        WHERE key = wanted.key OFFSET 0) AS one
-) AS found ON true";
+/// What stands for `{settings}` in each statement that writes.
+const SETTINGS: &str = include_str!("settings.sql");
+/// Autovacuum never analyzes a table of one row, so without `LIMIT` the planner expects thousands,
+/// and compiles the statement.
+const CLOCK: &str = "(SELECT correction FROM idempotency_v1.clock LIMIT 1) AS clock";
+const READ: Select<'_> = Select {
+    columns: "version, expires, head, piece, place",
+    joined: "(
+        SELECT place, version, expires, head, piece FROM unnest($1, $2, $3) WITH ORDINALITY AS wanted (key, start, bytes, place),
+        LATERAL (SELECT version, expires, head, substr(response, start, bytes) AS piece FROM idempotency_v1.records
+            WHERE key = wanted.key OFFSET 0) AS one
+    ) AS found ON true",
+};
+const READ_ONE: Select<'_> = Select {
+    columns: "version, expires, head, substr(response, $2, $3)",
+    joined: "idempotency_v1.records ON key = $1",
+};
 /// A row that was claimed again in the meantime is locked, or no longer expired.
 const SWEEP: &str = "DELETE FROM idempotency_v1.records WHERE ctid = ANY (ARRAY(
     SELECT ctid FROM idempotency_v1.records WHERE expires <= $1 ORDER BY expires LIMIT $2 FOR UPDATE SKIP LOCKED
 )) AND expires <= $1 RETURNING 1";
-/// A correction that a crash undoes would be a jump that no instance notices.
-const CORRECT: &str = concat!(
-    include_str!("settings.sql"),
-    "UPDATE idempotency_v1.clock SET correction = $2 FROM settings WHERE correction = $1"
-);
+/// Keeps a deadline within the range of PostgreSQL's times.
+const MAX_WITHIN: Duration = Duration::from_secs(3600);
 /// A table without a primary key needs this once a publication has it.
 const SET_REPLICA_IDENTITY: &str =
     "SET LOCAL lock_timeout = '200ms'; ALTER TABLE idempotency_v1.clock REPLICA IDENTITY FULL";
@@ -61,6 +66,14 @@ const SAMPLED_BYTES: f64 = 4e6;
 /// The latest reading of the server's clock. It outlasts a connection, as a jump at a failover
 /// does.
 type Latest = Arc<Mutex<Option<Reading>>>;
+
+/// The parts of a statement that reads records together with the time.
+struct Select<'a> {
+    /// They follow the two of the time. The second of them is never null in a record.
+    columns: &'a str,
+    /// What follows `LEFT JOIN`.
+    joined: &'a str,
+}
 
 pub struct Connection {
     session: Session,
@@ -122,20 +135,25 @@ impl Connection {
         })
     }
 
-    /// Runs `WITH_TIME` followed by `rest`, and returns the rows that have a record, and the time.
+    /// Runs `select`, and returns the rows that have a record, and the time.
     /// If the server's clock has jumped, it writes the correction and fails with `Conflict`, so
     /// that the caller reads again.
     fn query_with_time(
         &self,
-        rest: &str,
+        select: &Select<'_>,
         parameters: &[Parameter<'_>],
     ) -> Result<(Vec<tokio_postgres::Row>, Now), Error> {
+        let Select { columns, joined } = select;
+        let statement = format!(
+            "SELECT statement_timestamp(), correction, {columns} FROM {CLOCK} LEFT JOIN {joined}"
+        );
+
         let asked = Instant::now();
-        let mut rows = self
-            .session
-            .query(&[WITH_TIME, rest].join(" "), parameters)?;
+        let mut rows = self.session.query(&statement, parameters)?;
+        let server_time: SystemTime = column(first(&rows)?, 0)?;
+        let since_1970 = server_time.duration_since(UNIX_EPOCH).unwrap_or_default();
         let reading = Reading {
-            server: column(first(&rows)?, 0)?,
+            server: signed(since_1970.as_millis()),
             correction: column(first(&rows)?, 1)?,
             asked,
             answered: Instant::now(),
@@ -166,9 +184,13 @@ impl Connection {
     /// `from`. If a publication forbids the update, it gives the table a replica identity and tries
     /// once more.
     fn correct_clock(&self, from: i64, to: i64) -> Result<(), Error> {
+        // A correction that a crash undoes would be a jump that no instance notices.
+        let statement = format!(
+            "UPDATE idempotency_v1.clock SET correction = $2 WHERE correction = $1 AND {SETTINGS}"
+        );
         let correct = || {
             self.session
-                .write(CORRECT, &[(&from, Type::INT8), (&to, Type::INT8)])
+                .write(&statement, &[(&from, Type::INT8), (&to, Type::INT8)])
                 .map(drop)
         };
 
@@ -196,20 +218,21 @@ impl Connection {
         })
     }
 
-    fn query_number(&self, statement: &str, parameters: &[Parameter<'_>]) -> Result<u64, Error> {
-        let rows = self.session.query(statement, parameters)?;
-        let number: i64 = column(first(&rows)?, 0)?;
-        Ok(number.try_into().unwrap_or_default())
+    fn read_one(&self, wanted: &Wanted<'_>) -> Result<(Option<Row>, Now), Error> {
+        let parameters: [Parameter<'_>; 3] = [
+            (&wanted.key.0, Type::BYTEA),
+            (&start(wanted), Type::INT4),
+            (&int4(wanted.bytes.len()), Type::INT4),
+        ];
+        let (found, now) = self.query_with_time(&READ_ONE, &parameters)?;
+        Ok((found.first().map(record).transpose()?, now))
     }
-}
 
-impl Backend for Connection {
-    fn read(&mut self, wanted: &[Wanted<'_>]) -> Result<(Vec<Option<Row>>, Now), Error> {
-        let int4 = |number: usize| i32::try_from(number).unwrap_or(i32::MAX - 1);
+    fn read_batch(&self, wanted: &[Wanted<'_>]) -> Result<(Vec<Option<Row>>, Now), Error> {
         let keys: Vec<&[u8]> = wanted.iter().map(|wanted| &*wanted.key.0).collect();
         let (starts, lengths): (Vec<i32>, Vec<i32>) = wanted
             .iter()
-            .map(|wanted| (int4(wanted.bytes.start), int4(wanted.bytes.len())))
+            .map(|wanted| (start(wanted), int4(wanted.bytes.len())))
             .unzip();
 
         let parameters: [Parameter<'_>; 3] = [
@@ -217,41 +240,48 @@ impl Backend for Connection {
             (&starts, Type::INT4_ARRAY),
             (&lengths, Type::INT4_ARRAY),
         ];
-        let (found, now) = self.query_with_time(READ, &parameters)?;
+        let (found, now) = self.query_with_time(&READ, &parameters)?;
 
         // `place` counts the wanted keys from 1.
         let mut rows = vec![None; wanted.len()];
         for row in &found {
-            let slot = usize::try_from(column::<i64>(row, 2)? - 1)
+            let slot = usize::try_from(column::<i64>(row, 6)? - 1)
                 .ok()
                 .and_then(|place| rows.get_mut(place))
                 .ok_or_else(unexpected)?;
-            *slot = Some(Row {
-                version: column(row, 3)?,
-                expires: timestamp(column(row, 4)?),
-                head: column(row, 5)?,
-                piece: column(row, 6)?,
-            });
+            *slot = Some(record(row)?);
         }
 
         Ok((rows, now))
     }
 
-    fn swap(&mut self, swaps: &[Swap<'_>], within: Duration) -> Result<Vec<bool>, Error> {
+    /// Returns whether the row was written. `deadline` is on the server's clock.
+    fn swap_one(&self, swap: &Swap<'_>, deadline: SystemTime) -> Result<bool, Error> {
+        let statement = match swap.expected {
+            Some(_) => format!(include_str!("update_one.sql"), settings = SETTINGS),
+            None => format!(include_str!("insert_one.sql"), settings = SETTINGS),
+        };
+        let parameters: [Parameter<'_>; 8] = [
+            (&swap.key.0, Type::BYTEA),
+            (&swap.expected, Type::INT8),
+            (&swap.version, Type::INT8),
+            (&millis(swap.expires), Type::INT8),
+            (&swap.open_since.map(millis), Type::INT8),
+            (&swap.head, Type::BYTEA),
+            (&swap.response, Type::BYTEA),
+            (&deadline, Type::TIMESTAMPTZ),
+        ];
+
+        let written = self.session.write(&statement, &parameters)?;
+        Ok(!written.is_empty())
+    }
+
+    /// Does what `swap_one` does for any number of rows, in one transaction.
+    fn swap_batch(&self, swaps: &[Swap<'_>], deadline: SystemTime) -> Result<Vec<bool>, Error> {
         fn each<'s, T>(swaps: &'s [Swap<'_>], field: impl Fn(&'s Swap<'_>) -> T) -> Vec<T> {
             swaps.iter().map(field).collect()
         }
 
-        // `within` counts from the latest read, which a caller always makes before a swap.
-        let read_at = self
-            .latest
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .ok_or_else(unexpected)?
-            .server;
-        let deadline = read_at.saturating_add(signed(within.as_millis()));
-
-        let millis = |time: Timestamp| signed(time.as_millis());
         let keys = each(swaps, |swap| &*swap.key.0);
         let expected = each(swaps, |swap| swap.expected);
         let versions = each(swaps, |swap| swap.version);
@@ -268,9 +298,10 @@ impl Backend for Connection {
             (&open_since, Type::INT8_ARRAY),
             (&heads, Type::BYTEA_ARRAY),
             (&responses, Type::BYTEA_ARRAY),
-            (&deadline, Type::INT8),
+            (&deadline, Type::TIMESTAMPTZ),
         ];
-        let rows = self.session.write(SWAP, &parameters)?;
+        let statement = format!(include_str!("swap.sql"), settings = SETTINGS);
+        let rows = self.session.write(&statement, &parameters)?;
 
         // The statement returns the versions that it has written. They are random, so each
         // identifies its swap.
@@ -279,6 +310,40 @@ impl Backend for Connection {
         Ok(each(swaps, |swap| {
             written.binary_search(&swap.version).is_ok()
         }))
+    }
+
+    fn query_number(&self, statement: &str, parameters: &[Parameter<'_>]) -> Result<u64, Error> {
+        let rows = self.session.query(statement, parameters)?;
+        let number: i64 = column(first(&rows)?, 0)?;
+        Ok(number.try_into().unwrap_or_default())
+    }
+}
+
+impl Backend for Connection {
+    fn read(&mut self, wanted: &[Wanted<'_>]) -> Result<(Vec<Option<Row>>, Now), Error> {
+        let [one] = wanted else {
+            return self.read_batch(wanted);
+        };
+
+        let (row, now) = self.read_one(one)?;
+        Ok((vec![row], now))
+    }
+
+    fn swap(&mut self, swaps: &[Swap<'_>], within: Duration) -> Result<Vec<bool>, Error> {
+        // `within` counts from the latest read, which a caller always makes before a swap.
+        let read_at = self
+            .latest
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .ok_or_else(unexpected)?
+            .server;
+        let read_at = UNIX_EPOCH + Duration::from_millis(read_at.unsigned_abs());
+        let deadline = read_at + within.min(MAX_WITHIN);
+
+        match swaps {
+            [one] => Ok(vec![self.swap_one(one, deadline)?]),
+            _ => self.swap_batch(swaps, deadline),
+        }
     }
 
     fn sweep(&mut self, now: Timestamp, max_rows: usize) -> Result<usize, Error> {
@@ -296,10 +361,15 @@ impl Backend for Connection {
         } else {
             ""
         };
-        let select = format!(
+        let joined = format!(
             "(SELECT key, expires, head FROM idempotency_v1.records WHERE key BETWEEN $1 AND $2 {open} ORDER BY key LIMIT $3)
             AS found ON true ORDER BY key"
         );
+
+        let select = Select {
+            columns: "found.*",
+            joined: &joined,
+        };
 
         let [_, last] = page.range;
         let (rows, now) = self.query_with_time(
@@ -355,6 +425,29 @@ impl Backend for Connection {
     fn risks(&mut self, limit: Option<u64>) -> Result<Vec<String>, Error> {
         risks::find(&self.session, limit)
     }
+}
+
+/// The record in a row of `READ` or `READ_ONE`.
+fn record(row: &tokio_postgres::Row) -> Result<Row, Error> {
+    Ok(Row {
+        version: column(row, 2)?,
+        expires: timestamp(column(row, 3)?),
+        head: column(row, 4)?,
+        piece: column(row, 5)?,
+    })
+}
+
+/// The first wanted byte, counted from 1 as `substr` does.
+fn start(wanted: &Wanted<'_>) -> i32 {
+    int4(wanted.bytes.start).saturating_add(1)
+}
+
+fn int4(number: usize) -> i32 {
+    i32::try_from(number).unwrap_or(i32::MAX)
+}
+
+fn millis(time: Timestamp) -> i64 {
+    signed(time.as_millis())
 }
 
 fn first(rows: &[tokio_postgres::Row]) -> Result<&tokio_postgres::Row, Error> {

@@ -1,5 +1,7 @@
--- $1 to $7 have one item for each row. $8 is the server's time after which nothing may be written. It continues settings.sql.
-, given AS MATERIALIZED (
+-- $1 to $7 have one item for each row. $8 is the server's time after which nothing may be written.
+WITH settings AS MATERIALIZED (
+    SELECT {settings}
+), given AS MATERIALIZED (
     SELECT one.* FROM settings, unnest($1, $2, $3, $4, $5, $6, $7) WITH ORDINALITY
         AS one (key, expected, version, expires, open_since, head, response, place)
 ), updated AS (
@@ -16,5 +18,5 @@
     RETURNING version
 )
 -- The aggregate waits for all writes, so the clock is read after them. A division by zero undoes them.
-SELECT array_agg(version), 1 / (extract(epoch FROM clock_timestamp()) * 1000 <= $8)::int
+SELECT array_agg(version), 1 / (clock_timestamp() <= $8)::int
 FROM (TABLE updated UNION ALL TABLE inserted) AS written

@@ -11,7 +11,7 @@ use testkit::redis_store::fixture::{LEASE, claim, claim_ref, complete};
 use crate::database::{Database, Swapped, engine_on};
 use crate::filter::{command, reply, said, say, submit};
 
-crate::on_both![
+crate::in_each_form![
     a_commit_that_fails_frees_no_claim_and_grants_none,
     no_reply_precedes_its_commit,
     a_lost_swap_is_decided_again,

@@ -21,7 +21,7 @@ use testkit::redis_store::fixture::{LEASE, LIFE, claim_ref};
 use crate::database::{Connection, Database};
 use crate::filter::{FORMS, Filter, Words, arrays, batch, operation_of, scripts, shown};
 
-crate::on_both![random_commands_get_the_replies_of_redis,];
+crate::in_each_form![random_commands_get_the_replies_of_redis,];
 
 /// The sequences must reach each of these replies.
 const REPLIES: [(&str, &str); 7] = [

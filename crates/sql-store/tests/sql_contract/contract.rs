@@ -14,7 +14,7 @@ use testkit::redis_store::fixture::{
 use crate::database::Database;
 use crate::filter::{FORMS, Filter, command, replies, reply, said, submit};
 
-crate::on_both![
+crate::in_each_form![
     two_engines_keep_the_contract_also_where_every_reply_is_lost_once,
     of_claims_that_race_on_two_engines_one_is_granted,
     an_upload_goes_on_when_another_engine_takes_over_at_any_step,

@@ -14,6 +14,8 @@ use tempfile::TempDir;
 use testkit::redis_store::fixture::PREFIX;
 use testkit::{PATIENCE, Postgres};
 
+use crate::forms::Form;
+
 /// The time at which each test begins.
 pub const START: u64 = 1_790_000_000_123;
 
@@ -22,19 +24,21 @@ pub struct Database {
     pub server: Option<Postgres>,
     /// The number of rows that each sweep has deleted.
     pub sweeps: Arc<Mutex<Vec<usize>>>,
+    form: Form,
     clock: Arc<AtomicU64>,
     folder: TempDir,
 }
 
 /// Takes the commit, and may carry it out.
-type Hook = Box<dyn FnMut(&mut dyn FnMut() -> Swapped) -> Swapped + Send>;
+pub type Hook = Box<dyn FnMut(&mut dyn FnMut() -> Swapped) -> Swapped + Send>;
 pub type Swapped = Result<Vec<bool>, Error>;
 
 pub struct Connection {
+    pub form: Form,
     inner: Box<dyn Backend>,
     clock: Arc<AtomicU64>,
     sweeps: Arc<Mutex<Vec<usize>>>,
-    hook: Hook,
+    pub hook: Hook,
 }
 
 impl Database {
@@ -44,6 +48,13 @@ impl Database {
 
     pub fn postgres() -> Self {
         Self::without_tables(Some(Postgres::start())).created()
+    }
+
+    pub fn postgres_in(form: Form) -> Self {
+        Self {
+            form,
+            ..Self::postgres()
+        }
     }
 
     pub fn without_tables(server: Option<Postgres>) -> Self {
@@ -56,6 +67,7 @@ impl Database {
             location,
             server,
             sweeps: Arc::default(),
+            form: Form::Either,
             clock: Arc::new(START.into()),
             folder,
         }
@@ -92,6 +104,7 @@ impl Database {
         hook: impl FnMut(&mut dyn FnMut() -> Swapped) -> Swapped + Send + 'static,
     ) -> Connection {
         Connection {
+            form: self.form,
             inner: self.location.connect(PATIENCE).unwrap(),
             clock: Arc::clone(&self.clock),
             sweeps: Arc::clone(&self.sweeps),
@@ -139,13 +152,13 @@ impl Backend for Connection {
     }
 
     fn read(&mut self, wanted: &[Wanted<'_>]) -> Result<(Vec<Option<Row>>, Now), Error> {
-        Ok((self.inner.read(wanted)?.0, self.now()))
+        Ok((self.form.read(&mut *self.inner, wanted)?, self.now()))
     }
 
     /// Real time must not matter.
     fn swap(&mut self, swaps: &[Swap<'_>], _within: Duration) -> Swapped {
         assert!(swaps.is_sorted_by(|one, next| one.key < next.key));
-        (self.hook)(&mut || self.inner.swap(swaps, PATIENCE))
+        (self.hook)(&mut || self.form.swap(&mut *self.inner, swaps, PATIENCE))
     }
 
     fn sweep(&mut self, now: Timestamp, max_rows: usize) -> Result<usize, Error> {

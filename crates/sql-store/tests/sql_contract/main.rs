@@ -16,7 +16,9 @@ mod comparison;
 mod contract;
 mod database;
 mod filter;
+mod forms;
 mod pinned;
+mod statements;
 mod wire;
 
 /// Declares a test on each database for each function, which takes an empty one.
@@ -38,3 +40,25 @@ macro_rules! on_both {
     };
 }
 pub(crate) use on_both;
+
+/// Declares the tests of `on_both`, and one on PostgreSQL for each form of its statements.
+macro_rules! in_each_form {
+    ($($case:ident,)*) => {
+        crate::on_both![$($case,)*];
+
+        mod postgres_one_row {
+            $(#[test]
+            fn $case() {
+                super::$case(&crate::database::Database::postgres_in(crate::forms::Form::OneRow));
+            })*
+        }
+
+        mod postgres_batch {
+            $(#[test]
+            fn $case() {
+                super::$case(&crate::database::Database::postgres_in(crate::forms::Form::Batch));
+            })*
+        }
+    };
+}
+pub(crate) use in_each_form;
