@@ -104,11 +104,6 @@ impl Site {
     }
 }
 
-fn signal_group(group: i32, signal: libc::c_int) {
-    // SAFETY: the group is that of an Envoy whose command still runs.
-    assert_eq!(unsafe { libc::kill(-group, signal) }, 0);
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_lasts_as_long_as_envoy_works_also_behind_a_script() {
     for script in [
@@ -182,13 +177,19 @@ async fn a_start_fails_if_envoy_is_stopped_or_only_answers_polls() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_waits_for_an_envoy_that_works_and_fails_on_one_that_hangs() {
     let site = Site::new("exec \"$ENVOY\" \"$@\"").await;
-    let running = Running::spawn(site.command(&["--json", "--listen=0"])).await;
+    let running = Running::from_command(site.command(&["--json", "--listen=0"])).await;
     let envoy = running.envoy();
     let group = envoy.file_name().unwrap().to_str().unwrap();
     let group: i32 = group.parse().unwrap();
 
-    // Envoy gives no answer, and a process of its group does the work.
-    signal_group(group, libc::SIGSTOP);
+    // A stopped Envoy would give no answer either, but each poll of it takes two real seconds.
+    let socket = running.folder().unwrap().join("admin.sock");
+    let hidden = socket.with_extension("hidden");
+    let mute = || fs::rename(&socket, &hidden).unwrap();
+    let unmute = || fs::rename(&hidden, &socket).unwrap();
+
+    // A process of Envoy's group does the work.
+    mute();
     let mut work = Command::new("sh")
         .args(["-c", SPIN])
         .current_dir(site.scratch.path())
@@ -201,19 +202,19 @@ async fn a_change_waits_for_an_envoy_that_works_and_fails_on_one_that_hangs() {
     site.work_for_a_day(&running.process).await;
     work.wait().unwrap();
 
-    signal_group(group, libc::SIGCONT);
+    unmute();
     running.process.wait_event("reloaded").await;
     let (key, refund) = new_payment("/refund");
     let first = running.ask(&refund).await;
 
-    signal_group(group, libc::SIGSTOP);
+    mute();
     site.scratch.put("idempotency.yaml", RULES);
     site.skip_until("the change fails", || {
         running.output().contains("Envoy did not answer")
     })
     .await;
 
-    signal_group(group, libc::SIGCONT);
+    unmute();
     assert!(running.ask(&refund).await.replays(&first));
     assert_eq!(site.origin.executions_of(&key), 1);
 }
