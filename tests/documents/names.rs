@@ -96,7 +96,7 @@ fn every_test_that_is_named_exists() {
                 .unwrap_or_else(|| panic!("{here}: no such function"));
             // A test, or a case in a list that a macro turns into tests.
             let attributes = source[..at].rsplit("\n\n").next().unwrap();
-            let has_list = ["cases![", "in_both_forms![", "on_both!"]
+            let has_list = ["cases![", "in_both_forms![", "in_each_form![", "on_both!"]
                 .iter()
                 .any(|list| source.contains(list));
             let is_case = has_list

@@ -18,7 +18,7 @@ mod database;
 mod filter;
 mod forms;
 mod pinned;
-mod statements;
+mod postgres;
 mod wire;
 
 /// Declares a test on each database for each function, which takes an empty one.
@@ -46,18 +46,22 @@ macro_rules! in_each_form {
     ($($case:ident,)*) => {
         crate::on_both![$($case,)*];
 
-        mod postgres_one_row {
-            $(#[test]
-            fn $case() {
-                super::$case(&crate::database::Database::postgres_in(crate::forms::Form::OneRow));
-            })*
+        mod one_row {
+            mod postgres {
+                $(#[test]
+                fn $case() {
+                    super::super::$case(&crate::database::Database::postgres_in(crate::forms::Form::OneRow));
+                })*
+            }
         }
 
-        mod postgres_batch {
-            $(#[test]
-            fn $case() {
-                super::$case(&crate::database::Database::postgres_in(crate::forms::Form::Batch));
-            })*
+        mod batch {
+            mod postgres {
+                $(#[test]
+                fn $case() {
+                    super::super::$case(&crate::database::Database::postgres_in(crate::forms::Form::Batch));
+                })*
+            }
         }
     };
 }
