@@ -30,7 +30,7 @@ pub use self::config::{BodyWay, FilterSpec, ListenerSpec, Wasm};
 use self::reload::ListenerStats;
 use crate::port::Port;
 use crate::process::{Process, resident_bytes, tail};
-use crate::wait::{PATIENCE, poll_until};
+use crate::wait::{START_PATIENCE, poll_until};
 
 const MAIN: &str = "main";
 
@@ -175,7 +175,7 @@ impl Envoy {
             None => 1 + self.options.listeners.len() + self.options.extra_listeners.len(),
         };
         let none = ListenerStats::default();
-        let started = poll_until(PATIENCE, "Envoy ready", async || {
+        let started = poll_until(START_PATIENCE, "Envoy ready", async || {
             if process.exited().is_some() {
                 return Some(false);
             }
