@@ -18,7 +18,8 @@ MAKEFLAGS += --no-print-directory
 export CARGO_TERM_COLOR ?= auto
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 CLI_PROFILE ?= optimized
-WASM_BUILD := cargo build --profile optimized --lib --target wasm32-wasip1 --locked
+WASM_BUILD := cargo build --lib --target wasm32-wasip1 --locked
+MAKE_PARTS = MAKE=$(MAKE) scripts/make-parts.sh
 # The CLI embeds this file, so each target that builds the CLI depends on `build`.
 export IDEMPOTENCY_MODULE := $(CURDIR)/dist/idempotency.wasm
 
@@ -54,8 +55,8 @@ endif
 .PHONY: build
 build: ## build dist/idempotency.wasm
 	@scripts/setup-rust.sh
-	$(WASM_BUILD) --target-dir "$(TARGET_DIR)"
-	@scripts/install-wasm.sh "$(TARGET_DIR)/wasm32-wasip1/optimized/idempotency.wasm" dist/idempotency.wasm
+	$(WASM_BUILD) --profile wasm --target-dir "$(TARGET_DIR)"
+	@scripts/install-wasm.sh "$(TARGET_DIR)/wasm32-wasip1/wasm/idempotency.wasm" dist/idempotency.wasm
 
 .PHONY: native
 native: ## build dist/libidempotency.so: the filter as a native Envoy module (experimental, docs/reference/native.md)
@@ -83,10 +84,8 @@ quick: test-tools fmt-check clippy small-tests ## check the format, run clippy a
 .PHONY: test
 test: test-tools setup build ## test the libraries, the README's table on Envoy with three stores, and the released fixtures
 	cargo build $(WORKSPACE) $(addprefix --test ,$(FIRST_TESTS))
-	@$(MAKE) small-tests
-	@ENVOY_PATH=$$(scripts/tool.sh envoy) ONCE=1 PORT=0 scripts/run.py
-	$(CARGO_TEST) --quiet --test guarantees
-	$(WITH_LIFTOFF) $(CARGO_TEST) --quiet --test released -- $(addprefix --skip ,$(LATER))
+	@$(MAKE_PARTS) small-tests first-story guarantees-test released-test
 
 .PHONY: test-full
-test-full: full-tools test test-rest test-repeats ## that, and all other regular tests and checks
+test-full: full-tools ## that, and all other regular tests and checks
+	@$(MAKE_PARTS) test test-rest test-repeats

@@ -37,8 +37,16 @@ licences: ## check the licences of the crates that ship against deny.toml
 # The parts of other targets, which `make help` leaves out.
 
 # What `make test-rest` checks besides its tests. None of it depends on a clock.
+CHECKS := fmt-check compiled-once lint-rest lint-workflows licences book clippy planted
+
 .PHONY: checks
-checks: fmt-check lint-rest lint-workflows licences book clippy planted
+checks:
+	@$(MAKE_PARTS) $(CHECKS)
+
+# With the selections of `make test`, and some without the CLI.
+.PHONY: compiled-once
+compiled-once: build-tests
+	@tests/compiled-once.sh '$(WORKSPACE)' '--lib $(addprefix --test ,$(LIBRARY_TESTS))' '--test released' '--test worker' '--test e2e'
 
 # Check the formatting.
 .PHONY: fmt-check
@@ -60,25 +68,47 @@ any-module:
 	@mkdir -p target; [ -f "$(EMPTY_MODULE)" ] || printf '\0asm\1\0\0\0' >"$(EMPTY_MODULE)"
 
 .PHONY: lint-rest
-# A folder of its own, so that it can run beside a build of the tests.
-lint-rest: export CARGO_TARGET_DIR := $(TARGET_DIR)/lint
-lint-rest:
+lint-rest: lint-tools lint-modules lint-rustdoc lint-shell lint-python lint-types lint-javascript
+
+.PHONY: lint-tools
+lint-tools:
 	@scripts/require.sh shellcheck python3 pip node npm
+
+# A folder of their own, so that they can run beside a build of the tests.
+lint-modules lint-rustdoc: export CARGO_TARGET_DIR := $(TARGET_DIR)/lint
+
+.PHONY: lint-modules
+lint-modules:
 	@scripts/setup-rust.sh
 	cargo clippy --locked --lib --target wasm32-wasip1 -- -D warnings
 	cargo clippy --locked --lib --target wasm32-wasip1 --features test-hooks -- -D warnings
 	cargo clippy --locked --package idempotency-native -- -D warnings
+
+.PHONY: lint-rustdoc
+lint-rustdoc:
 	RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps --document-private-items
+
+.PHONY: lint-shell
+lint-shell:
 	@for script in $(EXEMPT_SCRIPTS); do bash -n "$$script"; done
 	shellcheck $(filter-out $(EXEMPT_SCRIPTS),$(wildcard scripts/*.sh tests/*.sh crates/cli/tests/install/stand-ins/*))
 	shellcheck --shell bash examples/clients/*.sh
+
+.PHONY: lint-python
+lint-python:
 	"$$(scripts/tool.sh ruff)/bin/ruff" check --no-cache crates deploy dev examples scripts tests
-	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --cache-dir /dev/null scripts/book.py scripts/dist_*.py scripts/run.py examples/service.py examples/payments/*.py
+
+.PHONY: lint-types
+lint-types:
+	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --cache-dir /dev/null scripts/book.py scripts/dist_*.py scripts/precompiled_envoy.py scripts/run.py examples/service.py examples/payments/*.py
 	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --ignore-missing-imports --allow-untyped-decorators --cache-dir /dev/null \
 	    $(wildcard $(patsubst %,examples/%/*.py,grpc streams web webhooks))
 	@# They import intent.py, which is older than this check.
 	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --ignore-missing-imports --follow-imports skip --cache-dir /dev/null \
 	    examples/clients/pay.py examples/clients/with_*.py
+
+.PHONY: lint-javascript
+lint-javascript:
 	modules=$$(scripts/tool.sh eslint); NODE_PATH=$$modules "$$modules/.bin/eslint" eslint.config.cjs crates dev examples scripts tests
 
 .PHONY: lint-workflows

@@ -37,5 +37,4 @@ publish: ## push the images of dist/ to REGISTRY=…, and attach its files to a 
 
 .PHONY: release-check
 release-check: ## build a release and run the long checks; PARTS='fuzz clients'
-	@failed=; for part in $(PARTS); do $(MAKE) "$$part" || failed+=" $$part"; done; \
-	[ -z "$$failed" ] || { echo "make: these parts failed:$$failed" >&2; exit 1; }
+	@$(MAKE_PARTS) $(PARTS)

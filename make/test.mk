@@ -20,7 +20,11 @@ export IDEMPOTENCY_WASM ?= $(IDEMPOTENCY_MODULE)
 export IDEMPOTENCY_TEST_WASM ?= $(CURDIR)/target/test-hooks/idempotency.wasm
 WITH_NATIVE := ENVOY_DYNAMIC_MODULES_SEARCH_PATH="$${ENVOY_DYNAMIC_MODULES_SEARCH_PATH:-$(CURDIR)/dist}"
 WITH_NATIVE_HOOKS := ENVOY_DYNAMIC_MODULES_SEARCH_PATH="$(CURDIR)/target/test-hooks"
-WITH_LIFTOFF := ENVOY_PATH=$$(scripts/liftoff-envoy.sh)
+# An Envoy that needn't compile today's module, or the others that are named.
+with_precompiled = ENVOY_PATH=$$(scripts/precompiled_envoy.py "$(IDEMPOTENCY_WASM)" $(1))
+WITH_PRECOMPILED := $(call with_precompiled)
+WITH_PRECOMPILED_HOOKS := $(call with_precompiled,"$(IDEMPOTENCY_TEST_WASM)")
+WITH_PRECOMPILED_RELEASES := $(call with_precompiled,target/released/*/idempotency.wasm)
 # Tests that wait for processes leave cores idle, so one more of them runs at a time.
 export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc 2>/dev/null || echo 1) + 1)))
 
@@ -95,14 +99,14 @@ overload: setup setup-redis build build-tests ## run the overload tests on both 
 compat: compat-tools setup build ## run the released versions beside today's module, and swap them for it
 	@scripts/require.sh curl
 	@scripts/build-releases.sh
-	@$(WITH_LIFTOFF) $(CARGO_TEST) --test compat -- $(ARGS)
-	@$(if $(ARGS),,$(WITH_LIFTOFF) TRANSITIONS_OLD_MODULE=$(CURDIR)/target/released/0.6.0/idempotency.wasm $(TRANSITIONS))
-	@$(if $(ARGS),,$(WITH_LIFTOFF) IDEMPOTENCY_WASM=$(CURDIR)/target/released/0.6.0/idempotency.wasm $(CARGO_TEST) --test mesh -- backstop:: losses:: --skip dry_run::)
+	@$(WITH_PRECOMPILED_RELEASES) $(CARGO_TEST) --test compat -- $(ARGS)
+	@$(if $(ARGS),,$(WITH_PRECOMPILED_RELEASES) TRANSITIONS_OLD_MODULE=$(CURDIR)/target/released/0.6.0/idempotency.wasm $(TRANSITIONS))
+	@$(if $(ARGS),,$(WITH_PRECOMPILED_RELEASES) IDEMPOTENCY_WASM=$(CURDIR)/target/released/0.6.0/idempotency.wasm $(CARGO_TEST) --test mesh -- backstop:: losses:: --skip dry_run::)
 
 .PHONY: transitions
 transitions: setup setup-redis build ## edit, restart and roll back two Envoys under load; SEED=… MINUTES=0
 	@scripts/require.sh curl
-	@$(WITH_LIFTOFF) TRANSITIONS_MINUTES=$(MINUTES) TRANSITIONS_SEED=$(SEED) $(TRANSITIONS)
+	@$(WITH_PRECOMPILED) TRANSITIONS_MINUTES=$(MINUTES) TRANSITIONS_SEED=$(SEED) $(TRANSITIONS)
 
 ##@ Test for longer
 
@@ -159,17 +163,40 @@ kind-cluster:
 small-tests:
 	@$(LIBRARY_TEST) -- $(addprefix --skip ,$(LATER))
 
+.PHONY: first-story
+first-story:
+	@ENVOY_PATH=$$(scripts/tool.sh envoy) ONCE=1 PORT=0 scripts/run.py
+
+.PHONY: guarantees-test
+guarantees-test:
+	$(CARGO_TEST) --quiet --test guarantees
+
+.PHONY: released-test
+released-test:
+	$(WITH_PRECOMPILED) $(CARGO_TEST) --quiet --test released -- $(addprefix --skip ,$(LATER))
+
+# No build runs beside a test, where it could make that test miss a deadline.
 .PHONY: test-rest
-test-rest: full-tools checks other-tests
+test-rest: full-tools
+	@$(MAKE_PARTS) build-test-hooks build-tests $(CHECKS) $(OTHER_TESTS)
 
 # cargo-nextest runs each test in a process of its own, and those of all test programs side by side.
 NEXTEST = "$$(scripts/tool.sh cargo-nextest)/cargo-nextest" nextest run $(WORKSPACE) --lib --bin idempotency --test '*' --test-threads $(RUST_TEST_THREADS)
 NOT_FIRST = not (kind(lib) | kind(cdylib) $(foreach name,$(FIRST_TESTS),| binary(=$(name)))) $(foreach name,$(LATER),| test($(name)))
 
 # Each test that `make test` leaves out, once, but for the longest.
+OTHER_TESTS := validate validate-native story on-precompiled on-unchanged-envoy
+
 .PHONY: other-tests
-other-tests: setup setup-prometheus build-test-hooks build-tests validate validate-native story
-	$(WITH_NATIVE_HOOKS) $(WITH_LIFTOFF) $(NEXTEST) --profile liftoff -E '($(NOT_FIRST)) & not ($(ON_UNCHANGED_ENVOY) | $(LONGEST))'
+other-tests:
+	@$(MAKE_PARTS) $(OTHER_TESTS)
+
+.PHONY: on-precompiled
+on-precompiled: setup setup-prometheus build-test-hooks build-tests
+	$(WITH_NATIVE_HOOKS) $(WITH_PRECOMPILED_HOOKS) $(NEXTEST) --profile precompiled -E '($(NOT_FIRST)) & not ($(ON_UNCHANGED_ENVOY) | $(LONGEST))'
+
+.PHONY: on-unchanged-envoy
+on-unchanged-envoy: setup setup-prometheus build-test-hooks build-tests
 	$(WITH_NATIVE_HOOKS) $(NEXTEST) -E '$(ON_UNCHANGED_ENVOY)'
 
 # Where V8's compiler matters.
@@ -181,7 +208,7 @@ LONGEST := test(longest::)
 # The longest tests, and some tests again: behind a body reader, on the native module, on both builds at once, and on an unchanged Envoy.
 .PHONY: test-repeats
 test-repeats: repeat-tools e2e-reader repeat-on-native
-	$(WITH_NATIVE_HOOKS) $(WITH_LIFTOFF) $(NEXTEST) --profile liftoff -E '$(LONGEST)'
+	$(WITH_NATIVE_HOOKS) $(WITH_PRECOMPILED_HOOKS) $(NEXTEST) --profile precompiled -E '$(LONGEST)'
 	$(WITH_NATIVE_HOOKS) IDEMPOTENCY_HOST=native $(CARGO_TEST) --test e2e -- overload:: --test-threads 1
 	$(WITH_NATIVE_HOOKS) $(CARGO_TEST) --test released
 	$(WITH_NATIVE_HOOKS) $(CARGO_TEST) --test e2e --test main -- --skip postgres:: exchanges::requests:: failures::outcomes:: failures::guarantees:: \
@@ -189,22 +216,21 @@ test-repeats: repeat-tools e2e-reader repeat-on-native
 
 .PHONY: repeat-on-native
 repeat-on-native: setup setup-redis build-test-hooks build-tests
-	$(WITH_NATIVE_HOOKS) $(WITH_LIFTOFF) IDEMPOTENCY_HOST=native $(CARGO_TEST) --test e2e -- $(SKIP_WASM_ONLY) \
+	$(WITH_NATIVE_HOOKS) $(WITH_PRECOMPILED_HOOKS) IDEMPOTENCY_HOST=native $(CARGO_TEST) --test e2e -- $(SKIP_WASM_ONLY) \
 	    requests:: outcomes:: fidelity:: bad_input:: not_processed:: redis_faults:: compact_records:: lifecycle:: detached:: detached_equivalence:: grpc:: recipes::apis:: \
 	    recipes::mcp:: any_size:: changed_routes:: event_streams:: exchanges::neighbours:: also_native::
-	$(WITH_NATIVE_HOOKS) $(WITH_LIFTOFF) IDEMPOTENCY_HOST=mixed $(CARGO_TEST) --test e2e --test main -- \
+	$(WITH_NATIVE_HOOKS) $(WITH_PRECOMPILED_HOOKS) IDEMPOTENCY_HOST=mixed $(CARGO_TEST) --test e2e --test main -- \
 	    both_builds:: records::envoy::
 
 .PHONY: cli-and-native-test
 cli-and-native-test: cli-test native-test
 
-# Build target/test-hooks/idempotency.wasm: the filter with fault injection. Few tests load it, so the time to compile counts.
+# Build target/test-hooks/idempotency.wasm: the filter with fault injection.
 .PHONY: build-test-hooks
 build-test-hooks:
 	@scripts/setup-rust.sh
-	CARGO_PROFILE_OPTIMIZED_LTO=off CARGO_PROFILE_OPTIMIZED_OPT_LEVEL=1 CARGO_PROFILE_OPTIMIZED_CODEGEN_UNITS=16 \
-	    $(WASM_BUILD) --features test-hooks --target-dir target/hooks-build
-	@scripts/install-wasm.sh target/hooks-build/wasm32-wasip1/optimized/idempotency.wasm target/test-hooks/idempotency.wasm
+	$(WASM_BUILD) --profile test-hooks --features test-hooks --target-dir target/hooks-build
+	@scripts/install-wasm.sh target/hooks-build/wasm32-wasip1/test-hooks/idempotency.wasm target/test-hooks/idempotency.wasm
 
 # Build all tests, and target/test-hooks/libidempotency.so: the native module with fault injection.
 .PHONY: build-tests

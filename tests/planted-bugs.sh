@@ -50,9 +50,9 @@ native() {
 
 # The end-to-end binary is the unplanted one; only the filter it loads is planted.
 through_envoy() {
-    (cd "$tree" && cargo build --locked --profile optimized --lib --target wasm32-wasip1 --features test-hooks \
+    (cd "$tree" && cargo build --locked --profile wasm --lib --target wasm32-wasip1 --features test-hooks \
         --target-dir "$module_target")
-    cp "$module_target/wasm32-wasip1/optimized/idempotency.wasm" "$tree/planted.wasm"
+    (cd "$root" && scripts/install-wasm.sh "$module_target/wasm32-wasip1/wasm/idempotency.wasm" "$tree/planted.wasm")
     (cd "$root" && IDEMPOTENCY_WASM="$tree/planted.wasm" IDEMPOTENCY_TEST_WASM="$tree/planted.wasm" \
         cargo test --locked --workspace --features idempotency-native/test-hooks --test e2e "$@")
 }

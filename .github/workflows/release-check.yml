@@ -8,11 +8,6 @@ on:
 permissions:
   contents: read
 
-env:
-  # Everything is compiled once, and a runner's disk is small.
-  CARGO_INCREMENTAL: "0"
-  CARGO_PROFILE_DEV_DEBUG: "false"
-
 jobs:
   part:
     runs-on: ubuntu-24.04

@@ -12,11 +12,6 @@ concurrency:
   group: test-${{ github.ref }}
   cancel-in-progress: true
 
-env:
-  # Everything is compiled once, and a runner's disk is small.
-  CARGO_INCREMENTAL: "0"
-  CARGO_PROFILE_DEV_DEBUG: "false"
-
 jobs:
   part:
     runs-on: ubuntu-24.04

@@ -6,11 +6,12 @@ use std::process::{Command, ExitCode};
 use std::{env, fs, io};
 
 const TARGET: &str = "wasm32-wasip1";
-const PROFILE: &str = "optimized";
+const PROFILE: &str = "wasm";
 
 /// What the module is made from, relative to the workspace.
-const SOURCES: [&str; 5] = [
+const SOURCES: [&str; 6] = [
     "src",
+    "dev/indirect-calls",
     "build.rs",
     "Cargo.toml",
     "Cargo.lock",
@@ -76,6 +77,22 @@ fn build(workspace: &Path) -> Result<PathBuf, String> {
     check_target()?;
     // The outer Cargo holds the lock of its own folders until this script has ended.
     let folder = from_cargo("OUT_DIR")?.join("module");
+    let built = folder.join(TARGET).join(PROFILE).join("idempotency.wasm");
+    let rewritten = folder.join("idempotency.wasm");
+
+    run(cargo(workspace, &folder)?
+        .args(["build", "--profile", PROFILE, "--lib", "--locked"])
+        .args(["--target", TARGET]))?;
+    run(cargo(workspace, &folder)?
+        .args(["run", "--package", "idempotency-indirect-calls", "--locked"])
+        .args(["--target", "host-tuple", "--"])
+        .args([&built, &rewritten]))?;
+
+    Ok(rewritten)
+}
+
+/// Returns a Cargo that builds into `folder` as it does for `make build`.
+fn cargo(workspace: &Path, folder: &Path) -> Result<Command, String> {
     let mut cargo = Command::new(from_cargo("CARGO")?);
     for (name, _) in env::vars_os() {
         if OUTER_BUILD
@@ -85,27 +102,23 @@ fn build(workspace: &Path) -> Result<PathBuf, String> {
             cargo.env_remove(name);
         }
     }
-    let status = cargo
-        .args([
-            "build",
-            "--profile",
-            PROFILE,
-            "--lib",
-            "--locked",
-            "--target",
-            TARGET,
-        ])
-        .env("CARGO_TARGET_DIR", &folder)
-        .env("CARGO_BUILD_BUILD_DIR", &folder)
+
+    cargo
+        .env("CARGO_TARGET_DIR", folder)
+        .env("CARGO_BUILD_BUILD_DIR", folder)
         // Cargo looks for .cargo/config.toml from here.
         .current_dir(workspace)
-        .stdout(io::stderr())
-        .status()
-        .map_err(|error| format!("cargo: {error}"))?;
+        .stdout(io::stderr());
+    Ok(cargo)
+}
+
+fn run(cargo: &mut Command) -> Result<(), String> {
+    let status = cargo.status().map_err(|error| format!("cargo: {error}"))?;
     if !status.success() {
         return Err(format!("the build of the Wasm module failed ({status})"));
     }
-    Ok(folder.join(TARGET).join(PROFILE).join("idempotency.wasm"))
+
+    Ok(())
 }
 
 fn check_target() -> Result<(), String> {

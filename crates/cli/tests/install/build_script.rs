@@ -65,6 +65,11 @@ fn the_build_names_a_missing_target_and_keeps_its_own_flags_from_the_module() {
         "--locked --target wasm32-wasip1 in {}\n",
         workspace.display()
     )));
+    assert!(said.contains("cargo run --package idempotency-indirect-calls "));
+    assert!(said.contains(&format!(
+        "EMBEDDED_MODULE={}/module/idempotency.wasm\n",
+        out.path().display()
+    )));
     assert!(said.contains(&format!("CARGO_TARGET_DIR={}/", out.path().display())));
     assert!(
         said.lines()
