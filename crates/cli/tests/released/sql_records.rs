@@ -156,6 +156,15 @@ impl Site {
                 _ => {}
             }
         }
+
+        // In a file from another boot, the commands' clock may lag a second behind that of `run`.
+        eventually("the commands see that the lease has ended", async || {
+            let inspected = self.command(build, "inspect --key abandoned");
+            let record: serde_json::Value = serde_json::from_str(&inspected.text).unwrap();
+            record["state"] == "abandoned"
+        })
+        .await;
+
         for line in [
             "inspect --key completed --show-body --reveal",
             "inspect --key resolved",
