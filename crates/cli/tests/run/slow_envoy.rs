@@ -168,7 +168,7 @@ async fn a_start_fails_if_envoy_is_stopped_or_only_answers_polls() {
         let output = process.output();
         assert_eq!(process.exit_code().await, Some(2), "{output}");
         assert!(
-            output.contains("Envoy did not start within 60 s"),
+            output.contains("Envoy did not start: it was idle for 60 s"),
             "{output}"
         );
     }

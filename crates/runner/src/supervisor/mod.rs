@@ -167,7 +167,7 @@ impl<'a> Supervisor<'a> {
         match served {
             Ok(()) | Err(Interruption::Signal) => self.stop(),
             Err(Interruption::EnvoyHangs(hang)) => Err(Error::usage(format!(
-                "Envoy did not start {hang}{}",
+                "Envoy did not start: {hang}{}",
                 self.take_held_log()
             ))),
             Err(Interruption::NoFilter) => Err(Error::usage(format!(
