@@ -175,10 +175,11 @@ guarantees-test:
 released-test:
 	$(WITH_PRECOMPILED) $(CARGO_TEST) --quiet --test released -- $(addprefix --skip ,$(LATER))
 
-# No build runs beside a test, where it could make that test miss a deadline.
+# No build runs beside a test, where it could make that test miss a deadline. The planted bugs come last, because Cargo
+# compiles some crates again after them.
 .PHONY: test-rest
 test-rest: full-tools
-	@$(MAKE_PARTS) build-test-hooks build-tests $(CHECKS) $(OTHER_TESTS)
+	@$(MAKE_PARTS) build-test-hooks build-tests $(OTHER_TESTS) $(CHECKS)
 
 # cargo-nextest runs each test in a process of its own, and those of all test programs side by side.
 NEXTEST = "$$(scripts/tool.sh cargo-nextest)/cargo-nextest" nextest run $(WORKSPACE) --lib --bin idempotency --test '*' --test-threads $(RUST_TEST_THREADS)
