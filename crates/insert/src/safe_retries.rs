@@ -21,7 +21,7 @@ pub fn remove_policies(level: &mut Part) {
 }
 
 /// Gives the copy of a route a policy of its own, with the safe part of the one that it had in
-/// `host`.
+/// `host`. A policy that can't be read has no safe part.
 pub fn narrow(route: &mut Part, host: &Part) -> Result<(), EditError> {
     let Some(action) = route.get_mut("route") else {
         return Ok(());
@@ -29,9 +29,10 @@ pub fn narrow(route: &mut Part, host: &Part) -> Result<(), EditError> {
 
     let mut policy = match action.get(RETRY_POLICY).or(host.get(RETRY_POLICY)) {
         Some(policy)
-            if LIMITS_OF_TRIES
-                .iter()
-                .all(|name| policy.get(name).is_none()) =>
+            if policy.is_map()
+                && LIMITS_OF_TRIES
+                    .iter()
+                    .all(|name| policy.get(name).is_none()) =>
         {
             policy.copy()
         }

@@ -646,6 +646,12 @@ codes! {
         remedy: "Make the file readable. For one that a file refers to, run `validate` where Envoy runs, or \
             in a folder above the file.",
     }
+    UnreadValue = "unread-value" {
+        meaning: "A value has a template's variable, such as `${RETRIES}`, or an unexpected shape. It may ask for \
+            retries, or take requests past the filter. Addresses, ports and secrets may be variables.",
+        remedy: "Write the value out. Or run `validate` on the file once it is filled in, and allow this warning \
+            for the template.",
+    }
     UpgradeFilters = "upgrade-filters" {
         meaning: "An entry of `upgrade_configs` has its own `filters` without this one, so an `Upgrade` header \
             avoids every rule.",

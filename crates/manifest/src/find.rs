@@ -5,7 +5,8 @@ mod walk;
 use std::collections::HashMap;
 use std::rc::Rc;
 
-use self::walk::{Ancestors, join};
+use self::walk::Ancestors;
+pub(crate) use self::walk::join;
 use crate::documents::{Documents, is_bootstrap};
 use crate::filter::Filter;
 use crate::kind::FileKind;
@@ -14,6 +15,7 @@ use crate::node::{Node, Value};
 use crate::placed::Placed;
 use crate::plugin::Plugin;
 use crate::span::Span;
+use crate::unreadable::{self, Unreadable};
 
 /// The parts of a file that affect the filter.
 #[derive(Debug, Default)]
@@ -34,6 +36,8 @@ pub struct Manifest {
     pub resources: Vec<Placed>,
     /// The names of files that the documents refer to and that can't be read.
     pub unread: Vec<Placed>,
+    /// A template's variables, and values of an unexpected shape, where they may matter.
+    pub unreadable: Vec<Unreadable>,
     pub has_internal_listener_extension: bool,
     /// The bootstrap's extensions, where the file has any.
     pub extensions: Option<Placed>,
@@ -206,6 +210,7 @@ impl Manifest {
             return self.add_list(items, item_kind, path);
         }
 
+        self.unreadable.extend(unreadable::find(document, path));
         self.record_header_prefix(document, path);
         if let Some(matcher) = document.at(&["stats_config", "stats_matcher"]) {
             self.stats_matchers.push(Placed {

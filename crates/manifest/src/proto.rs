@@ -123,7 +123,7 @@ const ENVOY_FILTER_ENUMS: Enums = &[
     ),
 ];
 
-const BOOLEANS: &[&str] = &[
+pub const BOOLEANS: &[&str] = &[
     "allow_on_headers_stop_iteration",
     "case_sensitive",
     "clear_route_cache",
@@ -143,19 +143,24 @@ const BOOLEANS: &[&str] = &[
 
 const LISTS: &[&str] = &[
     "bootstrap_extensions",
+    "claim_to_headers",
     "clusters",
     "credentials",
     "domains",
+    "early_header_mutation_extensions",
     "endpoints",
     "filter_chains",
     "filters",
     "headers",
     "host_env_keys",
     "http_filters",
+    "internal_only_headers",
     "lb_endpoints",
+    "listener_filters",
     "listeners",
     "matchers",
     "on_request_headers",
+    "query_parameters",
     "request_headers_to_add",
     "request_headers_to_remove",
     "request_mirror_policies",
@@ -164,6 +169,7 @@ const LISTS: &[&str] = &[
     "response_mutations",
     "routes",
     "upgrade_configs",
+    "upstream_http_filters",
     "virtual_hosts",
 ];
 

@@ -1,8 +1,10 @@
 //! Recognises a template, such as one of Helm, Jinja, ERB or `envsubst`, in a text that can't be
-//! parsed.
+//! parsed, or by a variable in a value.
 
 /// What begins a placeholder or a statement.
 const MARKERS: [&str; 5] = ["{{", "{%", "<%", "${", "%{"];
+/// What stands before the name of a variable.
+const VARIABLE_OPENERS: [&str; 6] = ["${", "$(", "%{", "{{", "{% ", "<%="];
 /// How far from a placeholder a parser may report the error that it causes.
 const MAX_LINES_FROM_ERROR: usize = 2;
 
@@ -24,6 +26,35 @@ pub fn placeholder_line(text: &str, error_line: usize) -> Option<usize> {
     }
 
     None
+}
+
+/// Whether a value has a variable. Inside a text, `$name` needs a capital, since `/$batch` is a
+/// usual path.
+pub fn has_variable(text: &str) -> bool {
+    let is_inside = |(offset, _): (usize, &str)| {
+        text.get(offset..)
+            .is_some_and(|rest| opens_variable(rest, char::is_ascii_uppercase))
+    };
+
+    begins_with_variable(text) || text.match_indices(['$', '%', '{', '<']).any(is_inside)
+}
+
+pub fn begins_with_variable(text: &str) -> bool {
+    opens_variable(text.trim_start(), char::is_ascii_alphabetic)
+}
+
+/// `begins_bare_name` tests the character after a `$` without a bracket.
+fn opens_variable(text: &str, begins_bare_name: fn(&char) -> bool) -> bool {
+    for opener in VARIABLE_OPENERS {
+        if let Some(rest) = text.strip_prefix(opener) {
+            let name = rest.trim_start_matches([' ', '-']);
+            return name
+                .starts_with(|first: char| first.is_ascii_alphabetic() || "_.$".contains(first));
+        }
+    }
+
+    text.strip_prefix('$')
+        .is_some_and(|name| name.starts_with(|first: char| begins_bare_name(&first)))
 }
 
 /// The offset of the line's first marker that is in no string and no comment.

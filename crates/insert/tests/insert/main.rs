@@ -15,3 +15,4 @@ mod metrics;
 mod pinning;
 mod retries;
 mod target_changes;
+mod unreadable;

@@ -229,3 +229,23 @@ fn a_rewrite_matters_only_where_direct_executions_pass() {
         }
     }
 }
+
+#[test]
+fn a_variable_counts_in_the_retries_of_a_route_and_not_in_its_address_or_secret() {
+    let mut cases = Cases::default();
+    let unread: &[&str] = &["warning/unread-value"];
+
+    for (settings, findings) in [
+        ("retries: '${RETRIES}'", unread),
+        ("route: [{ destination: { host: '${HOST}' } }]", &[]),
+        (
+            "headers: { request: { set: { x-token: '${TOKEN}' } } }",
+            &[],
+        ),
+    ] {
+        let spec = format!("hosts: [www.example]\ngateways: [public]\nhttp: [{{ {settings} }}]");
+        let ingress = with_hosts(&istio(INGRESS), "pay.example");
+        cases.add(ingress + &resource("VirtualService", "v", &spec), findings);
+    }
+    cases.check();
+}

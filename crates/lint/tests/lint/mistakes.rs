@@ -31,6 +31,8 @@ const MISTAKES: &[Mistake] = &[
     ("embedded", "num_retries: 1", "num_retries: 1\n                    per_try_timeout: 1s", "warning", "route-retries"),
     ("embedded", "timeout: 119.9s", "timeout: 119.9s\n                  hedge_policy: { hedge_on_per_try_timeout: true }", "error", "hedging"),
     ("embedded", "timeout: 119.9s", "timeout: 119.9s\n                  request_mirror_policies: [{ cluster: payments }]", "warning", "mirroring"),
+    ("embedded", "timeout: 119.9s", "timeout: 119.9s\n                  hedge_policy: ${HEDGING}", "warning", "unread-value"),
+    ("embedded", "timeout: 119.9s", "timeout: 119.9s\n                  prefix_rewrite: !ENV PREFIX", "warning", "unread-value"),
     ("embedded", "\"trust_route_retries\": true", "\"trust_route_retries\": false", "warning", "trust-route-retries"),
     ("embedded", "- match: { prefix: \"/\" }", "- match: { prefix: \"/\" }\n                metadata: { filter_metadata: { idempotency: { rule: nobody } } }", "error", "route-rule"),
     ("embedded", "{ \"header\": \"x-account-id\" }", "{ \"jwt_claim\": \"sub\", \"metadata_key\": \"p\" }", "error", "scope-jwt"),

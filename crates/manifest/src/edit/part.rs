@@ -237,6 +237,10 @@ impl Part {
         serde_json::from_str(&spelling.json).ok()
     }
 
+    pub const fn is_map(&self) -> bool {
+        matches!(self.content, Content::Map(_))
+    }
+
     /// Visits this part, and each part below it.
     pub fn walk_mut(&mut self, visit: &mut impl FnMut(&mut Self)) {
         visit(self);

@@ -241,7 +241,7 @@ fn plugin_in(configuration: &Node) -> Option<Plugin> {
 }
 
 /// Appends a member's name to a path. A name with a separator in it is quoted in brackets.
-pub(super) fn join(path: &str, name: &str) -> String {
+pub(crate) fn join(path: &str, name: &str) -> String {
     let name = if name.contains(['.', ' ', '/']) {
         format!("[\"{name}\"]")
     } else {

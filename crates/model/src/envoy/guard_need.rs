@@ -14,6 +14,7 @@ use super::find_all;
 use super::http_filter::HttpFilter;
 use super::retry_guard::is_retry_header;
 use super::route::RouteAction;
+use super::unreadable::unreadable_values;
 
 /// The packages of the filters that set no header but those which their settings name.
 const PREDICTABLE: [&str; 5] = [
@@ -51,13 +52,24 @@ impl GuardNeed {
             return Some(Self::seen("a rule has trust_route_retries", manager.span()));
         }
 
-        match manager.static_routes() {
+        let of_routes = match manager.static_routes() {
             Some(table) => Self::of_headers(table.node()),
             None => {
                 let reason = "routes come from elsewhere, and may have any setting";
                 Some(Self::seen(reason, manager.route_source_span()))
             }
-        }
+        };
+        of_routes.or_else(|| Self::of_unreadable_value(manifest, config))
+    }
+
+    fn of_unreadable_value(manifest: &Manifest, config: &Config) -> Option<Self> {
+        let value = unreadable_values(manifest, config).next()?;
+
+        Some(Self {
+            reason: format!("{} can't be read, and may ask for retries", value.field),
+            span: value.span,
+            is_unseen: true,
+        })
     }
 
     /// Looks at all that an execution listener does to a request before its router.

@@ -20,7 +20,7 @@
 //! ```
 //!
 //! Views validate nothing, because a file may be a fragment or a patch. A field of the wrong type
-//! reads as an absent one.
+//! reads as an absent one, and [`unreadable_values`] names it.
 
 /// Declares a view of a node.
 macro_rules! view {
@@ -67,6 +67,7 @@ mod route;
 mod route_condition;
 mod route_retries;
 mod stats_matcher;
+mod unreadable;
 
 use idempotency_manifest::{Node, Span};
 
@@ -100,6 +101,7 @@ pub use self::route_retries::{
     safe_part_of,
 };
 pub use self::stats_matcher::{KeptStats, StatsMatcher};
+pub use self::unreadable::unreadable_values;
 
 /// The field of a listener that limits a request over HTTP/1.
 pub const BUFFER: &str = "per_connection_buffer_limit_bytes";

@@ -5,6 +5,7 @@ use testkit::envoy::config::endpoints;
 use testkit::merge::value_of;
 use testkit::{Envoy, Origin, Port, Reply, new_payment};
 
+use super::insert;
 use super::protected::{DETACHED_RULE, Protected, first_host, logged_lines, send, shop};
 
 /// A shop with an access log, whose one route inherits retries.
@@ -116,4 +117,32 @@ async fn a_guard_that_is_wrongly_left_out_charges_again_and_is_reported() {
 
     ask_for_retries(&mut source, 0);
     assert_eq!(runs_of_failures(protect(&source)).await, [1, 1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_template_whose_variable_asks_for_retries_runs_a_payment_once() {
+    const POLICY: &str = r#"{"retry_on": "5xx", "num_retries": 2}"#;
+    let asking = json!([{"header": {"key": "${NAME}", "value": "5xx"}}]);
+
+    for (field, value) in [
+        ("retry_policy", json!("${POLICY}")),
+        ("request_headers_to_add", asking),
+    ] {
+        let mut source = retrying_shop();
+        first_host(&mut source, 0)[field] = value;
+        let template = insert(DETACHED_RULE, &source.to_string(), &[]).expect(0, "");
+
+        let filled_in = template
+            .out
+            .replace(r#""${POLICY}""#, POLICY)
+            .replace("${NAME}", "x-envoy-retry-on");
+        let protected = Protected {
+            bootstrap: value_of(&filled_in),
+            messages: template.err,
+        };
+
+        let messages = protected.messages.clone();
+        assert_eq!(runs_of_failures(protected).await, [1, 1], "{field}");
+        assert!(messages.contains("[unread-value]"), "{messages}");
+    }
 }

@@ -15,3 +15,4 @@ mod retries;
 mod rewrites;
 pub mod routes;
 pub mod skipped_routes;
+pub mod unreadable;

@@ -87,6 +87,14 @@
   remedy: keep server.uptime, and the names that begin with wasmcustom.idempotency. or wasm.
   given: { root: "stats_config: { stats_matcher: { inclusion_list: { patterns: [{ prefix: http. }] } } }" }
   then: { root: "stats_config: { stats_matcher: { inclusion_list: { patterns: [{ exact: server.uptime }, { prefix: wasmcustom.idempotency. }, { prefix: wasm. }] } } }" }
+- says: "[unread-value]"
+  remedy: write the value out
+  given: { action: "retry_policy: ${RETRIES}" }
+  then: { action: "retry_policy: { retry_on: 5xx }" }
+- says: "[unread-value]"
+  remedy: write it as a map
+  given: { action: "retry_policy: 5xx" }
+  then: { action: "retry_policy: { retry_on: 5xx }" }
 - says: "[unread-file]"
   remedy: run `validate` where Envoy runs
   given: { root: "dynamic_resources: { cds_config: { path_config_source: { path: clusters.yaml } } }" }

@@ -1,0 +1,272 @@
+//! Replaces each value of a few bootstraps with one that can't be read.
+
+use idempotency_insert::Inserted;
+use idempotency_lint::{Code, Severity, findings};
+use idempotency_manifest::File;
+use serde_json::{Value, json};
+
+use crate::harness::{detached, first_route, http1, manager, protect, routes, shop};
+
+const VARIABLE: &str = "${VALUE}";
+const WARNING: &str = "[unread-value]";
+const HTTP: &str = "type.googleapis.com/envoy.extensions.filters.http";
+const MANAGER: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
+
+/// The places of these bootstraps whose value can't make a request run twice.
+const HARMLESS: [&str; 14] = [
+    "/address",
+    "/load_assignment",
+    "/local_jwks",
+    "/issuer",
+    "/listeners/0/name",
+    "/route_config/name",
+    "/virtual_hosts/0/name",
+    "/stat_prefix",
+    "/num_retries",
+    "/priority",
+    "/weight$",
+    "/direct_response",
+    "/request_headers_to_add/0/header/value",
+    // The rule has no `hosts`.
+    "/domains",
+];
+
+/// A shop whose routes retry, hedge, mirror and set a secret.
+fn routing_shop() -> Value {
+    let mut file = shop(&json!({"retry_on": "5xx", "num_retries": 2}), &http1());
+
+    let route = first_route(&mut file, 0);
+    route["request_headers_to_add"] = json!([{"header": {"key": "x-token", "value": "secret"}}]);
+    route["route"]["timeout"] = json!("10s");
+
+    let host = &mut manager(&mut file, 0)["route_config"]["virtual_hosts"][0];
+    host["hedge_policy"] = json!({"hedge_on_per_try_timeout": false});
+    host["request_mirror_policies"] = json!([{"cluster": "shop"}]);
+    file
+}
+
+/// A shop with filters, weights, and a cluster with options.
+fn filtering_shop() -> Value {
+    const OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
+    let options = json!({"typed_extension_protocol_options": {OPTIONS: {
+        "@type": format!("type.googleapis.com/{OPTIONS}"),
+        "explicit_http_config": {"http_protocol_options": {}},
+    }}});
+    let mut file = shop(&Value::Null, &options);
+    file["header_prefix"] = json!("x-envoy");
+
+    *first_route(&mut file, 0) = json!({
+        "match": {"safe_regex": {"regex": "/.*"}, "headers": [{"name": ":method", "string_match": {"exact": "POST"}}]},
+        "route": {"weighted_clusters": {"clusters": [{"name": "shop", "weight": 1}]}},
+    });
+    manager(&mut file, 0)["http_filters"] = json!([
+        {"name": "jwt", "typed_config": {
+            "@type": format!("{HTTP}.jwt_authn.v3.JwtAuthentication"),
+            "providers": {"login": {"issuer": "a", "local_jwks": {"inline_string": "{}"}}},
+        }},
+        {"name": "mutation", "disabled": false, "typed_config": {
+            "@type": format!("{HTTP}.header_mutation.v3.HeaderMutation"),
+            "mutations": {"request_mutations": [{"remove": "x-role"}]},
+        }},
+        {"name": "envoy.filters.http.router"},
+    ]);
+    file
+}
+
+/// The JSON pointers of all values below `pointer`.
+fn pointers(file: &Value, pointer: &str) -> Vec<String> {
+    let steps: Vec<String> = match file.pointer(pointer).unwrap() {
+        Value::Object(members) => members.keys().cloned().collect(),
+        Value::Array(items) => (0..items.len()).map(|index| index.to_string()).collect(),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Vec::new(),
+    };
+
+    let mut all = Vec::new();
+    for step in steps {
+        let child = format!("{pointer}/{step}");
+        all.extend(pointers(file, &child));
+        all.push(child);
+    }
+    all
+}
+
+/// A variable, and a value of another shape than `value`.
+fn replacements(value: &Value) -> [Value; 2] {
+    let other_shape = match value {
+        Value::Object(_) | Value::Array(_) => json!(7),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => json!({"was": value}),
+    };
+
+    [json!(VARIABLE), other_shape]
+}
+
+fn with(file: &Value, pointer: &str, value: Value) -> Value {
+    let mut file = file.clone();
+    *file.pointer_mut(pointer).unwrap() = value;
+    file
+}
+
+/// Lists the replacements below `pointer` that are neither harmless nor noticed.
+fn unnoticed(file: &Value, pointer: &str, is_noticed: impl Fn(&Value) -> bool) -> Vec<String> {
+    assert!(!is_noticed(file));
+    let all = pointers(file, pointer);
+    assert!(all.len() > 20, "{all:?}");
+
+    let mut missed = Vec::new();
+    for pointer in all {
+        let ended = format!("{pointer}$");
+        if HARMLESS.iter().any(|place| ended.contains(place)) {
+            continue;
+        }
+
+        for value in replacements(file.pointer(&pointer).unwrap()) {
+            if !is_noticed(&with(file, &pointer, value.clone())) {
+                missed.push(format!("{pointer}: {value}"));
+            }
+        }
+    }
+    missed
+}
+
+fn has_warning(inserted: &Inserted) -> bool {
+    let mut warnings = inserted.warnings.iter();
+    warnings.any(|warning| warning.message.contains(WARNING))
+}
+
+fn is_noticed_by_validate(bootstrap: &Value) -> bool {
+    let file = File {
+        name: "envoy.json".to_owned(),
+        bytes: bootstrap.to_string().into_bytes(),
+    };
+
+    findings(file)
+        .unwrap()
+        .iter()
+        .any(|finding| finding.code == Code::UnreadValue || finding.severity == Severity::Error)
+}
+
+#[test]
+fn into_refuses_or_warns_of_each_value_that_it_cannot_read() {
+    for (file, rule) in [(routing_shop(), detached()), (filtering_shop(), json!({}))] {
+        let missed = unnoticed(&file, "", |changed| {
+            protect(changed, rule.clone()).map_or(true, |inserted| has_warning(&inserted))
+        });
+
+        assert!(missed.is_empty(), "{missed:#?}");
+    }
+}
+
+#[test]
+fn validate_reports_each_value_of_a_pinned_route_that_it_cannot_read() {
+    let inserted = protect(&routing_shop(), detached()).unwrap();
+    let file: Value = serde_json::from_str(&inserted.text).unwrap();
+    let execution_routes = MANAGER.replace("listeners/0", "listeners/1") + "/route_config";
+
+    let missed = unnoticed(&file, &execution_routes, is_noticed_by_validate);
+
+    assert!(missed.is_empty(), "{missed:#?}");
+}
+
+#[test]
+fn an_unreadable_retry_policy_keeps_the_guard_and_stays_out_of_the_pinned_route() {
+    for policy in [
+        json!(VARIABLE),
+        json!("$RETRIES"),
+        json!("{{ .Values.retries }}"),
+        json!("<%= retries %>"),
+        json!("__RETRIES__"),
+        json!([{"retry_on": "5xx"}]),
+    ] {
+        let inserted = protect(&shop(&policy, &http1()), detached()).unwrap();
+        let mut file: Value = serde_json::from_str(&inserted.text).unwrap();
+
+        assert!(has_warning(&inserted), "{policy}");
+        for listener in [0, 1] {
+            let filters = manager(&mut file, listener)["http_filters"].to_string();
+            assert!(filters.contains("lua.v3.Lua"), "{policy}");
+        }
+        let pinned = &routes(&inserted, 1)[0]["route"]["retry_policy"];
+        assert_eq!(*pinned, json!({"num_retries": 0}), "{policy}");
+    }
+}
+
+#[test]
+fn a_variable_in_an_address_a_port_or_a_secret_changes_nothing_else() {
+    let socket = "/static_resources/listeners/0/address/socket_address";
+    let host = format!("{MANAGER}/route_config/virtual_hosts/0");
+    let provider = format!("{MANAGER}/http_filters/0/typed_config/providers/login");
+
+    for (file, pointer) in [
+        (routing_shop(), format!("{socket}/address")),
+        (routing_shop(), format!("{socket}/port_value")),
+        (routing_shop(), format!("{host}/domains/0")),
+        (
+            routing_shop(),
+            format!("{host}/routes/0/request_headers_to_add/0/header/value"),
+        ),
+        (
+            routing_shop(),
+            "/static_resources/clusters/0/load_assignment/endpoints".to_owned(),
+        ),
+        (filtering_shop(), format!("{provider}/issuer")),
+        (
+            filtering_shop(),
+            format!("{provider}/local_jwks/inline_string"),
+        ),
+    ] {
+        let plain = protect(&file, detached()).unwrap();
+        let inserted = protect(&with(&file, &pointer, json!(VARIABLE)), detached()).unwrap();
+
+        assert!(inserted.text.contains(VARIABLE), "{pointer}");
+        assert_eq!(inserted.changes, plain.changes, "{pointer}");
+        assert_eq!(inserted.warnings, plain.warnings, "{pointer}");
+    }
+}
+
+#[test]
+fn a_single_upstream_filter_counts_as_a_list_of_one() {
+    let asking = json!({"name": "asking", "typed_config": {"@type": format!("{HTTP}.lua.v3.Lua")}});
+
+    let [single, listed] = [asking.clone(), json!([asking])].map(|filters| {
+        let mut file = routing_shop();
+        manager(&mut file, 0)["http_filters"][0]["typed_config"] =
+            json!({"@type": format!("{HTTP}.router.v3.Router"), "upstream_http_filters": filters});
+
+        protect(&file, detached())
+            .map(|inserted| inserted.warnings.len())
+            .ok()
+    });
+
+    assert_eq!(single, listed);
+}
+
+#[test]
+fn a_variable_in_a_domain_counts_for_a_rule_with_hosts() {
+    let domain = format!("{MANAGER}/route_config/virtual_hosts/0/domains/0");
+    let source = with(&routing_shop(), &domain, json!(VARIABLE));
+    let text = protect(&source, json!({})).unwrap().text;
+    let with_hosts = text.replace(r#"\"path\""#, r#"\"hosts\": [\"shop.test\"], \"path\""#);
+
+    let has_finding = |text: String| {
+        let file = File {
+            name: "envoy.json".to_owned(),
+            bytes: text.into_bytes(),
+        };
+        findings(file)
+            .unwrap()
+            .iter()
+            .any(|finding| finding.code == Code::UnreadValue)
+    };
+    assert_eq!([text, with_hosts].map(has_finding), [false, true]);
+}
+
+#[test]
+fn a_variable_may_name_a_cluster_and_its_routes_alike() {
+    let source = routing_shop()
+        .to_string()
+        .replace("\"shop\"", "\"${SERVICE}\"");
+
+    let inserted = protect(&serde_json::from_str(&source).unwrap(), detached()).unwrap();
+
+    assert!(!has_warning(&inserted), "{:#?}", inserted.warnings);
+}
