@@ -5,11 +5,14 @@ pub mod against;
 mod browsers;
 mod deployment;
 mod inputs;
+mod key;
 mod key_age;
 mod listener;
+mod needs;
 mod protect;
 mod rule;
 mod site;
+mod steps;
 mod store;
 mod succession;
 
@@ -120,6 +123,15 @@ pub fn longest_life(config: &Config) -> Duration {
         .map(|rule| record_life(rule).0)
         .max()
         .unwrap_or_default()
+}
+
+/// The advice for a step that loses the records of a configuration. `None` if it has none.
+pub fn advice_to_pause(config: &Config) -> Option<String> {
+    let longest = config
+        .enforced_rules()
+        .max_by_key(|rule| record_life(rule).0)?;
+
+    Some(pause_advice(&describe_life(longest)))
 }
 
 /// How long the records of a rule live, and the setting that says so.

@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 
 use envoy_config::scope_parts;
 use idempotency::config::{
-    FingerprintSpec, KeyFormat, KeyPart, KeySource, KeySyntax, MissingKey, Mode, OnAbandoned,
-    OnFailure, Rule, ScopePart, Unprotectable,
+    FingerprintSpec, KeyFormat, KeyPart, KeySyntax, Mode, OnAbandoned, OnFailure, Rule, ScopePart,
+    Unprotectable,
 };
-use idempotency::request::key_sources::places;
 
-use super::{Change, Kind, describe_life, key_age, pause_advice};
+use super::{Change, Kind, describe_life, key, key_age, pause_advice};
 
 const UUID_LENGTH: usize = 36;
 
@@ -37,7 +36,7 @@ pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
         changes.extend(fingerprint_change(old, new));
     }
     changes.extend(limit_changes(old, new));
-    changes.extend(added_source_change(old, new));
+    changes.extend(key::second_key(old, new));
     changes.extend(grpc_change(old, new));
     changes.extend(mcp_change(old, new));
     changes.extend(key_age::compare(old, new));
@@ -110,30 +109,12 @@ fn store_key_changes(old: &Rule, new: &Rule) -> Vec<Change> {
         ));
     }
 
-    // Only the key's value is in the store key, not its source.
-    if !key_sources(old).is_subset(&key_sources(new)) {
-        let result = match new.missing_key {
-            MissingKey::Pass => "run again",
-            MissingKey::Reject => "get 400, or run again if they have another key there",
-        };
-        changes.push(Change::certain(
-            Kind::Key,
-            if new.key_from.is_empty() { "header" } else { "key.from" },
-            store_key_message(old, new, "key", result),
-            format!(
-                "list the old sources ({}) beside the new ones in key.from, and remove them {} after their last use. A request \
-                 with different keys in two of them gets 400; if clients send such requests, {}",
-                places(old),
-                describe_life(old),
-                pause_advice(&describe_life(old))
-            ),
-        ));
-    }
+    changes.extend(key::replacement(old, new));
 
     changes
 }
 
-fn store_key_message(old: &Rule, new: &Rule, what: &str, result: &str) -> String {
+pub(super) fn store_key_message(old: &Rule, new: &Rule, what: &str, result: &str) -> String {
     let from = if new.name == old.name {
         String::new()
     } else {
@@ -180,7 +161,7 @@ fn describe_scope(rule: &Rule) -> String {
     }
 }
 
-fn advice_to_keep(old: &Rule, setting: &str) -> String {
+pub(super) fn advice_to_keep(old: &Rule, setting: &str) -> String {
     format!(
         "keep the old {setting} for these requests, and use the new one on new paths or hosts only. No setting finds the old \
          records otherwise: {}",
@@ -224,29 +205,6 @@ fn fingerprint_change(old: &Rule, new: &Rule) -> Option<Change> {
         format!(
             "keep it in rule {} until {} after it was last the fingerprint",
             new.name,
-            describe_life(old)
-        ),
-    ))
-}
-
-/// Returns a change if `new` reads the key from more sources, which may disagree in a retry.
-fn added_source_change(old: &Rule, new: &Rule) -> Option<Change> {
-    let before = key_sources(old);
-    let after = key_sources(new);
-    if !before.is_subset(&after) || before == after {
-        return None;
-    }
-
-    Some(Change::possible(
-        Kind::Limit,
-        "key.from",
-        format!(
-            "rule {}: key.from has a new source, so retries of earlier requests with different keys in two sources get 400, \
-                 and not their response",
-            old.name
-        ),
-        format!(
-            "if clients send such requests, change the clients first, and the setting {} later",
             describe_life(old)
         ),
     ))
@@ -397,15 +355,6 @@ fn narrower_limit(old: &Rule, setting: &'static str, result: &str) -> Change {
             describe_life(old)
         ),
     )
-}
-
-/// Where a rule reads its key: `key.from`, or else its header.
-fn key_sources(rule: &Rule) -> BTreeSet<KeySource> {
-    if rule.key_from.is_empty() {
-        return BTreeSet::from([KeySource(vec![KeyPart::Header(rule.header.clone())])]);
-    }
-
-    rule.key_from.iter().cloned().collect()
 }
 
 /// The headers from which a rule reads its key, or a part of it.

@@ -255,8 +255,13 @@ fn redis_loss(
             return Some(Loss::certain("database of Redis"));
         }
 
-        let has_moved = old_server.addresses.is_disjoint(&new_server.addresses)
-            || old_server.sentinel != new_server.sentinel;
+        // Envoy spreads the keys over all addresses, unless they only lead to a Redis Cluster.
+        let has_other_addresses = if new.deployment.spreads_keys {
+            old_server.addresses != new_server.addresses
+        } else {
+            old_server.addresses.is_disjoint(&new_server.addresses)
+        };
+        let has_moved = has_other_addresses || old_server.sentinel != new_server.sentinel;
         return has_moved.then_some(Loss::unless_same_data("address of Redis"));
     }
 

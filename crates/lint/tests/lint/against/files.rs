@@ -1,6 +1,7 @@
 //! The files around the configurations.
 
 use serde_json::{Value, json};
+use testkit::merge::value_of;
 
 use super::summary;
 use crate::harness::Check;
@@ -80,6 +81,22 @@ fn what_surrounds_a_configuration_counts() {
         let report = compare(old, &edited(old, from, to));
         assert_eq!(summary(&report), expected, "{to}: {report:#}");
     }
+}
+
+#[test]
+fn a_second_server_behind_the_link_takes_some_of_the_keys() {
+    let old = value_of(&read("envoy/redis.yaml"));
+    let mut new = old.clone();
+
+    let clusters = new["static_resources"]["clusters"].as_array_mut().unwrap();
+    let is_redis = |cluster: &&mut Value| cluster.to_string().contains("6379");
+    let redis = clusters.iter_mut().find(is_redis).unwrap();
+    let servers = &mut redis["load_assignment"]["endpoints"][0]["lb_endpoints"];
+    let second = value_of(&servers[0].to_string().replace("6379", "6380"));
+    servers.as_array_mut().unwrap().push(second);
+
+    let report = compare(&old.to_string(), &new.to_string());
+    assert_eq!(summary(&report), "warning changed-store");
 }
 
 #[test]

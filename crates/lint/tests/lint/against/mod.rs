@@ -1,6 +1,8 @@
 //! `validate NEW --against OLD`.
 
+mod advice;
 mod files;
+mod listeners;
 mod rules;
 mod settings;
 mod truth;

@@ -1,0 +1,206 @@
+//! Lists the parts of a request on which its rule, scope, key and fingerprint depend.
+//!
+//! A part is a header, by its name in lower case, or one of the constants below.
+
+use std::collections::BTreeMap;
+
+use envoy_config::scope_parts;
+use idempotency::config::{AuthorityPart, Config, HostPattern, KeyPart, Rule, ScopePart};
+
+use super::key;
+
+/// The host with its port.
+pub const AUTHORITY: &str = ":authority";
+/// The host without its port.
+pub const HOST: &str = ":host";
+/// The path with its query.
+pub const PATH: &str = ":path";
+pub const SCHEME: &str = ":scheme";
+pub const BODY: &str = ":body";
+/// The client's address.
+pub const ADDRESS: &str = ":address";
+/// The claims that `jwt_authn` has verified.
+pub const CLAIMS: &str = ":claims";
+/// Any other dynamic metadata, and filter state.
+pub const STATE: &str = ":state";
+/// The attributes of the route.
+pub const ROUTE: &str = ":route";
+
+/// What the filter derives from a request. The variants rise in the harm of a change.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Input {
+    Fingerprint,
+    Key,
+    Rule,
+    Scope,
+}
+
+/// The input that depends on something.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Dependence {
+    pub input: Input,
+    /// `false` if the files only fail to rule it out.
+    pub is_shown: bool,
+}
+
+/// What matters at some point of a listener. Only the most harmful dependence of each part is kept.
+#[derive(Clone, Default)]
+pub struct Needs {
+    parts: BTreeMap<String, Dependence>,
+    /// The dependence through a later filter that may read any part.
+    any_part: Option<Dependence>,
+}
+
+impl Dependence {
+    const fn unshown(self) -> Self {
+        Self {
+            is_shown: false,
+            ..self
+        }
+    }
+}
+
+impl Needs {
+    /// What the enforced rules read.
+    pub fn new(config: &Config) -> Self {
+        let mut needs = Self::default();
+
+        for rule in config.enforced_rules() {
+            for (input, parts) in [
+                (Input::Scope, parts_of_scope(rule)),
+                (Input::Rule, parts_of_match(rule)),
+                (Input::Key, parts_of_key(rule)),
+                (Input::Fingerprint, parts_of_fingerprint(rule)),
+            ] {
+                let is_shown = true;
+                for part in parts {
+                    needs.add(&part, Dependence { input, is_shown });
+                }
+            }
+        }
+
+        needs
+    }
+
+    pub fn add(&mut self, part: &str, dependence: Dependence) {
+        let part = match part.to_ascii_lowercase() {
+            name if name == "host" => AUTHORITY.to_owned(),
+            name => name,
+        };
+
+        let known = self.parts.entry(part).or_insert(dependence);
+        *known = dependence.max(*known);
+    }
+
+    /// Notes a filter that matters in this way, and may read any part.
+    pub fn add_any_part(&mut self, dependence: Dependence) {
+        self.any_part = self.any_part.max(Some(dependence.unshown()));
+    }
+
+    /// What depends on a writer of the parts that pass the test.
+    pub fn of_writer(&self, writes: impl Fn(&str) -> bool) -> Option<Dependence> {
+        let written = self.parts.iter().filter(|(part, _)| writes(part));
+
+        written
+            .map(|(_, dependence)| *dependence)
+            .chain(self.any_part)
+            .max()
+    }
+
+    /// What depends on a writer of these parts.
+    pub fn of_parts(&self, parts: &[&str]) -> Option<Dependence> {
+        let written = parts.iter().filter_map(|part| self.parts.get(*part));
+
+        written.copied().chain(self.any_part).max()
+    }
+
+    /// What may depend on a writer of unknown parts.
+    pub fn of_unknown_writer(&self) -> Option<Dependence> {
+        self.of_writer(|_| true).map(Dependence::unshown)
+    }
+
+    /// What depends on this part, without the filters that may read any.
+    pub fn of_named_part(&self, part: &str) -> Option<Dependence> {
+        self.parts.get(part).copied()
+    }
+}
+
+fn parts_of_scope(rule: &Rule) -> Vec<String> {
+    let mut parts = Vec::new();
+
+    for part in scope_parts(rule) {
+        let name = match part {
+            ScopePart::Header(name) => name.as_str(),
+            ScopePart::Authorization => "authorization",
+            ScopePart::Cookie(_) => "cookie",
+            ScopePart::JwtClaim { .. } => CLAIMS,
+            ScopePart::Property(path) => part_of_attribute(path),
+            // No listener changes these.
+            ScopePart::PeerCertificate(_) | ScopePart::Constant(_) => continue,
+        };
+        parts.push(name.to_owned());
+    }
+
+    parts
+}
+
+/// The path is left to the fingerprint, since a rule covers its other spellings too.
+fn parts_of_match(rule: &Rule) -> Vec<String> {
+    let has_port = |host: &HostPattern| match host {
+        HostPattern::Any => false,
+        HostPattern::Exact(name) | HostPattern::Suffix(name) => name.contains(':'),
+    };
+
+    let names_port = rule.matcher.hosts.iter().any(has_port);
+    Vec::from_iter(names_port.then(|| AUTHORITY.to_owned()))
+}
+
+fn parts_of_key(rule: &Rule) -> Vec<String> {
+    let mut parts = Vec::new();
+
+    for source in key::sources(rule) {
+        for part in &source.0 {
+            let names: &[&str] = match part {
+                KeyPart::Header(name) => &[name.as_str()],
+                KeyPart::Query(_) => &[PATH],
+                KeyPart::Body(_) | KeyPart::Protobuf(_) => &[BODY, "content-type"],
+                KeyPart::Property(path) => &[part_of_attribute(path)],
+            };
+            parts.extend(names.iter().map(|name| (*name).to_owned()));
+        }
+    }
+
+    parts
+}
+
+fn parts_of_fingerprint(rule: &Rule) -> Vec<String> {
+    let mut parts = vec![PATH, BODY, "content-type"];
+
+    match rule.fingerprint.authority {
+        AuthorityPart::Ignored => {}
+        AuthorityPart::Host => parts.push(HOST),
+        // The scheme says which port is the default.
+        AuthorityPart::Whole => parts.extend([AUTHORITY, SCHEME]),
+    }
+    parts.extend(rule.fingerprint.headers.iter().map(String::as_str));
+
+    parts.into_iter().map(str::to_owned).collect()
+}
+
+/// The part that Envoy's attribute at this path shows.
+fn part_of_attribute(path: &[String]) -> &str {
+    let path: Vec<&str> = path.iter().map(String::as_str).collect();
+
+    match path[..] {
+        ["request", "headers", name, ..] => name,
+        ["request", "host"] => AUTHORITY,
+        ["request", "path" | "url_path" | "query"] => PATH,
+        ["request", "scheme"] => SCHEME,
+        ["request", "id"] => "x-request-id",
+        ["request", "referer"] => "referer",
+        ["request", "useragent"] => "user-agent",
+        ["source" | "destination" | "connection", ..] => ADDRESS,
+        ["xds" | "route_name" | "route_metadata" | "cluster_name", ..] => ROUTE,
+        _ => STATE,
+    }
+}

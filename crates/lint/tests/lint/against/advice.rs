@@ -1,0 +1,567 @@
+//! Follows the comparison's advice, and the safe ways of docs/operate/upgrade.md, on a simulated proxy. Each test
+//! counts how often the service ran.
+
+use std::time::Duration;
+
+use idempotency::config;
+use idempotency_lint::change::{Change, Deployment, Kind, Version, compare};
+use serde_json::{Value, json};
+use simulation::proxy::{Memory, Proxy, Request};
+
+use super::truth::load;
+
+const RAN: &str = "forwarded";
+const REPLAYED: &str = "replayed 201 paid";
+const MINUTE: Duration = Duration::from_secs(60);
+const TTL: Duration = Duration::from_secs(24 * 3600);
+
+/// Makes the request of a client with this key.
+type Client = fn(&str) -> Request;
+
+fn with_header(key: &str) -> Request {
+    Request::post(key, "amount=1")
+}
+
+fn with_other_header(key: &str) -> Request {
+    with_header(key)
+        .without("idempotency-key")
+        .with("x-key", key)
+}
+
+fn on_new_path(key: &str) -> Request {
+    with_header(key)
+        .with(":path", "/v2/pay")
+        .with("x-tenant", "a")
+}
+
+fn event(key: &str) -> Request {
+    Request::post("", json!({ "id": key, "type": "paid" }).to_string())
+        .without("idempotency-key")
+        .with("content-type", "application/json")
+}
+
+fn rule(settings: Value) -> Value {
+    let mut rule = json!({ "name": "pay", "match": { "path": { "prefix": "/pay" } }, "scope": [{ "header": "x-account-id" }] });
+    for (name, value) in settings.as_object().unwrap() {
+        rule[name] = value.clone();
+    }
+    rule
+}
+
+fn with_rules(rules: &[Value]) -> Value {
+    json!({ "store": { "shared_data": { "max_records": 1024 } }, "rules": rules })
+}
+
+fn with(settings: Value) -> Value {
+    with_rules(&[rule(settings)])
+}
+
+fn key_from(sources: Value) -> Value {
+    with(json!({ "key": { "from": sources } }))
+}
+
+fn protected(ids: &[&str], seal_with: Option<&str>, hash_key: &str) -> Value {
+    let keys: Vec<Value> = ids
+        .iter()
+        .map(|id| json!({ "id": id, "env": format!("KEY_{id}") }))
+        .collect();
+
+    let mut config = with(json!({}));
+    config["protect"] = json!({ "keys": keys, "hash_key_env": hash_key });
+    if let Some(id) = seal_with {
+        config["protect"]["seal_with"] = json!(id);
+    }
+    config
+}
+
+fn changes(old: &Value, new: &Value) -> Vec<Change> {
+    let deployment = &Deployment::without_overrides();
+    let (old, new) = (load(old), load(new));
+    let version = |config| Version { config, deployment };
+
+    compare(version(&old), version(&new))
+}
+
+/// Sends a request to a new worker, and lets the service answer if the request reaches it.
+fn send(memory: &Memory, config: &Value, request: &Request) -> String {
+    let mut proxy = Proxy::new(memory, config);
+    let id = proxy.send(request);
+
+    let outcome = proxy.outcome(id);
+    if outcome == RAN {
+        proxy.respond(id, 201, "paid");
+    }
+    outcome
+}
+
+/// Asserts what the change does to a retry, and that the comparison gives this advice.
+#[track_caller]
+fn assert_advised(old: &Value, new: &Value, client: Client, harm: &str, advice: &str) {
+    let memory = Memory::default();
+    assert_eq!(send(&memory, old, &client("first-key")), RAN);
+    let retry = send(&memory, new, &client("first-key"));
+    assert!(retry.starts_with(harm), "{retry}: {new}");
+
+    let found = changes(old, new);
+    assert!(
+        found.iter().any(|change| change.advice.contains(advice)),
+        "{advice}: {found:#?}"
+    );
+}
+
+/// A service whose clients pay after each step of its operator, and retry all their payments.
+struct Shop {
+    memory: Memory,
+    config: Value,
+    client: Client,
+    /// The payments that their clients still retry.
+    open: Vec<Request>,
+    payments: usize,
+    executions: usize,
+}
+
+impl Shop {
+    #[track_caller]
+    fn open(config: &Value, client: Client) -> Self {
+        let mut shop = Self {
+            memory: Memory::default(),
+            config: config.clone(),
+            client,
+            open: Vec::new(),
+            payments: 0,
+            executions: 0,
+        };
+        shop.pay_and_retry();
+        shop
+    }
+
+    /// Takes a step that the comparison lets pass.
+    #[track_caller]
+    fn change(&mut self, config: &Value) -> &mut Self {
+        let found = changes(&self.config, config);
+        assert!(found.iter().all(|change| !change.is_certain), "{found:#?}");
+
+        self.change_with_allow(config)
+    }
+
+    #[track_caller]
+    fn change_with_allow(&mut self, config: &Value) -> &mut Self {
+        self.config = config.clone();
+        self.pay_and_retry()
+    }
+
+    #[track_caller]
+    fn change_clients(&mut self, client: Client) -> &mut Self {
+        self.client = client;
+        self.pay_and_retry()
+    }
+
+    /// Accepts no new payment for the TTL, until whose end the clients retry.
+    #[track_caller]
+    fn pause(&mut self) -> &mut Self {
+        self.memory.pass(TTL.saturating_sub(MINUTE));
+        self.retry();
+
+        self.memory.pass(MINUTE);
+        self.open.clear();
+        self
+    }
+
+    /// Lets the TTL pass, with a payment at its end.
+    #[track_caller]
+    fn wait(&mut self) -> &mut Self {
+        self.pause().pay_and_retry()
+    }
+
+    #[track_caller]
+    fn pay_and_retry(&mut self) -> &mut Self {
+        self.payments += 1;
+        let request = (self.client)(&format!("key-{}", self.payments));
+        self.executions += usize::from(send(&self.memory, &self.config, &request) == RAN);
+        self.open.push(request);
+
+        self.retry();
+        self
+    }
+
+    #[track_caller]
+    fn retry(&mut self) {
+        for request in &self.open {
+            let outcome = send(&self.memory, &self.config, request);
+            self.executions += usize::from(outcome == RAN);
+
+            assert_eq!(self.executions, self.payments, "{}", self.config);
+            assert_eq!(outcome, REPLAYED, "{}", self.config);
+        }
+    }
+}
+
+#[test]
+fn a_source_that_silences_others_is_not_to_be_listed_beside_them() {
+    let id = json!({ "body": "/id" });
+    let all = json!({ "all": [id, { "body": "/type" }] });
+    let rows: [(Value, Client); 3] = [
+        (all, event),
+        (json!({ "header": "ce-id" }), |key| {
+            event(key).with("ce-id", format!("of-{key}"))
+        }),
+        (json!({ "header": "x-amz-sns-message-id" }), |key| {
+            event(key).with("x-amz-sns-message-id", format!("of-{key}"))
+        }),
+    ];
+
+    let old = key_from(json!([id]));
+    for (source, client) in rows {
+        for new in [key_from(json!([source])), key_from(json!([source, id]))] {
+            assert_advised(&old, &new, client, RAN, "Listing both doesn't help");
+            assert_advised(&new, &old, client, RAN, "Listing both doesn't help");
+            assert!(changes(&old, &new)[0].is_certain);
+
+            Shop::open(&old, client).pause().change_with_allow(&new);
+        }
+    }
+}
+
+#[test]
+fn no_change_of_the_sources_runs_a_retry_again_without_saying_so() {
+    let id = json!({ "body": "/id" });
+    let header = json!({ "header": "x-key" });
+    let sources = [
+        json!({ "all": [id, { "body": "/type" }] }),
+        json!({ "all": [header, id] }),
+        json!({ "header": "ce-id" }),
+        header,
+        id,
+    ];
+    let mut configs = Vec::new();
+    for first in &sources {
+        configs.push(key_from(json!([first])));
+        for second in sources.iter().filter(|second| *second != first) {
+            configs.push(key_from(json!([first, second])));
+        }
+    }
+    configs.retain(|config| config::load(config.to_string().as_bytes()).is_ok());
+
+    let as_form = event("a").with("content-type", "application/x-www-form-urlencoded");
+    let requests = [
+        event("a"),
+        event("a").with("x-key", "b").with("ce-id", "c"),
+        as_form.with("x-key", "b"),
+    ];
+
+    let mut second_runs = 0;
+    for old in &configs {
+        for new in &configs {
+            let runs_twice = requests.iter().any(|request| {
+                let memory = Memory::default();
+                send(&memory, old, request) == RAN && send(&memory, new, request) == RAN
+            });
+            let found = changes(old, new);
+            let is_announced = found
+                .iter()
+                .any(|change| change.message.contains("run again"));
+
+            assert!(is_announced || !runs_twice, "{old}\n{new}\n{found:#?}");
+            second_runs += usize::from(runs_twice);
+        }
+    }
+    assert!(second_runs > configs.len(), "{second_runs}");
+}
+
+#[test]
+fn a_key_moves_to_another_header_while_both_are_listed() {
+    let old = with(json!({}));
+    let new = with(json!({ "header": "x-key", "missing_key": "pass" }));
+    assert_advised(&old, &new, with_header, RAN, "list the old sources");
+
+    let both = key_from(json!([{ "header": "idempotency-key" }, { "header": "x-key" }]));
+    Shop::open(&old, with_header)
+        .change(&both)
+        .change_clients(with_other_header)
+        .wait()
+        .change_with_allow(&new);
+}
+
+#[test]
+fn another_scope_or_namespace_goes_to_new_paths() {
+    let old = with(json!({}));
+    let scope = json!([{ "header": "x-account-id" }, { "header": "x-tenant" }]);
+    let client: Client = |key| with_header(key).with("x-tenant", "a");
+
+    for settings in [json!({ "scope": scope }), json!({ "namespace": "new" })] {
+        let new = with(settings.clone());
+        assert_advised(&old, &new, client, RAN, "on new paths or hosts only");
+
+        let mut second = rule(settings);
+        second["name"] = json!("second");
+        second["match"] = json!({ "path": { "prefix": "/v2/" } });
+        Shop::open(&old, client)
+            .change(&with_rules(&[second, rule(json!({}))]))
+            .change_clients(on_new_path);
+    }
+}
+
+#[test]
+fn the_parts_of_a_scope_keep_their_order() {
+    let (account, shop) = (
+        json!({ "header": "x-account-id" }),
+        json!({ "constant": "shop" }),
+    );
+    let old = with(json!({ "scope": [account, shop] }));
+    let new = with(json!({ "scope": [shop, account], "in_flight": "wait" }));
+    assert_advised(&old, &new, with_header, RAN, "in their old order");
+
+    let kept = with(json!({ "scope": [account, shop], "in_flight": "wait" }));
+    Shop::open(&old, with_header).change(&kept);
+}
+
+#[test]
+fn requests_keep_an_enforced_rule_with_the_same_settings() {
+    let old = with(json!({}));
+    let elsewhere = json!({ "match": { "path": { "prefix": "/other" } } });
+
+    for settings in [
+        json!({ "mode": "off" }),
+        json!({ "mode": "shadow" }),
+        elsewhere,
+    ] {
+        let new = with(settings.clone());
+        assert_advised(&old, &new, with_header, RAN, "keep an enforced rule");
+
+        let kept = rule(json!({ "name": "kept" }));
+        Shop::open(&old, with_header).change(&with_rules(&[kept, rule(settings)]));
+    }
+}
+
+#[test]
+fn no_record_outlives_the_advised_pause() {
+    let old = with(json!({}));
+    let mut larger = old.clone();
+    larger["store"]["shared_data"]["max_records"] = json!(65_536);
+    let mut elsewhere = old.clone();
+    elsewhere["store"]["shared_data"]["namespace"] = json!("new");
+
+    for new in [
+        with(json!({ "scope": "shared" })),
+        with(json!({ "namespace": "new" })),
+        with(json!({ "mode": "off" })),
+        key_from(json!([{ "query": "key" }])),
+        larger,
+        elsewhere,
+    ] {
+        let advice = &changes(&old, &new)[0].advice;
+        assert!(advice.contains("stopped retrying, at most 24h"), "{advice}");
+    }
+
+    let mut shop = Shop::open(&old, with_header);
+    shop.pause().memory.pass(MINUTE);
+    assert_eq!(send(&shop.memory, &old, &with_header("key-1")), RAN);
+
+    // Another store is as empty as a new process.
+    shop.memory = Memory::of_process(2);
+    shop.change_with_allow(&with(json!({ "scope": "shared" })));
+}
+
+#[test]
+fn a_fingerprint_changes_by_way_of_previous() {
+    let with_fingerprint = |fingerprint: Value| with(json!({ "fingerprint": fingerprint }));
+    let value = json!({ "as": "value" });
+    let (old, new) = (with(json!({})), with_fingerprint(json!({ "body": value })));
+    assert_advised(&old, &new, event_with_header, "422", "fingerprint.previous");
+
+    let both = with_fingerprint(json!({ "body": value, "previous": [{}] }));
+    assert!(changes(&both, &new)[0].advice.starts_with("keep it"));
+    Shop::open(&old, event_with_header)
+        .change(&with_fingerprint(
+            json!({ "previous": [{ "body": value }] }),
+        ))
+        .change(&both)
+        .wait()
+        .change(&new);
+}
+
+fn event_with_header(key: &str) -> Request {
+    event(key).with("idempotency-key", key)
+}
+
+#[test]
+fn protect_and_its_hash_key_go_a_ttl_after_seal_with() {
+    let old = protected(&["a"], Some("a"), "HASH");
+
+    for new in [with(json!({})), protected(&["a"], Some("a"), "OTHER")] {
+        assert_advised(&old, &new, with_header, "422", "seal_with");
+
+        Shop::open(&old, with_header)
+            .change(&protected(&["a"], None, "HASH"))
+            .wait()
+            .change(&new);
+    }
+}
+
+#[test]
+fn an_encryption_key_stays_for_the_ttl() {
+    let old = protected(&["a"], Some("a"), "HASH");
+    let new = protected(&["b"], Some("b"), "HASH");
+    assert_advised(&old, &new, with_header, "409", "keep the old one in keys");
+
+    Shop::open(&old, with_header)
+        .change(&protected(&["a", "b"], Some("b"), "HASH"))
+        .wait()
+        .change(&new);
+}
+
+#[test]
+fn clients_change_a_ttl_before_a_limit() {
+    let old = with(json!({}));
+    let sources = json!([{ "header": "idempotency-key" }, { "header": "x-key" }]);
+    let rows: [(Value, Client, &str); 4] = [
+        (
+            with(json!({ "key": { "max_length": 16 } })),
+            |key| with_header(&key.repeat(4)),
+            "400",
+        ),
+        (
+            with(json!({ "max_scope_length": 8 })),
+            |key| with_header(key).with("x-account-id", "a-long-account"),
+            "400",
+        ),
+        (
+            with(json!({ "max_request_body_bytes": 16 })),
+            |key| Request::post(key, "a body of more than 16 bytes"),
+            "413",
+        ),
+        (
+            key_from(sources),
+            |key| with_header(key).with("x-key", "another"),
+            "400",
+        ),
+    ];
+
+    for (new, client, harm) in rows {
+        assert_advised(&old, &new, client, harm, "change the clients first");
+
+        Shop::open(&old, client)
+            .change_clients(with_header)
+            .wait()
+            .change(&new);
+    }
+}
+
+#[test]
+fn clients_change_a_ttl_before_a_second_source_gets_a_valid_key() {
+    let sources = json!([{ "header": "idempotency-key" }, { "header": "x-key" }]);
+    let old = with(json!({ "key": { "from": sources, "max_length": 16 } }));
+    let new = key_from(sources);
+    let client: Client = |key| with_header(key).with("x-key", key.repeat(4));
+    assert_advised(&old, &new, client, "400", "change the clients first");
+
+    Shop::open(&old, client)
+        .change_clients(with_header)
+        .wait()
+        .change(&new);
+}
+
+#[test]
+fn an_abandoned_record_stays_blocked_with_retain() {
+    let policy = |on_abandoned: &str| with(json!({ "on_abandoned": on_abandoned }));
+    let found = changes(&policy("retain"), &policy("takeover"));
+    assert_eq!(found[0].kind, Kind::Policy);
+    assert!(found[0].advice.starts_with("set on_abandoned: retain"));
+
+    for (on_abandoned, executions) in [("takeover", 2), ("retain", 1)] {
+        let memory = Memory::default();
+        let mut crashed = Proxy::new(&memory, &policy("retain"));
+        crashed.send(&with_header("k"));
+        memory.pass(MINUTE * 30);
+
+        let mut next = Proxy::new(&memory, &policy(on_abandoned));
+        next.send(&with_header("k"));
+        assert_eq!(crashed.executions.len() + next.executions.len(), executions);
+    }
+}
+
+#[test]
+fn calls_stay_protected_until_their_records_are_gone() {
+    let old = with(json!({ "grpc": "protect" }));
+    let new = with(json!({ "grpc": "pass" }));
+    assert!(
+        changes(&old, &new)[0]
+            .advice
+            .starts_with("keep grpc: protect")
+    );
+
+    for (config, executions) in [(&new, 2), (&old, 1)] {
+        let memory = Memory::default();
+        let mut first = Proxy::new(&memory, &old);
+        let id = first.send(&Request::grpc("k", "message"));
+        first.respond_grpc(id, "paid");
+        memory.pass(TTL.saturating_sub(MINUTE));
+
+        let mut next = Proxy::new(&memory, config);
+        next.send(&Request::grpc("k", "message"));
+        assert_eq!(first.executions.len() + next.executions.len(), executions);
+    }
+}
+
+#[test]
+fn a_rule_stays_detached_for_clients_that_give_up() {
+    let old = with(
+        json!({ "on_unknown": "release", "execution": "detached_direct", "execute_timeout": "5s" }),
+    );
+    let new = with(json!({ "on_unknown": "release" }));
+    assert!(
+        changes(&old, &new)[0]
+            .advice
+            .starts_with("keep execution: detached")
+    );
+
+    for (config, executions) in [(&new, 2), (&old, 1)] {
+        let mut proxy = Proxy::new(&Memory::default(), config);
+        let id = proxy.send(&with_header("k"));
+        proxy.disconnect(id);
+        proxy.send(&with_header("k"));
+
+        let detached = proxy.host().callouts.len();
+        assert_eq!(proxy.executions.len() + detached, executions);
+    }
+}
+
+#[test]
+fn a_longer_ttl_comes_with_not_before() {
+    // 2026-01-10T09:00:00Z, and a key of ten minutes later.
+    const START: u64 = 1_768_035_600_000;
+    let born = START + 600_000;
+    let key = format!(
+        "{:08x}-{:04x}-7abc-9def-0123456789ab",
+        born >> 16,
+        born & 0xffff
+    );
+
+    let timed = |ttl: &str, key: Value| with(json!({ "record_ttl": ttl, "key": key }));
+    let old = timed("1h", json!({ "format": "uuid7" }));
+    let new = timed("3h", json!({ "format": "uuid7" }));
+    let advised = timed(
+        "3h",
+        json!({ "format": "uuid7", "not_before": "2026-01-10T10:40:00Z" }),
+    );
+    assert!(
+        changes(&old, &new)[0]
+            .advice
+            .starts_with("set key.not_before")
+    );
+
+    for (config, executions) in [(&new, 2), (&advised, 1)] {
+        let memory = Memory::default();
+        memory.pass(Duration::from_millis(START - memory.now().as_millis()));
+        // A table admits no key that is older than itself.
+        Proxy::new(&memory, &old);
+
+        memory.pass(MINUTE * 10);
+        let first = send(&memory, &old, &with_header(&key));
+        memory.pass(MINUTE * 90);
+        let retry = send(&memory, config, &with_header(&key));
+
+        let runs = [first, retry].into_iter().filter(|outcome| outcome == RAN);
+        assert_eq!(runs.count(), executions);
+    }
+}

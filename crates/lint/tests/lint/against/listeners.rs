@@ -1,0 +1,218 @@
+//! What a listener does to a request in front of the filter.
+
+use serde_json::{Value, json};
+
+use super::{compare_each, findings, summary};
+
+const EXTENSIONS: &str = "type.googleapis.com/envoy.extensions";
+const SCOPE: &str = "warning changed-scope";
+
+fn filter(package: &str, kind: &str, mut settings: Value) -> Value {
+    settings["@type"] = json!(format!("{EXTENSIONS}.filters.http.{package}.v3.{kind}"));
+    json!({ "name": package, "typed_config": settings })
+}
+
+fn mutations(header: &str, value: &str) -> Value {
+    let append = json!({ "header": { "key": header, "value": value }, "append_action": "OVERWRITE_IF_EXISTS_OR_ADD" });
+    json!({ "mutations": { "request_mutations": [{ "append": append }] } })
+}
+
+fn sets(header: &str, value: &str) -> Value {
+    let mut entry = filter(
+        "header_mutation",
+        "HeaderMutation",
+        mutations(header, value),
+    );
+    entry["name"] = json!(format!("sets-{header}"));
+    entry
+}
+
+fn jwt(claim: &str, keys: &str) -> Value {
+    let headers = json!([{ "header_name": "x-user", "claim_name": claim }]);
+    let provider = json!({ "claim_to_headers": headers, "local_jwks": { "inline_string": keys } });
+    filter(
+        "jwt_authn",
+        "JwtAuthentication",
+        json!({ "providers": { "login": provider } }),
+    )
+}
+
+fn lua(statement: &str) -> Value {
+    let script = format!("function envoy_on_request(handle) {statement} end");
+    filter(
+        "lua",
+        "Lua",
+        json!({ "default_source_code": { "inline_string": script } }),
+    )
+}
+
+/// A bootstrap with this rule, these filters in front of it, and these settings of the manager.
+fn bootstrap(rule: &Value, in_front: &[&Value], settings: &Value) -> Value {
+    let config = json!({ "store": { "shared_data": {} }, "rules": [rule] });
+    let text = json!({ "@type": "type.googleapis.com/google.protobuf.StringValue", "value": config.to_string() });
+    let plugin = json!({ "name": "idempotency", "vm_config": {}, "configuration": text });
+
+    let own = filter("wasm", "Wasm", json!({ "config": plugin }));
+    let router = filter("router", "Router", json!({}));
+    let filters = [in_front, &[&own, &router]].concat();
+    let mut manager = json!({
+        "@type": format!("{EXTENSIONS}.filters.network.http_connection_manager.v3.HttpConnectionManager"),
+        "http_filters": filters,
+        "route_config": routes(&[route("/", None)]),
+    });
+    for (name, value) in settings.as_object().unwrap() {
+        manager[name] = value.clone();
+    }
+
+    let chain = json!({ "filters": [{ "name": "http", "typed_config": manager }] });
+    json!({ "static_resources": { "listeners": [{ "name": "ingress", "filter_chains": [chain] }] } })
+}
+
+fn route(prefix: &str, account: Option<&str>) -> Value {
+    let mut route = json!({ "match": { "prefix": prefix }, "route": { "cluster": "shop" } });
+    if let Some(account) = account {
+        route["typed_per_filter_config"] =
+            json!({ "sets-x-other": mutations("x-account", account) });
+    }
+    route
+}
+
+fn routes(routes: &[Value]) -> Value {
+    json!({ "virtual_hosts": [{ "name": "shop", "domains": ["*"], "routes": routes }] })
+}
+
+fn with_scope(part: Value) -> Value {
+    json!({ "name": "pay", "match": { "path": { "prefix": "/pay" } }, "scope": [part] })
+}
+
+fn by_account() -> Value {
+    with_scope(json!({ "header": "x-account" }))
+}
+
+/// Asserts the findings, and that their only message has this text.
+#[track_caller]
+fn assert_found(old: Value, new: Value, expected: &str, text: &str) {
+    let report = compare_each(&[(old, new)]).remove(0);
+    assert_eq!(summary(&report), expected, "{text}: {report:#}");
+
+    let messages: Vec<&Value> = findings(&report).map(|found| &found["message"]).collect();
+    assert_eq!(messages.len(), usize::from(!expected.is_empty()));
+    for message in messages {
+        assert!(message.as_str().unwrap().contains(text), "{message}");
+    }
+}
+
+#[test]
+fn a_changed_filter_is_named_once_unless_it_is_known_not_to_matter() {
+    let copy = sets("x-account", "%REQ(x-user)%");
+    let (by_subject, by_email) = (jwt("sub", "a"), jwt("email", "a"));
+    let from_state = sets("x-account", "%DYNAMIC_METADATA(login:user)%");
+    let metadata = filter("set_metadata", "Config", json!({}));
+    let server = |cluster: &str| {
+        let service = json!({ "envoy_grpc": { "cluster_name": cluster } });
+        filter("ext_authz", "ExtAuthz", json!({ "grpc_service": service }))
+    };
+    let script = |header: &str| {
+        lua(&format!(
+            "local user = handle:headers():get('{header}') handle:headers():replace('x-account', user)"
+        ))
+    };
+    let mut renamed = copy.clone();
+    renamed["name"] = json!("renamed");
+    let cors = filter("cors", "Cors", json!({}));
+    let rbac = filter("rbac", "RBAC", json!({}));
+
+    let known = "may give a request another scope: then retries of earlier ones run again";
+    #[rustfmt::skip]
+    let rows: [(&[&Value], &[&Value], &str, &str); 13] = [
+        (&[&by_subject, &copy], &[&by_email, &copy], SCOPE, &format!("of jwt_authn {known}")),
+        (&[&by_subject, &copy], &[&copy, &by_subject], SCOPE, &format!("jwt_authn, sets-x-account {known}")),
+        (&[&by_subject, &copy], &[&copy], SCOPE, "jwt_authn"),
+        (&[&script("x-a")], &[&script("x-b")], SCOPE, known),
+        (&[&from_state], &[&metadata, &from_state], SCOPE, "don't show"),
+        (&[&server("a")], &[&server("b")], SCOPE, "don't show whether a request keeps its scope after the change of ext_authz,"),
+        (&[&server("a")], &[&sets("x-tenant", "1"), &server("a")], SCOPE, "sets-x-tenant"),
+        (&[], &[&filter("golang", "Config", json!({}))], SCOPE, "don't show"),
+        (&[&by_subject, &copy], &[&jwt("sub", "new keys"), &copy], "", ""),
+        (&[&by_subject], &[&by_email], "", ""),
+        (&[&copy], &[&renamed], "", ""),
+        (&[&copy], &[&cors, &rbac, &copy], "", ""),
+        (&[&copy], &[&sets("x-account-label", "1"), &copy], "", ""),
+    ];
+
+    for (old, new, expected, text) in rows {
+        let file = |filters| bootstrap(&by_account(), filters, &json!({}));
+        assert_found(file(old), file(new), expected, text);
+    }
+}
+
+#[test]
+fn a_changed_setting_is_named_under_what_reads_its_part() {
+    let attribute = |path: Value| with_scope(json!({ "property": path }));
+    let host = attribute(json!(["request", "host"]));
+    let path = attribute(json!(["request", "path"]));
+    let address = with_scope(json!({ "header": "x-envoy-external-address" }));
+    let forwarded = with_scope(json!({ "header": "x-forwarded-for" }));
+    let mut on_port = by_account();
+    on_port["match"]["hosts"] = json!(["shop.test:8443"]);
+    let mut by_request_id = by_account();
+    by_request_id["header"] = json!("x-request-id");
+
+    #[rustfmt::skip]
+    let rows = [
+        (&host, "strip_any_host_port", json!(true), SCOPE),
+        (&host, "strip_trailing_host_dot", json!(true), SCOPE),
+        (&path, "merge_slashes", json!(true), SCOPE),
+        (&address, "xff_num_trusted_hops", json!(1), SCOPE),
+        (&forwarded, "use_remote_address", json!(true), SCOPE),
+        (&on_port, "strip_any_host_port", json!(true), "warning changed-route"),
+        (&by_request_id, "preserve_external_request_id", json!(true), "warning changed-key"),
+        (&by_account(), "merge_slashes", json!(true), "warning changed-fingerprint"),
+        (&by_account(), "xff_num_trusted_hops", json!(1), ""),
+        (&host, "strip_any_host_port", json!(false), ""),
+    ];
+
+    for (rule, name, value, expected) in rows {
+        let old = bootstrap(rule, &[], &json!({}));
+        let new = bootstrap(rule, &[], &json!({ name: value }));
+        assert_found(old, new, expected, name);
+    }
+}
+
+#[test]
+fn what_covered_routes_set_for_a_filter_counts() {
+    let file = |list: &[Value]| {
+        let settings = json!({ "route_config": routes(list) });
+        bootstrap(&by_account(), &[&sets("x-other", "1")], &settings)
+    };
+    let old = || file(&[route("/pay/a", Some("a")), route("/pay/b", Some("b"))]);
+
+    let swapped = file(&[route("/pay/a", Some("b")), route("/pay/b", Some("a"))]);
+    assert_found(old(), swapped, SCOPE, "sets-x-other");
+
+    let with_search = file(&[
+        route("/search", Some("c")),
+        route("/pay/a", Some("a")),
+        route("/pay/b", Some("b")),
+    ]);
+    assert_found(old(), with_search, "", "");
+}
+
+#[test]
+fn another_verifier_of_the_claims_is_named() {
+    let rule = with_scope(json!({ "jwt_claim": "sub", "metadata_key": "token" }));
+    let file = |header: &str| {
+        let provider =
+            json!({ "payload_in_metadata": "token", "from_headers": [{ "name": header }] });
+        let settings = json!({ "providers": { "login": provider } });
+        let verifier = filter("jwt_authn", "JwtAuthentication", settings);
+        bootstrap(&rule, &[&verifier], &json!({}))
+    };
+
+    assert_found(
+        file("x-user-token"),
+        file("x-app-token"),
+        SCOPE,
+        "jwt_authn",
+    );
+}
