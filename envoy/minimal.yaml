@@ -25,7 +25,8 @@ static_resources:
           use_remote_address: true
           stream_idle_timeout: 20s
           http_filters:
-          # Your authentication goes here. Without it, a client can send any x-account-id.
+          # Your authentication goes here. Without it, a client can send any x-account-id. Remove the next line after a trial.
+          # validate --allow scope-forgeable
           - name: idempotency
             typed_config:
               "@type": type.googleapis.com/envoy.extensions.filters.http.wasm.v3.Wasm

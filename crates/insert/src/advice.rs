@@ -1,11 +1,9 @@
 //! Warns where the result protects less than it could, although `validate` accepts it.
 
-use envoy_config::scope_parts;
-use idempotency::config::{Config, OnAbandoned, Rule, ScopePart};
+use idempotency::config::{Config, OnAbandoned, Rule};
 use idempotency_manifest::Manifest;
 use idempotency_manifest::edit::Part;
 use idempotency_model::envoy::{ConnectionManager, RouteTable};
-use idempotency_model::meaning::{Change, Effects};
 
 use crate::diagnostic::Diagnostic;
 use crate::warnings::{Harm, Warnings};
@@ -66,13 +64,10 @@ fn rule_warning(
     )))
 }
 
-/// Warns of routes that stay unchanged, and of scopes that a client can forge. `position` is that
-/// of the filter in the chain.
+/// Warns of routes that stay unchanged.
 pub fn warn_of_listener(
     manifest: &Manifest,
     manager: ConnectionManager<'_>,
-    position: usize,
-    config: &Config,
     warnings: &mut Warnings,
 ) {
     let lists_all_routes = manager
@@ -88,53 +83,6 @@ pub fn warn_of_listener(
         );
         warnings.add(Harm::ChosenRisk, [warning]);
     }
-
-    let mut in_front = manager.http_filters();
-    in_front.truncate(position);
-    let in_front = Effects::of_filters(manifest, manager, &in_front);
-
-    for part in config.enforced_rules().flat_map(scope_parts) {
-        if let ScopePart::Header(name) = part
-            && !is_replaced_early(manifest, manager, name)
-        {
-            warnings.add(Harm::ChosenRisk, scope_warning(name, &in_front));
-        }
-    }
-}
-
-/// Whether the client's own header is gone before any filter runs.
-fn is_replaced_early(manifest: &Manifest, manager: ConnectionManager<'_>, header: &str) -> bool {
-    let is_internal_only = manager
-        .routes(manifest)
-        .is_some_and(|table| RouteTable::from(&table.node).is_internal_only(header));
-
-    is_internal_only || manager.early_mutation_span(header).is_some()
-}
-
-/// Warns of a scope's header, unless the file shows that a filter in front sets it.
-fn scope_warning(header: &str, in_front: &[Effects<'_>]) -> Option<Diagnostic> {
-    let mut unseen = Vec::new();
-    for effects in in_front {
-        match effects.of_clients_header(header) {
-            Change::Written => return None,
-            Change::Unseen => unseen.push(effects.name()),
-            Change::No => {}
-        }
-    }
-
-    let message = if unseen.is_empty() {
-        format!(
-            "no filter sets {header}, so a client can pose as another caller, unless a proxy in front sets it\n  -> let your \
-             authentication set it, or use a claim of jwt_authn as the scope"
-        )
-    } else {
-        format!(
-            "the file doesn't show that {} sets {header}: if nothing does, a client can pose as another caller\n  -> see that \
-             your authentication replaces the client's own, or list it in internal_only_headers",
-            unseen.join(" or ")
-        )
-    };
-    Some(Diagnostic::general(message))
 }
 
 /// Warns of the listeners that Envoy discovers, which get no filter.

@@ -4,7 +4,7 @@ use envoy_config::blocks::{Pinning, TableIdFilter, Tracing, covers_custom_method
 use envoy_config::snippet::Entries;
 use idempotency_manifest::Node;
 use idempotency_manifest::edit::Part;
-use idempotency_model::envoy::ConnectionManager;
+use idempotency_model::envoy::{ConnectionManager, RouteIds};
 
 use crate::chain::{self, Detached};
 use crate::detachment::{Detachment, Inputs};
@@ -116,13 +116,7 @@ impl Protector<'_> {
         chain::provide_claims(manager, config, part, &mut self.notices.changes)?;
         chain::exempt_own_replies(manager, part, &mut self.notices.changes)?;
 
-        advice::warn_of_listener(
-            manifest,
-            manager,
-            position,
-            config,
-            &mut self.notices.warnings,
-        );
+        advice::warn_of_listener(manifest, manager, &mut self.notices.warnings);
         Ok(Adapted {
             manager,
             position,
@@ -151,7 +145,9 @@ impl Protector<'_> {
             detached.in_front.push(pinning::context_filter(hop));
         }
 
-        let table_id = detachment.is_repeated().then(|| hop.execution.table_id());
+        let table_id = detachment
+            .is_repeated()
+            .then(|| RouteIds::new(hop.execution, &hop.filters_behind).of_table());
         if let Some(table_id) = &table_id {
             detached
                 .in_front

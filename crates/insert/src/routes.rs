@@ -23,6 +23,8 @@ use crate::safe_retries::{NO_RETRIES, RETRY_POLICY};
 use crate::warnings::Harm;
 
 pub const TABLE: &str = "route_config";
+/// The longest `execute_timeout` that the filter accepts.
+const MAX_EXECUTE_SECONDS: f64 = 3600.0;
 /// Headers override `num_retries`, but Envoy ignores them for a request that
 /// `retriable_request_headers` doesn't match.
 const NO_RETRIES_BY_HEADER: &str =
@@ -358,6 +360,10 @@ impl Plan {
 
         let remedy = match self.longest_seconds {
             Some(seconds) if seconds <= limit.as_secs_f64() => return None,
+            Some(seconds) if seconds >= MAX_EXECUTE_SECONDS => format!(
+                "set execute_timeout: 1h, its maximum, and give covered requests a route with at most timeout: \
+                 {MAX_EXECUTE_SECONDS}s. A longer request needs an inline rule"
+            ),
             Some(seconds) => format!("raise execute_timeout above {seconds}s"),
             // The remedy below leaves this route to streams, which need it without a limit.
             None if self.is_secondary => return None,

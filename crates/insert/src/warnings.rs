@@ -45,7 +45,7 @@ impl Harm {
             Self::Minor
         } else if UNPROTECTED.contains(&code) {
             Self::Unprotected
-        } else if code == Code::Config {
+        } else if [Code::Config, Code::ScopeForgeable].contains(&code) {
             Self::ChosenRisk
         } else {
             Self::Failures

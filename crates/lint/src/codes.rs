@@ -88,10 +88,11 @@ codes! {
     }
     ChangedKey = "changed-key" {
         meaning: "With `--against`: a rule has another `header`, or a source of `key.from` is changed or \
-            removed. Retries of earlier requests get 400, or run again. It is a warning if a filter in front sets \
-            the key differently.",
-        remedy: "List both in `key.from`, and remove the old one when its last records have expired. If a \
-            request has different keys in them, [pause](operate/upgrade.md#change-the-configuration).",
+            removed. If either list has an `all`, `ce-id` or `x-amz-sns-message-id`, any difference counts. Retries of \
+            earlier requests get 400, or run again. It is a warning if the listener may set the key differently.",
+        remedy: "List both in `key.from`, and remove the old one when its last records have expired. With one of \
+            those three, or if a request has different keys in the sources, use the new list on new paths only, or \
+            [pause](operate/upgrade.md#change-the-configuration).",
     }
     ChangedLimit = "changed-limit" {
         meaning: "With `--against`: a limit on keys, scopes or bodies is stricter, `key.from` has a new \
@@ -121,15 +122,15 @@ codes! {
             [pause](operate/upgrade.md#change-the-configuration).",
     }
     ChangedRoute = "changed-route" {
-        meaning: "With `--against`: a route's metadata or `route_metadata` changes, or a route switches the \
-            filter off. Retries of earlier requests may get another rule, or none. Or a detached route runs inline, \
+        meaning: "With `--against`: a route's metadata or `route_metadata` changes, a route switches the \
+            filter off, or the listener changes a port that a rule names. Retries of earlier requests may get another rule, or none. Or a detached route runs inline, \
             where the retry of a client that gave up gets 424. Or `envoy-snippet` would replace a bootstrap without `--into`.",
         remedy: "Give that rule the [same settings](operate/upgrade.md#change-the-configuration) as the former \
             one. For an inline route, follow the warning of `envoy-snippet --into`.",
     }
     ChangedScope = "changed-scope" {
         meaning: "With `--against`: requests get another `scope`, or its parts have another order. Retries of \
-            earlier requests run again. It is a warning if a filter in front sets the scope differently.",
+            earlier requests run again. It is a warning if the listener may set the scope differently.",
         remedy: "Keep the order, which has no other effect. Use another scope on new paths or hosts only, or \
             [pause](operate/upgrade.md#change-the-configuration).",
     }
@@ -448,6 +449,12 @@ codes! {
         meaning: "No filter uses a [body reader](reference/execution.md#the-body-reader), which protects nothing by itself.",
         remedy: "Set `body_from: reader` in the filter behind it, or remove the reader.",
     }
+    RecordFormat = "record-format" {
+        meaning: "A rule keeps responses above 1 MiB in hash records, so one caller's retries can keep Redis so \
+            busy that others get 503. It is a note with a store service, which may not use Redis.",
+        remedy: "[Set `store.redis.format: compact`](operate/upgrade.md#change-the-record-format), or lower \
+            `max_response_body_bytes`.",
+    }
     RedisCluster = "redis-cluster" {
         meaning: "`store.redis.cluster` doesn't exist, is no name that the mesh makes, is missing on the \
             waypoint, is in an `EnvoyProxy` that the Gateway doesn't use, or is the wrong kind of \
@@ -598,6 +605,14 @@ codes! {
     SamePrefix = "same-prefix" {
         meaning: "Two filters in one chain use the same key prefix in Redis.",
         remedy: "Give each its own `store.redis.key_prefix`.",
+    }
+    ScopeForgeable = "scope-forgeable" {
+        meaning: "A client can set a header of the `scope`, and get another caller's response. In a bootstrap, no \
+            filter in front is seen to replace it in every covered request. Or `run` listens on a public address \
+            without a `trusted_proxy`. A mesh's resources and a `/config_dump` are not checked.",
+        remedy: "List the header in `internal_only_headers` and let your authentication set it, or use \
+            [a token's claim](guides/payments.md#tell-callers-apart). Allow the finding if a proxy that no client can \
+            avoid sets the header, or if its value is a secret.",
     }
     ScopeJwt = "scope-jwt" {
         meaning: "The scope uses a verified claim, but no `jwt_authn` filter provides it under `metadata_key`. \

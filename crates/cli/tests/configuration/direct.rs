@@ -35,6 +35,7 @@ fn findings(documents: &[&Value]) -> Vec<String> {
     let checked = run(&[
         "--json",
         "validate",
+        "--allow=scope-forgeable",
         &scratch.put("envoy.yaml", &text.join("\n---\n")),
     ])
     .json();

@@ -141,10 +141,14 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
         "{native}"
     );
     assert!(
-        !run(&["validate", &Scratch::new().put("native.json", &native)])
-            .expect(0, "ok")
-            .out
-            .contains("[grpc-")
+        !run(&[
+            "validate",
+            "--allow=scope-forgeable",
+            &Scratch::new().put("native.json", &native)
+        ])
+        .expect(0, "ok")
+        .out
+        .contains("[grpc-")
     );
     cases.check();
 }

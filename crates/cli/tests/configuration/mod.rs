@@ -44,6 +44,8 @@ struct ByCommand;
 impl Validator for ByCommand {
     fn validate_separately(files: &[String], allow: &str) -> String {
         let mut arguments = vec!["--json", "validate", "--separately", "--allow", allow];
+        // The cases build on generated bootstraps, which have no authentication.
+        arguments.push("--allow=scope-forgeable");
         arguments.extend(files.iter().map(String::as_str));
         run(&arguments).out
     }

@@ -78,7 +78,10 @@ fn a_bootstrap_has_no_neighbours_but_its_xds_files() {
         .unwrap()
         + 1;
     let retries = format!("envoy/rds/routes.yaml:{line} error/route-retries");
-    let mut found = all(&validate(&scratch, "--json envoy"), "findings");
+    let mut found = all(
+        &validate(&scratch, "--json envoy --allow scope-forgeable"),
+        "findings",
+    );
     found.dedup();
     assert_eq!(
         found,
@@ -137,10 +140,17 @@ fn a_missing_module_is_a_note_unless_it_is_required() {
         ("b.yaml", &read("envoy/native.yaml")),
     ]);
     let validate = |flag: &str| {
-        Cli::new(&["validate", "--json", flag, "a.yaml", "b.yaml"])
-            .current_dir(scratch.path())
-            .env("ENVOY_DYNAMIC_MODULES_SEARCH_PATH", "lib")
-            .run()
+        Cli::new(&[
+            "validate",
+            "--json",
+            flag,
+            "a.yaml",
+            "b.yaml",
+            "--allow=scope-forgeable",
+        ])
+        .current_dir(scratch.path())
+        .env("ENVOY_DYNAMIC_MODULES_SEARCH_PATH", "lib")
+        .run()
     };
     let ended = validate("--strict").expect(0, "dist/idempotency.wasm does not exist");
     assert_eq!(

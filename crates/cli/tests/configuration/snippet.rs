@@ -51,9 +51,15 @@ fn whole(scratch: &Scratch, plugin: &str, more: &[&str]) -> String {
         "envoy.yaml",
         &run(&[&command, more].concat()).expect(0, "").out,
     );
-    let checked = run(&["--json", "validate", "--strict", &file])
-        .expect(0, "")
-        .json();
+    let checked = run(&[
+        "--json",
+        "validate",
+        "--strict",
+        "--allow=scope-forgeable",
+        &file,
+    ])
+    .expect(0, "")
+    .json();
     assert_eq!(checked["files"][0]["filters"][0]["rules"], json!(["p"]));
     file
 }

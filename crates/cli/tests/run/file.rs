@@ -333,7 +333,7 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
         .out;
     assert!(!whole.contains("transparent"));
     run(&format!(
-        "validate --strict {}",
+        "validate --strict --allow scope-forgeable {}",
         scratch.put("envoy.yaml", &whole)
     ))
     .expect(0, "ok, rules");

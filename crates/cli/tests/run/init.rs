@@ -24,7 +24,13 @@ fn the_file_is_short_and_valid_alone_and_in_a_bootstrap() {
             !options.contains(&"--inline")
         );
         std::fs::write(folder.path().join("envoy.yaml"), whole).unwrap();
-        run(&["validate", "--strict", "envoy.yaml"]).expect(0, "ok, rule default");
+        run(&[
+            "validate",
+            "--strict",
+            "--allow=scope-forgeable",
+            "envoy.yaml",
+        ])
+        .expect(0, "ok, rule default");
     }
 }
 
@@ -180,6 +186,7 @@ fn the_routes_of_the_bootstrap_allow_the_time_that_the_file_says() {
             "validate",
             "--strict",
             "--allow=on_failure",
+            "--allow=scope-forgeable",
             &scratch.put("envoy.yaml", &whole),
         ])
         .expect(0, "ok, rule");

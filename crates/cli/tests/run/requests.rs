@@ -134,6 +134,7 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
         "--strict",
         // Kept connections are safe only while `run` owns the process, which no file shows.
         "--allow=execute-http2",
+        "--allow=scope-forgeable",
         folder.join("envoy.yaml").to_str().unwrap(),
     ])
     .expect(0, "ok, rule default");

@@ -94,6 +94,8 @@ fn every_yaml_that_is_shipped_or_shown_passes_or_has_its_finding_listed() {
         .separately()
         .strict()
         .allow("on_failure")
+        // The bootstraps leave authentication to their user.
+        .allow("scope-forgeable")
         .run_json()
         .json();
     let mut wrong = vec![];

@@ -94,7 +94,9 @@ impl Check {
 
 impl Validator for Check {
     fn validate_separately(files: &[String], allow: &str) -> String {
-        Self::new(files).separately().allow(allow).run_json().out
+        // The cases build on the shipped bootstraps, which have no authentication.
+        let check = Self::new(files).separately().allow("scope-forgeable");
+        check.allow(allow).run_json().out
     }
 }
 

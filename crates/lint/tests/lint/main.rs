@@ -31,6 +31,7 @@ mod mistakes;
 mod overlap;
 mod reader;
 mod route_tables;
+mod scopes;
 mod sets;
 mod snapshots;
 mod statuses;

@@ -155,6 +155,7 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
     let ended = Check::new(files)
         .separately()
         .allow("on_failure")
+        .allow("scope-forgeable")
         .run_json()
         .expect(1, "")
         .json();

@@ -9,7 +9,9 @@ use crate::{Scratch, read};
 
 fn validate(text: &str) -> Checked {
     let scratch = Scratch::new();
-    Check::new([scratch.put("file.yaml", text)]).run_json()
+    Check::new([scratch.put("file.yaml", text)])
+        .allow("scope-forgeable")
+        .run_json()
 }
 
 fn findings(ended: &Checked) -> Vec<Value> {
@@ -41,9 +43,11 @@ fn each_shipped_bootstrap_passes_with_strict_and_so_does_their_folder() {
         } else {
             ": ok, rules atomic"
         };
-        Check::new([path]).strict().run().expect(0, rules);
+        let check = Check::new([path]).strict().allow("scope-forgeable");
+        check.run().expect(0, rules);
     }
     Check::new(["envoy"])
+        .allow("scope-forgeable")
         .run()
         .expect(0, "envoy/rds/routes.yaml: ok");
 }
@@ -206,6 +210,24 @@ fn a_key_that_the_vm_does_not_get_is_found() {
     let env = "spec:\n  vmConfig: { env: [{ name: IDEM_KEY, valueFrom: HOST }, { name: IDEM_HASH, value: a }] }";
     assert_eq!(missing(&istio, ""), ["IDEM_KEY", "IDEM_HASH"]);
     assert_eq!(missing(&istio.replace("spec:", env), ""), [""; 0]);
+}
+
+#[test]
+fn large_hash_records_are_only_a_note_with_a_store_service() {
+    let checked = |store: &str, size: &str| {
+        let text = format!(
+            "store: {{ redis: {{ cluster: a, {store} }} }}\n\
+             rules: [{{ name: p, scope: [{{ header: a }}], max_response_body_bytes: {size} }}]\n"
+        );
+        let scratch = Scratch::new();
+        let check = Check::new([scratch.put("a.yaml", &text)]);
+        check.run().expect(0, "").out
+    };
+
+    assert!(checked("", "2MiB").contains("warning[record-format]"));
+    assert!(checked("service: {}", "2MiB").contains("note[record-format]"));
+    assert!(!checked("", "1MiB").contains("record-format"));
+    assert!(!checked("format: compact", "2MiB").contains("record-format"));
 }
 
 const ROUTER: &str = "          - name: envoy.filters.http.router\n";

@@ -6,6 +6,10 @@ use crate::envoy::without_comments;
 const HEADER_METHODS: [&str; 4] = [":replace", ":add", ":remove", ".replace"];
 /// The functions that bring in code from elsewhere.
 const LOADERS: [&str; 5] = ["require", "dofile", "loadfile", "loadstring", "load"];
+/// The keywords after which a statement may not run.
+const BRANCHES: [&str; 10] = [
+    "and", "end", "for", "function", "goto", "if", "or", "repeat", "return", "while",
+];
 
 #[derive(Default)]
 pub(crate) struct LuaWrites {
@@ -59,6 +63,26 @@ impl LuaWrites {
             self.headers.push(name);
         }
     }
+}
+
+/// Whether a script replaces or removes a header of each request, before it takes any decision.
+pub(crate) fn always_replaces(script: &str, header: &str) -> bool {
+    let code = without_comments(script);
+    let Some((_, handler)) = code.split_once("function envoy_on_request") else {
+        return false;
+    };
+
+    let is_separator = |letter: char| !letter.is_alphanumeric() && !"_-".contains(letter);
+    let beginning: String = handler
+        .split_inclusive(is_separator)
+        .take_while(|word| !BRANCHES.contains(&word.trim_end_matches(is_separator)))
+        .collect();
+
+    [":replace", ":remove"]
+        .into_iter()
+        .flat_map(|method| arguments_of(&beginning, method))
+        .filter_map(leading_string)
+        .any(|(name, _)| name.eq_ignore_ascii_case(header))
 }
 
 /// Returns the code from the first argument on, for each call of a function whose name ends like

@@ -1,8 +1,10 @@
 //! Checks the plugin configuration, and that the set has a filter and its module.
 
+pub mod forgeable_scope;
 pub mod module_path;
 pub mod path_mistakes;
 pub mod presence;
+pub mod record_format;
 pub mod rules;
 pub mod statuses;
 

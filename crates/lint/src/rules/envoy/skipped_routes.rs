@@ -28,6 +28,11 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     let rules = RuleSet::new(config);
     let is_by_path = LazyCell::new(|| skips_paths(matcher));
     let redirect_advice = LazyCell::new(|| {
+        // The header that marks a redirected request then has another name.
+        if manifest.header_prefix.is_some() {
+            return Some("remove header_prefix, or the route's internal redirect");
+        }
+
         advice_on_redirects(
             matcher,
             Effects::on_redirect_header(manifest, manager, position),

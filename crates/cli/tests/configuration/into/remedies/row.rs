@@ -209,7 +209,8 @@ fn generate(scratch: &Scratch, flags: &str) -> (Told, String) {
 
 fn validate(scratch: &Scratch, text: &str, flags: &str) -> Result<Told, String> {
     scratch.put("protected.yaml", text);
-    let line = format!("validate protected.yaml --json {flags}");
+    // The shipped files have no authentication. The rows on scopes are about `--into`.
+    let line = format!("validate protected.yaml --json --allow scope-forgeable {flags}");
     let ended = run_in(scratch.path(), &Vec::from_iter(line.split_whitespace()));
     if ended.code > 1 {
         return Err(format!("{ended:?}"));

@@ -9,6 +9,16 @@
   remedy: replace the store by store.redis.url, such as redis://10.0.0.1:6379. A detached rule then needs execute_cluster
   given: { flags: --host native, plugin: "store: { shared_data: {} }" }
   then: { plugin: "store: { redis: { url: 'redis://127.0.0.1:6379' } }\nexecute_cluster: idempotency-execute" }
+- says: "[record-format]"
+  remedy: "set format: compact"
+  given: { plugin: "store: { redis: { format: hash } }", rule: "max_response_body_bytes: 2MiB" }
+  then: { plugin: "store: { redis: { format: compact } }" }
+- says: "[matcher-skips]"
+  remedy: remove header_prefix
+  given: { root: "header_prefix: x-shop", action: "internal_redirect_policy: { redirect_response_codes: [303] }", execution: "on_abandoned: retain" }
+  then: { root: "" }
+  remains: [a client that times out cancels its request]
+  is_inline: true
 - says: running when Envoy crashes runs again
   remedy: "set on_abandoned: retain"
   given: { rule: "on_abandoned: takeover" }
@@ -27,11 +37,22 @@
   remedy: let your authentication set it
   given: { scope: "scope: [{ header: x-user }]" }
   then:
-    filters: &login "- { name: jwt, typed_config: { '@type': $HTTP.jwt_authn.v3.JwtAuthentication, providers: { login: { claim_to_headers: [{ header_name: x-user, claim_name: sub }] } } } }"
+    filters: &login "- { name: jwt, typed_config: { '@type': $HTTP.jwt_authn.v3.JwtAuthentication, providers: { login: { claim_to_headers: [{ header_name: x-user, claim_name: sub }] } }, rules: [{ match: { prefix: / }, requires: { provider_name: login } }] } }"
 - says: no filter sets x-account
   remedy: use a claim of jwt_authn as the scope
   given: { scope: "scope: [{ header: x-account }]", filters: *login }
   then: { scope: &claim "scope: [{ jwt_claim: sub, metadata_key: jwt }]" }
+- says: no filter sets x-user
+  remedy: "`# validate --allow scope-forgeable`"
+  given: { scope: "scope: [{ header: x-user }]" }
+  then: { root: "# validate --allow scope-forgeable" }
+- says: jwt doesn't set x-user in every covered request
+  remedy: list the header in internal_only_headers
+  given:
+    scope: "scope: [{ header: x-user }]"
+    filters: *login
+    route: "typed_per_filter_config: { jwt: { '@type': $HTTP.jwt_authn.v3.PerRouteConfig, disabled: true } }"
+  then: { table: "internal_only_headers: [x-user]" }
 - says: the file doesn't show that authz sets x-user
   remedy: list it in internal_only_headers
   given:
@@ -68,6 +89,14 @@
   remedy: raise execute_timeout above 600s
   given: { action: "timeout: 0s\nmax_stream_duration: { max_stream_duration: 600s }" }
   then: { execution: *longer }
+- says: a detached request now fails after 2m
+  remedy: "set execute_timeout: 1h"
+  given: { action: "timeout: 3600s" }
+  then: { execution: &longest "execution: detached\nexecute_timeout: 1h" }
+- says: a detached request now fails after 2m
+  remedy: "a route with at most timeout: 3600s"
+  given: { action: "timeout: 7200s" }
+  then: { execution: *longest, action: "timeout: 3600s" }
 - says: the route ends requests of rule payments after 1m
   remedy: give the rules the same execute_timeout
   given: { rules: &refunds "- { name: refunds, match: { path: { prefix: /refunds } }, scope: shared, execution: detached, execute_timeout: 1m }" }

@@ -1,0 +1,40 @@
+//! Finds the rules whose responses are too large for hash records.
+
+use idempotency::config::{Config, Mode, RecordFormat};
+use idempotency_manifest::Filter;
+
+use crate::codes::Code;
+use crate::report::Report;
+
+const LARGEST_HASH_BYTES: u64 = 1 << 20;
+
+pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
+    let Some(redis) = config.redis() else {
+        return;
+    };
+    if redis.format != RecordFormat::Hash {
+        return;
+    }
+
+    let mut rules = config.rules.iter().enumerate();
+    let Some((index, rule)) = rules.find(|(_, rule)| {
+        rule.mode != Mode::Off && rule.max_response_body_bytes > LARGEST_HASH_BYTES
+    }) else {
+        return;
+    };
+
+    let setting = format!("rules[{index}].max_response_body_bytes");
+    let at = (filter.path.as_str(), filter.plugin.span_at(&setting));
+    let message = format!(
+        "rule {} keeps responses above 1 MiB in hash records: one caller's retries can keep Redis so busy that others get 503",
+        rule.name
+    );
+    let advice = "set format: compact in store.redis, or lower max_response_body_bytes to 1MiB";
+
+    // The file doesn't show whether a store service has Redis behind it.
+    if redis.service.is_some() {
+        report.note(Code::RecordFormat, at, message, advice);
+    } else {
+        report.warn(Code::RecordFormat, at, message, advice);
+    }
+}

@@ -1,0 +1,278 @@
+//! The finding `scope-forgeable`.
+
+use serde_json::{Value, json};
+use testkit::merge::value_of;
+
+use crate::harness::Check;
+use crate::{Scratch, read};
+
+const MANAGER: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
+const HTTP: &str = "type.googleapis.com/envoy.extensions.filters.http";
+const AUTHZ: &str = "ext_authz.v3.ExtAuthz";
+const ALLOWS: &str = "http_service: { authorization_response: { allowed_upstream_headers: { patterns: [{ exact: x-account-id }] } } }";
+const LOGIN: &str = "{ provider_name: login }";
+const OFF: &str = "{ front: { disabled: true } }";
+
+/// The messages of the finding for this file.
+fn warning(text: &str) -> String {
+    let scratch = Scratch::new();
+    let output = Check::new([scratch.put("a.yaml", text)]).run_json().json();
+
+    let findings = output["files"][0]["findings"].as_array().unwrap();
+    assert_eq!(
+        output["files"][0]["filters"][0]["valid"], true,
+        "{output:#}"
+    );
+    findings
+        .iter()
+        .filter(|finding| finding["code"] == "scope-forgeable")
+        .map(|finding| finding["message"].as_str().unwrap())
+        .collect()
+}
+
+/// An empty `says` stands for no warning.
+#[track_caller]
+fn assert_says(text: &str, says: &str) {
+    let message = warning(text);
+    let is_right = message.contains(says) && message.is_empty() == says.is_empty();
+    assert!(is_right, "wanted {says:?}, got {message:?}: {text}");
+}
+
+/// `envoy/minimal.yaml`, whose rule covers `/payments`, without its comments.
+struct Shop(Value);
+
+impl Shop {
+    fn new() -> Self {
+        Self(value_of(&read("envoy/minimal.yaml")))
+    }
+
+    fn behind(kind: &str, fields: &str) -> Self {
+        let mut config = value_of(&format!("{{ {fields} }}"));
+        config["@type"] = json!(format!("{HTTP}.{kind}"));
+
+        let mut shop = Self::new();
+        let filters = shop.0.pointer_mut(&format!("{MANAGER}/http_filters"));
+        let filter = json!({"name": "front", "typed_config": config});
+        filters.unwrap().as_array_mut().unwrap().insert(0, filter);
+        shop
+    }
+
+    fn set(mut self, parent: &str, name: &str, yaml: &str) -> Self {
+        let parent = self.0.pointer_mut(&format!("{MANAGER}{parent}")).unwrap();
+        parent[name] = value_of(&format!("value: {yaml}"))["value"].take();
+        self
+    }
+
+    /// Puts a route with these settings for filters in front of the one that takes all paths.
+    fn route(self, prefix: &str, settings: &str) -> Self {
+        let routes = format!(
+            "[{{ match: {{ prefix: {prefix} }}, route: {{ cluster: payments }}, typed_per_filter_config: {settings} }}, \
+             {{ match: {{ prefix: / }}, route: {{ cluster: payments }} }}]"
+        );
+        self.set("/route_config/virtual_hosts/0", "routes", &routes)
+    }
+
+    #[track_caller]
+    fn says(self, says: &str) {
+        assert_says(&self.0.to_string(), says);
+    }
+}
+
+#[test]
+fn a_header_that_nothing_sets_fails_strict_unless_it_is_allowed() {
+    let check = || Check::new(["envoy/embedded.yaml"]).strict();
+
+    check().run().expect(1, "no filter sets x-account-id");
+    check().allow("scope-forgeable").run().expect(0, ": ok");
+    assert_says(&read("envoy/minimal.yaml"), "");
+    assert_says(&read("envoy/istio/envoyfilter-embedded.yaml"), "");
+}
+
+#[test]
+fn an_attribute_that_is_a_header_can_be_forged_too() {
+    let text = read("envoy/embedded.yaml").replace(
+        r#"{ "header": "x-account-id" }"#,
+        r#"{ "property": ["request", "headers", "x-user"] }"#,
+    );
+    assert_says(&text, "no filter sets x-user");
+}
+
+#[test]
+fn a_filter_counts_only_if_it_runs_on_each_covered_route() {
+    let shop = || Shop::behind(AUTHZ, ALLOWS);
+    let wrapped = "{ front: { config: { disabled: true } } }";
+    let weighted = format!(
+        "{{ weighted_clusters: {{ clusters: [{{ name: payments, weight: 1, typed_per_filter_config: {OFF} }}] }} }}"
+    );
+
+    shop().says("");
+    shop().route("/health", OFF).says("");
+    for settings in [OFF, wrapped, "{ front: { disabled: '${OFF}' } }"] {
+        shop().route("/payments/a", settings).says("disabled");
+    }
+    for level in ["/route_config", "/route_config/virtual_hosts/0"] {
+        let off = shop().set(level, "typed_per_filter_config", OFF);
+        off.says("disabled");
+    }
+    shop()
+        .set("/route_config/virtual_hosts/0/routes/0", "route", &weighted)
+        .says("disabled");
+
+    let off = || shop().set("/http_filters/0", "disabled", "true");
+    let on = "{ front: { config: {} } }";
+    off().route("/", on).says("");
+    off().route("/other", on).says("disabled");
+}
+
+#[test]
+fn an_authorization_that_may_be_skipped_does_not_count() {
+    for setting in [
+        "failure_mode_allow: true",
+        "filter_enabled: { default_value: { numerator: 50 } }",
+        "filter_enabled_metadata: { filter: a }",
+    ] {
+        let shop = || Shop::behind(AUTHZ, &format!("{ALLOWS}, {setting}"));
+
+        shop().says(setting.split(':').next().unwrap());
+        shop()
+            .set("/route_config", "internal_only_headers", "[x-account-id]")
+            .says("");
+    }
+
+    let inner = format!(
+        "extension_config: {{ name: inner, typed_config: {{ '@type': {HTTP}.{AUTHZ}, {ALLOWS} }} }}"
+    );
+    let matching = "type.googleapis.com/envoy.extensions.common.matching.v3.ExtensionWithMatcher";
+    Shop::behind(AUTHZ, &inner)
+        .set("/http_filters/0/typed_config", "@type", matching)
+        .says("a matcher decides");
+}
+
+#[test]
+fn a_token_counts_only_where_it_is_required() {
+    let shop = |rules: &[(&str, &str)]| {
+        let rules: Vec<String> = rules
+            .iter()
+            .map(|(path, requires)| format!("{{ match: {{ {path} }}, requires: {requires} }}"))
+            .collect();
+        let fields = format!(
+            "providers: {{ login: {{ claim_to_headers: [{{ header_name: X-Account-Id, claim_name: sub }}] }}, other: {{}} }}, \
+             requirement_map: {{ strict: {LOGIN}, lax: {{ allow_missing: {{}} }} }}, rules: [{}]",
+            rules.join(", ")
+        );
+        Shop::behind("jwt_authn.v3.JwtAuthentication", &fields)
+    };
+    let optional =
+        format!("{{ requires_any: {{ requirements: [{LOGIN}, {{ allow_missing: {{}} }}] }} }}");
+    let all = ("prefix: /", LOGIN);
+
+    shop(&[all]).says("");
+    shop(&[("prefix: /health", "{}"), all]).says("");
+    shop(&[("prefix: /payments, case_sensitive: false", LOGIN)]).says("");
+    shop(&[])
+        .route("/", "{ front: { requirement_name: strict } }")
+        .says("");
+
+    for rules in [
+        &[][..],
+        &[("prefix: /payments", LOGIN)],
+        &[("prefix: /payments/a", "{}"), all],
+        &[("prefix: /", optional.as_str())],
+        &[("prefix: /", "{ provider_name: other }")],
+        &[("prefix: /, headers: [{ name: authorization }]", LOGIN)],
+    ] {
+        shop(rules).says("require a token");
+    }
+    shop(&[all])
+        .route("/payments", "{ front: { requirement_name: lax } }")
+        .says("require a token");
+}
+
+#[test]
+fn a_script_counts_only_if_it_always_replaces_the_header() {
+    const REPLACE: &str = "h:headers():replace('x-account-id', user)";
+    let source =
+        |code: &str| format!("{{ inline_string: \"function envoy_on_request(h) {code} end\" }}");
+    let shop = |code: &str| {
+        Shop::behind(
+            "lua.v3.Lua",
+            &format!("default_source_code: {}", source(code)),
+        )
+    };
+
+    shop(REPLACE).says("");
+    shop(&format!("if user then {REPLACE} end")).says("its script");
+    shop(&format!("if not user then return end {REPLACE}")).says("its script");
+
+    let other = format!("{{ front: {{ source_code: {} }} }}", source(""));
+    shop(REPLACE).route("/payments", &other).says("its script");
+}
+
+#[test]
+fn a_mutation_counts_only_if_it_leaves_nothing_of_the_client() {
+    let set = |action: &str, value: &str| {
+        format!(
+            "{{ append: {{ append_action: {action}, header: {{ key: x-account-id, value: '{value}' }} }} }}"
+        )
+    };
+    let overwrite = |value: &str| set("OVERWRITE_IF_EXISTS_OR_ADD", value);
+    let of_peer = overwrite("%DOWNSTREAM_PEER_SUBJECT%");
+
+    for (mutations, is_safe) in [
+        (overwrite("a"), true),
+        (format!("{{ remove: x-account-id }}, {of_peer}"), true),
+        (of_peer, false),
+        (overwrite("%REQ(x-user)%"), false),
+        (set("ADD_IF_ABSENT", "a"), false),
+    ] {
+        let says = if is_safe { "" } else { "pose as another" };
+
+        let fields = format!("mutations: {{ request_mutations: [{mutations}] }}");
+        Shop::behind("header_mutation.v3.HeaderMutation", &fields).says(says);
+
+        let early = format!(
+            "[{{ typed_config: {{ '@type': a.HeaderMutation, mutations: [{mutations}] }} }}]"
+        );
+        Shop::new()
+            .set("", "early_header_mutation_extensions", &early)
+            .says(says);
+    }
+}
+
+#[test]
+fn internal_only_headers_do_not_count_if_a_client_can_pose_as_internal() {
+    let shop = || {
+        Shop::new()
+            .set("/route_config", "internal_only_headers", "[x-account-id]")
+            .set("", "internal_address_config", "{ unix_sockets: true }")
+    };
+
+    shop().says("");
+    shop()
+        .set("", "use_remote_address", "false")
+        .says("no filter sets");
+}
+
+#[test]
+fn run_is_warned_of_on_a_public_address_without_a_trusted_proxy() {
+    for (options, header, says) in [
+        ("", "x-user", ""),
+        ("listen: '127.0.0.1:1'", "x-user", ""),
+        ("listen: 'localhost:1'", "x-user", ""),
+        ("listen: ':1'", "x-user", ""),
+        ("listen: '0.0.0.0:1'", "x-user", "can set x-user"),
+        ("listen: '[::]:1', trusted_proxy: none", "x-user", "can set"),
+        ("listen: '[::]:1'", "x-forwarded-user", "can set"),
+        (
+            "listen: '[::]:1', trusted_proxy: none",
+            "x-forwarded-user",
+            "",
+        ),
+        ("listen: '[::]:1', trusted_proxy: [127.0.0.2]", "x-user", ""),
+    ] {
+        let text = format!(
+            "run: {{ {options} }}\nstore: {{ shared_data: {{}} }}\nrules: [{{ name: p, scope: [{{ header: {header} }}] }}]\n"
+        );
+        assert_says(&text, says);
+    }
+}

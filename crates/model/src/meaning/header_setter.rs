@@ -1,0 +1,212 @@
+//! Finds the *gaps* of a filter that sets a header: the cases in which the client's own value stays.
+
+use idempotency::config::Config;
+use idempotency_manifest::Node;
+
+use super::jwt_rules::JwtRules;
+use super::lua_writes::always_replaces;
+use super::request_changes::RequestChanges;
+use crate::envoy::{HttpFilter, Route, RouteLevel, StringMatcher, is_on};
+use crate::paths::automaton::Automaton;
+use crate::paths::overlap::RuleSet;
+
+/// Why the client's value can stay, as a clause about the filter.
+pub type Gap = &'static str;
+
+const DISABLED: Gap = "it may be disabled on a route with covered requests";
+const NO_TOKEN: Gap =
+    "not all covered paths, in upper and lower case, require a token that sets it";
+
+/// The settings of a filter for authentication by which it lets a request pass unchanged.
+const LENIENT_SETTINGS: [(&str, Gap); 5] = [
+    ("failure_mode_allow", "it has failure_mode_allow"),
+    ("filter_enabled", "it has filter_enabled"),
+    ("filter_enabled_metadata", "it has filter_enabled_metadata"),
+    ("shadow_mode", "it has shadow_mode"),
+    ("allow_missing", "it has allow_missing"),
+];
+
+/// A filter whose settings, or those of some route, say that it sets or removes a header.
+pub(super) struct HeaderSetter<'m> {
+    filter: HttpFilter<'m>,
+    header: &'m str,
+    /// Its gap on the routes that have no settings for it, apart from `jwt_rules`.
+    usual_gap: Option<Gap>,
+    jwt_rules: Option<JwtRules<'m>>,
+}
+
+impl<'m> HeaderSetter<'m> {
+    /// The wanted ones among `rules` are those that read the header.
+    pub fn new(
+        filter: HttpFilter<'m>,
+        header: &'m str,
+        config: &'m Config,
+        rules: &RuleSet<'_>,
+    ) -> Self {
+        let jwt_rules = filter
+            .config()
+            .filter(|_| filter.package() == Some("jwt_authn"))
+            .map(|settings| JwtRules::new(settings, header, config, rules));
+
+        Self {
+            filter,
+            header,
+            usual_gap: gap_of_settings(filter, header, &[]),
+            jwt_rules,
+        }
+    }
+
+    /// Its gap where the files don't show the routes.
+    pub fn gap_without_routes(&self) -> Option<Gap> {
+        let has_token = self.jwt_rules.as_ref().is_none_or(JwtRules::guard_rules);
+        self.usual_gap.or((!has_token).then_some(NO_TOKEN))
+    }
+
+    /// Its gap on a route. `levels` begins with the most specific one. With `covers_any_path`, the
+    /// rules' own paths don't limit which requests of the route are covered.
+    pub fn gap(
+        &self,
+        route: Route<'_>,
+        levels: &[RouteLevel<'_>],
+        covers_any_path: bool,
+    ) -> Option<Gap> {
+        let settings: Vec<&Node> = levels
+            .iter()
+            .flat_map(|level| self.filter.settings_in(*level))
+            .collect();
+
+        let gap = if settings.is_empty() {
+            self.usual_gap
+        } else {
+            gap_of_settings(self.filter, self.header, &settings)
+        };
+        let Some(jwt_rules) = self.jwt_rules.as_ref().filter(|_| gap.is_none()) else {
+            return gap;
+        };
+
+        let requirement = settings
+            .first()
+            .and_then(|setting| fields(setting).text_field("requirement_name"));
+        let has_token = match requirement {
+            Some(name) => jwt_rules.is_setting_requirement(name),
+            None => (!covers_any_path && jwt_rules.guard_rules()) || jwt_rules.guard_route(route),
+        };
+        (!has_token).then_some(NO_TOKEN)
+    }
+}
+
+/// The gap of a filter with these settings of a route, of which the most specific is the first.
+fn gap_of_settings(filter: HttpFilter<'_>, header: &str, settings: &[&Node]) -> Option<Gap> {
+    let config = filter.config().unwrap_or(&Node::NULL);
+    if config.get("extension_config").is_some() || filter.package() == Some("composite") {
+        return Some("a matcher decides whether it runs");
+    }
+
+    let decisive = settings.first().copied().unwrap_or(filter.node());
+    let is_unreadable = decisive.text().is_some();
+    if is_unreadable || may_be_on(decisive, "disabled") || may_be_on(fields(decisive), "disabled") {
+        return Some(DISABLED);
+    }
+
+    for (name, gap) in LENIENT_SETTINGS {
+        if may_be_on(config, name) {
+            return Some(gap);
+        }
+    }
+
+    let mut all: Vec<&Node> = settings.iter().map(|setting| fields(setting)).collect();
+    all.push(config);
+
+    if filter.package() == Some("lua") {
+        let script = script_of(config, fields(decisive));
+        let is_sure = script.is_some_and(|script| always_replaces(script, header));
+        return (!is_sure).then_some("its script may take another way");
+    }
+    if filter.is_header_mutation() {
+        let mutations: Vec<&Node> = all
+            .into_iter()
+            .flat_map(|part| part.list_at(&["mutations", "request_mutations"]))
+            .collect();
+        return mutation_gap(&mutations, header);
+    }
+
+    let is_declared = RequestChanges::from_settings(filter, &all).has_header(header);
+    (!is_declared).then_some("only some routes let it set the header")
+}
+
+/// The gap of a list of header mutations.
+pub(super) fn mutation_gap(mutations: &[&Node], header: &str) -> Option<Gap> {
+    let mut gap = Some("only some routes let it set the header");
+
+    for mutation in mutations {
+        if removes(mutation, header) {
+            gap = None;
+        }
+
+        let Some(append) = mutation.get("append") else {
+            continue;
+        };
+        let text = |name| append.at(&["header", name]).and_then(Node::text);
+        if !text("key").is_some_and(|key| key.eq_ignore_ascii_case(header)) {
+            continue;
+        }
+
+        let value = text("value").unwrap_or_default();
+        if value.contains("%REQ(") || value.contains("%REQUEST_HEADER(") {
+            return Some("it copies another header, which may be the client's");
+        }
+
+        // After an appended line the header occurs twice, which a scope refuses.
+        let changes_own_value = append.get("append_action").is_none_or(|action| {
+            let action = action.text().unwrap_or_default();
+            action.starts_with("OVERWRITE_") || action.starts_with("APPEND_")
+        });
+        let may_be_empty = value.is_empty() || value.contains(['%', '$']);
+        if changes_own_value && (!may_be_empty || append.flag("keep_empty_value")) {
+            gap = None;
+        } else if gap.is_some() {
+            gap = Some("Envoy skips a mutation whose value is empty");
+        }
+    }
+
+    gap
+}
+
+fn removes(mutation: &Node, header: &str) -> bool {
+    if let Some(name) = mutation.text_field("remove") {
+        return name.eq_ignore_ascii_case(header);
+    }
+
+    mutation
+        .at(&["remove_on_match", "key_matcher"])
+        .and_then(|matcher| StringMatcher::from(matcher).to_regex())
+        .and_then(|pattern| Automaton::from_pattern(&pattern))
+        .is_some_and(|automaton| automaton.takes(header.as_bytes()))
+}
+
+/// The script that a Lua filter runs on a route with this setting, if the file has its text.
+fn script_of<'m>(config: &'m Node, setting: &'m Node) -> Option<&'m str> {
+    let is_of_route = setting.has_type(".LuaPerRoute");
+
+    let source = if let Some(source) = setting.get("source_code") {
+        source
+    } else if is_of_route && let Some(name) = setting.text_field("name") {
+        config.at(&["source_codes", name])?
+    } else if let Some(source) = config.get("default_source_code") {
+        source
+    } else {
+        return config.text_field("inline_code");
+    };
+    source.text_field("inline_string")
+}
+
+/// The fields of a route's setting, also from inside a `FilterConfig` or a `TypedStruct`.
+fn fields(setting: &Node) -> &Node {
+    let inner = setting.get("config").unwrap_or(setting);
+    inner.typed().map_or(inner, |(_, fields)| fields)
+}
+
+/// A template's variable counts as on.
+fn may_be_on(parent: &Node, name: &str) -> bool {
+    parent.get(name).is_some_and(is_on)
+}
