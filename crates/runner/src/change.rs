@@ -76,13 +76,45 @@ pub fn refusal(
         .changes(current, new)
         .into_iter()
         .find(|change| is_refused(change.kind));
-    let why = match loss {
-        Some(change) => change.message,
-        None => format!("{} needs a new Envoy", fixed_setting(first, new)?),
-    };
+    if let Some(Change {
+        message, advice, ..
+    }) = loss
+    {
+        return Some(format!(
+            "{message}: undo the change, since a restart doesn't make it safe. The safe way: {advice}. If its last step is \
+             refused too, restart the command for that"
+        ));
+    }
+
+    let setting = fixed_setting(first, new)?;
     Some(format!(
-        "{why}: undo the change, or restart the command to apply it"
+        "{setting} needs a new Envoy: {}",
+        advice_to_restart(current)
     ))
+}
+
+/// The advice for a change that is harmless in itself, but needs a new Envoy.
+pub fn advice_to_restart(current: &Config) -> String {
+    let advice = "undo the change, or restart the command to apply it";
+
+    match change::advice_to_pause(current) {
+        Some(pause) if current.redis().is_none() => {
+            format!("{advice}. A restart empties the embedded store, so {pause}")
+        }
+        Some(_) | None => advice.to_owned(),
+    }
+}
+
+/// Why a change of the store under `run` is refused, and the safe way.
+pub fn store_refusal(current: &Config) -> String {
+    let why = "a change of the store under `run` needs a new Envoy, and retries run again if that store lacks their records";
+
+    match change::advice_to_pause(current) {
+        Some(pause) => format!(
+            "{why}: undo it. Restart the command with it only if both stores have the same records. Otherwise {pause}"
+        ),
+        None => format!("{why}: undo it, or restart the command to apply it"),
+    }
 }
 
 /// Says for each change from `old` to `new` what it does to retries of earlier requests.
@@ -246,6 +278,24 @@ mod tests {
         for (old, new, expected) in cases {
             assert_judged(&config(old, None), &config(new, None), expected);
         }
+    }
+
+    #[test]
+    fn a_refusal_names_the_safe_way() {
+        let pay = rule("pay", "/pay/");
+        let from = |sources: Value| with(&pay, "key", json!({ "from": sources }));
+        let id = json!({ "body": "/id" });
+        let old = config(&[&from(json!([id]))], None);
+
+        let both = from(json!([{ "all": [id, { "body": "/type" }] }, id]));
+        let why = refusal(&old, &History::default(), &old, &config(&[&both], None)).unwrap();
+        assert!(why.contains("The safe way: keep the old source"), "{why}");
+        assert!(!why.contains("to apply it"), "{why}");
+
+        let grpc = config(&[&with(&pay, "grpc", json!("protect"))], None);
+        let pause = "empties the embedded store, so accept no new requests";
+        assert_judged(&config(&[&pay], None), &grpc, pause);
+        assert!(store_refusal(&old).contains("Otherwise accept no new requests"));
     }
 
     #[test]

@@ -167,26 +167,25 @@ impl Supervisor<'_> {
         // A restart applies the whole edit, so the reasons that can make a retry run again are
         // reported before the plain advice to restart.
         if store_under_run(new) != store_under_run(&self.plugin) {
-            let moved = "a change of the store under `run` needs a new Envoy, and retries run again if that store lacks their records: undo \
-                         it, or restart the command to apply it";
+            let moved = change::store_refusal(&self.plugin.config);
             return Some(match rule_refusal {
                 Some(why) => format!("{moved}. Also, {why}"),
-                None => moved.to_owned(),
+                None => moved,
             });
         }
         if rule_refusal.is_some() {
             return rule_refusal;
         }
-        if new.forwarded_key != self.plugin.forwarded_key {
-            let why = "with forward_key_as, other headers for the key need a new Envoy: undo the change, or restart the \
-                       command to apply it";
-            return Some(why.to_owned());
-        }
-        if new.run != self.plugin.run {
-            let why = "a change under `run` needs a new Envoy: undo it, or restart the command to apply it";
-            return Some(why.to_owned());
-        }
-        None
+
+        let why = if new.forwarded_key != self.plugin.forwarded_key {
+            "with forward_key_as, other headers for the key need a new Envoy"
+        } else if new.run != self.plugin.run {
+            "a change under `run` needs a new Envoy"
+        } else {
+            return None;
+        };
+        let advice = change::advice_to_restart(&self.plugin.config);
+        Some(format!("{why}: {advice}"))
     }
 
     /// Gives Envoy a checked configuration. If Envoy takes it, the journal, the console and the
