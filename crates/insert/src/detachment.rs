@@ -9,7 +9,7 @@ use std::collections::{HashMap, HashSet};
 use envoy_config::snippet::has_direct_rule;
 use idempotency::config::{Config, Rule};
 use idempotency_manifest::{Manifest, Span};
-use idempotency_model::envoy::{ConnectionManager, HttpFilter, RouteTable};
+use idempotency_model::envoy::{ConnectionManager, HttpFilter, RouteIds, RouteTable};
 use idempotency_model::meaning::{Difference, Hop, RouteChecker, Routing};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table::{self, RoutePosition, VisitedRoute};
@@ -244,6 +244,7 @@ fn covered_routes(hop: &Hop<'_>, config: &Config) -> Vec<CoveredRoute> {
                 != Overlap::No
     };
 
+    let ids = RouteIds::new(hop.execution, &hop.filters_behind);
     let mut routes = Vec::new();
     for table in hop.execution.possible_tables(hop.manifest) {
         let checker = RouteChecker::new(hop, &table);
@@ -265,7 +266,7 @@ fn covered_routes(hop: &Hop<'_>, config: &Config) -> Vec<CoveredRoute> {
                 position: visited.position,
                 path: format!("{}{}", table.path, visited.path),
                 span: visited.route().span(),
-                id: hop.execution.route_id(visited.host(), visited.route()),
+                id: ids.of_route(&visited.levels),
                 settings: settings.to_json(),
                 is_forwarding: visited.route().action().is_some(),
                 rules: names,

@@ -8,6 +8,8 @@ use testkit::merge::value_of;
 use testkit::scratch::Scratch;
 use testkit::{Client, Envoy, Origin, Protocol, Wasm, ask, new_payment, refusal, replace_text};
 
+use crate::transitions::proxy::{Proxy, Resources};
+
 const RULES: &str = "store: { shared_data: {} }
 execute_cluster: idempotency-execute
 rules:
@@ -53,7 +55,7 @@ impl Services {
 
     /// Under a `header_prefix`, the execution listener chooses the route again.
     fn choosing_again(&self, routes: &[Value]) -> Value {
-        let bootstrap = json!({"header_prefix": "x-envoy"});
+        let bootstrap = json!({"header_prefix": "x-shop"});
 
         self.protect(&[listener("ingress", routes)], bootstrap)
     }
@@ -284,4 +286,118 @@ async fn the_names_of_execution_listeners_depend_on_no_position() {
     let (key, payment) = new_payment("/payments");
     assert!(ask(&envoy, Protocol::Http1, &payment).await.ran());
     assert_eq!(services.payments.executions_of(&key), 1);
+}
+
+/// A listener with one route, after this change of its connection manager.
+fn listener_after(change: impl FnOnce(&mut Value)) -> Value {
+    let mut listener = listener("ingress", &[route("/", "payments")]);
+
+    change(&mut listener["filter_chains"][0]["filters"][0]["typed_config"]);
+    listener
+}
+
+fn http_extension(name: &str, mut settings: Value) -> Value {
+    settings["@type"] = json!(format!(
+        "type.googleapis.com/envoy.extensions.filters.http.{name}"
+    ));
+    settings
+}
+
+#[tokio::test]
+async fn an_old_connection_never_meets_a_route_that_leaves_its_work_to_a_new_filter() {
+    let services = Services::start().await;
+    let file_after = |change: &dyn Fn(&mut Value)| {
+        let address = json!({"socket_address": {"address": "127.0.0.1", "port_value": 9901}});
+        let bootstrap = json!({"admin": {"address": address}});
+        services
+            .protect(&[listener_after(change)], bootstrap)
+            .to_string()
+    };
+
+    let removal = json!({"mutations": {"request_mutations": [{"remove": "x-role"}]}});
+    let filter = json!({"name": "role", "typed_config": http_extension("header_mutation.v3.HeaderMutation", removal)});
+    let codec = json!({"name": "codec", "typed_config": http_extension("upstream_codec.v3.UpstreamCodec", json!({}))});
+    let in_route = file_after(&|manager| {
+        let route = &mut manager["route_config"]["virtual_hosts"][0]["routes"][0];
+        route["request_headers_to_remove"] = json!(["x-role"]);
+    });
+    let in_router = file_after(&|manager| {
+        manager["http_filters"][1]["typed_config"]["upstream_http_filters"] =
+            json!([filter, codec]);
+    });
+    let in_front = file_after(&|manager| manager["http_filters"][0] = filter.clone());
+
+    for (case, old) in [("route", in_route), ("router", in_router)] {
+        let folder = Scratch::new();
+        let flags = vec!["--disable-hot-restart".to_owned()];
+        let mut proxy = Proxy::start_with(folder.path(), &old, Resources::Dynamic, flags).await;
+
+        let mut open_connections = Vec::new();
+        for _ in 0..10 {
+            let mut client = Client::connect(proxy.addr(), Protocol::Http1).await;
+            let (_, payment) = new_payment("/payments");
+            assert!(client.send(&payment).await.unwrap().ran(), "{case}");
+            open_connections.push(client);
+        }
+        proxy.replace_listeners(&in_front, 2).await;
+
+        for mut client in open_connections {
+            let (key, payment) = new_payment("/payments");
+            let payment = payment.header("x-role", "admin");
+
+            let response = client.send(&payment).await.unwrap();
+            assert_eq!(services.payments.executions_of(&key), 0, "{case}");
+            assert_eq!(response.kind(), refusal(503, "execution-unavailable"));
+
+            let mut client = Client::connect(proxy.addr(), Protocol::Http1).await;
+            assert!(client.send(&payment).await.unwrap().ran(), "{case}");
+            let runs = services.payments.runs_of(&key);
+            assert_eq!((runs.len(), runs[0].header("x-role")), (1, None), "{case}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_generated_file_validates_like_its_config_dump() {
+    let services = Services::start().await;
+    let listener = listener_after(|manager| {
+        let cors = json!({"allow_origin_string_match": [{"exact": "https://shop.test"}], "allow_credentials": false});
+        let users = json!({"users": {"inline_string": "ann:{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g="}});
+        let host = &mut manager["route_config"]["virtual_hosts"][0];
+        host["request_headers_to_remove"] = json!("x-role");
+        host["typed_per_filter_config"] = json!({
+            "cors": http_extension("cors.v3.CorsPolicy", cors),
+            "login": http_extension("basic_auth.v3.BasicAuthPerRoute", users),
+        });
+
+        let clusters = json!([{"name": "payments", "weight": 1, "responseHeadersToRemove": []}]);
+        host["routes"] = json!([{
+            "name": "",
+            "match": {"prefix": "/", "case_sensitive": false, "headers": [{"name": ":path", "invert_match": false}]},
+            "metadata": {"filter_metadata": {"team": {"share": 1.0, "on_call": false, "tags": []}}},
+            "requestHeadersToAdd": [
+                {"header": {"key": "x-team", "value": "shop"}, "append_action": "APPEND_IF_EXISTS_OR_ADD"},
+                {"header": {"key": "x-empty", "value": ""}, "keep_empty_value": true, "append_action": 2},
+                {"header": {"key": "x-tier", "value": "1"}, "append": false},
+            ],
+            "route": {
+                "weighted_clusters": {"clusters": clusters},
+                "priority": "DEFAULT",
+                "prefix_rewrite": "",
+                "retry_policy": {"retry_on": "connect-failure", "retry_back_off": {"base_interval": "0.25s"}},
+            },
+        }]);
+    });
+    let file = services.protect(&[listener], json!({}));
+    assert_eq!(route_ids(&file)[0].split('-').count(), 3, "a checksum");
+
+    let envoy = Envoy::shipped(file.clone()).native(false).start().await;
+    let dump = envoy.admin_get("/config_dump").await;
+
+    for text in [file.to_string(), dump] {
+        let scratch = Scratch::with_files(&[("envoy.json", &text)]);
+        let report =
+            run_in(scratch.path(), &["validate", "envoy.json"]).expect(0, "found 1 filter");
+        assert!(!report.out.contains("[execute-routes]"), "{}", report.out);
+    }
 }

@@ -11,7 +11,7 @@ mod link;
 mod manual;
 mod plan;
 mod planted;
-mod proxy;
+pub mod proxy;
 mod recording;
 mod workplace;
 

@@ -19,6 +19,7 @@ use super::manual;
 use super::plan::Delivery;
 
 const INGRESS: &str = "ingress";
+const WORKERS: u64 = 2;
 const LISTENER_TYPE: &str = "type.googleapis.com/envoy.config.listener.v3.Listener";
 const CLUSTER_TYPE: &str = "type.googleapis.com/envoy.config.cluster.v3.Cluster";
 
@@ -111,6 +112,19 @@ impl Proxy {
                 self.start_cold().await;
             }
         }
+    }
+
+    /// Replaces this many listeners by LDS, and returns while the old ones still drain.
+    pub async fn replace_listeners(&mut self, file: &str, count: u64) {
+        const CREATED: &str = "listener_manager.listener_create_success";
+        let before = self.stats().await[CREATED];
+
+        self.load(file);
+        self.write_resources(LISTENER_TYPE, resources(&self.bootstrap, "listeners"));
+        eventually("each worker has the new listeners", async || {
+            self.stats().await[CREATED] >= before + count * WORKERS
+        })
+        .await;
     }
 
     /// Runs an operator's command to its end, and returns its status and its output.
@@ -248,7 +262,8 @@ impl Proxy {
             .current_dir(&self.working_folder)
             .arg("--config-path")
             .arg(self.write_bootstrap())
-            .args(["--concurrency", "2", "--log-level", "error"])
+            .args(["--concurrency", &WORKERS.to_string()])
+            .args(["--log-level", "error"])
             .args(&self.flags);
         if self.bootstrap.to_string().contains("dynamic_module_config") {
             command.env(native::SEARCH_PATH, native::folder());

@@ -1,4 +1,4 @@
-//! What `validate` says of pinned routes that their user has edited since.
+//! The IDs of pinned routes, and what `validate` says of routes that their user has edited since.
 
 use idempotency_lint::{Code, Finding, Severity, findings};
 use idempotency_manifest::File;
@@ -8,6 +8,10 @@ use crate::harness::{detached, first_route, http1, manager, protect, shop};
 
 const FOR_CLIENTS: usize = 0;
 const FOR_EXECUTIONS: usize = 1;
+const TABLE: &str = "/route_config";
+const HOST: &str = "/route_config/virtual_hosts/0";
+const ROUTE: &str = "/route_config/virtual_hosts/0/routes/0";
+const ACTION: &str = "/route_config/virtual_hosts/0/routes/0/route";
 
 /// The codes of the errors after this change of a generated file.
 fn errors_after(change: impl FnOnce(&mut Value)) -> Vec<String> {
@@ -20,10 +24,17 @@ fn errors_after(change: impl FnOnce(&mut Value)) -> Vec<String> {
 }
 
 fn findings_after(change: impl FnOnce(&mut Value)) -> Vec<Finding> {
-    let inserted = protect(&shop(&json!({}), &http1()), detached()).unwrap();
-    let mut bootstrap: Value = serde_json::from_str(&inserted.text).unwrap();
+    let mut bootstrap = generate(&shop(&json!({}), &http1()));
     change(&mut bootstrap);
 
+    findings_in(&bootstrap)
+}
+
+fn generate(source: &Value) -> Value {
+    serde_json::from_str(&protect(source, detached()).unwrap().text).unwrap()
+}
+
+fn findings_in(bootstrap: &Value) -> Vec<Finding> {
     let file = File {
         name: "envoy.json".to_owned(),
         bytes: format!("{bootstrap:#}").into_bytes(),
@@ -101,9 +112,6 @@ fn stale_after(change: impl FnOnce(&mut Value)) -> Vec<Severity> {
 
 #[test]
 fn no_setting_that_the_execution_listener_reads_goes_stale_unnoticed() {
-    const HOST: &str = "/route_config/virtual_hosts/0";
-    const ROUTE: &str = "/route_config/virtual_hosts/0/routes/0";
-    let action = format!("{ROUTE}/route");
     let namespaces = format!("{ROUTE}/metadata/filter_metadata");
     let router = "type.googleapis.com/envoy.extensions.filters.http.router.v3.Router";
     let stdout = "type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StdoutAccessLog";
@@ -114,14 +122,14 @@ fn no_setting_that_the_execution_listener_reads_goes_stale_unnoticed() {
         (ROUTE, "name", json!("pay")),
         (ROUTE, "stat_prefix", json!("pay")),
         (ROUTE, "match", json!({"prefix": "/payments"})),
-        (&action, "retry_policy", json!({"retry_on": "connect-failure", "num_retries": 2})),
-        (&action, "host_rewrite_literal", json!("other")),
-        (&action, "hash_policy", json!([{"header": {"header_name": "x-user"}}])),
-        (&namespaces, "team", json!({"name": "payments"})),
+        (ACTION, "retry_policy", json!({"retry_on": "connect-failure", "num_retries": 2})),
+        (ACTION, "host_rewrite_literal", json!("other")),
+        (ACTION, "hash_policy", json!([{"header": {"header_name": "x-user"}}])),
+        (namespaces.as_str(), "team", json!({"name": "payments"})),
         (HOST, "name", json!("other")),
         (HOST, "domains", json!(["shop.test"])),
         (HOST, "request_headers_to_remove", json!(["x-user"])),
-        ("/route_config", "response_headers_to_remove", json!(["x-debug"])),
+        (TABLE, "response_headers_to_remove", json!(["x-debug"])),
         ("", "scheme_header_transformation", json!({"scheme_to_overwrite": "https"})),
         ("", "server_header_transformation", json!("APPEND_IF_ABSENT")),
         ("", "local_reply_config", json!({"body_format": {"json_format": {"error": "x"}}})),
@@ -155,25 +163,160 @@ fn no_setting_that_the_execution_listener_reads_goes_stale_unnoticed() {
     assert_eq!(stale, [Severity::Warning]);
 }
 
-#[test]
-fn a_route_that_is_edited_on_both_sides_needs_a_new_id() {
-    let stale = stale_after(|bootstrap| {
-        for listener in [FOR_CLIENTS, FOR_EXECUTIONS] {
-            first_route(bootstrap, listener)["route"]["host_rewrite_literal"] = json!("other");
-        }
-    });
+/// Settings that change what a request or its response is like, each with its place in a manager.
+fn treatments() -> Vec<(&'static str, &'static str, Value)> {
+    let added = json!([{"header": {"key": "x-role", "value": "guest"}}]);
 
-    assert_eq!(stale, [Severity::Warning]);
+    let mut treatments = vec![
+        (ACTION, "host_rewrite_literal", json!("other")),
+        (ACTION, "append_x_forwarded_host", json!(true)),
+        (TABLE, "most_specific_header_mutations_wins", json!(true)),
+    ];
+    for level in [ROUTE, HOST, TABLE] {
+        treatments.extend([
+            (level, "request_headers_to_remove", json!(["x-role"])),
+            (level, "request_headers_to_add", added.clone()),
+            (level, "response_headers_to_remove", json!(["x-role"])),
+            (level, "response_headers_to_add", added.clone()),
+        ]);
+    }
+    treatments
 }
 
 #[test]
-fn the_positions_of_a_released_file_get_a_note() {
-    let stale = stale_after(|bootstrap| {
-        let mark = &first_route(bootstrap, FOR_CLIENTS)["metadata"]["filter_metadata"];
-        let id = mark["idempotency_execution"]["route_id"].to_string();
-        let text = bootstrap.to_string().replace(&id, "\"host0-route0\"");
-        *bootstrap = serde_json::from_str(&text).unwrap();
-    });
+fn a_route_that_is_edited_on_both_sides_needs_a_new_id() {
+    for (parent, name, value) in treatments() {
+        let stale = stale_after(|bootstrap| {
+            for listener in [FOR_CLIENTS, FOR_EXECUTIONS] {
+                manager(bootstrap, listener).pointer_mut(parent).unwrap()[name] = value.clone();
+            }
+        });
 
-    assert_eq!(stale, [Severity::Note]);
+        assert_eq!(stale, [Severity::Warning], "{parent}/{name}");
+    }
+}
+
+#[test]
+fn the_ids_of_released_files_get_a_note() {
+    for released_id in ["host0-route0", "route-bfff41f03939780e"] {
+        let stale = stale_after(|bootstrap| {
+            let text = bootstrap.to_string();
+            let text = text.replace(&first_id(bootstrap), released_id);
+            *bootstrap = serde_json::from_str(&text).unwrap();
+        });
+
+        assert_eq!(stale, [Severity::Note], "{released_id}");
+    }
+}
+
+/// The first ID of a route or of a table in a generated file.
+fn first_id(bootstrap: &Value) -> String {
+    let text = bootstrap.to_string();
+    let mut words = text.split('"');
+
+    let id = words.find(|word| word.starts_with("pinned-") || word.starts_with("table-"));
+    id.unwrap().to_owned()
+}
+
+fn shop_with(parent: &str, name: &str, value: Value) -> Value {
+    let mut source = shop(&json!({}), &http1());
+    let manager = manager(&mut source, FOR_CLIENTS);
+
+    manager.pointer_mut(parent).unwrap()[name] = value;
+    source
+}
+
+#[test]
+fn an_id_changes_with_all_that_the_execution_listener_does() {
+    let url = |name: &str| format!("type.googleapis.com/envoy.extensions.filters.http.{name}");
+    let removal = json!({"request_mutations": [{"remove": "x-role"}]});
+    let mutation = json!({"@type": url("header_mutation.v3.HeaderMutation"), "mutations": removal});
+    let codec = json!({"@type": url("upstream_codec.v3.UpstreamCodec")});
+    let upstream_filters = json!([
+        {"name": "role", "typed_config": mutation},
+        {"name": "codec", "typed_config": codec},
+    ]);
+    let router =
+        json!({"@type": url("router.v3.Router"), "upstream_http_filters": upstream_filters});
+    let per_route =
+        json!({"@type": url("header_mutation.v3.HeaderMutationPerRoute"), "mutations": removal});
+
+    let mut edits = treatments();
+    #[rustfmt::skip]
+    edits.extend([
+        (ROUTE, "metadata", json!({"filter_metadata": {"team": {"timeout": "1s"}}})),
+        (HOST, "typed_per_filter_config", json!({"role": per_route})),
+        (ACTION, "retry_policy", json!({"retry_on": "connect-failure"})),
+        (ACTION, "hash_policy", json!([{"header": {"header_name": "x-user"}}])),
+        ("/http_filters/0", "typed_config", router),
+        ("", "scheme_header_transformation", json!({"scheme_to_overwrite": "https"})),
+        ("", "local_reply_config", json!({"body_format": {"json_format": {"error": "x"}}})),
+    ]);
+
+    for (kind, header_prefix) in [("pinned-", Value::Null), ("table-", json!("x-shop"))] {
+        let id_of = |mut source: Value| {
+            source["header_prefix"] = header_prefix.clone();
+            first_id(&generate(&source))
+        };
+        let id = id_of(shop(&json!({}), &http1()));
+
+        for (parent, name, value) in &edits {
+            let changed = id_of(shop_with(parent, name, value.clone()));
+            assert!(changed.starts_with(kind), "{parent}/{name}: {changed}");
+            assert_ne!(changed, id, "{parent}/{name}");
+        }
+    }
+}
+
+#[test]
+fn a_template_validates_like_its_filled_in_file() {
+    let codes = |bootstrap: &Value| -> Vec<Code> {
+        let found = findings_in(bootstrap);
+        found.iter().map(|finding| finding.code).collect()
+    };
+
+    for variable in ["${VALUE}", "$VALUE", "{{ value }}"] {
+        let secret = json!([{"header": {"key": "x-token", "value": format!("Bearer {variable}")}}]);
+
+        for (parent, name, value) in [
+            (ACTION, "host_rewrite_literal", json!(variable)),
+            (ROUTE, "request_headers_to_add", secret.clone()),
+            (TABLE, "request_headers_to_add", secret),
+            (HOST, "domains", json!([variable])),
+        ] {
+            let fill_in = |template: &Value| -> Value {
+                serde_json::from_str(&template.to_string().replace(variable, "shop.test")).unwrap()
+            };
+            let source = shop_with(parent, name, value);
+            let template = generate(&source);
+
+            let expected = codes(&generate(&fill_in(&source)));
+            assert_eq!(codes(&template), expected, "{variable} in {name}");
+            assert_eq!(codes(&fill_in(&template)), expected, "{variable} in {name}");
+        }
+    }
+}
+
+#[test]
+fn chains_that_a_matcher_chooses_have_ids_of_their_own() {
+    let mut source = shop(&json!({}), &http1());
+    let listener = &mut source["static_resources"]["listeners"][0];
+    let filters = listener["filter_chains"][0]["filters"].clone();
+    let chain_name =
+        json!({"@type": "type.googleapis.com/google.protobuf.StringValue", "value": "a"});
+    listener["filter_chains"] =
+        json!([{"name": "a", "filters": filters}, {"name": "b", "filters": filters}]);
+    listener["filter_chain_matcher"] =
+        json!({"on_no_match": {"action": {"name": "a", "typed_config": chain_name}}});
+
+    let generated = generate(&source);
+    let chains = &generated["static_resources"]["listeners"][0]["filter_chains"];
+    assert_ne!(first_id(&chains[0]), first_id(&chains[1]));
+
+    let found = findings_in(&generated);
+    assert!(
+        found
+            .iter()
+            .all(|finding| finding.code != Code::ExecuteRoutes)
+    );
 }

@@ -1,125 +1,233 @@
 //! The IDs by which a listener for clients and its execution listener agree on a route.
 //!
-//! While listeners are updated, an old one meets a new one. So an ID is a hash of what it stands
-//! for, and never a position: it reaches the same route, or none.
+//! While listeners are updated, an old one meets a new one. So an ID is a hash of all that the
+//! execution listener does with a request, and never a position: it reaches the same route, or
+//! none. A route's ID ends with a [checksum](super::id_checksum), by which `validate` notices edits.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use idempotency::config::camel_case;
-use idempotency_manifest::Node;
-use serde_json::{Value, json};
+use idempotency_manifest::{Node, spells_field};
+use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::connection_manager::ConnectionManager;
-use super::route::{Route, VirtualHost};
+use super::http_filter::HttpFilter;
+use super::id_checksum;
+use super::route::{Levels, Route};
 
-const ROUTE_PREFIX: &str = "route-";
+const ROUTE_PREFIX: &str = "pinned-";
+const ROUTE_PREFIX_OF_0_7: &str = "route-";
 
-impl ConnectionManager<'_> {
-    /// Identifies the manager by its listener's name, or else its address, and by the match of its
-    /// filter chain.
-    pub fn id(self) -> String {
-        hash(&self.place())
+/// The settings of a manager that its execution listener applies to a request or its response.
+const MANAGER_SETTINGS: [&str; 4] = [
+    "scheme_header_transformation",
+    "server_header_transformation",
+    "server_name",
+    "local_reply_config",
+];
+/// The fields of a table or a virtual host that hold all its routes.
+const LOWER_LEVELS: [&str; 3] = ["virtual_hosts", "routes", "matcher"];
+/// These may change under an ID.
+const WEIGHTS_AND_TIME_LIMITS: [&str; 8] = [
+    "weight",
+    "total_weight",
+    "runtime_fraction",
+    "timeout",
+    "idle_timeout",
+    "max_stream_duration",
+    "per_try_timeout",
+    "per_try_idle_timeout",
+];
+/// The fields that have them. Elsewhere, such a name may be a key of the user's.
+const HOLDERS_OF_LIMITS: [&str; 5] = [
+    "match",
+    "route",
+    "weighted_clusters",
+    "clusters",
+    "retry_policy",
+];
+
+/// Makes the IDs of a manager that doesn't have the idempotency filter yet.
+pub struct RouteIds<'m> {
+    manager: ConnectionManager<'m>,
+    /// The hash of what the execution listener does on all routes.
+    common_hash: String,
+}
+
+/// What is wrong with the ID of a route in a generated file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IdFault {
+    /// Version 0.6.0 wrote the route's position.
+    Position,
+    /// Version 0.7.0 hashed only which requests the route takes, and where it sends them.
+    Partial,
+    /// The route or its listener was edited since.
+    Outdated,
+}
+
+/// What tells a manager from the others of its file.
+#[derive(Default)]
+struct Place<'m> {
+    /// The listener's name, or else its address.
+    listener: Option<&'m Node>,
+    is_default_chain: bool,
+    chain_match: Option<&'m Node>,
+    /// Present only if the listener chooses its chains by their names.
+    chain_name: Option<&'m Node>,
+}
+
+impl<'m> RouteIds<'m> {
+    /// `filters_behind` are those that will follow the idempotency filter, with the router.
+    pub fn new(manager: ConnectionManager<'m>, filters_behind: &[HttpFilter<'_>]) -> Self {
+        let settings = MANAGER_SETTINGS.map(|name| manager.node().get(name).map(Node::to_json));
+        let filters: Vec<Value> = filters_behind
+            .iter()
+            .map(|filter| filter.node().to_json())
+            .collect();
+
+        Self {
+            manager,
+            common_hash: hash(json!([settings, filters])),
+        }
     }
 
-    /// The ID of a route of this manager. Weights and time limits may change under it.
-    pub fn route_id(self, host: VirtualHost<'_>, route: Route<'_>) -> String {
-        let domains: BTreeSet<&str> = host.domains().collect();
+    /// The ID of a route, with all that it inherits.
+    pub fn of_route(&self, levels: &Levels<'_>) -> String {
+        let place = self.manager.place().to_json();
+        let hash = hash(json!([self.common_hash, place, levels.map(own_settings)]));
 
-        let mut condition = route.node().get("match").cloned().unwrap_or(Node::NULL);
-        condition.remove("runtime_fraction");
-
-        let identity = json!([
-            self.place(),
-            domains,
-            canonical(&condition.to_json()),
-            destination(route)
-        ]);
-        format!("{ROUTE_PREFIX}{}", hash(&identity))
+        match self.manager.checksum(levels) {
+            Some(checksum) => format!("{ROUTE_PREFIX}{hash}-{checksum}"),
+            None => format!("{ROUTE_PREFIX}{hash}"),
+        }
     }
 
     /// The ID of all the manager's routes, or of the source from which it gets them.
-    pub fn table_id(self) -> String {
-        let source = self.route_source().map(Node::to_json).unwrap_or_default();
+    pub fn of_table(&self) -> String {
+        let source = self.manager.route_source().map(Node::to_json);
 
-        format!("table-{}", hash(&canonical(&source)))
+        format!("table-{}", hash(json!([self.common_hash, source])))
+    }
+}
+
+impl<'m> ConnectionManager<'m> {
+    /// Identifies the manager by its listener's name, or else its address, and by what selects its
+    /// filter chain.
+    pub fn id(self) -> String {
+        hash(self.place().to_json())
     }
 
-    fn place(self) -> Value {
+    /// Compares a detached route of this manager with its ID.
+    pub fn id_fault(self, levels: &Levels<'_>) -> Option<IdFault> {
+        let [route, ..] = *levels;
+        let id = Route::from(route).pinned_id().unwrap_or_default();
+
+        if id.starts_with(ROUTE_PREFIX_OF_0_7) {
+            return Some(IdFault::Partial);
+        }
+        let Some(hashes) = id.strip_prefix(ROUTE_PREFIX) else {
+            return Some(IdFault::Position);
+        };
+
+        let (_, written_checksum) = hashes.split_once('-')?;
+        (self.checksum(levels)? != written_checksum).then_some(IdFault::Outdated)
+    }
+
+    /// Returns `None` for a template, since filling it in is no edit.
+    fn checksum(self, levels: &Levels<'_>) -> Option<String> {
+        let place = self.place();
+
+        let settings = levels
+            .iter()
+            .flat_map(|level| level.members())
+            .filter(|(name, _)| !is_among(name, &LOWER_LEVELS))
+            .map(|(_, value)| value);
+        let mut parts = [place.listener, place.chain_match, place.chain_name]
+            .into_iter()
+            .flatten()
+            .chain(settings);
+        if parts.any(|part| part.any(&id_checksum::has_variable)) {
+            return None;
+        }
+
+        let values = id_checksum::counted_values(&place.to_json(), &levels.map(own_settings));
+        Some(hash(values))
+    }
+
+    fn place(self) -> Place<'m> {
         let Some(listener) = self.listener() else {
-            return Value::Null;
+            return Place::default();
         };
         let node = &listener.placed().node;
-        let name = match listener.name() {
-            "" => node.get("address").map(Node::to_json).unwrap_or_default(),
-            name => json!(name),
-        };
 
         let below_listener = self
             .path()
             .strip_prefix(listener.path())
             .unwrap_or_default();
         let chain_path = below_listener.split('.').nth(1).unwrap_or_default();
-        let is_default_chain = chain_path.starts_with("default");
-        let chain_match = node
-            .find(chain_path)
-            .ok()
-            .and_then(|chain| chain.get("filter_chain_match"))
-            .map(Node::to_json)
-            .unwrap_or_default();
+        let chain = node.find(chain_path).unwrap_or(&Node::NULL);
 
-        json!([canonical(&name), is_default_chain, canonical(&chain_match)])
+        Place {
+            listener: match listener.name() {
+                "" => node.get("address"),
+                _ => node.get("name"),
+            },
+            is_default_chain: chain_path.starts_with("default"),
+            chain_match: chain.get("filter_chain_match"),
+            chain_name: node.get("filter_chain_matcher").and(chain.get("name")),
+        }
     }
 }
 
-impl Route<'_> {
-    /// Whether the route's ID is a hash. Version 0.6.0 wrote its position.
-    pub fn has_hashed_id(self) -> bool {
-        self.pinned_id()
-            .is_some_and(|id| id.starts_with(ROUTE_PREFIX))
+impl Place<'_> {
+    /// Its hash is in the names of execution listeners and of their statistics, so it must stay.
+    fn to_json(&self) -> Value {
+        let spell = |node: Option<&Node>| canonical(&node.map(Node::to_json).unwrap_or_default());
+
+        let mut parts = vec![
+            spell(self.listener),
+            json!(self.is_default_chain),
+            spell(self.chain_match),
+        ];
+        parts.extend(self.chain_name.map(Node::to_json));
+        Value::Array(parts)
     }
 }
 
-/// Where a route sends a request: its clusters with their rewrites, or Envoy's own answer.
-fn destination(route: Route<'_>) -> Value {
-    let Some(action) = route.node().get("route") else {
-        let answers = ["redirect", "direct_response"].map(|name| route.node().get(name));
-        return canonical(&json!(answers.map(|answer| answer.map(Node::to_json))));
-    };
+/// A route, a virtual host or a table, without the routes below it, weights and time limits.
+fn own_settings(node: &Node) -> Value {
+    if !node.items().is_empty() {
+        return node.items().iter().map(own_settings).collect();
+    }
+    if node.members().is_empty() {
+        return node.to_json();
+    }
 
-    let weighted: BTreeSet<String> = action
-        .list_at(&["weighted_clusters", "clusters"])
-        .iter()
-        .map(|cluster| clusters_and_rewrites(cluster).to_string())
-        .collect();
-    json!([clusters_and_rewrites(action), weighted])
-}
-
-/// The fields of an action, or of one of its weighted clusters, that name a cluster or rewrite.
-fn clusters_and_rewrites(node: &Node) -> Value {
-    let mut kept = serde_json::Map::new();
-
+    let mut settings = Map::new();
     for (name, value) in node.members() {
-        let words = name.to_ascii_lowercase();
-        let names_cluster = words == "name" || words.starts_with("cluster");
-        if names_cluster || words.contains("rewrite") {
-            kept.insert(name.clone(), value.to_json());
+        if is_among(name, &HOLDERS_OF_LIMITS) {
+            settings.insert(camel_case(name), own_settings(value));
+        } else if !is_among(name, &LOWER_LEVELS) && !is_among(name, &WEIGHTS_AND_TIME_LIMITS) {
+            settings.insert(camel_case(name), value.to_json());
         }
     }
 
-    canonical(&Value::Object(kept))
+    Value::Object(settings)
 }
 
-/// Gives a value one spelling, so that a file and Envoy's dump of it have the same IDs. A dump
-/// keeps `case_sensitive: false`, since that is no default.
+fn is_among(name: &str, fields: &[&str]) -> bool {
+    fields.iter().any(|field| spells_field(name, field))
+}
+
+/// Gives a value one spelling, so that a manager has the same ID in a file and in Envoy's dump.
 fn canonical(value: &Value) -> Value {
     match value {
         Value::Object(members) => {
             let mut sorted = BTreeMap::new();
             for (name, member) in members {
-                let name = camel_case(name);
-                if name == "caseSensitive" || !is_left_out_of_dump(member) {
-                    sorted.insert(name, canonical(member));
+                if !is_left_out_of_dump(member) {
+                    sorted.insert(camel_case(name), canonical(member));
                 }
             }
             json!(sorted)
@@ -137,7 +245,8 @@ fn is_left_out_of_dump(value: &Value) -> bool {
     value.is_null() || *value == false || value.as_array().is_some_and(Vec::is_empty)
 }
 
-fn hash(value: &Value) -> String {
+fn hash(mut value: Value) -> String {
+    value.sort_all_objects();
     let digest = Sha256::digest(value.to_string());
 
     hex::encode(digest.get(..8).unwrap_or_default())

@@ -54,6 +54,7 @@ mod gate;
 mod grpc_lua;
 mod guard_need;
 mod http_filter;
+mod id_checksum;
 mod ids;
 mod listener;
 mod matcher;
@@ -81,6 +82,7 @@ pub use self::grpc_lua::contains_grpc_lua;
 pub(crate) use self::grpc_lua::without_comments;
 pub use self::guard_need::GuardNeed;
 pub use self::http_filter::HttpFilter;
+pub use self::ids::{IdFault, RouteIds};
 pub use self::listener::Listener;
 pub use self::matcher::{
     ConditionId, MatchInput, Matcher, OnMatch, Predicate, PredicateKind, StringMatcher,

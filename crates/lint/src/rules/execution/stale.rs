@@ -7,7 +7,7 @@ use envoy_config::blocks::Pinning;
 use idempotency::http::retry_guard;
 use idempotency_manifest::{Node, Placed};
 use idempotency_model::envoy::{
-    ConnectionManager, HttpFilter, Levels, Route, RouteTable, SAFE_RETRIES, VirtualHost,
+    ConnectionManager, HttpFilter, IdFault, Levels, Route, RouteTable, SAFE_RETRIES, VirtualHost,
     safe_part_of,
 };
 use idempotency_model::paths::route_table::VisitedRoute;
@@ -60,26 +60,37 @@ impl<'m> Originals<'m> {
         let host = visited.host();
         let route = self.unsplit(visited);
         let at = (self.table_path, route.span());
-
-        if !route.has_hashed_id() {
-            let message = "the IDs of the pinned routes are their positions, so an update of the listeners can send the requests \
-                           of open connections to another route";
-            let manager = (main.path(), main.span());
-            report.note(Code::ExecuteRoutes, manager, message, GENERATE);
-        } else if route.pinned_id() != Some(&main.route_id(host, route)) {
-            let message = "this route or its listener has changed, but not its ID, so an update of the listeners can send the \
-                           requests of open connections to the new route, past its filters";
-            report.warn(Code::ExecuteRoutes, at, message, GENERATE);
-        }
-
         let levels = [route.node(), host.node(), visited.table().node()];
+
+        let mut has_stale_copy = false;
         for copy in copies {
             if let Some(name) = stale_route_setting(&self.upstream_filters, &levels, &copy.levels) {
                 let message = format!(
                     "the execution listener's copy of this route differs in {name}, and a detached request gets that of the copy"
                 );
                 report.warn(Code::ExecuteRoutes, at, message, GENERATE);
+                has_stale_copy = true;
             }
+        }
+
+        let manager = (main.path(), main.span());
+        match main.id_fault(&levels) {
+            Some(IdFault::Position) => {
+                let message = "the IDs of the pinned routes are their positions, so an update of the listeners can send the \
+                               requests of open connections to another route";
+                report.note(Code::ExecuteRoutes, manager, message, GENERATE);
+            }
+            Some(IdFault::Partial) => {
+                let message = "the IDs of the pinned routes leave out settings such as changes of headers, so after an update \
+                               of the listeners, the requests of open connections can meet the new route behind the old filters";
+                report.note(Code::ExecuteRoutes, manager, message, GENERATE);
+            }
+            Some(IdFault::Outdated) if !has_stale_copy => {
+                let message = "this route or its listener has changed, but not its ID, so an update of the listeners can send the \
+                               requests of open connections to the new route, past its filters";
+                report.warn(Code::ExecuteRoutes, at, message, GENERATE);
+            }
+            Some(IdFault::Outdated) | None => {}
         }
     }
 

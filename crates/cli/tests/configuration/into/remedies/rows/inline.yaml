@@ -100,7 +100,7 @@
   then: { target: "weighted_clusters: { clusters: [{ name: shop, weight: 3 }] }" }
 - says: another route has the same match and clusters
   remedy: give the routes the same settings
-  given: { routes: "- { name: canary, match: { prefix: /, runtime_fraction: { default_value: { numerator: 5 } } }, route: { cluster: shop } }" }
+  given: { routes: "- { name: shop, match: { prefix: /, runtime_fraction: { default_value: { numerator: 5 } } }, route: { cluster: shop, timeout: 9s } }" }
   then: { routes: "- { name: shop, match: { prefix: /, runtime_fraction: { default_value: { numerator: 5 } } }, route: { cluster: shop } }" }
 
 # With a header_prefix, the execution listener chooses the route again.
