@@ -107,7 +107,10 @@ impl Shape {
         let fits = match self {
             Self::Map => matches!(node.value, Value::Map(_)) || node.is_empty_list(),
             Self::Text => node.text().is_some(),
-            Self::Boolean => matches!(node.value, Value::Bool(_)),
+            // An empty wrapper message is false.
+            Self::Boolean => {
+                matches!(node.value, Value::Bool(_)) || node.value == Value::Map(Vec::new())
+            }
             Self::Duration => node.seconds().is_some(),
             Self::Number => node.integer().is_some(),
         };
