@@ -218,7 +218,8 @@ fn settings_of_routes(filter: HttpFilter<'_>, config: &Config, tables: &[Placed]
         route_table::walk(&table.node, config, |visited| {
             if visited.overlap(&rules) != Overlap::No {
                 let domains: Vec<&str> = visited.host().domains().collect();
-                let requests = json!([domains, visited.route().condition().path_as_json()]);
+                let condition = visited.route().node().get("match").map(Node::to_json);
+                let requests = json!([domains, condition]);
                 routes.push((requests, settings_of_route(name, visited)));
             }
         });
@@ -231,8 +232,6 @@ fn settings_of_routes(filter: HttpFilter<'_>, config: &Config, tables: &[Placed]
         return first.clone();
     }
 
-    // `--into` splits a route into neighbours with the same path.
-    routes.dedup();
     routes.into_iter().map(|route| json!(route)).collect()
 }
 

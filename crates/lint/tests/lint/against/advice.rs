@@ -4,9 +4,11 @@
 use std::time::Duration;
 
 use idempotency::config;
+use idempotency::store::redis::Answer;
 use idempotency_lint::change::{Change, Deployment, Kind, Version, compare};
 use serde_json::{Value, json};
 use simulation::proxy::{Memory, Proxy, Request};
+use simulation::reference::ReferenceStore;
 
 use super::truth::load;
 
@@ -563,5 +565,83 @@ fn a_longer_ttl_comes_with_not_before() {
 
         let runs = [first, retry].into_iter().filter(|outcome| outcome == RAN);
         assert_eq!(runs.count(), executions);
+    }
+}
+
+#[test]
+fn with_deny_no_retry_runs_while_the_store_is_away() {
+    let old = with(json!({}));
+    let mut new = old.clone();
+    new["on_store_error"] = json!("allow");
+    assert!(
+        changes(&old, &new)[0]
+            .advice
+            .starts_with("keep on_store_error: deny")
+    );
+
+    for (config, executions) in [(&new, 2), (&old, 1)] {
+        let mut store = ReferenceStore::default();
+        let mut proxy = Proxy::with_remote_store(&Memory::default(), config);
+        let first = proxy.claim_from(&mut store, "b");
+        proxy.respond(first, 201, "paid");
+        proxy.serve_from(&mut store);
+
+        proxy.post("k", "b");
+        let claim = proxy.next_request().unwrap();
+        proxy.answer(claim.ticket, Answer::NotSent);
+        assert_eq!(proxy.executions.len(), executions);
+    }
+}
+
+#[test]
+fn with_reject_a_full_table_keeps_its_records() {
+    let when_full = |policy: &str| {
+        let mut config = with(json!({ "scope": "shared" }));
+        config["store"]["shared_data"] = json!({ "max_records": 100, "when_full": policy });
+        config
+    };
+    let (old, new) = (when_full("reject"), when_full("evict_completed"));
+    assert!(
+        changes(&old, &new)[0]
+            .advice
+            .starts_with("keep when_full: reject")
+    );
+
+    for (config, executions) in [(&new, 2), (&old, 1)] {
+        let memory = Memory::default();
+        let first = send(&memory, &old, &with_header("k"));
+        for number in 0..1000 {
+            memory.pass(Duration::from_secs(1));
+            send(&memory, config, &with_header(&format!("other-{number}")));
+        }
+        let retry = send(&memory, config, &with_header("k"));
+
+        let runs = [first, retry].into_iter().filter(|outcome| outcome == RAN);
+        assert_eq!(runs.count(), executions);
+    }
+}
+
+#[test]
+fn with_mcp_a_retry_gets_its_response_under_its_new_id() {
+    let fingerprint = json!({ "body": { "as": "value", "exclude": ["/id"] } });
+    let with_mcp = |mcp: bool| with(json!({ "mcp": mcp, "fingerprint": fingerprint }));
+    let (old, new) = (with_mcp(true), with_mcp(false));
+    assert!(changes(&old, &new)[0].advice.starts_with("keep mcp: true"));
+
+    let json = ("content-type", "application/json");
+    let call = |id: u32| {
+        let body = json!({ "jsonrpc": "2.0", "id": id, "method": "tools/call" });
+        Request::post("k", body.to_string()).with(json.0, json.1)
+    };
+    for (config, has_new_id) in [(&new, false), (&old, true)] {
+        let memory = Memory::default();
+        let mut first = Proxy::new(&memory, &old);
+        let id = first.send(&call(1));
+        first.respond_with(id, 200, &[json], br#"{"jsonrpc":"2.0","id":1,"result":{}}"#);
+
+        let mut next = Proxy::new(&memory, config);
+        let retry = next.send(&call(2));
+        assert_eq!(next.outcome(retry).contains(r#""id":2"#), has_new_id);
+        assert_eq!(first.executions.len() + next.executions.len(), 1);
     }
 }

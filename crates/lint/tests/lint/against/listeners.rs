@@ -190,6 +190,11 @@ fn what_covered_routes_set_for_a_filter_counts() {
     let swapped = file(&[route("/pay/a", Some("b")), route("/pay/b", Some("a"))]);
     assert_found(old(), swapped, SCOPE, "sets-x-other");
 
+    let mut for_members = route("/pay/a", Some("a"));
+    for_members["match"]["headers"] = json!([{ "name": "x-member", "present_match": true }]);
+    let narrowed = file(&[for_members, route("/pay/b", Some("b"))]);
+    assert_found(old(), narrowed, SCOPE, "sets-x-other");
+
     let with_search = file(&[
         route("/search", Some("c")),
         route("/pay/a", Some("a")),
