@@ -82,6 +82,24 @@ async fn a_bootstrap_that_a_release_protected_is_valid_and_runs_a_payment_once()
     }
 }
 
+#[tokio::test]
+async fn the_route_ids_of_earlier_releases_get_a_note_and_no_warning() {
+    for (version, says) in [("0.6.0", "their positions"), ("0.7.0", "leave out")] {
+        let file = protected_bootstrap(version).await;
+        let line = format!("validate --json {file:?}");
+        let reports = command(Build::Today, &project(""), &line).values();
+        let of_routes = |list: &str| -> Vec<&Value> {
+            let all = reports[0]["files"][0][list].as_array().unwrap().iter();
+            all.filter(|finding| finding["code"] == "execute-routes")
+                .collect()
+        };
+
+        let notes = of_routes("notes");
+        assert_eq!((notes.len(), of_routes("findings").len()), (1, 0));
+        assert!(notes[0]["message"].as_str().unwrap().contains(says));
+    }
+}
+
 /// Replaces the embedded store of each plugin configuration with Redis, and leaves the rest as it is.
 fn use_redis_store(part: &mut Value) {
     match part {
