@@ -370,3 +370,97 @@ fn a_rules_own_status_format_and_service_headers_are_told() {
         .expect(0, "400 mismatch")
         .expect(0, "with x-idempotency-control");
 }
+
+#[test]
+fn a_part_of_the_scope_that_envoy_provides_is_named_with_its_flag() {
+    let scratch = Scratch::new();
+
+    for (part, flag, value) in [
+        (
+            json!({"jwt_claim": "sub", "metadata_key": "payload"}),
+            "--claim",
+            "sub=alice",
+        ),
+        (
+            json!({"peer_certificate": "uri_san"}),
+            "--certificate",
+            "uri_san=alice",
+        ),
+        (
+            json!({"property": ["shop", "caller"]}),
+            "--property",
+            "shop/caller=alice",
+        ),
+    ] {
+        let plugin =
+            json!({"store": {"shared_data": {}}, "rules": [{"name": "all", "scope": [part]}]});
+        let file = scratch.put("plugin.json", &plugin.to_string());
+        let request = [&["explain", &file, "--path", "/pay"][..], &KEY].concat();
+
+        run(&request).expect(1, &format!("with {flag} "));
+        let told = run(&[&request[..], &[flag, value]].concat()).expect(0, "protected");
+        assert!(!told.err.contains(flag), "{told:?}");
+    }
+}
+
+#[test]
+fn the_execution_is_that_of_the_route() {
+    let scratch = Scratch::new();
+    let rules =
+        "store: { shared_data: {} }\nrules: [{ name: all, scope: shared, execution: detached }]";
+    let rules = scratch.put("rules.yaml", rules);
+    let source = scratch.put("envoy.yaml", include_str!("into/shops/falling-back.yaml"));
+    let protected = run(&[
+        "envoy-snippet",
+        &rules,
+        "--module",
+        "a.wasm",
+        "--into",
+        &source,
+    ])
+    .expect(0, "runs inline");
+    let file = scratch.put("protected.yaml", &protected.out);
+
+    for (host, path, execution, first_answer) in [
+        (
+            "shop.test",
+            "/pay?a=1",
+            "detached, for at most",
+            "executed detached",
+        ),
+        (
+            "shop.test",
+            "/chosen/1",
+            "inline, because its route",
+            "forwarded",
+        ),
+        ("old.test", "/pay", "inline, because its route", "forwarded"),
+        (
+            "shop.test",
+            "/either",
+            "inline, unless the request meets execute_if",
+            "forwarded",
+        ),
+    ] {
+        let request = [
+            "--json",
+            "explain",
+            &file,
+            "--authority",
+            host,
+            "--path",
+            path,
+        ];
+        let told = run(&[&request[..], &KEY].concat()).expect(0, "").json();
+
+        for (text, beginning) in [
+            (&told["covered"]["terms"]["execution"], execution),
+            (&told["answers"][0]["answer"], first_answer),
+        ] {
+            assert!(
+                text.as_str().unwrap().starts_with(beginning),
+                "{host}{path}: {text}"
+            );
+        }
+    }
+}

@@ -12,11 +12,13 @@ mod proxy;
 mod refusal;
 mod report;
 mod request;
+mod route;
 mod rules;
 
 use std::rc::Rc;
 use std::time::Duration;
 
+use envoy_config::blocks::Pinning;
 use idempotency::config::{Config, Mode, OnAbandoned, Rule, StoreConfig, shown};
 use idempotency::record::Reason;
 use idempotency::record::codec::ResponseEncoder;
@@ -63,9 +65,15 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     output.warn_of(idempotency_lint::rule_warnings(&config));
     filters_in_front::warn(&file.file, output);
 
-    let request = Request::new(args)?;
+    let mut request = Request::new(args)?;
     output.warn_of(request.check_variables(&config.rules)?);
-    let report = explain(&config, &request)?;
+    output.warn_of(request.scope_advice(&config.rules));
+
+    let is_route_detached = route::is_detached(&file.file, args.filter.as_deref(), &request);
+    if is_route_detached == Some(true) {
+        request.meet(Pinning::condition());
+    }
+    let report = explain(&config, &request, is_route_detached)?;
 
     if output.json {
         output.print_json(&serde_json::json!(report));
@@ -109,7 +117,11 @@ fn key_label(store: &Store, config: &Config) -> &'static str {
 }
 
 /// Runs the request through the filter, and builds the report on what happened to it.
-fn explain(config: &Config, request: &Request) -> Result<Explanation, Failure> {
+fn explain(
+    config: &Config,
+    request: &Request,
+    is_route_detached: Option<bool>,
+) -> Result<Explanation, Failure> {
     // Only Envoy has the encryption keys, and the decision doesn't depend on them.
     let config = &Config {
         protect: None,
@@ -153,8 +165,32 @@ fn explain(config: &Config, request: &Request) -> Result<Explanation, Failure> {
             report.answers = simulate_store_replies(config, rule, request, claim)?;
         }
         report.upstream_answers = outcomes(rule, &request.headers);
+
+        if let Some(covered) = &mut report.covered
+            && falls_back(config, rule, request)?
+        {
+            let execution = &mut covered.terms.execution;
+            *execution = if is_route_detached == Some(false) {
+                "inline, because its route is not detached".to_owned()
+            } else if config.execute_if.is_empty() {
+                "inline, because this request can't be detached".to_owned()
+            } else {
+                format!("inline, unless the request meets execute_if: then {execution}")
+            };
+        }
     }
     Ok(report)
+}
+
+/// Whether the worker runs the request inline, although its rule is enforced and detached.
+fn falls_back(config: &Config, rule: &Rule, request: &Request) -> Result<bool, Failure> {
+    if rule.mode != Mode::Enforce || rule.execute_timeout().is_none() {
+        return Ok(false);
+    }
+
+    let granted = Ok(ClaimReply::Claimed { attempt: 1 });
+    let (actions, _) = simulate(config, request, Some(granted))?;
+    Ok(actions.execution.is_none() && actions.is_resumed)
 }
 
 /// The verdict on a request that is neither claimed nor refused.

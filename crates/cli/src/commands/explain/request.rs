@@ -2,9 +2,10 @@
 
 use std::rc::Rc;
 
-use idempotency::config::{KeyPart, Rule, Scope, ScopePart};
+use idempotency::config::{Condition, KeyPart, Rule, Scope, ScopePart};
 use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
 use idempotency::request::policy::{Coverage, RouteOverride, decide_coverage};
+use idempotency::request::scope::attribute_path;
 use idempotency_manifest::File;
 use idempotency_verify::curl::{ClientRequest, Curl};
 
@@ -112,6 +113,42 @@ impl Request {
             ));
         }
         Ok(warnings)
+    }
+
+    /// Names the flag for each missing part of the scope that only Envoy would provide.
+    pub fn scope_advice(&self, rules: &[Rc<Rule>]) -> Vec<String> {
+        let Coverage::Covered(rule) = self.coverage(rules, &self.route) else {
+            return Vec::new();
+        };
+        let Scope::Parts(parts) = &rule.scope else {
+            return Vec::new();
+        };
+
+        let mut lines = Vec::new();
+        for part in parts {
+            let advice = match part {
+                ScopePart::JwtClaim { claim, .. } => {
+                    format!("`explain` reads no token: give the verified claim with --claim {claim}=VALUE")
+                }
+                ScopePart::PeerCertificate(_) => {
+                    "`explain` sees no client certificate: give its field with --certificate FIELD=VALUE".to_owned()
+                }
+                ScopePart::Property(path) => {
+                    format!("`explain` runs no Envoy: give the attribute with --property {}=VALUE", path.join("/"))
+                }
+                ScopePart::Header(_) | ScopePart::Authorization | ScopePart::Cookie(_) | ScopePart::Constant(_) => continue,
+            };
+            if self.attributes.attribute(&attribute_path(part)).is_none() {
+                lines.push(advice);
+            }
+        }
+        lines
+    }
+
+    /// Gives the request the attribute that `condition` asks for, unless `--property` has set it.
+    pub fn meet(&mut self, condition: Condition) {
+        let property = (condition.property.join("/"), condition.equals);
+        self.attributes.properties.push(property);
     }
 
     /// The request's headers and attributes, without its body.
