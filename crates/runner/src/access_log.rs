@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 
 /// The longest request id that a record stores.
 const MAX_REQUEST_ID_BYTES: usize = 128;
+/// How the details of a response begin that broke off after its headers.
+const LATE_RESET: &str = "upstream_reset_after_response_started{";
 
 /// An entry of the listener for clients, or of the execution listener, through which the filter
 /// sends detached requests. The latter only tells how the service was reached.
@@ -139,10 +141,25 @@ impl Entry {
     /// The path of a request whose response Envoy took for invalid HTTP.
     pub fn refused_response(&self) -> Option<&str> {
         // `UPE` is Envoy's flag for an upstream protocol error.
-        if !self.has_flag("UPE") {
+        if !self.has_flag("UPE") || self.was_reset_in_body() {
             return None;
         }
         self.path.as_deref()
+    }
+
+    /// The path of a request whose response broke off after its headers. Envoy reports the end of
+    /// an HTTP/1 connection there as a protocol error, and a TCP reset as `UC`.
+    pub fn cut_response(&self) -> Option<&str> {
+        let is_from_service = self.has_flag("UPE") || self.has_flag("UC");
+        if !is_from_service || !self.was_reset_in_body() {
+            return None;
+        }
+        self.path.as_deref()
+    }
+
+    fn was_reset_in_body(&self) -> bool {
+        let details = self.details.as_deref().unwrap_or_default();
+        details.starts_with(LATE_RESET)
     }
 
     pub const fn sets_cookie(&self) -> bool {

@@ -146,6 +146,26 @@ async fn a_response_that_envoy_refuses_is_named_with_its_cause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_service_that_dies_in_its_response_is_not_blamed_for_invalid_http() {
+    let reply = RawReply::new(
+        "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n{",
+        End::Close,
+    );
+    let (origin, scratch) = (RawOrigin::start(reply).await, Scratch::new());
+    let running = Running::init(scratch.path(), &origin.addr().to_string(), &[]).await;
+    let (key, payment) = new_payment("/pay");
+
+    assert!(running.ask(&payment).await.status >= 500);
+    running
+        .wait_output("ended in the middle of its response for /pay")
+        .await;
+
+    assert!(!running.ask(&payment).await.ran());
+    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(times(&running, "invalid HTTP"), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_proxy_that_is_not_trusted_gets_one_line() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     // Tests have only loopback, so this Envoy takes it for a stranger.

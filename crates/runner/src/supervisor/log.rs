@@ -60,6 +60,9 @@ impl Supervisor<'_> {
         if let Some(path) = entry.refused_response() {
             self.report_refused_response(path);
         }
+        if let Some(path) = entry.cut_response() {
+            self.report_cut_response(path);
+        }
 
         match entry.stream() {
             Some((name, true)) => drop(self.streams.insert(name.to_owned())),

@@ -1,4 +1,4 @@
-//! Says why Envoy has refused a response of the service as invalid HTTP.
+//! Says why Envoy has refused a response of the service as invalid HTTP, or that one broke off.
 //!
 //! Only a debug line of Envoy's HTTP client has the cause, and that client logs each request. So it
 //! is switched on after a refusal, and off again at the next one, or after a number of lines.
@@ -16,6 +16,7 @@ const MAX_LINES: u32 = 10_000;
 #[derive(Default)]
 pub struct RefusedResponses {
     pace: LogThrottle,
+    pace_of_cuts: LogThrottle,
     /// How many more lines the client may log. `None` while its log is off.
     lines_left: Option<u32>,
     /// Whether the client has ever logged. Some of its lines are still on their way after it was
@@ -36,7 +37,21 @@ impl Supervisor<'_> {
 
         self.warn(&format!(
             "Envoy has refused the service's response for {} as invalid HTTP, so the client got 502 although the request has run. \
-             A usual cause is a 204 with Content-Length or Transfer-Encoding; the next such response gets a line with its cause",
+             A usual cause is a 204 with Content-Length or Transfer-Encoding, or a connection that ends within the headers; the next \
+             such response gets a line with its cause",
+            path.escape_debug()
+        ));
+    }
+
+    /// Warns now and then of a response that broke off in its body.
+    pub(super) fn report_cut_response(&mut self, path: &str) {
+        if self.refused.pace_of_cuts.admit(Instant::now()).is_none() {
+            return;
+        }
+
+        self.warn(&format!(
+            "the connection to the service ended in the middle of its response for {}, after the request had run. Look for a \
+             crash in the service's log; otherwise its Content-Length or its chunks are wrong",
             path.escape_debug()
         ));
     }
