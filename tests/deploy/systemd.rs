@@ -101,3 +101,30 @@ fn the_systemd_unit_is_valid_and_hardened() {
     let (_, complaint) = verify(&text.replace("ProtectSystem=strict", "ProtectSystme=strict"));
     assert!(complaint.contains("ProtectSystme"), "{complaint}");
 }
+
+/// A later empty `CapabilityBoundingSet` undoes an earlier one, and a capability within
+/// `PrivateUsers` doesn't reach the machine's ports.
+#[test]
+fn the_advice_on_low_ports_names_every_setting_in_the_way() {
+    let advice =
+        "# For ports below 1024, set both to CAP_NET_BIND_SERVICE, and remove PrivateUsers.\n";
+    let settings = [
+        "AmbientCapabilities",
+        "CapabilityBoundingSet",
+        "PrivateUsers",
+    ];
+
+    for unit in [
+        "deploy/envoy-idempotency.service",
+        "deploy/run/idempotency.service",
+    ] {
+        let text = read(unit);
+        let (_, below) = text.split_once(advice).expect(unit);
+
+        for (line, setting) in below.lines().zip(settings) {
+            let assignment = format!("{setting}=");
+            assert!(line.starts_with(&assignment), "{unit}: {line}");
+            assert_eq!(text.matches(&assignment).count(), 1, "{unit}: {setting}");
+        }
+    }
+}
