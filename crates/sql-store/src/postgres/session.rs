@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use idempotency_transport::Cause;
 use tokio::runtime::Runtime;
 use tokio_postgres::config::{Host, SslMode, SslNegotiation};
 use tokio_postgres::error::{Severity, SqlState};
@@ -34,6 +35,11 @@ const CONFLICTS: [SqlState; 4] = [
 pub const NO_PRIMARY_KEY: &str = "the table idempotency_v1.records has no primary key. If a restore is running, wait for its \
                                   end, and otherwise see docs/deploy/sql.md#backup-and-restore";
 
+pub const NO_CLOCK: &str = "the table idempotency_v1.clock lacks its row, as after a dump without data or a TRUNCATE. If a \
+                            restore is running, wait for its end. Otherwise restore the records \
+                            (docs/deploy/sql.md#backup-and-restore), or go on without the lost ones, whose retries then run \
+                            again: INSERT INTO idempotency_v1.clock VALUES (0)";
+
 pub struct Session {
     client: Client,
     runtime: Runtime,
@@ -46,6 +52,7 @@ pub struct Session {
 /// A statement that has failed.
 pub struct Failure {
     pub state: Option<SqlState>,
+    pub cause: Cause,
     pub error: Error,
 }
 
@@ -107,7 +114,11 @@ impl Session {
                 "{}: it has warned at a commit, so a standby may lack it",
                 self.name
             ));
-            return Err(Failure { state: None, error });
+            return Err(Failure {
+                state: None,
+                cause: Cause::Other,
+                error,
+            });
         }
 
         Ok(rows)
@@ -187,14 +198,18 @@ fn connect_to(
 ) -> Result<(Client, Connection<Socket, TlsStream>), Error> {
     let attempt =
         |config: &Config| block_with_timeout(runtime, name, timeout, config.connect(tls.clone()));
-    let Failure { state, error } = match attempt(&address) {
+    let Failure {
+        state,
+        cause,
+        error,
+    } = match attempt(&address) {
         Ok(connected) => return Ok(connected),
         Err(failed) => failed,
     };
 
     // As libpq does under `prefer`. pg_hba.conf may let the user in only without TLS.
-    let may_be_due_to_tls = state == Some(SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
-        || error.message.contains("certificate");
+    let may_be_due_to_tls =
+        state == Some(SqlState::INVALID_AUTHORIZATION_SPECIFICATION) || cause == Cause::Certificate;
     if may_be_due_to_tls
         && address.get_ssl_mode() == SslMode::Prefer
         && let Ok(connected) = attempt(address.ssl_mode(SslMode::Disable))
@@ -203,8 +218,7 @@ fn connect_to(
     }
 
     // An older server takes the handshake for a malformed message, and closes the connection.
-    let was_closed = error.message.contains("handshake eof") || error.message.contains("reset");
-    if was_closed && address.get_ssl_negotiation() == SslNegotiation::Direct {
+    if cause == Cause::Closed && address.get_ssl_negotiation() == SslNegotiation::Direct {
         return Err(Error::unavailable(format!(
             "{}: sslnegotiation=direct needs PostgreSQL 17 or newer, with ssl = on",
             error.message
@@ -241,10 +255,12 @@ fn block_with_timeout<T>(
     match runtime.block_on(async { tokio::time::timeout(timeout, work).await }) {
         Ok(done) => done.map_err(|error| Failure {
             state: error.code().cloned(),
+            cause: Cause::of(&error),
             error: convert_error(name, &error),
         }),
         Err(_) => Err(Failure {
             state: None,
+            cause: Cause::Other,
             error: Error::unavailable(format!("{name}: no answer within {timeout:?}")),
         }),
     }

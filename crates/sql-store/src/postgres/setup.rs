@@ -6,7 +6,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
 use super::server::Postgres;
-use super::session::{Failure, NO_PRIMARY_KEY, Session};
+use super::session::{Failure, NO_CLOCK, NO_PRIMARY_KEY, Session};
 use super::{SCHEMA, column, first};
 use crate::error::Error;
 
@@ -18,6 +18,8 @@ SELECT EXISTS (SELECT FROM pg_tables WHERE schemaname = 'idempotency_v1' AND tab
     EXISTS (SELECT FROM pg_index JOIN pg_class ON pg_class.oid = indrelid JOIN pg_namespace ON pg_namespace.oid = relnamespace
         WHERE nspname = 'idempotency_v1' AND relname = 'records' AND indisunique)";
 
+const CLOCK_ROW: &str = "SELECT correction FROM idempotency_v1.clock LIMIT 1";
+
 /// What a statement of an instance has been waiting for since more than `$1` seconds.
 const STALLED: &str = "SELECT lower(wait_event) FROM pg_stat_activity
     WHERE usename = current_user AND datname = current_database() AND application_name = current_setting('application_name')
@@ -25,7 +27,8 @@ const STALLED: &str = "SELECT lower(wait_event) FROM pg_stat_activity
 
 /// Checks that the database has this version's tables, and creates them if they are missing and
 /// `may_create` is set. That flag marks the start of a process that will serve them, so it also
-/// refuses a standby and a table without a primary key. Returns whether it has created them.
+/// refuses a standby, a table without a primary key, and a clock without its row. Returns whether
+/// it has created them.
 pub fn prepare(session: &Session, server: &Postgres, may_create: bool) -> Result<bool, Error> {
     let name = session.name();
     let rows = session.query(INSPECT, &[])?;
@@ -61,6 +64,10 @@ pub fn prepare(session: &Session, server: &Postgres, may_create: bool) -> Result
         if !has_primary_key {
             return Err(Error::unavailable(format!("{name}: {NO_PRIMARY_KEY}")));
         }
+        // The row is not created here, because a restore may still be filling the tables.
+        if session.query(CLOCK_ROW, &[])?.is_empty() {
+            return Err(Error::unavailable(format!("{name}: {NO_CLOCK}")));
+        }
     }
     Ok(false)
 }
@@ -94,7 +101,7 @@ fn create(session: &Session, server: &Postgres, has_schema: bool) -> Result<bool
         SCHEMA
     };
 
-    let Err(Failure { state, error }) = session.run_script(script) else {
+    let Err(Failure { state, error, .. }) = session.run_script(script) else {
         return Ok(true);
     };
 

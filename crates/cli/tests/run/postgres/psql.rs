@@ -242,6 +242,35 @@ fn a_socket_needs_no_tls_and_an_unsupported_key_is_named() {
     }
 }
 
+#[test]
+fn the_name_of_a_database_does_not_make_prefer_give_up_tls() {
+    let mut postgres = serve_with(&Tls::new("IP:127.0.0.1"), &[]);
+    let urls = ["payments", "certificates"].map(|name| postgres.create_database(name));
+    postgres.put(
+        "pg_hba.conf",
+        "local all all trust\nhostssl payments,certificates all 127.0.0.1/32 scram-sha-256\nhost all all 127.0.0.1/32 trust\n",
+    );
+    postgres.restart();
+
+    for url in urls {
+        let no_password = [("PGPASSWORD", "")];
+        list(&format!("{url}?sslmode=prefer"), &no_password).expect(3, "password missing");
+        list(&format!("{url}?sslmode=disable"), &no_password).expect(3, "it has no table");
+    }
+}
+
+#[test]
+fn the_name_of_a_database_is_not_taken_for_a_closed_connection() {
+    let closed = TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap();
+    let url = format!("postgres://postgres@{closed}/presets?sslmode=require&sslnegotiation=direct");
+
+    let ended = list(&url, &[]).expect(3, "refused");
+    assert!(!ended.err.contains("PostgreSQL 17"), "{ended:?}");
+}
+
 /// PostgreSQL 17 demands the protocol's name, and an older server closes the connection.
 #[test]
 fn a_direct_handshake_names_its_protocol_and_the_version_that_it_needs() {

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use idempotency_sql_store::{Location, Purpose};
 use serde_json::json;
 use testkit::files::read;
 use testkit::postgres::program;
@@ -85,6 +86,30 @@ async fn no_restored_key_runs_again_at_any_step_of_a_restore() {
     })
     .await;
     shop.assert_replayed(&request, &first).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clock_without_its_row_is_named_with_a_remedy_that_works() {
+    const CAUSE: &str = "idempotency_v1.clock lacks its row";
+    let postgres = Postgres::start();
+    let mut shop = Shop::open(&postgres.url()).await;
+
+    postgres.sql("TRUNCATE idempotency_v1.clock");
+    shop.assert_refuses_new_keys().await;
+    shop.running.wait_output(CAUSE).await;
+
+    let location = Location::parse(&postgres.url(), ".".as_ref()).unwrap();
+    let started = tokio::task::block_in_place(|| location.serve(Purpose::Run, None).map(drop));
+    let message = started.unwrap_err().message;
+    assert!(message.contains(CAUSE), "{message}");
+    assert_eq!(
+        postgres.sql("SELECT count(*) FROM idempotency_v1.clock"),
+        "0"
+    );
+
+    let (_, remedy) = message.rsplit_once(": ").unwrap();
+    postgres.sql(remedy);
+    shop.assert_resumes().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
