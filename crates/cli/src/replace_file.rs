@@ -7,24 +7,37 @@ use std::path::{Path, PathBuf};
 
 /// As many as Linux follows.
 const MAX_LINKS: usize = 40;
+const OTHERS_READ: u32 = 0o004;
 
 /// Writes `content` to `path`, or to where its symbolic links lead. An existing file keeps its
-/// mode, its owner and its group. A new one is created as the shell would.
-pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
+/// mode, its owner and its group. A new one is created as the shell would, unless one of the
+/// `sources` of the content is closed to others: then it is no more open than they are.
+pub fn replace(path: &Path, content: &[u8], sources: &[Metadata]) -> io::Result<()> {
     let target = follow_links(path)?;
     let old = target.metadata().ok();
     if old.as_ref().is_some_and(|old| !old.is_file()) {
         return Err(io::Error::other("it is not a regular file"));
     }
 
-    // The old file may be private, and then its successor must never be open to others.
-    let first_mode = if old.is_some() { 0o600 } else { 0o666 };
+    let private_sources: Vec<&Metadata> = sources
+        .iter()
+        .filter(|source| source.mode() & OTHERS_READ == 0)
+        .collect();
+
+    // A file that ends up private must never be open to others.
+    let first_mode = if old.is_some() || !private_sources.is_empty() {
+        0o600
+    } else {
+        0o666
+    };
     let mut new = tempfile::Builder::new()
         .permissions(Permissions::from_mode(first_mode))
         .tempfile_in(target.parent().unwrap_or(&target))
         .map_err(|error| failed("no file can be created in its folder", &error))?;
     if let Some(old) = &old {
         copy_access(old, new.as_file())?;
+    } else if !private_sources.is_empty() {
+        inherit_access(&private_sources, new.as_file())?;
     }
 
     new.as_file_mut().write_all(content)?;
@@ -58,6 +71,22 @@ fn copy_access(old: &Metadata, new: &fs::File) -> io::Result<()> {
     }
 
     new.set_permissions(old.permissions())
+}
+
+/// Gives `new` the permissions that all `sources` have. Those of the group need their group too.
+fn inherit_access(sources: &[&Metadata], new: &fs::File) -> io::Result<()> {
+    let mut mode = 0o660;
+    for source in sources {
+        mode &= source.mode();
+    }
+
+    let group = sources.first().map(|source| source.gid());
+    let is_one_group = sources.iter().all(|source| Some(source.gid()) == group);
+    if !is_one_group || fchown(new, None, group).is_err() {
+        mode &= 0o600;
+    }
+
+    new.set_permissions(Permissions::from_mode(mode))
 }
 
 /// Words an error by its kind, because its own text would name the temporary file.

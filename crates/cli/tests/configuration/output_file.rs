@@ -49,6 +49,27 @@ fn the_file_gets_what_would_be_printed_and_keeps_its_mode() {
 }
 
 #[test]
+fn a_new_file_is_no_more_open_than_its_sources() {
+    for (rules, bootstrap, expected) in [
+        (0o644, 0o600, 0o600),
+        (0o600, 0o644, 0o600),
+        (0o644, 0o640, 0o640),
+        (0o600, 0o640, 0o600),
+    ] {
+        let scratch = folder();
+        let path = |name| scratch.path().join(name);
+        for (name, mode) in [("rules.yaml", rules), ("envoy.yaml", bootstrap)] {
+            fs::set_permissions(path(name), Permissions::from_mode(mode)).unwrap();
+        }
+
+        snippet(&scratch, "--into envoy.yaml --output new.yaml").expect(0, "");
+
+        let mode = path("new.yaml").metadata().unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, expected, "{rules:o} {bootstrap:o}");
+    }
+}
+
+#[test]
 fn an_error_leaves_the_old_file_and_no_other() {
     let scratch = folder();
 

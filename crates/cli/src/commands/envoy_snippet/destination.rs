@@ -1,5 +1,6 @@
 //! Where `envoy-snippet` puts its result: standard output, or the file of `--output`.
 
+use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
@@ -22,6 +23,8 @@ pub struct Delivery<'a> {
     /// `None` for standard output.
     file: Option<&'a Path>,
     text: String,
+    /// The files whose content, and so whose secrets, the text has.
+    sources: Vec<Metadata>,
     comparison: Comparison,
 }
 
@@ -41,12 +44,7 @@ pub fn check(args: &Args) -> Result<(), Failure> {
     };
 
     for input in named_files(args) {
-        let path = if input == "-" {
-            "/dev/stdin".as_ref()
-        } else {
-            input
-        };
-        if file_id(path) == Some(destination) {
+        if file_id(input_path(input)) == Some(destination) {
             return Err(Failure::usage(format!(
                 "{} is also the output: it is still needed, so write to another file",
                 input.display()
@@ -80,6 +78,7 @@ impl<'a> Delivery<'a> {
         Ok(Self {
             file,
             text,
+            sources: sources(args),
             comparison,
         })
     }
@@ -90,7 +89,7 @@ impl<'a> Delivery<'a> {
         let is_refused = self.comparison.has_error();
 
         if let Some(path) = self.file.filter(|_| !is_refused) {
-            replace(path, self.text.as_bytes())
+            replace(path, self.text.as_bytes(), &self.sources)
                 .map_err(|error| Failure::usage(format!("--output {}: {error}", path.display())))?;
         }
 
@@ -130,6 +129,24 @@ fn named_files(args: &Args) -> Vec<&Path> {
     let for_envoy = [&args.module, &args.password_file, &args.ca];
     files.extend(for_envoy.into_iter().flatten().map(Path::new));
     files
+}
+
+/// The metadata of the rules and of the file of `--into`. The mode of a pipe says nothing.
+fn sources(args: &Args) -> Vec<Metadata> {
+    let inputs = std::iter::once(&args.file).chain(&args.into);
+    inputs
+        .filter_map(|input| input_path(input).metadata().ok())
+        .filter(Metadata::is_file)
+        .collect()
+}
+
+/// The path of an input, of which `-` is standard input.
+fn input_path(input: &Path) -> &Path {
+    if input == "-" {
+        "/dev/stdin".as_ref()
+    } else {
+        input
+    }
 }
 
 fn output_file(args: &Args) -> Option<&Path> {
