@@ -1,5 +1,7 @@
 //! The changes that an operator can make, whatever the store.
 
+use std::time::Duration;
+
 use idempotency::clock::Timestamp;
 use idempotency::config::RecordFormat;
 use idempotency::record::Owner;
@@ -9,7 +11,7 @@ use idempotency::store::ClaimRef;
 
 use crate::answer::Answer;
 use crate::record::{Found, State};
-use crate::time::span;
+use crate::time::{moment, span};
 use crate::{Error, seal};
 
 #[derive(Clone, Copy)]
@@ -32,6 +34,14 @@ pub enum Change<'a> {
 pub struct Signature<'a> {
     pub by: &'a str,
     pub note: &'a str,
+}
+
+/// What a store says about a change that it has made.
+#[derive(Clone, Copy, Default)]
+pub struct Applied {
+    /// When a resolved record expires, in milliseconds since 1970. `None` if it never does, and for
+    /// a deleted record.
+    pub expires_ms: Option<u64>,
 }
 
 /// What a resolved record gets.
@@ -63,7 +73,20 @@ impl Change<'_> {
     }
 
     /// What has happened to the record afterwards, as a message.
-    pub const fn result(&self, found: &Found) -> &'static str {
+    pub fn result(&self, found: &Found, applied: Applied) -> String {
+        let result = self.effect(found);
+
+        match (self, applied.expires_ms) {
+            (Self::Resolve { .. }, Some(expires_ms)) => {
+                format!("{result} The record expires at {}.", moment(expires_ms))
+            }
+            (Self::Resolve { .. }, None) => format!("{result} The record never expires."),
+            (Self::Release | Self::Forget { .. }, _) => result.to_owned(),
+        }
+    }
+
+    /// What the change means for retries.
+    const fn effect(&self, found: &Found) -> &'static str {
         match self {
             Self::Resolve {
                 replaces: false, ..
@@ -172,6 +195,12 @@ impl Rejection {
         };
         Error::changed(format!("changed meanwhile: {why}. Nothing was changed"))
     }
+}
+
+/// Returns how long a record lives once it has `answer`, or `None` if it never expires. An answer
+/// never shortens a life: a retry that the open record would have refused must not run.
+pub fn resolved_life(found: &Found, answer: &Answer) -> Option<Duration> {
+    Some(found.expires_in?.max(answer.rule.record_ttl))
 }
 
 /// Uses the kernel's random numbers, because owners are fencing tokens.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::Error;
-use crate::change::{Change, Signature};
+use crate::change::{Applied, Change, Signature};
 use crate::record::Found;
 use crate::scan::{Scan, Selection};
 
@@ -27,7 +27,7 @@ pub trait Records {
         found: &Found,
         change: &Change<'_>,
         signature: Signature<'_>,
-    ) -> Result<(), Error>;
+    ) -> Result<Applied, Error>;
 
     /// Begins a pass over each server.
     fn scans(self: Box<Self>, selection: Selection<'_>) -> Result<Vec<Box<dyn Scan>>, Error>;

@@ -78,13 +78,14 @@ impl Ledger {
         let applied = self.with_connection(|records| records.apply(asked, &change, SIGNATURE));
 
         let may_be_made = match applied.as_ref().map_err(|error| error.kind) {
-            Ok(()) | Err(ErrorKind::Store) => true,
+            Ok(_) | Err(ErrorKind::Store) => true,
             // A script can be stopped after its first write.
             Err(ErrorKind::Denied) => !matches!(self.is_unchanged(asked), Ok(true)),
             Err(ErrorKind::Invalid | ErrorKind::Refused | ErrorKind::Changed) => false,
         };
         if may_be_made {
-            let line = audit::line(&self.store, &change, asked, SIGNATURE, applied.is_ok());
+            let confirmed = applied.as_ref().ok().copied();
+            let line = audit::line(&self.store, &change, asked, SIGNATURE, confirmed);
             if let Err(error) = (self.audit)(&line) {
                 warnings.warn(&format!(
                     "the audit line could not be written ({error}): {line}"
@@ -92,7 +93,7 @@ impl Ledger {
             }
         }
 
-        applied
+        applied.map(drop)
     }
 
     /// Reads the record again, and returns whether it is still the one that was `asked` about.

@@ -2,11 +2,12 @@
 
 use idempotency::config::{LabelWord, Rule};
 use idempotency::record::encryption::Protection;
-use idempotency_records::change::{Change, Signature};
+use idempotency_records::change::{Applied, Change, Signature};
 use idempotency_records::locate::is_foreign;
 use idempotency_records::record::Found;
 use idempotency_records::seal::reveal_labels;
 use idempotency_records::store::Records;
+use idempotency_records::time::moment;
 use serde_json::json;
 
 use super::batch::Batch;
@@ -168,6 +169,7 @@ fn apply_to_each(
     output: &Output,
 ) -> Result<usize, Failure> {
     let mut changed = 0;
+    let mut first_expiry = None;
     let mut progress = Progress::default();
     for (index, found) in wanted.iter().enumerate() {
         progress.show(|| format!("{index} of {} records", wanted.len()));
@@ -177,8 +179,9 @@ fn apply_to_each(
         };
         let result = records.apply(found, &job.change, signature);
         match result.map_err(Failure::from) {
-            Ok(()) => {
-                print_changed(args, job, found, is_batch, output);
+            Ok(applied) => {
+                print_changed(args, job, found, applied, is_batch, output);
+                first_expiry = first_expiry.into_iter().chain(applied.expires_ms).min();
                 changed += 1;
             }
             Err(failure) if can_skip(&failure, is_batch) => {
@@ -189,6 +192,13 @@ fn apply_to_each(
         }
     }
     progress.end();
+
+    if is_batch && let Some(expires_ms) = first_expiry {
+        eprintln!(
+            "The first of these records expires at {}.",
+            moment(expires_ms)
+        );
+    }
     Ok(changed)
 }
 
@@ -268,16 +278,24 @@ fn read_and_check(
 }
 
 /// Prints that a record was changed. In text, a batch only gets its total at the end.
-fn print_changed(args: &Args, job: &Job<'_>, found: &Found, is_batch: bool, output: &Output) {
+fn print_changed(
+    args: &Args,
+    job: &Job<'_>,
+    found: &Found,
+    applied: Applied,
+    is_batch: bool,
+    output: &Output,
+) {
     if output.json {
         let mut line = json!({ "done": job.change.done(), "by": args.by, "note": args.note, "was": show::to_json(found, false) });
         if let Some(line) = line.as_object_mut()
             && let Some(fields) = job.extra_fields.as_object()
         {
             line.extend(fields.clone());
+            line.insert("expires_ms".to_owned(), applied.expires_ms.into());
         }
         show::print_json_line(output, &line);
     } else if !is_batch {
-        output.print(&format!("{}\n", job.change.result(found)));
+        output.print(&format!("{}\n", job.change.result(found, applied)));
     }
 }

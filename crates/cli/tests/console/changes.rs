@@ -103,7 +103,8 @@ async fn each_change_follows_its_preview_and_leaves_one_audit_line() {
 
         let lines = operator.console.audit_lines();
         let first = json!({"event": "audit", "time": lines[0]["time"], "done": "resolved", "confirmed": true, "by": "ann",
-            "note": "ticket 7", "status": 201, "redis": redis.addr().to_string(), "redis_key": failed, "rule": "payments", "was": "failed status",
+            "note": "ticket 7", "status": 201, "expires": lines[0]["expires"].as_str().unwrap(),
+            "redis": redis.addr().to_string(), "redis_key": failed, "rule": "payments", "was": "failed status",
             "owner": "01".repeat(16), "attempt": 1});
         assert_eq!(lines[0], first);
         assert!(humantime::parse_rfc3339(lines[0]["time"].as_str().unwrap()).is_ok());

@@ -8,6 +8,7 @@ mod envoy;
 mod envoy_file;
 mod grpc;
 mod inspect;
+mod lifetime;
 mod list;
 mod races;
 mod recommended;

@@ -34,13 +34,13 @@ async fn a_failed_request_is_resolved_under_the_rule_that_envoy_runs_with() {
         Operator::sign_in(running.events("listening")[0]["console"].as_str().unwrap()).await;
 
     // Envoy has the rule neither at its start, nor as the file has it in the end.
-    let second = format!("{FIRST}- {{ name: refund, record_ttl: 2h }}\n");
+    let second = format!("{FIRST}- {{ name: refund, record_ttl: 2d }}\n");
     std::fs::write(&file, &second).unwrap();
     running.wait_output("reloaded").await;
     std::fs::write(
         &file,
         second
-            .replace("2h", "9h")
+            .replace("2d", "9d")
             .replace("x-account-id", "x-tenant"),
     )
     .unwrap();
@@ -70,7 +70,7 @@ async fn a_failed_request_is_resolved_under_the_rule_that_envoy_runs_with() {
         .trim()
         .parse()
         .unwrap();
-    assert!((3600..=7200).contains(&seconds), "{seconds}");
+    assert!((169_200..=172_800).contains(&seconds), "{seconds}");
 
     eventually("the chart has a replay", async || {
         let retry = running.ask(&refund).await;

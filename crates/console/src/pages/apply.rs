@@ -63,26 +63,30 @@ pub fn change_and_audit(
         note: signature.note.to_owned(),
         was: Row::of(found),
     };
-    let line = audit::line(&console.store, change, found, signature, applied.is_ok());
+    let confirmed = applied.as_ref().ok().copied();
+    let line = audit::line(&console.store, change, found, signature, confirmed);
     console.decisions.add(decision);
     let audit_failure = (console.audit)(&line).err().map(|error| {
         format!("The audit line could not be written ({error}), so keep it yourself: {line}")
     });
 
-    if let Err(error) = applied {
-        let message = match audit_failure {
-            Some(audit_failure) => format!("{error}. {audit_failure}"),
-            None => error.to_string(),
-        };
-        return Outcome::Unconfirmed(Notice::of(Error { message, ..error }, console));
-    }
+    let result = match applied {
+        Ok(applied) => change.result(found, applied),
+        Err(error) => {
+            let message = match audit_failure {
+                Some(audit_failure) => format!("{error}. {audit_failure}"),
+                None => error.to_string(),
+            };
+            return Outcome::Unconfirmed(Notice::of(Error { message, ..error }, console));
+        }
+    };
 
     match audit_failure {
-        None => Outcome::Done(Notice::new(StatusCode::OK, "Done", change.result(found))),
+        None => Outcome::Done(Notice::new(StatusCode::OK, "Done", result)),
         Some(audit_failure) => Outcome::Unaudited(Notice::new(
             StatusCode::INTERNAL_SERVER_ERROR,
             "Done, but without an audit line",
-            format!("{} {audit_failure}", change.result(found)),
+            format!("{result} {audit_failure}"),
         )),
     }
 }

@@ -1,11 +1,13 @@
 //! The steps of a change: the form, its preview, and the change itself.
 
+use std::time::Duration;
+
 use askama::Template;
 use axum::http::StatusCode;
 use idempotency::config::Mode;
 use idempotency::record::encryption::Protection;
 use idempotency_records::answer::Answer;
-use idempotency_records::change::{Change, Signature};
+use idempotency_records::change::{Change, Signature, resolved_life};
 use idempotency_records::record::Found;
 use idempotency_records::store::Store;
 use idempotency_records::{Error, seal};
@@ -49,6 +51,8 @@ struct Preview<'a> {
     store: &'a Store,
     /// For a resolution.
     answer: Option<(&'a Answer, Stored)>,
+    /// How long retries get that answer. `None` if the record never expires.
+    life: Option<Duration>,
     fields: &'a Fields,
     csrf_token: &'a str,
 }
@@ -72,6 +76,10 @@ pub fn preview(console: &Console, digits: &str, fields: &Fields) -> Page {
         Change::Forget { .. } => ("Forget", None),
     };
 
+    let life = answer
+        .as_ref()
+        .and_then(|(answer, _)| resolved_life(&plan.found, answer));
+
     let page = Preview {
         digits,
         plan: &plan,
@@ -79,6 +87,7 @@ pub fn preview(console: &Console, digits: &str, fields: &Fields) -> Page {
         verb,
         store: &console.store,
         answer,
+        life,
         fields,
         csrf_token: &console.csrf_token,
     };

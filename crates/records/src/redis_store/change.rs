@@ -6,7 +6,7 @@ use idempotency::store::redis::script::{NOW_LUA, RECORD_LUA};
 use redis::Value;
 
 use super::fetch;
-use crate::change::{Change, Completion, Rejection, Signature};
+use crate::change::{Applied, Change, Completion, Rejection, Signature};
 use crate::record::{Found, State};
 use crate::session::{Node, describe, is_acl_refusal};
 use crate::time::millis;
@@ -26,7 +26,7 @@ pub fn apply(
     found: &Found,
     change: &Change<'_>,
     signature: Signature<'_>,
-) -> Result<(), Error> {
+) -> Result<Applied, Error> {
     change.check(found)?;
 
     let command = command(found, change, signature)?;
@@ -46,7 +46,11 @@ pub fn apply(
     })?;
 
     let rejection = match word(&answer) {
-        Some(b"applied") => return Ok(()),
+        Some(b"applied") => {
+            return Ok(Applied {
+                expires_ms: expiry(&answer),
+            });
+        }
         Some(b"changed") => Rejection::Changed,
         Some(b"gone") => Rejection::Gone,
         Some(b"alive") => Rejection::Alive,
@@ -120,13 +124,23 @@ fn is_readable(node: &mut Node, key: &str) -> Result<bool, Error> {
         .is_some_and(|found| !matches!(found.state, State::Unreadable { .. })))
 }
 
-/// The script's result, which is an array of one string.
+/// The word with which the script's result begins.
 fn word(answer: &Value) -> Option<&[u8]> {
+    item(answer, 0)
+}
+
+/// The expiry that follows the word in the result of a resolution.
+fn expiry(answer: &Value) -> Option<u64> {
+    str::from_utf8(item(answer, 1)?).ok()?.parse().ok()
+}
+
+/// An item of the script's result, which is an array of strings.
+fn item(answer: &Value, index: usize) -> Option<&[u8]> {
     let Value::Array(values) = answer else {
         return None;
     };
-    let [Value::BulkString(word)] = values.as_slice() else {
+    let Value::BulkString(bytes) = values.get(index)? else {
         return None;
     };
-    Some(word)
+    Some(bytes)
 }

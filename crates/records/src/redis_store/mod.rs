@@ -7,7 +7,7 @@ mod scan;
 
 use self::scan::KeyScan;
 use crate::Error;
-use crate::change::{Change, Signature};
+use crate::change::{Applied, Change, Signature};
 use crate::connection::{Load, Records};
 use crate::record::Found;
 use crate::scan::{Scan, Selection};
@@ -26,7 +26,7 @@ impl Records for Session {
         found: &Found,
         change: &Change<'_>,
         signature: Signature<'_>,
-    ) -> Result<(), Error> {
+    ) -> Result<Applied, Error> {
         change::apply(self.node_of(&found.name)?, found, change, signature)
     }
 

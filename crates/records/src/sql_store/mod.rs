@@ -12,12 +12,14 @@ use idempotency::store::redis::MAX_RESPONSE_BYTES;
 use idempotency_sql_store::{self as sql, Backend, Key, Location, Wanted, execute, note_forgotten};
 
 use self::scan::RowScan;
-use crate::change::{Change, Completion, Rejection, Signature};
+use crate::answer::Answer;
+use crate::change::{Applied, Change, Completion, Rejection, Signature, resolved_life};
 use crate::connection::{Load, Records};
 use crate::kind::Kind;
 use crate::record::{Found, State};
 use crate::scan::{Scan, Selection};
-use crate::{Error, ErrorKind};
+use crate::time::millis;
+use crate::{Error, ErrorKind, clock};
 
 /// A row would cut a longer text.
 const MAX_TEXT_BYTES: usize = u16::MAX as usize;
@@ -35,6 +37,15 @@ impl Database {
             kind,
             name: location.to_string(),
         })
+    }
+
+    /// Reads the record again, and returns its life with `answer`. Since it was shown, its owner
+    /// may have renewed it and then lost the lease once more, which only the expiry shows.
+    fn present_life(&mut self, name: &str, answer: &Answer) -> Result<Duration, Error> {
+        let present = self.read(name)?;
+        present
+            .and_then(|present| resolved_life(&present, answer))
+            .ok_or_else(|| Rejection::Gone.into_error())
     }
 }
 
@@ -69,7 +80,7 @@ impl Records for Database {
         found: &Found,
         change: &Change<'_>,
         signature: Signature<'_>,
-    ) -> Result<(), Error> {
+    ) -> Result<Applied, Error> {
         change.check(found)?;
         let key = key_of(&found.name).ok_or_else(|| Rejection::Unreadable.into_error())?;
         let shown = shown(found, change).ok_or_else(|| Rejection::Unreadable.into_error())?;
@@ -81,6 +92,7 @@ impl Records for Database {
             let _ = note_forgotten(&mut *self.backend, &key, &shown.owner);
         }
 
+        let mut applied = Applied::default();
         let request = match change {
             Change::Release | Change::Forget { .. } => Request::Forget { shown },
             Change::Resolve {
@@ -88,10 +100,13 @@ impl Records for Database {
             } => {
                 let Completion { owner, response } = Completion::new(found, answer, protection)?;
                 let resolution = resolution(found, signature)?;
+                let life = self.present_life(&found.name, answer)?;
+                applied.expires_ms = Some(clock::unix_ms().saturating_add(millis(life)));
+
                 Request::Resolve {
                     shown,
                     owner,
-                    life: answer.rule.record_ttl,
+                    life,
                     response,
                     resolution,
                 }
@@ -100,7 +115,7 @@ impl Records for Database {
 
         let reply = execute(&mut *self.backend, key, request).map_err(write_error)?;
         if reply == Reply::Applied {
-            return Ok(());
+            return Ok(applied);
         }
 
         match rejection_of(&reply) {

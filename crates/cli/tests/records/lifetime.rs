@@ -1,0 +1,185 @@
+//! An outcome that is stored from outside the request never shortens its record's life.
+
+use std::time::{Duration, SystemTime};
+
+use serde_json::{Value, json};
+use testkit::cli::on_call::{OnCall, RESOLVE};
+use testkit::cli::settle::service::{Service, paid};
+use testkit::cli::settle::settling::Settling;
+use testkit::cli::settle::stock::{Is, Record, Stock, name_of};
+use testkit::cli::{Cli, Config, Ended, Running, command, run, url};
+use testkit::record::LIFE;
+use testkit::scratch::Scratch;
+use testkit::{Origin, Postgres, RedisServer, Reply, eventually, new_payment};
+
+/// Shorter than `LIFE`, with which the records begin.
+const SHORT: &str = "10m";
+const DAY: Duration = Duration::from_hours(24);
+/// Far more than a test takes.
+const SLACK: Duration = Duration::from_mins(5);
+
+fn config(record_ttl: &str) -> Config {
+    Config::payments(json!({"record_ttl": record_ttl, "labels": ["key", "caller"]}))
+}
+
+fn resolve(stock: &Stock, record_ttl: &str, more: &[&str], input: &str) -> Ended {
+    let config = config(record_ttl);
+    let (address, file) = (stock.address(), config.file());
+    let arguments = [
+        "resolve", "--yes", "--status", "201", "--store", &address, "--config", &file,
+    ];
+
+    Cli::new(&[&arguments[..], more].concat())
+        .input(input.as_bytes())
+        .run()
+        .expect(0, "")
+}
+
+/// The moment that follows "expires at" in a message.
+fn stated_in(message: &str) -> SystemTime {
+    let (_, rest) = message.split_once("expires at ").expect(message);
+    humantime::parse_rfc3339(rest.split_inclusive('Z').next().unwrap()).unwrap()
+}
+
+fn stated_by(audit: &Value) -> SystemTime {
+    humantime::parse_rfc3339(audit["expires"].as_str().unwrap()).unwrap()
+}
+
+/// Asserts that the record is completed, has about `life` left, and expires when it was `stated`.
+#[track_caller]
+fn assert_life(stock: &Stock, number: u64, life: Duration, stated: SystemTime) {
+    let record = stock.inspect(&name_of(number));
+    assert_eq!(record["state"], "completed");
+
+    let stored = Duration::from_millis(record["expires_in_ms"].as_u64().unwrap());
+    let stated = stated.duration_since(SystemTime::now()).unwrap();
+    for left in [stored, stated] {
+        assert!(left.abs_diff(life) < SLACK, "{stored:?} {stated:?}");
+    }
+}
+
+async fn each_tool_keeps_the_later_expiry(stock: Stock) {
+    let abandoned = Record {
+        is: Is::Abandoned,
+        ..Record::new(5)
+    };
+    stock.add([abandoned]);
+    stock.add((0..5).map(Record::new));
+
+    let done = resolve(&stock, SHORT, &[&name_of(0)], "");
+    assert_life(&stock, 0, LIFE, stated_in(&done.out));
+
+    // A longer `record_ttl` wins, and a replacement doesn't take that back.
+    let done = resolve(&stock, "24h", &[&name_of(1)], "");
+    assert_life(&stock, 1, DAY, stated_in(&done.out));
+    let done = resolve(&stock, SHORT, &[&name_of(1), "--replace", "--json"], "").json();
+    let since_1970 = Duration::from_millis(done["expires_ms"].as_u64().unwrap());
+    assert_life(&stock, 1, DAY, SystemTime::UNIX_EPOCH + since_1970);
+
+    let batch = format!("{}\n{}\n", name_of(2), name_of(5));
+    let done = resolve(&stock, SHORT, &["-"], &batch);
+    for number in [2, 5] {
+        assert_life(&stock, number, LIFE, stated_in(&done.err));
+    }
+
+    let short = config(SHORT);
+    let (address, file) = (stock.address(), short.file());
+    let operator = OnCall::of(command(&[
+        "console", "--store", &address, "--config", &file,
+    ]))
+    .await;
+    let form = operator.form(&name_of(3), &RESOLVE).await;
+    // Nearly an hour, in minutes.
+    let preview = operator.submit(&form).await.expect(200, "For 5");
+    let page = operator.submit(&preview.form()).await.expect(200, "Done");
+    assert_life(&stock, 3, LIFE, stated_in(&page.html));
+    assert_life(
+        &stock,
+        3,
+        LIFE,
+        stated_by(&operator.console.audit_lines()[0]),
+    );
+
+    let service = Service::start(|_, _| paid()).await;
+    let settling = Settling::start(&address, &short, &service).await;
+    eventually("the audit line", async || {
+        !settling.events("audit").is_empty()
+    })
+    .await;
+    assert_life(&stock, 4, LIFE, stated_by(&settling.events("audit")[0]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_tool_keeps_the_later_expiry_in_redis() {
+    for redis in RedisServer::of_each_format() {
+        each_tool_keeps_the_later_expiry(Stock::Redis(redis)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_tool_keeps_the_later_expiry_in_sqlite() {
+    let scratch = Scratch::new();
+    let file = scratch.path().join("records.db");
+    each_tool_keeps_the_later_expiry(Stock::database(file.to_str().unwrap())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_tool_keeps_the_later_expiry_in_postgres() {
+    let server = Postgres::start();
+    each_tool_keeps_the_later_expiry(Stock::database(&server.url())).await;
+}
+
+#[test]
+fn an_expiry_that_changes_during_the_question_is_kept_and_so_is_none() {
+    for redis in RedisServer::of_each_format() {
+        let (config, address) = (config(SHORT), redis.url());
+        let file = config.file();
+        let resolve = [
+            "resolve", "--status", "201", "--store", &address, "--config", &file,
+        ];
+
+        let key = redis.failed(1);
+        let asking = Cli::new(&[&resolve[..], &[&key]].concat()).ask();
+        redis.command(&["EXPIRE", &key, "90000"]);
+        asking.answer("yes").expect(0, "Resolved");
+        assert!(redis.command(&["TTL", &key]).parse::<u64>().unwrap() > DAY.as_secs());
+
+        let key = redis.failed(2);
+        redis.command(&["PERSIST", &key]);
+        run(&[&resolve[..], &["--yes", &key]].concat()).expect(0, "never expires");
+        assert_eq!(redis.command(&["TTL", &key]), "-1");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_resolved_payment_does_not_run_again_after_record_ttl() {
+    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    origin.respond("/fails", Reply::status(500));
+    let config = json!({
+        "run": { "store": "records.db" },
+        "rules": [{ "name": "pay", "scope": [{ "header": "x-account-id" }], "lock_ttl": "4s", "record_ttl": "8s", "failed_ttl": "14d" }],
+        "store": { "redis": { "timeout": "1s" } },
+    });
+    let file = scratch.put("idempotency.yaml", &config.to_string());
+    let running = Running::start(&url(&origin), &["--config", &file, "--json"]).await;
+
+    let (key, payment) = new_payment("/fails");
+    assert_eq!(running.ask(&payment).await.status, 500);
+    let problem: Value = serde_json::from_str(&running.ask(&payment).await.text()).unwrap();
+    let record = problem["record"].as_str().unwrap();
+    run(&[
+        "resolve", record, "--yes", "--status", "201", "--config", &file,
+    ])
+    .expect(0, "Resolved");
+
+    // Once a later payment has expired, `record_ttl` has passed for the resolved one, too.
+    let (later_key, later) = new_payment("/pay");
+    eventually("a later payment runs again", async || {
+        running.ask(&later).await;
+        origin.executions_of(&later_key) > 1
+    })
+    .await;
+
+    let retry = running.ask(&payment).await;
+    assert_eq!((retry.status, origin.executions_of(&key)), (201, 1));
+}
