@@ -38,6 +38,14 @@ pub fn failure(path: &Path, error: &rusqlite::Error) -> Error {
         return damaged(path);
     }
 
+    // Only the query of the clock relies on a stored row.
+    if matches!(error, rusqlite::Error::QueryReturnedNoRows) {
+        return Error::unavailable(format!(
+            "{}: its table clock lacks its row, as after a dump without data: restore a backup (docs/deploy/sql.md#backup-and-restore)",
+            path.display()
+        ));
+    }
+
     let (kind, why) = match error.sqlite_error_code() {
         Some(ErrorCode::DatabaseBusy) => (ErrorKind::Conflict, "another program has locked it"),
         Some(ErrorCode::DiskFull) => (ErrorKind::Full, "its disk is full"),

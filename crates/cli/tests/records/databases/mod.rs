@@ -24,6 +24,16 @@ mod sqlite {
     }
 
     #[test]
+    fn a_clock_without_its_row_is_named() {
+        let (_folder, path) = file();
+        let database = testkit::cli::database::Database::create(&path);
+        let connection = rusqlite::Connection::open(&path).unwrap();
+        connection.execute_batch("DELETE FROM clock").unwrap();
+
+        database.run(&["list"]).expect(3, "clock lacks its row");
+    }
+
+    #[test]
     fn changes_are_fenced() {
         cases::changes_are_fenced(&file().1);
     }
