@@ -2,7 +2,9 @@
 
 use std::time::{Duration, SystemTime};
 
+use idempotency::record::row::{self, Request};
 use serde_json::{Value, json};
+use testkit::cli::database::{Database, writer};
 use testkit::cli::on_call::{OnCall, RESOLVE};
 use testkit::cli::settle::service::{Service, paid};
 use testkit::cli::settle::settling::Settling;
@@ -149,6 +151,27 @@ fn an_expiry_that_changes_during_the_question_is_kept_and_so_is_none() {
         run(&[&resolve[..], &["--yes", &key]].concat()).expect(0, "never expires");
         assert_eq!(redis.command(&["TTL", &key]), "-1");
     }
+}
+
+#[test]
+fn a_row_keeps_what_its_owner_has_renewed_during_the_question() {
+    let (scratch, config) = (Scratch::new(), config(SHORT));
+    let database = Database::create(scratch.path().join("records.db").to_str().unwrap());
+    let (name, file) = (database.abandoned(1), config.file());
+
+    let resolve = ["resolve", &name, "--status", "201", "--config", &file];
+    let asking = Cli::new(&database.arguments(&resolve)).ask();
+    let renewal = Request::Renew {
+        writer: writer(),
+        lock_ttl: Duration::ZERO,
+        life: DAY,
+    };
+    assert_eq!(database.execute(&name, renewal), row::Reply::Applied);
+    asking.answer("yes").expect(0, "Resolved");
+
+    let record = database.run(&["inspect", "--json", &name]).json();
+    let left = Duration::from_millis(record["expires_in_ms"].as_u64().unwrap());
+    assert!(left.abs_diff(DAY) < SLACK, "{left:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
