@@ -29,7 +29,7 @@ impl Harm {
             Code::PathNormalization,
             Code::RuleUnchecked,
         ];
-        const UNPROTECTED: [Code; 9] = [
+        const UNPROTECTED: [Code; 10] = [
             Code::Bypassed,
             Code::GrpcTranscoder,
             Code::MatcherSkips,
@@ -39,6 +39,7 @@ impl Harm {
             Code::RulePath,
             Code::RuleUnreachable,
             Code::RuleUnrouted,
+            Code::UnreadValue,
         ];
 
         if MINOR.contains(&code) {

@@ -6,13 +6,12 @@ use std::collections::HashMap;
 use std::rc::Rc;
 
 use self::walk::Ancestors;
-pub(crate) use self::walk::join;
 use crate::documents::{Documents, is_bootstrap};
 use crate::filter::Filter;
 use crate::kind::FileKind;
 use crate::mesh;
 use crate::node::{Node, Value};
-use crate::placed::Placed;
+use crate::placed::{Placed, join};
 use crate::plugin::Plugin;
 use crate::span::Span;
 use crate::unreadable::{self, Unreadable};

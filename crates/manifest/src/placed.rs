@@ -51,3 +51,18 @@ impl Placed {
             .or_else(|| priority.text()?.parse().ok())
     }
 }
+
+/// Appends a member's name to a path. A name with a separator in it is quoted in brackets.
+pub(crate) fn join(path: &str, name: &str) -> String {
+    let name = if name.contains(['.', ' ', '/']) {
+        format!("[\"{name}\"]")
+    } else {
+        name.to_owned()
+    };
+
+    if path.is_empty() || path.ends_with(": ") || name.starts_with('[') {
+        format!("{path}{name}")
+    } else {
+        format!("{path}.{name}")
+    }
+}

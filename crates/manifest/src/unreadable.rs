@@ -7,8 +7,8 @@
 mod fields;
 
 use self::fields::Shape;
-use crate::find::join;
 use crate::node::{Node, Value};
+use crate::placed::join;
 use crate::span::Span;
 use crate::template;
 

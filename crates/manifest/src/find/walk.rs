@@ -6,7 +6,7 @@ use std::rc::Rc;
 use super::{Chain, Discovery, Manifest};
 use crate::filter::{Filter, Host, is_named_idempotency};
 use crate::node::{Node, Value};
-use crate::placed::Placed;
+use crate::placed::{Placed, join};
 use crate::plugin::{Plugin, looks_like_our_config};
 use crate::span::Span;
 
@@ -237,20 +237,5 @@ fn plugin_in(configuration: &Node) -> Option<Plugin> {
             Some(Plugin::from_tree(Some(value), value.span()))
         }
         _ => None,
-    }
-}
-
-/// Appends a member's name to a path. A name with a separator in it is quoted in brackets.
-pub(crate) fn join(path: &str, name: &str) -> String {
-    let name = if name.contains(['.', ' ', '/']) {
-        format!("[\"{name}\"]")
-    } else {
-        name.to_owned()
-    };
-
-    if path.is_empty() || path.ends_with(": ") || name.starts_with('[') {
-        format!("{path}{name}")
-    } else {
-        format!("{path}.{name}")
     }
 }

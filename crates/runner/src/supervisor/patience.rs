@@ -77,7 +77,11 @@ impl fmt::Display for Hang {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Idle => write!(formatter, "it was idle for {} s", MAX_IDLE_TIME.as_secs()),
-            Self::Spinning => write!(formatter, "it has used {} s of CPU time", MAX_CPU_TIME.as_secs()),
+            Self::Spinning => write!(
+                formatter,
+                "it has used {} s of CPU time",
+                MAX_CPU_TIME.as_secs()
+            ),
         }
     }
 }

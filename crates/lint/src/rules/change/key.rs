@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use idempotency::config::{KeyFormat, KeyPart, KeySource, KeySyntax, MissingKey, Rule};
 use idempotency::request::key_sources::places;
 
-use super::rule::{advice_to_keep, store_key_message};
-use super::{Change, Kind, describe_life, pause_advice};
+use super::{Change, Kind, advice_to_keep, describe_life, pause_advice, store_key_message};
 
 /// The headers with which the filter ignores the sources in the body.
 const EVENT_HEADERS: [&str; 2] = ["ce-id", "x-amz-sns-message-id"];

@@ -159,3 +159,24 @@ fn pause_advice(life: &str) -> String {
         "accept no new requests until their clients have stopped retrying, at most {life}, and change it then"
     )
 }
+
+fn store_key_message(old: &Rule, new: &Rule, what: &str, result: &str) -> String {
+    let from = if new.name == old.name {
+        String::new()
+    } else {
+        format!(" from rule {}", new.name)
+    };
+
+    format!(
+        "requests of rule {} would get another {what}{from}, so retries of earlier ones would {result}",
+        old.name
+    )
+}
+
+fn advice_to_keep(old: &Rule, setting: &str) -> String {
+    format!(
+        "keep the old {setting} for these requests, and use the new one on new paths or hosts only. No setting finds the old \
+         records otherwise: {}",
+        pause_advice(&describe_life(old))
+    )
+}

@@ -8,7 +8,9 @@ use idempotency::config::{
     Unprotectable,
 };
 
-use super::{Change, Kind, describe_life, key, key_age, pause_advice};
+use super::{
+    Change, Kind, advice_to_keep, describe_life, key, key_age, pause_advice, store_key_message,
+};
 
 const UUID_LENGTH: usize = 36;
 
@@ -114,19 +116,6 @@ fn store_key_changes(old: &Rule, new: &Rule) -> Vec<Change> {
     changes
 }
 
-pub(super) fn store_key_message(old: &Rule, new: &Rule, what: &str, result: &str) -> String {
-    let from = if new.name == old.name {
-        String::new()
-    } else {
-        format!(" from rule {}", new.name)
-    };
-
-    format!(
-        "requests of rule {} would get another {what}{from}, so retries of earlier ones would {result}",
-        old.name
-    )
-}
-
 /// Names both scopes, so that the warnings of two changes differ.
 fn scope_change(old: &Rule, new: &Rule) -> String {
     let before = describe_scope(old);
@@ -159,14 +148,6 @@ fn describe_scope(rule: &Rule) -> String {
     } else {
         parts.join(" + ")
     }
-}
-
-pub(super) fn advice_to_keep(old: &Rule, setting: &str) -> String {
-    format!(
-        "keep the old {setting} for these requests, and use the new one on new paths or hosts only. No setting finds the old \
-         records otherwise: {}",
-        pause_advice(&describe_life(old))
-    )
 }
 
 /// Returns a change if `new` no longer accepts a fingerprint that records of `old` may have.
