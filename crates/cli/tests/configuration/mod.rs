@@ -13,7 +13,6 @@ mod files;
 mod grpc;
 mod into;
 mod limits;
-mod listener_update;
 mod matcher;
 mod meshes;
 mod native;

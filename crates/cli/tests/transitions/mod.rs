@@ -8,10 +8,11 @@ mod clients;
 mod design;
 mod drain;
 mod link;
+mod listener_update;
 mod manual;
 mod plan;
 mod planted;
-pub mod proxy;
+mod proxy;
 mod recording;
 mod workplace;
 

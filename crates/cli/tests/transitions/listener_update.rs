@@ -8,7 +8,7 @@ use testkit::merge::value_of;
 use testkit::scratch::Scratch;
 use testkit::{Client, Envoy, Origin, Protocol, Wasm, ask, new_payment, refusal, replace_text};
 
-use crate::transitions::proxy::{Proxy, Resources};
+use super::proxy::{Proxy, Resources};
 
 const RULES: &str = "store: { shared_data: {} }
 execute_cluster: idempotency-execute
