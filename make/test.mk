@@ -175,8 +175,7 @@ guarantees-test:
 released-test:
 	$(WITH_PRECOMPILED) $(CARGO_TEST) --quiet --test released -- $(addprefix --skip ,$(LATER))
 
-# No build runs beside a test, where it could make that test miss a deadline. The planted bugs come last, because Cargo
-# compiles some crates again after them.
+# No build runs beside a test, where it could make that test miss a deadline.
 .PHONY: test-rest
 test-rest: full-tools
 	@$(MAKE_PARTS) build-test-hooks build-tests $(OTHER_TESTS) $(CHECKS)

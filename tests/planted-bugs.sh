@@ -20,13 +20,12 @@ fresh_tree() {
     (cd "$root" && git ls-files -z --cached --others --exclude-standard |
         while IFS= read -r -d '' file; do [ -e "$file" ] && printf '%s\0' "$file"; done |
         xargs -0 cp --parents -t "$tree")
-    # Another package: Cargo takes the copy for the same one, and would reuse a planted artefact for the clean tree.
-    # What it depends on is the same, and is built already.
-    sed -i -e 's/"envoy-\(idempotency\|config\)"/"envoy-\1-planted"/; s/^envoy-idempotency\( = \|\.\)/envoy-idempotency-planted\1/' \
-        -e 's/^envoy-config = { /&package = "envoy-config-planted", /' \
-        "$tree/Cargo.lock" "$tree/Cargo.toml" "$tree"/{crates,dev}/*/Cargo.toml "$tree/tests/e2e/Cargo.toml"
+    # Another version: Cargo would take each package of the copy for that of the clean tree, and reuse a planted artefact there.
+    # What they depend on is the same, and is built already.
+    sed -i 's/^version = "[0-9.]*/&+planted/' "$tree/Cargo.toml"
+    (cd "$tree" && cargo update --quiet --workspace --offline)
     # The copy runs few tests, so optimizing it would cost more than it saves.
-    sed -i '/^\(envoy-idempotency-planted\|idempotency-simulation\) = { opt-level/d' "$tree/Cargo.toml"
+    sed -i '/^\(envoy-idempotency\|idempotency-simulation\) = { opt-level/d' "$tree/Cargo.toml"
     # Cargo compares times: what an earlier bug left behind must not look newer than the clean file.
     find "$tree" -name '*.rs' -exec touch {} +
 }
