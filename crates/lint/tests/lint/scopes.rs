@@ -240,6 +240,15 @@ fn a_mutation_counts_only_if_it_leaves_nothing_of_the_client() {
 }
 
 #[test]
+fn internal_only_headers_do_not_count_if_another_header_is_copied_into_the_scope() {
+    let copy = "mutations: { request_mutations: [{ append: { header: { key: x-account-id, value: '%REQ(x-user)%' } } }] }";
+
+    Shop::behind("header_mutation.v3.HeaderMutation", copy)
+        .set("/route_config", "internal_only_headers", "[x-account-id]")
+        .says("copies another header");
+}
+
+#[test]
 fn internal_only_headers_do_not_count_if_a_client_can_pose_as_internal() {
     let shop = || {
         Shop::new()

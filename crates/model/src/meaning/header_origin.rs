@@ -4,10 +4,12 @@ use idempotency::config::{Config, Rule};
 use idempotency_manifest::{Manifest, Node, Placed};
 
 use super::effects::{Change, Effects};
-use super::header_setter::{Gap, HeaderSetter, mutation_gap};
+use super::header_setter::{COPIED, Gap, HeaderSetter, mutation_gap};
 use crate::envoy::{ConnectionManager, RouteTable};
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table::{self, VisitedRoute};
+
+const EARLY_MUTATIONS: &str = "early_header_mutation_extensions";
 
 /// Who decides on a header's value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,6 +21,8 @@ pub enum HeaderOrigin<'m> {
         filter: &'m str,
         gap: Gap,
     },
+    /// This filter or setting copies another header into it, so removing the client's own is no help.
+    Copied(&'m str),
     /// That is up to these filters, whose code or server the files don't show.
     Unseen(Vec<&'m str>),
     Client,
@@ -55,6 +59,9 @@ impl<'m> WayToFilter<'m> {
 
     /// Traces a header, in lower case, in the requests of the rules that read it.
     pub fn origin(&self, header: &str, is_reader: impl Fn(&Rule) -> bool) -> HeaderOrigin<'m> {
+        if let Some(copier) = self.find_copier(header) {
+            return HeaderOrigin::Copied(copier);
+        }
         if self.is_replaced_early(header) {
             return HeaderOrigin::Envoy;
         }
@@ -109,13 +116,32 @@ impl<'m> WayToFilter<'m> {
             return true;
         }
 
-        let extensions = manager.node().list("early_header_mutation_extensions");
-        let mutations: Vec<&Node> = extensions
+        mutation_gap(&self.early_mutations(), header).is_none()
+    }
+
+    fn early_mutations(&self) -> Vec<&'m Node> {
+        let extensions = self.manager.node().list(EARLY_MUTATIONS);
+        extensions
             .iter()
             .filter_map(|extension| extension.get("typed_config")?.typed())
             .flat_map(|(_, config)| config.list("mutations"))
-            .collect();
-        mutation_gap(&mutations, header).is_none()
+            .collect()
+    }
+
+    /// Returns the name of a filter or a setting that copies another header into this one.
+    fn find_copier(&self, header: &str) -> Option<&'m str> {
+        for effects in &self.in_front {
+            let Some(config) = effects.filter.config() else {
+                continue;
+            };
+            let mutations = config.list_at(&["mutations", "request_mutations"]);
+            if mutation_gap(&Vec::from_iter(mutations), header) == Some(COPIED) {
+                return Some(effects.name());
+            }
+        }
+
+        let is_copied_early = mutation_gap(&self.early_mutations(), header) == Some(COPIED);
+        is_copied_early.then_some(EARLY_MUTATIONS)
     }
 
     /// Finds a route with covered requests on which all setters have a gap, and returns the gap of

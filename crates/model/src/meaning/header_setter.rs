@@ -13,6 +13,7 @@ use crate::paths::overlap::RuleSet;
 /// Why the client's value can stay, as a clause about the filter.
 pub type Gap = &'static str;
 
+pub(super) const COPIED: Gap = "it copies another header, which may be the client's";
 const DISABLED: Gap = "it may be disabled on a route with covered requests";
 const NO_TOKEN: Gap =
     "not all covered paths, in upper and lower case, require a token that sets it";
@@ -153,7 +154,7 @@ pub(super) fn mutation_gap(mutations: &[&Node], header: &str) -> Option<Gap> {
 
         let value = text("value").unwrap_or_default();
         if value.contains("%REQ(") || value.contains("%REQUEST_HEADER(") {
-            return Some("it copies another header, which may be the client's");
+            return Some(COPIED);
         }
 
         // After an appended line the header occurs twice, which a scope refuses.

@@ -44,6 +44,13 @@ fn check_bootstrap(manifest: &Manifest, filter: &Filter, config: &Config, report
                 ),
                 "list the header in internal_only_headers, which removes the client's own, or let that filter always set it",
             ),
+            HeaderOrigin::Copied(filter) => (
+                format!(
+                    "{filter} copies another header into {header}: if a client can set that one, it can pose as another caller"
+                ),
+                "see that no client can set that other header, and accept this with the comment \
+                 `# validate --allow scope-forgeable` in Envoy's file",
+            ),
             HeaderOrigin::Unseen(filters) => (
                 format!(
                     "the file doesn't show that {} sets {header}: if nothing does, a client can pose as another caller",
