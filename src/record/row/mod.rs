@@ -132,7 +132,8 @@ pub enum Request {
     Forget {
         shown: Shown,
     },
-    /// An operator completes the record. The new `owner` makes the old one's writes stale.
+    /// An operator completes the record. The new `owner` makes the old one's writes stale. The
+    /// record keeps its expiry if that is later than `life` from now.
     Resolve {
         shown: Shown,
         owner: Owner,

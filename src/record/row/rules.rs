@@ -408,7 +408,9 @@ impl Situation<'_> {
         let state = RecordState::Completed {
             response: response.len(),
         };
+        let earlier_expiry = head.record.expires;
         let mut head = self.with_state(head.clone(), state, life);
+        head.record.expires = head.record.expires.max(earlier_expiry);
         head.record.owner = *owner;
         head.resolution = Some(Resolution {
             at: self.now.wall,

@@ -10,7 +10,7 @@ use testkit::cli::settle::service::{Service, paid};
 use testkit::cli::settle::settling::Settling;
 use testkit::cli::settle::stock::{Is, Record, Stock, name_of};
 use testkit::cli::{Cli, Config, Ended, Running, command, run, url};
-use testkit::record::LIFE;
+use testkit::record::{LIFE, claim_ref, response};
 use testkit::scratch::Scratch;
 use testkit::{Origin, Postgres, RedisServer, Reply, eventually, new_payment};
 
@@ -172,6 +172,36 @@ fn a_row_keeps_what_its_owner_has_renewed_during_the_question() {
     let record = database.run(&["inspect", "--json", &name]).json();
     let left = Duration::from_millis(record["expires_in_ms"].as_u64().unwrap());
     assert!(left.abs_diff(DAY) < SLACK, "{left:?}");
+}
+
+#[test]
+fn a_row_keeps_its_expiry_whatever_life_the_write_names() {
+    let scratch = Scratch::new();
+    let database = Database::create(scratch.path().join("records.db").to_str().unwrap());
+    let name = database.failed(1);
+
+    let resolve = Request::Resolve {
+        shown: row::Shown {
+            state: "failed",
+            owner: writer().owner,
+            attempt: 1,
+            any_lease: false,
+        },
+        owner: claim_ref(1, 2).owner,
+        life: SLACK,
+        response: response(b"paid"),
+        resolution: row::Resolution {
+            at: 0,
+            from: "failed".into(),
+            by: "ada".into(),
+            note: String::new(),
+        },
+    };
+    assert_eq!(database.execute(&name, resolve), row::Reply::Applied);
+
+    let record = database.run(&["inspect", "--json", &name]).json();
+    let left = Duration::from_millis(record["expires_in_ms"].as_u64().unwrap());
+    assert!(left.abs_diff(LIFE) < SLACK, "{left:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
