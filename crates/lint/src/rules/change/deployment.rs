@@ -25,8 +25,6 @@ pub struct Deployment {
     pub(super) endpoints: BTreeSet<String>,
     /// What the link needs to talk to its Redis, in words. `None` if the files have no link.
     pub(super) link_options: Option<BTreeSet<&'static str>>,
-    /// Whether the link takes each of its addresses for a server of its own.
-    pub(super) spreads_keys: bool,
     /// The VM's environment, as far as the file has the values.
     variables: BTreeMap<String, String>,
     /// `None` if the files have no route table.
@@ -79,7 +77,6 @@ impl Deployment {
 
             let link = cluster_behind_link(manifest, &redis.cluster);
             deployment.link_options = link.map(link_options);
-            deployment.spreads_keys = link.is_some_and(|link| !link.is_redis_cluster());
         }
 
         deployment

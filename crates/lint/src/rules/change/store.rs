@@ -255,13 +255,9 @@ fn redis_loss(
             return Some(Loss::certain("database of Redis"));
         }
 
-        // Envoy spreads the keys over all addresses, unless they only lead to a Redis Cluster.
-        let has_other_addresses = if new.deployment.spreads_keys {
-            old_server.addresses != new_server.addresses
-        } else {
-            old_server.addresses.is_disjoint(&new_server.addresses)
-        };
-        let has_moved = has_other_addresses || old_server.sentinel != new_server.sentinel;
+        // A common address proves nothing, since any of the others may have its own records.
+        let has_moved = old_server.addresses != new_server.addresses
+            || old_server.sentinel != new_server.sentinel;
         return has_moved.then_some(Loss::unless_same_data("address of Redis"));
     }
 
@@ -274,7 +270,7 @@ fn redis_loss(
     let old_endpoints = &old.deployment.endpoints;
     let new_endpoints = &new.deployment.endpoints;
     if !old_endpoints.is_empty() && !new_endpoints.is_empty() {
-        let has_moved = old_endpoints.is_disjoint(new_endpoints);
+        let has_moved = old_endpoints != new_endpoints;
         return has_moved.then_some(Loss::unless_same_data("address of the store's cluster"));
     }
 

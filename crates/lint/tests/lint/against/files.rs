@@ -1,6 +1,9 @@
 //! The files around the configurations.
 
+use std::net::SocketAddr;
+
 use serde_json::{Value, json};
+use testkit::envoy::config::endpoints;
 use testkit::merge::value_of;
 
 use super::summary;
@@ -97,6 +100,32 @@ fn a_second_server_behind_the_link_takes_some_of_the_keys() {
 
     let report = compare(&old.to_string(), &new.to_string());
     assert_eq!(summary(&report), "warning changed-store");
+}
+
+#[test]
+fn store_services_whose_addresses_only_overlap_may_have_other_records() {
+    let mut config = plugin();
+    config["store"] = json!({ "redis": { "cluster": "store", "service": {} } });
+    let file = |ports: &[u16]| {
+        let addresses: Vec<SocketAddr> = ports
+            .iter()
+            .map(|port| ([127, 0, 0, 1], *port).into())
+            .collect();
+        let cluster =
+            json!({ "name": "store", "load_assignment": { "endpoints": endpoints(&addresses) } });
+
+        let mut file = value_of(&dump(&[loaded("a", &config)]));
+        let parts = file["configs"].as_array_mut().unwrap();
+        parts.push(json!({ "static_clusters": [{ "cluster": cluster }] }));
+        file.to_string()
+    };
+
+    let old = file(&[1, 2]);
+    for ports in [&[1][..], &[2, 3], &[1, 2, 3]] {
+        let report = compare(&old, &file(ports));
+        assert_eq!(summary(&report), "warning changed-store", "{ports:?}");
+    }
+    assert_eq!(summary(&compare(&old, &file(&[2, 1]))), "");
 }
 
 #[test]

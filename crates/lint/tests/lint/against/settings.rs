@@ -218,6 +218,11 @@ fn record_cases() -> Vec<Case> {
         [
             url("redis://a"),
             redis(json!({ "urls": ["redis://b", "redis://a"] })),
+            may_lose
+        ],
+        [
+            redis(json!({ "urls": ["redis://a", "redis://b"] })),
+            redis(json!({ "urls": ["redis://b", "redis://a"] })),
             ""
         ],
         [sentinel("one"), sentinel("other"), may_lose],
