@@ -54,6 +54,8 @@ pub struct Manifest {
     /// By a filter's name, the first place at which a chain loads it by ECDS, Envoy's discovery of
     /// extension configurations.
     discoveries: HashMap<String, Discovery>,
+    /// The first resource of ECDS of each name.
+    extension_configs: HashMap<String, Node>,
     /// The index of the first cluster of each name.
     cluster_names: HashMap<String, usize>,
 }
@@ -128,6 +130,11 @@ impl Manifest {
 
     pub fn cluster(&self, name: &str) -> Option<&Placed> {
         self.clusters.get(*self.cluster_names.get(name)?)
+    }
+
+    /// The resource that ECDS delivers for the filter of this name, if the files have it.
+    pub fn extension_config(&self, name: &str) -> Option<&Node> {
+        self.extension_configs.get(name)
     }
 
     pub fn listener(&self, name: &str) -> Option<&Placed> {

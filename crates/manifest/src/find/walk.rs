@@ -40,8 +40,8 @@ impl Manifest {
         }
     }
 
-    /// Records the node if it is a listener, a cluster or a route table, and notes a listener in
-    /// `ancestors`. Clears `is_closed` if the node names an xDS server.
+    /// Records the node if it is a listener, a cluster, a route table or a resource of ECDS, and
+    /// notes a listener in `ancestors`. Clears `is_closed` if the node names an xDS server.
     fn collect_resources(&mut self, node: &Node, path: &str, ancestors: &mut Ancestors<'_>) {
         let placed = || Placed {
             path: path.to_owned(),
@@ -57,6 +57,12 @@ impl Manifest {
                 .entry(name)
                 .or_insert(self.clusters.len());
             self.clusters.push(placed());
+        } else if node.has_type(".TypedExtensionConfig")
+            && let Some(name) = node.text_field("name")
+        {
+            self.extension_configs
+                .entry(name.to_owned())
+                .or_insert_with(|| node.clone());
         }
 
         if node.get("virtual_hosts").is_some()

@@ -3,11 +3,33 @@
 
 use std::collections::BTreeMap;
 
+use envoy_config::scope_parts;
+use idempotency::config::{Rule, ScopePart};
+
 use super::needs::{Dependence, Input};
 use super::site::Site;
 use super::steps::{self, Step};
+use super::{describe_life, pause_advice, record_life};
 use crate::codes::Code;
 use crate::report::Report;
+
+/// A switch of the connection manager that is known to rewrite some URLs.
+struct Rewrite {
+    setting: &'static str,
+    /// The attributes of `request` that show the result.
+    attributes: &'static [&'static str],
+    /// What such a URL has.
+    trigger: &'static str,
+}
+
+#[rustfmt::skip]
+const REWRITES: [Rewrite; 5] = [
+    Rewrite { setting: "strip_any_host_port", attributes: &["host"], trigger: "a port" },
+    Rewrite { setting: "strip_matching_host_port", attributes: &["host"], trigger: "the listener's port" },
+    Rewrite { setting: "strip_trailing_host_dot", attributes: &["host"], trigger: "a dot after the host" },
+    Rewrite { setting: "merge_slashes", attributes: &["path", "url_path"], trigger: "// in the path" },
+    Rewrite { setting: "normalize_path", attributes: &["path", "url_path"], trigger: "an unnormalized path" },
+];
 
 /// Names each changed step once, under the most harmful input that may depend on it.
 pub fn compare(old: Site<'_>, new: Site<'_>, report: &mut Report) {
@@ -32,6 +54,13 @@ pub fn compare(old: Site<'_>, new: Site<'_>, report: &mut Report) {
         *worst = step.dependence.max(*worst);
     }
 
+    for rewrite in &REWRITES {
+        if let Some(rule) = rewrite.harmed_rule(old, new) {
+            worst_by_name.remove(rewrite.setting);
+            rewrite.report(rule, new, report);
+        }
+    }
+
     let mut names_by_dependence: BTreeMap<Dependence, Vec<&str>> = BTreeMap::new();
     for (name, dependence) in worst_by_name {
         if let Some(dependence) = dependence {
@@ -44,6 +73,63 @@ pub fn compare(old: Site<'_>, new: Site<'_>, report: &mut Report) {
 
     for (dependence, names) in names_by_dependence.into_iter().rev() {
         warn(new, dependence, &names.join(", "), report);
+    }
+}
+
+impl Rewrite {
+    /// If the switch is flipped: of the rules whose scope it rewrites, the one whose records live
+    /// longest.
+    fn harmed_rule<'m>(&self, old: Site<'m>, new: Site<'_>) -> Option<&'m Rule> {
+        if self.is_on(old)? == self.is_on(new)? {
+            return None;
+        }
+
+        old.config
+            .enforced_rules()
+            .filter(|rule| self.changes_scope_of(rule))
+            .max_by_key(|rule| record_life(rule).0)
+    }
+
+    /// `None` if the value is no boolean, such as a template's variable.
+    fn is_on(&self, site: Site<'_>) -> Option<bool> {
+        match site.manager.node().get(self.setting) {
+            Some(value) => value.to_json().as_bool(),
+            None => Some(false),
+        }
+    }
+
+    fn changes_scope_of(&self, rule: &Rule) -> bool {
+        for part in scope_parts(rule) {
+            if let ScopePart::Property(path) = part
+                && self
+                    .attributes
+                    .iter()
+                    .any(|name| path[..] == ["request", *name])
+            {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn report(&self, rule: &Rule, site: Site<'_>, report: &mut Report) {
+        let Self {
+            setting, trigger, ..
+        } = self;
+
+        report.error(
+            Code::ChangedScope,
+            (site.manager.path(), site.manager.node().span_at(&[setting])),
+            format!(
+                "the change of {setting} gives another scope to requests of rule {} whose URL has {trigger}, so retries of \
+                 earlier ones would run again",
+                rule.name
+            ),
+            format!(
+                "pass this code to --allow if no client uses such a URL. Otherwise, {}",
+                pause_advice(&describe_life(rule))
+            ),
+        );
     }
 }
 

@@ -52,7 +52,7 @@ pub struct Needs {
 }
 
 impl Dependence {
-    const fn unshown(self) -> Self {
+    pub const fn unshown(self) -> Self {
         Self {
             is_shown: false,
             ..self

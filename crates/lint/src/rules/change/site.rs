@@ -1,8 +1,8 @@
 //! The place of a filter in Envoy's configuration.
 
 use idempotency::config::Config;
-use idempotency_manifest::Manifest;
-use idempotency_model::envoy::{ConnectionManager, HttpFilter};
+use idempotency_manifest::{Manifest, Node};
+use idempotency_model::envoy::{ConnectionManager, HttpFilter, Listener};
 
 /// A filter in its connection manager.
 #[derive(Clone, Copy)]
@@ -19,5 +19,30 @@ impl<'m> Site<'m> {
         let mut filters = self.manager.http_filters();
         filters.truncate(self.position);
         filters
+    }
+
+    /// The listener filters, and then the network filters in front of the manager.
+    pub fn connection_filters(self) -> Vec<&'m Node> {
+        let path = self.manager.listener().map(Listener::path);
+        let mut listeners = self.manifest.listeners.iter();
+        let Some(listener) = listeners.find(|listener| Some(listener.path.as_str()) == path) else {
+            return Vec::new();
+        };
+
+        let has_manager = |filter: &Node| {
+            let typed = filter.get("typed_config");
+            // A `TypedStruct` has the settings in `value`.
+            typed.map(|typed| typed.get("value").unwrap_or(typed)) == Some(self.manager.node())
+        };
+        let chains = listener.node.list("filter_chains").iter();
+
+        let mut in_front = Vec::from_iter(Listener::from(listener).listener_filters());
+        for chain in chains.chain(listener.node.get("default_filter_chain")) {
+            let filters = chain.list("filters");
+            if let Some(position) = filters.iter().position(has_manager) {
+                in_front.extend(filters.iter().take(position));
+            }
+        }
+        in_front
     }
 }

@@ -4,8 +4,8 @@
 //! the first, so that what a step reads is needed of the earlier ones.
 
 use idempotency::config::Config;
-use idempotency_manifest::{Node, Placed, spells_field};
-use idempotency_model::envoy::{HttpFilter, Listener, find_all};
+use idempotency_manifest::{Manifest, Node, Placed, spells_field};
+use idempotency_model::envoy::{HttpFilter, find_all};
 use idempotency_model::meaning::{Area, Change, Effects};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table::{self, VisitedRoute};
@@ -83,7 +83,7 @@ pub fn list(site: Site<'_>, config: &Config, tables: &[Placed]) -> Vec<Step> {
     for effects in filters.iter().rev() {
         if !only_passes(effects.filter) {
             let of_routes = settings_of_routes(effects.filter, config, tables);
-            steps.push(filter_step(effects, &of_routes, &mut needs));
+            steps.push(filter_step(site.manifest, effects, &of_routes, &mut needs));
         }
     }
 
@@ -100,9 +100,8 @@ pub fn list(site: Site<'_>, config: &Config, tables: &[Placed]) -> Vec<Step> {
     steps.extend(internal_header_steps(tables, &mut needs));
     steps.extend(manager_steps(manager, &needs));
 
-    let listener_filters = site.manager.listener().map(Listener::listener_filters);
-    for filter in listener_filters.unwrap_or_default().iter().rev() {
-        steps.extend(listener_filter_step(filter, &needs));
+    for filter in site.connection_filters().into_iter().rev() {
+        steps.push(connection_filter_step(site.manifest, filter, &mut needs));
     }
 
     steps
@@ -131,7 +130,12 @@ fn has_field(filter: HttpFilter<'_>, name: &str) -> bool {
 }
 
 /// Makes the step of an HTTP filter, and adds what that reads to `needs` if it matters.
-fn filter_step(effects: &Effects<'_>, of_routes: &[Value], needs: &mut Needs) -> Step {
+fn filter_step(
+    manifest: &Manifest,
+    effects: &Effects<'_>,
+    of_routes: &[Value],
+    needs: &mut Needs,
+) -> Step {
     let filter = effects.filter;
     let other_parts = parts_beside_headers(filter);
 
@@ -160,7 +164,11 @@ fn filter_step(effects: &Effects<'_>, of_routes: &[Value], needs: &mut Needs) ->
 
     Step {
         name: effects.name().to_owned(),
-        settings: json!([own_settings(filter), of_routes]),
+        settings: json!([
+            own_settings(filter),
+            of_routes,
+            discovered_settings(manifest, filter.node())
+        ]),
         dependence,
     }
 }
@@ -199,6 +207,19 @@ fn own_settings(filter: HttpFilter<'_>) -> Value {
     }
 
     settings
+}
+
+/// What ECDS delivers for a filter, or for those inside it. Each is `None` if the files lack it, and
+/// so differs from whatever the other version shows.
+fn discovered_settings(manifest: &Manifest, filter: &Node) -> Vec<Option<Value>> {
+    let names = find_all([filter], |node| {
+        node.get("config_discovery").and(node.text_field("name"))
+    });
+
+    names
+        .into_iter()
+        .map(|name| manifest.extension_config(name).map(Node::to_json))
+        .collect()
 }
 
 /// What the covered routes set for a filter, in their order. Empty if they set nothing.
@@ -356,18 +377,41 @@ fn manager_steps(manager: &Node, needs: &Needs) -> Vec<Step> {
     steps
 }
 
-/// A listener filter, such as that of the PROXY protocol, may replace a connection's addresses.
-fn listener_filter_step(filter: &Node, needs: &Needs) -> Option<Step> {
-    let is_inspector =
-        filter.any(&|node| node.has_type(".TlsInspector") || node.has_type(".HttpInspector"));
-    if is_inspector {
-        return None;
+/// Makes the step of a listener filter or a network filter, and adds what that may read to `needs`
+/// if it matters.
+fn connection_filter_step(manifest: &Manifest, filter: &Node, needs: &mut Needs) -> Step {
+    let dependence = match connection_package(filter) {
+        Some("connection_limit" | "http_inspector" | "local_ratelimit" | "ratelimit") => None,
+        Some("ext_authz" | "rbac" | "set_filter_state") => needs.of_parts(&[STATE]),
+        // The server name is an attribute of the connection, like the address.
+        Some("tls_inspector") => needs.of_parts(&[ADDRESS, STATE]).map(Dependence::unshown),
+        Some("original_dst" | "original_src" | "proxy_protocol") => {
+            needs.of_parts(OF_CLIENT).max(needs.of_parts(&[STATE]))
+        }
+        // It may change any byte of a request.
+        Some(_) | None => needs.of_unknown_writer(),
+    };
+    if let Some(dependence) = dependence {
+        needs.add_any_part(dependence);
     }
 
-    let name = filter.text_field("name").unwrap_or("listener_filters");
-    Some(Step {
+    let name = filter
+        .text_field("name")
+        .unwrap_or("a filter of the connection");
+    Step {
         name: name.to_owned(),
-        settings: filter.to_json(),
-        dependence: needs.of_parts(OF_CLIENT).max(needs.of_parts(&[STATE])),
-    })
+        settings: json!([filter.to_json(), discovered_settings(manifest, filter)]),
+        dependence,
+    }
+}
+
+/// The package of a listener filter or a network filter, by its type.
+fn connection_package(filter: &Node) -> Option<&str> {
+    let config = filter.get("typed_config")?;
+    let url = config
+        .text_field("type_url")
+        .or(config.text_field("@type"))?;
+    let (_, below) = url.split_once("envoy.extensions.filters.")?;
+
+    below.split('.').nth(1)
 }

@@ -3,6 +3,8 @@
 use serde_json::{Value, json};
 
 use super::{compare_each, findings, summary};
+use crate::Scratch;
+use crate::harness::Check;
 
 const EXTENSIONS: &str = "type.googleapis.com/envoy.extensions";
 const SCOPE: &str = "warning changed-scope";
@@ -17,7 +19,7 @@ fn mutations(header: &str, value: &str) -> Value {
     json!({ "mutations": { "request_mutations": [{ "append": append }] } })
 }
 
-fn sets(header: &str, value: &str) -> Value {
+pub fn sets(header: &str, value: &str) -> Value {
     let mut entry = filter(
         "header_mutation",
         "HeaderMutation",
@@ -37,7 +39,7 @@ fn jwt(claim: &str, keys: &str) -> Value {
     )
 }
 
-fn lua(statement: &str) -> Value {
+pub fn lua(statement: &str) -> Value {
     let script = format!("function envoy_on_request(handle) {statement} end");
     filter(
         "lua",
@@ -48,7 +50,11 @@ fn lua(statement: &str) -> Value {
 
 /// A bootstrap with this rule, these filters in front of it, and these settings of the manager.
 fn bootstrap(rule: &Value, in_front: &[&Value], settings: &Value) -> Value {
-    let config = json!({ "store": { "shared_data": {} }, "rules": [rule] });
+    bootstrap_with_rules(std::slice::from_ref(rule), in_front, settings)
+}
+
+pub fn bootstrap_with_rules(rules: &[Value], in_front: &[&Value], settings: &Value) -> Value {
+    let config = json!({ "store": { "shared_data": {} }, "rules": rules });
     let text = json!({ "@type": "type.googleapis.com/google.protobuf.StringValue", "value": config.to_string() });
     let plugin = json!({ "name": "idempotency", "vm_config": {}, "configuration": text });
 
@@ -68,7 +74,7 @@ fn bootstrap(rule: &Value, in_front: &[&Value], settings: &Value) -> Value {
     json!({ "static_resources": { "listeners": [{ "name": "ingress", "filter_chains": [chain] }] } })
 }
 
-fn route(prefix: &str, account: Option<&str>) -> Value {
+pub fn route(prefix: &str, account: Option<&str>) -> Value {
     let mut route = json!({ "match": { "prefix": prefix }, "route": { "cluster": "shop" } });
     if let Some(account) = account {
         route["typed_per_filter_config"] =
@@ -77,7 +83,7 @@ fn route(prefix: &str, account: Option<&str>) -> Value {
     route
 }
 
-fn routes(routes: &[Value]) -> Value {
+pub fn routes(routes: &[Value]) -> Value {
     json!({ "virtual_hosts": [{ "name": "shop", "domains": ["*"], "routes": routes }] })
 }
 
@@ -160,9 +166,13 @@ fn a_changed_setting_is_named_under_what_reads_its_part() {
 
     #[rustfmt::skip]
     let rows = [
-        (&host, "strip_any_host_port", json!(true), SCOPE),
-        (&host, "strip_trailing_host_dot", json!(true), SCOPE),
-        (&path, "merge_slashes", json!(true), SCOPE),
+        (&host, "strip_any_host_port", json!(true), "error changed-scope"),
+        (&host, "strip_matching_host_port", json!(true), "error changed-scope"),
+        (&host, "strip_trailing_host_dot", json!(true), "error changed-scope"),
+        (&path, "merge_slashes", json!(true), "error changed-scope"),
+        (&path, "normalize_path", json!(true), "error changed-scope"),
+        (&host, "strip_any_host_port", json!("${STRIP}"), SCOPE),
+        (&host, "merge_slashes", json!(true), "warning changed-fingerprint"),
         (&address, "xff_num_trusted_hops", json!(1), SCOPE),
         (&forwarded, "use_remote_address", json!(true), SCOPE),
         (&on_port, "strip_any_host_port", json!(true), "warning changed-route"),
@@ -175,7 +185,8 @@ fn a_changed_setting_is_named_under_what_reads_its_part() {
     for (rule, name, value, expected) in rows {
         let old = bootstrap(rule, &[], &json!({}));
         let new = bootstrap(rule, &[], &json!({ name: value }));
-        assert_found(old, new, expected, name);
+        assert_found(old.clone(), new.clone(), expected, name);
+        assert_found(new, old, expected, name);
     }
 }
 
@@ -220,4 +231,121 @@ fn another_verifier_of_the_claims_is_named() {
         SCOPE,
         "jwt_authn",
     );
+}
+
+/// A bootstrap with this filter of the layer `listener`, `network` or `http` in front.
+fn behind(rule: &Value, layer: &str, entry: &Value) -> Value {
+    if layer == "http" {
+        return bootstrap(rule, &[entry], &json!({}));
+    }
+
+    let mut file = bootstrap(rule, &[], &json!({}));
+    let listener = &mut file["static_resources"]["listeners"][0];
+    if layer == "listener" {
+        listener["listener_filters"] = json!([entry]);
+    } else {
+        let filters = listener["filter_chains"][0]["filters"].as_array_mut();
+        filters.unwrap().insert(0, entry.clone());
+    }
+    file
+}
+
+#[test]
+fn a_filter_of_the_connection_is_named_unless_it_is_known_not_to_matter() {
+    let account = by_account();
+    let state = with_scope(json!({ "property": ["filter_state", "tenant"] }));
+    let address = with_scope(json!({ "header": "x-forwarded-for" }));
+    let server_name = with_scope(json!({ "property": ["connection", "requested_server_name"] }));
+
+    for (rule, layer, package, kind, expected) in [
+        (&account, "network", "wasm", "Wasm", SCOPE),
+        (&state, "network", "set_filter_state", "Config", SCOPE),
+        (&account, "network", "set_filter_state", "Config", ""),
+        (&state, "network", "connection_limit", "ConnectionLimit", ""),
+        (&account, "listener", "unknown", "Config", SCOPE),
+        (
+            &address,
+            "listener",
+            "proxy_protocol",
+            "ProxyProtocol",
+            SCOPE,
+        ),
+        (&account, "listener", "proxy_protocol", "ProxyProtocol", ""),
+        (
+            &server_name,
+            "listener",
+            "tls_inspector",
+            "TlsInspector",
+            SCOPE,
+        ),
+        (&account, "listener", "tls_inspector", "TlsInspector", ""),
+    ] {
+        let url = format!("{EXTENSIONS}.filters.{layer}.{package}.v3.{kind}");
+        let entry = json!({ "name": package, "typed_config": { "@type": url } });
+        let file = || behind(rule, layer, &entry);
+
+        assert_found(bootstrap(rule, &[], &json!({})), file(), expected, package);
+        assert_found(file(), file(), "", "");
+    }
+}
+
+#[test]
+fn the_network_filters_of_another_chain_do_not_count() {
+    let old = bootstrap(&by_account(), &[], &json!({}));
+    let mut new = old.clone();
+    new["static_resources"]["listeners"][0]["default_filter_chain"] =
+        json!({ "filters": [{ "name": "unknown" }] });
+
+    assert_found(old, new, "", "");
+}
+
+/// A resource of ECDS with the name `login`.
+fn extension_config(format: &str) -> Value {
+    let mut resource = sets("x-account", format);
+    resource["name"] = json!("login");
+    resource["@type"] = json!("type.googleapis.com/envoy.config.core.v3.TypedExtensionConfig");
+    resource
+}
+
+#[test]
+fn what_a_dump_shows_of_a_discovered_filter_counts() {
+    let entry = json!({ "name": "login", "config_discovery": { "config_source": { "ads": {} } } });
+
+    for layer in ["http", "network", "listener"] {
+        let file = behind(&by_account(), layer, &entry);
+        let dump = |format: &str| {
+            json!({ "configs": [{
+                "@type": "type.googleapis.com/envoy.admin.v3.ListenersConfigDump",
+                "static_listeners": [{ "listener": file["static_resources"]["listeners"][0] }],
+            }, {
+                "@type": "type.googleapis.com/envoy.admin.v3.EcdsConfigDump",
+                "ecds_filters": [{ "ecds_filter": extension_config(format) }],
+            }] })
+        };
+
+        assert_found(dump("%REQ(x-a)%"), dump("%REQ(x-b)%"), SCOPE, "login");
+        assert_found(dump("%REQ(x-a)%"), file.clone(), SCOPE, "don't show");
+        assert_found(dump("%REQ(x-a)%"), dump("%REQ(x-a)%"), "", "");
+    }
+}
+
+#[test]
+fn the_file_of_a_discovered_filter_counts() {
+    let source = json!({ "path_config_source": { "path": "login.json" } });
+    let entry = json!({ "name": "login", "config_discovery": { "config_source": source } });
+    let write = |folder: &Scratch, format: &str| {
+        let resources = json!({ "resources": [extension_config(format)] });
+        folder.put("login.json", &resources.to_string());
+        folder.put(
+            "envoy.json",
+            &behind(&by_account(), "http", &entry).to_string(),
+        )
+    };
+
+    for (format, expected) in [("%REQ(x-b)%", SCOPE), ("%REQ(x-a)%", "")] {
+        let (old, new) = (Scratch::new(), Scratch::new());
+        let check = Check::new([write(&new, format)]).against(write(&old, "%REQ(x-a)%"));
+
+        assert_eq!(summary(&check.run_json().json()["files"][0]), expected);
+    }
 }
