@@ -2,6 +2,7 @@
 
 mod advice;
 mod files;
+mod growth;
 mod listeners;
 mod rules;
 mod settings;

@@ -1,0 +1,89 @@
+//! The comparison's work grows in proportion to the rules.
+//!
+//! Work is counted in allocations, which don't depend on the machine's load. That misses a loop
+//! which allocates nothing.
+
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::cell::Cell;
+
+use idempotency_lint::compare_file;
+use idempotency_manifest::File;
+use serde_json::{Value, json};
+
+use super::listeners::{bootstrap_with_rules, lua, route, routes, sets};
+use crate::Scratch;
+
+#[global_allocator]
+static ALLOCATOR: Counting = Counting;
+
+thread_local! {
+    static ALLOCATIONS: Cell<usize> = const { Cell::new(0) };
+}
+
+struct Counting;
+
+// SAFETY: each call goes to `System` as it is, and the counter allocates nothing.
+unsafe impl GlobalAlloc for Counting {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        ALLOCATIONS.set(ALLOCATIONS.get() + 1);
+        // SAFETY: the caller has the same contract.
+        unsafe { System.alloc(layout) }
+    }
+
+    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        // SAFETY: the pointer is from `System`.
+        unsafe { System.dealloc(pointer, layout) }
+    }
+}
+
+/// Makes the `match` of the rule with this number.
+type Matcher = fn(usize) -> Value;
+
+/// A bootstrap with a route for each rule. Its scopes, routes and script depend on `version`.
+fn bootstrap(count: usize, matcher: Matcher, version: &str) -> String {
+    let mut rules = Vec::new();
+    let mut list = Vec::new();
+    for number in 0..count {
+        let scope = json!([{ "header": format!("x-{version}-{number}") }]);
+        rules.push(
+            json!({ "name": format!("r{number}"), "match": matcher(number), "scope": scope }),
+        );
+        list.push(route(&format!("/r{number:04}/"), Some(version)));
+    }
+
+    let script = lua(&format!("handle:headers():add('x-version', '{version}')"));
+    let settings = json!({ "route_config": routes(&list) });
+    bootstrap_with_rules(&rules, &[&script, &sets("x-other", "1")], &settings).to_string()
+}
+
+fn allocations(count: usize, matcher: Matcher) -> usize {
+    let scratch = Scratch::new();
+    let old = scratch.put("old.json", &bootstrap(count, matcher, "old"));
+    let new = File {
+        name: "new.json".to_owned(),
+        bytes: bootstrap(count, matcher, "new").into_bytes(),
+    };
+
+    let before = ALLOCATIONS.get();
+    let comparison = compare_file(new, &[old.into()], &[], &mut |_, _| None).unwrap();
+    assert!(comparison.findings.len() >= count);
+
+    ALLOCATIONS.get() - before
+}
+
+#[test]
+fn four_times_the_rules_take_four_times_the_work() {
+    let matchers: [Matcher; 3] = [
+        |number| json!({ "path": { "prefix": format!("/r{number:04}/") } }),
+        |number| json!({ "path": { "exact": format!("/r{number:04}/pay") } }),
+        |number| json!({ "hosts": [format!("r{number:04}.test")] }),
+    ];
+
+    for matcher in matchers {
+        let few = allocations(100, matcher);
+        let many = allocations(400, matcher);
+
+        println!("{}: {few}, then {many}", matcher(0));
+        assert!(2 * many < 9 * few);
+    }
+}
