@@ -52,6 +52,15 @@ fn a_rule_covers_each_spelling_and_each_has_its_beginning() {
         ("regex", r"/caf[e\u{e9}]", "/caf%c3%a9", "/caf%c3%a8"),
         ("regex", r"/caf[\x61e]", "/cafe", "/caf%c3%a9"),
         ("regex", "/\u{212a}", "/%e2%84%aa", "/k"),
+        ("regex", "/i[ _]x", "/i%20x", "/i%09x"),
+        ("regex", r"/l\sx", "/l%09x", "/l%c3%a9x"),
+        ("regex", r"/why\?[#]", "/why%3f%23", "/why"),
+        ("regex", "(?i)/gé", "/g%c3%89", "/ge"),
+        ("regex", "/gÉ", "/g%c3%89", "/ge"),
+        ("regex", "/a/.", "/a/%c3%a9", "/a/%c3%a9%c3%a9"),
+        ("regex", "/a/[^/]{2}", "/a/%ff%2520", "/a/%c3%a9"),
+        ("regex", "/a/[^%]+", "/a/%c3%a9", "/a/%zz"),
+        ("regex", "(?x) /caf é", "/caf%c3%a9", "/cafe"),
         ("exact", "/%70ay/", "/pay", "/pays"),
         ("prefix", "/%50ay/", "/pay", "/pays"),
         ("prefix", "/caf%C3%A9/", "/caf%c3%a9", "/cafe"),
@@ -94,6 +103,22 @@ fn a_request_keeps_the_rule_that_it_had_in_0_6_0() {
             assert_eq!(covering(&config, gained), Some(expected));
             assert_eq!(covering(&config, &format!("/{gained}")), Some(expected));
         }
+    }
+}
+
+#[test]
+fn a_request_keeps_the_rule_that_it_had_in_0_7_0() {
+    for (mode, later, expected) in [
+        ("enforce", "/café", "later"),
+        ("shadow", "/caf.*", "later"),
+        ("off", "/caf.*", "first"),
+    ] {
+        let config = config(&[
+            rule("first", "enforce", "regex", "/caf[eé]"),
+            rule("later", mode, "regex", later),
+        ]);
+
+        assert_eq!(covering(&config, "/caf%C3%A9"), Some(expected), "{later}");
     }
 }
 

@@ -104,15 +104,16 @@ settings! {
 settings! {
     /// The path without its query; every path if left out.
     PathSettings: One "an object with exactly one of: exact, prefix, regex, such as {\"prefix\": \"/api/\"}" {
-        /// The whole path, however a client writes it: in any case, with escapes, `;parameters`,
-        /// empty or dot segments, or a final slash.
+        /// The whole path, however a client writes it: with ASCII letters in any case, with
+        /// escapes, `;parameters`, empty or dot segments, or a final slash.
         exact: String [Text::Path];
         /// The beginning of the path, with the same spellings. `/api` also covers `/apis`, so write
         /// `/api/`, which also covers `/api` itself.
         prefix: String [Text::Path];
         /// A regular expression that matches the **whole** path, as Envoy's `safe_regex` does: at
         /// most 4096 bytes, and 1 MiB when compiled. It has no look-around, no back-references and
-        /// no `\p{…}`. It covers the same spellings.
+        /// no `\p{…}`. It covers the same spellings, and both cases of a letter outside ASCII that
+        /// you write in lower case.
         regex: Regex;
     }
 }

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::rc::Rc;
 
-use super::matching::{covers, covers_host_and_path, yields};
+use super::matching::{Fit, Reading, fit, fit_of_host_and_path};
 use crate::config::{MissingKey, Mode, Rule, Unprotectable};
 use crate::http::authority::Authority;
 use crate::http::headers::{HeaderBlock, RequestHead};
@@ -118,30 +118,28 @@ pub fn decide_coverage<'c>(
     }
 }
 
-/// Finds the rule whose `match` takes the request. One that yields gets only what would otherwise
-/// pass.
+/// Finds the rule whose `match` takes the request. One with a looser [`Fit`] gets only what would
+/// otherwise pass.
 fn choose_rule<'c>(
     rules: &'c [Rc<Rule>],
     method: &[u8],
     authority: &Authority<'_>,
     path_and_query: &[u8],
 ) -> Option<&'c Rc<Rule>> {
-    let mut has_yielded = false;
-    let found = strictest_match(
-        rules,
-        method,
-        authority,
-        path_and_query,
-        &mut |rule, path| {
-            let is_left_out = yields(rule, path);
-            has_yielded |= is_left_out;
-            is_left_out
-        },
-    );
+    let mut found = None;
 
-    if has_yielded && found.is_none_or(|rule| rule.mode == Mode::Off) {
-        return strictest_match(rules, method, authority, path_and_query, &mut |_, _| false);
+    for loosest in Fit::ALL {
+        let mut has_looser = false;
+        found = strictest_match(rules, method, authority, path_and_query, &mut |fit| {
+            has_looser |= fit > loosest;
+            fit <= loosest
+        });
+
+        if !has_looser || found.is_some_and(|rule| rule.mode != Mode::Off) {
+            break;
+        }
     }
+
     found
 }
 
@@ -154,13 +152,13 @@ fn strictest_match<'c>(
     method: &[u8],
     authority: &Authority<'_>,
     path_and_query: &[u8],
-    is_left_out: &mut dyn FnMut(&Rule, &[u8]) -> bool,
+    is_close_enough: &mut dyn FnMut(Fit) -> bool,
 ) -> Option<&'c Rc<Rule>> {
     let mut found = None;
 
-    for path in readings(path_and_query) {
+    for reading in readings(path_and_query).map(Reading::new) {
         let matching = rules.iter().enumerate().filter(|(_, rule)| {
-            covers(rule, method, authority, &path) && !is_left_out(rule, &path)
+            fit(rule, method, authority, &reading).is_some_and(&mut *is_close_enough)
         });
 
         for (position, rule) in matching {
@@ -205,22 +203,29 @@ pub fn is_between_rules(rules: &[Rc<Rule>], head: &RequestHead<'_>) -> bool {
     let method = head.method();
     let authority = head.authority();
     let mut enforced = readings(path)
-        .filter_map(|path| {
-            let mut matching = rules
-                .iter()
-                .filter(|rule| covers(rule, method, &authority, &path));
-            matching
-                .clone()
-                .find(|rule| !yields(rule, &path))
-                .filter(|rule| rule.mode != Mode::Off)
-                .or_else(|| matching.next())
-        })
+        .filter_map(|path| rule_of_reading(rules, method, &authority, &Reading::new(path)))
         .filter(|rule| rule.mode == Mode::Enforce);
 
     let Some(first) = enforced.next() else {
         return false;
     };
     enforced.any(|rule| !Rc::ptr_eq(first, rule))
+}
+
+/// Finds the rule that covers one reading: of those in front of any exemption, the first with the
+/// closest fit.
+fn rule_of_reading<'c>(
+    rules: &'c [Rc<Rule>],
+    method: &[u8],
+    authority: &Authority<'_>,
+    reading: &Reading<'_>,
+) -> Option<&'c Rc<Rule>> {
+    rules
+        .iter()
+        .filter_map(|rule| Some((fit(rule, method, authority, reading)?, rule)))
+        .take_while(|(_, rule)| rule.mode != Mode::Off)
+        .min_by_key(|(fit, _)| *fit)
+        .map(|(_, rule)| rule)
 }
 
 fn has_parent_segment(path_and_query: &[u8]) -> bool {
@@ -238,7 +243,8 @@ pub(crate) fn takes_detour(rule: &Rule, head: &RequestHead<'_>) -> bool {
     }
 
     let authority = head.authority();
-    let is_covered = |path: Cow<'_, [u8]>| covers_host_and_path(rule, &authority, &path);
+    let is_covered =
+        |path: Cow<'_, [u8]>| fit_of_host_and_path(rule, &authority, &Reading::new(path)).is_some();
     !readings_in_place(path).into_iter().any(is_covered) && readings(path).any(is_covered)
 }
 
@@ -249,8 +255,9 @@ pub fn why_not_covered(
     authority: &Authority<'_>,
     path_and_query: &[u8],
 ) -> Bypass {
-    let path = path_of(path_and_query);
-    let matches_target = |rule: &Rc<Rule>| covers_host_and_path(rule, authority, path);
+    let reading = Reading::new(Cow::Borrowed(path_of(path_and_query)));
+    let matches_target =
+        |rule: &Rc<Rule>| fit_of_host_and_path(rule, authority, &reading).is_some();
     if rules.iter().any(matches_target) {
         Bypass::Method
     } else {

@@ -1,29 +1,102 @@
 //! Compares one rule's `match` with a method, a host and one reading of a path.
 
+use std::borrow::Cow;
+
 use crate::config::{HostPattern, Mode, PathMatcher, Rule};
 use crate::http::authority::{Authority, split_port};
+use crate::http::path::decode;
 
-pub(super) fn covers(rule: &Rule, method: &[u8], authority: &Authority<'_>, path: &[u8]) -> bool {
-    covers_host_and_path(rule, authority, path)
-        && rule
-            .matcher
-            .methods
-            .iter()
-            .any(|covered| covered.as_bytes().eq_ignore_ascii_case(method))
+/// One reading of a path.
+pub(super) struct Reading<'p> {
+    path: Cow<'p, [u8]>,
+    /// If the path still has escapes, such as `%20` or `%C3%89`: the text that they stand for, and
+    /// that text in lower case. A regex itself ignores only the case of ASCII letters.
+    decoded: Vec<String>,
 }
 
-/// Whether a rule that covers the path leaves it to a later rule that covers it too.
-pub(super) fn yields(rule: &Rule, path: &[u8]) -> bool {
-    let narrow = rule.matcher.narrow_path.as_ref();
-    narrow.is_some_and(|narrow| !path_matches(narrow, path, true))
+impl<'p> Reading<'p> {
+    pub(super) fn new(path: Cow<'p, [u8]>) -> Self {
+        let mut decoded = Vec::new();
+
+        if let Some(text) = decode(&path) {
+            let lower_case: String = text.chars().flat_map(char::to_lowercase).collect();
+            if !lower_case.eq_ignore_ascii_case(&text) {
+                decoded.push(lower_case);
+            }
+            decoded.push(text);
+        }
+
+        Self { path, decoded }
+    }
 }
 
-/// Whether the rule matches the host and the path, whatever the method is.
-pub(super) fn covers_host_and_path(rule: &Rule, authority: &Authority<'_>, path: &[u8]) -> bool {
-    let hosts = &rule.matcher.hosts;
+/// How closely a rule matches a path, the closest first.
+///
+/// A rule yields to a later one that matches more closely. Older releases know only the closer
+/// fits, so an upgrade changes no request's store key.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Fit {
+    Direct,
+    /// Only the widened form of its regex matches.
+    Widened,
+    /// Its regex matches only once all escapes are decoded.
+    Decoded,
+}
+
+impl Fit {
+    pub(super) const ALL: [Self; 3] = [Self::Direct, Self::Widened, Self::Decoded];
+}
+
+/// Returns how the rule matches the request, if it does.
+pub(super) fn fit(
+    rule: &Rule,
+    method: &[u8],
+    authority: &Authority<'_>,
+    reading: &Reading<'_>,
+) -> Option<Fit> {
+    let fit = fit_of_host_and_path(rule, authority, reading)?;
+    let methods = &rule.matcher.methods;
+
+    methods
+        .iter()
+        .any(|covered| covered.as_bytes().eq_ignore_ascii_case(method))
+        .then_some(fit)
+}
+
+/// Returns how the rule matches the host and the path, whatever the method is.
+pub(super) fn fit_of_host_and_path(
+    rule: &Rule,
+    authority: &Authority<'_>,
+    reading: &Reading<'_>,
+) -> Option<Fit> {
     // Check the path first: it rules out most rules quickly.
-    path_matches(&rule.matcher.path, path, rule.mode != Mode::Off)
-        && (hosts.is_empty() || hosts.iter().any(|pattern| host_matches(pattern, authority)))
+    let fit = fit_of_path(rule, reading)?;
+
+    let hosts = &rule.matcher.hosts;
+    let has_host = hosts.is_empty() || hosts.iter().any(|pattern| host_matches(pattern, authority));
+    has_host.then_some(fit)
+}
+
+fn fit_of_path(rule: &Rule, reading: &Reading<'_>) -> Option<Fit> {
+    let matcher = &rule.matcher;
+    let is_lenient = rule.mode != Mode::Off;
+
+    if path_matches(&matcher.path, &reading.path, is_lenient) {
+        return match &matcher.narrow_path {
+            Some(narrow) if !path_matches(narrow, &reading.path, true) => Some(Fit::Widened),
+            Some(_) | None => Some(Fit::Direct),
+        };
+    }
+
+    // An exact path or a prefix is written with its escapes.
+    if !is_lenient || !matches!(matcher.path, PathMatcher::Regex(_)) {
+        return None;
+    }
+    reading
+        .decoded
+        .iter()
+        .any(|text| path_matches(&matcher.path, text.as_bytes(), true))
+        .then_some(Fit::Decoded)
 }
 
 fn host_matches(pattern: &HostPattern, authority: &Authority<'_>) -> bool {

@@ -70,6 +70,7 @@ fn a_route_is_compared_with_the_paths_and_methods_of_a_rule() {
         json!({"exact": "/pay"}),
         json!({"regex": "/v[0-9]+/pay/[^/]+"}),
     );
+    let spaced = json!({"regex": "/my pay"});
     let template = |text: &str| json!({"path_match_policy": {"typed_config": {"@type": "x.UriTemplateMatchConfig", "path_template": text}}});
     let mut cases = Cases::default();
     #[rustfmt::skip]
@@ -104,6 +105,9 @@ fn a_route_is_compared_with_the_paths_and_methods_of_a_rule() {
         (&pay, prefix("/pay/x"), NO),
         (&pay, regex(r".*\.png"), &["warning/route-retries /pay;.png"]),
         (&pay, regex("/[^/]+/pay"), &["warning/route-retries other spellings"]),
+        (&spaced, prefix("/"), YES),
+        (&spaced, prefix("/my%20pay"), YES),
+        (&spaced, prefix("/my_pay"), NO),
         (&versioned, prefix("/v2/pay"), YES),
         (&versioned, prefix("/vx/pay"), NO),
         (&versioned, prefix("/static/"), NO),

@@ -93,9 +93,9 @@ impl Outline {
                 self.0.push(REST);
             }
             (Some(&SEGMENT), _) if byte != b'/' => {}
-            // A service may normalize `//`, escapes, parameters and non-ASCII bytes, so the rest
-            // of the path is unknown.
-            (Some(b'/'), b'/') | (_, b'%' | b';' | 0x80..) => self.0.push(REST),
+            // A service may normalize `//`, escapes, parameters, spaces and non-ASCII bytes, so the
+            // rest of the path is unknown.
+            (Some(b'/'), b'/') | (_, b' ' | b'%' | b';' | 0x80..) => self.0.push(REST),
             _ => self.0.push(byte.to_ascii_lowercase()),
         }
     }

@@ -62,7 +62,9 @@ impl Automaton {
                 return true;
             }
 
-            for byte in path_bytes() {
+            // A rule also reads `%20` as a space.
+            let space = excluded.is_none().then_some(b' ');
+            for byte in path_bytes().chain(space) {
                 let next_excluded = excluded.map(|(automaton, state)| automaton.next(state, byte));
                 let next = (self.next(state, byte), next_excluded);
                 if seen.insert(next) {
@@ -183,6 +185,10 @@ impl SharedPathSearch<'_> {
                 self.step(from, escaped, Some(byte), false);
                 self.step(from, &escaped.to_ascii_lowercase(), Some(byte), false);
             }
+        }
+
+        if self.is_decoded && !from.state.in_parameter {
+            self.step(from, b"%20", Some(b' '), false);
         }
     }
 
