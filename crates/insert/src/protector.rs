@@ -30,6 +30,8 @@ struct Adapted<'m> {
     manager: ConnectionManager<'m>,
     /// The filter's index in `http_filters`.
     position: usize,
+    /// Whether one of its routes names a rule.
+    names_rule: bool,
     detached: Option<(ListenerIndex, Detached)>,
 }
 
@@ -68,7 +70,13 @@ impl Protector<'_> {
             ..self.filter
         };
 
-        let uncovered = skipping::uncovered(self.inputs, manager, position, filter.skips_uncovered);
+        let uncovered = skipping::uncovered(
+            self.inputs,
+            manager,
+            position,
+            adapted.names_rule,
+            filter.skips_uncovered,
+        );
         // Some readers of YAML refuse two anchors of one name.
         let anchor = format!("uncovered-{}", manager.id());
 
@@ -98,6 +106,7 @@ impl Protector<'_> {
             detachment.as_ref(),
             guarded.main_listener(),
         );
+        let names_rule = skipping::names_rule(self.inputs, manager);
         let routes = Routes::new(&planner, config);
 
         limits::raise(manager, config, root, &mut self.notices.changes)?;
@@ -107,7 +116,7 @@ impl Protector<'_> {
 
         // The execution listener copies the manager before its routes and filters change.
         let detached = match &detachment {
-            Some(detachment) => Some(self.detach(part, detachment, &routes, &guarded)?),
+            Some(detachment) => Some(self.detach(part, detachment, &routes, &guarded, names_rule)?),
             None => None,
         };
 
@@ -120,6 +129,7 @@ impl Protector<'_> {
         Ok(Adapted {
             manager,
             position,
+            names_rule,
             detached,
         })
     }
@@ -131,6 +141,7 @@ impl Protector<'_> {
         detachment: &Detachment<'_>,
         routes: &Routes,
         guarded: &Guarded,
+        names_rule: bool,
     ) -> Result<(ListenerIndex, Detached), Error> {
         let hop = &detachment.hop;
         let config = self.filter.config;
@@ -156,8 +167,8 @@ impl Protector<'_> {
             detached.carriers.push(Pinning::ROUTE_ID_HEADER.to_owned());
         }
 
-        let may_name_rule =
-            detachment.has_detached_route() && skipping::may_name_rule(self.inputs, hop.execution);
+        let may_name_rule = detachment.has_detached_route()
+            && skipping::may_name_rule(self.inputs, hop.execution, names_rule);
         let tracing = tracing::fetching_filter(detachment, config, may_name_rule);
         if let Some(tracing) = &tracing {
             detached.in_front.push(tracing.to_string());

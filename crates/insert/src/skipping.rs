@@ -15,12 +15,12 @@ pub fn uncovered(
     inputs: Inputs<'_>,
     manager: ConnectionManager<'_>,
     position: usize,
+    names_rule: bool,
     trusts_unseen_routes: bool,
 ) -> Uncovered {
     let knows_routes = has_all_routes(manager) || trusts_unseen_routes;
 
-    if knows_routes && !names_rule(inputs, manager) && !may_hide_redirect(inputs, manager, position)
-    {
+    if knows_routes && !names_rule && !may_hide_redirect(inputs, manager, position) {
         Uncovered::by_method_and_path(inputs.config)
     } else {
         Uncovered::BY_METHOD
@@ -28,8 +28,8 @@ pub fn uncovered(
 }
 
 /// Whether a route may name a rule, which then covers every unsafe method.
-pub fn may_name_rule(inputs: Inputs<'_>, manager: ConnectionManager<'_>) -> bool {
-    inputs.config.route_metadata && (!has_all_routes(manager) || names_rule(inputs, manager))
+pub fn may_name_rule(inputs: Inputs<'_>, manager: ConnectionManager<'_>, names_rule: bool) -> bool {
+    inputs.config.route_metadata && (!has_all_routes(manager) || names_rule)
 }
 
 /// Lets the manager remove the module's own headers and the `carriers` from every request, which
@@ -53,8 +53,9 @@ fn has_all_routes(manager: ConnectionManager<'_>) -> bool {
     manager.static_routes().is_some()
 }
 
-/// Metadata that the module can't read counts too, since it must refuse those requests.
-fn names_rule(inputs: Inputs<'_>, manager: ConnectionManager<'_>) -> bool {
+/// Whether a route in the file names a rule. Metadata that the module can't read counts too, since
+/// it must refuse those requests.
+pub fn names_rule(inputs: Inputs<'_>, manager: ConnectionManager<'_>) -> bool {
     any_route(inputs, manager, |visited| {
         let metadata = visited.route().metadata();
         metadata.is_some_and(|metadata| !metadata.is_off() || metadata.rule().value.is_some())
