@@ -5,6 +5,7 @@
 //! variable counts wherever it stands, unless [`fields`] knows that the place is harmless.
 
 mod fields;
+mod mesh_fields;
 
 use self::fields::Shape;
 use crate::node::{Node, Value};
@@ -13,10 +14,11 @@ use crate::span::Span;
 use crate::template;
 
 /// The resources of a mesh that route requests, or patch Envoy's configuration.
-const MESH_KINDS: [&str; 5] = [
+const MESH_KINDS: [&str; 6] = [
     "BackendTrafficPolicy",
     "EnvoyFilter",
     "EnvoyPatchPolicy",
+    "GRPCRoute",
     "HTTPRoute",
     "VirtualService",
 ];
@@ -47,17 +49,20 @@ pub fn find(document: &Node, path: &str) -> Vec<Unreadable> {
     let kind = document.text_field("kind");
     let mut search = Search {
         document_path: path,
-        // A mesh's fields have the names of Envoy's, with other shapes.
-        knows_shapes: kind.is_none(),
         steps: Vec::new(),
         found: Vec::new(),
     };
 
+    let root = Field {
+        parent: "",
+        name: "",
+        is_of_mesh: kind.is_some(),
+    };
     match (kind, document.get("spec")) {
-        (None, _) => search.read_members("", document),
+        (None, _) => search.read_members(root, document),
         (Some(kind), Some(spec)) if MESH_KINDS.contains(&kind) => {
             search.steps.push(Step::Member("spec"));
-            search.read_field(Field::new("", "spec"), spec);
+            search.read_field(root.member("spec"), spec);
         }
         (Some(_), _) => {}
     }
@@ -70,11 +75,17 @@ pub fn find(document: &Node, path: &str) -> Vec<Unreadable> {
 struct Field<'n> {
     parent: &'n str,
     name: &'n str,
+    /// A mesh's fields have the names of Envoy's, with other shapes.
+    is_of_mesh: bool,
 }
 
 impl<'n> Field<'n> {
-    const fn new(parent: &'n str, name: &'n str) -> Self {
-        Self { parent, name }
+    fn member(self, name: &'n str) -> Self {
+        Self {
+            parent: self.name,
+            name,
+            is_of_mesh: self.is_of_mesh && !self.is_patch(),
+        }
     }
 }
 
@@ -85,16 +96,15 @@ enum Step<'n> {
 
 struct Search<'n> {
     document_path: &'n str,
-    knows_shapes: bool,
     /// The way from the document to the node that is read.
     steps: Vec<Step<'n>>,
     found: Vec<Unreadable>,
 }
 
 impl<'n> Search<'n> {
-    fn read_members(&mut self, parent: &'n str, map: &'n Node) {
+    fn read_members(&mut self, parent: Field<'n>, map: &'n Node) {
         for (name, member) in map.members() {
-            let field = Field::new(parent, name);
+            let field = parent.member(name);
 
             self.steps.push(Step::Member(name));
             if template::has_variable(name) {
@@ -107,7 +117,18 @@ impl<'n> Search<'n> {
     }
 
     fn read_field(&mut self, field: Field<'n>, node: &'n Node) {
-        let shape = self.knows_shapes.then(|| field.shape()).flatten();
+        // Only Envoy takes a single value for a list of one.
+        let is_list = matches!(node.value, Value::List(_));
+        if field.is_of_mesh && field.is_list() && !is_list && !node.is_null() {
+            let cause = variable_in(field, node).unwrap_or(Cause::Shape("a list"));
+            return self.add(field, node, cause);
+        }
+
+        self.read_items(field, node);
+    }
+
+    fn read_items(&mut self, field: Field<'n>, node: &'n Node) {
+        let shape = field.shape();
         let is_single = shape.is_some() && !field.is_list();
 
         if is_single || !matches!(node.value, Value::List(_)) {
@@ -116,7 +137,7 @@ impl<'n> Search<'n> {
 
         for (index, item) in node.items().iter().enumerate() {
             self.steps.push(Step::Item(index));
-            self.read_field(field, item);
+            self.read_items(field, item);
             self.steps.pop();
         }
     }
@@ -128,7 +149,7 @@ impl<'n> Search<'n> {
         } else if let Some(shape) = shape.filter(|shape| !shape.fits(node)) {
             self.add(field, node, Cause::Shape(shape.name()));
         } else {
-            self.read_members(field.name, node);
+            self.read_members(field, node);
         }
     }
 

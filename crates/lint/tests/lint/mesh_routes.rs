@@ -249,3 +249,28 @@ fn a_variable_counts_in_the_retries_of_a_route_and_not_in_its_address_or_secret(
     }
     cases.check();
 }
+
+#[test]
+fn a_value_of_another_shape_is_not_taken_for_an_absent_one() {
+    #[rustfmt::skip]
+    let rows = [
+        ("VirtualService", "http: [{ retries: 3 }]", "retries is not a map"),
+        ("VirtualService", "http: [{ retries: { attempts: many } }]", "attempts is not a whole number"),
+        ("VirtualService", "http: [{ retries: { retryOn: [5xx] } }]", "retryOn is not a string"),
+        ("VirtualService", "http: [{ mirror: shadow }]", "mirror is not a map"),
+        ("VirtualService", "http: [{ mirrors: shadow }]", "mirrors is not a list"),
+        ("HTTPRoute", "rules: { retry: {} }", "rules is not a list"),
+        ("HTTPRoute", "rules: [{ filters: [RequestMirror] }]", "filters is not a map"),
+        ("GRPCRoute", "rules: [{ filters: [RequestMirror] }]", "filters is not a map"),
+        ("BackendTrafficPolicy", "retry: { perRetry: 1s }", "perRetry is not a map"),
+        ("EnvoyFilter", "configPatches: [{ patch: { value: { route: { retry_policy: 3 } } } }]", "retry_policy is not a map"),
+        ("EnvoyPatchPolicy", "jsonPatches: [{ operation: add }]", "operation is not a map"),
+    ];
+
+    for (kind, spec, message) in rows {
+        let scratch = Scratch::new();
+        let file = scratch.put("a.yaml", &(istio(INGRESS) + &resource(kind, "v", spec)));
+
+        Check::new([file]).strict().run().expect(1, message);
+    }
+}

@@ -3,7 +3,7 @@
 //! A name in these tables stands for that field at any depth. `parent.name` stands for it in one
 //! parent, `.name` at the top of a document, and `parent.*` for each member of that parent.
 
-use super::Field;
+use super::{Field, mesh_fields};
 use crate::node::{Node, Value, spells_field};
 use crate::proto;
 
@@ -90,13 +90,35 @@ const NUMBERS: &[&str] = &[
     "request_body_buffer_limit",
 ];
 
+const ENVOY_SHAPES: Shapes = Shapes {
+    maps: MAPS,
+    lists_of_maps: LISTS_OF_MAPS,
+    texts: TEXTS,
+    lists_of_texts: LISTS_OF_TEXTS,
+    booleans: proto::BOOLEANS,
+    durations: DURATIONS,
+    numbers: NUMBERS,
+};
+
 /// The headers with these beginnings steer Envoy or the filter.
 const STEERING_HEADERS: [&str; 4] = [":", "host", "x-envoy-", "x-idempotency-"];
+
+/// The fields of each shape.
+pub struct Shapes {
+    pub maps: &'static [&'static str],
+    pub lists_of_maps: &'static [&'static str],
+    pub texts: &'static [&'static str],
+    pub lists_of_texts: &'static [&'static str],
+    pub booleans: &'static [&'static str],
+    pub durations: &'static [&'static str],
+    pub numbers: &'static [&'static str],
+}
 
 #[derive(Clone, Copy)]
 pub enum Shape {
     Map,
     Text,
+    TextOrNumber,
     Boolean,
     Duration,
     Number,
@@ -105,8 +127,9 @@ pub enum Shape {
 impl Shape {
     pub fn fits(self, node: &Node) -> bool {
         let fits = match self {
-            Self::Map => matches!(node.value, Value::Map(_)) || node.is_empty_list(),
+            Self::Map => node.is_map() || node.is_empty_list(),
             Self::Text => node.text().is_some(),
+            Self::TextOrNumber => node.text().is_some() || node.integer().is_some(),
             // An empty wrapper message is false.
             Self::Boolean => {
                 matches!(node.value, Value::Bool(_)) || node.value == Value::Map(Vec::new())
@@ -121,7 +144,7 @@ impl Shape {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Map => "a map",
-            Self::Text => "a string",
+            Self::Text | Self::TextOrNumber => "a string",
             Self::Boolean => "true or false",
             Self::Duration => "a time in seconds, such as 15s",
             Self::Number => "a whole number",
@@ -141,24 +164,35 @@ impl Field<'_> {
     /// The shape of its value, or of each of its items; `None` if no check depends on it.
     pub(super) fn shape(self) -> Option<Shape> {
         // A `default_value` is of the type that its parent asks for.
-        if self.is_among(proto::BOOLEANS) && !self.is_among(&["default_value"]) {
-            return Some(Shape::Boolean);
+        if self.is_among(&["default_value"]) {
+            return None;
+        }
+        // In Istio's conditions, a single status is a number.
+        if self.is_among(&["retries.retry_on"]) {
+            return Some(Shape::TextOrNumber);
         }
 
+        let shapes = self.shapes();
         [
-            (MAPS, Shape::Map),
-            (LISTS_OF_MAPS, Shape::Map),
-            (TEXTS, Shape::Text),
-            (LISTS_OF_TEXTS, Shape::Text),
-            (DURATIONS, Shape::Duration),
-            (NUMBERS, Shape::Number),
+            (shapes.booleans, Shape::Boolean),
+            (shapes.maps, Shape::Map),
+            (shapes.lists_of_maps, Shape::Map),
+            (shapes.texts, Shape::Text),
+            (shapes.lists_of_texts, Shape::Text),
+            (shapes.durations, Shape::Duration),
+            (shapes.numbers, Shape::Number),
         ]
         .into_iter()
         .find_map(|(names, shape)| self.is_among(names).then_some(shape))
     }
 
     pub(super) fn is_list(self) -> bool {
-        self.is_among(LISTS_OF_MAPS) || self.is_among(LISTS_OF_TEXTS)
+        self.is_among(self.shapes().lists_of_maps) || self.is_among(self.shapes().lists_of_texts)
+    }
+
+    /// Whether a mesh puts its value into Envoy's configuration.
+    pub(super) fn is_patch(self) -> bool {
+        self.is_among(&["patch.value", "operation.value"])
     }
 
     pub(super) fn is_script(self) -> bool {
@@ -171,6 +205,14 @@ impl Field<'_> {
 
     pub(super) fn names_cluster(self) -> bool {
         self.is_among(&["cluster", "clusters.name"])
+    }
+
+    const fn shapes(self) -> &'static Shapes {
+        if self.is_of_mesh {
+            &mesh_fields::SHAPES
+        } else {
+            &ENVOY_SHAPES
+        }
     }
 
     /// Whether it sets or tests the value of a header that steers nothing. That is often a secret.
