@@ -7,7 +7,8 @@ use envoy_config::largest_body;
 use idempotency::config::{Config, Mode, PathMatcher, Rule};
 use idempotency_manifest::{Manifest, Span};
 use idempotency_model::envoy::{
-    ConnectionManager, GuardGap, HttpFilter, RefusedStreams, RouteAction, RouteLevel, RouteRetries,
+    ConnectionManager, GuardGap, HttpFilter, RefusedStreams, RetryPolicy, RouteAction, RouteLevel,
+    RouteRetries,
 };
 use idempotency_model::meaning::Effects;
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
@@ -277,7 +278,7 @@ impl<'m> Planner<'m> {
     /// Whether the retries would harm a covered request without the guard.
     fn needs_guard(&self, retries: &RouteRetries<'_>) -> bool {
         if retries.conditions().is_empty() {
-            return false;
+            return retries.policy.is_some_and(RetryPolicy::is_unreadable);
         }
 
         // A rule that distrusts retries records a failure after one, even if nothing ran.

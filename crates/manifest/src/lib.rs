@@ -70,4 +70,5 @@ pub use placed::Placed;
 pub use plugin::Plugin;
 pub use set::{Group, Set};
 pub use span::Span;
+pub use template::may_have_variable;
 pub use unreadable::{Cause, Unreadable};

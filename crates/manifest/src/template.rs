@@ -1,6 +1,8 @@
 //! Recognises a template, such as one of Helm, Jinja, ERB or `envsubst`, in a text that can't be
 //! parsed, or by a variable in a value.
 
+use crate::node::Node;
+
 /// What begins a placeholder or a statement.
 const MARKERS: [&str; 5] = ["{{", "{%", "<%", "${", "%{"];
 /// What stands before the name of a variable.
@@ -31,20 +33,45 @@ pub fn placeholder_line(text: &str, error_line: usize) -> Option<usize> {
 /// Whether a value has a variable. Inside a text, `$name` needs a capital, since `/$batch` is a
 /// usual path.
 pub fn has_variable(text: &str) -> bool {
-    let is_inside = |(offset, _): (usize, &str)| {
-        text.get(offset..)
-            .is_some_and(|rest| opens_variable(rest, char::is_ascii_uppercase))
-    };
+    begins_with_variable(text) || contains_variable(text, char::is_ascii_uppercase)
+}
 
-    begins_with_variable(text) || text.match_indices(['$', '%', '{', '<']).any(is_inside)
+/// Whether filling in a template may change the node's text or one of its keys. This also counts
+/// what is too doubtful for a warning, such as `/$batch`.
+pub fn may_have_variable(node: &Node) -> bool {
+    let may_change = |text: &str| {
+        MARKERS.iter().any(|marker| text.contains(marker))
+            || contains_variable(text, |first| {
+                first.is_ascii_alphabetic() || "_(".contains(*first)
+            })
+    };
+    let keys = node.members().iter().map(|(key, _)| key.as_str());
+
+    node.has_foreign_tag || keys.chain(node.text()).any(may_change)
 }
 
 pub fn begins_with_variable(text: &str) -> bool {
     opens_variable(text.trim_start(), char::is_ascii_alphabetic)
 }
 
+fn contains_variable(text: &str, begins_bare_name: fn(&char) -> bool) -> bool {
+    text.match_indices(['$', '%', '{', '<', '_'])
+        .filter_map(|(offset, _)| text.get(offset..))
+        .any(|rest| opens_variable(rest, begins_bare_name))
+}
+
 /// `begins_bare_name` tests the character after a `$` without a bracket.
 fn opens_variable(text: &str, begins_bare_name: fn(&char) -> bool) -> bool {
+    // `__NAME__` needs capitals, since `/__health__` is a usual path.
+    if let Some(rest) = text.strip_prefix("__")
+        && let Some((name, _)) = rest.split_once("__")
+    {
+        return name.starts_with(|first: char| first.is_ascii_uppercase())
+            && name
+                .chars()
+                .all(|c| matches!(c, 'A'..='Z' | '0'..='9' | '_'));
+    }
+
     for opener in VARIABLE_OPENERS {
         if let Some(rest) = text.strip_prefix(opener) {
             let name = rest.trim_start_matches([' ', '-']);

@@ -1,12 +1,11 @@
 //! Where `insert` leaves the retry guard out, and that `validate` finds an edit which needs it.
 
-use idempotency_insert::Inserted;
-use idempotency_lint::{Code, findings};
-use idempotency_manifest::File;
+use idempotency_lint::Code;
 use serde_json::{Value, json};
 
 use crate::harness::{
-    detached, first_route, http1, manager, protect, protect_vouching, routes, shop,
+    detached, findings_in, first_route, guards, host, http1, manager, protect, protect_vouching,
+    routes, shop,
 };
 
 const SAFE_CONDITIONS: &str = "connect-failure,refused-stream,reset-before-request";
@@ -48,23 +47,8 @@ fn asking() -> Value {
     json!([{"header": {"key": "X-Envoy-Retry-On", "value": "5xx"}}])
 }
 
-fn host(bootstrap: &mut Value, listener: usize) -> &mut Value {
-    &mut manager(bootstrap, listener)["route_config"]["virtual_hosts"][0]
-}
-
 fn retrying_shop() -> Value {
     shop(&json!({"retry_on": "5xx"}), &http1())
-}
-
-/// Whether the listener for clients and the execution listener have the guard.
-fn guards(inserted: &Inserted) -> [bool; 2] {
-    let mut bootstrap: Value = serde_json::from_str(&inserted.text).unwrap();
-
-    [0, 1].map(|listener| {
-        manager(&mut bootstrap, listener)
-            .to_string()
-            .contains("lua.v3.Lua")
-    })
 }
 
 fn is_reported(edit: impl FnOnce(&mut Value)) -> bool {
@@ -72,12 +56,7 @@ fn is_reported(edit: impl FnOnce(&mut Value)) -> bool {
     let mut bootstrap: Value = serde_json::from_str(&inserted.text).unwrap();
     edit(&mut bootstrap);
 
-    let file = File {
-        name: "envoy.json".to_owned(),
-        bytes: bootstrap.to_string().into_bytes(),
-    };
-    findings(file)
-        .unwrap()
+    findings_in(&bootstrap)
         .iter()
         .any(|finding| finding.code == Code::RouteRetries)
 }

@@ -2,6 +2,7 @@
 
 use envoy_config::snippet::Entries;
 use idempotency_insert::{Error, Inserted, Insertion, insert};
+use idempotency_lint::{Finding, findings};
 use idempotency_manifest::{File, Node};
 use serde_json::{Value, json};
 
@@ -39,11 +40,11 @@ pub fn protect(bootstrap: &Value, rule: Value) -> Result<Inserted, Error> {
     protect_vouching(bootstrap, rule, &[])
 }
 
-pub fn protect_vouching(
-    bootstrap: &Value,
-    mut rule: Value,
-    names: &[&str],
-) -> Result<Inserted, Error> {
+pub fn protect_vouching(bootstrap: &Value, rule: Value, names: &[&str]) -> Result<Inserted, Error> {
+    protect_file(&json_file(bootstrap), rule, names)
+}
+
+pub fn protect_file(file: &File, mut rule: Value, names: &[&str]) -> Result<Inserted, Error> {
     let vouched: Vec<String> = names.iter().map(ToString::to_string).collect();
 
     rule["name"] = json!("payments");
@@ -65,13 +66,9 @@ pub fn protect_vouching(
         module: "idempotency.wasm",
         skips_uncovered: false,
     };
-    let file = File {
-        name: "envoy.json".to_owned(),
-        bytes: format!("{bootstrap:#}").into_bytes(),
-    };
 
     insert(
-        &file,
+        file,
         &Insertion {
             filter,
             written_settings: &Node::NULL,
@@ -106,4 +103,30 @@ pub fn manager(bootstrap: &mut Value, listener: usize) -> &mut Value {
 
 pub fn first_route(bootstrap: &mut Value, listener: usize) -> &mut Value {
     &mut manager(bootstrap, listener)["route_config"]["virtual_hosts"][0]["routes"][0]
+}
+
+pub fn host(bootstrap: &mut Value, listener: usize) -> &mut Value {
+    &mut manager(bootstrap, listener)["route_config"]["virtual_hosts"][0]
+}
+
+/// Whether the listener for clients and the execution listener have the retry guard.
+pub fn guards(inserted: &Inserted) -> [bool; 2] {
+    let mut bootstrap: Value = serde_json::from_str(&inserted.text).unwrap();
+
+    [0, 1].map(|listener| {
+        manager(&mut bootstrap, listener)
+            .to_string()
+            .contains("lua.v3.Lua")
+    })
+}
+
+pub fn findings_in(bootstrap: &Value) -> Vec<Finding> {
+    findings(json_file(bootstrap)).unwrap()
+}
+
+fn json_file(bootstrap: &Value) -> File {
+    File {
+        name: "envoy.json".to_owned(),
+        bytes: format!("{bootstrap:#}").into_bytes(),
+    }
 }

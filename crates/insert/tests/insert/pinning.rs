@@ -1,10 +1,9 @@
 //! The IDs of pinned routes, and what `validate` says of routes that their user has edited since.
 
-use idempotency_lint::{Code, Finding, Severity, findings};
-use idempotency_manifest::File;
+use idempotency_lint::{Code, Finding, Severity};
 use serde_json::{Value, json};
 
-use crate::harness::{detached, first_route, http1, manager, protect, shop};
+use crate::harness::{detached, findings_in, first_route, http1, manager, protect, shop};
 
 const FOR_CLIENTS: usize = 0;
 const FOR_EXECUTIONS: usize = 1;
@@ -32,14 +31,6 @@ fn findings_after(change: impl FnOnce(&mut Value)) -> Vec<Finding> {
 
 fn generate(source: &Value) -> Value {
     serde_json::from_str(&protect(source, detached()).unwrap().text).unwrap()
-}
-
-fn findings_in(bootstrap: &Value) -> Vec<Finding> {
-    let file = File {
-        name: "envoy.json".to_owned(),
-        bytes: format!("{bootstrap:#}").into_bytes(),
-    };
-    findings(file).unwrap()
 }
 
 #[test]
@@ -209,12 +200,28 @@ fn the_ids_of_released_files_get_a_note() {
     }
 }
 
+#[test]
+fn the_id_of_a_released_table_gets_a_note() {
+    let mut source = shop(&json!({}), &http1());
+    source["header_prefix"] = json!("x-shop");
+    let current = generate(&source);
+    let released = current
+        .to_string()
+        .replace(&first_id(&current), "table-bfff41f03939780e");
+
+    assert_eq!(stale_after(|bootstrap| *bootstrap = current), []);
+    assert_eq!(
+        stale_after(|bootstrap| *bootstrap = serde_json::from_str(&released).unwrap()),
+        [Severity::Note]
+    );
+}
+
 /// The first ID of a route or of a table in a generated file.
 fn first_id(bootstrap: &Value) -> String {
     let text = bootstrap.to_string();
     let mut words = text.split('"');
 
-    let id = words.find(|word| word.starts_with("pinned-") || word.starts_with("table-"));
+    let id = words.find(|word| word.starts_with("pinned-") || word.starts_with("repeated-"));
     id.unwrap().to_owned()
 }
 
@@ -253,7 +260,7 @@ fn an_id_changes_with_all_that_the_execution_listener_does() {
         ("", "local_reply_config", json!({"body_format": {"json_format": {"error": "x"}}})),
     ]);
 
-    for (kind, header_prefix) in [("pinned-", Value::Null), ("table-", json!("x-shop"))] {
+    for (kind, header_prefix) in [("pinned-", Value::Null), ("repeated-", json!("x-shop"))] {
         let id_of = |mut source: Value| {
             source["header_prefix"] = header_prefix.clone();
             first_id(&generate(&source))
@@ -275,7 +282,7 @@ fn a_template_validates_like_its_filled_in_file() {
         found.iter().map(|finding| finding.code).collect()
     };
 
-    for variable in ["${VALUE}", "$VALUE", "{{ value }}"] {
+    for variable in ["${VALUE}", "$VALUE", "$value", "__VALUE__", "{{ value }}"] {
         let secret = json!([{"header": {"key": "x-token", "value": format!("Bearer {variable}")}}]);
 
         for (parent, name, value) in [

@@ -1,11 +1,14 @@
 //! Replaces each value of a few bootstraps with one that can't be read.
 
 use idempotency_insert::Inserted;
-use idempotency_lint::{Code, Severity, findings};
-use idempotency_manifest::File;
+use idempotency_lint::{Code, Severity};
+use idempotency_manifest::{File, Node};
 use serde_json::{Value, json};
 
-use crate::harness::{detached, first_route, http1, manager, protect, routes, shop};
+use crate::harness::{
+    detached, findings_in, first_route, guards, host, http1, manager, protect, protect_file,
+    routes, shop,
+};
 
 const VARIABLE: &str = "${VALUE}";
 const WARNING: &str = "[unread-value]";
@@ -39,7 +42,7 @@ fn routing_shop() -> Value {
     route["request_headers_to_add"] = json!([{"header": {"key": "x-token", "value": "secret"}}]);
     route["route"]["timeout"] = json!("10s");
 
-    let host = &mut manager(&mut file, 0)["route_config"]["virtual_hosts"][0];
+    let host = host(&mut file, 0);
     host["hedge_policy"] = json!({"hedge_on_per_try_timeout": false});
     host["request_mirror_policies"] = json!([{"cluster": "shop"}]);
     file
@@ -134,13 +137,7 @@ fn has_warning(inserted: &Inserted) -> bool {
 }
 
 fn is_noticed_by_validate(bootstrap: &Value) -> bool {
-    let file = File {
-        name: "envoy.json".to_owned(),
-        bytes: bootstrap.to_string().into_bytes(),
-    };
-
-    findings(file)
-        .unwrap()
+    findings_in(bootstrap)
         .iter()
         .any(|finding| finding.code == Code::UnreadValue || finding.severity == Severity::Error)
 }
@@ -178,15 +175,24 @@ fn an_unreadable_retry_policy_keeps_the_guard_and_stays_out_of_the_pinned_route(
         json!([{"retry_on": "5xx"}]),
     ] {
         let inserted = protect(&shop(&policy, &http1()), detached()).unwrap();
-        let mut file: Value = serde_json::from_str(&inserted.text).unwrap();
 
         assert!(has_warning(&inserted), "{policy}");
-        for listener in [0, 1] {
-            let filters = manager(&mut file, listener)["http_filters"].to_string();
-            assert!(filters.contains("lua.v3.Lua"), "{policy}");
-        }
+        assert_eq!(guards(&inserted), [true, true], "{policy}");
         let pinned = &routes(&inserted, 1)[0]["route"]["retry_policy"];
         assert_eq!(*pinned, json!({"num_retries": 0}), "{policy}");
+    }
+}
+
+#[test]
+fn covered_requests_lose_an_unreadable_retry_policy_where_the_guard_has_no_effect() {
+    let mut source = shop(&json!(VARIABLE), &http1());
+    source["header_prefix"] = json!("x-shop");
+
+    let inserted = protect(&source, detached()).unwrap();
+
+    for listener in [0, 1] {
+        let policy = &routes(&inserted, listener)[0]["route"]["retry_policy"];
+        assert_eq!(*policy, json!({"num_retries": 0}));
     }
 }
 
@@ -248,12 +254,7 @@ fn a_variable_in_a_domain_counts_for_a_rule_with_hosts() {
     let with_hosts = text.replace(r#"\"path\""#, r#"\"hosts\": [\"shop.test\"], \"path\""#);
 
     let has_finding = |text: String| {
-        let file = File {
-            name: "envoy.json".to_owned(),
-            bytes: text.into_bytes(),
-        };
-        findings(file)
-            .unwrap()
+        findings_in(&serde_json::from_str(&text).unwrap())
             .iter()
             .any(|finding| finding.code == Code::UnreadValue)
     };
@@ -269,4 +270,44 @@ fn a_variable_may_name_a_cluster_and_its_routes_alike() {
     let inserted = protect(&serde_json::from_str(&source).unwrap(), detached()).unwrap();
 
     assert!(!has_warning(&inserted), "{:#?}", inserted.warnings);
+}
+
+#[test]
+fn a_name_in_capitals_between_double_underscores_is_a_variable() {
+    let prefix = format!("{MANAGER}/route_config/virtual_hosts/0/routes/0/match/prefix");
+
+    for (text, is_variable) in [
+        ("__PREFIX__", true),
+        ("/__API_V2__/", true),
+        ("/__health__", false),
+        ("/A__B", false),
+    ] {
+        let inserted = protect(&with(&routing_shop(), &prefix, json!(text)), json!({})).unwrap();
+        assert_eq!(has_warning(&inserted), is_variable, "{text}");
+    }
+}
+
+#[test]
+fn a_variable_can_still_become_a_map_in_a_copy_of_its_route() {
+    for header_prefix in ["x-envoy", "x-shop"] {
+        for variable in [VARIABLE, "$VALUE", "__VALUE__", "!ENV VALUE"] {
+            let template = include_str!("template.yaml").replace(VARIABLE, variable);
+            let file = File {
+                name: "envoy.yaml".to_owned(),
+                bytes: format!("{template}header_prefix: {header_prefix}\n").into_bytes(),
+            };
+
+            let text = protect_file(&file, detached(), &[]).unwrap().text;
+            let filled_in = text.replace(variable, "{ base_interval: 1s }");
+
+            let mut bootstrap = Node::parse_all(&filled_in).unwrap()[0].to_json();
+            let copies = host(&mut bootstrap, 1)["routes"].as_array().unwrap();
+            let policy = &copies.last().unwrap()["route"]["retry_policy"];
+            assert_eq!(
+                policy["retry_back_off"],
+                json!({"base_interval": "1s"}),
+                "{header_prefix}, {variable}"
+            );
+        }
+    }
 }

@@ -34,6 +34,9 @@ pub(super) struct Spelling {
     pub json: String,
     /// As it is written, if it needs no quotes anywhere in YAML.
     pub plain: Option<String>,
+    /// As it is written, if it is a template's variable with a tag or without quotes. In quotes, it
+    /// could only become a string.
+    pub variable: Option<String>,
 }
 
 #[derive(Debug, Clone)]
@@ -127,6 +130,7 @@ impl Part {
         Self::new(Content::Scalar(Spelling {
             json: serde_json::json!(text).to_string(),
             plain: None,
+            variable: None,
         }))
     }
 

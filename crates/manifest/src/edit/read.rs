@@ -11,7 +11,7 @@ use super::part::{Content, Form, Name, Origin, Part, Place, Spelling};
 use crate::node::Node;
 use crate::syntax::{self, Error};
 use crate::written::{self, Scalar};
-use crate::yaml;
+use crate::{template, yaml};
 
 /// Parses a text that must have exactly one document.
 pub fn parse_root(text: &str, is_json: bool) -> Result<Part, EditError> {
@@ -247,9 +247,15 @@ impl Reader<'_> {
             return;
         }
 
+        let variable = spell_variable(text, is_plain, tag.as_ref());
         let json = self.scalar_as_json(text, is_plain, tag);
         let plain = is_word.then(|| text.to_owned());
-        self.add(Content::Scalar(Spelling { json, plain }), place, line);
+        let spelling = Spelling {
+            json,
+            plain,
+            variable,
+        };
+        self.add(Content::Scalar(spelling), place, line);
     }
 
     /// Returns the offset behind the scalar that the parser reports at `span`.
@@ -372,10 +378,27 @@ fn quoted_length(text: &str) -> usize {
     text.len()
 }
 
+/// Spells a scalar that another program replaces, such as `${NAME}` or `!ENV NAME`.
+fn spell_variable(text: &str, is_plain: bool, tag: Option<&Tag>) -> Option<String> {
+    let is_bare = is_plain && !text.contains('\n');
+    let Some(tag) = tag else {
+        return (is_bare && template::begins_with_variable(text)).then(|| text.to_owned());
+    };
+    if tag.handle != "!" || tag.suffix.is_empty() {
+        return None;
+    }
+
+    Some(if is_bare {
+        format!("!{} {text}", tag.suffix)
+    } else {
+        format!("!{} {}", tag.suffix, serde_json::json!(text))
+    })
+}
+
 /// Whether the text needs no quotes anywhere in YAML.
 fn is_word(text: &str) -> bool {
-    text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '/')
+    text.starts_with(|c: char| c.is_ascii_alphanumeric() || "/$_".contains(c))
         && text
             .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "_-./".contains(c))
+            .all(|c| c.is_ascii_alphanumeric() || "_-./$".contains(c))
 }

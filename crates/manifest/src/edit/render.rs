@@ -48,10 +48,18 @@ impl Style {
             Origin::Source(_) | Origin::New(_) | Origin::Text(_) => "",
         };
 
+        // Inside brackets, `${NAME}` would need quotes.
+        let needs_block = self == Self::Block && has_variable(part);
+        if needs_block && let Some(variable) = as_variable(part) {
+            return format!("{comment}{variable}");
+        }
+
         let line = self.one_line(part);
         let children = part.children();
         let has_comments = children.iter().any(|(_, child)| has_comment(child));
-        if children.is_empty() || (line.len() <= MAX_ONE_LINE_CHARS && !has_comments) {
+        if children.is_empty()
+            || (line.len() <= MAX_ONE_LINE_CHARS && !has_comments && !needs_block)
+        {
             return format!("{comment}{line}");
         }
 
@@ -133,4 +141,15 @@ pub fn indent(text: &str, columns: usize) -> String {
 
 fn has_comment(part: &Part) -> bool {
     matches!(&part.origin, Origin::New(comment) if !comment.is_empty())
+}
+
+fn has_variable(part: &Part) -> bool {
+    as_variable(part).is_some() || part.children().iter().any(|(_, child)| has_variable(child))
+}
+
+fn as_variable(part: &Part) -> Option<&str> {
+    match &part.content {
+        Content::Scalar(spelling) => spelling.variable.as_deref(),
+        Content::List(_) | Content::Map(_) => None,
+    }
 }

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use envoy_config::blocks::Pinning;
 use idempotency::config::camel_case;
 use idempotency::http::retry_guard;
-use idempotency_manifest::Node;
 use serde_json::{Value, json};
 
 /// The way from a route to the settings of its action and of its weighted clusters.
@@ -55,23 +54,6 @@ pub fn counted_values(place: &Value, levels: &[Value; 3]) -> Value {
     }
 
     json!(counted)
-}
-
-/// Whether the node or one of its keys has a variable of a template, such as `${HOST}` or `$HOST`.
-pub fn has_variable(node: &Node) -> bool {
-    let keys = node.members().iter().map(|(key, _)| key.as_str());
-
-    node.has_foreign_tag || keys.chain(node.text()).any(contains_variable)
-}
-
-fn contains_variable(text: &str) -> bool {
-    let begins_name = |first: char| first.is_ascii_alphabetic() || "_{(".contains(first);
-    let mut after_dollars = text.split('$').skip(1);
-
-    after_dollars.any(|rest| rest.starts_with(begins_name))
-        || ["{{", "{%", "<%", "%{"]
-            .iter()
-            .any(|marker| text.contains(marker))
 }
 
 fn is_counted(path: &[String]) -> bool {

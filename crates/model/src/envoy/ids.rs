@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use idempotency::config::camel_case;
-use idempotency_manifest::{Node, spells_field};
+use idempotency_manifest::{Node, may_have_variable, spells_field};
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -18,6 +18,8 @@ use super::route::{Levels, Route};
 
 const ROUTE_PREFIX: &str = "pinned-";
 const ROUTE_PREFIX_OF_0_7: &str = "route-";
+const TABLE_PREFIX: &str = "repeated-";
+const TABLE_PREFIX_OF_0_7: &str = "table-";
 
 /// The settings of a manager that its execution listener applies to a request or its response.
 const MANAGER_SETTINGS: [&str; 4] = [
@@ -107,7 +109,7 @@ impl<'m> RouteIds<'m> {
     pub fn of_table(&self) -> String {
         let source = self.manager.route_source().map(Node::to_json);
 
-        format!("table-{}", hash(json!([self.common_hash, source])))
+        format!("{TABLE_PREFIX}{}", hash(json!([self.common_hash, source])))
     }
 }
 
@@ -134,6 +136,18 @@ impl<'m> ConnectionManager<'m> {
         (self.checksum(levels)? != written_checksum).then_some(IdFault::Outdated)
     }
 
+    /// Whether the manager has a table's ID of version 0.7.0, which hashed only the routes.
+    pub fn has_partial_table_id(self) -> bool {
+        let is_partial = |node: &Node| {
+            node.text()
+                .is_some_and(|id| id.starts_with(TABLE_PREFIX_OF_0_7))
+        };
+
+        self.http_filters()
+            .iter()
+            .any(|filter| filter.carries_table_id() && filter.node().any(&is_partial))
+    }
+
     /// Returns `None` for a template, since filling it in is no edit.
     fn checksum(self, levels: &Levels<'_>) -> Option<String> {
         let place = self.place();
@@ -147,7 +161,7 @@ impl<'m> ConnectionManager<'m> {
             .into_iter()
             .flatten()
             .chain(settings);
-        if parts.any(|part| part.any(&id_checksum::has_variable)) {
+        if parts.any(|part| part.any(&may_have_variable)) {
             return None;
         }
 

@@ -527,6 +527,11 @@ impl<'m> RouteLevel<'m> {
 }
 
 impl<'m> RetryPolicy<'m> {
+    /// Whether it is no map, but for example a template's variable.
+    pub fn is_unreadable(self) -> bool {
+        !self.0.is_map() && !self.0.is_empty_list()
+    }
+
     /// The conditions, separated by commas.
     pub fn retry_on(self) -> Field<&'m str> {
         Field::new(self.0, &["retry_on"]).read(Node::text).or("")

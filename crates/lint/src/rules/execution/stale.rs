@@ -184,6 +184,16 @@ fn retry_policy(levels: &Levels<'_>) -> Node {
         .unwrap_or(Node::NULL)
 }
 
+/// Notes an outdated kind of ID in an execution listener that chooses the route again.
+pub fn check_table_id(pair: &ListenerPair<'_>, report: &mut Report) {
+    if pair.execution.has_partial_table_id() {
+        let message = "the ID of the route table leaves out the execution listener's filters, so after an update of the \
+                       listeners, the requests of open connections can meet its new filters behind the old ones";
+        let at = (pair.execution.path(), pair.execution.span());
+        report.note(Code::ExecuteRoutes, at, message, GENERATE);
+    }
+}
+
 /// Compares the settings and the filters that a pinned execution listener has from its manager for
 /// clients.
 pub fn check_manager(pair: &ListenerPair<'_>, report: &mut Report) {
