@@ -21,6 +21,8 @@ view! {
 }
 
 impl<'m> ConnectionManager<'m> {
+    pub const EARLY_MUTATIONS: &'static str = "early_header_mutation_extensions";
+
     pub fn from_index(manifest: &'m Manifest, index: usize) -> Option<Self> {
         manifest.chains.get(index).map(Self)
     }
@@ -126,16 +128,25 @@ impl<'m> ConnectionManager<'m> {
                 .is_some_and(|text| text.to_ascii_lowercase().contains(&header))
         };
 
-        ["http_filters", "early_header_mutation_extensions"]
+        ["http_filters", Self::EARLY_MUTATIONS]
             .into_iter()
             .filter_map(|name| self.0.manager.get(name))
             .any(|list| list.any(&names_header))
     }
 
+    /// The header mutations that run before the route is chosen, in their order.
+    pub fn early_mutations(self) -> Vec<&'m Node> {
+        let extensions = self.0.manager.list(Self::EARLY_MUTATIONS);
+        let lists = find_all(extensions, |node| node.get("mutations"));
+
+        lists.into_iter().flat_map(Node::items).collect()
+    }
+
     /// The line of an early mutation that sets or removes this header.
     pub fn early_mutation_span(self, header: &str) -> Option<Span> {
-        let extensions = self.0.manager.list("early_header_mutation_extensions");
-        let names = find_all(extensions, |node| node.get("key").or(node.get("remove")));
+        let names = find_all(self.early_mutations(), |node| {
+            node.get("key").or(node.get("remove"))
+        });
 
         names
             .into_iter()

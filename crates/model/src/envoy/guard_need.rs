@@ -74,7 +74,7 @@ impl GuardNeed {
 
     /// Looks at all that an execution listener does to a request before its router.
     pub fn of_execution(manager: ConnectionManager<'_>) -> Option<Self> {
-        let early_mutations = manager.node().get("early_header_mutation_extensions");
+        let early_mutations = manager.node().get(ConnectionManager::EARLY_MUTATIONS);
 
         Self::of_filters(&manager.http_filters()).or_else(|| Self::of_headers(early_mutations?))
     }

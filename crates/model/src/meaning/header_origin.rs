@@ -1,15 +1,17 @@
 //! Tells whether a header that reaches the idempotency filter can still be the client's own.
 
+use std::collections::BTreeSet;
+
 use idempotency::config::{Config, Rule};
-use idempotency_manifest::{Manifest, Node, Placed};
+use idempotency_manifest::{Manifest, Placed};
 
 use super::effects::{Change, Effects};
-use super::header_setter::{COPIED, Gap, HeaderSetter, mutation_gap};
-use crate::envoy::{ConnectionManager, RouteTable};
+use super::gap::Gap;
+use super::header_copy::HeaderCopy;
+use super::header_setter::{HeaderSetter, mutation_gap};
+use crate::envoy::{ConnectionManager, HttpFilter, Route, RouteLevel, RouteTable};
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table::{self, VisitedRoute};
-
-const EARLY_MUTATIONS: &str = "early_header_mutation_extensions";
 
 /// Who decides on a header's value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,7 +23,7 @@ pub enum HeaderOrigin<'m> {
         filter: &'m str,
         gap: Gap,
     },
-    /// This filter or setting copies another header into it, so removing the client's own is no help.
+    /// This filter or setting copies a client's header into it, so removing its own is no help.
     Copied(&'m str),
     /// That is up to these filters, whose code or server the files don't show.
     Unseen(Vec<&'m str>),
@@ -35,6 +37,21 @@ pub struct WayToFilter<'m> {
     position: usize,
     tables: Vec<Placed>,
     in_front: Vec<Effects<'m>>,
+}
+
+/// What reads a header.
+#[derive(Clone, Copy)]
+enum Reader {
+    Scope,
+    /// A mutation of the filter with this index among those in front.
+    Copy(usize),
+}
+
+impl Reader {
+    /// A scope refuses a header that occurs twice, while a copy takes the client's line.
+    fn is_exposed_by(self, gap: Gap) -> bool {
+        gap != Gap::Appended || matches!(self, Self::Copy(_))
+    }
 }
 
 impl<'m> WayToFilter<'m> {
@@ -59,16 +76,31 @@ impl<'m> WayToFilter<'m> {
 
     /// Traces a header, in lower case, in the requests of the rules that read it.
     pub fn origin(&self, header: &str, is_reader: impl Fn(&Rule) -> bool) -> HeaderOrigin<'m> {
-        if let Some(copier) = self.find_copier(header) {
-            return HeaderOrigin::Copied(copier);
+        let rules = RuleSet::filtered(self.config, is_reader);
+
+        match self.find_copier(header, &rules) {
+            Some(copier) => HeaderOrigin::Copied(copier),
+            None => self.origin_without_copies(header, Reader::Scope, &rules),
         }
-        if self.is_replaced_early(header) {
+    }
+
+    fn origin_without_copies(
+        &self,
+        header: &str,
+        reader: Reader,
+        rules: &RuleSet<'_>,
+    ) -> HeaderOrigin<'m> {
+        if self.is_replaced_early(header, reader) {
             return HeaderOrigin::Envoy;
         }
 
+        let passed = match reader {
+            Reader::Scope => self.in_front.len(),
+            Reader::Copy(index) => index,
+        };
         let mut writers = Vec::new();
         let mut unseen = Vec::new();
-        for effects in &self.in_front {
+        for effects in self.in_front.iter().take(passed) {
             match effects.of_clients_header(header) {
                 Change::Written => writers.push(effects),
                 Change::Unseen => unseen.push(effects.name()),
@@ -84,12 +116,11 @@ impl<'m> WayToFilter<'m> {
             };
         };
 
-        let rules = RuleSet::filtered(self.config, is_reader);
         let setters: Vec<HeaderSetter<'_>> = writers
             .iter()
-            .map(|effects| HeaderSetter::new(effects.filter, header, self.config, &rules))
+            .map(|effects| HeaderSetter::new(effects.filter, header, self.config, rules))
             .collect();
-        match self.find_gap(&setters, &rules) {
+        match self.find_gap(&setters, reader, rules) {
             Some(gap) => HeaderOrigin::Partly {
                 filter: last.name(),
                 gap,
@@ -99,7 +130,7 @@ impl<'m> WayToFilter<'m> {
     }
 
     /// Whether the client's own header is gone before any filter runs.
-    fn is_replaced_early(&self, header: &str) -> bool {
+    fn is_replaced_early(&self, header: &str, reader: Reader) -> bool {
         let manager = self.manager;
         if header == "x-forwarded-client-cert" {
             return ["SANITIZE", "SANITIZE_SET"]
@@ -116,76 +147,114 @@ impl<'m> WayToFilter<'m> {
             return true;
         }
 
-        mutation_gap(&self.early_mutations(), header).is_none()
+        mutation_gap(&manager.early_mutations(), header)
+            .is_none_or(|gap| !reader.is_exposed_by(gap))
     }
 
-    fn early_mutations(&self) -> Vec<&'m Node> {
-        let extensions = self.manager.node().list(EARLY_MUTATIONS);
-        extensions
-            .iter()
-            .filter_map(|extension| extension.get("typed_config")?.typed())
-            .flat_map(|(_, config)| config.list("mutations"))
-            .collect()
-    }
+    /// Returns the name of a filter or a setting that copies a client's header into this one, also
+    /// by way of others.
+    fn find_copier(&self, header: &str, rules: &RuleSet<'_>) -> Option<&'m str> {
+        let mut traced = BTreeSet::from([header.to_owned()]);
 
-    /// Returns the name of a filter or a setting that copies another header into this one.
-    fn find_copier(&self, header: &str) -> Option<&'m str> {
-        for effects in &self.in_front {
-            let Some(config) = effects.filter.config() else {
-                continue;
-            };
-            let mutations = config.list_at(&["mutations", "request_mutations"]);
-            if mutation_gap(&Vec::from_iter(mutations), header) == Some(COPIED) {
-                return Some(effects.name());
+        for (index, effects) in self.in_front.iter().enumerate().rev() {
+            let mut copies = self.copies_of(effects.filter, rules);
+
+            while let Some(next) = copies.iter().position(|copy| traced.contains(&copy.target)) {
+                let Some(source) = copies.swap_remove(next).source else {
+                    return Some(effects.name());
+                };
+                let origin = self.origin_without_copies(&source, Reader::Copy(index), rules);
+                if origin != HeaderOrigin::Envoy {
+                    return Some(effects.name());
+                }
+                traced.insert(source);
             }
         }
 
-        let is_copied_early = mutation_gap(&self.early_mutations(), header) == Some(COPIED);
-        is_copied_early.then_some(EARLY_MUTATIONS)
+        // No header is verified that early.
+        let early_mutations = self.manager.early_mutations().into_iter();
+        early_mutations
+            .flat_map(HeaderCopy::in_mutation)
+            .any(|copy| traced.contains(&copy.target))
+            .then_some(ConnectionManager::EARLY_MUTATIONS)
+    }
+
+    /// Lists the copies that a filter may make in a covered request, each once.
+    fn copies_of(&self, filter: HttpFilter<'_>, rules: &RuleSet<'_>) -> Vec<HeaderCopy> {
+        let mut copies = BTreeSet::from_iter(HeaderCopy::in_setting(filter.node()));
+
+        if self
+            .tables
+            .iter()
+            .any(|table| filter.has_setting_below(&table.node))
+        {
+            self.walk_covered(rules, |_, levels| {
+                let settings = levels.iter().flat_map(|level| filter.settings_in(*level));
+                copies.extend(settings.flat_map(HeaderCopy::in_setting));
+            });
+        }
+
+        Vec::from_iter(copies)
     }
 
     /// Finds a route with covered requests on which all setters have a gap, and returns the gap of
     /// the last one.
-    fn find_gap(&self, setters: &[HeaderSetter<'_>], rules: &RuleSet<'_>) -> Option<Gap> {
+    fn find_gap(
+        &self,
+        setters: &[HeaderSetter<'_>],
+        reader: Reader,
+        rules: &RuleSet<'_>,
+    ) -> Option<Gap> {
         if self.tables.is_empty() {
-            return common_gap(setters, |setter| setter.gap_without_routes());
+            return common_gap(setters, reader, |setter| setter.gap_without_routes());
         }
 
-        let entry = self.manager.http_filters().get(self.position).copied();
-        // A request can then pass the setter on any route, and become a covered one afterwards.
-        let is_retargeted = self
-            .in_front
-            .iter()
-            .any(|effects| effects.of_target() == Change::Written);
-
+        let is_retargeted = self.is_retargeted();
         let mut found = None;
+        self.walk_covered(rules, |route, levels| {
+            if found.is_none() {
+                let covers_any_path = is_retargeted || route.named_rule().is_some();
+                found = common_gap(setters, reader, |setter| {
+                    setter.gap(route, levels, covers_any_path)
+                });
+            }
+        });
+        found
+    }
+
+    /// Visits each route on which a covered request may pass the filters in front, with the levels
+    /// that have their settings.
+    fn walk_covered(
+        &self,
+        rules: &RuleSet<'_>,
+        mut visit: impl FnMut(Route<'_>, &[RouteLevel<'_>]),
+    ) {
+        let entry = self.manager.http_filters().get(self.position).copied();
+        let is_retargeted = self.is_retargeted();
+
         for table in &self.tables {
             route_table::walk(&table.node, self.config, |visited| {
-                if found.is_some() {
-                    return;
-                }
-
-                let is_covered = visited.runs(entry) && visited.overlap(rules) != Overlap::No;
-                if is_covered || is_retargeted {
-                    found = gap_on_route(setters, visited, is_retargeted);
+                if is_retargeted || (visited.runs(entry) && visited.overlap(rules) != Overlap::No) {
+                    for levels in levels_by_cluster(visited) {
+                        visit(visited.route(), &levels);
+                    }
                 }
             });
         }
-        found
+    }
+
+    /// Whether a request can pass a filter on any route, and become a covered one afterwards.
+    fn is_retargeted(&self) -> bool {
+        self.in_front
+            .iter()
+            .any(|effects| effects.of_target() == Change::Written)
     }
 }
 
-fn gap_on_route(
-    setters: &[HeaderSetter<'_>],
-    visited: &VisitedRoute<'_, '_>,
-    is_retargeted: bool,
-) -> Option<Gap> {
-    let route = visited.route();
-    let covers_any_path = is_retargeted || route.named_rule().is_some();
-
-    // A weighted cluster has settings for filters too, which come before those of its route.
+/// A weighted cluster has settings for filters too, which come before those of its route.
+fn levels_by_cluster<'m>(visited: &VisitedRoute<'_, 'm>) -> Vec<Vec<RouteLevel<'m>>> {
     let mut choices = Vec::new();
-    if let Some(action) = route.action() {
+    if let Some(action) = visited.route().action() {
         for cluster in action.weighted_clusters() {
             let mut levels = vec![cluster.level()];
             levels.extend(visited.settings());
@@ -197,18 +266,17 @@ fn gap_on_route(
     }
 
     choices
-        .iter()
-        .find_map(|levels| common_gap(setters, |setter| setter.gap(route, levels, covers_any_path)))
 }
 
 /// Returns the gap of the last setter, unless any of them has none.
 fn common_gap(
     setters: &[HeaderSetter<'_>],
+    reader: Reader,
     gap_of: impl Fn(&HeaderSetter<'_>) -> Option<Gap>,
 ) -> Option<Gap> {
     let mut last = None;
     for setter in setters {
-        last = Some(gap_of(setter)?);
+        last = Some(gap_of(setter).filter(|gap| reader.is_exposed_by(*gap))?);
     }
     last
 }

@@ -1,8 +1,9 @@
-//! Finds the *gaps* of a filter that sets a header: the cases in which the client's own value stays.
+//! Finds the [gaps](Gap) of a filter that sets a header.
 
 use idempotency::config::Config;
 use idempotency_manifest::Node;
 
+use super::gap::Gap;
 use super::jwt_rules::JwtRules;
 use super::lua_writes::always_replaces;
 use super::request_changes::RequestChanges;
@@ -10,21 +11,12 @@ use crate::envoy::{HttpFilter, Route, RouteLevel, StringMatcher, is_on};
 use crate::paths::automaton::Automaton;
 use crate::paths::overlap::RuleSet;
 
-/// Why the client's value can stay, as a clause about the filter.
-pub type Gap = &'static str;
-
-pub(super) const COPIED: Gap = "it copies another header, which may be the client's";
-const DISABLED: Gap = "it may be disabled on a route with covered requests";
-const NO_TOKEN: Gap =
-    "not all covered paths, in upper and lower case, require a token that sets it";
-
-/// The settings of a filter for authentication by which it lets a request pass unchanged.
-const LENIENT_SETTINGS: [(&str, Gap); 5] = [
-    ("failure_mode_allow", "it has failure_mode_allow"),
-    ("filter_enabled", "it has filter_enabled"),
-    ("filter_enabled_metadata", "it has filter_enabled_metadata"),
-    ("shadow_mode", "it has shadow_mode"),
-    ("allow_missing", "it has allow_missing"),
+const LENIENT_SETTINGS: [&str; 5] = [
+    "failure_mode_allow",
+    "filter_enabled",
+    "filter_enabled_metadata",
+    "shadow_mode",
+    "allow_missing",
 ];
 
 /// A filter whose settings, or those of some route, say that it sets or removes a header.
@@ -60,7 +52,7 @@ impl<'m> HeaderSetter<'m> {
     /// Its gap where the files don't show the routes.
     pub fn gap_without_routes(&self) -> Option<Gap> {
         let has_token = self.jwt_rules.as_ref().is_none_or(JwtRules::guard_rules);
-        self.usual_gap.or((!has_token).then_some(NO_TOKEN))
+        self.usual_gap.or((!has_token).then_some(Gap::NoToken))
     }
 
     /// Its gap on a route. `levels` begins with the most specific one. With `covers_any_path`, the
@@ -92,7 +84,7 @@ impl<'m> HeaderSetter<'m> {
             Some(name) => jwt_rules.is_setting_requirement(name),
             None => (!covers_any_path && jwt_rules.guard_rules()) || jwt_rules.guard_route(route),
         };
-        (!has_token).then_some(NO_TOKEN)
+        (!has_token).then_some(Gap::NoToken)
     }
 }
 
@@ -100,18 +92,18 @@ impl<'m> HeaderSetter<'m> {
 fn gap_of_settings(filter: HttpFilter<'_>, header: &str, settings: &[&Node]) -> Option<Gap> {
     let config = filter.config().unwrap_or(&Node::NULL);
     if config.get("extension_config").is_some() || filter.package() == Some("composite") {
-        return Some("a matcher decides whether it runs");
+        return Some(Gap::Matcher);
     }
 
     let decisive = settings.first().copied().unwrap_or(filter.node());
     let is_unreadable = decisive.text().is_some();
     if is_unreadable || may_be_on(decisive, "disabled") || may_be_on(fields(decisive), "disabled") {
-        return Some(DISABLED);
+        return Some(Gap::Disabled);
     }
 
-    for (name, gap) in LENIENT_SETTINGS {
+    for name in LENIENT_SETTINGS {
         if may_be_on(config, name) {
-            return Some(gap);
+            return Some(Gap::Lenient(name));
         }
     }
 
@@ -121,7 +113,7 @@ fn gap_of_settings(filter: HttpFilter<'_>, header: &str, settings: &[&Node]) -> 
     if filter.package() == Some("lua") {
         let script = script_of(config, fields(decisive));
         let is_sure = script.is_some_and(|script| always_replaces(script, header));
-        return (!is_sure).then_some("its script may take another way");
+        return (!is_sure).then_some(Gap::Script);
     }
     if filter.is_header_mutation() {
         let mutations: Vec<&Node> = all
@@ -132,12 +124,12 @@ fn gap_of_settings(filter: HttpFilter<'_>, header: &str, settings: &[&Node]) -> 
     }
 
     let is_declared = RequestChanges::from_settings(filter, &all).has_header(header);
-    (!is_declared).then_some("only some routes let it set the header")
+    (!is_declared).then_some(Gap::OnlySomeRoutes)
 }
 
 /// The gap of a list of header mutations.
 pub(super) fn mutation_gap(mutations: &[&Node], header: &str) -> Option<Gap> {
-    let mut gap = Some("only some routes let it set the header");
+    let mut gap = Some(Gap::OnlySomeRoutes);
 
     for mutation in mutations {
         if removes(mutation, header) {
@@ -153,21 +145,20 @@ pub(super) fn mutation_gap(mutations: &[&Node], header: &str) -> Option<Gap> {
         }
 
         let value = text("value").unwrap_or_default();
-        if value.contains("%REQ(") || value.contains("%REQUEST_HEADER(") {
-            return Some(COPIED);
-        }
-
-        // After an appended line the header occurs twice, which a scope refuses.
-        let changes_own_value = append.get("append_action").is_none_or(|action| {
-            let action = action.text().unwrap_or_default();
-            action.starts_with("OVERWRITE_") || action.starts_with("APPEND_")
-        });
         let may_be_empty = value.is_empty() || value.contains(['%', '$']);
-        if changes_own_value && (!may_be_empty || append.flag("keep_empty_value")) {
-            gap = None;
-        } else if gap.is_some() {
-            gap = Some("Envoy skips a mutation whose value is empty");
-        }
+        let is_applied = !may_be_empty || append.flag("keep_empty_value");
+        let action = match append.get("append_action") {
+            Some(action) => action.text().unwrap_or_default(),
+            None => "APPEND_IF_EXISTS_OR_ADD",
+        };
+
+        gap = if gap.is_none() || (is_applied && action.starts_with("OVERWRITE_")) {
+            None
+        } else if gap == Some(Gap::Appended) || (is_applied && action.starts_with("APPEND_")) {
+            Some(Gap::Appended)
+        } else {
+            Some(Gap::EmptyValue)
+        };
     }
 
     gap
