@@ -43,12 +43,12 @@ use crate::rules::{control_planes, envoy_gateway, grpc, istio, reader};
 
 pub use crate::codes::Code;
 pub use crate::loader::{ConfigLoader, LoadedConfig};
-pub use crate::report::allow::{allowed_warnings, is_allowed};
+pub use crate::report::allow::{allowed_by_comments, allowed_warnings, is_allowed};
 pub use crate::report::explain::{Explanation, UnknownCode, explain};
 pub use crate::report::print::Styles;
 pub use crate::report::{Finding, Severity};
 pub use crate::rules::change;
-pub use crate::rules::config::rule_warnings;
+pub use crate::rules::config::{rule_warnings, run_warnings};
 pub use crate::rules::envoy::native::{NEEDS_URL, NEEDS_URL_ADVICE};
 pub use crate::run_store::{CompareRunStores, RunFile, RunStoreChange};
 

@@ -6,7 +6,7 @@ use envoy_config::client_limit;
 use envoy_config::defaults::TIMEOUT;
 use envoy_config::run::ForwardedKey;
 use idempotency::config::{Config, ConfigWarning, InFlight};
-use idempotency_lint::{allowed_warnings, rule_warnings};
+use idempotency_lint::{allowed_warnings, rule_warnings, run_warnings};
 use idempotency_manifest::{File, Node};
 use idempotency_options::Completed;
 
@@ -62,8 +62,16 @@ impl Plugin {
             .collect();
         warnings.dedup();
 
+        let proxy = &setup.options.proxy;
+        for found in run_warnings(file, &config, proxy.listen, &proxy.trust)? {
+            warnings.push(format!(
+                "{}; {} [{}]",
+                found.message, found.advice, found.code
+            ));
+        }
+
         let execute_timeout = config.longest_execute_timeout();
-        let client_timeout = setup.options.proxy.timeouts.client;
+        let client_timeout = proxy.timeouts.client;
         let timeout = client_timeout.unwrap_or_else(|| default_timeout(&config));
 
         let forwarded_key = setup.settings.forwarded_key(&config);

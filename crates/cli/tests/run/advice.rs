@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use testkit::cli::{Running, url};
 use testkit::envoy::binary;
 use testkit::scratch::Scratch;
-use testkit::{End, Origin, RawOrigin, RawReply, Reply, Request, eventually, new_payment};
+use testkit::{End, Origin, RawOrigin, RawReply, Redis, Reply, Request, eventually, new_payment};
 
 fn times(running: &Running, text: &str) -> usize {
     running.output().matches(text).count()
@@ -224,4 +224,21 @@ async fn a_release_statuses_that_has_lost_the_defaults_gets_a_warning() {
     running
         .wait_output("release_statuses: [401, 407, 408, 409, 421, 425, 429, 501, 503]")
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hash_records_above_1_mib_get_a_warning() {
+    let origin = Origin::start().await;
+    let redis = Redis::start().await;
+    let file = format!(
+        "run: {{ upstream: '{}', listen: 0, redis: '{}' }}\n\
+         store: {{ redis: {{ format: hash }} }}\n\
+         rules: [{{ name: pay, scope: shared, max_response_body_bytes: 2MiB }}]\n",
+        url(&origin),
+        redis.addr()
+    );
+    let scratch = Scratch::with_files(&[("idempotency.yaml", &file)]);
+
+    let running = Running::start_in(scratch.path()).await;
+    running.wait_output("set format: compact").await;
 }

@@ -38,13 +38,9 @@ impl Allowance {
 
     /// Collects the allowances from a file's `# validate --allow` comments.
     pub fn in_comments(file: &[u8]) -> Vec<Self> {
-        let text = String::from_utf8_lossy(file);
-        let comments = text
-            .lines()
-            .filter_map(|line| line.trim_start().strip_prefix(COMMENT));
-        comments
-            .filter_map(|rest| rest.split_whitespace().next())
-            .map(Self::new)
+        allowed_by_comments(file)
+            .iter()
+            .map(|text| Self::new(text))
             .collect()
     }
 
@@ -93,6 +89,20 @@ impl Allowance {
         finding.severity == Severity::Warning
             && finding.path.rsplit(['.', ' ']).next() == Some(&self.code)
     }
+}
+
+/// The arguments of a file's `# validate --allow` comments.
+pub fn allowed_by_comments(file: &[u8]) -> Vec<String> {
+    let text = String::from_utf8_lossy(file);
+    let comments = text
+        .trim_start_matches('\u{feff}')
+        .split(['\n', '\r'])
+        .filter_map(|line| line.trim_start().strip_prefix(COMMENT));
+
+    comments
+        .filter_map(|rest| rest.split_whitespace().next())
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Whether one of these arguments of `--allow` covers a finding in this file.

@@ -1,5 +1,8 @@
 //! The finding `scope-forgeable`.
 
+use envoy_config::run::Trust;
+use idempotency_lint::run_warnings;
+use idempotency_manifest::File;
 use serde_json::{Value, json};
 use testkit::merge::value_of;
 
@@ -9,6 +12,7 @@ use crate::{Scratch, read};
 const MANAGER: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
 const HTTP: &str = "type.googleapis.com/envoy.extensions.filters.http";
 const AUTHZ: &str = "ext_authz.v3.ExtAuthz";
+const MUTATION: &str = "header_mutation.v3.HeaderMutation";
 const ALLOWS: &str = "http_service: { authorization_response: { allowed_upstream_headers: { patterns: [{ exact: x-account-id }] } } }";
 const LOGIN: &str = "{ provider_name: login }";
 const OFF: &str = "{ front: { disabled: true } }";
@@ -47,14 +51,17 @@ impl Shop {
     }
 
     fn behind(kind: &str, fields: &str) -> Self {
+        Self::new().with_first_filter("front", kind, fields)
+    }
+
+    fn with_first_filter(mut self, name: &str, kind: &str, fields: &str) -> Self {
         let mut config = value_of(&format!("{{ {fields} }}"));
         config["@type"] = json!(format!("{HTTP}.{kind}"));
 
-        let mut shop = Self::new();
-        let filters = shop.0.pointer_mut(&format!("{MANAGER}/http_filters"));
-        let filter = json!({"name": "front", "typed_config": config});
+        let filters = self.0.pointer_mut(&format!("{MANAGER}/http_filters"));
+        let filter = json!({"name": name, "typed_config": config});
         filters.unwrap().as_array_mut().unwrap().insert(0, filter);
-        shop
+        self
     }
 
     fn set(mut self, parent: &str, name: &str, yaml: &str) -> Self {
@@ -228,7 +235,7 @@ fn a_mutation_counts_only_if_it_leaves_nothing_of_the_client() {
         let says = if is_safe { "" } else { "pose as another" };
 
         let fields = format!("mutations: {{ request_mutations: [{mutations}] }}");
-        Shop::behind("header_mutation.v3.HeaderMutation", &fields).says(says);
+        Shop::behind(MUTATION, &fields).says(says);
 
         let early = format!(
             "[{{ typed_config: {{ '@type': a.HeaderMutation, mutations: [{mutations}] }} }}]"
@@ -239,13 +246,77 @@ fn a_mutation_counts_only_if_it_leaves_nothing_of_the_client() {
     }
 }
 
+/// The settings of a mutation that appends a header.
+fn appending(header: &str, value: &str) -> String {
+    format!(
+        "mutations: {{ request_mutations: [{{ append: {{ header: {{ key: {header}, value: '{value}' }} }} }}] }}"
+    )
+}
+
 #[test]
 fn internal_only_headers_do_not_count_if_another_header_is_copied_into_the_scope() {
-    let copy = "mutations: { request_mutations: [{ append: { header: { key: x-account-id, value: '%REQ(x-user)%' } } }] }";
+    let copy = appending("x-account-id", "%REQ(x-user)%");
+    let of_route = format!("{{ front: {{ {copy} }} }}");
+    let shop = |fields: &str| {
+        Shop::behind(MUTATION, fields).set(
+            "/route_config",
+            "internal_only_headers",
+            "[x-account-id]",
+        )
+    };
 
-    Shop::behind("header_mutation.v3.HeaderMutation", copy)
-        .set("/route_config", "internal_only_headers", "[x-account-id]")
-        .says("copies another header");
+    shop(&copy).says("copies");
+    shop("").route("/payments", &of_route).says("copies");
+    shop("").route("/health", &of_route).says("");
+    for level in ["/route_config", "/route_config/virtual_hosts/0"] {
+        shop("")
+            .set(level, "typed_per_filter_config", &of_route)
+            .says("copies");
+    }
+}
+
+#[test]
+fn a_copy_is_as_safe_as_the_header_that_it_copies() {
+    let verifies = ALLOWS.replace("x-account-id", "x-user");
+    let copying = |value: &str| {
+        Shop::behind(MUTATION, &appending("x-account-id", value)).set(
+            "/route_config",
+            "internal_only_headers",
+            "[x-account-id]",
+        )
+    };
+    let verified = |shop: Shop| shop.with_first_filter("authz", AUTHZ, &verifies);
+    let shop = || copying("%REQ(X-User)%");
+    let after =
+        |value: &str| shop().with_first_filter("earlier", MUTATION, &appending("x-user", value));
+
+    verified(shop()).says("");
+    verified(shop())
+        .set("/route_config", "internal_only_headers", "[]")
+        .says("whose value is empty");
+    verified(shop())
+        .route("/payments", "{ authz: { disabled: true } }")
+        .says("copies");
+
+    for value in [
+        "%REQ(x-user?x-other)%",
+        "%REQ(x-user)%-%REQ(x-other)%",
+        "%CEL(request.headers[\"x-other\"])%",
+    ] {
+        verified(copying(value)).says("copies");
+    }
+    verified(after("%REQ(x-other)%")).says("copies");
+    // The client's line comes before the appended one.
+    after("guest").says("copies");
+
+    // The copy is made before the header is verified.
+    Shop::behind(AUTHZ, &verifies)
+        .with_first_filter(
+            "copy",
+            MUTATION,
+            &appending("x-account-id", "%REQ(x-user)%"),
+        )
+        .says("copies");
 }
 
 #[test]
@@ -283,5 +354,43 @@ fn run_is_warned_of_on_a_public_address_without_a_trusted_proxy() {
             "run: {{ {options} }}\nstore: {{ shared_data: {{}} }}\nrules: [{{ name: p, scope: [{{ header: {header} }}] }}]\n"
         );
         assert_says(&text, says);
+    }
+}
+
+#[test]
+fn run_itself_warns_by_the_address_and_the_proxy_in_use() {
+    const RULES: &str =
+        "store: { shared_data: {} }\nrules: [{ name: p, scope: [{ header: x-user }] }]";
+    let config = idempotency::config::load(value_of(RULES).to_string().as_bytes()).unwrap();
+    let proxy = Trust::LoopbackAnd(vec!["127.0.0.2/32".parse().unwrap()]);
+    let accepted = "# validate --allow scope-forgeable";
+
+    for (comment, listen, trust, count) in [
+        ("", "0.0.0.0:1", Trust::Unstated, 1),
+        ("", "[::]:1", Trust::Nobody, 1),
+        ("", "127.0.0.1:1", Trust::Unstated, 0),
+        ("", "0.0.0.0:1", proxy, 0),
+        (accepted, "0.0.0.0:1", Trust::Unstated, 0),
+    ] {
+        let file = File {
+            name: "idempotency.yaml".to_owned(),
+            bytes: format!("{comment}\n{RULES}").into_bytes(),
+        };
+
+        let warnings = run_warnings(&file, &config, listen.parse().unwrap(), &trust).unwrap();
+        assert_eq!(warnings.len(), count, "{comment} {listen}");
+    }
+}
+
+#[test]
+fn a_comment_accepts_it_after_a_byte_order_mark_and_with_any_line_ends() {
+    let text = format!(
+        "# validate --allow scope-forgeable\n{}",
+        read("envoy/embedded.yaml")
+    );
+
+    assert_says(&format!("\u{feff}{text}"), "");
+    for line_end in ["\r\n", "\r"] {
+        assert_says(&read("envoy/minimal.yaml").replace('\n', line_end), "");
     }
 }

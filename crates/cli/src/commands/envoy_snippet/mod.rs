@@ -14,7 +14,7 @@ use envoy_config::address::{Address, Protocol};
 use envoy_config::snippet::{Entries, Snippet};
 use idempotency::config::Config;
 use idempotency_insert::Insertion;
-use idempotency_lint::{NEEDS_URL, NEEDS_URL_ADVICE};
+use idempotency_lint::{NEEDS_URL, NEEDS_URL_ADVICE, allowed_by_comments};
 use idempotency_manifest::Loaded;
 use idempotency_options::{
     self as resolved, Client, ConfigFile, Given, Settings, StoreArgs, StoreOptions,
@@ -52,13 +52,16 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         skips_uncovered: args.skip_uncovered,
     };
     if let Some(path) = &args.into {
+        let mut allowed = allowed_by_comments(&file.file.bytes);
+        allowed.extend_from_slice(&args.allow);
+
         let insertion = Insertion {
             filter,
             written_settings: file.plugin.as_written(),
             store,
             listeners: &args.listener,
             vouched: &args.vouch_for,
-            allowed: &args.allow,
+            allowed: &allowed,
         };
         return into::print(args, path, &insertion, output);
     }

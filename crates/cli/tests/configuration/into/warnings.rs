@@ -151,3 +151,16 @@ async fn a_rate_limit_that_the_user_vouches_for_counts_new_keys_and_no_replays()
     assert_eq!(service.executions_of(&key), 0);
     assert_eq!(detached_requests(&envoy).await, 4);
 }
+
+#[test]
+fn a_comment_beside_the_rules_accepts_a_warning() {
+    let rules = "rules: [{ name: payments, scope: [{ header: x-caller }] }]\n";
+    let accepting = format!("# validate --allow scope-forgeable\n{rules}");
+
+    for (rules, is_warned) in [(rules, true), (accepting.as_str(), false)] {
+        let ended = insert(rules, super::SHOP, &[]);
+
+        assert_eq!(ended.code, 0, "{ended:#?}");
+        assert_eq!(ended.err.contains("[scope-forgeable]"), is_warned);
+    }
+}

@@ -46,9 +46,9 @@ fn check_bootstrap(manifest: &Manifest, filter: &Filter, config: &Config, report
             ),
             HeaderOrigin::Copied(filter) => (
                 format!(
-                    "{filter} copies another header into {header}: if a client can set that one, it can pose as another caller"
+                    "{filter} copies a header that a client may set, and {header} gets its value, so a client can pose as another caller"
                 ),
-                "see that no client can set that other header, and accept this with the comment \
+                "let your authentication set the copied header first. If no client can set it, accept this with the comment \
                  `# validate --allow scope-forgeable` in Envoy's file",
             ),
             HeaderOrigin::Unseen(filters) => (
@@ -57,14 +57,14 @@ fn check_bootstrap(manifest: &Manifest, filter: &Filter, config: &Config, report
                     filters.join(" or ")
                 ),
                 "list it in internal_only_headers, or see that your authentication replaces the client's own, and accept \
-                 this with the comment `# validate --allow scope-forgeable`",
+                 this with the comment `# validate --allow scope-forgeable` in Envoy's file",
             ),
             HeaderOrigin::Client => (
                 format!(
                     "no filter sets {header}, so a client can pose as another caller, unless a proxy in front sets it"
                 ),
                 "let your authentication set it, or use a claim of jwt_authn as the scope. Behind such a proxy, accept this \
-                 with the comment `# validate --allow scope-forgeable`",
+                 with the comment `# validate --allow scope-forgeable` in Envoy's file",
             ),
         };
 
@@ -84,13 +84,25 @@ fn check_run(run: &Node, filter: &Filter, config: &Config, report: &mut Report) 
         return;
     }
     let removes_forwarded = peers.any(&|peer| peer.text().is_some());
+    check_public_address(listen, removes_forwarded, filter, config, report);
+}
+
+/// Checks a `run` that other machines reach at `listen`, and that trusts no proxy. With
+/// `skips_forwarded`, headers such as `x-forwarded-user` don't count.
+pub fn check_public_address(
+    listen: &str,
+    skips_forwarded: bool,
+    filter: &Filter,
+    config: &Config,
+    report: &mut Report,
+) {
     let forwarded = forwarded_names(config);
 
     for (header, index) in scope_headers(config) {
         // Envoy puts the peer's address into x-forwarded-for.
-        let is_replaced = header == "x-forwarded-for"
-            || (removes_forwarded && forwarded.contains(header.as_str()));
-        if is_replaced {
+        let is_exempt =
+            header == "x-forwarded-for" || (skips_forwarded && forwarded.contains(header.as_str()));
+        if is_exempt {
             continue;
         }
 
@@ -104,7 +116,7 @@ fn check_run(run: &Node, filter: &Filter, config: &Config, report: &mut Report) 
             ".scope",
             format!("every client that reaches {listen} can set {header}, and pose as another caller"),
             "use a token's claim as the scope. If a proxy sets the header and is the only way to this address, name it in \
-             run.trusted_proxy",
+             run.trusted_proxy or --trusted-proxy",
         );
     }
 }

@@ -8,11 +8,55 @@ pub mod record_format;
 pub mod rules;
 pub mod statuses;
 
+use std::net::SocketAddr;
+
+use envoy_config::run::Trust;
 use idempotency::config::{Config, ConfigWarning};
+use idempotency_manifest::{File, InputError};
+
+use crate::report::allow::{allowed_by_comments, is_allowed};
+use crate::report::{Finding, Report, Severity};
 
 /// Lists the mistakes in the rules' paths and statuses, for the commands that run no other checks.
 pub fn rule_warnings(config: &Config) -> Vec<ConfigWarning> {
     let mut warnings = path_mistakes::warnings(config);
     warnings.extend(statuses::warnings(config));
     warnings
+}
+
+/// Lists the warnings that depend on the address and the store of `run`, without those that the
+/// file's comments allow. `config` is the file's configuration as `run` has completed it.
+pub fn run_warnings(
+    file: &File,
+    config: &Config,
+    listen: SocketAddr,
+    trust: &Trust,
+) -> Result<Vec<Finding>, InputError> {
+    let manifest = file.manifest()?;
+    let Some(filter) = manifest.filters.first() else {
+        return Ok(Vec::new());
+    };
+
+    let mut report = Report::default();
+    record_format::check(filter, config, &mut report);
+
+    let has_proxy = matches!(trust, Trust::LoopbackAnd(_));
+    if !has_proxy && !listen.ip().to_canonical().is_loopback() {
+        // `run` removes a forwarding header, or has its own warning of it.
+        let skips_forwarded = true;
+        forgeable_scope::check_public_address(
+            &listen.to_string(),
+            skips_forwarded,
+            filter,
+            config,
+            &mut report,
+        );
+    }
+
+    let allowed = allowed_by_comments(&file.bytes);
+    let mut warnings = report.findings;
+    warnings.retain(|finding| {
+        finding.severity == Severity::Warning && !is_allowed(finding, &file.name, &allowed)
+    });
+    Ok(warnings)
 }
