@@ -18,6 +18,8 @@ pub struct Deployment {
     /// The Redis behind the store service, or behind the link: the cluster and internal listener by
     /// which the Wasm module reaches Redis.
     pub(super) redis: Option<Server>,
+    /// The URL of the PostgreSQL behind the store service, without its scheme and options for TLS.
+    pub(super) postgres: Option<String>,
     /// How the store of `idempotency run` differs from that of the old version. Only the new
     /// version has it.
     pub(super) run_store: Option<RunStoreChange>,
@@ -69,11 +71,13 @@ impl Deployment {
 
         if let Some(redis) = config.redis() {
             deployment.endpoints = endpoints(manifest, &redis.cluster);
-            deployment.redis = if redis.service.is_some() {
-                redis_behind_service(manifest)
+            if redis.service.is_some() {
+                let words = words_of_service(manifest);
+                deployment.redis = redis_behind_service(&words);
+                deployment.postgres = words.into_iter().find_map(postgres_location);
             } else {
-                redis_behind_link(manifest, &redis.cluster)
-            };
+                deployment.redis = redis_behind_link(manifest, &redis.cluster);
+            }
 
             let link = cluster_behind_link(manifest, &redis.cluster);
             deployment.link_options = link.map(link_options);
@@ -268,19 +272,39 @@ fn redis_behind_link(manifest: &Manifest, cluster: &str) -> Option<Server> {
     })
 }
 
-/// Finds the Redis in the arguments and variables of the containers that run `serve-store`.
-fn redis_behind_service(manifest: &Manifest) -> Option<Server> {
+/// The arguments and variables of the containers that run `serve-store`.
+fn words_of_service(manifest: &Manifest) -> Vec<&str> {
     let resources = manifest.resources.iter().map(Resource::new);
-    let words: Vec<&str> = resources
+    resources
         .flat_map(|resource| resource.texts_in_containers_with("serve-store"))
-        .collect();
+        .collect()
+}
 
+/// The parts of a URL of PostgreSQL that may choose the table. `None` for any other word.
+fn postgres_location(word: &str) -> Option<String> {
+    let (scheme, rest) = word.trim_start_matches("--store=").split_once("://")?;
+    if !matches!(scheme, "postgres" | "postgresql") {
+        return None;
+    }
+
+    let (address, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let options: Vec<&str> = query
+        .split('&')
+        .filter(|option| !option.starts_with("ssl"))
+        .collect();
+    Some(format!("{address}?{}", options.join("&")))
+}
+
+fn redis_behind_service(words: &[&str]) -> Option<Server> {
     let sentinel = words
         .iter()
         .find_map(|word| word.strip_prefix("--sentinel="));
     let urls = words
         .iter()
-        .map(|word| word.trim_start_matches("--redis="))
+        .map(|word| {
+            word.trim_start_matches("--redis=")
+                .trim_start_matches("--store=")
+        })
         .filter(|word| word.starts_with("redis"));
 
     Server::from_urls(urls, sentinel)

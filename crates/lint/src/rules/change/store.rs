@@ -235,7 +235,7 @@ fn table_size_change(
     ))
 }
 
-/// Finds a change that leads to another Redis. The most direct evidence that both versions have
+/// Finds a change that leads to another server. The most direct evidence that both versions have
 /// decides: the store under `run`, the server, the gateway, the endpoints, and last the settings.
 fn redis_loss(
     old: Version<'_>,
@@ -248,9 +248,19 @@ fn redis_loss(
         Some(RunStoreChange::Moved { setting }) => return Some(Loss::unless_same_data(setting)),
         None => {}
     }
-    if let (Some(old_server), Some(new_server)) =
-        (redis_server(old, before), redis_server(new, after))
-    {
+
+    let old_server = redis_server(old, before);
+    let new_server = redis_server(new, after);
+    match (&old.deployment.postgres, &new.deployment.postgres) {
+        (Some(old_url), Some(new_url)) => {
+            return (old_url != new_url).then_some(Loss::unless_same_data("URL of PostgreSQL"));
+        }
+        (Some(_), None) if new_server.is_some() => return Some(Loss::certain("store")),
+        (None, Some(_)) if old_server.is_some() => return Some(Loss::certain("store")),
+        _ => {}
+    }
+
+    if let (Some(old_server), Some(new_server)) = (old_server, new_server) {
         if old_server.database != new_server.database {
             return Some(Loss::certain("database of Redis"));
         }

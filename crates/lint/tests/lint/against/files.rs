@@ -164,11 +164,11 @@ fn the_native_table_can_grow_and_a_key_counts_by_its_value() {
 }
 
 #[test]
-fn the_redis_behind_the_store_service_counts() {
+fn the_database_behind_the_store_service_counts() {
     let mut config = plugin();
     config["store"] = json!({ "redis": { "cluster": "store", "service": {} } });
     let chart = |url: &str| {
-        let container = json!({ "args": ["serve-store"], "env": [{ "name": "IDEMPOTENCY_REDIS_URL", "value": url }] });
+        let container = json!({ "args": ["serve-store"], "env": [{ "name": "IDEMPOTENCY_STORE_URL", "value": url }] });
         let spec = json!({ "template": { "spec": { "containers": [container] } } });
         let deployment = format!(
             "---\napiVersion: apps/v1\nkind: Deployment\nmetadata: {{ name: store }}\nspec: {spec}\n"
@@ -186,6 +186,22 @@ fn the_redis_behind_the_store_service_counts() {
         )),
         ""
     );
+
+    let postgres = chart("postgres://u@a/d");
+    for (other, expected) in [
+        (chart("postgres://u@b/d"), "warning changed-store"),
+        (chart("postgres://u@a/other"), "warning changed-store"),
+        (
+            chart("postgres://u@a/d?dbname=other"),
+            "warning changed-store",
+        ),
+        (chart("redis://a"), "error changed-store"),
+        (chart("postgresql://u@a/d?sslrootcert=ca.crt"), ""),
+        (dump(&[loaded("shop.a", &config)]), ""),
+    ] {
+        assert_eq!(summary(&compare(&postgres, &other)), expected, "{other}");
+        assert_eq!(summary(&compare(&other, &postgres)), expected, "{other}");
+    }
 }
 
 #[test]
