@@ -11,6 +11,7 @@ mod protected;
 mod remedies;
 mod retries;
 mod running;
+mod safe_ways;
 mod skipping;
 mod storefront;
 mod text;

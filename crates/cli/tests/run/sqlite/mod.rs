@@ -1,5 +1,6 @@
 //! `run --store FILE`: what was acknowledged survives, and a file in trouble gives 503.
 
+mod chained;
 mod faults;
 mod refusals;
 mod restarts;

@@ -7,7 +7,7 @@ use idempotency::config;
 use idempotency::store::redis::Answer;
 use idempotency_lint::change::{Change, Deployment, Kind, Version, compare};
 use serde_json::{Value, json};
-use simulation::proxy::{Memory, Proxy, Request};
+use simulation::proxy::{Memory, Proxy, Request, grpc_frame};
 use simulation::reference::ReferenceStore;
 
 use super::truth::load;
@@ -506,6 +506,47 @@ fn calls_stay_protected_until_their_records_are_gone() {
 }
 
 #[test]
+fn clients_end_their_calls_a_ttl_before_a_shorter_grpc_end_timeout() {
+    let timed = |timeout: &str| with(json!({ "grpc": "protect", "grpc_end_timeout": timeout }));
+    let (old, new) = (timed("5s"), timed("1s"));
+    assert!(
+        changes(&old, &new)[0]
+            .advice
+            .starts_with("change the clients first")
+    );
+
+    let memory = Memory::default();
+    let mut executions = 0;
+    let mut call = |config: &Value, key: &str, open_seconds: u64| {
+        let mut proxy = Proxy::new(&memory, config);
+        let id = proxy.begin(&Request::grpc(key, "message"));
+        proxy.request_body(id, grpc_frame("message"), false);
+        proxy.pass(Duration::from_secs(open_seconds));
+        if proxy.outcome(id) == "held" {
+            proxy.request_body(id, "", true);
+        }
+
+        let outcome = proxy.outcome(id);
+        if outcome == RAN {
+            proxy.respond_grpc(id, "paid");
+        }
+        executions += proxy.executions.len();
+        outcome
+    };
+
+    assert_eq!(call(&old, "slow", 3), RAN);
+    assert!(!call(&new, "slow", 3).starts_with("replayed"));
+
+    memory.pass(TTL.saturating_sub(MINUTE));
+    assert!(call(&old, "slow", 3).starts_with("replayed"));
+    assert_eq!(call(&old, "prompt", 0), RAN);
+
+    memory.pass(MINUTE);
+    assert!(call(&new, "prompt", 0).starts_with("replayed"));
+    assert_eq!(executions, 2);
+}
+
+#[test]
 fn a_rule_stays_detached_for_clients_that_give_up() {
     let old = with(
         json!({ "on_unknown": "release", "execution": "detached_direct", "execute_timeout": "5s" }),
@@ -529,7 +570,7 @@ fn a_rule_stays_detached_for_clients_that_give_up() {
 }
 
 #[test]
-fn a_longer_ttl_comes_with_not_before() {
+fn an_old_key_stays_refused_with_uuid7_and_not_before() {
     // 2026-01-10T09:00:00Z, and a key of ten minutes later.
     const START: u64 = 1_768_035_600_000;
     let born = START + 600_000;
@@ -546,13 +587,22 @@ fn a_longer_ttl_comes_with_not_before() {
         "3h",
         json!({ "format": "uuid7", "not_before": "2026-01-10T10:40:00Z" }),
     );
-    assert!(
-        changes(&old, &new)[0]
-            .advice
-            .starts_with("set key.not_before")
-    );
+    let untimed = timed("1h", json!({ "format": "uuid" }));
+    for (before, after, advice) in [
+        (&old, &new, "set key.not_before"),
+        (&advised, &new, "keep it in rule pay until it is 3h old"),
+        (&old, &untimed, "keep key.format: uuid7"),
+    ] {
+        assert!(changes(before, after)[0].advice.starts_with(advice));
+    }
 
-    for (config, executions) in [(&new, 2), (&advised, 1)] {
+    for (config, minutes, executions) in [
+        (&new, 90, 2),
+        (&advised, 90, 1),
+        (&new, 90 + 180, 1),
+        (&untimed, 90, 2),
+        (&old, 90, 1),
+    ] {
         let memory = Memory::default();
         memory.pass(Duration::from_millis(START - memory.now().as_millis()));
         // A table admits no key that is older than itself.
@@ -560,7 +610,7 @@ fn a_longer_ttl_comes_with_not_before() {
 
         memory.pass(MINUTE * 10);
         let first = send(&memory, &old, &with_header(&key));
-        memory.pass(MINUTE * 90);
+        memory.pass(MINUTE * minutes);
         let retry = send(&memory, config, &with_header(&key));
 
         let runs = [first, retry].into_iter().filter(|outcome| outcome == RAN);

@@ -1,0 +1,327 @@
+//! Changes what surrounds the rules, and follows the comparison's advice, on a real Envoy.
+//!
+//! The changes of the rules themselves are in crates/lint/tests/lint/against/advice.rs.
+
+use serde_json::{Value, json};
+use testkit::cli::{Ended, run_in};
+use testkit::files::read;
+use testkit::manifests::edit;
+use testkit::merge::value_of;
+use testkit::scratch::Scratch;
+use testkit::shipped::manager;
+use testkit::{
+    Envoy, Origin, PATIENCE, Redis, Request, Response, Tls, Wasm, move_cluster, poll_until,
+};
+
+use super::SHOP;
+use super::protected::{first_host, send};
+use super::running::ALICE;
+
+const RULES: &str = "rules:
+- name: payments
+  match: { path: { prefix: /payments } }
+  scope: shared
+";
+
+/// An operator's files, and what outlives each Envoy.
+struct Shop {
+    rules: String,
+    source: Value,
+    /// The flags that lead to Redis.
+    link: String,
+    folder: Scratch,
+    service: Origin,
+    redis: Redis,
+}
+
+impl Shop {
+    async fn new(rules: &str) -> Self {
+        Self::on(Redis::start().await, rules).await
+    }
+
+    async fn on(redis: Redis, rules: &str) -> Self {
+        let service = Origin::start().await;
+        let mut source = value_of(SHOP);
+        move_cluster(&mut source, "shop", service.addr());
+
+        Self {
+            rules: rules.to_owned(),
+            source,
+            link: format!("--redis {}", redis.addr()),
+            folder: Scratch::new(),
+            service,
+            redis,
+        }
+    }
+
+    /// Replaces `protected.yaml` as the guide's script does.
+    fn generate(&self, flags: &str) -> Ended {
+        self.folder.put("rules.yaml", &self.rules);
+        self.folder.put("envoy.yaml", &format!("{:#}", self.source));
+
+        let module = Wasm::Dist.path();
+        let line = "envoy-snippet rules.yaml --into envoy.yaml --against protected.yaml --output protected.yaml";
+        let mut arguments: Vec<&str> = [line, &self.link, flags]
+            .into_iter()
+            .flat_map(str::split_whitespace)
+            .collect();
+        arguments.extend(["--module", module.to_str().unwrap()]);
+
+        run_in(self.folder.path(), &arguments)
+    }
+
+    /// Generates the file, expects this message, and starts an Envoy on the file.
+    async fn deploy(&self, flags: &str, says: &str) -> Envoy {
+        self.generate(flags).expect(0, says);
+
+        start(self.protected()).await
+    }
+
+    fn protected(&self) -> Value {
+        let text = std::fs::read_to_string(self.folder.path().join("protected.yaml")).unwrap();
+        value_of(&text)
+    }
+
+    /// Repeats a request until it is replayed, and returns how often it has run so far.
+    async fn executions_after(&self, envoy: &Envoy, request: &Request) -> usize {
+        poll_until(PATIENCE, "a replay", async || {
+            Some(send(envoy, request).await).filter(Response::is_replay)
+        })
+        .await;
+
+        self.service
+            .executions_of(request.value("idempotency-key").unwrap())
+    }
+
+    /// Gives the Redis user `shop` these permissions, and returns the flags of its login.
+    async fn grant(&self, permissions: &str) -> String {
+        let line = format!("ACL SETUSER shop on >secret ~idem:* {permissions}");
+        self.redis.ask(&line.split(' ').collect::<Vec<_>>()).await;
+
+        format!(
+            "--user shop --password-file {}",
+            self.folder.put("password", "secret")
+        )
+    }
+}
+
+async fn start(bootstrap: Value) -> Envoy {
+    Envoy::shipped(bootstrap).native(false).start().await
+}
+
+/// Alice's request, with its key in the header and in the body.
+fn post(path: &str, key: &str) -> Request {
+    Request::post(path)
+        .authority("shop.test")
+        .header("authorization", ALICE)
+        .key(key)
+        .json(&json!({ "id": key }))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_listener_that_rewrites_the_url_of_stripe_is_refused_since_events_run_again() {
+    let recipe = read("crates/envoy-config/recipes/stripe.yaml");
+    let mut shop = Shop::new(&format!("rules:\n{recipe}")).await;
+    let event = |key| post("/webhooks/stripe", key);
+    let plain = event("plain");
+    let rewritten = [
+        (
+            "strip_any_host_port",
+            event("port").authority("shop.test:8443"),
+        ),
+        (
+            "strip_trailing_host_dot",
+            event("dot").authority("shop.test."),
+        ),
+        ("merge_slashes", post("/webhooks/stripe//a", "slashes")),
+        ("normalize_path", post("/webhooks/stripe/./a", "segment")),
+    ];
+
+    let old = shop.deploy("", "").await;
+    assert_eq!(shop.executions_after(&old, &plain).await, 1);
+    for (setting, event) in &rewritten {
+        assert_eq!(shop.executions_after(&old, event).await, 1, "{setting}");
+
+        manager(&mut shop.source, 0)[setting] = json!(true);
+        shop.generate("")
+            .expect(1, &format!("the change of {setting} gives"));
+    }
+
+    let new = shop.deploy("--allow changed-scope", "").await;
+    assert_eq!(shop.executions_after(&new, &plain).await, 1);
+    for (setting, event) in &rewritten {
+        assert_eq!(shop.executions_after(&new, event).await, 2, "{setting}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_claim_for_the_scope_gets_a_warning_and_runs_a_retry_again() {
+    let mut shop = Shop::new(&edit(RULES, "shared", "[{ header: x-tenant }]")).await;
+    let header = json!({ "key": "x-tenant", "value": "%REQ(x-user)%" });
+    let append = json!({ "header": header, "append_action": "OVERWRITE_IF_EXISTS_OR_ADD" });
+    let copy = json!({ "name": "copy", "typed_config": {
+        "@type": "type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation",
+        "mutations": { "request_mutations": [{ "append": append }] },
+    } });
+    let filters = manager(&mut shop.source, 0)["http_filters"].as_array_mut();
+    filters.unwrap().insert(2, copy);
+    let payment = post("/payments", "first");
+
+    let old = shop.deploy("", "").await;
+    assert_eq!(shop.executions_after(&old, &payment).await, 1);
+
+    let verifier = &mut manager(&mut shop.source, 0)["http_filters"][1]["typed_config"];
+    verifier["providers"]["login"]["claim_to_headers"][0]["claim_name"] = json!("jti");
+    let new = shop
+        .deploy("", "jwt_authn may give a request another scope")
+        .await;
+    assert_eq!(shop.executions_after(&new, &payment).await, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_rule_that_a_route_names_gets_the_same_settings() {
+    let named = "- { name: same, match: { path: { exact: /a } }, scope: shared }
+- { name: other, match: { path: { exact: /b } }, scope: shared, namespace: other }
+";
+    let mut shop = Shop::new(&format!("{RULES}{named}")).await;
+    let payment = |rule: &str| post(&format!("/payments/{rule}"), rule);
+
+    let old = shop.deploy("", "").await;
+    for rule in ["same", "other"] {
+        assert_eq!(shop.executions_after(&old, &payment(rule)).await, 1);
+
+        let route = json!({
+            "match": { "prefix": payment(rule).path },
+            "route": { "cluster": "shop" },
+            "metadata": { "filter_metadata": { "idempotency": { "rule": rule } } },
+        });
+        let routes = first_host(&mut shop.source, 0)["routes"].as_array_mut();
+        routes.unwrap().insert(0, route);
+    }
+
+    let new = shop.deploy("", "with the same scope, namespace").await;
+    assert_eq!(shop.executions_after(&new, &payment("same")).await, 1);
+    assert_eq!(shop.executions_after(&new, &payment("other")).await, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_filter_stays_on_its_routes_and_in_its_listener() {
+    let shop = Shop::new(RULES).await;
+    let payment = post("/payments", "first");
+    let kept = shop.deploy("", "").await;
+
+    let mut disabled = shop.protected();
+    let setting = json!({ "@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "disabled": true });
+    for route in first_host(&mut disabled, 0)["routes"]
+        .as_array_mut()
+        .unwrap()
+    {
+        route["typed_per_filter_config"]["idempotency"] = setting.clone();
+    }
+
+    for (file, advice, executions) in [
+        (disabled, "remove the filter from the route's", 1),
+        (shop.source.clone(), "keep the filter there", 2),
+    ] {
+        assert_eq!(shop.executions_after(&kept, &payment).await, executions);
+
+        shop.folder.put("new.json", &file.to_string());
+        let line = [
+            "validate",
+            "--strict",
+            "new.json",
+            "--against=protected.yaml",
+        ];
+        run_in(shop.folder.path(), &line).expect(1, advice);
+
+        send(&start(file).await, &payment).await;
+        assert_eq!(shop.service.executions_of("first"), executions + 1);
+    }
+}
+
+async fn browsers_may_send_the_key(envoy: &Envoy) -> bool {
+    let preflight = Request::new("OPTIONS", "/payments")
+        .header("origin", "https://shop.test")
+        .header("access-control-request-method", "POST");
+    let response = send(envoy, &preflight).await;
+
+    let allowed = response.header("access-control-allow-headers").unwrap();
+    allowed.contains("idempotency-key")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_browser_can_retry_once_the_own_file_allows_the_old_header() {
+    let mut shop = Shop::new(RULES).await;
+    let payment = post("/payments", "first").header("origin", "https://shop.test");
+
+    let old = shop.deploy("", "").await;
+    assert!(browsers_may_send_the_key(&old).await);
+    assert_eq!(shop.executions_after(&old, &payment).await, 1);
+
+    shop.rules += "  key: { from: [{ body: /id }] }\n";
+    let advice = "add idempotency-key to allow_headers in your own file";
+    let new = shop.deploy("--allow changed-key", advice).await;
+    assert!(!browsers_may_send_the_key(&new).await);
+
+    let policies = &mut first_host(&mut shop.source, 0)["typed_per_filter_config"];
+    policies["envoy.filters.http.cors"]["allow_headers"] = json!("authorization,idempotency-key");
+    let advised = shop.deploy("", "").await;
+    assert!(browsers_may_send_the_key(&advised).await);
+    assert_eq!(shop.executions_after(&advised, &payment).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_link_keeps_its_login_and_tls_and_may_get_another_address_of_its_server() {
+    let certificate = Tls::new("IP:127.0.0.1");
+    let mut shop = Shop::on(Redis::start_with(&certificate.arguments()).await, RULES).await;
+    let login = shop.grant("+@all").await;
+    shop.redis.ask(&["ACL", "SETUSER", "default", "off"]).await;
+    let payment = post("/payments", "first");
+
+    let old = shop.deploy(&login, "").await;
+    assert_eq!(shop.executions_after(&old, &payment).await, 1);
+
+    shop.link = format!("--redis {}", certificate.addr());
+    let tls = format!("--tls --ca {}", certificate.certificate());
+    let both = format!("{login} {tls}");
+    shop.generate(&both)
+        .expect(0, "unless both lead to the same data");
+
+    for flags in [&login, &tls] {
+        let forgetful = shop.deploy(flags, "needs its options for Redis").await;
+        assert_eq!(send(&forgetful, &payment).await.status, 503, "{flags}");
+    }
+
+    let advised = shop.deploy(&both, "").await;
+    assert_eq!(shop.executions_after(&advised, &payment).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_the_permissions_the_format_changes_to_compact_and_back() {
+    let rules = |format: &str| {
+        format!("store: {{ redis: {{ cluster: redis-link, format: {format} }} }}\n{RULES}")
+    };
+    let mut shop = Shop::new(&rules("hash")).await;
+    let for_hashes = "+eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire +info";
+    let login = shop.grant(for_hashes).await;
+    let payments = [post("/payments", "first"), post("/payments", "second")];
+
+    let on_hash = shop.deploy(&login, "").await;
+    assert_eq!(shop.executions_after(&on_hash, &payments[0]).await, 1);
+
+    shop.grant("+set +getrange +setrange +strlen").await;
+    shop.rules = rules("compact");
+    let on_compact = shop
+        .deploy(&login, "the permissions for compact records")
+        .await;
+
+    for envoy in [&on_compact, &on_hash] {
+        for payment in &payments {
+            assert_eq!(shop.executions_after(envoy, payment).await, 1);
+        }
+    }
+    for kind in ["hash", "string"] {
+        let keys = shop.redis.command(&format!("SCAN 0 TYPE {kind}")).await;
+        assert!(keys.contains("idem:"), "{kind}: {keys}");
+    }
+}

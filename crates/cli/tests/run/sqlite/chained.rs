@@ -1,0 +1,33 @@
+//! Moves to another store as docs/deploy/sql.md says.
+
+use testkit::Origin;
+use testkit::cli::{Running, url};
+use testkit::scratch::Scratch;
+
+use super::{Paid, stop};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_payment_runs_again_on_the_way_through_chained_stores() {
+    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let start = async |upstream: &str, file: &str| {
+        let store = format!("--store={}", scratch.path().join(file).display());
+        Running::start(upstream, &["--scope=shared", &store]).await
+    };
+
+    let old = start(&url(&origin), "old.db").await;
+    let before = Paid::at(&old, "/pay").await;
+
+    let new = start(&url(&origin), "new.db").await;
+    stop(old).await;
+    let old = start(&format!("http://{}", new.addr), "old.db").await;
+    let meanwhile = Paid::at(&old, "/pay").await;
+    before.assert_kept(&old, &origin).await;
+    meanwhile.assert_kept(&old, &origin).await;
+
+    stop(old).await;
+    meanwhile.assert_kept(&new, &origin).await;
+
+    // This is why the chain must stay until the earlier records have expired.
+    new.ask(&before.request).await;
+    assert_eq!(origin.executions_of(&before.key), 2);
+}
