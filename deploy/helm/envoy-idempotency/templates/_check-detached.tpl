@@ -54,10 +54,9 @@ empty, and the client's own would pass.
 
 {{/* The detached rules for `mayDetach`, as JSON. */}}
 {{- define "idempotency.detachedRules" -}}
-{{- $config := include "idempotency.filter" . | fromJson }}
 {{- $rules := list }}
-{{- range $config.rules }}
-  {{- if eq (.execution | default $config.defaults.execution) "detached" }}
+{{- range include "idempotency.rules" . | fromJsonArray }}
+  {{- if eq .execution "detached" }}
     {{- $path := (include "idempotency.pathMatch" (dig "match" "path" dict .) | fromJson).written }}
     {{- $methods := concat (list "POST" "PUT" "PATCH" "DELETE" "CONNECT") (dig "match" "methods" list .) }}
     {{- $rules = append $rules (dict "path" $path "isPrefix" true "methods" $methods) }}

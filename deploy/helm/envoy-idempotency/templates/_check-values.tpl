@@ -155,7 +155,7 @@
 {{- if and $values.grpcRoutes (ne $values.target "envoy-gateway") }}
   {{- fail "remove `grpcRoutes`, which only envoy-gateway uses" }}
 {{- end }}
-{{- if and $values.grpcRoutes (not $executions) }}
+{{- if and $values.grpcRoutes (not (contains `"grpc":"protect"` (include "idempotency.rules" .))) }}
   {{- fail "set `filter.defaults.grpc` to protect: without it, the covered calls of `grpcRoutes` are refused" }}
 {{- end }}
 {{- if and $executions (has $values.target (list "istio-gateway" "istio-waypoint")) (not $values.istio.hasSafeRetries) (include "idempotency.hasUnguardedRule" .) }}
@@ -198,12 +198,11 @@
     {{- fail (printf "`paths` are compared as text, so %s would protect nothing: end it before the parameter, or write `filter.rules`" .) }}
   {{- end }}
 {{- end }}
-{{- $config := include "idempotency.filter" . | fromJson }}
-{{- if not $config.rules }}
+{{- $rules := include "idempotency.rules" . | fromJsonArray }}
+{{- if not $rules }}
   {{- fail "set `paths` to the paths to protect, such as [/payments], or write `filter.rules`" }}
 {{- end }}
-{{- range $config.rules }}
-  {{- $rule := merge (deepCopy .) $config.defaults }}
+{{- range $rule := $rules }}
   {{- if not $rule.scope }}
     {{- fail "set `scope` to what identifies a caller, such as [{header: x-account-id}]" }}
   {{- end }}
@@ -215,25 +214,24 @@
       {{- fail (printf "remove the port from the host %s: a request with another port or none takes the same route, and would run unprotected" .) }}
     {{- end }}
   {{- end }}
-  {{- $execution := $rule.execution | default "inline" }}
-  {{- if not (or (eq $execution "inline") (and (eq $execution "detached") $.Values.detached) (and (eq $execution "detached_direct") $.Values.detachedDirect)) }}
-    {{- fail (printf "remove `execution: %s` from `filter`: the chart can detach requests only with `detached` or `detachedDirect`" $execution) }}
+  {{- if not (get (dict "inline" true "detached" $.Values.detached "detached_direct" $.Values.detachedDirect) .execution) }}
+    {{- fail (printf "remove `execution: %s` from `filter`: the chart can detach requests only with `detached` or `detachedDirect`" .execution) }}
   {{- end }}
-  {{- $body := include "idempotency.bytes" ($rule.max_request_body_bytes | default 1048576) | int64 }}
+  {{- $body := include "idempotency.bytes" .max_request_body_bytes | int64 }}
   {{- if ge $body (int64 $.Values.bufferBytes) }}
     {{- fail (printf "set `bufferBytes` above %d, the max_request_body_bytes of the rule %v" $body $rule.name) }}
   {{- end }}
 {{- end }}
 {{- end }}
 
-{{/* The bytes of a size such as 1048576, "256KB" or "2Mi". */}}
+{{/* The bytes of a size of the filter or of Kubernetes, such as 1048576, "256 KB" or "2Mi". An "unlimited" body needs no buffer. */}}
 {{- define "idempotency.bytes" -}}
-{{- if kindIs "string" . }}
-  {{- $units := dict "kb" 1e3 "mb" 1e6 "gb" 1e9 "ki" 1024 "mi" 1048576 "gi" 1073741824 }}
-  {{- mulf (regexFind "[0-9.]+" .) (get $units (regexFind "[kmg][bi]" (lower .)) | default 1) | int64 }}
-{{- else }}
-  {{- int64 . }}
+{{- $text := toJson . | trimAll `"` | replace "unlimited" "0" | lower }}
+{{- if not (regexMatch `^[0-9]+(\.[0-9]+)?( ?([kmg]i?b?|b))?$` $text) }}
+  {{- fail (printf "can't read the size %s: write a number of bytes, or one with a unit, such as 2Mi" (toJson .)) }}
 {{- end }}
+{{- $units := dict "" 1 "k" 1e3 "m" 1e6 "g" 1e9 "ki" 1024 "mi" 1048576 "gi" 1073741824 }}
+{{- mulf (regexFind "[0-9.]+" $text) (get $units (regexFind "[kmg]i?" $text)) | int64 }}
 {{- end }}
 
 {{/* Takes a selector and labels. Not empty if the labels have all that the selector asks for. */}}

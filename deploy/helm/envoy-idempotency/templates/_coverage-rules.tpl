@@ -1,33 +1,49 @@
 {{/* Reads from the filter's rules what the backstop and the checks need of them. */}}
 
-{{/* The rules with their defaults, as JSON. A malformed one is left to `validate`, which says what is wrong with it. */}}
-{{- define "idempotency.coverageRules" -}}
+{{/* The rules with their defaults, as JSON. The schema refuses their names in camel case. */}}
+{{- define "idempotency.rules" -}}
 {{- $config := include "idempotency.filter" . | fromJson }}
 {{- $rules := list }}
 {{- range $config.rules }}
-  {{- $rule := mergeOverwrite (deepCopy $config.defaults) . }}
-  {{- $match := .match | default dict }}
-  {{- if include "idempotency.isWellFormed" $match }}
-    {{- $headers := include "idempotency.keyHeaders" $rule | fromJsonArray }}
+  {{- $builtIn := dict "mode" "enforce" "execution" "inline" "max_request_body_bytes" 1048576 "match" dict }}
+  {{- /* A rule's own header wins over the `key.from` of the defaults. */}}
+  {{- $rule := mergeOverwrite $builtIn (omit (deepCopy $config.defaults) (ternary "key" "" (hasKey . "header"))) . }}
+  {{- $rules = append $rules (set $rule "mode" (toString $rule.mode | replace "false" "off")) }}
+{{- end }}
+{{- toJson $rules }}
+{{- end }}
+
+{{/* What each rule covers, as JSON. A malformed one is left to `validate`, which says what is wrong with it. */}}
+{{- define "idempotency.coverageRules" -}}
+{{- $rules := list }}
+{{- range include "idempotency.rules" . | fromJsonArray }}
+  {{- if and (kindIs "map" .match) (regexMatch `^(null|[{][}]|[{]"(exact|prefix|regex)":"[^"].*)$` (toJson .match.path)) }}
+    {{- $headers := include "idempotency.keyHeaders" . | fromJsonArray }}
     {{- $rules = append $rules (dict
       "name" (toString .name)
-      "mode" (dig "mode" "enforce" $rule | toString | replace "false" "off")
-      "methods" ($match.methods | default (list "POST" "PATCH") | toStrings)
-      "hosts" ($match.hosts | default list | toStrings)
-      "path" ($match.path | default dict)
-      "trustsRetries" $rule.trust_route_retries
+      "mode" .mode
+      "methods" (.match.methods | default (list "POST" "PATCH") | join " " | upper | splitList " ")
+      "hosts" (.match.hosts | default list | toStrings)
+      "path" (include "idempotency.unescapedPath" (.match.path | default dict) | fromJson)
+      "trustsRetries" .trust_route_retries
       "keyHeaders" (compact $headers | uniq | toStrings)
-      "passesWithoutHeader" (and (eq (toString $rule.missing_key) "pass") (not (has nil $headers)))
-      "passesGrpc" (eq (toString $rule.grpc) "pass")
-      "passesUpgrade" (eq (toString $rule.upgrade) "pass")) }}
+      "passesWithoutHeader" (and (eq (toString .missing_key) "pass") (not (has nil $headers)))
+      "passesGrpc" (eq (toString .grpc) "pass")
+      "passesUpgrade" (eq (toString .upgrade) "pass")) }}
   {{- end }}
 {{- end }}
 {{- toJson $rules }}
 {{- end }}
 
-{{/* Takes a rule's `match`. */}}
-{{- define "idempotency.isWellFormed" -}}
-{{- if and (kindIs "map" .) (regexMatch `^(null|[{][}]|[{]"(exact|prefix|regex)":"[^"].*)$` (toJson .path)) }}true{{ end }}
+{{/* Takes a dict with a path or a regex. The same as JSON, with the path decoded as by the filter, which also decodes what results. */}}
+{{- define "idempotency.unescapedPath" -}}
+{{- $path := toJson . }}
+{{- range omit . "regex" | toJson | splitList "%" | rest }}
+  {{- with regexFind "(?i)%(2[124-9a-e]|[37][0-9a-e]|[46][0-9a-f]|5[0-9abd-f])" $path }}
+    {{- $path = replace . (replace "%" "0x" . | int | printf `\u%04x`) $path | fromJson | toJson }}
+  {{- end }}
+{{- end }}
+{{- $path }}
 {{- end }}
 
 {{/* Takes a rule. For each part of each source of its key, the header's name or null, as JSON. */}}

@@ -1,23 +1,32 @@
 {{/* Whether a stopping pod of the proxies waits for its requests. */}}
 
-{{/* The whole seconds of a duration such as "1m30s". */}}
+{{/* The whole seconds of a duration of the filter or of Go, such as "5 min" or "1m30s". */}}
 {{- define "idempotency.seconds" -}}
-{{- $units := dict "ms" 0.001 "s" 1 "m" 60 "h" 3600 "d" 86400 }}
+{{- $term := `[0-9]*\.?[0-9]+ ?((?i:[num]s|sec(ond)?s?|min(ute)?s?|h(ou)?rs?|days?|[shd])|m)` }}
+{{- if not (regexMatch (printf "^%s( ?%s)*$" $term $term) (toString .)) }}
+  {{- fail (printf "can't read the duration %s: write a number and a unit (ms, s, m, h or d), such as \"60s\"" (toJson .)) }}
+{{- end }}
+{{- $units := dict "ns" 1e-9 "us" 1e-6 "ms" 1e-3 "s" 1 "m" 60 "h" 3600 "d" 86400 }}
 {{- $sum := 0.0 }}
-{{- range regexFindAll "[0-9.]+[a-z]+" (toString . | lower) -1 }}
-  {{- $sum = addf $sum (mulf (regexFind "[0-9.]+" .) (get $units (regexFind "[a-z]+" .) | default 0)) }}
+{{- range regexFindAll $term (lower .) -1 }}
+  {{- $sum = addf $sum (mulf (regexFind "[0-9.]+" .) (get $units (regexFind "[num]s|[smhd]" .))) }}
 {{- end }}
 {{- int $sum }}
 {{- end }}
 
-{{/* The seconds of the longest execute_timeout, or 0 if no rule is detached. */}}
+{{/* Takes a setting's name, and a part of a pod as text. The setting's seconds, or nothing: no pod's mistake may stop an upgrade. */}}
+{{- define "idempotency.podSeconds" -}}
+{{- with regexFind (print (first .) `[\\"':= ]+([0-9]*\.?[0-9]+([num]?s|m|h))+`) (last .) }}
+  {{- include "idempotency.seconds" (regexFind "[0-9.].*" .) }}
+{{- end }}
+{{- end }}
+
+{{/* The seconds of the longest execute_timeout. It is 0 only if no rule is detached. */}}
 {{- define "idempotency.longestExecution" -}}
-{{- $config := include "idempotency.filter" . | fromJson }}
 {{- $longest := 0 }}
-{{- range $config.rules }}
-  {{- $rule := merge (deepCopy .) $config.defaults }}
-  {{- if hasPrefix "detached" ($rule.execution | default "") }}
-    {{- $longest = max $longest (include "idempotency.seconds" $rule.execute_timeout) }}
+{{- range include "idempotency.rules" . | fromJsonArray }}
+  {{- if and (ne .execution "inline") (ne .mode "off") }}
+    {{- $longest = max $longest 1 (include "idempotency.seconds" .execute_timeout) }}
   {{- end }}
 {{- end }}
 {{- $longest }}
@@ -29,9 +38,7 @@
 {{- /* The injection copies the mesh's settings into the pod's variables. */}}
 {{- $settings := list (toJson .spec) (dig "metadata" "annotations" "proxy.istio.io/config" "" .) }}
 {{- range $settings }}
-  {{- with regexFind "terminationDrainDuration[\\\\\"': ]+[0-9][0-9.a-z]*" . }}
-    {{- $drain = include "idempotency.seconds" (regexFind "[0-9].*" .) }}
-  {{- end }}
+  {{- $drain = include "idempotency.podSeconds" (list "terminationDrainDuration" .) | default $drain }}
 {{- end }}
 {{- /* It ends the drain with the last client, though an execution goes on. */}}
 {{- if regexMatch "EXIT_ON_ZERO_ACTIVE_CONNECTIONS[\\\\\"': ,]+(value\":\")?true" (join " " $settings) }}
@@ -57,7 +64,7 @@
 {{- $warning := "" }}
 {{- range (lookup "v1" "Pod" (ternary .Release.Namespace .Values.envoyGateway.proxyNamespace $isIstio) "").items }}
   {{- if and (not .metadata.deletionTimestamp) (include "idempotency.matches" (list $selector .metadata.labels)) }}
-    {{- $drain := regexFind "drain-timeout=[0-9a-z]+" (toJson .spec) | default "60s" | include "idempotency.seconds" | int }}
+    {{- $drain := include "idempotency.podSeconds" (list "drain-timeout" (toJson .spec)) | default 60 | int }}
     {{- if $isIstio }}
       {{- $drain = include "idempotency.istioDrain" . | int }}
     {{- end }}

@@ -6,8 +6,7 @@
   {{- $_ := set $defaults "scope" . }}
 {{- end }}
 {{- if .Values.detachedDirect }}
-  {{- $_ := set $defaults "execution" "detached_direct" }}
-  {{- $_ := set $defaults "execute_timeout" "30s" }}
+  {{- $_ := merge $defaults (dict "execution" "detached_direct" "execute_timeout" "30s") }}
 {{- end }}
 {{- $config := dict "body_from" "reader" "defaults" $defaults }}
 {{- if .Values.detached }}
@@ -63,13 +62,12 @@
     "redis_client_cert" (and $redis.clientSecret "/etc/redis/client/tls.crt")
     "redis_client_key" (and $redis.clientSecret "/etc/redis/client/tls.key") }}
 {{- end }}
-{{- $run := dict }}
 {{- range $name, $value := $options }}
-  {{- if $value }}
-    {{- $_ := set $run $name $value }}
+  {{- if not $value }}
+    {{- $_ := unset $options $name }}
   {{- end }}
 {{- end }}
-{{- set (include "idempotency.filter" . | fromJson) "run" $run | toJson }}
+{{- set (include "idempotency.filter" . | fromJson) "run" $options | toJson }}
 {{- end }}
 
 {{/* The filter's place on Envoy Gateway. The entries apply in their order, each only if the listener has both filters. */}}
@@ -103,7 +101,7 @@
 {{- define "idempotency.protectVariables" -}}
 {{- $names := list }}
 {{- with .Values.filter.protect }}
-  {{- $names = list .hash_key_env }}
+  {{- $names = list .hash_key_env .hashKeyEnv }}
   {{- range .keys }}
     {{- $names = append $names .env }}
   {{- end }}
@@ -132,12 +130,10 @@
 
 {{/* How the rules with `grpc: protect` are executed, such as "inline detached_direct". Empty if there are none. */}}
 {{- define "idempotency.grpc" -}}
-{{- $config := include "idempotency.filter" . | fromJson }}
 {{- $executions := list }}
-{{- range $config.rules }}
-  {{- $rule := merge (deepCopy .) $config.defaults }}
-  {{- if and (eq (toString $rule.grpc) "protect") (ne (toString $rule.mode) "off") }}
-    {{- $executions = append $executions ($rule.execution | default "inline") }}
+{{- range include "idempotency.rules" . | fromJsonArray }}
+  {{- if and (eq (toString .grpc) "protect") (ne .mode "off") }}
+    {{- $executions = append $executions .execution }}
   {{- end }}
 {{- end }}
 {{- $executions | uniq | join " " }}

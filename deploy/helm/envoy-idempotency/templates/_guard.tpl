@@ -5,16 +5,12 @@ The router's part of the retry guard, in an execution listener. It can't tell a 
 where every rule vouches for the routes' retries, it counts no bytes, and stops only the retry of a response.
 */}}
 {{- define "idempotency.retryGuard" -}}
-{{- $config := include "idempotency.filter" . | fromJson }}
 {{- $isTrusted := true }}
-{{- range $config.rules }}
-  {{- $isTrusted = and $isTrusted (dig "trust_route_retries" $config.defaults.trust_route_retries .) }}
+{{- range include "idempotency.rules" . | fromJsonArray }}
+  {{- $isTrusted = and $isTrusted .trust_route_retries }}
 {{- end }}
 {{- $filters := .Files.Get "files/retry-guard.yaml" | trim }}
-{{- if $isTrusted }}
-  {{- $filters = replace "%UPSTREAM_WIRE_BYTES_SENT%" "0" $filters }}
-{{- end }}
-{{- $filters }}
+{{- ternary $filters (replace "%UPSTREAM_WIRE_BYTES_SENT%" "0" $filters) (not $isTrusted) }}
 {{- end }}
 
 {{/*
