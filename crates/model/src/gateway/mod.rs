@@ -33,8 +33,8 @@ pub use self::listener::Listener;
 pub(crate) use self::listener::{effective_hostnames, hosts_overlap};
 pub use self::patch_policy::{EnvoyPatchPolicy, JsonPatch};
 pub use self::policy::{
-    BackendTrafficPolicy, ClientTrafficPolicy, EnvoyExtensionPolicy, ExtensionList, Gate, Retry,
-    SecurityPolicy,
+    BackendTrafficPolicy, ClientTrafficPolicy, EnvoyExtensionPolicy, ExtensionList, Gate, Policy,
+    Retry, SecurityPolicy,
 };
 pub use self::proxy_settings::{Merging, ProxySettings};
 pub(super) use self::route::is_path_only;

@@ -43,17 +43,24 @@ impl<'m> Policy<'m> {
     /// The targets that the policy names, and the resources of the set that it selects.
     pub(crate) fn resolve_targets(self, index: &Index<'m>) -> Vec<Target<'m>> {
         let namespace = self.namespace();
-        let named = self
-            .spec_list("targetRefs")
-            .iter()
-            .chain(self.spec("targetRef"));
         let selected = self
             .target_selectors()
             .flat_map(|selector| selector.resolve(index, namespace));
-        named
-            .map(|node| TargetRef(node).resolve(namespace))
+        self.target_refs()
+            .map(|reference| reference.resolve(namespace))
             .chain(selected)
             .collect()
+    }
+
+    /// The kinds that the policy names or selects, whether or not the set has such resources.
+    pub fn target_kinds(self) -> impl Iterator<Item = &'m str> {
+        let selected = self.target_selectors().filter_map(TargetSelector::kind);
+        self.target_refs().map(TargetRef::kind).chain(selected)
+    }
+
+    fn target_refs(self) -> impl Iterator<Item = TargetRef<'m>> {
+        let listed = self.spec_list("targetRefs").iter();
+        listed.chain(self.spec("targetRef")).map(TargetRef)
     }
 
     pub fn target_selectors(self) -> impl Iterator<Item = TargetSelector<'m>> {

@@ -14,6 +14,7 @@
 {{- include "idempotency.checkDetachedRoutes" $scan }}
 
 {{- range $policy := last . }}
+  {{- include "idempotency.checkBackendTargets" (list $scan .) }}
   {{- $namespaces := list }}
   {{- range $targets }}
     {{- if include "idempotency.targets" (list $policy . "*") }}

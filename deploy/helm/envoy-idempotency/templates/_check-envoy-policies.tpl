@@ -1,5 +1,17 @@
 {{/* Of several policies for one target, Envoy Gateway applies one. This looks for those that compete with the chart's, or add retries. */}}
 
+{{/* Takes the scan and a policy. Warns if it may target a backend of covered requests, since the checks follow only Gateways and routes. */}}
+{{- define "idempotency.checkBackendTargets" -}}
+{{- $scan := first . }}
+{{- $policy := last . }}
+{{- range concat (list $policy.spec.targetRef) ($policy.spec.targetRefs | default list) ($policy.spec.targetSelectors | default list) | compact }}
+  {{- $isBackend := not (regexMatch "^(Gateway|ListenerSet|.*Route)$" (.kind | default "Gateway")) }}
+  {{- if and $isBackend (or (not .name) (has (include "idempotency.fullHost" (list $scan.root .name $policy.metadata.namespace)) $scan.backends)) }}
+    {{- include "idempotency.addUnknown" (list $scan $policy (print "the target " .kind)) }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
 {{/*
 Takes the scan, and another EnvoyExtensionPolicy. Of two for the whole Gateway the older one wins, and otherwise the closer one. A merge
 keeps the Gateway's Wasm extensions only if the route's policy has none, because it replaces lists.
@@ -8,6 +20,7 @@ keeps the Gateway's Wasm extensions only if the route's policy has none, because
 {{- $scan := first . }}
 {{- $root := $scan.root }}
 {{- $policy := last . }}
+{{- include "idempotency.checkBackendTargets" . }}
 {{- $name := printf "%s/%s" $policy.metadata.namespace $policy.metadata.name }}
 {{- $isWhole := include "idempotency.isWholeGateway" $root }}
 {{- $namespaces := list $root.Release.Namespace $scan.gateway.metadata.namespace }}
@@ -90,6 +103,7 @@ keeps the Gateway's Wasm extensions only if the route's policy has none, because
 {{- $isReplaced := false }}
 {{- $hasOwnRetry := false }}
 {{- range last . }}
+  {{- include "idempotency.checkBackendTargets" (list $scan .) }}
   {{- if include "idempotency.targets" (list . $route.resource $route.rule.name) }}
     {{- $applied = append $applied . }}
     {{- $isCertain := and (eq .metadata.namespace $route.resource.metadata.namespace) (not (contains "matchExpressions" (toJson .spec.targetSelectors))) }}

@@ -1,7 +1,10 @@
 //! Names what may matter in Envoy Gateway's resources, and no check reads.
 
 use idempotency_model::gateway::known_fields::ENVOY_GATEWAY;
-use idempotency_model::gateway::{EnvoyExtensionPolicy, EnvoyPatchPolicy, EnvoyProxy};
+use idempotency_model::gateway::{
+    BackendTrafficPolicy, ClientTrafficPolicy, EnvoyExtensionPolicy, EnvoyPatchPolicy, EnvoyProxy,
+    Gateway, Policy, SecurityPolicy,
+};
 use idempotency_model::kubernetes::{Index, Kind};
 
 use crate::report::Report;
@@ -12,6 +15,7 @@ const DOMAIN: &str = "gateway.envoyproxy.io";
 pub fn check(index: &Index<'_>, loader: EnvoyExtensionPolicy<'_>, report: &mut Report) {
     list_unchecked_settings(index, ENVOY_GATEWAY, DOMAIN, EnvoyProxy::KIND, report);
     list_foreign_api(**loader, DOMAIN, report);
+    list_unknown_targets(index, report);
 
     for policy in index.all::<EnvoyPatchPolicy>() {
         if !policy
@@ -19,6 +23,24 @@ pub fn check(index: &Index<'_>, loader: EnvoyExtensionPolicy<'_>, report: &mut R
             .all(|operation| operation.adds_or_replaces())
         {
             list_unchecked(*policy, "operations other than add and replace", report);
+        }
+    }
+}
+
+/// Lists targets such as a Service, since the checks follow a policy only to Gateways and routes.
+fn list_unknown_targets(index: &Index<'_>, report: &mut Report) {
+    let kinds = [
+        BackendTrafficPolicy::KIND,
+        ClientTrafficPolicy::KIND,
+        EnvoyExtensionPolicy::KIND,
+        SecurityPolicy::KIND,
+    ];
+
+    for policy in kinds.into_iter().flat_map(|kind| index.with_kind(kind)) {
+        for target in Policy::from(policy).target_kinds() {
+            if target != Gateway::KIND && !target.ends_with("Route") {
+                list_unchecked(policy, &format!("the target {target}"), report);
+            }
         }
     }
 }
