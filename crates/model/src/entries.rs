@@ -19,8 +19,6 @@ pub struct Entry<'m> {
     /// Where it is written.
     pub resource: Resource<'m>,
     number: usize,
-    /// That of the route that delegates to it.
-    parent_number: Option<usize>,
     /// Whether it delegates to a resource that the files lack.
     pub lacks_delegate: bool,
     pub source: Source<'m>,
@@ -37,12 +35,22 @@ pub enum Source<'m> {
         root: VirtualService<'m>,
         /// The route of `root` that delegates to this one.
         parent: Option<VirtualRoute<'m>>,
+        /// The position of `parent` in `root`.
+        parent_number: Option<usize>,
         route: VirtualRoute<'m>,
     },
     GatewayApi {
         route: Route<'m>,
         rule: RouteRule<'m>,
     },
+}
+
+/// A condition of a route in a `VirtualService`, with one of the route that delegates to it. Each
+/// is `None` if there is no such condition.
+#[derive(Clone, Copy)]
+pub struct MergedCondition<'m> {
+    pub own: Option<VirtualMatch<'m>>,
+    pub inherited: Option<VirtualMatch<'m>>,
 }
 
 impl<'m> Entry<'m> {
@@ -96,11 +104,11 @@ impl<'m> Entry<'m> {
         routes.map(move |(number, route)| Self {
             resource: *service,
             number,
-            parent_number,
             lacks_delegate: false,
             source: Source::Virtual {
                 root,
                 parent,
+                parent_number,
                 route,
             },
             hosts: root.hosts(),
@@ -115,7 +123,6 @@ impl<'m> Entry<'m> {
         route.rules().enumerate().map(move |(number, rule)| Self {
             resource: *route,
             number,
-            parent_number: None,
             lacks_delegate: false,
             source: Source::GatewayApi { route, rule },
             hosts: hosts.clone(),
@@ -174,6 +181,7 @@ impl<'m> Entry<'m> {
         let Source::Virtual {
             root,
             parent,
+            parent_number,
             route,
         } = self.source
         else {
@@ -186,7 +194,7 @@ impl<'m> Entry<'m> {
         }
 
         let origin = route.origin_of("retries", parent);
-        let path = match self.parent_number {
+        let path = match parent_number {
             Some(number) if origin.delegates() => root.route_path(number),
             Some(_) | None => self.path(),
         };
@@ -197,21 +205,36 @@ impl<'m> Entry<'m> {
     pub fn matches(&self, hosts: &[&'m str]) -> Vec<RouteMatch<'_>> {
         match self.source {
             Source::Virtual { parent, route, .. } => {
-                let inherited = matches(parent.into_iter().flat_map(VirtualRoute::conditions), &[]);
-                matches(route.conditions(), hosts)
-                    .iter()
-                    .flat_map(|own| {
-                        inherited
-                            .iter()
-                            .filter_map(|parent| inherit(own.clone(), parent))
-                    })
-                    .collect()
+                let mut merged = Vec::new();
+                for condition in MergedCondition::all(route, parent) {
+                    merged.push(RouteMatch {
+                        hosts: hosts.to_vec(),
+                        ..condition.into()
+                    });
+                }
+                merged
             }
             Source::GatewayApi { route, .. } if route.is::<GrpcRoute>() => {
                 call_matches(&self.call_prefixes, hosts)
             }
             Source::GatewayApi { rule, .. } => matches(rule.conditions(), hosts),
         }
+    }
+
+    /// Whether Istio may drop this route of a delegate as a whole, as it does if one of its
+    /// conditions conflicts with all of the parent's.
+    pub fn may_be_dropped(&self) -> bool {
+        let Source::Virtual {
+            parent: Some(parent),
+            route,
+            ..
+        } = self.source
+        else {
+            return false;
+        };
+        let fits = |own: VirtualMatch<'m>| parent.conditions().any(|inherited| own.fits(inherited));
+
+        parent.conditions().next().is_some() && !route.conditions().all(fits)
     }
 
     pub fn is_path_only(&self) -> bool {
@@ -232,16 +255,6 @@ impl<'m> Entry<'m> {
     }
 
     pub fn may_take_on(&self, rules: &RuleSet<'_>, hosts: &[&'m str]) -> bool {
-        // Whatever a delegate's conditions say, it gets no more than its parent takes.
-        if let Source::Virtual {
-            parent: Some(parent),
-            ..
-        } = self.source
-            && overlap(rules, &matches(parent.conditions(), hosts)) == Overlap::No
-        {
-            return false;
-        }
-
         overlap(rules, &self.matches(hosts)) != Overlap::No
     }
 
@@ -265,6 +278,47 @@ impl<'m> Entry<'m> {
                 route.parents().any(|parent| parent.id.0 != Service::KIND)
             }
         }
+    }
+}
+
+impl<'m> MergedCondition<'m> {
+    /// Lists the pairs that Istio may merge.
+    pub fn all(route: VirtualRoute<'m>, parent: Option<VirtualRoute<'m>>) -> Vec<Self> {
+        let mut all = Vec::new();
+        for own in conditions_or_none(Some(route)) {
+            for inherited in conditions_or_none(parent) {
+                let both = own.zip(inherited);
+                if !both.is_some_and(|(own, inherited)| own.conflicts_with(inherited)) {
+                    all.push(Self { own, inherited });
+                }
+            }
+        }
+
+        all
+    }
+
+    /// Whether Istio is sure to merge the two.
+    pub fn is_certain(self) -> bool {
+        let both = self.own.zip(self.inherited);
+        both.is_none_or(|(own, inherited)| own.fits(inherited))
+    }
+}
+
+impl<'m> From<MergedCondition<'m>> for RouteMatch<'m> {
+    /// Fills in what a delegate's condition leaves open, as Istio's `mergeHTTPMatchRequest` does.
+    fn from(condition: MergedCondition<'m>) -> Self {
+        let mut own: Self = condition.own.map(Into::into).unwrap_or_default();
+        let parent: Self = condition.inherited.map(Into::into).unwrap_or_default();
+
+        if matches!(own.path, RoutePath::Any) {
+            own.path = parent.path;
+            own.ignores_case |= parent.ignores_case;
+        }
+        if own.methods.is_empty() {
+            own.methods = parent.methods;
+        }
+
+        own
     }
 }
 
@@ -311,24 +365,12 @@ fn call_matches<'a>(prefixes: &'a [Option<String>], hosts: &[&'a str]) -> Vec<Ro
     matches(conditions, hosts)
 }
 
-/// Fills in what a delegate's condition leaves open, as Istio's `mergeHTTPMatchRequest` does.
-/// `None` if the two have no path in common.
-fn inherit<'m>(mut own: RouteMatch<'m>, parent: &RouteMatch<'m>) -> Option<RouteMatch<'m>> {
-    if let RoutePath::Exact(inner) | RoutePath::Prefix(inner) = own.path
-        && let RoutePath::Exact(outer) | RoutePath::Prefix(outer) = parent.path
-        && !inner.starts_with(outer)
-        && !outer.starts_with(inner)
-    {
-        return None;
+fn conditions_or_none(route: Option<VirtualRoute<'_>>) -> Vec<Option<VirtualMatch<'_>>> {
+    let conditions = route.into_iter().flat_map(VirtualRoute::conditions);
+    let mut all: Vec<_> = conditions.map(Some).collect();
+    if all.is_empty() {
+        all.push(None);
     }
 
-    if matches!(own.path, RoutePath::Any) {
-        own.path = parent.path;
-        own.ignores_case |= parent.ignores_case;
-    }
-    if own.methods.is_empty() {
-        own.methods.clone_from(&parent.methods);
-    }
-
-    Some(own)
+    all
 }

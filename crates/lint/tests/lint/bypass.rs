@@ -116,7 +116,11 @@ fn on_istio_another_host_or_gateway_is_named() {
     let delegating = |prefix: &str| {
         www(&format!(
             "{{ match: [{{ uri: {{ prefix: {prefix} }} }}], delegate: {{ name: d }} }}"
-        )) + &resource("VirtualService", "d", &format!("http: [{catch_all}]"))
+        )) + &resource(
+            "VirtualService",
+            "d",
+            "http: [{ route: [{ destination: { host: pay.shop.svc.cluster.local } }] }]",
+        )
     };
     let internal = resource(
         "Gateway",

@@ -33,6 +33,8 @@ fn a_delegates_routes_stand_in_its_parents_place_and_inherit_its_conditions() {
     let rewrite = format!("rewrite: {{ uri: /pay }}, {SAFE}");
     let always_unsafe = format!("{{ {UNSAFE} }}");
     let before_unsafe = at("/pay", DELEGATE) + &always_unsafe;
+    let pay_or =
+        |other| format!("{{ match: [{{ uri: {{ prefix: /pay }} }}, {{ {other} }}], {SAFE} }}");
 
     let mut cases = Cases::default();
     #[rustfmt::skip]
@@ -46,7 +48,14 @@ fn a_delegates_routes_stand_in_its_parents_place_and_inherit_its_conditions() {
         (before_unsafe.clone(), format!("{{ {SAFE} }}"), SHADOWED),
         (before_unsafe.clone(), at("/pay/old", SAFE), RETRIES),
         // Istio drops a route that is wider than its parent.
-        (before_unsafe, at("/", SAFE), RETRIES),
+        (before_unsafe.clone(), at("/", SAFE), RETRIES),
+        (at("/pay", DELEGATE), at("/", UNSAFE), &[]),
+        // One condition that conflicts takes the whole route with it.
+        (before_unsafe.clone(), pay_or("uri: { prefix: /refunds }"), RETRIES),
+        (before_unsafe.clone(), pay_or("uri: { prefix: /Pay }"), RETRIES),
+        (before_unsafe.clone(), pay_or("uri: { regex: /pay/.* }"), RETRIES),
+        (before_unsafe.clone(), pay_or("ignoreUriCase: true"), RETRIES),
+        (before_unsafe, pay_or("uri: { exact: /pay/a }, port: 80"), SHADOWED),
         // The files lack the root.
         (at("/pay", SAFE), at("/pay", UNSAFE), RETRIES),
         (at("/pay", SAFE), at("/api", &rewrite), &["warning/bypassed may rewrite /api to"]),

@@ -260,6 +260,43 @@ impl<'m> VirtualMatch<'m> {
     pub fn is_path_only(self) -> bool {
         is_path_only(self.0)
     }
+
+    /// Whether Istio's `hasConflict` is sure to keep this condition of a delegate apart from one of
+    /// its parent, for its path or its method.
+    pub(crate) fn conflicts_with(self, parent: Self) -> bool {
+        let has_path = |condition: Self| {
+            let uri = condition.0.get("uri");
+            uri.is_some_and(|uri| !uri.members().is_empty())
+        };
+        let is_within = match parent.path_prefix() {
+            Some(prefix) => {
+                let path = self.exact_path().or(self.path_prefix());
+                !prefix.is_empty() && path.is_some_and(|path| path.starts_with(prefix))
+            }
+            None => self.exact_path().is_some() && self.exact_path() == parent.exact_path(),
+        };
+        let methods = self.method().zip(parent.method());
+
+        (has_path(self) && has_path(parent) && !is_within)
+            || methods.is_some_and(|(own, inherited)| own != inherited)
+    }
+
+    /// Whether Istio is sure to merge this condition of a delegate with one of its parent. Apart
+    /// from the path, what both test must be equal, and no regex.
+    pub fn fits(self, parent: Self) -> bool {
+        let may_conflict = |name: &str, own: &Node| {
+            parent.0.get(name).is_some_and(|inherited| {
+                own.to_json() != inherited.to_json() || own.any(&|node| node.get("regex").is_some())
+            })
+        };
+        let mut fields = self.0.members().iter();
+        let has_namespace = |condition: Self| condition.0.get("sourceNamespace").is_some();
+
+        !self.conflicts_with(parent)
+            && self.ignores_case() == parent.ignores_case()
+            && (has_namespace(self) || !has_namespace(parent))
+            && fields.all(|(name, own)| name == "uri" || name == "name" || !may_conflict(name, own))
+    }
 }
 
 /// Extracts the port and the host from a cluster name of the form `outbound|PORT|SUBSET|HOST`.

@@ -5,8 +5,7 @@
 {{- $rules := list }}
 {{- range include "idempotency.coverageRules" . | fromJsonArray }}
   {{- if not (has .mode (list "off" "shadow")) }}
-    {{- $path := include "idempotency.pathMatch" .path | fromJson }}
-    {{- $rules = append $rules (merge $path (pick . "hosts" "methods" "trustsRetries")) }}
+    {{- $rules = append $rules (merge (include "idempotency.pathMatch" .path | fromJson) (pick . "hosts" "methods" "trustsRetries")) }}
   {{- end }}
 {{- end }}
 {{- toJson $rules }}
@@ -18,7 +17,7 @@ begins. `written` is the text of any other type.
 */}}
 {{- define "idempotency.pathMatch" -}}
 {{- $written := .exact | default .prefix | default .segments | default "" }}
-{{- $path := $written }}
+{{- $path := (include "idempotency.unescapedPath" (dict "text" $written) | fromJson).text }}
 {{- if .segments }}
   {{- $path = print (trimSuffix "/" $path) "/" }}
 {{- else if and .regex (not (contains "|" .regex)) }}
@@ -43,10 +42,10 @@ begins. `written` is the text of any other type.
 {{- end }}
 {{- end }}
 
-{{/* Takes rules, and a match of a route. Not empty if that takes all their paths, and has no other condition. */}}
+{{/* Takes rules, and a match of a route. Not empty if that takes all their paths, whatever its other conditions. */}}
 {{- define "idempotency.takesAllPaths" -}}
 {{- $match := last . }}
-{{- $takesAll := and $match.isPathOnly (has $match.type (list "prefix" "segments")) }}
+{{- $takesAll := and (has $match.type (list "prefix" "segments")) (not (contains "%" $match.written)) }}
 {{- range first . }}
   {{- $takesAll = and $takesAll (hasPrefix $match.path (print (.path | default "/") (ternary "/" "" (eq $match.type "segments")))) }}
 {{- end }}

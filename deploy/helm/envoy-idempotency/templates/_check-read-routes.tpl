@@ -32,25 +32,45 @@ The scan's `tables` has a dict for each listener: gateway, listener, the names t
 {{- $_ := set $scan "routes" (append $scan.routes $route) }}
 {{- end }}
 
-{{/* Takes the `match` of a route in a VirtualService, and that of its parent. The route's matches, with isOwnPathOnly, as JSON. */}}
+{{/* Takes a match of a delegate and one of its parent. Istio's `hasConflict`: "certain" for their paths, "possible" for the rest, or empty. */}}
+{{- define "idempotency.conflict" -}}
+{{- $own := first . }}
+{{- $parent := last . }}
+{{- $inner := $own.uri | default dict }}
+{{- $outer := $parent.uri | default dict }}
+{{- $isWithin := or (and $outer.exact (deepEqual $inner $outer)) (and $outer.prefix (hasPrefix $outer.prefix (or $inner.exact $inner.prefix ""))) }}
+{{- $mayConflict := or (ne (not $own.ignoreUriCase) (not $parent.ignoreUriCase)) (and $parent.sourceNamespace (not $own.sourceNamespace)) }}
+{{- range $name, $value := omit $own "uri" "name" }}
+  {{- $mayConflict = or $mayConflict (and (hasKey $parent $name) (or (not (deepEqual $value (get $parent $name))) (contains `"regex":` (toJson $value)))) }}
+{{- end }}
+{{- if and $inner $outer (not $isWithin) }}certain{{ else if $mayConflict }}possible{{ end }}
+{{- end }}
+
+{{/*
+Takes the `match` of a route in a VirtualService, and that of its parent. The route's matches, as JSON. One with `shadows` leaves later
+routes of its resource nothing of its paths. Istio drops the whole route if one match conflicts with all of the parent's.
+*/}}
 {{- define "idempotency.virtualMatches" -}}
 {{- $matches := list }}
+{{- $isKept := true }}
 {{- range $own := first . | default (list dict) }}
+  {{- $fits := false }}
   {{- range $inherited := last $ | default (list dict) }}
-    {{- $path := include "idempotency.pathMatch" ($own.uri | default $inherited.uri | default (dict "prefix" "/")) | fromJson }}
-    {{- $isOwnPathOnly := not (omit $own "uri" "name" "ignoreUriCase") }}
-    {{- $conditions := dict
-      "method" (dig "exact" "" ($own.method | default $inherited.method | default dict))
-      "isOwnPathOnly" $isOwnPathOnly "isPathOnly" (and $isOwnPathOnly (not (omit $inherited "uri" "name" "ignoreUriCase"))) }}
-
-    {{- /* Istio drops a path that is outside the parent's. A wider one is checked all the same, but shadows nothing. */}}
-    {{- $outer := dig "uri" "exact" (dig "uri" "prefix" "" $inherited) $inherited | lower }}
-    {{- if or (not $path.written) (hasPrefix $outer $path.written) }}
-      {{- $matches = append $matches (merge $path $conditions) }}
-    {{- else if hasPrefix $path.written $outer }}
-      {{- $matches = append $matches (merge $path (pick $conditions "method")) }}
+    {{- $conflict := and (first $) (last $) (include "idempotency.conflict" (list $own $inherited)) | default "" }}
+    {{- $fits = or $fits (not $conflict) }}
+    {{- if ne $conflict "certain" }}
+      {{- $path := include "idempotency.pathMatch" ($own.uri | default $inherited.uri | default (dict "prefix" "/")) | fromJson }}
+      {{- $addsOnlyPath := not (or $conflict (omit $own "uri" "name" "ignoreUriCase")) }}
+      {{- $isPathOnly := and $addsOnlyPath (not (omit $inherited "uri" "name" "ignoreUriCase")) }}
+      {{- $matches = append $matches (merge $path (dict
+        "method" (dig "exact" "" ($own.method | default $inherited.method | default dict))
+        "isPathOnly" $isPathOnly "shadows" (or $isPathOnly (and $addsOnlyPath (eq (len (last $)) 1))))) }}
     {{- end }}
   {{- end }}
+  {{- $isKept = and $isKept $fits }}
+{{- end }}
+{{- range ternary list $matches $isKept }}
+  {{- $_ := unset (unset . "shadows") "isPathOnly" }}
 {{- end }}
 {{- uniq $matches | toJson }}
 {{- end }}
@@ -89,13 +109,13 @@ The scan's `tables` has a dict for each listener: gateway, listener, the names t
     {{- end }}
   {{- end }}
   {{- /* The first route that matches wins. What a delegate leaves goes on to the next. */}}
+  {{- $isShadowed = or $isShadowed $route.delegateTakesAll (not (or .match .delegate)) }}
   {{- range $matches }}
-    {{- if or (not $rule.delegate) $route.delegateTakesAll }}
-      {{- $own := set (deepCopy .) "isPathOnly" .isOwnPathOnly }}
-      {{- $isShadowed = or $isShadowed (not $rule.match) (include "idempotency.takesAllPaths" (list $scan.rules $own)) }}
-    {{- end }}
-    {{- if and $parent (include "idempotency.takesAllPaths" (list $scan.rules .)) }}
-      {{- $_ := set $parent "delegateTakesAll" true }}
+    {{- if and .shadows (not $rule.delegate) (include "idempotency.takesAllPaths" (list $scan.rules .)) }}
+      {{- $isShadowed = true }}
+      {{- if and $parent .isPathOnly }}
+        {{- $_ := set $parent "delegateTakesAll" true }}
+      {{- end }}
     {{- end }}
   {{- end }}
 {{- end }}
@@ -124,7 +144,7 @@ The scan's `tables` has a dict for each listener: gateway, listener, the names t
   {{- range .matches | default (list dict) }}
     {{- $match := include "idempotency.httpMatch" . | fromJson }}
     {{- $matches = append $matches $match }}
-    {{- if include "idempotency.takesAllPaths" (list $scan.rules $match) }}
+    {{- if and $match.isPathOnly (include "idempotency.takesAllPaths" (list $scan.rules $match)) }}
       {{- $longestCover = max $longestCover (len $match.written) }}
     {{- end }}
   {{- end }}

@@ -76,6 +76,10 @@ impl Case {
         }
     }
 
+    fn has_delegate(&self) -> bool {
+        self.manifests.contains("delegate:")
+    }
+
     fn values_with(&self, name: &str, value: Value) -> String {
         let mut values = self.values.clone();
         values[name] = value;
@@ -130,15 +134,33 @@ fn cases() -> impl Iterator<Item = Case> {
 }
 
 #[test]
-fn on_istio_a_first_install_refuses_a_route_that_runs_twice_and_an_upgrade_warns() {
-    let server = server_with_release();
-    for case in cases().filter(|case| case.target != "envoy-gateway") {
-        check(&server, &case);
-    }
+fn on_istios_gateway_a_first_install_refuses_a_route_that_runs_twice_and_an_upgrade_warns() {
+    check_all(|case| case.target == "istio-gateway" && !case.has_delegate());
+}
 
+#[test]
+fn on_a_waypoint_a_first_install_refuses_a_route_that_runs_twice_and_an_upgrade_warns() {
+    check_all(|case| case.target == "istio-waypoint" && !case.has_delegate());
+}
+
+#[test]
+fn the_install_reads_a_delegate_as_istio_does() {
+    check_all(Case::has_delegate);
+}
+
+#[test]
+fn on_istio_the_notes_advise_on_tables_and_retries() {
+    let server = server_with_release();
     both_names_of_an_https_table_are_advised(&server);
     without_detached_the_notes_say_that_retries_run_twice(&server);
     a_missing_definition_is_no_error(&server);
+}
+
+fn check_all(is_wanted: fn(&Case) -> bool) {
+    let server = server_with_release();
+    for case in cases().filter(is_wanted) {
+        check(&server, &case);
+    }
 }
 
 fn on_gateway_api(changes: &Value) -> String {
@@ -316,6 +338,48 @@ fn in_team(api: &str, kind: &str, spec: Value) -> Value {
 fn apply_team_route(server: &ApiServer, rule: Value) {
     let spec = json!({"parentRefs": [{"name": "eg", "namespace": "default"}], "rules": [rule]});
     server.apply(&[in_team("gateway.networking.k8s.io/v1", "HTTPRoute", spec)]);
+}
+
+#[test]
+fn a_policy_for_a_service_is_named_as_not_checked() {
+    let policy = |kind, name: &str| {
+        let target = json!({"group": "", "kind": "Service", "name": name});
+        in_team(POLICIES, kind, json!({"targetRefs": [target]}))
+    };
+    let kinds = [
+        "BackendTrafficPolicy",
+        "EnvoyExtensionPolicy",
+        "SecurityPolicy",
+    ];
+    let values = Case::parse("envoy+whole passes\n").values.to_string();
+
+    let chart = render("envoy-gateway", &values).unwrap();
+    for kind in kinds {
+        let (_, said) = validate(&format!("{chart}\n---\n{}", policy(kind, "payments")), &[]);
+        assert!(
+            said.contains(&format!("the target Service of the kind {kind}")),
+            "{said}"
+        );
+    }
+
+    let server = server_with_release();
+    if server.has_real_crds() {
+        return super::notice("a policy for a Service, which Envoy Gateway 1.9 refuses");
+    }
+
+    apply_team_route(
+        &server,
+        json!({"backendRefs": [{"name": "payments", "port": 80}]}),
+    );
+    for (service, warnings) in [("payments", kinds.len()), ("cart", 0)] {
+        server.apply(&kinds.map(|kind| policy(kind, service)));
+        let notes = server.first_notes("envoy-gateway", &values);
+        assert_eq!(
+            notes.matches("has the target Service").count(),
+            warnings,
+            "{notes}"
+        );
+    }
 }
 
 fn the_whole_gateway_refuses_a_rival_and_what_a_detached_request_would_lose(server: &ApiServer) {

@@ -272,7 +272,9 @@ impl<'m> Mapping<'m> {
                 && other.from.is_prefix
                 && format!("{}/", target.text).starts_with(&format!("{prefix}/"))
                 && !other.to.starts_with(prefix);
-            let is_certain = other.entry.is_path_only() && !other.entry.lacks_root();
+            let is_certain = other.entry.is_path_only()
+                && !other.entry.lacks_root()
+                && !other.entry.may_be_dropped();
 
             is_stripped && (std::ptr::eq(other, self) || (is_certain && self.shares_backend(other)))
         })

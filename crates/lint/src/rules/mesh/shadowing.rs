@@ -2,9 +2,9 @@
 //! spellings.
 
 use idempotency::config::{Config, PathMatcher};
-use idempotency_model::entries::{Entry, Source};
+use idempotency_model::entries::{Entry, MergedCondition, Source};
 use idempotency_model::gateway::HttpRoute;
-use idempotency_model::istio::VirtualRoute;
+use idempotency_model::istio::VirtualMatch;
 use idempotency_model::paths::overlap::{RouteMatch, RoutePath};
 
 /// Pairs each of [`Entry::all`] with whether another entry of its root shadows it.
@@ -61,13 +61,6 @@ impl<'c> RulePaths<'c> {
 
     /// A route that delegates shadows nothing itself: what its delegate leaves goes on to the next.
     fn are_behind_first_match(&self, entries: &[Entry<'_>]) -> Vec<bool> {
-        let covering_len = |route: VirtualRoute<'_>| {
-            self.covering_len(
-                route
-                    .conditions()
-                    .filter(|condition| condition.is_path_only()),
-            )
-        };
         let mut is_taken_in_root = false;
         let mut is_taken_in_delegate = false;
         let mut are_shadowed = Vec::new();
@@ -80,20 +73,29 @@ impl<'c> RulePaths<'c> {
             is_taken_in_delegate &= parent.is_some();
             are_shadowed.push(is_taken_in_root || is_taken_in_delegate);
 
-            let inherited_len = parent.and_then(covering_len);
-            let len = if route.conditions().next().is_some() {
-                covering_len(route)
-            } else {
-                inherited_len
-            };
-            // Istio drops a delegate's route whose prefix is shorter than its parent's.
-            if len.is_some() && len >= inherited_len && !route.delegates() {
-                is_taken_in_delegate = true;
-                is_taken_in_root |= parent.is_none() || inherited_len.is_some();
+            if route.delegates() || entry.may_be_dropped() {
+                continue;
+            }
+
+            // A parent's only condition also holds for all later routes of the delegate.
+            let is_inherited_by_all = parent.is_some_and(|parent| parent.conditions().count() == 1);
+            for condition in MergedCondition::all(route, parent) {
+                if self.takes_all_paths(condition) {
+                    is_taken_in_delegate |= is_inherited_by_all;
+                    is_taken_in_root |= condition.inherited.is_none_or(VirtualMatch::is_path_only);
+                }
             }
         }
 
         are_shadowed
+    }
+
+    /// Whether a condition is sure to take the paths of all rules, and itself tests nothing else.
+    fn takes_all_paths(&self, condition: MergedCondition<'_>) -> bool {
+        condition.own.or(condition.inherited).is_some()
+            && condition.is_certain()
+            && condition.own.is_none_or(VirtualMatch::is_path_only)
+            && self.covers_all_rule_paths(&condition.into())
     }
 
     /// The length of the longest prefix among `conditions` that takes the paths of all rules.
