@@ -300,6 +300,9 @@ fn a_copy_is_as_safe_as_the_header_that_it_copies() {
 
     for value in [
         "%REQ(x-user?x-other)%",
+        "%QUERY_PARAM(user)%",
+        "%PATH(NQ)%",
+        "%CEL(request.query)%",
         "%REQ(x-user)%-%REQ(x-other)%",
         "%CEL(request.headers[\"x-other\"])%",
     ] {

@@ -6,11 +6,18 @@ use crate::envoy::find_all;
 
 /// The operators of a format whose argument is `NAME` or `NAME?FALLBACK`.
 const HEADER_OPERATORS: [&str; 3] = ["%REQ(", "%REQUEST_HEADER(", "%REQ_WITHOUT_QUERY("];
+/// The operators that read another part of what the client has sent.
+const CLIENT_OPERATORS: [&str; 4] = [
+    "%QUERY_PARAM",
+    "%PATH",
+    "%REQUESTED_SERVER_NAME",
+    "%TRACE_ID",
+];
 
 /// Its names are in lower case.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct HeaderCopy {
-    /// `None` if an expression chooses the header.
+    /// `None` for another part of the request, or if an expression chooses the header.
     pub source: Option<String>,
     pub target: String,
 }
@@ -39,7 +46,10 @@ impl HeaderCopy {
                 sources.extend(names.split('?').map(Some));
             }
         }
-        if format.contains("CEL(") && format.contains("request.headers") {
+
+        let has_expression = format.contains("CEL(") && format.contains("request");
+        let reads_other_part = CLIENT_OPERATORS.iter().any(|name| format.contains(name));
+        if has_expression || reads_other_part {
             sources.push(None);
         }
 

@@ -46,7 +46,7 @@ fn check_bootstrap(manifest: &Manifest, filter: &Filter, config: &Config, report
             ),
             HeaderOrigin::Copied(filter) => (
                 format!(
-                    "{filter} copies a header that a client may set, and {header} gets its value, so a client can pose as another caller"
+                    "{filter} copies what a client may set, and {header} gets that value, so a client can pose as another caller"
                 ),
                 "let your authentication set the copied header first. If no client can set it, accept this with the comment \
                  `# validate --allow scope-forgeable` in Envoy's file",
