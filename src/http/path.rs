@@ -100,8 +100,8 @@ fn normalize_path(path: &[u8], flags: u8) -> Vec<u8> {
     plain
 }
 
-/// Decodes the escapes that [`unescape`] always keeps: those of spaces, control characters, `?`,
-/// `#` and characters outside ASCII. Returns `None` if the path has none.
+/// Decodes all escapes but those of slashes, also those of spaces and of characters outside ASCII.
+/// Returns `None` if the path has none.
 pub(crate) fn decode(path: &[u8]) -> Option<String> {
     if !path.contains(&b'%') {
         return None;
@@ -113,7 +113,7 @@ pub(crate) fn decode(path: &[u8]) -> Option<String> {
 
         if let Some([b'%', high, low]) = text.last_chunk()
             && let Some(decoded) = decode_byte([*high, *low])
-            && needs_escape(decoded)
+            && !b"/\\".contains(&decoded)
         {
             text.truncate(text.len() - 3);
             text.push(decoded);
@@ -121,10 +121,6 @@ pub(crate) fn decode(path: &[u8]) -> Option<String> {
     }
 
     (text.len() < path.len()).then(|| String::from_utf8_lossy(&text).into_owned())
-}
-
-fn needs_escape(byte: u8) -> bool {
-    !byte.is_ascii_graphic() || b"?#".contains(&byte)
 }
 
 /// Decodes escaped visible characters, except `?`, `#` and, with `keeps_slashes`, slashes. Escapes
@@ -144,7 +140,10 @@ pub(crate) fn unescape(path: &[u8], keeps_slashes: bool) -> Vec<u8> {
             let Some(byte) = decode_byte([*high, *low]) else {
                 break;
             };
-            if needs_escape(byte) || (keeps_slashes && b"/\\".contains(&byte)) {
+            if !byte.is_ascii_graphic()
+                || b"?#".contains(&byte)
+                || (keeps_slashes && b"/\\".contains(&byte))
+            {
                 break;
             }
 

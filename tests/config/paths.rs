@@ -82,6 +82,12 @@ fn a_rule_covers_each_spelling_and_each_has_its_beginning() {
 }
 
 #[test]
+fn an_escaped_semicolon_may_be_a_character_of_its_segment() {
+    let config = config(&[rule("r", "enforce", "regex", "/d/.{3}")]);
+    assert_eq!(covering(&config, "/d/a%3Bb"), Some("r"));
+}
+
+#[test]
 fn a_verbose_or_large_regex_covers_what_it_matches() {
     let nested = format!("/{}[^A]{}", "(".repeat(45), ")".repeat(45));
     for written in ["(?x) / [^A] # [(\n", "/(?:[^A]{0,100}){50}", &nested] {

@@ -261,3 +261,13 @@ fn a_setting_that_many_routes_take_has_one_finding() {
     );
     cases.check();
 }
+
+#[test]
+fn a_regex_with_a_space_is_reached_behind_another_rule() {
+    let rules = [("plain", "/pay"), ("spaced", "/my pay")]
+        .map(|(name, regex)| json!({"name": name, "match": {"path": {"regex": regex}}}));
+
+    let mut cases = Cases::default();
+    cases.add(file(&rules, &[host("*", &[plain(prefix("/"))])]), NO);
+    cases.check();
+}
