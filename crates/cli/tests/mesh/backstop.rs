@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use testkit::merge::value_of;
 use testkit::mesh::{Proxy, Role};
 use testkit::mesh_site::{HOST, Site, payment, resource};
-use testkit::{Protocol, Request, ask, ask_until_decided, unique_key};
+use testkit::{Protocol, Request, ask, ask_until_decided, eventually, unique_key};
 
 use crate::release::{Release, render};
 
@@ -91,13 +91,30 @@ async fn gateway() -> Release {
     release
 }
 
+/// The release's two plugins, with shadow mode in place of `enforce`.
+fn plugins_in_shadow_mode(release: &Release) -> Vec<Value> {
+    let mut plugins: Vec<_> = release.site.cluster.all("WasmPlugin").cloned().collect();
+    for plugin in &mut plugins {
+        if let Some(defaults) = plugin.pointer_mut("/spec/pluginConfig/defaults") {
+            defaults["mode"] = json!("shadow");
+        }
+    }
+    plugins
+}
+
+/// A proxy that has the backstop, but has kept its settings from before the change to `enforce`.
+async fn stale_pod(release: &Release) -> Proxy {
+    release.pod_with(plugins_in_shadow_mode(release)).await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn it_refuses_what_the_filter_protects_and_never_what_that_lets_pass() {
     let release = gateway().await;
-    let (only_filter, both, only_backstop) = tokio::join!(
+    let (only_filter, both, only_backstop, stale) = tokio::join!(
         release.pod_without("EnvoyFilter", "idempotency-backstop"),
         release.pod(),
         release.pod_without("WasmPlugin", "idempotency"),
+        stale_pod(&release),
     );
 
     let mut refused = 0;
@@ -114,16 +131,24 @@ async fn it_refuses_what_the_filter_protects_and_never_what_that_lets_pass() {
                 }
                 send_twice(&release.site, pod, &request).await
             };
-            let (wanted, with_both, without_filter) =
-                tokio::join!(send(&only_filter), send(&both), send(&only_backstop));
+            let (wanted, with_both, without_filter, in_shadow) = tokio::join!(
+                send(&only_filter),
+                send(&both),
+                send(&only_backstop),
+                send(&stale)
+            );
 
             let case = format!("{request:?}, has a key: {has_key}");
             assert_eq!(with_both, wanted, "{case}");
             if wanted != PASSED && (is_clear || has_key) {
                 assert_eq!(without_filter, REFUSED, "{case}");
+                if wanted == PROTECTED {
+                    assert_eq!(in_shadow, REFUSED, "{case}");
+                }
                 refused += 1;
             } else if wanted == PASSED && (is_clear || !has_key) {
                 assert_eq!(without_filter, PASSED, "{case}");
+                assert_eq!(in_shadow, PASSED, "{case}");
                 passed += 1;
             }
         }
@@ -149,15 +174,50 @@ async fn it_follows_the_metadata_of_a_route() {
         let marks = resource("EnvoyFilter", "istio-system", "marks", spec);
         release.site.cluster.apply([marks]);
 
-        let pod = release.pod_without("WasmPlugin", "idempotency").await;
-        let request = Request::post(path).authority(HOST);
-        let outcome = send_twice(&release.site, &pod, &request).await;
-        assert_eq!(outcome, wanted, "{metadata}");
+        let (pruned, stale) = tokio::join!(
+            release.pod_without("WasmPlugin", "idempotency"),
+            stale_pod(&release)
+        );
+        for pod in [pruned, stale] {
+            let request = Request::post(path).authority(HOST);
+            let outcome = send_twice(&release.site, &pod, &request).await;
+            assert_eq!(outcome, wanted, "{metadata}");
+        }
     }
 }
 
 async fn pay(release: &Release, pod: Proxy) -> Outcome {
     send_twice(&release.site, &pod, &payment(&unique_key())).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sidecar_or_a_waypoint_that_is_still_in_shadow_mode_refuses_payments() {
+    for role in [Role::Sidecar, Role::Waypoint] {
+        let release = Release::install(role, json!({"detached": true})).await;
+
+        let pod = stale_pod(&release).await;
+        assert_eq!(pay(&release, pod).await, REFUSED, "{role:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_later_release_in_shadow_mode_stops_no_payment() {
+    let release = Release::install(Role::Gateway, json!({})).await;
+
+    let mut later = plugins_in_shadow_mode(&release);
+    for plugin in &mut later {
+        let name = plugin["metadata"]["name"].as_str().unwrap();
+        plugin["metadata"]["name"] = json!(format!("later-{name}"));
+        plugin["spec"]["priority"] = json!(plugin["spec"]["priority"].as_i64().unwrap() - 5);
+    }
+
+    let pod = release.pod_with(later).await;
+    let outcome = send_twice(&release.site, &pod, &payment(&unique_key())).await;
+    assert_eq!(outcome, PROTECTED);
+    eventually("the later filter has seen it", async || {
+        pod.metric("shadow.executed").await > 0
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -91,7 +91,7 @@ fn the_wait_comes_first_and_finds_the_proxies_without_a_token() {
         // As with `--reuse-values` from a release without `waitSeconds`.
         let values = json!({"verify": {"secret": "request", "waitSeconds": null, "podLabels": {"sidecar.istio.io/inject": "true"}}});
         let rendered = resources(target, &values.to_string());
-        let [service, pod, verify] = test_hooks(&rendered)[..] else {
+        let [.., service, pod, verify] = test_hooks(&rendered)[..] else {
             panic!("{target}: {rendered:?}");
         };
         assert_eq!(verify, test_pod(&rendered));
@@ -125,6 +125,38 @@ fn the_wait_comes_first_and_finds_the_proxies_without_a_token() {
 }
 
 #[test]
+fn on_istio_it_first_pushes_the_settings_to_the_proxies_of_the_release() {
+    for target in ["istio-gateway", "istio-sidecar", "istio-waypoint"] {
+        for (seconds, count) in [(240, 4), (0, 2)] {
+            let values = json!({"verify": {"secret": "request", "waitSeconds": seconds}});
+            let rendered = resources(target, &values.to_string());
+            let hooks = test_hooks(&rendered);
+            assert_eq!(hooks.len(), count, "{target}");
+
+            let push = hooks[0];
+            let installed = rendered.iter().find(|resource| {
+                resource["kind"] == push["kind"] && resource["metadata"]["name"] == "idempotency"
+            });
+            let mut installed = installed.unwrap().clone();
+            installed["spec"]
+                .as_object_mut()
+                .unwrap()
+                .remove("configPatches");
+
+            assert_eq!(push["spec"], installed["spec"], "{target}");
+            assert_eq!(
+                push["metadata"]["namespace"],
+                installed["metadata"]["namespace"]
+            );
+            assert_eq!(
+                push["metadata"]["annotations"]["helm.sh/hook-delete-policy"],
+                "before-hook-creation,hook-succeeded,hook-failed"
+            );
+        }
+    }
+}
+
+#[test]
 fn releases_of_two_namespaces_have_different_services_among_the_proxies() {
     let names = ["shop", "billing"].map(|namespace| {
         let mut command = helm("template", "envoy-gateway");
@@ -144,7 +176,7 @@ fn nothing_waits_if_that_is_switched_off_or_the_test_can_only_fail() {
         json!({"verify": {"secret": "request"}, "enabled": false}),
         json!({}),
     ] {
-        let rendered = resources("istio-gateway", &values.to_string());
+        let rendered = resources("envoy-gateway", &values.to_string());
         assert_eq!(test_hooks(&rendered), [test_pod(&rendered)], "{values}");
     }
 }
@@ -233,7 +265,9 @@ fn test_hooks(resources: &[Value]) -> Vec<&Value> {
 fn test_pod(resources: &[Value]) -> &Value {
     resources
         .iter()
-        .find(|resource| resource["metadata"]["name"] == "idempotency-verify")
+        .find(|resource| {
+            resource["kind"] == "Pod" && resource["metadata"]["name"] == "idempotency-verify"
+        })
         .unwrap()
 }
 

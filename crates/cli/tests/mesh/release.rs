@@ -13,7 +13,7 @@ use testkit::{Redis, Wasm, all_at_once, deep_merge, eventually};
 use crate::dry_run::helm::{helm, output};
 
 const PASSWORD: &str = "of-redis";
-const TOKEN: &str = "the-token-that-the-proxies-present";
+pub const TOKEN: &str = "the-token-that-the-proxies-present";
 /// The drain time lets the proxies learn that a pod is leaving. Here they know it before SIGTERM, so the pods that stop needn't wait.
 const SHORT_DRAIN: &str = "100ms";
 
@@ -88,6 +88,13 @@ impl Release {
     pub async fn pod_without(&self, kind: &str, name: &str) -> Proxy {
         let mut cluster = self.site.cluster.clone();
         cluster.delete(kind, name);
+        Proxy::start(&cluster, mesh::translate(&cluster, &workload(self.role))).await
+    }
+
+    /// A proxy that alone has these resources.
+    pub async fn pod_with(&self, resources: Vec<Value>) -> Proxy {
+        let mut cluster = self.site.cluster.clone();
+        cluster.apply(resources);
         Proxy::start(&cluster, mesh::translate(&cluster, &workload(self.role))).await
     }
 

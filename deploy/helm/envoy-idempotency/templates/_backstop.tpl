@@ -1,6 +1,7 @@
 {{/*
-The backstop: filters in front of the router, which answer 503 to a covered request that the idempotency filter has not seen.
-They don't need the module, so they are there while the filter is missing. _coverage.tpl says which requests are covered.
+The backstop: filters in front of the router, which answer 503 to a covered request that the idempotency filter has not seen,
+or has seen only in shadow mode. They don't need the module, so they are there while the filter is missing.
+_coverage.tpl says which requests are covered.
 */}}
 
 {{/* Why a release that enforces a rule has no backstop. Empty if it has one, or needs none. */}}
@@ -30,12 +31,19 @@ Rust's word boundaries. Istio also limits the size of the compiled program.
 {{- if and (regexMatch (printf "(?:%s)|" .) "") (not (regexMatch `\\[<>]|\\b[{]` .)) (le $repetitions 2000) }}true{{ end }}
 {{- end }}
 
-{{- define "idempotency.isEnforcing" -}}
-{{- if .Values.enabled }}
-  {{- range include "idempotency.coverageRules" . | fromJsonArray }}
-    {{- if eq .mode "enforce" }}true{{ end }}
+{{/* Takes the root and a mode. The names of the rules in that mode, as JSON. */}}
+{{- define "idempotency.ruleNames" -}}
+{{- $names := list }}
+{{- range include "idempotency.coverageRules" (first .) | fromJsonArray }}
+  {{- if eq .mode (last $) }}
+    {{- $names = append $names .name }}
   {{- end }}
 {{- end }}
+{{- toJson $names }}
+{{- end }}
+
+{{- define "idempotency.isEnforcing" -}}
+{{ if and .Values.enabled (include "idempotency.ruleNames" (list . "enforce") | fromJsonArray) }}true{{ end }}
 {{- end }}
 
 {{- define "idempotency.hasBackstop" -}}
@@ -63,8 +71,20 @@ filter copies its verdict to where the third can match it: Istio's Envoy has no 
           - and_ids:
               ids:
               - not_id: { header: { name: ":method", string_match: { safe_regex: { regex: GET|HEAD|OPTIONS|TRACE|CONNECT } } } }
-              # The module of each release writes this line before a covered request goes on, also one that it lets pass.
-              - not_id: { filter_state: { key: wasm.idempotency, string_match: { contains: " rule=" } } }
+              - or_ids:
+                  ids:
+                  # The module of each release writes this line before a covered request goes on, also one that it lets pass.
+                  - not_id: { filter_state: { key: wasm.idempotency, string_match: { contains: " rule=" } } }
+                  # The proxy has kept its settings from shadow mode. After a claim, the line is that of another release.
+                  - and_ids:
+                      ids:
+                      - filter_state: { key: wasm.idempotency, string_match: { prefix: shadow. } }
+                      - not_id: { filter_state: { key: wasm.idempotency.claimed, string_match: { exact: "true" } } }
+                      - or_ids:
+                          ids:
+                          {{- range include "idempotency.ruleNames" (list $root "enforce") | fromJsonArray }}
+                          - filter_state: { key: wasm.idempotency, string_match: { contains: {{ printf " rule=%s " . | quote }} } }
+                          {{- end }}
               - {{ include "idempotency.covered" $root }}
           {{- with include "idempotency.backstopCondition" $root }}
           condition: {{ . }}
