@@ -218,7 +218,7 @@ static_resources:
                 - remove: x-idempotency-execution-server
                 - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-details, value: "%RESPONSE_CODE_DETAILS%" } }
                 - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-attempts, value: "%UPSTREAM_REQUEST_ATTEMPT_COUNT%" } }
-                - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-redirected, value: "%REQ(x-envoy-original-url)%" } }
+                - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-redirected, value: "%FILTER_STATE(num_internal_redirects:PLAIN)%" } }
                 - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-server, value: "%RESP(server)%" } }
                 # What the retry guard knows of all attempts replaces what Envoy says of the last one.
                 - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-details, value: "%DYNAMIC_METADATA(idempotency_retry_guard:details)%" } }

@@ -157,7 +157,8 @@ impl<'a> ExecutionReport<'a> {
 
     /// Whether the execution listener followed an internal redirect.
     pub fn is_redirected(rule: &Rule, headers: &HeaderBlock) -> bool {
-        !rule.is_direct && reported(headers, REDIRECTED_HEADER).is_some()
+        // The count is 0 after a redirect that Envoy has declined to follow.
+        !rule.is_direct && reported(headers, REDIRECTED_HEADER).is_some_and(|count| count != b"0")
     }
 
     /// Whether this filter also runs in the execution listener and replied there, probably to this

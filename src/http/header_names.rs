@@ -24,7 +24,8 @@ pub const ATTEMPTS_HEADER: &str = "x-idempotency-execution-attempts";
 /// A second line of that header, if no attempt has sent a byte. An earlier module reads only the
 /// first line, and would pass a header of another name on to the client.
 pub const NO_BYTES_SENT: &[u8] = b"bytes=0";
-/// `%REQ(x-envoy-original-url)%` of the execution listener: present after an internal redirect.
+/// How many internal redirects the execution listener has followed. In files up to 0.7.0, it is the
+/// URL before the first one.
 pub const REDIRECTED_HEADER: &str = "x-idempotency-execution-redirected";
 /// `%RESP(server)%` of the execution listener, before it replaces that header with its own.
 /// Listeners of 0.3.0 and earlier don't send it.

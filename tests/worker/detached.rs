@@ -298,6 +298,9 @@ fn what_is_known_of_the_execution_decides_as_inline() {
         ("stream_idle_timeout", "", "408", "-", "424 failed"),
         ("stream_idle_timeout", "many", "408", "-", "424 failed"),
         ("route_not_found", "0", "404", "/first", "424 failed"),
+        ("route_not_found", "0", "404", "1", "424 failed"),
+        // Envoy has declined to follow a redirect.
+        ("via_upstream", "1", "503", "0", "held"),
         (connect, "1", "503", "-", "held"),
         (connect, "2", "503", "-", "424 failed"),
         ("response_timeout", "1", "504", "-", "424 failed"),

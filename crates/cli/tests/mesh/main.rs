@@ -16,6 +16,7 @@ mod grpc;
 mod helm_test;
 mod losses;
 mod release;
+mod second_route;
 mod spellings;
 mod targets;
 mod unusual;

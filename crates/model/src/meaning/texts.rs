@@ -85,6 +85,11 @@ impl<'t> Command<'t> {
             return uses;
         }
 
+        // The router writes this state, also that of the execution listener.
+        if self.name == "FILTER_STATE" && self.arguments == "num_internal_redirects:PLAIN" {
+            return Vec::new();
+        }
+
         // The first argument of `METADATA` says whose metadata it reads.
         let mut arguments = self.arguments.split(':');
         let entry = if self.name == "METADATA" {

@@ -79,8 +79,9 @@ load_assignment:
 {{- $root := first . -}}
 {{- $execution := last . -}}
 {{- $target := $root.Values.target -}}
-{{- /* The route of a sidecar or a waypoint is the chart's own, and has no retries. */ -}}
-{{- $hasRetryGuard := hasSuffix "-gateway" $target -}}
+{{- /* The route of a sidecar or a waypoint is the chart's own, and has no retries or redirects. Their listener stays as released. */ -}}
+{{- $isGateway := hasSuffix "-gateway" $target -}}
+{{- $redirects := ternary "%FILTER_STATE(num_internal_redirects:PLAIN)%" "%REQ(x-envoy-original-url)%" $isGateway -}}
 name: {{ $execution.name }}
 internal_listener: {}
 {{- /* Istio's overload manager sheds no requests, and a change of this listener would cut off long executions there. */}}
@@ -119,6 +120,18 @@ filter_chains:
       {{- if $root.Values.detachedLog }}
       {{- include "idempotency.executionLog" $root | nindent 6 }}
       {{- end }}
+      {{- if $isGateway }}
+      # same_route also refuses while the routes change, and no client retries a 403. After a redirect, and in later filters, the header is gone.
+      local_reply_config:
+        mappers:
+        - status_code: 503
+          body: { inline_string: the request's route has changed }
+          filter:
+            and_filter:
+              filters:
+              - status_code_filter: { comparison: { value: { default_value: 403, runtime_key: idempotency_execute.other_route_status } } }
+              - header_filter: { header: { name: x-idempotency-execution-route, present_match: true } }
+      {{- end }}
       http_filters:
       - name: execution_report
         typed_config:
@@ -132,13 +145,13 @@ filter_chains:
             response_mutations:
             # With a length, HTTP/1.1 can't carry trailers. The client gets the length of the body.
             - remove: content-length
-            {{- range $name, $value := dict "details" "%RESPONSE_CODE_DETAILS%" "attempts" "%UPSTREAM_REQUEST_ATTEMPT_COUNT%" "redirected" "%REQ(x-envoy-original-url)%" "server" "%RESP(server)%" }}
+            {{- range $name, $value := dict "details" "%RESPONSE_CODE_DETAILS%" "attempts" "%UPSTREAM_REQUEST_ATTEMPT_COUNT%" "redirected" $redirects "server" "%RESP(server)%" }}
             - remove: x-idempotency-execution-{{ $name }}
             - append:
                 append_action: OVERWRITE_IF_EXISTS_OR_ADD
                 header: { key: x-idempotency-execution-{{ $name }}, value: {{ quote $value }} }
             {{- end }}
-            {{- if $hasRetryGuard }}
+            {{- if $isGateway }}
             # What the retry guard knows of all attempts replaces what Envoy says of the last one.
             {{- range list "details" "attempts" }}
             - append:
@@ -154,7 +167,7 @@ filter_chains:
           on_request_headers:
           - object_key: envoy.network.transport_socket.original_dst_address
             format_string: { text_format_source: { inline_string: "%REQ(x-idempotency-inbound-address)%" } }
-      {{- else if ne $target "istio-waypoint" }}
+      {{- else if $isGateway }}
       # A header that authentication has set could lead to another route than the one whose policies the request has passed.
       - name: same_route
         typed_config:
@@ -187,7 +200,7 @@ filter_chains:
       - name: envoy.filters.http.cors
         typed_config: { "@type": type.googleapis.com/envoy.extensions.filters.http.cors.v3.Cors }
       {{- end }}
-      {{- if $hasRetryGuard }}
+      {{- if $isGateway }}
       {{- $root.Files.Get "files/retry-claimed.yaml" | trim | nindent 6 }}
       {{- $root.Files.Get "files/retry-report.yaml" | trim | nindent 6 }}
       {{- end }}
@@ -195,7 +208,7 @@ filter_chains:
         typed_config:
           "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
           suppress_envoy_headers: {{ eq $target "envoy-gateway" }}
-          {{- if $hasRetryGuard }}
+          {{- if $isGateway }}
           upstream_http_filters:
           {{- include "idempotency.retryGuard" $root | nindent 10 }}
           - name: envoy.filters.http.upstream_codec

@@ -53,6 +53,21 @@ impl Configuration {
             .collect()
     }
 
+    pub fn with_header_prefix(mut self, prefix: &str) -> Configuration {
+        self.bootstrap["header_prefix"] = json!(prefix);
+        self
+    }
+
+    /// As while a change of the routes has reached only the clients' listener.
+    pub fn with_clients_routes_named(mut self, name: &str) -> Configuration {
+        walk(&mut self.listeners[0], &mut |settings| {
+            if settings.get("route").is_some() {
+                settings["name"] = json!(name);
+            }
+        });
+        self
+    }
+
     /// As with Istio's `pathNormalization: NONE`.
     pub fn without_path_normalization(mut self) -> Configuration {
         walk(&mut self.listeners[0], &mut |settings| {

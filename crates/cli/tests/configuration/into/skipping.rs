@@ -146,6 +146,27 @@ async fn a_claim_survives_an_internal_redirect_to_an_uncovered_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn under_a_header_prefix_a_redirected_payment_keeps_its_claim() {
+    let mut source = shop_with(&[route("/payments")]);
+    first_host(&mut source, 0)["retry_policy"] = json!({});
+    source["header_prefix"] = json!("x-shop");
+
+    let service = Origin::start().await;
+    let to_receipt = Reply::status(303).header("location", "http://shop.test/receipt");
+    service.respond("/payments", to_receipt);
+    service.respond("/receipt", Reply::status(503));
+
+    // `--into` detaches no route that follows redirects, but RDS can bring one later.
+    let mut protected = protect(&source, &[]);
+    first_host(&mut protected.bootstrap, 1)["routes"][0]["route"]["internal_redirect_policy"] =
+        json!({"redirect_response_codes": [303]});
+    let envoy = protected.start(&service).await;
+
+    let paid = send_twice(&envoy, &payment("/payments"), &service, "/payments").await;
+    assert_eq!(paid, ([503, 424], 1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn no_path_is_skipped_if_a_route_names_a_rule() {
     let mut naming = route("/refunds");
     naming["metadata"] = json!({"filter_metadata": {"idempotency": {"rule": "payments"}}});
