@@ -126,6 +126,7 @@ store:
   # On Istio, an AuthorizationPolicy and a NetworkPolicy admit only the proxies, and with sidecars their service. If
   # ztunnel doesn't capture the store's pods for a waypoint, only the NetworkPolicy does. To require a token too, set
   # this, and give the proxies the variable IDEMPOTENCY_STORE_TOKEN from it.
+  # While you change the token, the store also accepts the one in the Secret's key `previous-token`.
   tokenSecret: { name: "", key: token }
   replicas: 2
   # "[::]" in a cluster with IPv6.
@@ -174,7 +175,8 @@ istio:
 
 envoyGateway:
   # The listeners that answer 503 to a covered request while the filter is missing. Without this, such a request runs unprotected.
-  # Name the first listener of each port as NAMESPACE/GATEWAY/LISTENER. It needs `extensionApis.enableEnvoyPatchPolicy`.
+  # Name the first valid listener of each port as NAMESPACE/GATEWAY/LISTENER, or with XDSNameSchemeV2 the port, as tcp-80.
+  # It needs `extensionApis.enableEnvoyPatchPolicy`.
   backstop: []
   # With `routes`: the namespace of the Gateway, if it isn't theirs.
   gatewayNamespace: ""

@@ -6,11 +6,11 @@ use serde_json::{Value, json};
 
 use testkit::cli::Cli;
 use testkit::mesh::{self, Proxy, Role};
-use testkit::mesh_site::{SERVICE, payment, workload};
+use testkit::mesh_site::{SERVICE, payment, secret, workload};
 use testkit::{Protocol, ask, ask_until_decided, eventually, unique_key};
 
 use crate::helm_test;
-use crate::release::{Release, render};
+use crate::release::{Release, TOKEN, render};
 
 async fn keeps_the_guarantee(role: Role) {
     let mut release = Release::install(role, json!({})).await;
@@ -143,4 +143,26 @@ fn validate_has_no_finding_in_any_target() {
         &json!({"detachedDirect": [SERVICE]}),
         &["--allow", "direct-unchecked"],
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_store_takes_the_previous_token_beside_a_new_one() {
+    const NEW_TOKEN: &str = "the-token-that-new-proxies-present";
+
+    let mut release = Release::install(Role::EnvoyGateway, json!({})).await;
+    let old = release.pod().await;
+
+    let mut of_store = secret("default", "idempotency-store", "token", NEW_TOKEN);
+    of_store["stringData"]["previous-token"] = json!(TOKEN);
+    release.site.cluster.apply([of_store]);
+    release.roll_out_store([&old, &old]).await;
+
+    let of_proxies = secret(
+        "envoy-gateway-system",
+        "idempotency-store",
+        "token",
+        NEW_TOKEN,
+    );
+    let new = release.pod_with(vec![of_proxies]).await;
+    release.site.assert_race_runs_once([&old, &new]).await;
 }

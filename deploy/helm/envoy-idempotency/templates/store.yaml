@@ -95,6 +95,10 @@ spec:
           valueFrom: { secretKeyRef: {{ toJson $secret }} }
         {{- end }}
         {{- end }}
+        {{- with $store.tokenSecret.name }}
+        - name: IDEMPOTENCY_STORE_SECOND_TOKEN
+          valueFrom: { secretKeyRef: { name: {{ quote . }}, key: previous-token, optional: true } }
+        {{- end }}
         ports:
         - { name: grpc, containerPort: 9000 }
         - { name: http-admin, containerPort: 9001 }

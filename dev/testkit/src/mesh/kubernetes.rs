@@ -95,26 +95,34 @@ impl Cluster {
                 &known(entry, "name value valueFrom")["valueFrom"],
                 "secretKeyRef",
             )["secretKeyRef"];
-            let value = match known(source, "name key") {
+            let value = match known(source, "name key optional") {
                 Value::Null => text(&entry["value"]).to_owned(),
-                source => self.secret(in_namespace, text(&source["name"]), text(&source["key"])),
+                source => self.secret(in_namespace, source)?,
             };
-            (text(&entry["name"]).to_owned(), value)
+            Some((text(&entry["name"]).to_owned(), value))
         };
-        list(env).iter().map(variable).collect()
+        list(env).iter().filter_map(variable).collect()
     }
 
-    fn secret(&self, in_namespace: &str, called: &str, key: &str) -> String {
+    /// The value of a `secretKeyRef`, or `None` if its key is optional and missing.
+    fn secret(&self, in_namespace: &str, reference: &Value) -> Option<String> {
+        let called = text(&reference["name"]);
+        let key = text(&reference["key"]);
         let secret = self.get("Secret", in_namespace, called);
         let secret = secret
             .unwrap_or_else(|| panic!("the pod doesn't start: no Secret {in_namespace}/{called}"));
+
         if let Some(plain) = secret["stringData"][key].as_str() {
-            return plain.to_owned();
+            return Some(plain.to_owned());
         }
-        let encoded = secret["data"][key]
-            .as_str()
-            .unwrap_or_else(|| panic!("the Secret {called} has no {key}"));
-        String::from_utf8(BASE64_STANDARD.decode(encoded).expect("base64")).expect("text")
+        let Some(encoded) = secret["data"][key].as_str() else {
+            assert_eq!(
+                reference["optional"], true,
+                "the Secret {called} has no {key}"
+            );
+            return None;
+        };
+        Some(String::from_utf8(BASE64_STANDARD.decode(encoded).expect("base64")).expect("text"))
     }
 
     /// The resources of these kinds, a list with spaces.
