@@ -18,9 +18,8 @@ listener changes nothing, and only its status says so.
 {{- $unknown := $values.backstop }}
 {{- range .gateway.spec.listeners }}
   {{- $port := toString (int .port) }}
-  {{- if and (hasPrefix "HTTP" .protocol) (not (has $port $ports)) }}
-    {{- $ports = append $ports $port }}
-    {{- /* Envoy's listener has the name of the port's first one, or of the port. Without the controller's settings, either may count. */}}
+  {{- if hasPrefix "HTTP" .protocol }}
+    {{- /* Envoy's listener has the name of the port's first valid one, or of the port. Without the controller's settings, either may count. */}}
     {{- $name := printf "%s/%s/%s" $.gateway.metadata.namespace $.gateway.metadata.name .name }}
     {{- $schemes := list (dict "tcp" $name "quic" (print $name "-quic")) (dict "tcp" (print "tcp-" $port) "quic" (print "udp-" $port)) }}
     {{- if $settings }}
@@ -33,14 +32,15 @@ listener changes nothing, and only its status says so.
         {{- $unknown = without $unknown .tcp .quic }}
       {{- end }}
       {{- $advised = append $advised (get (first $schemes) $transport) }}
-      {{- if not $isListed }}
+      {{- if not (or $isListed (has $port $ports)) }}
         {{- $lacking = append $lacking (last $advised) }}
       {{- end }}
     {{- end }}
+    {{- $ports = append $ports $port }}
   {{- end }}
 {{- end }}
 {{- with $unknown }}
-  {{- fail (printf "Envoy has no listener %s: in `envoyGateway.backstop`, choose among %s" (first .) (join ", " $advised)) }}
+  {{- fail (printf "Envoy has no listener %s: in `envoyGateway.backstop`, choose among %s" (first .) (uniq $advised | join ", ")) }}
 {{- end }}
 {{- $_ := set . "listenersWithoutBackstop" $lacking }}
 {{- end }}

@@ -116,7 +116,8 @@
 {{- $values := .root.Values }}
 {{- $namesByPort := dict }}
 {{- range .gateway.spec.listeners }}
-  {{- $names := list (printf "%s/%s/%s" $.gateway.metadata.namespace $values.gateway .name) }}
+  {{- $own := printf "%s/%s/%s" $.gateway.metadata.namespace $values.gateway .name }}
+  {{- $names := list $own }}
   {{- $portName := printf "http-%d" (int .port) }}
   {{- if eq .protocol "HTTP" }}
     {{- $settings := and $values.detached (lookup "v1" "ConfigMap" $values.envoyGateway.proxyNamespace "envoy-gateway-config") }}
@@ -126,6 +127,11 @@
       {{- $names = prepend $names $portName }}
     {{- end }}
     {{- $names = get $namesByPort $portName | default $names }}
+    {{- if and $values.detached (has $own (include "idempotency.routeTables" $.root | fromJsonArray)) (not (has $own $names)) }}
+      {{- $doubt := printf "has other listeners in front of %s, and probably calls its route table %s. Without that in `routeTable`, requests run inline" .name (first $names) }}
+      {{- include "idempotency.report" (list $ "rule-unrouted" $.gateway $doubt "warnings") }}
+      {{- $names = append $names $own }}
+    {{- end }}
     {{- $_ := set $namesByPort $portName $names }}
   {{- end }}
   {{- if has .protocol (list "HTTP" "HTTPS") }}

@@ -30,7 +30,9 @@ fn a_backstop_that_would_not_apply_is_refused_and_the_notes_name_its_gaps() {
     let server = server_with_release();
     the_notes_name_the_gaps(&server);
     the_notes_name_a_listener_for_quic(&server);
+    the_notes_tell_shadow_mode_from_protection(&server);
     the_controller_decides_on_patches_and_names(&server);
+    any_listener_of_a_port_may_give_it_its_name(&server);
     merged_gateways_take_none(&server);
 }
 
@@ -111,6 +113,49 @@ fn the_controller_decides_on_patches_and_names(server: &ApiServer) {
             &format!("choose among {right}, "),
         );
     }
+}
+
+fn the_notes_tell_shadow_mode_from_protection(server: &ApiServer) {
+    let trial = json!({"name": "trial", "mode": "shadow", "match": {"path": {"prefix": "/trial"}}});
+
+    for (filter, in_shadow, is_protected) in [
+        (json!({"defaults": {"mode": "shadow"}}), "payments", false),
+        (json!({"rules": [trial]}), "trial", true),
+    ] {
+        let values = json!({"filter": filter}).to_string();
+        let notes = server.install(TARGET, &values).unwrap();
+
+        assert!(
+            notes.contains(&format!("IN SHADOW MODE: {in_shadow}.")),
+            "{notes}"
+        );
+        assert_eq!(notes.contains("protected once"), is_protected, "{notes}");
+    }
+}
+
+/// Envoy Gateway skips a listener that isn't valid, such as one without its certificate.
+fn any_listener_of_a_port_may_give_it_its_name(server: &ApiServer) {
+    configure_controller(
+        server,
+        &json!({"extensionApis": {"enableEnvoyPatchPolicy": true}}),
+    );
+    let front =
+        json!({"name": "front", "port": 80, "protocol": "HTTP", "hostname": "front.example.com"});
+    let patch = json!([{"op": "add", "path": "/spec/listeners/0", "value": front}]).to_string();
+    let gateway = "gateway.gateway.networking.k8s.io/eg";
+    server
+        .kubectl(&["patch", gateway, "--type=json", "--patch", &patch], "")
+        .unwrap();
+
+    let notes = server.install(TARGET, &values(&[HTTP])).unwrap();
+    assert!(
+        notes.contains("add to `envoyGateway.backstop`:\n- default/eg/front\n"),
+        "{notes}"
+    );
+    assert!(
+        notes.contains("probably calls its route table default/eg/front"),
+        "{notes}"
+    );
 }
 
 fn merged_gateways_take_none(server: &ApiServer) {
