@@ -603,7 +603,7 @@ codes! {
             correct [`routeTable`](reference/chart.md#detached-execution).",
     }
     SamePrefix = "same-prefix" {
-        meaning: "Two filters in one chain use the same key prefix in Redis.",
+        meaning: "Two filters in one chain, or two releases of the chart, use the same key prefix in their store.",
         remedy: "Give each its own `store.redis.key_prefix`.",
     }
     ScopeForgeable = "scope-forgeable" {

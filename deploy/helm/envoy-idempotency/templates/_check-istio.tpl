@@ -37,6 +37,7 @@
   {{- include "idempotency.checkDetachedOnIstio" (list . $services) }}
 {{- end }}
 {{- include "idempotency.checkRoutes" . }}
+{{- include "idempotency.checkPrefix" . }}
 {{- end }}
 
 {{/* Takes the root and a namespace. The pods there that have the proxies' labels and have not ended, as JSON. */}}

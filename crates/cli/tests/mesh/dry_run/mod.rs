@@ -6,8 +6,10 @@ mod cluster_checks;
 mod detached;
 pub mod helm;
 mod manual;
+mod prefix;
 mod rights;
 mod routes;
+mod settings;
 mod values;
 
 use std::io::Write;

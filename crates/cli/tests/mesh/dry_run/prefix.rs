@@ -1,0 +1,63 @@
+//! Two releases in a row must not share their records: the inner one would wait for the outer one's claim.
+
+use serde_json::{Value, json};
+
+use super::helm::resources;
+use super::routes::server_with_release;
+
+/// The resource of this kind and name that a release `other` with these values has.
+fn of_other_release(kind: &str, name: &str, values: &Value) -> Value {
+    let rendered = resources("istio-sidecar", &values.to_string());
+    let resource = rendered
+        .iter()
+        .find(|resource| resource["kind"] == kind && resource["metadata"]["name"] == name);
+
+    let text = resource.unwrap().to_string();
+    serde_json::from_str(&text.replace("idempotency-store", "other-store")).unwrap()
+}
+
+fn store_pod(name: &str, values: &Value) -> Value {
+    let mut pod =
+        of_other_release("Deployment", "idempotency-store", values)["spec"]["template"].take();
+    pod["apiVersion"] = json!("v1");
+    pod["kind"] = json!("Pod");
+    pod["metadata"]["name"] = json!(name);
+    pod["metadata"]["labels"]["app.kubernetes.io/instance"] = json!("other");
+    pod["spec"]["serviceAccountName"] = json!("idempotency-store");
+    pod
+}
+
+#[test]
+fn the_notes_name_another_release_with_the_same_records() {
+    let server = server_with_release();
+    let own_prefix = json!({"store": {"redis": {"key_prefix": "idem:own:"}}});
+    let notes = |filter: &Value| {
+        let values = json!({"detached": true, "filter": filter});
+        server
+            .install("istio-waypoint", &values.to_string())
+            .unwrap()
+    };
+
+    server.apply(&[
+        store_pod("prefixed", &json!({"filter": own_prefix})),
+        store_pod(
+            "elsewhere",
+            &json!({"redis": {"url": "redis://127.0.0.1:1"}}),
+        ),
+    ]);
+    let apart = notes(&json!({}));
+    assert!(!apart.contains("same-prefix"), "{apart}");
+
+    let mut plugin = of_other_release("WasmPlugin", "idempotency", &json!({}));
+    plugin["metadata"] = json!({"name": "outer", "namespace": "istio-system"});
+    server.apply(&[plugin]);
+
+    for (filter, entry) in [
+        (json!({}), "[same-prefix@WasmPlugin/istio-system/outer]"),
+        (own_prefix, "[same-prefix@Deployment/default/other-store]"),
+    ] {
+        let shared = notes(&filter);
+        assert!(shared.contains(entry), "{shared}");
+        assert_eq!(shared.matches("same-prefix").count(), 1, "{shared}");
+    }
+}
