@@ -623,6 +623,30 @@ tests:
   - expr: count(ALERTS{alertname="IdempotencyVmFailed",alertstate="firing"}) or vector(0)
     eval_time: 22m
     exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyBackstopRefuses fires
+  # On Istio, and on Envoy Gateway.
+  interval: 1m
+  input_series:
+  - { series: 'envoy_http_rbac_idempotency_backstop_{job="envoy",instance="a",authz_dry_run_result="denied"}', values: '0x20 1+1x20' }
+  - { series: 'envoy_http_rbac_shadow_denied{job="envoy",instance="b",envoy_rbac_http_prefix="idempotency_backstop_fee70ca7_"}', values: '0x20 1+1x20' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyBackstopRefuses",alertstate="firing"}) or vector(0)
+    eval_time: 29m
+    exp_samples: [ { labels: '{}', value: 2 } ]
+- name: IdempotencyBackstopRefuses stays quiet
+  # An upgrade's refusals, requests that pass, and another filter's dry run.
+  interval: 1m
+  input_series:
+  - { series: 'envoy_http_rbac_idempotency_backstop_{job="envoy",instance="a",authz_dry_run_result="denied"}', values: '0x20 30 40x20' }
+  - { series: 'envoy_http_rbac_idempotency_backstop_{job="envoy",instance="a",authz_dry_run_result="allowed"}', values: '0+9x40' }
+  - { series: 'envoy_http_rbac_shadow_denied{job="envoy",instance="b",envoy_rbac_http_prefix="firewall_"}', values: '0+9x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyBackstopRefuses",alertstate="firing"}) or vector(0)
+    eval_time: 25m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+  - expr: count(ALERTS{alertname="IdempotencyBackstopRefuses",alertstate="firing"}) or vector(0)
+    eval_time: 29m
+    exp_samples: [ { labels: '{}', value: 0 } ]
 - name: IdempotencyFilterAbsent fires
   # Istio's names, with a body reader.
   interval: 1m

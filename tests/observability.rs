@@ -45,6 +45,16 @@ fn series() -> BTreeSet<String> {
         ["open_records", "oldest_open_record_age_seconds", "store_up"]
             .map(|end| format!("idempotency_settle_{end}")),
     );
+    // The counters of the chart's backstop, and the label by which Envoy Gateway tells them apart.
+    names.extend(
+        [
+            "envoy_http_rbac_idempotency_backstop_",
+            "envoy_http_rbac_shadow_denied",
+            "envoy_rbac_http_prefix",
+            "idempotency_backstop_",
+        ]
+        .map(str::to_owned),
+    );
     // Made by Envoy as observability/by-rule.yaml says.
     names.insert("idempotency_by_rule".to_owned());
     for (name, kind) in metrics() {
@@ -134,7 +144,7 @@ fn every_alert_has_its_runbook_and_its_row_and_asks_for_metrics_that_exist() {
         }
         let command = page.split("```sh\n").nth(1).unwrap();
         assert!(
-            ["idempotency ", "redis-cli "]
+            ["idempotency ", "redis-cli ", "helm "]
                 .iter()
                 .any(|name| command.starts_with(name)),
             "{runbook}"

@@ -76,6 +76,9 @@ const WRITES: [Played; 2] = [
     ("IdempotencyWritesLost", "writes-lost", 0, ""),
 ];
 
+/// Its command needs a cluster, so `make cluster-test` plays it.
+const BACKSTOP: [Played; 1] = [("IdempotencyBackstopRefuses", "backstop", 0, "")];
+
 #[test]
 fn each_alert_is_played() {
     let rules = read("observability/alerts.yaml");
@@ -93,6 +96,7 @@ fn each_alert_is_played() {
         &REDIS,
         &LOSSES,
         &WRITES,
+        &BACKSTOP,
         &settle::ALERTS,
     ]
     .concat();
