@@ -74,10 +74,10 @@ cluster-test: ## follow the guides on a cluster with Istio or Envoy Gateway; CON
 	@$(if $(RELEASED),,$(MAKE) $(RELEASED_IMAGES))
 	@python3 -B tests/cluster/main.py --context '$(CONTEXT)' --images '$(or $(IMAGES),dist/images)' --released '$(or $(RELEASED),$(RELEASED_IMAGES))' $(ARGS)
 
-# The chart and the images of 0.6.0. They are built outside the checkout, whose .cargo/config.toml Cargo would apply.
-RELEASED_IMAGES := target/released-images-0.6.0
+# The chart and the images of 0.7.0. They are built outside the checkout, whose .cargo/config.toml Cargo would apply.
+RELEASED_IMAGES := target/released-images-0.7.0
 $(RELEASED_IMAGES):
-	source=$$(mktemp -d); trap 'rm -rf "$$source"' EXIT; git archive b21d8b09 | tar --extract --directory "$$source"; \
+	source=$$(mktemp -d); trap 'rm -rf "$$source"' EXIT; git archive f88a1229 | tar --extract --directory "$$source"; \
 	env -u IDEMPOTENCY_MODULE -u MAKEFLAGS make -C "$$source" images; mkdir -p target; mv "$$source/dist/images" $@
 
 .PHONY: browser-test

@@ -7,11 +7,11 @@ import uuid
 
 from cases import RELEASED, WITH_GRPC
 from namespace import NOT_PORTABLE
-from recoveries import CONTROLLER, SYSTEM, Recoveries
+from operations import NAME, Operations
+from recoveries import CONTROLLER, SYSTEM
 from shadow import Shadow
 from shell import expect, until
 
-NAME = "idempotency-test"
 TEAM_HOST = "team.example.com"
 
 POLICY = """
@@ -41,7 +41,7 @@ spec:
 MARKING_LUA = {"type": "Inline", "inline": 'function envoy_on_response(handle) handle:headers():add("x-policy", "applies") end'}
 
 
-class EnvoyGateway(Recoveries, Shadow):
+class EnvoyGateway(Operations, Shadow):
     page = "deploy/envoy-gateway.md"
     metrics_port = 19001
 
@@ -51,6 +51,10 @@ class EnvoyGateway(Recoveries, Shadow):
         self.check_policy_status("envoyextensionpolicy")
         self.check_policy_status("clienttrafficpolicy")
         self.check_backstop("EnvoyExtensionPolicy/idempotency")
+        self.check_backstop_alert(self.pods_of(self.proxies(), SYSTEM))
+        self.check_new_token()
+        self.check_rule_in_front()
+        self.check_listener_in_front()
         self.check_refusal(self.table("http"), "--set routeTable=wrong")
         self.check_refusal(f"BackendTrafficPolicy {self.namespace}/payments", manifests=BY_ADDRESS)
         self.check_first_install_refuses(f"route-retries@BackendTrafficPolicy/{self.namespace}/payments", RETRY_WITH_TIMEOUT)
@@ -75,10 +79,9 @@ class EnvoyGateway(Recoveries, Shadow):
         self.check_store()
         self.check_module_change()
         self.check_grpc_and_named_routes()
-        self.check_uninstall()
-        self.check_from_shadow_mode(self.guide("values") + self.registry_values(), self.proxies(), SYSTEM)
-        with self.without_patch_policies():
-            self.check_update_without_backstop()
+        self.check_removal(self.guide("restart"))
+        self.check_update_in_two_steps()
+        self.check_backstop_without_patches()
 
     def create_gateway(self):
         for api in ["enableLua", "enableEnvoyPatchPolicy"]:
@@ -99,7 +102,7 @@ class EnvoyGateway(Recoveries, Shadow):
             "default/eg": f"{self.namespace}/{NAME}",
             # The Gateway's pods and the token are in a namespace that the cluster's own Gateways share.
             r"\beg\b": NAME,
-            r"(name:|generic) idempotency-store": rf"\1 {NAME}",
+            r"(name:|generic|secret) idempotency-store": rf"\1 {NAME}",
             f"https://{self.host}/payments": f"{self.url}/payments -H 'host: {self.host}'",
         }
 
@@ -122,27 +125,20 @@ class EnvoyGateway(Recoveries, Shadow):
         finally:
             self.host = usual
 
-    def proxies(self):
-        return self.run(f"kubectl -n {SYSTEM} get deployments -l gateway.envoyproxy.io/owning-gateway-name={NAME} -o name").strip()
-
     def registry_values(self):
         return "module: { caSecret: registry }\n" if self.settings.registry_ca else ""
 
     def follow_guide(self):
         if self.settings.registry_ca:
             self.run(f"kubectl create secret generic registry --from-file=ca.crt={shlex.quote(self.settings.registry_ca)}")
-        self.shell.write("values.yaml", self.enforcing_values("values") + self.registry_values())
+        self.shell.write("values.yaml", self.guide("values") + self.registry_values())
 
-        # The install replaces the Gateway's pods, and with them all connections. Only its last command enables the filter.
-        *install, enable = self.guide("install").splitlines(keepends=True)
-        printed = self.run(self.guide("secrets") + "".join(install))
-        with self.older_connections():
-            printed += self.run(enable + self.guide("test"))
-        expect("WARNING" not in printed, printed)
+        notes = self.run(self.guide("secrets") + self.guide("install"))
+        printed = self.check_from_shadow_mode(notes, self.proxies(), SYSTEM, self.guide("test"))
         for value in ["routeTable", "envoyGateway.backstop"]:
             advice = printed.partition(f"add to `{value}`:")[2].split("\n\n")[0]
             expect(self.table("unlisted") in advice, f"the notes don't name the listener that {value} lacks: {printed}")
-        self.report("the guide protects the service", f"helm test passes at the first try; {len(printed.splitlines())} lines of output")
+        self.check_without_shadow_mode()
 
     def conditions_of(self, kind):
         policy = json.loads(self.run(f"kubectl get {kind} idempotency -o json"))
@@ -163,10 +159,6 @@ class EnvoyGateway(Recoveries, Shadow):
             for scheme in ["http", "https"]:
                 with self.on_host(host):
                     self.check_detached(self.url.replace("http", scheme), f"{scheme}://{host}")
-
-    def route_of(self, path):
-        answer = self.send(path, method="GET")
-        return answer["status"] == 200 and json.loads(answer["body"])["headers"].get("x-route")
 
     def check_later_route(self, name, path):
         until(f"the route {name} applies", lambda: all(self.route_of(path) == name for _ in range(8)))
@@ -248,8 +240,8 @@ class EnvoyGateway(Recoveries, Shadow):
         until("the policy applies", lambda: all(self.send(method="GET")["status"] == 401 for _ in range(8)))
         request = {"key": uuid.uuid4().hex, "headers": {"x-api-key": "of-gold"}}
         answers = [self.send(**request) for _ in range(2)]
-        expect([(it["status"], it["runs"]) for it in answers] == [(403, 0)] * 2, f"a changed route: {answers}")
-        self.report("a header of authentication leads to another route", "403, ran 0")
+        expect([(it["status"], it["runs"]) for it in answers] == [(503, 0)] * 2, f"a changed route: {answers}")
+        self.report("a header of authentication leads to another route", "503, ran 0")
         self.run("kubectl delete securitypolicy,httproute,secret gold")
         until("the policy is gone", lambda: all(self.send()["status"] == 201 for _ in range(8)))
 
@@ -268,21 +260,25 @@ class EnvoyGateway(Recoveries, Shadow):
         self.check_detached(self.url, "a route in `routes`")
         self.check_grpc(self.url, "grpc.example.com")
 
-    def check_update_without_backstop(self):
-        """The controller ignores an EnvoyPatchPolicy, which the values of 0.6.0 don't need."""
+    def check_update_in_two_steps(self):
+        def settle():
+            self.settle(self.proxies(), SYSTEM)
 
         def upgrade():
             self.run(self.upgrade(f"--set module.repository=released/envoy-idempotency,module.digest={self.settings.released_module}"))
-            notes = self.run(self.upgrade())
-            expect("envoyGateway.backstop" in notes, f"the notes don't ask for the backstop: {notes}")
+            self.run(self.upgrade())
 
-        values = self.guide("values", commit=RELEASED) + self.registry_values()
-        self.check_update(values, upgrade, lambda: self.settle(self.proxies(), SYSTEM))
+        self.check_update(self.enforcing_values("values", RELEASED) + self.registry_values(), upgrade, settle)
 
-        with_backstop = f"--set 'envoyGateway.backstop={{{self.table('http')}}}'"
-        self.check_refusal("enableEnvoyPatchPolicy", with_backstop)
-        self.run(self.upgrade(f"{with_backstop} --set checkCluster=false,verify.waitSeconds=10"))
-        until("helm test misses the backstop", self.fails_test_for_backstop, 180)
+    def check_backstop_without_patches(self):
+        with self.controller_with(self.controller_settings().replace("enableEnvoyPatchPolicy: true", "enableEnvoyPatchPolicy: false")):
+            notes = self.run(self.upgrade("--set envoyGateway.backstop=null"))
+            expect("set `envoyGateway.backstop`" in notes, f"the notes don't ask for the backstop: {notes}")
+            self.settle(self.proxies(), SYSTEM)
+
+            self.check_refusal("enableEnvoyPatchPolicy")
+            self.run(self.upgrade("--set checkCluster=false,verify.waitSeconds=10"))
+            until("helm test misses the backstop", self.fails_test_for_backstop, 180)
         self.report("a backstop that is not programmed", "helm test fails")
 
     def fails_test_for_backstop(self):

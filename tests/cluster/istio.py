@@ -1,12 +1,13 @@
 """The cases under Istio: in sidecars, on a gateway, and on a Gateway of the Gateway API."""
 
 import json
+import re
 import uuid
 
 from cases import RELEASED, STORE, WITH_GRPC
 from namespace import NOT_PORTABLE, QUICK
-from shadow import Shadow
-from shell import expect, until
+from shell import block, expect, until
+from stale import Stale
 
 SHORT_TRIES = '[ { "op": "replace", "path": "/spec/http/0/retries/perTryTimeout", "value": "1s" } ]'
 LATER_FILTER = """
@@ -92,14 +93,13 @@ spec:
 """
 
 
-class Istio(Shadow):
+class Istio(Stale):
     page = "deploy/istio.md"
     metrics_port = 15090
-    proxies = ""
 
     def follow_guide(self, values, pods):
-        """`pods` names the blocks that write the patch and set the guide's variables."""
-        self.shell.write("values.yaml", values)
+        """The arguments name blocks of the guide. Those of `pods` write the patch and set the guide's variables."""
+        self.shell.write("values.yaml", self.guide(values))
         without_secrets = "--set redis.passwordSecret.name= --set postgres.passwordSecret.name="
         notes = self.run(f'helm install idempotency "$CHART" -f values.yaml --set module.url= {without_secrets} --dry-run=server')
         expect(self.has_sidecars or "drains for only 5 seconds" in notes, "the install doesn't warn of Istio's default drain")
@@ -107,14 +107,17 @@ class Istio(Shadow):
         prepare = "".join(self.guide(name) for name in pods)
         self.run(prepare + self.guide("patch"))
         self.settle(self.proxies)
-        with self.older_connections():
-            printed = self.run(prepare + self.guide("install") + self.guide("test"))
-        expect("WARNING" not in printed, printed)
-        self.report("the guide", f"helm test passes at the first try; {len(printed.splitlines())} lines of output")
+        notes = self.run(prepare + self.guide("install"))
+        self.check_from_shadow_mode(notes, self.proxies, self.namespace, prepare + self.guide("restart") + self.guide("test"))
+        self.check_stale_proxy()
+        self.check_without_shadow_mode()
         self.check_backstop("WasmPlugin/idempotency")
 
+    def remove(self):
+        self.check_removal(f"PROXIES={self.proxies}\n" + self.guide("restart"))
+
     def check_update_with_old_pods(self, values, pods):
-        """The chart changes while the pods load the module of 0.6.0. The arguments name blocks of the guide."""
+        """The chart changes while the pods load the module of 0.7.0. The arguments name blocks of the guide."""
         settings = self.settings
         new_pods = "".join(self.guide(name) for name in [*pods, "patch"])
         old_pods = new_pods.replace(f"{settings.registry}/", f"{settings.registry}/released/")
@@ -130,7 +133,7 @@ class Istio(Shadow):
             replace_pods(new_pods)
 
         replace_pods(old_pods)
-        self.check_update(self.guide(values, commit=RELEASED), upgrade, before_rollback=lambda: replace_pods(old_pods))
+        self.check_update(self.enforcing_values(values, RELEASED), upgrade, before_rollback=lambda: replace_pods(old_pods))
 
     def check_log(self, answer):
         request_id = json.loads(answer["body"])["headers"]["x-request-id"]
@@ -158,7 +161,7 @@ class Sidecar(Istio):
     def check(self):
         self.url = "http://payments:8080"
         self.names["NS=default"] = f"NS={self.namespace}"
-        self.follow_guide(self.enforcing_values("sidecar-values"), ["sidecar-pods"])
+        self.follow_guide("sidecar-values", ["sidecar-pods"])
         self.check_refusal(f"Service {self.namespace}/undeclared", manifests=UNDECLARED_PORT)
         self.check_refusal(f"EnvoyFilter {self.namespace}/audit", manifests=LATER_FILTER)
         self.check_the_table()
@@ -175,7 +178,7 @@ class Sidecar(Istio):
         self.run(self.upgrade(WITH_GRPC))
         self.check_grpc("http://payments:8082")
         self.check_module_change(WITH_GRPC)
-        self.check_uninstall()
+        self.remove()
         self.check_update_with_old_pods("sidecar-values", ["sidecar-pods"])
 
     def check_identity(self):
@@ -262,7 +265,7 @@ class Gateway(Istio):
         }
         self.apply("istio-gateway.yaml")
         self.settle(self.proxies)
-        self.follow_guide(self.enforcing_values("values"), ["pods", "gateway-names"])
+        self.follow_guide("values", ["pods", "gateway-names"])
         self.check_refusal("http.8080", "--set routeTable=http.80")
         self.check_refusal(f"VirtualService {self.namespace}/admins", manifests=BY_CLAIM)
         self.check_first_install_refuses(f"route-retries@VirtualService/{self.namespace}/retrying", RETRYING)
@@ -286,10 +289,7 @@ class Gateway(Istio):
         self.run(self.upgrade())
         until("requests are detached again", lambda: all(self.after_a_timeout()["status"] == 201 for _ in range(3)))
         self.check_module_change()
-        self.check_uninstall()
-        # These proxies have counted the store's faults, and their draining listeners would lend a new release the old settings.
-        self.restart(self.proxies)
-        self.check_from_shadow_mode(self.guide("values"), self.proxies, self.namespace, self.guide("gateway-names") + self.guide("restart"))
+        self.remove()
         self.check_update_with_old_pods("values", ["pods", "gateway-names"])
 
     def check_later_retries(self):
@@ -359,14 +359,39 @@ class GatewayApi(Istio):
         self.apply("istio-gateway-api.yaml")
         self.run(f"kubectl wait --for create --timeout 1m {self.proxies}")
         self.settle(self.proxies)
-        self.follow_guide(self.enforcing_values("values"), ["pods", "gateway-names"])
+        self.follow_guide("values", ["pods", "gateway-names"])
         self.check_the_table()
         self.check_routes()
         self.check_detached("http://shop-istio", "HTTP, beside HTTPS")
+        self.check_sidecars_behind()
         self.check_failed_job()
         self.run("kubectl patch httproute payments --type json --patch-file /dev/stdin", ROUTE_RETRIES)
         self.check_later_retry("the route gets a retry", has_try_timeout=False)
         self.check_inline_retry("a header that a callout can't carry", headers=NOT_PORTABLE)
         self.check_losses()
         self.check_rollout()
-        self.check_uninstall()
+        self.remove()
+        self.check_update_with_old_pods("values", ["pods", "gateway-names"])
+
+    def check_sidecars_behind(self):
+        """The service gets sidecars, and a release with the guide's values for them, on the gateway's Redis."""
+        self.set_sidecars("true")
+        self.shell.write("inner.yaml", block(self.page, "sidecar-values").replace("mode: shadow", "mode: enforce"))
+        inner = f'inner "$CHART" -f inner.yaml --set registry={self.settings.registry},redis.url=redis://redis:6379,module.url='
+
+        notes = self.run(f"helm install {inner} --set filter.store.redis.key_prefix=idem:gateway: --dry-run=server")
+        expect(f"[same-prefix@Deployment/{self.namespace}/idempotency-store]" in notes, f"the notes don't name the other release: {notes}")
+
+        notes = self.run(f"helm install {inner} --set enabled=false --wait; helm upgrade {inner}")
+        expect("same-prefix" not in notes, notes)
+        sidecars = self.pods_of("deployment/payments")
+        with self.load("a gateway and sidecars on one Redis", [*QUICK * 3, {"delay": 1.5, "leaves": True}], after=50):
+            until("each sidecar has claimed a key", lambda: all(re.search(r"(?m)^idempotency_executed\S* [1-9]", self.metrics_of(pod)) for pod in sidecars))
+
+        self.run("helm uninstall inner")
+        self.set_sidecars("false")
+
+    def set_sidecars(self, injects):
+        patch = {"spec": {"template": {"metadata": {"labels": {"sidecar.istio.io/inject": injects}}}}}
+        self.run("kubectl patch deployment payments --patch-file /dev/stdin", json.dumps(patch))
+        self.settle("deployment/payments")

@@ -5,7 +5,7 @@ import re
 import uuid
 
 from namespace import NOT_PORTABLE, PAID, QUICK, Namespace
-from shell import expect, until
+from shell import ROOT, expect, until
 
 # The route's retries would repeat the last two. Only without a body does Node send a header in Latin-1.
 WITH_FAILURES = [*QUICK * 2, {"delay": 0, "status": 500}, {"delay": 0, "status": 500, "headers": NOT_PORTABLE, "body": ""}]
@@ -47,10 +47,10 @@ class Losses(Namespace):
         until(f"payments get {status}", lambda: self.ask("probe") == [f"{status}, ran 0"], 240)
         self.pay_on_each_connection()
 
-    def resources(self):
+    def resources(self, command="helm get manifest idempotency"):
         """The manifests of the release, by KIND/NAME."""
         manifests = {}
-        for manifest in re.split(r"(?m)^---$", self.run("helm get manifest idempotency")):
+        for manifest in re.split(r"(?m)^---$", self.run(command)):
             if found := re.search(r"(?m)^kind: (\w+)\nmetadata:\n  name: (\S+)", manifest):
                 manifests[f"{found[1]}/{found[2]}"] = manifest
             else:
@@ -61,7 +61,10 @@ class Losses(Namespace):
     def pruned(self, manifest):
         self.run("kubectl delete -f -", manifest)
         yield
-        # In Helm's name, so that its next upgrade finds no conflict.
+        self.apply_as_helm(manifest)
+
+    def apply_as_helm(self, manifest):
+        """In Helm's name, so that its next upgrade finds no conflict."""
         self.run("kubectl apply --server-side --field-manager helm -f -", manifest)
         self.run(f"kubectl annotate -f - meta.helm.sh/release-name=idempotency meta.helm.sh/release-namespace={self.namespace}", manifest)
 
@@ -93,6 +96,14 @@ class Losses(Namespace):
 
         expect([answer["status"] for answer in answers] == [201, 200], f"without {name}: {answers}")
         self.report(f"without {name}", "503, ran 0; uncovered requests pass")
+
+    def check_backstop_alert(self, pods):
+        """One of the series that the alert selects has counted a refusal."""
+        alert = (ROOT / "observability/alerts.yaml").read_text().partition("IdempotencyBackstopRefuses")[2].partition("for:")[0]
+        selectors = re.findall(r'(\w+)\{(\w+)=~?"(.*?)"', alert)
+        metrics = "".join(map(self.metrics_of, pods))
+        has_counted = any(re.search(rf'(?m)^{name}\{{.*{label}="{value}".* [1-9]', metrics) for name, label, value in selectors)
+        expect(has_counted, f"none of {selectors} has counted the backstop's refusals")
 
     def await_backstop(self, path):
         """A connection from before still has the filter, so a payment may run once until then."""

@@ -98,7 +98,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--context", required=True)
     parser.add_argument("--images", type=pathlib.Path, required=True, help="what `make images` has built")
-    parser.add_argument("--released", type=pathlib.Path, required=True, help="the same of 0.6.0")
+    parser.add_argument("--released", type=pathlib.Path, required=True, help="the same of 0.7.0")
     parser.add_argument("targets", nargs="*", help=f"of {', '.join(TARGETS)}; by default all that the cluster has")
     arguments = parser.parse_args()
     # To kubectl, an empty name means the current context.

@@ -22,6 +22,7 @@ class Namespace:
     page = ""
     has_sidecars = False
     database = "redis"
+    metrics_port = 0
     host = "payments.example.com"
 
     def __init__(self, name, settings, folder):
@@ -44,9 +45,8 @@ class Namespace:
             text = re.sub(sample, own, text)
         return text
 
-    def enforcing_values(self, name):
-        """Most cases enforce from the first install on, with the default fingerprint and failed_ttl."""
-        return re.sub(r"(?m)^    (mode|fingerprint|failed_ttl): .*\n", "", self.guide(name))
+    def enforcing_values(self, name, commit=None):
+        return self.guide(name, commit=commit).replace("mode: shadow", "mode: enforce")
 
     def apply(self, name):
         text = (ROOT / "tests/cluster/manifests" / name).read_text()
@@ -103,9 +103,9 @@ class Namespace:
         print(f"{self.name}: {case}: {text}", flush=True)
 
     @contextlib.contextmanager
-    def load(self, case, kinds=MIXED, also=(), after=25):
-        """Pays five times a second, and `after` times more at the end. Each payment must run once and end with 201, or as `also` says."""
-        self.ask("start", url=f"{self.url}/payments", host=self.host, rate=5, kinds=kinds)
+    def load(self, case, kinds=MIXED, also=(), after=25, rate=5, may_refuse=True):
+        """Pays `rate` times a second, and `after` times more at the end. Each payment must run once and end with 201, or as `also` says."""
+        self.ask("start", url=f"{self.url}/payments", host=self.host, rate=rate, kinds=kinds)
         self.ask("more", count=10)
         yield
         self.ask("more", count=after)
@@ -113,6 +113,7 @@ class Namespace:
         ends = [f"{count} x {end}" for end, count in counts["ends"].items()]
         self.report(case, "; ".join(ends + [f"on the way {refusal}" for refusal in counts["refusals"]]))
         expect(PAID in counts["ends"] and set(counts["ends"]) <= {PAID, *also}, f"{case}: {counts}")
+        expect(may_refuse or not counts["refusals"], f"{case}: {counts}")
 
     def upgrade(self, flags="", chart='"$CHART"'):
         return f"helm upgrade idempotency {chart} -f values.yaml --wait --timeout 5m {flags}"
@@ -127,6 +128,14 @@ class Namespace:
         self.run(f"{kubectl} rollout status --timeout 5m {deployment}")
         selector = self.selector_of(deployment, namespace)
         until("the old pods have ended", lambda: not self.run(f"{kubectl} get pods -l {selector} -o jsonpath={{..deletionTimestamp}}"), 180)
+
+    def pods_of(self, deployment, namespace=None):
+        listed = self.run(f"kubectl -n {namespace or self.namespace} get pods -l {self.selector_of(deployment, namespace)} -o json")
+        return [pod for pod in json.loads(listed)["items"] if "deletionTimestamp" not in pod["metadata"]]
+
+    def metrics_of(self, pod):
+        path = "/api/v1/namespaces/{namespace}/pods/{name}".format(**pod["metadata"])
+        return self.run(f"kubectl get --raw {path}:{self.metrics_port}/proxy/stats/prometheus")
 
     def selector_of(self, deployment, namespace=None):
         labels = self.run(f"kubectl -n {namespace or self.namespace} get {deployment} -o jsonpath={{.spec.selector.matchLabels}}")

@@ -83,10 +83,10 @@ class Recoveries(Cases):
         self.restart(CONTROLLER, SYSTEM)
 
     @contextlib.contextmanager
-    def without_patch_policies(self):
-        settings = self.controller_settings()
+    def controller_with(self, settings):
+        usual = self.controller_settings()
         try:
-            self.configure_controller(settings.replace("enableEnvoyPatchPolicy: true", "enableEnvoyPatchPolicy: false"))
+            self.configure_controller(settings)
             yield
         finally:
-            self.configure_controller(settings)
+            self.configure_controller(usual)

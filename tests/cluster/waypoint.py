@@ -78,7 +78,7 @@ class Waypoint(Istio):
             {USE_WAYPOINT}""")
         self.settle(self.proxies)
         self.admit_only_the_waypoint()
-        self.follow_guide(self.enforcing_values("waypoint-values"), ["pods", "waypoint-names"])
+        self.follow_guide("waypoint-values", ["pods", "waypoint-names"])
         self.check_other_service()
         self.check_ways_around()
         self.check_refusal(f"DestinationRule {self.namespace}/sticky", manifests=STICKY)
@@ -96,7 +96,7 @@ class Waypoint(Istio):
         self.run(self.upgrade(WITH_GRPC))
         self.check_grpc("http://payments:8082")
         self.check_refusal(f"WasmPlugin {self.namespace}/audit", manifests=LATER_PLUGIN)
-        self.check_uninstall()
+        self.remove()
         self.check_update_with_old_pods("waypoint-values", ["pods", "waypoint-names"])
 
     def cluster(self, port):

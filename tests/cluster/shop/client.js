@@ -65,11 +65,19 @@ async function pay({ url, patience = 90, ...target }, { delay, leaves, status = 
   return { key: request.key, end: isSame ? `${first.status}` : `${first.status} and another ${second.status}` };
 }
 
+// On a busy node the store can time out. Nothing has run then, so the client tries again with the same key.
+async function sendPastBusyStore(request, tries = 5) {
+  const answer = await send(request);
+  if (tries === 1 || !answer.body.includes("store-unavailable")) return answer;
+  await sleep(1000);
+  return sendPastBusyStore(request, tries - 1);
+}
+
 // A payment and its retry, on the agent's connection unless the proxy has closed that.
 async function payOn(agent, target) {
   const request = { ...target, agent, key: randomUUID() };
-  const first = await send(request);
-  const second = await send(request);
+  const first = await sendPastBusyStore(request);
+  const second = await sendPastBusyStore(request);
   return `${first.status} and ${second.status}, ran ${runs(request.key)}`;
 }
 
