@@ -134,6 +134,8 @@ fn on_istio_it_first_pushes_the_settings_to_the_proxies_of_the_release() {
             assert_eq!(hooks.len(), count, "{target}");
 
             let push = hooks[0];
+            assert_eq!(push["metadata"]["name"], hooks[1]["metadata"]["name"]);
+
             let installed = rendered.iter().find(|resource| {
                 resource["kind"] == push["kind"] && resource["metadata"]["name"] == "idempotency"
             });

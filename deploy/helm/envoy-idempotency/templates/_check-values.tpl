@@ -214,8 +214,8 @@
       {{- fail (printf "remove the port from the host %s: a request with another port or none takes the same route, and would run unprotected" .) }}
     {{- end }}
   {{- end }}
-  {{- if not (get (dict "inline" true "detached" $.Values.detached "detached_direct" $.Values.detachedDirect) .execution) }}
-    {{- fail (printf "remove `execution: %s` from `filter`: the chart can detach requests only with `detached` or `detachedDirect`" .execution) }}
+  {{- if not (get (dict "inline" true "detached" $.Values.detached "detached_direct" $.Values.detachedDirect) (toString .execution)) }}
+    {{- fail (printf "remove `execution: %v` from `filter`: the chart can detach requests only with `detached` or `detachedDirect`" .execution) }}
   {{- end }}
   {{- $body := include "idempotency.bytes" .max_request_body_bytes | int64 }}
   {{- if ge $body (int64 $.Values.bufferBytes) }}

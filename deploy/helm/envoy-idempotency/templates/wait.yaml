@@ -1,17 +1,33 @@
 {{- $seconds := include "idempotency.waitSeconds" . | int }}
 {{- /* Without a request, the test can only fail, and should do so at once. */}}
-{{- if and $seconds .Values.enabled .Values.verify.secret }}
+{{- $waits := and (gt $seconds 0) (not (empty .Values.verify.secret)) }}
 {{- $isIstio := ne .Values.target "envoy-gateway" }}
 {{- $namespace := ternary .Release.Namespace .Values.envoyGateway.proxyNamespace $isIstio }}
 {{- /*
-Releases of several namespaces can share that of the proxies, hence the hash. The Service has the pod's name, because
-`helm test --logs` of some versions fails unless each hook names a pod.
+Releases of several namespaces can share that of the proxies, hence the hash. The other hooks have the name of the test's first
+pod, because `helm test --logs` of some versions stops at a hook that names none.
 */}}
 {{- $hash := printf "%s/%s" .Release.Namespace .Release.Name | sha256sum | trunc 8 }}
 {{- $name := printf "%s-wait-%s" (trunc 49 .Release.Name) $hash }}
+{{- if and .Values.enabled $isIstio }}
+# Istio's agent can swap two updates, and so keep old settings. Any new EnvoyFilter makes istiod send the present ones again.
+apiVersion: networking.istio.io/v1alpha3
+kind: EnvoyFilter
+metadata:
+  name: {{ ternary $name (print .Release.Name "-verify") $waits }}
+  namespace: {{ $namespace | quote }}
+  labels: {{- include "idempotency.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: test
+    helm.sh/hook-weight: "-3"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+spec: {{- include "idempotency.envoyFilterTarget" . | trim | nindent 2 }}
+{{- end }}
+{{- if and .Values.enabled $waits }}
 {{- $own := dict "app.kubernetes.io/name" .Chart.Name "app.kubernetes.io/instance" .Release.Name "app.kubernetes.io/component" "wait" }}
 {{- $outsideMesh := dict "sidecar.istio.io/inject" "false" "istio.io/dataplane-mode" "none" }}
-{{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-weight" "-1" "helm.sh/hook-delete-policy" "before-hook-creation" -}}
+{{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-weight" "-1" "helm.sh/hook-delete-policy" "before-hook-creation" }}
+---
 # Lists the proxies' pods in DNS, so that the wait needs no API token. As a hook, it asks no further right of an upgrade.
 apiVersion: v1
 kind: Service
