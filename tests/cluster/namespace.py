@@ -135,7 +135,8 @@ class Namespace:
 
     def metrics_of(self, pod):
         path = "/api/v1/namespaces/{namespace}/pods/{name}".format(**pod["metadata"])
-        return self.run(f"kubectl get --raw {path}:{self.metrics_port}/proxy/stats/prometheus")
+        # Envoy doesn't answer while it compiles the module.
+        return until(f"{path} serves its metrics", lambda: self.shell.attempt(f"kubectl get --raw {path}:{self.metrics_port}/proxy/stats/prometheus").stdout)
 
     def selector_of(self, deployment, namespace=None):
         labels = self.run(f"kubectl -n {namespace or self.namespace} get {deployment} -o jsonpath={{.spec.selector.matchLabels}}")

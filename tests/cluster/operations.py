@@ -33,7 +33,8 @@ class Operations(Recoveries):
 
         before = secret()
         with self.load("a new token for the store", WITH_SLOW, may_refuse=False):
-            self.run(self.guide("new-token") + self.guide("restart") + self.guide("old-token"))
+            # The guide allows a second run of its first block.
+            self.run(self.guide("new-token") * 2 + self.guide("restart") + self.guide("old-token"))
             self.settle(STORE)
         expect(before["token"] not in secret().values(), "the store still has the old token")
 
