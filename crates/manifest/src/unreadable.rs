@@ -6,6 +6,7 @@
 
 mod fields;
 mod mesh_fields;
+mod shapes;
 
 use self::fields::Shape;
 use crate::node::{Node, Value};

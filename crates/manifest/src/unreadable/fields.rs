@@ -3,6 +3,7 @@
 //! A name in these tables stands for that field at any depth. `parent.name` stands for it in one
 //! parent, `.name` at the top of a document, and `parent.*` for each member of that parent.
 
+use super::shapes::Shapes;
 use super::{Field, mesh_fields};
 use crate::node::{Node, Value, spells_field};
 use crate::proto;
@@ -102,17 +103,6 @@ const ENVOY_SHAPES: Shapes = Shapes {
 
 /// The headers with these beginnings steer Envoy or the filter.
 const STEERING_HEADERS: [&str; 4] = [":", "host", "x-envoy-", "x-idempotency-"];
-
-/// The fields of each shape.
-pub struct Shapes {
-    pub maps: &'static [&'static str],
-    pub lists_of_maps: &'static [&'static str],
-    pub texts: &'static [&'static str],
-    pub lists_of_texts: &'static [&'static str],
-    pub booleans: &'static [&'static str],
-    pub durations: &'static [&'static str],
-    pub numbers: &'static [&'static str],
-}
 
 #[derive(Clone, Copy)]
 pub enum Shape {

@@ -1,6 +1,6 @@
 //! Which shapes the checks expect in a mesh's resources, in the notation of [`super::fields`].
 
-use super::fields::Shapes;
+use super::shapes::Shapes;
 
 #[rustfmt::skip]
 pub const SHAPES: Shapes = Shapes {
