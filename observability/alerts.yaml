@@ -286,18 +286,6 @@ groups:
       description: 'The filter was never loaded. Under FAIL_OPEN every request passes unprotected.'
       runbook_url: docs/runbooks/vm-failed.md
 
-  - alert: IdempotencyBackstopRefuses
-    # The names of Istio, and of Envoy Gateway. An upgrade can cause refusals until older connections have drained.
-    expr: |
-      increase(envoy_http_rbac_idempotency_backstop_{authz_dry_run_result="denied"}[5m]) > 0
-      or increase(envoy_http_rbac_shadow_denied{envoy_rbac_http_prefix=~"idempotency_backstop_.*"}[5m]) > 0
-    for: 7m
-    labels: { severity: critical }
-    annotations:
-      summary: 'The backstop refuses requests on {{ $labels.instance }}'
-      description: '{{ $value | printf "%.0f" }} requests of the last 5 minutes got 503, because the proxy lacks the filter or is still in shadow mode. They did not run.'
-      runbook_url: docs/runbooks/backstop.md
-
   - alert: IdempotencyInternalErrors
     expr: increase(idempotency_unexpected_events[15m]) > 0 or increase(idempotency_host_errors[15m]) > 0
     labels: { severity: warning }
@@ -327,6 +315,21 @@ groups:
       summary: 'settle on {{ $labels.instance }} can not read the store'
       description: 'It finds no new open records, so nobody asks about them, and IdempotencyRecordsStayOpen does not count them.'
       runbook_url: docs/runbooks/open-records.md
+
+# Only the proxies of the Helm chart have these metrics.
+- name: idempotency-chart
+  rules:
+  - alert: IdempotencyBackstopRefuses
+    # The names of Istio, and of Envoy Gateway. An upgrade can cause refusals until older connections have drained.
+    expr: |
+      increase(envoy_http_rbac_idempotency_backstop_{authz_dry_run_result="denied"}[5m]) > 0
+      or increase(envoy_http_rbac_shadow_denied{envoy_rbac_http_prefix=~"idempotency_backstop_.*"}[5m]) > 0
+    for: 7m
+    labels: { severity: critical }
+    annotations:
+      summary: 'The backstop refuses requests on {{ $labels.instance }}'
+      description: '{{ $value | printf "%.0f" }} requests of the last 5 minutes got 503, because the proxy lacks the filter or is still in shadow mode. They did not run.'
+      runbook_url: docs/runbooks/backstop.md
 
 # Envoy's own metrics have the plugin's name, which in a mesh only contains `idempotency`. This group records their sums
 # under the names that the alerts and the dashboard read. On Google's managed Prometheus, delete it: see
