@@ -7,8 +7,8 @@ use envoy_config::largest_body;
 use idempotency::config::{Config, Mode, PathMatcher, Rule};
 use idempotency_manifest::{Manifest, Span};
 use idempotency_model::envoy::{
-    ConnectionManager, GuardGap, HttpFilter, RefusedStreams, RetryPolicy, RouteAction, RouteLevel,
-    RouteRetries,
+    ConnectionManager, GuardGap, HttpFilter, Mechanism, RefusedStreams, Risk, RouteAction,
+    RouteLevel, RouteRetries,
 };
 use idempotency_model::meaning::Effects;
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
@@ -166,7 +166,7 @@ impl<'m> Planner<'m> {
         let takes = self.takes(visited, mode)?;
         let position = visited.position?;
 
-        let faults = self.faults(visited, action, &retries, takes);
+        let faults = self.faults(visited, &retries, takes);
         let loses_retries = faults
             .iter()
             .any(|fault| matches!(fault, Fault::Retries(_)));
@@ -235,34 +235,39 @@ impl<'m> Planner<'m> {
     fn faults(
         &self,
         visited: &VisitedRoute<'_, '_>,
-        action: RouteAction<'_>,
         retries: &RouteRetries<'_>,
         takes: Takes,
     ) -> Vec<Fault> {
-        let [route, host, table] = visited.settings();
-        let levels = [action.level(), host, table];
-        let mut faults = Vec::new();
-
-        let gap = if self.has_guard {
-            retries.guard_gap(self.config)
+        let mechanism = if self.has_guard {
+            Mechanism::Guard
         } else {
-            retries.copying_gap()
+            Mechanism::SingleAttempt
         };
-        if let Some(gap) = gap
-            && self.needs_guard(retries)
-        {
-            faults.push(Fault::Retries(gap));
+        let verdict = retries.verdict(mechanism, self.config);
+
+        let mut faults = Vec::new();
+        let mut loses_retries = false;
+        for risk in verdict.risks {
+            match risk {
+                Risk::HedgePolicy(_) => faults.push(Fault::Hedging),
+                Risk::Mirrors(_) => faults.push(Fault::Mirrors),
+                Risk::UnsafePolicy(_)
+                | Risk::UnsafeHeader(_)
+                | Risk::UnreadablePolicy
+                | Risk::TryTimeout { .. }
+                | Risk::OtherTryLimit => loses_retries = true,
+                Risk::Distrusted {
+                    is_any_enforced, ..
+                } => loses_retries |= is_any_enforced,
+                // It acts only on the timeout of a try, which is a risk of its own.
+                Risk::HedgeHeader(_) => {}
+            }
+        }
+        if loses_retries && let Some(gap) = verdict.gap {
+            faults.insert(0, Fault::Retries(gap));
         }
 
-        let hedge_policy = levels.iter().find_map(|level| level.hedge_policy());
-        if hedge_policy.is_some_and(|policy| policy.sends_copies()) {
-            faults.push(Fault::Hedging);
-        }
-
-        if RouteLevel::mirrors_span(&levels).is_some() {
-            faults.push(Fault::Mirrors);
-        }
-
+        let [route, host, _] = visited.settings();
         let buffer = [route, host]
             .into_iter()
             .find_map(RouteLevel::buffer_limit)
@@ -273,20 +278,6 @@ impl<'m> Planner<'m> {
         }
 
         faults
-    }
-
-    /// Whether the retries would harm a covered request without the guard.
-    fn needs_guard(&self, retries: &RouteRetries<'_>) -> bool {
-        if retries.conditions().is_empty() {
-            return retries.policy.is_some_and(RetryPolicy::is_unreadable);
-        }
-
-        // A rule that distrusts retries records a failure after one, even if nothing ran.
-        let is_trusted = self
-            .config
-            .enforced_rules()
-            .all(|rule| rule.trust_route_retries);
-        !is_trusted || retries.limits_tries() || !retries.has_only_safe_conditions()
     }
 
     /// Decides what the route needs so that a refused HTTP/2 stream doesn't block its key.

@@ -64,6 +64,7 @@ pub mod path_rewrite;
 mod pinning;
 mod redis;
 mod retry_guard;
+mod retry_verdict;
 mod route;
 mod route_condition;
 mod route_retries;
@@ -93,6 +94,7 @@ pub use self::redis::{DataSource, RedisProxy};
 pub use self::retry_guard::names_retry_header;
 pub use self::retry_guard::{Guard, RetryControl};
 pub(crate) use self::retry_guard::{RETRY_HEADER_WORDS, has_single_attempt_mark};
+pub use self::retry_verdict::{Mechanism, RetryVerdict, Risk};
 pub use self::route::{
     Destination, Levels, RetryPolicy, Route, RouteAction, RouteLevel, RouteTable, SAFE_RETRIES,
     VirtualHost,

@@ -27,11 +27,17 @@ pub struct RouteRetries<'m> {
     pub policy: Option<RetryPolicy<'m>>,
     /// The headers that the route, or a filter, adds for the router.
     pub headers: Vec<RetryHeader<'m>>,
-    has_hedge_policy: bool,
-    has_mirrors: bool,
+    pub(super) copies: Copies,
     has_header_prefix: bool,
     /// `None` if the files don't show them all.
     clusters: Option<Vec<Cluster<'m>>>,
+}
+
+/// The settings that copy a request while its first try still runs.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Copies {
+    pub hedging: Option<Span>,
+    pub mirrors: Option<Span>,
 }
 
 /// A header such as `x-envoy-retry-on`.
@@ -104,38 +110,40 @@ impl<'m> RouteRetries<'m> {
         } else {
             None
         };
-        let hedge_policy = policy_levels.iter().find_map(|level| level.hedge_policy());
 
         Some(Self {
             policy: policy_levels.iter().find_map(|level| level.retry_policy()),
             headers: retry_headers(manifest, &header_levels, filters),
-            has_hedge_policy: hedge_policy.is_some_and(|policy| policy.sends_copies()),
-            has_mirrors: RouteLevel::mirrors_span(&policy_levels).is_some(),
+            copies: Copies::of(&policy_levels),
             has_header_prefix: manifest.header_prefix.is_some(),
             clusters,
         })
     }
 
     /// Lists the retry conditions from the route's policy and from headers, but not from clusters.
-    /// A policy with `num_retries: 0` counts only if a header can raise that number.
     pub fn conditions(&self) -> Vec<&'m str> {
         if self.is_switched_off() {
             return Vec::new();
         }
 
         let mut conditions = Vec::new();
-        if let Some(policy) = self.policy
-            && (policy.allows_retries() || self.header(RetryHeaderKind::MaxRetries).is_some())
-        {
+        if let Some(policy) = self.active_policy() {
             conditions.extend(policy.conditions());
         }
         conditions.extend(self.headers.iter().flat_map(RetryHeader::conditions));
         conditions
     }
 
+    /// A policy with `num_retries: 0` counts only if a header can raise that number.
+    pub(super) fn active_policy(&self) -> Option<RetryPolicy<'m>> {
+        let has_count_header = self.header(RetryHeaderKind::MaxRetries).is_some();
+        self.policy
+            .filter(|policy| policy.allows_retries() || has_count_header)
+    }
+
     /// Whether the route's policy rules out every retry, even one that a header asks for. It
     /// doesn't if a cluster has a policy, which replaces the route's.
-    pub fn is_switched_off(&self) -> bool {
+    fn is_switched_off(&self) -> bool {
         self.policy.is_some_and(RetryPolicy::matches_no_request) && !self.has_cluster_policy()
     }
 
@@ -143,7 +151,7 @@ impl<'m> RouteRetries<'m> {
         self.cluster_policies().next().is_some()
     }
 
-    pub fn header(&self, kind: RetryHeaderKind) -> Option<RetryHeader<'m>> {
+    fn header(&self, kind: RetryHeaderKind) -> Option<RetryHeader<'m>> {
         self.headers
             .iter()
             .copied()
@@ -156,16 +164,9 @@ impl<'m> RouteRetries<'m> {
             || self.header(RetryHeaderKind::PerTryTimeout).is_some()
     }
 
-    /// Whether the route's own settings retry only what has never reached the service.
-    pub fn has_only_safe_conditions(&self) -> bool {
-        self.conditions()
-            .iter()
-            .all(|condition| SAFE_RETRIES.contains(condition))
-    }
-
     /// Returns the first reason why the retry guard may not cover these retries, or `None` if it
     /// covers them.
-    pub fn guard_gap(&self, config: &Config) -> Option<GuardGap> {
+    pub(super) fn guard_gap(&self, config: &Config) -> Option<GuardGap> {
         // With `trust_route_retries`, version 0.5.0 of the module releases the key if a try is
         // reset and its retry finds no healthy host.
         if config.enforced_rules().any(|rule| rule.trust_route_retries) {
@@ -192,15 +193,15 @@ impl<'m> RouteRetries<'m> {
     }
 
     /// Finds a setting that ends or copies an attempt, whatever the conditions for retries are.
-    pub fn copying_gap(&self) -> Option<GuardGap> {
-        if self.has_hedge_policy || self.header(RetryHeaderKind::Hedging).is_some() {
+    pub(super) fn copying_gap(&self) -> Option<GuardGap> {
+        if self.copies.hedging.is_some() || self.header(RetryHeaderKind::Hedging).is_some() {
             return Some(GuardGap::Hedging);
         }
         if self.limits_tries() || self.cluster_policies().any(RetryPolicy::limits_tries) {
             return Some(GuardGap::PerTryTimeout);
         }
 
-        self.has_mirrors.then_some(GuardGap::Mirrors)
+        self.copies.mirrors.map(|_| GuardGap::Mirrors)
     }
 
     /// Classifies how the route retries a refused HTTP/2 stream. Clusters that speak only HTTP/1
@@ -223,7 +224,7 @@ impl<'m> RouteRetries<'m> {
     }
 
     /// Whether the route retries an unsafe reset: one after which the service may have run.
-    pub fn retries_unsafe_resets(&self) -> bool {
+    pub(super) fn retries_unsafe_resets(&self) -> bool {
         self.all_conditions().into_iter().any(is_unsafe_reset)
     }
 
@@ -248,6 +249,21 @@ impl<'m> RouteRetries<'m> {
             .iter()
             .flatten()
             .filter_map(|cluster| cluster.retry_policy())
+    }
+}
+
+impl Copies {
+    /// The first of the `levels` that has a setting decides.
+    pub(super) fn of(levels: &[RouteLevel<'_>]) -> Self {
+        let hedging = match levels.iter().find_map(|level| level.hedge_policy()) {
+            Some(policy) if policy.sends_copies() => Some(policy.span()),
+            Some(_) | None => None,
+        };
+
+        Self {
+            hedging,
+            mirrors: RouteLevel::mirrors_span(levels),
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use idempotency::config::{Config, Mode, Rule};
 use idempotency_manifest::{Filter, Manifest, Span};
 use idempotency_model::envoy::{
     Cluster, ConnectionManager, GuardGap, GuardNeed, HttpFilter, RefusedStreams, RetryControl,
-    RetryHeaderKind, RetryPolicy, RouteAction, RouteLevel, RouteRetries, SAFE_RETRIES,
+    Risk, RouteAction, RouteLevel, RouteRetries, SAFE_RETRIES,
 };
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table::VisitedRoute;
@@ -128,19 +128,17 @@ impl<'a> RetryCheck<'a> {
             return;
         }
 
-        let gap = self.find_gap(visited, &retries);
-        let is_guarded = stops_retries && gap.is_none();
+        let mechanism = self
+            .control
+            .on_route(&visited.levels, &retries, self.has_second_filter());
+        let verdict = retries.verdict(mechanism, self.config);
         let unguarded = Unguarded {
             path,
             overlap: &overlap,
-            gap,
+            gap: verdict.gap,
         };
-
-        let [_, host, table] = visited.settings();
-        check_hedging_and_mirrors(&[action.level(), host, table], &unguarded, report);
-
-        if !is_guarded && !retries.is_switched_off() {
-            self.check_unguarded_retries(&retries, &unguarded, report);
+        for risk in verdict.risks {
+            self.report_risk(risk, &unguarded, report);
         }
 
         self.check_pinned_clusters(action, path, report);
@@ -149,7 +147,7 @@ impl<'a> RetryCheck<'a> {
             .filter_map(|name| Cluster::named(self.manifest, name))
         {
             let (direct, _) = visited.find(rules, |rule| rule.is_direct);
-            if !is_guarded {
+            if !verdict.is_stopped {
                 self.check_cluster_policy(cluster, &unguarded, report);
             } else if direct != Overlap::No {
                 // A direct execution has a router of its own, without the guard.
@@ -183,23 +181,6 @@ impl<'a> RetryCheck<'a> {
         }
     }
 
-    /// Checks the retry policy and the retry headers of a route that the guard doesn't cover.
-    fn check_unguarded_retries(
-        &self,
-        retries: &RouteRetries<'_>,
-        unguarded: &Unguarded<'_>,
-        report: &mut Report,
-    ) {
-        let has_count_header = retries.header(RetryHeaderKind::MaxRetries).is_some();
-        if let Some(policy) = retries.policy
-            && (policy.allows_retries() || has_count_header)
-        {
-            self.check_policy(policy, unguarded, report);
-        }
-
-        self.check_headers(retries, unguarded, report);
-    }
-
     /// Checks the settings that a patch merges into routes. The first of the `levels` that has a
     /// setting decides.
     pub fn check_patch(
@@ -215,44 +196,16 @@ impl<'a> RetryCheck<'a> {
             gap: None,
         };
 
-        if let Some(policy) = levels.iter().find_map(|level| level.retry_policy())
-            && policy.allows_retries()
-        {
-            self.check_policy(policy, &unguarded, report);
+        for risk in Risk::of_patch(levels, self.config) {
+            self.report_risk(risk, &unguarded, report);
         }
-        check_hedging_and_mirrors(levels, &unguarded, report);
     }
 
-    /// Returns why the retry guard doesn't cover the retries of a route, or `None` if it does.
-    fn find_gap(
-        &self,
-        visited: &VisitedRoute<'_, '_>,
-        retries: &RouteRetries<'_>,
-    ) -> Option<GuardGap> {
-        let guard = match &self.control {
-            RetryControl::Guard(guard) => guard,
-            RetryControl::SingleAttempt(_) if self.has_second_filter() => {
-                return Some(GuardGap::SecondFilter);
-            }
-            RetryControl::SingleAttempt(_) => return retries.copying_gap(),
-            RetryControl::SafeRetries(_) | RetryControl::None => return None,
-        };
-
-        if !guard.applies_on(&visited.levels) {
-            return Some(GuardGap::ChangedByRoute);
-        }
-        if visited.route().is_marked_for_safe_resets() && retries.retries_unsafe_resets() {
-            return Some(GuardGap::WronglyMarked);
-        }
-        // The module of 0.5.0 would overwrite the state by which the guard knows a claimed request.
-        if !self.is_execution_listener && self.has_second_filter() {
-            return Some(GuardGap::SecondFilter);
-        }
-
-        retries.guard_gap(self.config)
-    }
-
+    /// Whether this router's chain has two idempotency filters.
     fn has_second_filter(&self) -> bool {
+        if self.is_execution_listener {
+            return false;
+        }
         let Some((own_chain, _)) = self.filter.chain else {
             return false;
         };
@@ -278,103 +231,62 @@ impl<'a> RetryCheck<'a> {
         unguarded: &Unguarded<'_>,
         report: &mut Report,
     ) {
-        if let Some(policy) = cluster
-            .retry_policy()
-            .filter(|policy| policy.allows_retries())
-        {
-            self.check_policy(
-                policy,
-                &Unguarded {
-                    path: cluster.path(),
-                    ..*unguarded
-                },
-                report,
-            );
+        let in_cluster = Unguarded {
+            path: cluster.path(),
+            ..*unguarded
+        };
+
+        for risk in Risk::of_policy(cluster.retry_policy(), self.config) {
+            self.report_risk(risk, &in_cluster, report);
         }
     }
 
-    /// Reports a retry policy with unsafe conditions, with safe ones that a rule doesn't trust, or
-    /// with a timeout for each try.
-    fn check_policy(
-        &self,
-        policy: RetryPolicy<'_>,
-        unguarded: &Unguarded<'_>,
-        report: &mut Report,
-    ) {
-        let retry_on = policy.retry_on();
-        if retry_on.value.is_empty() {
-            return;
-        }
+    fn report_risk(&self, risk: Risk<'_>, unguarded: &Unguarded<'_>, report: &mut Report) {
+        let Unguarded { path, overlap, .. } = *unguarded;
 
-        let unsafe_conditions = policy.unsafe_conditions();
-        if unsafe_conditions.is_empty() {
-            self.warn_of_untrusted_retries(unguarded, report);
-        } else {
-            let setting = format!("retry_on: {}", unsafe_conditions.join(","));
-            let advice = match self.control {
-                RetryControl::SingleAttempt(_) | RetryControl::SafeRetries(_) => GENERATE,
-                RetryControl::Guard(_) | RetryControl::None => ONLY_SAFE,
-            };
-            unguarded.report_resending(&setting, retry_on.span, advice, report);
-        }
-
-        if let Some(span) = policy.per_try_timeout_span() {
-            warn_of_per_try_timeout("per_try_timeout", (unguarded.path, span), report);
-        }
-    }
-
-    /// Reports the request headers by which the configuration asks the router for retries or
-    /// hedging.
-    fn check_headers(
-        &self,
-        retries: &RouteRetries<'_>,
-        unguarded: &Unguarded<'_>,
-        report: &mut Report,
-    ) {
-        if retries.conditions().is_empty() {
-            return;
-        }
-
-        for header in &retries.headers {
-            let at = (unguarded.path, header.span);
-
-            match header.kind {
-                RetryHeaderKind::Conditions => {
-                    if header
-                        .conditions()
-                        .iter()
-                        .all(|condition| SAFE_RETRIES.contains(condition))
-                    {
-                        self.warn_of_untrusted_retries(unguarded, report);
-                    } else {
-                        let setting = format!("the header {}: {}", header.name, header.value);
-                        unguarded.report_resending(&setting, header.span, NO_HEADER, report);
-                    }
-                }
-                RetryHeaderKind::PerTryTimeout => warn_of_per_try_timeout(header.name, at, report),
-                RetryHeaderKind::Hedging => {
-                    report.add_if_covered(unguarded.overlap, Code::Hedging, at, HEDGED, NO_HEADER)
-                }
-                RetryHeaderKind::MaxRetries => {}
+        match risk {
+            Risk::HedgePolicy(span) => {
+                let advice = "take hedge_policy out of covered routes";
+                report.add_if_covered(overlap, Code::Hedging, (path, span), HEDGED, advice);
             }
+            Risk::HedgeHeader(span) => {
+                report.add_if_covered(overlap, Code::Hedging, (path, span), HEDGED, NO_HEADER);
+            }
+            Risk::Mirrors(span) => warn_of_mirror(path, span, report),
+            Risk::UnsafePolicy(policy) => {
+                let setting = format!("retry_on: {}", policy.unsafe_conditions().join(","));
+                let advice = match self.control {
+                    RetryControl::SingleAttempt(_) | RetryControl::SafeRetries(_) => GENERATE,
+                    RetryControl::Guard(_) | RetryControl::None => ONLY_SAFE,
+                };
+                unguarded.report_resending(&setting, policy.retry_on().span, advice, report);
+            }
+            Risk::UnsafeHeader(header) => {
+                let setting = format!("the header {}: {}", header.name, header.value);
+                unguarded.report_resending(&setting, header.span, NO_HEADER, report);
+            }
+            Risk::TryTimeout { setting, span } => {
+                warn_of_per_try_timeout(setting, (path, span), report);
+            }
+            Risk::Distrusted { rule, .. } => {
+                self.warn_of_untrusted_retries(rule, unguarded, report)
+            }
+            // `unread-value` names the first. The second shows only as the gap of other findings.
+            Risk::UnreadablePolicy | Risk::OtherTryLimit => {}
         }
     }
 
-    /// Warns at the first rule that lacks `trust_route_retries` although the retries are safe.
-    fn warn_of_untrusted_retries(&self, unguarded: &Unguarded<'_>, report: &mut Report) {
+    /// Warns at the rule with this index, which lacks `trust_route_retries`.
+    fn warn_of_untrusted_retries(
+        &self,
+        index: usize,
+        unguarded: &Unguarded<'_>,
+        report: &mut Report,
+    ) {
+        // That filter reports a single attempt, so the rule never learns of a retry.
         if let RetryControl::SafeRetries(_) = self.control {
             return;
         }
-
-        let is_distrusting = |rule: &Rule| rule.mode != Mode::Off && !rule.trust_route_retries;
-        let Some(index) = self
-            .config
-            .rules
-            .iter()
-            .position(|rule| is_distrusting(rule))
-        else {
-            return;
-        };
 
         let advice = match unguarded.gap {
             None | Some(GuardGap::TrustedRetries) => {
@@ -442,30 +354,6 @@ fn report_need(need: &GuardNeed, path: &str, report: &mut Report) {
         report.warn(Code::RouteRetries, at, message, GENERATE);
     } else {
         report.error(Code::RouteRetries, at, message, GENERATE);
-    }
-}
-
-/// Checks hedging and mirrors. The first of the `levels` that has a setting decides.
-fn check_hedging_and_mirrors(
-    levels: &[RouteLevel<'_>],
-    unguarded: &Unguarded<'_>,
-    report: &mut Report,
-) {
-    if let Some(hedge) = levels.iter().find_map(|level| level.hedge_policy())
-        && hedge.sends_copies()
-    {
-        let advice = "take hedge_policy out of covered routes";
-        report.add_if_covered(
-            unguarded.overlap,
-            Code::Hedging,
-            (unguarded.path, hedge.span()),
-            HEDGED,
-            advice,
-        );
-    }
-
-    if let Some(span) = RouteLevel::mirrors_span(levels) {
-        warn_of_mirror(unguarded.path, span, report);
     }
 }
 

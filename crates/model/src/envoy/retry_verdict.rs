@@ -1,0 +1,206 @@
+//! Decides whether Envoy's router can send a claimed request twice on a route.
+//!
+//! `validate` words each [`Risk`], and `--into` mends it. Decision 23 in `docs/dev/decisions.md`
+//! says which mechanism serves which case.
+
+use idempotency::config::{Config, Mode};
+use idempotency_manifest::Span;
+
+use super::retry_guard::RetryControl;
+use super::route::{Levels, RetryPolicy, Route, RouteLevel, SAFE_RETRIES};
+use super::route_retries::{Copies, GuardGap, RetryHeader, RetryHeaderKind, RouteRetries};
+
+/// What is meant to stop the retries of a claimed request on one route.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mechanism {
+    Guard,
+    SingleAttempt,
+    /// The route's own settings must be safe.
+    None,
+    /// The route or its chain keeps the manager's mechanism from working.
+    Defeated(GuardGap),
+}
+
+/// The answer for one route.
+#[derive(Debug)]
+pub struct RetryVerdict<'m> {
+    /// Whether the mechanism stops all retries, also those of the route's clusters.
+    pub is_stopped: bool,
+    /// Why it doesn't. `None` also if there is no mechanism.
+    pub gap: Option<GuardGap>,
+    pub risks: Vec<Risk<'m>>,
+}
+
+/// A setting by which a claimed request can run twice, or lose its result.
+#[derive(Debug, Clone, Copy)]
+pub enum Risk<'m> {
+    HedgePolicy(Span),
+    HedgeHeader(Span),
+    Mirrors(Span),
+    /// It retries a request that may have run.
+    UnsafePolicy(RetryPolicy<'m>),
+    UnsafeHeader(RetryHeader<'m>),
+    UnreadablePolicy,
+    /// It ends a try that may be executing.
+    TryTimeout {
+        setting: &'m str,
+        span: Span,
+    },
+    /// So does an idle timeout, or the timeout of a policy whose conditions come from a header.
+    OtherTryLimit,
+    /// The retries are safe, but a rule that distrusts them records a failure after one.
+    Distrusted {
+        /// The index of the first such rule.
+        rule: usize,
+        is_any_enforced: bool,
+    },
+}
+
+impl RetryControl<'_> {
+    /// Says what is left of this control on one route.
+    pub fn on_route(
+        &self,
+        levels: &Levels<'_>,
+        retries: &RouteRetries<'_>,
+        has_second_filter: bool,
+    ) -> Mechanism {
+        let [route, ..] = *levels;
+        let is_marked = Route::from(route).is_marked_for_safe_resets();
+
+        match self {
+            Self::SafeRetries(_) | Self::None => Mechanism::None,
+            Self::Guard(guard) if !guard.applies_on(levels) => {
+                Mechanism::Defeated(GuardGap::ChangedByRoute)
+            }
+            Self::Guard(_) if is_marked && retries.retries_unsafe_resets() => {
+                Mechanism::Defeated(GuardGap::WronglyMarked)
+            }
+            // The module of 0.5.0 would overwrite the state by which both know a claimed request.
+            Self::Guard(_) | Self::SingleAttempt(_) if has_second_filter => {
+                Mechanism::Defeated(GuardGap::SecondFilter)
+            }
+            Self::Guard(_) => Mechanism::Guard,
+            Self::SingleAttempt(_) => Mechanism::SingleAttempt,
+        }
+    }
+}
+
+impl<'m> RouteRetries<'m> {
+    pub fn verdict(&self, mechanism: Mechanism, config: &Config) -> RetryVerdict<'m> {
+        let gap = match mechanism {
+            Mechanism::Guard => self.guard_gap(config),
+            Mechanism::SingleAttempt => self.copying_gap(),
+            Mechanism::Defeated(gap) => Some(gap),
+            Mechanism::None => None,
+        };
+        let is_stopped = mechanism != Mechanism::None && gap.is_none();
+
+        // No mechanism stops a copy.
+        let mut risks = Risk::of_copies(self.copies);
+        if !is_stopped {
+            risks.extend(self.risks_of_retries(config));
+        }
+
+        RetryVerdict {
+            is_stopped,
+            gap,
+            risks,
+        }
+    }
+
+    fn risks_of_retries(&self, config: &Config) -> Vec<Risk<'m>> {
+        if self.conditions().is_empty() {
+            let is_unreadable = self.policy.is_some_and(RetryPolicy::is_unreadable);
+            return Vec::from_iter(is_unreadable.then_some(Risk::UnreadablePolicy));
+        }
+
+        let mut risks = Vec::new();
+        if let Some(policy) = self.active_policy() {
+            risks.extend(Risk::of_conditions(policy, config));
+        }
+        for header in &self.headers {
+            risks.extend(Risk::of_header(*header, config));
+        }
+
+        let has_timeout = risks
+            .iter()
+            .any(|risk| matches!(risk, Risk::TryTimeout { .. }));
+        if self.limits_tries() && !has_timeout {
+            risks.push(Risk::OtherTryLimit);
+        }
+
+        risks
+    }
+}
+
+impl<'m> Risk<'m> {
+    /// Lists the risks of the settings that a patch merges into routes. The first of the `levels`
+    /// that has a setting decides.
+    pub fn of_patch(levels: &[RouteLevel<'m>], config: &Config) -> Vec<Self> {
+        let policy = levels.iter().find_map(|level| level.retry_policy());
+
+        let mut risks = Self::of_policy(policy, config);
+        risks.extend(Self::of_copies(Copies::of(levels)));
+        risks
+    }
+
+    /// Lists the risks of a policy that nothing stops, such as that of a cluster.
+    pub fn of_policy(policy: Option<RetryPolicy<'m>>, config: &Config) -> Vec<Self> {
+        match policy {
+            Some(policy) if policy.allows_retries() => Self::of_conditions(policy, config),
+            Some(_) | None => Vec::new(),
+        }
+    }
+
+    fn of_conditions(policy: RetryPolicy<'m>, config: &Config) -> Vec<Self> {
+        let mut risks = Vec::new();
+        if policy.retry_on().value.is_empty() {
+            return risks;
+        }
+
+        if policy.unsafe_conditions().is_empty() {
+            risks.extend(Self::of_safe_retries(config));
+        } else {
+            risks.push(Self::UnsafePolicy(policy));
+        }
+
+        if let Some(span) = policy.per_try_timeout_span() {
+            let setting = "per_try_timeout";
+            risks.push(Self::TryTimeout { setting, span });
+        }
+        risks
+    }
+
+    fn of_header(header: RetryHeader<'m>, config: &Config) -> Option<Self> {
+        let conditions = header.conditions();
+        let is_safe = conditions.iter().all(|name| SAFE_RETRIES.contains(name));
+
+        match header.kind {
+            RetryHeaderKind::Conditions if is_safe => Self::of_safe_retries(config),
+            RetryHeaderKind::Conditions => Some(Self::UnsafeHeader(header)),
+            RetryHeaderKind::PerTryTimeout => Some(Self::TryTimeout {
+                setting: header.name,
+                span: header.span,
+            }),
+            RetryHeaderKind::Hedging => Some(Self::HedgeHeader(header.span)),
+            RetryHeaderKind::MaxRetries => None,
+        }
+    }
+
+    fn of_safe_retries(config: &Config) -> Option<Self> {
+        let mut rules = config.rules.iter();
+
+        Some(Self::Distrusted {
+            rule: rules.position(|rule| rule.mode != Mode::Off && !rule.trust_route_retries)?,
+            is_any_enforced: config
+                .enforced_rules()
+                .any(|rule| !rule.trust_route_retries),
+        })
+    }
+
+    fn of_copies(copies: Copies) -> Vec<Self> {
+        let mut risks = Vec::from_iter(copies.hedging.map(Self::HedgePolicy));
+        risks.extend(copies.mirrors.map(Self::Mirrors));
+        risks
+    }
+}
