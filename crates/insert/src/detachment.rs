@@ -9,7 +9,7 @@ use std::collections::{HashMap, HashSet};
 use envoy_config::snippet::has_direct_rule;
 use idempotency::config::{Config, Rule};
 use idempotency_manifest::{Manifest, Span};
-use idempotency_model::envoy::{ConnectionManager, HttpFilter, RouteIds, RouteTable};
+use idempotency_model::envoy::{ConnectionManager, HttpFilter, RouteIds, RouteTable, Site};
 use idempotency_model::meaning::{Difference, Hop, RouteChecker, Routing};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table::{self, RoutePosition, VisitedRoute};
@@ -63,23 +63,17 @@ pub struct Inputs<'m> {
 }
 
 impl<'m> Detachment<'m> {
-    /// Decides for a manager that will have the filter at `position`. Returns `None` if no rule
-    /// uses an execution listener.
-    pub fn decide(
-        inputs: Inputs<'m>,
-        manager: ConnectionManager<'m>,
-        position: usize,
-    ) -> Option<Self> {
+    /// Returns `None` if no rule uses an execution listener.
+    pub fn decide(inputs: Inputs<'m>, site: Site<'m>) -> Option<Self> {
         inputs.config.rules_through_listener().next()?;
 
-        let mut filters_in_front = manager.http_filters();
-        let filters_behind = filters_in_front.split_off(position);
+        let manager = site.manager;
         let mut hop = Hop {
             manifest: inputs.manifest,
             main: Some(manager),
             execution: manager,
-            filters_in_front,
-            filters_behind,
+            filters_in_front: site.in_front(),
+            filters_behind: site.behind(),
             routing: Routing::pinned_behind(manager),
         };
         if !can_pin(inputs, &hop) {

@@ -54,7 +54,7 @@ use envoy_config::snippet::Entries;
 use idempotency_lint::Code;
 use idempotency_manifest::edit::Document;
 use idempotency_manifest::{File, Loaded, Node};
-use idempotency_model::envoy::ConnectionManager;
+use idempotency_model::envoy::{ConnectionManager, Site};
 
 use self::detachment::{Detachment, Inputs};
 pub use self::diagnostic::{Diagnostic, Error};
@@ -179,7 +179,8 @@ fn report_fallbacks(
 
     for manager in managers {
         let position = chain::position(*manager, inputs)?;
-        if let Some(detachment) = Detachment::decide(inputs, *manager, position) {
+        let site = Site::planned(inputs.manifest, *manager, position, inputs.config);
+        if let Some(detachment) = Detachment::decide(inputs, site) {
             fallbacks.extend(detachment.fallbacks);
             used_vouches.extend(detachment.used_vouches);
         }

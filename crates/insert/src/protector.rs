@@ -4,7 +4,7 @@ use envoy_config::blocks::{Pinning, TableIdFilter, Tracing, covers_custom_method
 use envoy_config::snippet::Entries;
 use idempotency_manifest::Node;
 use idempotency_manifest::edit::Part;
-use idempotency_model::envoy::{ConnectionManager, RouteIds};
+use idempotency_model::envoy::{ConnectionManager, RouteIds, Site};
 
 use crate::chain::{self, Detached};
 use crate::detachment::{Detachment, Inputs};
@@ -72,8 +72,7 @@ impl Protector<'_> {
 
         let uncovered = skipping::uncovered(
             self.inputs,
-            manager,
-            position,
+            Site::planned(self.inputs.manifest, manager, position, self.inputs.config),
             adapted.names_rule,
             filter.skips_uncovered,
         );
@@ -96,16 +95,10 @@ impl Protector<'_> {
         let config = self.inputs.config;
 
         let position = chain::position(manager, self.inputs)?;
-        let detachment = Detachment::decide(self.inputs, manager, position);
+        let site = Site::planned(manifest, manager, position, config);
+        let detachment = Detachment::decide(self.inputs, site);
         let guarded = Guarded::decide(self.inputs, detachment.as_ref());
-        let planner = Planner::new(
-            manifest,
-            manager,
-            position,
-            config,
-            detachment.as_ref(),
-            guarded.main_listener(),
-        );
+        let planner = Planner::new(site, detachment.as_ref(), guarded.main_listener());
         let names_rule = skipping::names_rule(self.inputs, manager);
         let routes = Routes::new(&planner, config);
 

@@ -8,7 +8,7 @@ use idempotency::config::{Config, Mode, PathMatcher, Rule};
 use idempotency_manifest::{Manifest, Span};
 use idempotency_model::envoy::{
     ConnectionManager, GuardGap, HttpFilter, Mechanism, RefusedStreams, Risk, RouteAction,
-    RouteLevel, RouteRetries,
+    RouteLevel, RouteRetries, Site,
 };
 use idempotency_model::meaning::Effects;
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
@@ -97,18 +97,14 @@ pub struct Planner<'m> {
 }
 
 impl<'m> Planner<'m> {
-    /// Creates the planner for a manager that will have the filter at `position` in its chain.
-    pub fn new(
-        manifest: &'m Manifest,
-        manager: ConnectionManager<'m>,
-        position: usize,
-        config: &'m Config,
-        detachment: Option<&'m Detachment<'m>>,
-        has_guard: bool,
-    ) -> Self {
-        let mut in_front = manager.http_filters();
-        in_front.truncate(position);
-        let may_hide_target = Effects::of_filters(manifest, manager, &in_front)
+    pub fn new(site: Site<'m>, detachment: Option<&'m Detachment<'m>>, has_guard: bool) -> Self {
+        let Site {
+            manifest,
+            manager,
+            config,
+            ..
+        } = site;
+        let may_hide_target = Effects::in_front(site)
             .iter()
             .any(Effects::may_keep_route_of_changed_target);
 
@@ -117,14 +113,10 @@ impl<'m> Planner<'m> {
             manager,
             config,
             rules: RuleSet::new(config),
-            header_sources: manager.retry_header_sources(position, config),
+            header_sources: site.retry_header_sources(),
             is_rerouted: may_hide_target
                 || detachment.is_some_and(|detachment| detachment.hop.may_change_target())
-                || manager
-                    .http_filters()
-                    .iter()
-                    .skip(position)
-                    .any(|filter| filter.may_reroute()),
+                || site.behind().iter().any(|filter| filter.may_reroute()),
             detachment,
             has_guard,
         }

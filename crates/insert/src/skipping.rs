@@ -3,7 +3,7 @@
 use envoy_config::blocks::Uncovered;
 use idempotency::http::header_names::REMOVED;
 use idempotency_manifest::edit::{EditError, Part};
-use idempotency_model::envoy::ConnectionManager;
+use idempotency_model::envoy::{ConnectionManager, Site};
 use idempotency_model::meaning::{Change, Effects};
 use idempotency_model::paths::route_table::{self, VisitedRoute};
 
@@ -13,14 +13,13 @@ use crate::detachment::Inputs;
 /// `trusts_unseen_routes`, the user says so of the routes that are not in the file.
 pub fn uncovered(
     inputs: Inputs<'_>,
-    manager: ConnectionManager<'_>,
-    position: usize,
+    site: Site<'_>,
     names_rule: bool,
     trusts_unseen_routes: bool,
 ) -> Uncovered {
-    let knows_routes = has_all_routes(manager) || trusts_unseen_routes;
+    let knows_routes = has_all_routes(site.manager) || trusts_unseen_routes;
 
-    if knows_routes && !names_rule && !may_hide_redirect(inputs, manager, position) {
+    if knows_routes && !names_rule && !may_hide_redirect(inputs, site) {
         Uncovered::by_method_and_path(inputs.config)
     } else {
         Uncovered::BY_METHOD
@@ -63,9 +62,9 @@ pub fn names_rule(inputs: Inputs<'_>, manager: ConnectionManager<'_>) -> bool {
 }
 
 /// Whether a route may redirect a request internally without the matcher's knowledge.
-fn may_hide_redirect(inputs: Inputs<'_>, manager: ConnectionManager<'_>, position: usize) -> bool {
-    let may_lack_header =
-        Effects::on_redirect_header(inputs.manifest, manager, position) != Change::No;
+fn may_hide_redirect(inputs: Inputs<'_>, site: Site<'_>) -> bool {
+    let manager = site.manager;
+    let may_lack_header = Effects::on_redirect_header(site) != Change::No;
 
     let redirects = |visited: &VisitedRoute<'_, '_>| {
         let action = visited.route().action();

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use envoy_config::blocks::Pinning;
 use idempotency::config::{Condition, Config};
 use idempotency_manifest::{Filter, Manifest, Placed};
-use idempotency_model::envoy::{ConnectionManager, HttpFilter, Levels, Route};
+use idempotency_model::envoy::{ConnectionManager, HttpFilter, Levels, Route, Site};
 use idempotency_model::meaning::{Hop, Routing};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table::{self, VisitedRoute};
@@ -19,8 +19,8 @@ pub struct ListenerPair<'m> {
     pub config: &'m Config,
     /// The rules that use the execution listener.
     pub rules: RuleSet<'m>,
-    /// The manager that has the filter, and the filter's position in it.
-    pub main: Option<(ConnectionManager<'m>, usize)>,
+    /// The filter in the listener for clients.
+    pub main: Option<Site<'m>>,
     pub execution: ConnectionManager<'m>,
     /// What a request must meet to go to this execution listener.
     pub conditions: &'m [Condition],
@@ -50,7 +50,7 @@ impl<'m> ListenerPair<'m> {
             rules: RuleSet::filtered(config, |rule| {
                 rule.execute_timeout().is_some() && !rule.is_direct
             }),
-            main: ConnectionManager::containing(manifest, filter),
+            main: Site::of(manifest, filter, config),
             execution,
             conditions,
             tables: execution.possible_tables(manifest),
@@ -59,7 +59,7 @@ impl<'m> ListenerPair<'m> {
     }
 
     pub fn hop(&self) -> Hop<'m> {
-        let main = self.main.map(|(main, _)| main);
+        let main = self.main.map(|main| main.manager);
         let routing = match main.filter(|_| self.execution.pinned_routes().is_some()) {
             Some(main) if self.execution.reads_client_header() => Routing::pinned_behind(main),
             Some(_) => Routing::Pinned {
@@ -81,7 +81,7 @@ impl<'m> ListenerPair<'m> {
     /// The route tables that the listener for clients may have.
     pub fn main_tables(&self) -> Vec<Placed> {
         self.main
-            .map(|(main, _)| main.possible_tables(self.manifest))
+            .map(|main| main.manager.possible_tables(self.manifest))
             .unwrap_or_default()
     }
 
@@ -119,29 +119,19 @@ impl<'m> ListenerPair<'m> {
     }
 
     pub fn earlier_filters(&self) -> Vec<HttpFilter<'m>> {
-        let Some((main, position)) = self.main else {
-            return Vec::new();
-        };
-
-        main.http_filters().into_iter().take(position).collect()
+        self.main.map(Site::in_front).unwrap_or_default()
     }
 
     /// The filters behind the idempotency filter, including the router.
     pub fn later_filters(&self) -> Vec<HttpFilter<'m>> {
-        let Some((main, position)) = self.main else {
-            return Vec::new();
-        };
-
-        main.http_filters().into_iter().skip(position + 1).collect()
+        self.main.map(Site::behind).unwrap_or_default()
     }
 
     /// Visits the routes that a detached request may take. An uncertain match counts, because the
     /// client chooses the spelling of its path. The routes that `idempotency run` adds for requests
     /// which the filter lets pass are left out.
     pub fn walk(&self, table: &Placed, mut visit: impl FnMut(&VisitedRoute<'_, '_>)) {
-        let entry = self
-            .main
-            .and_then(|(main, position)| main.http_filters().get(position).copied());
+        let entry = self.main.and_then(Site::entry);
 
         route_table::walk(&table.node, self.config, |visited| {
             if visited.runs(entry)

@@ -1,6 +1,5 @@
 //! An HTTP connection manager: its filters, its routes and its limits.
 
-use idempotency::config::Config;
 use idempotency_manifest::{Chain, Filter, Manifest, Node, Placed, Span};
 
 use super::http_filter::HttpFilter;
@@ -31,15 +30,16 @@ impl<'m> ConnectionManager<'m> {
         manifest.listener_chain(listener.placed()).map(Self)
     }
 
-    /// The manager that has the filter, and the filter's position among its HTTP filters.
-    pub fn containing(manifest: &'m Manifest, filter: &Filter) -> Option<(Self, usize)> {
-        let (index, position) = filter.chain?;
-        Some((Self::from_index(manifest, index)?, position))
+    /// The manager that has the filter.
+    pub fn containing(manifest: &'m Manifest, filter: &Filter) -> Option<Self> {
+        let (index, _) = filter.chain?;
+        Self::from_index(manifest, index)
     }
 
     /// The filter's entry among the HTTP filters of its manager.
     pub fn entry(manifest: &'m Manifest, filter: &Filter) -> Option<HttpFilter<'m>> {
-        let (manager, position) = Self::containing(manifest, filter)?;
+        let (index, position) = filter.chain?;
+        let manager = Self::from_index(manifest, index)?;
         manager.http_filters().get(position).copied()
     }
 
@@ -72,18 +72,6 @@ impl<'m> ConnectionManager<'m> {
 
     pub fn http_filters(self) -> Vec<HttpFilter<'m>> {
         HttpFilter::list(&self.0.manager)
-    }
-
-    /// The filters whose retry headers reach the router. The idempotency filter at `position`
-    /// removes those of earlier filters, unless a rule trusts the retries.
-    pub fn retry_header_sources(self, position: usize, config: &Config) -> Vec<HttpFilter<'m>> {
-        let is_trusting = config.enforced_rules().any(|rule| rule.trust_route_retries);
-        let first = if is_trusting { 0 } else { position };
-
-        let filters = self.http_filters().into_iter().skip(first);
-        filters
-            .filter(|filter| !filter.is_of_retry_guard())
-            .collect()
     }
 
     pub fn upgrades(self) -> impl Iterator<Item = Upgrade<'m>> {

@@ -68,6 +68,7 @@ mod retry_verdict;
 mod route;
 mod route_condition;
 mod route_retries;
+mod site;
 mod stats_matcher;
 mod unreadable;
 
@@ -104,6 +105,7 @@ pub use self::route_retries::{
     GuardGap, RATE_LIMITED, RefusedStreams, RetryHeader, RetryHeaderKind, RouteRetries,
     safe_part_of,
 };
+pub use self::site::Site;
 pub use self::stats_matcher::{KeptStats, StatsMatcher};
 pub use self::unreadable::unreadable_values;
 

@@ -11,6 +11,7 @@ use serde_json::json;
 use super::connection_manager::ConnectionManager;
 use super::http_filter::HttpFilter;
 use super::route::Levels;
+use super::site::Site;
 
 /// What keeps the router of a connection manager from sending a claimed request twice.
 #[derive(Debug, Clone)]
@@ -24,11 +25,10 @@ pub enum RetryControl<'m> {
 }
 
 impl<'m> RetryControl<'m> {
-    /// That of a manager which has the idempotency filter at `position`.
-    pub fn behind(manager: ConnectionManager<'m>, position: usize) -> Self {
-        let chain = manager.http_filters();
-        let behind = chain.get(position..).unwrap_or_default();
-        if let Some(guard) = Guard::in_chain(behind) {
+    /// That of the manager which has the idempotency filter.
+    pub fn behind(site: Site<'m>) -> Self {
+        let behind = site.behind();
+        if let Some(guard) = Guard::in_chain(&behind) {
             return Self::Guard(guard);
         }
 

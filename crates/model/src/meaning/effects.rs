@@ -7,7 +7,7 @@ use super::lua_writes::LuaWrites;
 use super::reader::unreadable_lua_sources;
 use super::request_changes::RequestChanges;
 use super::texts::is_script;
-use crate::envoy::{ConnectionManager, HttpFilter, RouteTable, find_all};
+use crate::envoy::{ConnectionManager, HttpFilter, RouteTable, Site, find_all};
 
 /// The packages of the filters that change nothing but the headers which their settings name, or
 /// that decode each request in the same way. The members of a `composite` count on their own.
@@ -94,21 +94,19 @@ impl<'m> Effects<'m> {
             .collect()
     }
 
-    /// Whether a matcher at `position` may not learn of an internal redirect, because its header
-    /// has another name, or a filter in front removes it.
-    pub fn on_redirect_header(
-        manifest: &Manifest,
-        manager: ConnectionManager<'m>,
-        position: usize,
-    ) -> Change {
-        let mut in_front = manager.http_filters();
-        in_front.truncate(position);
+    /// Lists the effects of the filters in front of the idempotency filter.
+    pub fn in_front(site: Site<'m>) -> Vec<Self> {
+        Self::of_filters(site.manifest, site.manager, &site.in_front())
+    }
 
-        let by_prefix = match manifest.header_prefix {
+    /// Whether the filter's matcher may not learn of an internal redirect, because its header has
+    /// another name, or a filter in front removes it.
+    pub fn on_redirect_header(site: Site<'m>) -> Change {
+        let by_prefix = match site.manifest.header_prefix {
             Some(_) => Change::Unseen,
             None => Change::No,
         };
-        Self::of_filters(manifest, manager, &in_front)
+        Self::in_front(site)
             .iter()
             .map(|effects| effects.of_header(Uncovered::REDIRECT_HEADER))
             .fold(by_prefix, Change::max)

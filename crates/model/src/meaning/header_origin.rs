@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use idempotency::config::{Config, Rule};
-use idempotency_manifest::{Manifest, Placed};
+use idempotency::config::Rule;
+use idempotency_manifest::Placed;
 
 use super::effects::{Change, Effects};
 use super::gap::Gap;
 use super::header_copy::HeaderCopy;
 use super::header_setter::{HeaderSetter, mutation_gap};
-use crate::envoy::{ConnectionManager, HttpFilter, Route, RouteLevel, RouteTable};
+use crate::envoy::{ConnectionManager, HttpFilter, Route, RouteLevel, RouteTable, Site};
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table::{self, VisitedRoute};
 
@@ -32,9 +32,7 @@ pub enum HeaderOrigin<'m> {
 
 /// What a request passes before it reaches the idempotency filter.
 pub struct WayToFilter<'m> {
-    config: &'m Config,
-    manager: ConnectionManager<'m>,
-    position: usize,
+    site: Site<'m>,
     tables: Vec<Placed>,
     in_front: Vec<Effects<'m>>,
 }
@@ -55,28 +53,17 @@ impl Reader {
 }
 
 impl<'m> WayToFilter<'m> {
-    /// `position` is that of the idempotency filter in the manager's chain.
-    pub fn new(
-        manifest: &Manifest,
-        manager: ConnectionManager<'m>,
-        position: usize,
-        config: &'m Config,
-    ) -> Self {
-        let mut filters = manager.http_filters();
-        filters.truncate(position);
-
+    pub fn new(site: Site<'m>) -> Self {
         Self {
-            config,
-            manager,
-            position,
-            tables: manager.possible_tables(manifest),
-            in_front: Effects::of_filters(manifest, manager, &filters),
+            site,
+            tables: site.manager.possible_tables(site.manifest),
+            in_front: Effects::in_front(site),
         }
     }
 
     /// Traces a header, in lower case, in the requests of the rules that read it.
     pub fn origin(&self, header: &str, is_reader: impl Fn(&Rule) -> bool) -> HeaderOrigin<'m> {
-        let rules = RuleSet::filtered(self.config, is_reader);
+        let rules = RuleSet::filtered(self.site.config, is_reader);
 
         match self.find_copier(header, &rules) {
             Some(copier) => HeaderOrigin::Copied(copier),
@@ -118,7 +105,7 @@ impl<'m> WayToFilter<'m> {
 
         let setters: Vec<HeaderSetter<'_>> = writers
             .iter()
-            .map(|effects| HeaderSetter::new(effects.filter, header, self.config, rules))
+            .map(|effects| HeaderSetter::new(effects.filter, header, self.site.config, rules))
             .collect();
         match self.find_gap(&setters, reader, rules) {
             Some(gap) => HeaderOrigin::Partly {
@@ -131,7 +118,7 @@ impl<'m> WayToFilter<'m> {
 
     /// Whether the client's own header is gone before any filter runs.
     fn is_replaced_early(&self, header: &str, reader: Reader) -> bool {
-        let manager = self.manager;
+        let manager = self.site.manager;
         if header == "x-forwarded-client-cert" {
             return ["SANITIZE", "SANITIZE_SET"]
                 .contains(&manager.client_certificate_details().value);
@@ -172,7 +159,7 @@ impl<'m> WayToFilter<'m> {
         }
 
         // No header is verified that early.
-        let early_mutations = self.manager.early_mutations().into_iter();
+        let early_mutations = self.site.manager.early_mutations().into_iter();
         early_mutations
             .flat_map(HeaderCopy::in_mutation)
             .any(|copy| traced.contains(&copy.target))
@@ -229,11 +216,11 @@ impl<'m> WayToFilter<'m> {
         rules: &RuleSet<'_>,
         mut visit: impl FnMut(Route<'_>, &[RouteLevel<'_>]),
     ) {
-        let entry = self.manager.http_filters().get(self.position).copied();
+        let entry = self.site.entry();
         let is_retargeted = self.is_retargeted();
 
         for table in &self.tables {
-            route_table::walk(&table.node, self.config, |visited| {
+            route_table::walk(&table.node, self.site.config, |visited| {
                 if is_retargeted || (visited.runs(entry) && visited.overlap(rules) != Overlap::No) {
                     for levels in levels_by_cluster(visited) {
                         visit(visited.route(), &levels);

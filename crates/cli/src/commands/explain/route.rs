@@ -26,7 +26,7 @@ pub fn is_detached(file: &File, filter_name: Option<&str>, request: &Request) ->
         }
 
         let execute_if = config::load(&filter.plugin.json).ok()?.execute_if;
-        let (manager, _) = ConnectionManager::containing(&manifest, filter)?;
+        let manager = ConnectionManager::containing(&manifest, filter)?;
         for host in possible_hosts(manager.inline_routes()?, authority) {
             for route in possible_routes(host, path) {
                 marks.push(!route.lacks_detached_mark(&execute_if));

@@ -6,9 +6,8 @@ use std::path::PathBuf;
 
 use idempotency::config::{self, Config};
 use idempotency_manifest::{Filter, Host, InputError, Manifest, Set, Span};
-use idempotency_model::envoy::{ConnectionManager, HttpFilter};
+use idempotency_model::envoy::{ConnectionManager, HttpFilter, Site};
 
-use super::site::Site;
 use super::{Change, Deployment, Kind, Version, listener};
 use crate::codes::Code;
 use crate::report::{Finding, Report, Severity};
@@ -196,14 +195,7 @@ impl Instance<'_> {
 
     /// `None` if the configuration is invalid, or the files don't show the filter's chain.
     fn site(&self) -> Option<Site<'_>> {
-        let (manager, position) = ConnectionManager::containing(self.manifest, self.filter)?;
-
-        Some(Site {
-            manifest: self.manifest,
-            manager,
-            position,
-            config: self.config.as_ref()?,
-        })
+        Site::of(self.manifest, self.filter, self.config.as_ref()?)
     }
 
     /// Where the filter runs: its listener, or the namespace of its resource.

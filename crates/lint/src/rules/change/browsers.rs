@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 
 use idempotency_manifest::{Manifest, Node};
-use idempotency_model::envoy::{ConnectionManager, find_all, is_cors_policy};
+use idempotency_model::envoy::{ConnectionManager, Site, find_all, is_cors_policy};
 
 use super::rule::key_headers;
-use super::site::Site;
 use crate::codes::Code;
 use crate::report::Report;
 

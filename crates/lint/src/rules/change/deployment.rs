@@ -313,7 +313,7 @@ fn redis_behind_service(words: &[&str]) -> Option<Server> {
 /// Collects the routes of the filter's chain that name a rule or switch the filter off. `None` if
 /// the files lack the route table.
 fn route_overrides(manifest: &Manifest, filter: &Filter) -> Option<BTreeSet<RouteChoice>> {
-    let (manager, _) = ConnectionManager::containing(manifest, filter)?;
+    let manager = ConnectionManager::containing(manifest, filter)?;
     let table = manager.routes(manifest)?;
     let routes = RouteTable::from(&table.node).routes_with_metadata();
 

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use envoy_config::scope_parts;
 use idempotency::config::{Rule, ScopePart};
+use idempotency_model::envoy::Site;
 
 use super::needs::{Dependence, Input};
-use super::site::Site;
 use super::steps::{self, Step};
 use super::{describe_life, pause_advice, record_life};
 use crate::codes::Code;

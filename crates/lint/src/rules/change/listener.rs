@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 
 use idempotency::config::{Mode, Rule};
 use idempotency_manifest::{Manifest, Span};
-use idempotency_model::envoy::ConnectionManager;
+use idempotency_model::envoy::{ConnectionManager, Site};
 use idempotency_model::paths::overlap::RuleSet;
 use idempotency_model::paths::route_table;
 
 use super::rule::price_of_inline;
-use super::site::Site;
 use super::{browsers, inputs};
 use crate::codes::Code;
 use crate::report::Report;
@@ -121,7 +120,7 @@ fn covered_routes(site: Site<'_>) -> CoveredRoutes<'_> {
     let Some(table) = site.manager.routes(site.manifest) else {
         return routes;
     };
-    let entry = site.manager.http_filters().get(site.position).copied();
+    let entry = site.entry();
     let rules = RuleSet::new(site.config);
 
     route_table::walk(&table.node, site.config, |visited| {

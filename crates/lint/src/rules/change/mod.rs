@@ -11,7 +11,6 @@ mod listener;
 mod needs;
 mod protect;
 mod rule;
-mod site;
 mod steps;
 mod store;
 mod succession;

@@ -5,7 +5,7 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::{Manifest, Node, Placed, spells_field};
-use idempotency_model::envoy::{HttpFilter, find_all};
+use idempotency_model::envoy::{HttpFilter, Site, find_all};
 use idempotency_model::meaning::{Area, Change, Effects};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table::{self, VisitedRoute};
@@ -14,7 +14,6 @@ use serde_json::{Value, json};
 use super::needs::{
     ADDRESS, AUTHORITY, BODY, CLAIMS, Dependence, HOST, Needs, PATH, ROUTE, SCHEME, STATE,
 };
-use super::site::Site;
 
 /// The packages of the filters that pass a request as it is, or refuse it.
 #[rustfmt::skip]
@@ -79,7 +78,7 @@ pub fn list(site: Site<'_>, config: &Config, tables: &[Placed]) -> Vec<Step> {
     let mut needs = Needs::new(config);
     let mut steps = Vec::new();
 
-    let filters = Effects::of_filters(site.manifest, site.manager, &site.filters_in_front());
+    let filters = Effects::in_front(site);
     for effects in filters.iter().rev() {
         if !only_passes(effects.filter) {
             let of_routes = settings_of_routes(effects.filter, config, tables);

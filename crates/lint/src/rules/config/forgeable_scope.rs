@@ -9,7 +9,7 @@ use envoy_config::run::forwarded_names;
 use envoy_config::scope_parts;
 use idempotency::config::{Config, Mode, Rule, ScopePart};
 use idempotency_manifest::{FileKind, Filter, Manifest, Node};
-use idempotency_model::envoy::ConnectionManager;
+use idempotency_model::envoy::Site;
 use idempotency_model::meaning::{HeaderOrigin, WayToFilter};
 
 use super::rules::RuleWarnings;
@@ -29,11 +29,11 @@ fn check_bootstrap(manifest: &Manifest, filter: &Filter, config: &Config, report
     if headers.is_empty() {
         return;
     }
-    let Some((manager, position)) = ConnectionManager::containing(manifest, filter) else {
+    let Some(site) = Site::of(manifest, filter, config) else {
         return;
     };
 
-    let way = WayToFilter::new(manifest, manager, position, config);
+    let way = WayToFilter::new(site);
     for (header, index) in headers {
         let is_reader = |rule: &Rule| headers_of(rule).contains(&header);
         let (message, advice) = match way.origin(&header, is_reader) {

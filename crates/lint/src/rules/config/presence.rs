@@ -175,7 +175,7 @@ pub fn note_gaps(manifest: &Manifest, filter: &Filter, report: &mut Report) {
     }
 
     let manager = ConnectionManager::containing(manifest, filter);
-    let has_routes = manager.map_or(!manifest.routes.is_empty(), |(manager, _)| {
+    let has_routes = manager.map_or(!manifest.routes.is_empty(), |manager| {
         manager.routes(manifest).is_some()
     });
     if !has_routes {

@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 use idempotency::clock::UnixTime;
 use idempotency::config::{Config, HostPattern, Matcher, Rule};
 use idempotency_manifest::{Filter, Manifest};
-use idempotency_model::envoy::ConnectionManager;
+use idempotency_model::envoy::Site;
 use idempotency_model::meaning::{Change, Effects};
 use idempotency_model::paths::automaton::TooComplex;
 use idempotency_model::paths::path_set::PathSet;
@@ -26,9 +26,9 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         .map(|rule| PathSet::from_rule(&rule.matcher.path))
         .collect();
 
-    let table = ConnectionManager::containing(manifest, filter)
-        .filter(|(manager, position)| !may_route_other_target(manifest, *manager, *position))
-        .and_then(|(manager, _)| manager.routes(manifest));
+    let table = Site::of(manifest, filter, config)
+        .filter(|site| !may_route_other_target(*site))
+        .and_then(|site| site.manager.routes(manifest));
     let destinations = table
         .as_ref()
         .and_then(|table| Destinations::new((&table.node).into(), config));
@@ -83,20 +83,13 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
 }
 
-/// Whether Envoy may choose the route by another method, host or path than the filter at `position`
-/// sees. The routes then don't tell whether a rule gets requests.
-fn may_route_other_target(
-    manifest: &Manifest,
-    manager: ConnectionManager<'_>,
-    position: usize,
-) -> bool {
-    let mut in_front = manager.http_filters();
-    let behind = in_front.split_off(position.min(in_front.len()));
-
-    let is_routed_earlier = Effects::of_filters(manifest, manager, &in_front)
+/// Whether Envoy may choose the route by another method, host or path than the filter sees. The
+/// routes then don't tell whether a rule gets requests.
+fn may_route_other_target(site: Site<'_>) -> bool {
+    let is_routed_earlier = Effects::in_front(site)
         .iter()
         .any(Effects::may_keep_route_of_changed_target);
-    let is_routed_later = Effects::of_filters(manifest, manager, &behind)
+    let is_routed_later = Effects::of_filters(site.manifest, site.manager, &site.behind())
         .iter()
         .any(|effects| effects.of_target() != Change::No && !effects.filter.keeps_incoming_route());
 

@@ -10,7 +10,7 @@ use crate::report::Report;
 /// Reports the headers by which a client can choose one of the filter's clusters, or ask for
 /// retries.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let Some((manager, _)) = ConnectionManager::containing(manifest, filter) else {
+    let Some(manager) = ConnectionManager::containing(manifest, filter) else {
         return;
     };
 

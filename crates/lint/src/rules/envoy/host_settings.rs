@@ -29,7 +29,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         check_capabilities(filter, is_detached, report);
     }
 
-    let Some((manager, _)) = ConnectionManager::containing(manifest, filter) else {
+    let Some(manager) = ConnectionManager::containing(manifest, filter) else {
         buffers::check_mesh(manifest, filter, config, report);
         return;
     };

@@ -5,7 +5,7 @@ use idempotency::request::native_attributes::{
     CLAIMS_FORMAT, CLAIMS_STATE, needs_claims, unreadable,
 };
 use idempotency_manifest::{Filter, Manifest};
-use idempotency_model::envoy::{Cluster, ConnectionManager, ModuleSettings};
+use idempotency_model::envoy::{Cluster, ModuleSettings, Site};
 use idempotency_model::execution::ExecutionTarget;
 
 use crate::codes::Code;
@@ -73,11 +73,11 @@ fn check_claims(manifest: &Manifest, filter: &Filter, config: &Config, report: &
     let Some(index) = config.rules.iter().position(|rule| needs_claims(rule)) else {
         return;
     };
-    let Some((manager, position)) = ConnectionManager::containing(manifest, filter) else {
+    let Some(site) = Site::of(manifest, filter, config) else {
         return;
     };
 
-    let before = manager.http_filters().into_iter().take(position).rev();
+    let before = site.in_front().into_iter().rev();
     let is_copied = before
         .take_while(|entry| !entry.has_jwt_providers())
         .flat_map(|entry| entry.filter_state_formats(CLAIMS_STATE))

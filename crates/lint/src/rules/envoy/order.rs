@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use idempotency::config::{Config, Rule, Scope, ScopePart, StoreConfig};
 use idempotency_manifest::{Filter, Manifest, Span};
-use idempotency_model::envoy::{ConnectionManager, HttpFilter, ModuleSettings};
+use idempotency_model::envoy::{ConnectionManager, HttpFilter, ModuleSettings, Site};
 use idempotency_model::meaning::Hop;
 use idempotency_model::paths::overlap::Overlap;
 
@@ -29,18 +29,15 @@ const AUTH_FILTERS: [&str; 9] = [
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     check_insertion(filter, report);
 
-    let Some((manager, position)) = ConnectionManager::containing(manifest, filter) else {
+    let Some(site) = Site::of(manifest, filter, config) else {
         return;
     };
 
-    let entries = manager.http_filters();
-    let (before, rest) = entries
-        .split_at_checked(position)
-        .unwrap_or((&entries, &[]));
-    let after = rest.get(1..).unwrap_or_default();
+    let manager = site.manager;
+    let before = site.in_front();
     let at = (
         filter.path.as_str(),
-        rest.first().map_or(Span::NONE, |entry| entry.span()),
+        site.entry().map_or(Span::NONE, HttpFilter::span),
     );
 
     if before.iter().any(|entry| entry.kind() == "Router") {
@@ -52,7 +49,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         );
     }
 
-    check_later_filters(manager, after, report);
+    check_later_filters(manager, &site.behind(), report);
 
     for entry in before.iter().filter(|entry| entry.is_rate_limit()) {
         let kind = entry.kind();
@@ -64,7 +61,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         );
     }
 
-    check_jwt_claims(&entries, before, filter, config, report);
+    check_jwt_claims(&manager.http_filters(), &before, filter, config, report);
 }
 
 /// Says how a rate limit gets behind the filter, in a way that keeps detached requests detached.

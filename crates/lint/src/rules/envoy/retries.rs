@@ -8,7 +8,7 @@ use idempotency::config::{Config, Mode, Rule};
 use idempotency_manifest::{Filter, Manifest, Span};
 use idempotency_model::envoy::{
     Cluster, ConnectionManager, GuardGap, GuardNeed, HttpFilter, RefusedStreams, RetryControl,
-    Risk, RouteAction, RouteLevel, RouteRetries, SAFE_RETRIES,
+    Risk, RouteAction, RouteLevel, RouteRetries, SAFE_RETRIES, Site,
 };
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table::VisitedRoute;
@@ -49,22 +49,15 @@ struct Unguarded<'a> {
 impl<'a> RetryCheck<'a> {
     /// A check of the router in the filter's own chain.
     pub fn for_clients(manifest: &'a Manifest, filter: &'a Filter, config: &'a Config) -> Self {
-        let place = ConnectionManager::containing(manifest, filter);
-        let mut control = RetryControl::None;
-        let mut header_sources = Vec::new();
-
-        if let Some((manager, position)) = place {
-            control = RetryControl::behind(manager, position);
-            header_sources = manager.retry_header_sources(position, config);
-        }
+        let site = Site::of(manifest, filter, config);
 
         Self {
             manifest,
             filter,
             config,
-            manager: place.map(|(manager, _)| manager),
-            control,
-            header_sources,
+            manager: site.map(|site| site.manager),
+            control: site.map_or(RetryControl::None, RetryControl::behind),
+            header_sources: site.map(Site::retry_header_sources).unwrap_or_default(),
             is_execution_listener: false,
         }
     }

@@ -25,13 +25,12 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     };
     check.retries.check_manager(report);
 
-    if let Some(table) = manager.and_then(|(manager, _)| manager.routes(manifest)) {
+    if let Some(table) = manager.and_then(|manager| manager.routes(manifest)) {
         check.check_table((&table.node).into(), &table.path, report);
         return;
     }
 
-    let is_other_chain =
-        |chain: &Chain| manager.is_none_or(|(manager, _)| manager.path() != chain.path);
+    let is_other_chain = |chain: &Chain| manager.is_none_or(|manager| manager.path() != chain.path);
     for table in &manifest.routes {
         // The rules of `mesh` check these.
         if matches!(
@@ -85,7 +84,7 @@ pub fn check_execution_table(
 
     // If both listeners have the same routes, one fix serves both, so don't repeat the findings.
     let main_table =
-        ConnectionManager::containing(manifest, filter).and_then(|(main, _)| main.routes(manifest));
+        ConnectionManager::containing(manifest, filter).and_then(|main| main.routes(manifest));
     let hosts = RouteTable::from(&table.node).hosts_as_json();
     let is_copy =
         main_table.is_none_or(|main| RouteTable::from(&main.node).hosts_as_json() == hosts);

@@ -5,7 +5,7 @@ use std::cell::LazyCell;
 use envoy_config::blocks::Uncovered;
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Manifest};
-use idempotency_model::envoy::{ConnectionManager, HttpFilter, Matcher, RouteAction};
+use idempotency_model::envoy::{HttpFilter, Matcher, RouteAction, Site};
 use idempotency_model::meaning::{Change, Effects};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table::{self, VisitedRoute};
@@ -20,11 +20,11 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     let Some(matcher) = filter.matcher.as_ref().and_then(Matcher::from_extension) else {
         return;
     };
-    let Some((manager, position)) = ConnectionManager::containing(manifest, filter) else {
+    let Some(site) = Site::of(manifest, filter, config) else {
         return;
     };
 
-    let entry = ConnectionManager::entry(manifest, filter);
+    let entry = site.entry();
     let rules = RuleSet::new(config);
     let is_by_path = LazyCell::new(|| skips_paths(matcher));
     let redirect_advice = LazyCell::new(|| {
@@ -33,13 +33,10 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             return Some("remove header_prefix, or the route's internal redirect");
         }
 
-        advice_on_redirects(
-            matcher,
-            Effects::on_redirect_header(manifest, manager, position),
-        )
+        advice_on_redirects(matcher, Effects::on_redirect_header(site))
     });
 
-    for table in manager.possible_tables(manifest) {
+    for table in site.manager.possible_tables(manifest) {
         route_table::walk(&table.node, config, |visited| {
             let route = visited.route();
             let at = (table.path.as_str(), route.span());

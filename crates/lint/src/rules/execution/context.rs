@@ -109,7 +109,7 @@ fn check_forwarding(pair: &ListenerPair<'_>, report: &mut Report) {
     let forwarding = execution.client_certificate_details();
     let has_certificates = pair
         .main
-        .is_some_and(|(main, _)| main.client_certificate_details().value != "SANITIZE");
+        .is_some_and(|main| main.manager.client_certificate_details().value != "SANITIZE");
     if has_certificates && forwarding.value != "ALWAYS_FORWARD_ONLY" {
         report.error(
             Code::ExecuteContext,
@@ -169,8 +169,7 @@ fn check_context_headers(pair: &ListenerPair<'_>, report: &mut Report) {
 /// Finds the filter that passes on the context. Its gate makes Envoy choose the route, or else a
 /// header mutation before it. A filter of the user behind them could change the route again.
 fn find_context_filters<'m>(pair: &ListenerPair<'m>) -> Option<Vec<HttpFilter<'m>>> {
-    let (main, position) = pair.main?;
-    let own_entry = *main.http_filters().get(position)?;
+    let own_entry = pair.main?.entry()?;
     let mut backwards = pair.earlier_filters().into_iter().rev();
 
     let context = backwards

@@ -8,6 +8,7 @@ use idempotency::config::{Config, Mode};
 use idempotency_manifest::{Filter, Host, Manifest, Placed, Span};
 use idempotency_model::envoy::{
     Cluster, ConnectionManager, Destination, Field, HttpFilter, Route, RouteAction, RouteTable,
+    Site,
 };
 use idempotency_model::gateway::HttpRoute;
 use idempotency_model::istio::{PatchContent, VirtualService};
@@ -68,13 +69,13 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         report,
     };
 
-    let manager = ConnectionManager::containing(manifest, filter);
-    if let Some((manager, position)) = manager {
-        check.check_later_filters(manager, position);
-        check.check_earlier_filters(filter, manager, position);
+    let site = Site::of(manifest, filter, config);
+    if let Some(site) = site {
+        check.check_later_filters(site);
+        check.check_earlier_filters(filter, site);
     }
 
-    if let Some(table) = manager.and_then(|(manager, _)| manager.routes(manifest)) {
+    if let Some(table) = site.and_then(|site| site.manager.routes(manifest)) {
         check.check_table((&table.node).into(), &table.path);
         return;
     }
@@ -115,9 +116,9 @@ struct Check<'a> {
 
 impl Check<'_> {
     /// Reports the filters behind the idempotency filter, which a direct execution skips.
-    fn check_later_filters(&mut self, manager: ConnectionManager<'_>, position: usize) {
-        let entries = manager.http_filters();
-        for later in entries.iter().skip(position + 1) {
+    fn check_later_filters(&mut self, site: Site<'_>) {
+        let manager = site.manager;
+        for later in &site.behind() {
             if later.is_router() || later.is_of_retry_guard() {
                 continue;
             }
@@ -131,7 +132,7 @@ impl Check<'_> {
             );
         }
 
-        if let Some(router) = entries.last()
+        if let Some(router) = manager.http_filters().last()
             && !router.upstream_filters_of_user().is_empty()
         {
             self.report_skipped(router.upstream_filters_setting(), manager.path());
@@ -139,12 +140,8 @@ impl Check<'_> {
     }
 
     /// Reports the filters in front whose choice of a route or a host a direct execution ignores.
-    fn check_earlier_filters(
-        &mut self,
-        filter: &Filter,
-        manager: ConnectionManager<'_>,
-        position: usize,
-    ) {
+    fn check_earlier_filters(&mut self, filter: &Filter, site: Site<'_>) {
+        let manager = site.manager;
         let rerouting = Rerouting::new(self.manifest, filter);
         let unnoticed = rerouting
             .map(|rerouting| rerouting.unnoticed())
@@ -159,7 +156,7 @@ impl Check<'_> {
             );
         }
 
-        for earlier in manager.http_filters().iter().take(position) {
+        for earlier in site.in_front() {
             if earlier.contains_type(".StatefulSession") {
                 self.report.error(
                     Code::DirectSkips,

@@ -32,7 +32,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         return;
     }
 
-    if let Some((main, _)) = ConnectionManager::containing(manifest, filter) {
+    if let Some(main) = ConnectionManager::containing(manifest, filter) {
         check_client_timeouts(main, config, report);
     }
 
@@ -81,7 +81,7 @@ fn check_target(
 
     // One configuration may serve several chains, each with an execution listener for its routes.
     let pair = ListenerPair::new(manifest, filter, config, manager, target.conditions);
-    if pair.main.is_some_and(|(main, _)| target.excludes(main)) {
+    if pair.main.is_some_and(|main| target.excludes(main.manager)) {
         return;
     }
     check_tables(&pair, filter, report);

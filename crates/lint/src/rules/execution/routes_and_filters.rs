@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use idempotency::config::camel_case;
 use idempotency_manifest::{Node, Placed, Span};
-use idempotency_model::envoy::{ConnectionManager, HttpFilter, Levels, RouteTable};
+use idempotency_model::envoy::{ConnectionManager, HttpFilter, Levels, RouteTable, Site};
 use idempotency_model::paths::overlap::Overlap;
 use idempotency_model::paths::trie::Hosts;
 use serde_json::{Map, Value, json};
@@ -43,7 +43,9 @@ const ADVICE: &str = "give each listener an execution listener with its own rout
 /// Reports the filters that the execution listener lacks, and the first route in which it differs
 /// from the clients' listener.
 pub fn check(pair: &ListenerPair<'_>, report: &mut Report) {
-    let Some((main, _)) = pair.main else { return };
+    let Some(Site { manager: main, .. }) = pair.main else {
+        return;
+    };
     check_filters(pair, main, report);
 
     // `copies` compares those.

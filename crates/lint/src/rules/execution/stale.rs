@@ -7,8 +7,8 @@ use envoy_config::blocks::Pinning;
 use idempotency::http::retry_guard;
 use idempotency_manifest::{Node, Placed};
 use idempotency_model::envoy::{
-    ConnectionManager, HttpFilter, IdFault, Levels, Route, RouteTable, SAFE_RETRIES, VirtualHost,
-    safe_part_of,
+    ConnectionManager, HttpFilter, IdFault, Levels, Route, RouteTable, SAFE_RETRIES, Site,
+    VirtualHost, safe_part_of,
 };
 use idempotency_model::paths::route_table::VisitedRoute;
 use serde_json::{Value, json};
@@ -38,7 +38,7 @@ impl<'m> Originals<'m> {
         }
 
         Self {
-            main: pair.main.map(|(main, _)| main),
+            main: pair.main.map(|main| main.manager),
             table_path: &table.path,
             upstream_filters: pair
                 .later_filters()
@@ -197,7 +197,9 @@ pub fn check_table_id(pair: &ListenerPair<'_>, report: &mut Report) {
 /// Compares the settings and the filters that a pinned execution listener has from its manager for
 /// clients.
 pub fn check_manager(pair: &ListenerPair<'_>, report: &mut Report) {
-    let Some((main, _)) = pair.main else { return };
+    let Some(Site { manager: main, .. }) = pair.main else {
+        return;
+    };
     let has_copies = pair
         .execution
         .pinned_routes()

@@ -2,29 +2,30 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::Manifest;
-use idempotency_model::envoy::{ConnectionManager, HttpFilter, contains_grpc_lua};
+use idempotency_model::envoy::{ConnectionManager, HttpFilter, Site, contains_grpc_lua};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table;
 
 use super::lua::{self, Fault, RulePredicate};
 use crate::rules::envoy::matcher;
 
-/// Finds why calls of `rules` don't pass the Lua filter right behind the idempotency filter, which
-/// is at `position` in the chain. `None` if they do, or don't need to.
-pub fn fault(
-    manifest: &Manifest,
-    manager: ConnectionManager<'_>,
-    position: usize,
-    config: &Config,
-    rules: RulePredicate<'_>,
-) -> Option<Fault> {
-    if takes_only_grpc_web(manager, position) {
+/// Finds why calls of `rules` don't pass the Lua filter right behind the idempotency filter.
+/// `None` if they do, or don't need to.
+pub fn fault(site: Site<'_>, rules: RulePredicate<'_>) -> Option<Fault> {
+    let Site {
+        manifest,
+        manager,
+        config,
+        ..
+    } = site;
+
+    if takes_only_grpc_web(site) {
         return None;
     }
 
-    let entries = manager.http_filters();
-    let (before, rest) = entries.split_at_checked(position)?;
-    let (filter, behind) = rest.split_first()?;
+    let before = site.in_front();
+    let filter = site.entry()?;
+    let behind = site.behind();
 
     let Some((distance, entry)) = behind
         .iter()
@@ -35,25 +36,25 @@ pub fn fault(
             Some(entry) => Fault::in_front((manager.path(), entry.span())),
             None => Fault::missing((manager.path(), filter.span())),
         };
-        return Some(fault.with_uncertainty(why_lua_may_be_hidden(manifest, manager, behind)));
+        return Some(fault.with_uncertainty(why_lua_may_be_hidden(manifest, manager, &behind)));
     };
 
     if distance > 0 {
         return Some(Fault::apart((manager.path(), entry.span())));
     }
 
-    disabled_lua_fault(manifest, manager, *filter, *entry, config, rules)
+    disabled_lua_fault(manifest, manager, filter, *entry, config, rules)
         .or_else(|| skipped_lua_fault(manager, *entry, config, rules))
 }
 
 /// Whether gRPC-Web is the only way for a call to reach the filter, since plain gRPC needs HTTP/2
 /// or a bridge. Envoy's own answer to gRPC-Web keeps its body, so it needs no Lua filter.
-fn takes_only_grpc_web(manager: ConnectionManager<'_>, position: usize) -> bool {
-    let entries = manager.http_filters();
-    manager.accepts_only_http1()
-        && entries
+fn takes_only_grpc_web(site: Site<'_>) -> bool {
+    let entries = site.manager.http_filters();
+    site.manager.accepts_only_http1()
+        && site
+            .in_front()
             .iter()
-            .take(position)
             .any(|entry| entry.kind() == "GrpcWeb")
         && !entries
             .iter()

@@ -2,7 +2,7 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::Manifest;
-use idempotency_model::envoy::{Cluster, ConnectionManager};
+use idempotency_model::envoy::{Cluster, Site};
 use idempotency_model::execution::ExecutionTarget;
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table;
@@ -17,14 +17,15 @@ const BRIDGES: [&str; 2] = ["grpc_http1_reverse_bridge", "grpc_json_reverse_tran
 
 /// Reports the clusters that get protected gRPC calls and speak only HTTP/1.1, or that follow the
 /// client's protocol under a `detached_direct` rule.
-pub fn check_routes(
-    manifest: &Manifest,
-    manager: ConnectionManager<'_>,
-    position: usize,
-    config: &Config,
-    report: &mut Report,
-) {
-    let mut behind = manager.http_filters().into_iter().skip(position + 1);
+pub fn check_routes(site: Site<'_>, report: &mut Report) {
+    let Site {
+        manifest,
+        manager,
+        config,
+        ..
+    } = site;
+
+    let mut behind = site.behind().into_iter();
     if behind.any(|entry| BRIDGES.iter().any(|bridge| entry.mentions(bridge))) {
         return;
     }

@@ -13,7 +13,7 @@ mod transcoder;
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Host, Manifest};
-use idempotency_model::envoy::ConnectionManager;
+use idempotency_model::envoy::Site;
 
 use crate::codes::Code;
 use crate::report::Report;
@@ -22,26 +22,20 @@ pub use self::mesh::check_envoy_gateway;
 
 /// Runs the gRPC checks for each chain that has the filter, or else for its mesh resources.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let places: Vec<_> = (manifest.places(filter).into_iter())
-        .filter_map(|(index, position)| {
-            Some((ConnectionManager::from_index(manifest, index)?, position))
-        })
-        .collect();
-    for (manager, position) in &places {
-        refused::check(*manager, *position, config, report);
-        transcoder::check(manifest, *manager, *position, config, report);
+    let sites = Site::all(manifest, filter, config);
+    for site in &sites {
+        refused::check(*site, report);
+        transcoder::check(*site, report);
     }
 
     if filter.host == Host::None || !config.protects_grpc() {
         return;
     }
 
-    for (manager, position) in places {
-        check_grpc_web(manager, position, report);
-        http2::check_routes(manifest, manager, position, config, report);
-        lua::check(filter, config, report, |rules| {
-            chain::fault(manifest, manager, position, config, rules)
-        });
+    for site in sites {
+        check_grpc_web(site, report);
+        http2::check_routes(site, report);
+        lua::check(filter, config, report, |rules| chain::fault(site, rules));
     }
 
     if filter.chain.is_none() && filter.host != Host::EnvoyGateway {
@@ -54,12 +48,12 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 }
 
 /// Warns of `grpc_web` behind the filter.
-fn check_grpc_web(manager: ConnectionManager<'_>, filter_position: usize, report: &mut Report) {
-    for entry in manager.http_filters().into_iter().skip(filter_position) {
+fn check_grpc_web(site: Site<'_>, report: &mut Report) {
+    for entry in site.behind() {
         if entry.kind() == "GrpcWeb" {
             report.warn(
                 Code::GrpcWeb,
-                (manager.path(), entry.span()),
+                (site.manager.path(), entry.span()),
                 "grpc_web is behind the filter, which refuses the covered calls of browsers",
                 "put grpc_web before the idempotency filter",
             );

@@ -2,7 +2,7 @@
 
 use idempotency::config::{Config, Mode, Rule, Unprotectable};
 use idempotency_model::entries::ANY_METHOD;
-use idempotency_model::envoy::ConnectionManager;
+use idempotency_model::envoy::Site;
 use idempotency_model::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
 
 use crate::codes::Code;
@@ -60,26 +60,23 @@ pub fn refusing_rule<'c>(refusing: &RuleSet<'c>, route: &RouteMatch<'_>) -> Opti
 }
 
 /// Warns if a filter of the chain makes gRPC calls of other requests, and a rule refuses those
-/// calls. `filter_position` is the idempotency filter's index in the chain.
-pub fn check(
-    manager: ConnectionManager<'_>,
-    filter_position: usize,
-    config: &Config,
-    report: &mut Report,
-) {
-    for (position, entry) in manager.http_filters().into_iter().enumerate() {
-        // The filter knows gRPC-Web by its content-type, also before it is translated.
+/// calls.
+pub fn check(site: Site<'_>, report: &mut Report) {
+    // The filter knows gRPC-Web by its content-type, also before it is translated.
+    let mut later_web = site.behind();
+    later_web.retain(|entry| entry.is_extension("grpc_web"));
+
+    for entry in site.in_front().into_iter().chain(later_web) {
         if let Some((name, code)) = TRANSLATORS
             .into_iter()
             .find(|(name, _)| entry.is_extension(name))
-            && (position < filter_position || name == "grpc_web")
-            && let Some(rule) = rule_refusing_any_call(config)
+            && let Some(rule) = rule_refusing_any_call(site.config)
         {
             let message = format!(
                 "the chain has {name}, and rule {} refuses every gRPC call that it covers",
                 rule.name
             );
-            report.warn(code, (manager.path(), entry.span()), message, ADVICE);
+            report.warn(code, (site.manager.path(), entry.span()), message, ADVICE);
         }
     }
 }

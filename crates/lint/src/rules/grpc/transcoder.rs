@@ -3,9 +3,9 @@
 //! In front of the transcoder, a JSON call has the API's own path, such as `/payments`. Behind it,
 //! the call has that of its method, such as `/shop.Payments/Create`.
 
-use idempotency::config::{Config, Rule};
+use idempotency::config::Rule;
 use idempotency_manifest::{Manifest, Node};
-use idempotency_model::envoy::{ConnectionManager, HttpFilter, RouteTable, find_all};
+use idempotency_model::envoy::{ConnectionManager, HttpFilter, RouteTable, Site, find_all};
 
 use crate::codes::Code;
 use crate::report::Report;
@@ -13,14 +13,15 @@ use crate::report::Report;
 const MOVE_BEHIND: &str =
     "put the transcoder behind the idempotency filter, and let a rule cover the API's own paths";
 
-/// Warns of the rules that miss JSON calls. `position` is that of the idempotency filter.
-pub fn check(
-    manifest: &Manifest,
-    manager: ConnectionManager<'_>,
-    position: usize,
-    config: &Config,
-    report: &mut Report,
-) {
+/// Warns of the rules that miss JSON calls.
+pub fn check(site: Site<'_>, report: &mut Report) {
+    let Site {
+        manifest,
+        manager,
+        config,
+        ..
+    } = site;
+
     for (index, entry) in manager.http_filters().into_iter().enumerate() {
         if !entry.is_transcoder() {
             continue;
@@ -32,7 +33,7 @@ pub fn check(
             .partition(|rule| is_for_methods(rule, &services));
         let at = (manager.path(), entry.span());
 
-        if index < position {
+        if index < site.in_front().len() {
             let is_narrow = for_api
                 .iter()
                 .any(|rule| !rule.matcher.path.beginning().is_empty());

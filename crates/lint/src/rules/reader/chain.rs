@@ -2,7 +2,7 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Manifest, Node, Span};
-use idempotency_model::envoy::{ConnectionManager, HttpFilter, Levels, Matcher};
+use idempotency_model::envoy::{ConnectionManager, HttpFilter, Levels, Matcher, Site};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table;
 
@@ -94,20 +94,14 @@ fn matcher_json(instance: &Filter) -> Option<serde_json::Value> {
 }
 
 /// Why a reader may be in front of the filter although the file shows none.
-pub fn uncertainty(
-    manifest: &Manifest,
-    chain_index: usize,
-    filter_position: usize,
-) -> Option<String> {
-    let manager = ConnectionManager::from_index(manifest, chain_index)?;
-    if manager.is_bare_list() {
+pub fn uncertainty(site: Site<'_>) -> Option<String> {
+    if site.manager.is_bare_list() {
         return Some("this list of filters may be only a part of the chain".to_owned());
     }
 
-    let name = manager
-        .http_filters()
+    let name = site
+        .in_front()
         .into_iter()
-        .take(filter_position)
         .find(|entry| entry.is_discovered())?
         .name()?;
     Some(format!(

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 
 use idempotency::config::{BodyFrom, Config};
 use idempotency_manifest::{Filter, Host, Manifest};
+use idempotency_model::envoy::Site;
 use idempotency_model::kubernetes::Resource;
 
 use self::position::ReaderPosition;
@@ -25,6 +26,7 @@ const REFUSED: &str = "covered requests with a body are refused";
 /// A filter that uses a reader, at one of its places.
 struct ReaderUser<'m> {
     filter: &'m Filter,
+    config: &'m Config,
     needs_body: bool,
     /// The index of the chain, and the filter's position in it. `None` if the files don't show the
     /// chain.
@@ -90,7 +92,7 @@ impl ReaderUser<'_> {
 /// Lists each place of each filter that uses a reader, with the positions of all readers to it.
 fn find_reader_users<'m>(
     manifest: &Manifest,
-    loaded: &[(&'m Filter, Config)],
+    loaded: &'m [(&'m Filter, Config)],
 ) -> Vec<ReaderUser<'m>> {
     let mut users = Vec::new();
 
@@ -113,6 +115,7 @@ fn find_reader_users<'m>(
                 .collect();
             users.push(ReaderUser {
                 filter,
+                config,
                 needs_body,
                 place,
                 positions,
@@ -230,7 +233,7 @@ fn report_missing(manifest: &Manifest, user: &ReaderUser<'_>, report: &mut Repor
     let ReaderUser { filter, place, .. } = user;
     let at = (filter.path.as_str(), filter.plugin.span_at("body_from"));
     let uncertainty = match place {
-        Some((chain_index, position)) => chain::uncertainty(manifest, *chain_index, *position),
+        Some(place) => Site::at(manifest, *place, user.config).and_then(chain::uncertainty),
         // A route gets the `wasm` list of one policy only.
         None if filter.host == Host::EnvoyGateway => None,
         None => Some("it is a resource of its own, which may be in another file".to_owned()),

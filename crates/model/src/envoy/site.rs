@@ -1,0 +1,131 @@
+//! The place of the idempotency filter in its chain: what stands in front of it, and what behind.
+
+use idempotency::config::Config;
+use idempotency_manifest::{Filter, Manifest, Node};
+
+use super::connection_manager::ConnectionManager;
+use super::http_filter::HttpFilter;
+use super::listener::Listener;
+
+/// The filter in a connection manager, or the place where `--into` will put it.
+#[derive(Clone, Copy)]
+pub struct Site<'m> {
+    pub manifest: &'m Manifest,
+    pub manager: ConnectionManager<'m>,
+    pub config: &'m Config,
+    /// How many HTTP filters are in front.
+    position: usize,
+    /// Whether the chain has the filter's own entry yet.
+    is_present: bool,
+}
+
+impl<'m> Site<'m> {
+    /// `None` if the files don't show the filter's chain.
+    pub fn of(manifest: &'m Manifest, filter: &Filter, config: &'m Config) -> Option<Self> {
+        Self::at(manifest, filter.chain?, config)
+    }
+
+    /// Lists the filter's sites. One that Envoy discovers can be in several chains.
+    pub fn all(manifest: &'m Manifest, filter: &Filter, config: &'m Config) -> Vec<Self> {
+        let places = manifest.places(filter).into_iter();
+        places
+            .filter_map(|place| Self::at(manifest, place, config))
+            .collect()
+    }
+
+    /// Takes one of [`Manifest::places`].
+    pub fn at(
+        manifest: &'m Manifest,
+        (chain, position): (usize, usize),
+        config: &'m Config,
+    ) -> Option<Self> {
+        Some(Self {
+            manifest,
+            manager: ConnectionManager::from_index(manifest, chain)?,
+            config,
+            position,
+            is_present: true,
+        })
+    }
+
+    /// The site of a filter that is still to be inserted at `position`.
+    pub const fn planned(
+        manifest: &'m Manifest,
+        manager: ConnectionManager<'m>,
+        position: usize,
+        config: &'m Config,
+    ) -> Self {
+        Self {
+            manifest,
+            manager,
+            config,
+            position,
+            is_present: false,
+        }
+    }
+
+    /// The filter's own entry, unless it is only planned.
+    pub fn entry(self) -> Option<HttpFilter<'m>> {
+        let filters = self.manager.http_filters();
+        filters
+            .get(self.position)
+            .copied()
+            .filter(|_| self.is_present)
+    }
+
+    pub fn in_front(self) -> Vec<HttpFilter<'m>> {
+        let mut filters = self.manager.http_filters();
+        filters.truncate(self.position);
+        filters
+    }
+
+    /// The later filters, with the router.
+    pub fn behind(self) -> Vec<HttpFilter<'m>> {
+        let first = self.position + usize::from(self.is_present);
+        self.manager
+            .http_filters()
+            .into_iter()
+            .skip(first)
+            .collect()
+    }
+
+    /// The filters whose retry headers reach the router. The idempotency filter removes those of
+    /// earlier filters, unless a rule trusts the retries.
+    pub fn retry_header_sources(self) -> Vec<HttpFilter<'m>> {
+        let mut rules = self.config.enforced_rules();
+        let mut filters = if rules.any(|rule| rule.trust_route_retries) {
+            self.manager.http_filters()
+        } else {
+            // A matcher in the filter's own entry may run another filter.
+            self.entry().into_iter().chain(self.behind()).collect()
+        };
+
+        filters.retain(|filter| !filter.is_of_retry_guard());
+        filters
+    }
+
+    /// The listener filters, and then the network filters in front of the manager.
+    pub fn connection_filters(self) -> Vec<&'m Node> {
+        let path = self.manager.listener().map(Listener::path);
+        let mut listeners = self.manifest.listeners.iter();
+        let Some(listener) = listeners.find(|listener| Some(listener.path.as_str()) == path) else {
+            return Vec::new();
+        };
+
+        let has_manager = |filter: &Node| {
+            let typed = filter.get("typed_config");
+            // A `TypedStruct` has the settings in `value`.
+            typed.map(|typed| typed.get("value").unwrap_or(typed)) == Some(self.manager.node())
+        };
+        let chains = listener.node.list("filter_chains").iter();
+
+        let mut in_front = Vec::from_iter(Listener::from(listener).listener_filters());
+        for chain in chains.chain(listener.node.get("default_filter_chain")) {
+            let filters = chain.list("filters");
+            if let Some(position) = filters.iter().position(has_manager) {
+                in_front.extend(filters.iter().take(position));
+            }
+        }
+        in_front
+    }
+}
