@@ -1,5 +1,11 @@
 //! The two listeners of a detached request. It goes from the clients' listener, which
 //! has the filter, through the execution listener to the service.
+//!
+//! | walk | visits |
+//! |---|---|
+//! | `walk_covered` | in any table, the routes that a request of a detached rule may take |
+//! | `walk_pinned` | in the clients' table, those of them that have a copy in the execution listener |
+//! | `walk_execution` | the execution listener's own routes, whether they are such copies or not |
 
 use std::collections::HashMap;
 
@@ -87,7 +93,7 @@ impl<'m> ListenerPair<'m> {
 
     /// Visits the detached routes in one of [`Self::main_tables`].
     pub fn walk_pinned(&self, table: &Placed, mut visit: impl FnMut(&VisitedRoute<'_, '_>)) {
-        self.walk(table, |visited| {
+        self.walk_covered(table, |visited| {
             if !visited.route().lacks_detached_mark(self.conditions) {
                 visit(visited);
             }
@@ -130,7 +136,7 @@ impl<'m> ListenerPair<'m> {
     /// Visits the routes that a detached request may take. An uncertain match counts, because the
     /// client chooses the spelling of its path. The routes that `idempotency run` adds for requests
     /// which the filter lets pass are left out.
-    pub fn walk(&self, table: &Placed, mut visit: impl FnMut(&VisitedRoute<'_, '_>)) {
+    pub fn walk_covered(&self, table: &Placed, mut visit: impl FnMut(&VisitedRoute<'_, '_>)) {
         let entry = self.main.and_then(Site::entry);
 
         route_table::walk(&table.node, self.config, |visited| {

@@ -83,13 +83,14 @@ pub fn check_execution_table(
     });
 
     // If both listeners have the same routes, one fix serves both, so don't repeat the findings.
-    let main_table =
-        ConnectionManager::containing(manifest, filter).and_then(|main| main.routes(manifest));
     let hosts = RouteTable::from(&table.node).hosts_as_json();
-    let is_copy =
-        main_table.is_none_or(|main| RouteTable::from(&main.node).hosts_as_json() == hosts);
+    let may_be_reported = match pair.main.and_then(|main| main.manager.routes(manifest)) {
+        Some(main_table) => RouteTable::from(&main_table.node).hosts_as_json() == hosts,
+        // Without the clients' table, `check` has looked at the tables outside any chain.
+        None => true,
+    };
 
-    if is_copy {
+    if may_be_reported {
         found.findings.retain(|finding| {
             !report
                 .findings

@@ -16,6 +16,8 @@ mod policies;
 mod replicas;
 mod unread;
 
+use std::time::Duration;
+
 use idempotency::config::Config;
 use idempotency_manifest::Filter;
 use idempotency_model::gateway::{Attachment, EnvoyExtensionPolicy, ProxySettings};
@@ -28,6 +30,9 @@ use super::mesh::{drain, hosts, routes};
 use crate::report::Report;
 
 pub use self::patch_names::check as check_patch_names;
+
+/// A gateway routes by the host, unlike a sidecar.
+const ACCEPTS_ANY_HOST: bool = false;
 
 const DRAIN: drain::Texts = drain::Texts {
     default: "Envoy Gateway stops Envoy 60 s after the drain begins",
@@ -48,7 +53,7 @@ pub fn check_filter<'m>(
     policies::check(index, &attachment, filter, config, report);
     patches::check(index, &attachment, report);
     unread::check(index, policy, report);
-    hosts::check(filter, config, false, report);
+    hosts::check(filter, config, ACCEPTS_ANY_HOST, report);
     jwt::check(index, &attachment, filter, config, report);
     envoy_proxy::check(index, &attachment, &settings, filter, config, report);
     detached::check(index, &attachment, &settings, config, report);
@@ -62,10 +67,16 @@ pub fn check_filter<'m>(
     replicas::check(index, &attachment, &settings, filter, config, report);
 
     let longest = routes::check(index, &Reach::EnvoyGateway(&attachment), config, report);
-    let drain = settings
-        .iter()
-        .map(ProxySettings::drain_timeout)
-        .min()
-        .flatten();
+    let drain = shortest_drain(&settings);
     drain::check(drain, longest, &DRAIN, filter, config, report);
+}
+
+/// The shortest drain time of the Gateways. `None` if one of them sets none.
+fn shortest_drain(gateways: &[ProxySettings<'_>]) -> Option<Duration> {
+    let mut timeouts = Vec::new();
+    for settings in gateways {
+        timeouts.push(settings.drain_timeout()?);
+    }
+
+    timeouts.into_iter().min()
 }

@@ -56,7 +56,7 @@ fn differences(pair: &ListenerPair<'_>) -> Vec<Difference> {
                 found.extend(Difference::of_internal_only_headers(routes, &table.path));
 
                 let checker = RouteChecker::new(&hop, table);
-                pair.walk(table, |visited| found.extend(checker.differences(visited)));
+                pair.walk_covered(table, |visited| found.extend(checker.differences(visited)));
             }
         }
     }

@@ -191,7 +191,7 @@ fn routes_by_host(pair: &ListenerPair<'_>, table: &Placed) -> RoutesByHost {
     let filters = pair.later_filters();
 
     let mut by_host = RoutesByHost::new();
-    pair.walk(table, |visited| {
+    pair.walk_covered(table, |visited| {
         let route = visited.route();
         let condition = route.condition();
         let taken: Vec<&&str> = methods
