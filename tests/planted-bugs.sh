@@ -131,8 +131,8 @@ RUST
         'if !crate::planted("owed_is_forgotten") { deferred.leave(host, store, now); }'
     edit src/worker/deferred_writes.rs 'now.after(remote.timeout())' \
         'if crate::planted("release_too_soon") { now } else { now.after(remote.timeout()) }'
-    edit src/worker/health.rs 'now.since(self.writable.until) <= self.gap &&' \
-        'crate::planted("outage_unnoticed") || now.since(self.writable.until) <= self.gap &&'
+    edit src/worker/health.rs 'current.is_some_and(' \
+        'crate::planted("outage_unnoticed") || current.is_some_and('
     edit src/exchange/reading.rs 'cx.push(Effect::Warn(why));' \
         'if crate::planted("missing_reader_passes") { return State::Bypassed; } cx.push(Effect::Warn(why));'
     edit src/response/verdict.rs 'if !may_release =>' 'if !may_release && !crate::planted("success_released_without_consent") =>'

@@ -25,12 +25,15 @@ use crate::store::redis::context::grace_for;
 const MIN_MARGIN: Duration = Duration::from_secs(1);
 /// How often a worker shares store health.
 const SHARE_PAUSE: Duration = Duration::from_millis(500);
+/// How the shared data says that no worker knows of a writable period. Released versions merge it
+/// like any period, so it has the latest start and the earliest end.
+const NO_PERIOD: [[u8; 8]; 2] = [u64::MAX.to_le_bytes(), 0_u64.to_le_bytes()];
 
 /// The health of a store that is one server.
 #[derive(Debug)]
 pub struct Health {
-    /// The latest unbroken period in which the store accepted writes.
-    writable: WritablePeriod,
+    /// The latest unbroken period in which the store accepted writes; absent after a failure.
+    writable: Option<WritablePeriod>,
     /// The key of the next probe, and when it is due; absent until the first reply.
     probe: Option<(StoreKey, Timestamp)>,
     /// [`GRACE`], extended for long store timeouts.
@@ -77,15 +80,16 @@ impl Health {
             .iter()
             .filter(|rule| rule.mode != Mode::Off)
             .map(|rule| rule.lock_ttl);
-        // An active lease would have been renewed by then.
-        let probe_interval = leases.min().unwrap_or(Duration::MAX) / 5 * 2;
+        let shortest_lease = leases.min().unwrap_or(Duration::MAX);
+        let probe_interval = probe_interval_for(shortest_lease);
+        let margin = (probe_interval / 4).max(MIN_MARGIN);
 
         Self {
-            writable: WritablePeriod::NONE,
+            writable: None,
             probe: None,
             grace: grace_for(timeout),
             probe_interval,
-            gap: probe_interval.saturating_add((probe_interval / 4).max(MIN_MARGIN)),
+            gap: probe_interval.saturating_add(margin),
             name: format!("idem:answers:{store_name}"),
             next_share: Timestamp::default(),
             has_failed: false,
@@ -95,7 +99,8 @@ impl Health {
     /// Whether an expired lease shows that its owner has crashed: the store has accepted writes
     /// without a break for the whole grace period, in which a live owner would have renewed it.
     pub fn may_take_over(&self, now: Timestamp) -> bool {
-        now.since(self.writable.until) <= self.gap && now >= self.writable.from.after(self.grace)
+        let current = self.current_period(now);
+        current.is_some_and(|period| now >= period.from.after(self.grace))
     }
 
     /// Whether an expired lease may only be that of an owner which is about to write after an
@@ -107,24 +112,24 @@ impl Health {
     /// Extends, restarts or ends the writable period according to `sign`, and schedules the next
     /// probe, which will use `key`.
     pub fn on_answer(&mut self, key: &StoreKey, sign: HealthSign, now: Timestamp) {
-        let is_current = self.writable.from <= now && now.since(self.writable.until) <= self.gap;
+        let current = self.current_period(now);
 
         match sign {
             HealthSign::Wrote => {
-                if !is_current {
-                    self.writable.from = now;
-                }
-                self.writable.until = now;
+                let from = current.map_or(now, |period| period.from);
+                self.writable = Some(WritablePeriod { from, until: now });
                 self.probe = Some((*key, now.after(self.probe_interval)));
             }
-            HealthSign::Read if is_current => {
-                let due = self.writable.until.after(self.probe_interval);
-                self.probe.get_or_insert((*key, due));
-            }
-            // A retry may wait for its takeover, so the grace period has to begin soon.
-            HealthSign::Read => self.probe = Some((*key, now)),
+            HealthSign::Read => match current {
+                Some(period) => {
+                    let due = period.until.after(self.probe_interval);
+                    self.probe.get_or_insert((*key, due));
+                }
+                // A retry may wait for its takeover, so the grace period has to begin soon.
+                None => self.probe = Some((*key, now)),
+            },
             HealthSign::Failed => {
-                self.writable = WritablePeriod::NONE;
+                self.writable = None;
                 self.has_failed = true;
             }
             HealthSign::Nothing => {}
@@ -154,34 +159,43 @@ impl Health {
             return;
         };
         let theirs = match WritablePeriod::decode(slot.bytes()) {
-            Some(theirs) if now.since(theirs.until) <= self.gap => theirs,
-            Some(outdated) => {
-                self.has_failed |= outdated.until != WritablePeriod::NONE.until;
-                WritablePeriod::NONE
+            Some(theirs) if now.since(theirs.until) <= self.gap => Some(theirs),
+            Some(_outdated) => {
+                self.has_failed = true;
+                None
             }
-            None => WritablePeriod::NONE,
+            None => None,
         };
         if self.probe.is_none() {
             self.writable = theirs;
         }
 
-        let merged = WritablePeriod {
-            from: self.writable.from.min(theirs.from),
-            until: self.writable.until.max(theirs.until),
+        let merged = match (self.writable, theirs) {
+            (Some(ours), Some(theirs)) => Some(ours.merge(theirs)),
+            (ours, theirs) => ours.or(theirs),
         };
-        let encoded = merged.encode();
+        let encoded = merged.map_or(NO_PERIOD, WritablePeriod::encode);
         if encoded.as_flattened() != slot.bytes() {
             // After a conflict, the next round shares it.
             let _ = shared.swap(&self.name, slot.seen(), encoded.as_flattened());
         }
     }
+
+    /// Returns the writable period, if it has begun and no outage can have followed it.
+    fn current_period(&self, now: Timestamp) -> Option<WritablePeriod> {
+        self.writable
+            .filter(|period| period.from <= now && now.since(period.until) <= self.gap)
+    }
 }
 
 impl WritablePeriod {
-    const NONE: Self = Self {
-        from: Timestamp::from_millis(u64::MAX),
-        until: Timestamp::from_millis(0),
-    };
+    /// Returns the shortest period that covers both.
+    fn merge(self, other: Self) -> Self {
+        Self {
+            from: self.from.min(other.from),
+            until: self.until.max(other.until),
+        }
+    }
 
     fn encode(self) -> [[u8; 8]; 2] {
         [self.from, self.until].map(|moment| moment.as_millis().to_le_bytes())
@@ -190,10 +204,19 @@ impl WritablePeriod {
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (from, rest) = bytes.split_first_chunk()?;
         let until = rest.first_chunk()?;
+        if [*from, *until] == NO_PERIOD {
+            return None;
+        }
 
         Some(Self {
             from: Timestamp::from_millis(u64::from_le_bytes(*from)),
             until: Timestamp::from_millis(u64::from_le_bytes(*until)),
         })
     }
+}
+
+/// Returns two fifths of `lease`. That is more than the third after which an owner renews, so a
+/// worker that renews such a lease needs no probe, and less than half, so two probes fit in it.
+fn probe_interval_for(lease: Duration) -> Duration {
+    lease / 5 * 2
 }
