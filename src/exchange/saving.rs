@@ -31,13 +31,22 @@ pub(super) struct Saving {
     pub claim: ClaimRef,
     pub rule: Rc<Rule>,
     write: Write,
-    /// The write has the response's body.
-    has_body: bool,
     pub delivery: Delivery,
     /// Covers the write of an inline execution.
     _captured: Option<Reservation>,
     /// Covers the request and the response of a detached execution.
     memory: Option<Rc<ExecutionMemory>>,
+}
+
+/// A claim's final write that has been sent. With a [`Delivery`], it becomes a [`Saving`].
+#[must_use]
+pub(super) struct FinalWrite {
+    claim: ClaimRef,
+    rule: Rc<Rule>,
+    write: Write,
+    /// The write has the response's body.
+    has_body: bool,
+    captured: Option<Reservation>,
 }
 
 /// How the client gets the answer whose record is being written.
@@ -148,15 +157,26 @@ impl Lease {
         State::Saving(Box::new(saving))
     }
 
-    /// Sends the claim's final write, which completes, fails or releases it according to `outcome`
-    /// and the rule. Also updates the quotas, the counters and the access log.
+    /// Ends the claim of an inline execution.
     pub fn end(
         self,
         outcome: Outcome,
-        mut response: Option<Captured>,
+        response: Option<Captured>,
         delivery: Delivery,
         cx: &mut StepContext<'_>,
     ) -> Saving {
+        self.send_final_write(outcome, response, cx)
+            .into_saving(delivery, None)
+    }
+
+    /// Sends the claim's final write, which completes, fails or releases it according to `outcome`
+    /// and the rule. Also updates the quotas, the counters and the access log.
+    pub fn send_final_write(
+        self,
+        outcome: Outcome,
+        mut response: Option<Captured>,
+        cx: &mut StepContext<'_>,
+    ) -> FinalWrite {
         let outcome = self.overall_outcome(outcome, response.is_some());
         let Self {
             claim,
@@ -209,14 +229,12 @@ impl Lease {
         cx.log_with_key(&outcome_of_end(end), &rule, claim.attempt, &claim.key);
         cx.push(Effect::Store(StoreOp::End(claim, write.clone())));
 
-        Saving {
+        FinalWrite {
             claim,
             rule,
             write,
             has_body,
-            delivery,
-            _captured: captured,
-            memory: None,
+            captured,
         }
     }
 }
@@ -258,20 +276,19 @@ fn completion_write(
     }
 }
 
-impl Saving {
+impl FinalWrite {
     /// Takes over the memory of a detached execution, and sends its `reply` now or after the write,
     /// as the rule's `commit` says. `reply` is `None` if no client waits.
     pub fn deliver_detached(
-        &mut self,
+        self,
         reply: Option<LocalReply>,
         mut memory: ExecutionMemory,
         cx: &mut StepContext<'_>,
-    ) {
+    ) -> Saving {
         match reply {
             None => {
-                self.delivery = Delivery::NoClient;
                 memory.shrink_to(self.write.response_bytes());
-                self.memory = Some(Rc::new(memory));
+                self.into_saving(Delivery::NoClient, Some(Rc::new(memory)))
             }
             Some(reply) if self.rule.commit == Commit::BeforeResponseEnd => {
                 self.reply_after_write(reply, memory)
@@ -283,25 +300,26 @@ impl Saving {
     /// Sends `reply` without waiting for the write. `memory` shrinks to what stays in the worker:
     /// the write, and the messages of a gRPC reply.
     fn reply_at_once(
-        &mut self,
+        self,
         reply: LocalReply,
         mut memory: ExecutionMemory,
         cx: &mut StepContext<'_>,
-    ) {
+    ) -> Saving {
         let waiting_bytes = if reply.has_grpc_messages() {
             reply.content.len() as u64
         } else {
             0
         };
         memory.shrink_to(self.write.response_bytes().saturating_add(waiting_bytes));
-        self.memory = Some(Rc::new(memory));
+        let memory = Rc::new(memory);
 
-        keep_room_for(&reply, self.memory.as_ref(), cx);
-        self.delivery = Delivery::Before(cx.send_keeping_head(reply));
+        keep_room_for(&reply, Some(&memory), cx);
+        let delivery = Delivery::Before(cx.send_keeping_head(reply));
+        self.into_saving(delivery, Some(memory))
     }
 
     /// Keeps `reply` until the record is written.
-    fn reply_after_write(&mut self, mut reply: LocalReply, mut memory: ExecutionMemory) {
+    fn reply_after_write(self, mut reply: LocalReply, mut memory: ExecutionMemory) -> Saving {
         let mut held_bytes = self.write.response_bytes();
 
         // The reserved memory is sized for one copy of the body. If both the write's and the
@@ -318,13 +336,26 @@ impl Saving {
         }
 
         memory.shrink_to(held_bytes.saturating_add(reply.content.len() as u64));
-        self.memory = Some(Rc::new(memory));
-        self.delivery = Delivery::After {
+        let delivery = Delivery::After {
             reply,
             is_body_in_write,
         };
+        self.into_saving(delivery, Some(Rc::new(memory)))
     }
 
+    fn into_saving(self, delivery: Delivery, memory: Option<Rc<ExecutionMemory>>) -> Saving {
+        Saving {
+            claim: self.claim,
+            rule: self.rule,
+            write: self.write,
+            delivery,
+            _captured: self.captured,
+            memory,
+        }
+    }
+}
+
+impl Saving {
     /// Handles a response head that arrives during the write: that of the filter's own reply, or of
     /// one that Envoy has sent instead.
     pub fn on_response_head(&mut self, headers: Option<&HeaderBlock>, cx: &mut StepContext<'_>) {

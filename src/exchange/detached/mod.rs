@@ -17,14 +17,14 @@ use std::time::Duration;
 pub use self::answer::{ExecutionAnswer, ExecutionResponse, NotDispatched};
 use self::classify::classify;
 pub use self::lines::execution_lines;
-use self::reply::reply_for;
+use self::reply::{Classified, Dispatch, reply_for};
 pub use self::stale_route::PINNING_NAMESPACE;
 use self::stale_route::close_if;
 use super::lease::{self, Lease};
 use super::replying::Rejection;
 use super::request::Request;
 use super::reservation::ExecutionMemory;
-use super::saving::{Delivery, restore_own_head};
+use super::saving::restore_own_head;
 use super::{Effect, HeldBody, State, StepContext, Warning};
 use crate::clock::Timestamp;
 use crate::config::Execution;
@@ -48,8 +48,7 @@ pub(super) struct Executing {
     pub started: Timestamp,
     /// The upstream's deadline.
     until: Timestamp,
-    protected: bool,
-    has_route_id: bool,
+    dispatch: Dispatch,
     /// The client is connected and has no response yet.
     client_waits: bool,
     /// The headers of the 504 after `respond_timeout`, until Envoy builds the response.
@@ -100,7 +99,10 @@ impl Request {
         let body = self
             .copy
             .map_or(HeldBody::Buffered(body_bytes), HeldBody::Copied);
-        let has_route_id = target.has_route_id();
+        let dispatch = Dispatch {
+            protected,
+            has_route_id: target.has_route_id(),
+        };
         cx.push(Effect::Execute {
             target,
             timeout,
@@ -115,8 +117,7 @@ impl Request {
             lease: Lease::new(self.client_key, claim, self.rule, self.provenance, asked_at),
             started: cx.now,
             until: cx.now.after(timeout),
-            protected,
-            has_route_id,
+            dispatch,
             client_waits: true,
             own_head: None,
             memory,
@@ -157,7 +158,7 @@ impl Executing {
         let elapsed = cx.now.since(self.started);
         let is_overdue = rule.respond_timeout.is_some_and(|limit| elapsed >= limit);
         // Only a protected request is told to retry: without a claim, the retry would run again.
-        if self.client_waits && self.protected && is_overdue {
+        if self.client_waits && self.dispatch.protected && is_overdue {
             let remaining = self.until.since(cx.now);
             let retry_after = retry_after_seconds(cx.env.usual_time(rule), elapsed, remaining);
             cx.count(Counter::RespondTimeouts);
@@ -198,8 +199,7 @@ impl Executing {
             request_origin,
             started,
             until,
-            protected,
-            has_route_id,
+            dispatch,
             client_waits,
             memory,
             ..
@@ -214,7 +214,8 @@ impl Executing {
                 cx.count(Counter::ExecutionUnavailable);
                 let key = (&lease.client_key, &lease.claim.key);
                 let refusal = cx.build_refusal(Problem::ExecutionUnavailable, Some(key));
-                (Outcome::NotSent, None, close_if(has_route_id, refusal))
+                let reply = close_if(dispatch.has_route_id, refusal);
+                (Outcome::NotSent, None, reply)
             }
             ExecutionAnswer::Unanswered => {
                 // Envoy's timers count from the start of an event loop iteration, so they may fire
@@ -232,14 +233,18 @@ impl Executing {
                 let (outcome, response) =
                     classify(&mut lease, &answered, request_origin.as_deref(), cx);
                 let overall = lease.overall_outcome(outcome, response.is_some());
-                let end = lease.terms.claim_end(&lease.rule, overall);
-                let reply = reply_for(outcome, end, answered, protected, has_route_id, &lease, cx);
+                let classified = Classified {
+                    response: answered,
+                    outcome,
+                    end: lease.terms.claim_end(&lease.rule, overall),
+                };
+                let reply = reply_for(classified, dispatch, &lease, cx);
                 (outcome, response, reply)
             }
         };
 
-        let mut saving = lease.end(outcome, response, Delivery::NoClient, cx);
-        saving.deliver_detached(client_waits.then_some(reply), memory, cx);
+        let write = lease.send_final_write(outcome, response, cx);
+        let saving = write.deliver_detached(client_waits.then_some(reply), memory, cx);
         State::Saving(Box::new(saving))
     }
 }

@@ -17,20 +17,40 @@ use crate::response::replay::{
 };
 use crate::response::reply::{LocalReply, fit_a_reply};
 
+/// How the request of a detached execution was sent.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Dispatch {
+    /// It has a claim, which it lacks only if the store was unavailable.
+    pub protected: bool,
+    /// It names its route, which may be stale by now.
+    pub has_route_id: bool,
+}
+
+/// The response of a detached execution, and what follows from it.
+pub(super) struct Classified<'a> {
+    pub response: ExecutionResponse<'a>,
+    /// The outcome of the last attempt.
+    pub outcome: Outcome,
+    /// How the claim ends, given all attempts.
+    pub end: ClaimEnd,
+}
+
 /// Builds the client's reply: the execution's response, or a refusal that explains why the client
 /// can't have it.
 pub(super) fn reply_for(
-    outcome: Outcome,
-    end: ClaimEnd,
-    response: ExecutionResponse<'_>,
-    protected: bool,
-    has_route_id: bool,
+    classified: Classified<'_>,
+    dispatch: Dispatch,
     lease: &Lease,
     cx: &mut StepContext<'_>,
 ) -> LocalReply {
+    let Classified {
+        response,
+        outcome,
+        end,
+    } = classified;
     let key = (&lease.client_key, &lease.claim.key);
     let report = ExecutionReport::of(&lease.rule, response.headers);
-    let has_stale_route = has_route_id
+    let has_stale_route = dispatch.has_route_id
         && report.is_some_and(|report| is_stale(report, response.status(), &cx.env.config));
 
     match outcome {
@@ -43,7 +63,7 @@ pub(super) fn reply_for(
         Outcome::NotSent if !is_routes_own_reply(report, &response) => {
             cx.count(Counter::ExecutionUnavailable);
             let refusal = cx.build_refusal(Problem::ExecutionUnavailable, Some(key));
-            close_if(has_route_id, refusal)
+            close_if(dispatch.has_route_id, refusal)
         }
         // Envoy aborted the callout and generated this response.
         Outcome::Failed(reason @ (Reason::Timeout | Reason::Reset)) if report.is_none() => {
@@ -56,7 +76,7 @@ pub(super) fn reply_for(
         | Outcome::Failed(_) => {
             let not_kept = not_kept(&response, end);
             let mut marks = Vec::new();
-            if !protected {
+            if !dispatch.protected {
                 marks.push((PROTECTION_HEADER.as_bytes(), b"none".as_slice()));
             }
             if lease.is_outcome_unknown(outcome, lease.terms) {
