@@ -125,8 +125,8 @@ impl<'a, H: Host> Effects<'a, H> {
 impl<H: Host> Io for Effects<'_, H> {
     fn apply(&mut self, effect: Effect) {
         match effect {
-            // `settle` passes these to `ask`.
-            Effect::Store(_) => {}
+            // `settle` passes these to `ask`, up to its limit for one event.
+            Effect::Store(_) => self.services.host.count(Counter::UnexpectedEvents, 1),
             Effect::Execute {
                 target,
                 timeout,
