@@ -20,39 +20,49 @@ pub struct Comparison {
     notes: Vec<String>,
 }
 
+/// The file that the result replaces. It is "named" if `--against` names it too.
+#[derive(Clone, Copy)]
+enum OldFile<'a> {
+    /// Nothing is replaced, or a file without content that is not named.
+    Absent,
+    /// It is missing or empty, as at a script's first run.
+    NamedButEmpty(&'a Path),
+    Named(&'a Path),
+    /// Nobody asked for the comparison, so its failure is only a warning.
+    Unnamed(&'a Path),
+}
+
 impl Comparison {
     /// There are errors only with `--against`: a script without it relies on the exit code and on
     /// the new file.
     pub fn new(args: &Args, replaced: Option<&Path>, text: &str) -> Result<Self, Failure> {
-        let is_replaced =
-            |path: &Path| replaced.is_some_and(|replaced| is_same_file(path, replaced));
         let name = replaced.unwrap_or("-".as_ref()).display().to_string();
         let new = || File {
             name: name.clone(),
             bytes: text.as_bytes().to_vec(),
         };
         let mut comparison = Self::default();
+        let old_file = OldFile::of(replaced, &args.against);
 
         let mut against = args.against.clone();
-        let is_replaced_named = against.iter().any(|path| is_replaced(path));
-        let has_old_file = replaced.is_some_and(has_content);
-        if is_replaced_named && !has_old_file {
-            against.retain(|path| !is_replaced(path));
+        if let OldFile::NamedButEmpty(old) = old_file {
+            against.retain(|path| !is_same_file(path, old));
             let note = format!("{name} is missing or empty, so nothing is compared with it");
             comparison.notes.push(note);
         }
         comparison.add(compare(new(), &against, args)?);
 
-        if let Some(replaced) = replaced.filter(|_| has_old_file) {
-            if !is_replaced_named {
-                match compare(new(), &[replaced.to_owned()], args) {
-                    Ok(found) => comparison.add(found),
-                    Err(error) => comparison.add_unless_allowed(not_compared(&error), &name, args),
-                }
+        if let OldFile::Unnamed(old) = old_file {
+            match compare(new(), &[old.to_owned()], args) {
+                Ok(found) => comparison.add(found),
+                Err(error) => comparison.add_unless_allowed(not_compared(&error), &name, args),
             }
-            if let Some(finding) = lost_listeners(args, replaced) {
-                comparison.add_unless_allowed(finding, &name, args);
-            }
+        }
+
+        if let OldFile::Named(old) | OldFile::Unnamed(old) = old_file
+            && let Some(finding) = lost_listeners(args, old)
+        {
+            comparison.add_unless_allowed(finding, &name, args);
         }
 
         if args.against.is_empty() {
@@ -118,6 +128,22 @@ impl Comparison {
             if !self.notes.contains(&error) {
                 self.notes.push(error);
             }
+        }
+    }
+}
+
+impl<'a> OldFile<'a> {
+    fn of(replaced: Option<&'a Path>, against: &[PathBuf]) -> Self {
+        let Some(old) = replaced else {
+            return Self::Absent;
+        };
+        let is_named = against.iter().any(|path| is_same_file(path, old));
+
+        match (is_named, has_content(old)) {
+            (true, true) => Self::Named(old),
+            (true, false) => Self::NamedButEmpty(old),
+            (false, true) => Self::Unnamed(old),
+            (false, false) => Self::Absent,
         }
     }
 }
