@@ -2,7 +2,7 @@
 //! manages the records.
 //!
 //! This crate only handles arguments and output: `commands/` has one module for each subcommand,
-//! and `args/` the arguments that several have. Libraries do the work. The core interprets
+//! and the other modules what several share. Libraries do the work. The core interprets
 //! settings, keys and records, so the command and the filter can't disagree.
 
 mod commands;
