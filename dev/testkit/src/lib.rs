@@ -11,7 +11,6 @@
 
 pub mod cli;
 pub mod client;
-mod command;
 pub mod differential;
 pub mod envoy;
 pub mod files;
@@ -30,8 +29,8 @@ pub mod wait;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
+pub use self::cli::{config_cases, console, findings, manifests, operator, scratch, verify};
 pub use self::client::grpc;
-pub use self::command::{config_cases, console, findings, manifests, operator, scratch, verify};
 pub use self::envoy::{
     deployment, execution, link, native, retrying_shop, shipped, table, unusual,
 };

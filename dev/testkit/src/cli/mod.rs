@@ -1,15 +1,23 @@
 //! Runs the `idempotency` command: [`Cli`] to its end or its prompt, and [`Running`] as a proxy.
+//! The modules have its inputs, and readers of what it shows.
 
 mod config;
+pub mod config_cases;
+pub mod console;
 #[cfg(feature = "sql")]
 pub mod database;
 #[cfg(feature = "sql")]
 pub mod disk;
+pub mod findings;
+pub mod manifests;
 pub mod on_call;
+pub mod operator;
 mod running;
+pub mod scratch;
 pub mod seal;
 #[cfg(feature = "sql")]
 pub mod settle;
+pub mod verify;
 
 use std::env;
 use std::ffi::OsStr;
