@@ -4,7 +4,9 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 use testkit::envoy::config::lua;
-use testkit::frames::frame;
+use testkit::frames::{
+    DATA, END_HEADERS, END_STREAM, HEADERS, NO_FLAGS, RST_STREAM, SETTINGS, frame,
+};
 use testkit::grpc::refusal;
 use testkit::{
     BodyWay, Envoy, FilterSpec, H2, ListenerSpec, Origin, PATIENCE, Protocol, Reply, Request,
@@ -84,6 +86,34 @@ fn listeners() -> [ListenerSpec; 8] {
     ]
 }
 
+async fn start() -> (Envoy, Origin) {
+    let mut builder = Envoy::builder().workers(1).grpc().main(|main| {
+        *main = listener(&main.name, 16 * KIB, MIN_WINDOW);
+    });
+    for listener in listeners() {
+        builder = builder.listener(listener);
+    }
+    builder.with_origin().await
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    Grpc,
+    Http,
+}
+
+/// The sizes of bodies: those around each limit of Envoy's buffers, and the extremes.
+fn sizes() -> impl Iterator<Item = u32> {
+    [16 * KIB, 32 * KIB, MIN_WINDOW, 1024 * KIB]
+        .into_iter()
+        .flat_map(|limit| limit - 1..=limit + 1)
+        .chain([5, OF_A_BURST, LARGEST])
+}
+
+fn kinds_and_sizes() -> impl Iterator<Item = (Kind, u32)> {
+    sizes().flat_map(|size| [(Kind::Grpc, size), (Kind::Http, size)])
+}
+
 /// A request that has run, and its response.
 struct Case {
     request: Request,
@@ -92,7 +122,8 @@ struct Case {
 
 impl Case {
     /// The response's body has `size` bytes.
-    async fn run(envoy: &Envoy, origin: &Origin, is_grpc: bool, size: u32) -> Self {
+    async fn run(envoy: &Envoy, origin: &Origin, kind: Kind, size: u32) -> Self {
+        let is_grpc = kind == Kind::Grpc;
         let path = format!("/{}/{size}/", if is_grpc { "grpc" } else { "http" });
         let bytes = |size| (0..=250).collect::<Vec<u8>>().repeat(size / 251 + 1)[..size].to_vec();
         let (request, reply) = if is_grpc {
@@ -200,21 +231,16 @@ impl Case {
                 [&[0, name.len() as u8], name, &[value.len() as u8], value].concat()
             })
             .collect();
-        let mut bytes = [
-            b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".as_slice(),
-            &frame(4, 0, 0, &[]),
-        ]
-        .concat();
-        for id in (0..count).map(|at| 2 * at + 1) {
-            bytes.extend(
-                [
-                    frame(1, 4, id, &head),
-                    frame(0, 1, id, body),
-                    frame(3, 0, id, &CANCEL),
-                ]
-                .concat(),
-            );
+
+        let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+        bytes.extend(frame(SETTINGS, NO_FLAGS, 0, &[]));
+        // A client's streams have odd numbers.
+        for stream in (0..count).map(|at| 2 * at + 1) {
+            bytes.extend(frame(HEADERS, END_HEADERS, stream, &head));
+            bytes.extend(frame(DATA, END_STREAM, stream, body));
+            bytes.extend(frame(RST_STREAM, NO_FLAGS, stream, &CANCEL));
         }
+
         let replayed = envoy.metric("replayed").await;
         let mut connection = TcpStream::connect(envoy.addr()).await.unwrap();
         connection.write_all(&bytes).await.unwrap();
@@ -305,8 +331,79 @@ async fn assert_fallback_without_lua(envoy: &Envoy, case: &Case) {
         .await;
 }
 
-/// `local_reply_config` changes the message of neither a replay nor a refusal that is one head.
-async fn assert_heads_keep_their_message(envoy: &Envoy, origin: &Origin) {
+async fn assert_sound_after(executions: usize, envoy: &Envoy, origin: &Origin) {
+    assert_eq!(origin.executions(|seen| seen.key().is_some()), executions);
+    assert!(!envoy.has_trapped());
+    envoy.assert_sound().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replays_with_trailers_arrive_whole_around_each_limit_of_envoys_buffers() {
+    let (envoy, origin) = start().await;
+
+    for (kind, size) in kinds_and_sizes() {
+        let case = Case::run(&envoy, &origin, kind, size).await;
+        let mut places = vec!["large", "reader", "buffered", "paused"];
+        // `local_reply_config` rewrites the body of a plain replay, as it does without trailers.
+        places.push(match kind {
+            Kind::Grpc => "formatted",
+            Kind::Http => "no_lua",
+        });
+        for protocol in [Protocol::Http2, Protocol::Http1] {
+            case.replay(envoy.addr(), protocol, "main").await;
+            for place in &places {
+                case.replay(envoy.addr_of(place), protocol, place).await;
+            }
+        }
+
+        // Envoy answers in the filter's place if a filter in front buffers more than fits.
+        let retry = send_once(envoy.addr_of("tight"), Protocol::Http2, &case.request)
+            .await
+            .unwrap();
+        if size <= MIN_WINDOW || retry.is_replay() {
+            case.assert_replay(&retry, "tight");
+        }
+
+        if kind == Kind::Grpc {
+            assert_web_replay(&envoy, &case).await;
+        }
+    }
+
+    assert_sound_after(kinds_and_sizes().count(), &envoy, &origin).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_that_leave_during_a_replay_harm_neither_envoy_nor_other_replays() {
+    let (envoy, origin) = start().await;
+
+    for (kind, size) in kinds_and_sizes() {
+        let case = Case::run(&envoy, &origin, kind, size).await;
+        case.leave(envoy.addr()).await;
+        case.cancel_at_once(&envoy, 2).await;
+        if size == OF_A_BURST {
+            case.cancel_at_once(&envoy, 100).await;
+            case.burst(&envoy, 500).await;
+        }
+        case.replay(envoy.addr(), Protocol::Http2, "main").await;
+    }
+
+    assert_sound_after(kinds_and_sizes().count(), &envoy, &origin).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_lua_only_the_native_module_replays_a_large_grpc_response() {
+    let (envoy, origin) = start().await;
+
+    let case = Case::run(&envoy, &origin, Kind::Grpc, LARGEST).await;
+    assert_fallback_without_lua(&envoy, &case).await;
+
+    assert_sound_after(1, &envoy, &origin).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn local_reply_config_changes_the_message_of_no_replay_or_refusal_that_is_one_head() {
+    let (envoy, origin) = start().await;
+
     origin.respond("/missing/", Reply::grpc().header("grpc-status", "5"));
     let key = testkit::unique_key();
     let send = async |place, message| {
@@ -334,57 +431,6 @@ async fn assert_heads_keep_their_message(envoy: &Envoy, origin: &Origin) {
         formatted.header("grpc-message"),
         plain.header("grpc-message")
     );
-}
 
-#[tokio::test(flavor = "multi_thread")]
-async fn replays_with_trailers_arrive_whole_around_each_limit_of_envoys_buffers() {
-    let builder = Envoy::builder().workers(1).grpc().main(|main| {
-        *main = listener(&main.name, 16 * KIB, MIN_WINDOW);
-    });
-    let builder = listeners()
-        .into_iter()
-        .fold(builder, |builder, listener| builder.listener(listener));
-    let (envoy, origin) = builder.with_origin().await;
-    let limits = [16 * KIB, 32 * KIB, MIN_WINDOW, 1024 * KIB];
-    let sizes = limits
-        .into_iter()
-        .flat_map(|limit| limit - 1..=limit + 1)
-        .chain([5, OF_A_BURST, LARGEST]);
-    assert_heads_keep_their_message(&envoy, &origin).await;
-    let mut executions = 1;
-    for (size, is_grpc) in sizes.flat_map(|size| [(size, true), (size, false)]) {
-        let case = Case::run(&envoy, &origin, is_grpc, size).await;
-        executions += 1;
-        let mut places = vec!["large", "reader", "buffered", "paused"];
-        // `local_reply_config` rewrites the body of a plain replay, as it does without trailers.
-        places.push(if is_grpc { "formatted" } else { "no_lua" });
-        for protocol in [Protocol::Http2, Protocol::Http1] {
-            case.replay(envoy.addr(), protocol, "main").await;
-            for place in &places {
-                case.replay(envoy.addr_of(place), protocol, place).await;
-            }
-        }
-        // Envoy answers in the filter's place if a filter in front buffers more than fits.
-        let retry = send_once(envoy.addr_of("tight"), Protocol::Http2, &case.request)
-            .await
-            .unwrap();
-        if size <= MIN_WINDOW || retry.is_replay() {
-            case.assert_replay(&retry, "tight");
-        }
-        case.leave(envoy.addr()).await;
-        case.cancel_at_once(&envoy, 2).await;
-        if size == OF_A_BURST {
-            case.cancel_at_once(&envoy, 100).await;
-            case.burst(&envoy, 500).await;
-        }
-        if is_grpc {
-            assert_web_replay(&envoy, &case).await;
-        }
-        if is_grpc && size == LARGEST {
-            assert_fallback_without_lua(&envoy, &case).await;
-        }
-    }
-    assert_eq!(origin.executions(|seen| seen.key().is_some()), executions);
-    assert!(!envoy.has_trapped());
-    envoy.assert_sound().await;
+    assert_sound_after(1, &envoy, &origin).await;
 }

@@ -1,92 +1,163 @@
 //! `run --settle`, from `init` to the stop.
 
-use serde_json::json;
 use testkit::cli::settle::service::{CONTROL, PAID, SECRET, Service, with_control};
 use testkit::cli::settle::settling::value_of;
 use testkit::cli::{Cli, Running, run_in, url};
 use testkit::envoy::binary;
 use testkit::files::read;
 use testkit::scratch::Scratch;
-use testkit::{Origin, RawReply, Reply, eventually, new_payment, refusal};
+use testkit::{Origin, RawReply, Reply, Request, eventually, new_payment, refusal};
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_retry_gets_the_answer_of_the_service_once_the_rule_has_its_labels() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
-    origin.respond("/pay", Reply::status(500));
-    origin.respond("/hangs", Reply::status(500));
-    let service =
-        Service::start(
-            |question, _| match question.body["data"]["labels"]["path"].as_str() {
-                Some("/hangs") => RawReply::hang(),
-                _ => with_control(
-                    201,
-                    "outcome=complete",
-                    &[("location", b"/pay/1"), ("set-cookie", b"a=b")],
-                    PAID.as_bytes(),
-                ),
-            },
-        );
-    let (service, upstream) = (service.await, url(&origin));
-    let init = [
-        "init",
-        "--upstream",
-        &upstream,
-        "--listen",
-        "0",
-        "--scope",
-        "header:x-account-id",
-        "--admin-listen",
-        "0",
-    ];
-    run_in(
-        scratch.path(),
-        &[
-            &init[..],
-            &["--labels", "path,key", "--settle", &service.url()],
-        ]
-        .concat(),
-    )
-    .expect(0, "wrote");
-    let file = scratch.path().join("idempotency.yaml");
-    let arguments = ["--config", file.to_str().unwrap(), "--json"];
-    Cli::new(&[&["run"], &arguments[..]].concat())
-        .env("ENVOY_PATH", binary())
-        .env_remove("IDEMPOTENCY_SETTLE_SECRET")
-        .run()
-        .expect(2, "--settle: IDEMPOTENCY_SETTLE_SECRET is not set");
+/// An origin that fails each payment, the service that settles them, and the file of `init`, whose
+/// labels lack `caller`.
+struct Site {
+    origin: Origin,
+    /// It says that each payment is complete, but never answers about `/hangs`.
+    service: Service,
+    scratch: Scratch,
+}
 
-    let mut running = Running::start_with(&upstream, &arguments, |command| {
-        command.env("IDEMPOTENCY_SETTLE_SECRET", SECRET);
-    })
-    .await;
-    running.wait_output("its labels lack caller").await;
-    assert!(
-        !String::from_utf8_lossy(&std::fs::read(running.envoy().join("environ")).unwrap())
-            .contains(SECRET)
-    );
-    let (_, nameless) = new_payment("/pay");
-    assert_eq!(running.ask(&nameless).await.status, 500);
-    running.wait_output("lacks its key or its caller").await;
+impl Site {
+    async fn init() -> Self {
+        let origin = Origin::start().await;
+        origin.respond("/pay", Reply::status(500));
+        origin.respond("/hangs", Reply::status(500));
 
-    let with_caller = read(&file).replace("[path, key]", "[path, key, caller]");
-    assert_ne!(with_caller, read(&file));
-    std::fs::write(
-        &file,
-        with_caller.replace(
-            "rules:\n",
-            "rules:\n- { name: added, match: { path: { prefix: /pay } } }\n",
-        ),
-    )
-    .unwrap();
-    running.wait_output("\"reloaded\"").await;
-    let (key, payment) = new_payment("/pay");
-    for request in [&payment, &new_payment("/hangs").1] {
-        assert_eq!(running.ask(request).await.status, 500);
+        let service = Service::start(|question, _| {
+            if question.body["data"]["labels"]["path"] == "/hangs" {
+                return RawReply::hang();
+            }
+            with_control(
+                201,
+                "outcome=complete",
+                &[("location", b"/pay/1"), ("set-cookie", b"a=b")],
+                PAID.as_bytes(),
+            )
+        })
+        .await;
+
+        let scratch = Scratch::new();
+        let init = [
+            "init",
+            "--upstream",
+            &url(&origin),
+            "--listen",
+            "0",
+            "--scope",
+            "header:x-account-id",
+            "--admin-listen",
+            "0",
+            "--labels",
+            "path,key",
+            "--settle",
+            &service.url(),
+        ];
+        run_in(scratch.path(), &init).expect(0, "wrote");
+
+        Self {
+            origin,
+            service,
+            scratch,
+        }
     }
+
+    fn file(&self) -> String {
+        let file = self.scratch.path().join("idempotency.yaml");
+        file.display().to_string()
+    }
+
+    async fn run(&self) -> Running {
+        let arguments = ["--config", &self.file(), "--json"];
+        let running = Running::start_with(&url(&self.origin), &arguments, |command| {
+            command.env("IDEMPOTENCY_SETTLE_SECRET", SECRET);
+        })
+        .await;
+
+        running.wait_output("its labels lack caller").await;
+        running
+    }
+
+    /// Adds the label `caller`, and the rule `added` for `/pay`.
+    async fn reload_with_caller(&self, running: &Running) {
+        let old = read(self.file());
+        let with_caller = old.replace("[path, key]", "[path, key, caller]");
+        assert_ne!(with_caller, old);
+
+        let rules = "rules:\n- { name: added, match: { path: { prefix: /pay } } }\n";
+        std::fs::write(self.file(), with_caller.replace("rules:\n", rules)).unwrap();
+        running.wait_output("\"reloaded\"").await;
+    }
+
+    fn has_hanging_question(&self) -> bool {
+        self.service
+            .questions()
+            .iter()
+            .any(|question| question.body["data"]["labels"]["path"] == "/hangs")
+    }
+}
+
+/// Sends a payment that fails, and returns its key and its request.
+async fn fail_payment(running: &Running, path: &str) -> (String, Request) {
+    let (key, payment) = new_payment(path);
+    assert_eq!(running.ask(&payment).await.status, 500);
+    (key, payment)
+}
+
+/// Leaves a failed record that can't be settled, and returns its request.
+async fn fail_without_caller(running: &Running) -> Request {
+    let (_, payment) = fail_payment(running, "/pay").await;
+    running.wait_output("lacks its key or its caller").await;
+    payment
+}
+
+async fn wait_until_settled(running: &Running) {
     eventually("the audit line", async || {
         !running.events("audit").is_empty()
     })
     .await;
+}
+
+/// Stops `run`, which must succeed and have printed neither the secret nor `key`.
+async fn assert_stops_cleanly(mut running: Running, key: &str) {
+    running.signal(libc::SIGINT);
+    assert_eq!(running.exit_code().await, Some(0));
+
+    let output = running.output();
+    for private in ["secret-", key] {
+        assert!(!output.contains(private), "{output}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn run_refuses_to_start_without_the_secret() {
+    let site = Site::init().await;
+
+    Cli::new(&["run", "--config", &site.file(), "--json"])
+        .env("ENVOY_PATH", binary())
+        .env_remove("IDEMPOTENCY_SETTLE_SECRET")
+        .run()
+        .expect(2, "--settle: IDEMPOTENCY_SETTLE_SECRET is not set");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn envoy_does_not_inherit_the_secret() {
+    let site = Site::init().await;
+    let running = site.run().await;
+
+    let environment = std::fs::read(running.envoy().join("environ")).unwrap();
+    assert!(!String::from_utf8_lossy(&environment).contains(SECRET));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retry_gets_the_answer_of_the_service_once_the_rule_has_its_labels() {
+    let site = Site::init().await;
+    let running = site.run().await;
+    let nameless = fail_without_caller(&running).await;
+
+    site.reload_with_caller(&running).await;
+    let (key, payment) = fail_payment(&running, "/pay").await;
+    wait_until_settled(&running).await;
+
     let retry = running.ask(&payment).await;
     assert_eq!(
         (retry.status, retry.is_replay(), &*retry.text()),
@@ -96,32 +167,28 @@ async fn a_retry_gets_the_answer_of_the_service_once_the_rule_has_its_labels() {
         ["location", "set-cookie", CONTROL].map(|name| retry.header(name)),
         [Some("/pay/1"), None, None]
     );
-    assert_eq!(
-        (
-            origin.executions_of(&key),
-            &running.events("audit")[0]["rule"]
-        ),
-        (1, &json!("added"))
-    );
+    assert_eq!(site.origin.executions_of(&key), 1);
+    assert_eq!(running.events("audit")[0]["rule"], "added");
     assert_eq!(running.ask(&nameless).await.kind(), refusal(424, "failed"));
+    assert_stops_cleanly(running, &key).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_question_that_hangs_counts_as_open_and_does_not_prevent_the_stop() {
+    let site = Site::init().await;
+    let running = site.run().await;
+    fail_without_caller(&running).await;
+
+    site.reload_with_caller(&running).await;
+    let (key, _) = fail_payment(&running, "/pay").await;
+    fail_payment(&running, "/hangs").await;
+    wait_until_settled(&running).await;
 
     eventually("two records are open, and one question hangs", async || {
         let metrics = running.probe("/metrics").await.text();
         assert!(metrics.contains("\nidempotency_executed"));
-        let hangs = service
-            .questions()
-            .iter()
-            .any(|question| question.body["data"]["labels"]["path"] == "/hangs");
-        hangs && value_of(&metrics, "open_records") == Some(2)
+        site.has_hanging_question() && value_of(&metrics, "open_records") == Some(2)
     })
     .await;
-    running.signal(libc::SIGINT);
-    assert_eq!(running.exit_code().await, Some(0));
-    assert!(
-        ["secret-", &key]
-            .iter()
-            .all(|private| !running.output().contains(private)),
-        "{}",
-        running.output()
-    );
+    assert_stops_cleanly(running, &key).await;
 }

@@ -5,13 +5,18 @@ use tokio::net::TcpStream;
 
 use crate::{Port, Server};
 
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
-const SETTINGS: u8 = 4;
+// The types of frames.
+pub const DATA: u8 = 0;
+pub const HEADERS: u8 = 1;
+pub const RST_STREAM: u8 = 3;
+pub const SETTINGS: u8 = 4;
 const PING: u8 = 6;
-const END_STREAM: u8 = 1;
+
+// Their flags.
+pub const NO_FLAGS: u8 = 0;
+pub const END_STREAM: u8 = 1;
 const ACK: u8 = 1;
-const END_HEADERS: u8 = 4;
+pub const END_HEADERS: u8 = 4;
 
 /// `answer` receives the stream of each whole request, and returns frames.
 pub fn start(answer: impl Fn(u32) -> Vec<u8> + Clone + Send + 'static) -> Server {
@@ -41,7 +46,7 @@ async fn serve(stream: TcpStream, answer: impl Fn(u32) -> Vec<u8>) -> std::io::R
     let mut stream = BufReader::with_capacity(256 * 1024, stream);
     // Read the client's preface and reply with empty settings.
     stream.read_exact(&mut [0; 24]).await?;
-    let mut out = frame(SETTINGS, 0, 0, &[]);
+    let mut out = frame(SETTINGS, NO_FLAGS, 0, &[]);
     loop {
         // Batch the responses to pipelined requests.
         if stream.buffer().is_empty() {
