@@ -185,11 +185,16 @@ NEXTEST = "$$(scripts/tool.sh cargo-nextest)/cargo-nextest" nextest run $(WORKSP
 NOT_FIRST = not (kind(lib) | kind(cdylib) $(foreach name,$(FIRST_TESTS),| binary(=$(name)))) $(foreach name,$(LATER),| test($(name)))
 
 # Each test that `make test` leaves out, once, but for the longest.
-OTHER_TESTS := validate validate-native story on-precompiled on-unchanged-envoy
+OTHER_TESTS := doc-test validate validate-native story on-precompiled on-unchanged-envoy
 
 .PHONY: other-tests
 other-tests:
 	@$(MAKE_PARTS) $(OTHER_TESTS)
+
+# The examples in doc comments, which cargo-nextest can't run.
+.PHONY: doc-test
+doc-test: build-tests
+	$(CARGO_TEST) --quiet --doc
 
 .PHONY: on-precompiled
 on-precompiled: setup setup-prometheus build-test-hooks build-tests
