@@ -1,6 +1,7 @@
 //! `envoy-snippet --into`, on the file of a shop with `jwt_authn`, CORS and `retry_on: 5xx`.
 
 mod access_log;
+mod cluster_kinds;
 mod cors;
 mod coverage;
 mod fallback;

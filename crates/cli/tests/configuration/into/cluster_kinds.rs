@@ -1,0 +1,313 @@
+//! The retry guard on a real Envoy, in front of aggregate, composite and HTTP/3 clusters.
+//!
+//! A path is `/RULE/ROUTE/FAULT`: it chooses the rule, the way of retrying, and what the service
+//! does. A *member* is a cluster from which an aggregate or composite cluster takes its hosts.
+
+use std::net::SocketAddr;
+
+use serde_json::{Value, json};
+use testkit::envoy::config;
+use testkit::merge::value_of;
+use testkit::shipped::manager;
+use testkit::{Envoy, Origin, Reply, Tls, deep_merge, move_cluster, new_payment};
+
+use super::protected::{Protected, detached_requests, first_host, send};
+
+const PLAIN_SHOP: &str = include_str!("../../released/0.5.0/into-source.yaml");
+const RULES: &str = "defaults: { scope: shared }
+rules:
+- { name: inline, match: { path: { prefix: /inline/ } }, execution: inline }
+- { name: detached, match: { path: { prefix: /detached/ } }, execution: detached }
+";
+/// Both have `retry_on: 5xx`. The second also asks for retries by a header: only then does the
+/// retry of a detached request get as far as the guard.
+const ROUTES: [&str; 2] = ["policy", "header"];
+
+// Without these flags, the detached rule would fall back to inline.
+const VOUCH_FOR_MEMBERS: [&str; 2] = ["--vouch-for=CLUSTER_PROVIDED", "--vouch-for=cluster_type"];
+const VOUCH_FOR_HTTP3: [&str; 2] = [
+    "--vouch-for=envoy.transport_sockets.quic",
+    "--vouch-for=http3_protocol_options",
+];
+
+const EXTENSIONS: &str = "type.googleapis.com/envoy.extensions";
+/// An HTTP/3 cluster resets a stream whose response has more headers.
+const MAX_RESPONSE_HEADERS: usize = 20;
+
+/// A service behind an Envoy of its own, which accepts HTTP/3 and retries nothing.
+struct Http3Service {
+    origin: Origin,
+    address: SocketAddr,
+    tls: Tls,
+    _envoy: Envoy,
+}
+
+impl Http3Service {
+    async fn start() -> Self {
+        // The service's Envoy would turn a hang-up into a response, so the cluster must reset.
+        let mut oversized = Reply::status(200);
+        for index in 0..=MAX_RESPONSE_HEADERS {
+            oversized = oversized.header(&format!("x-padding-{index}"), "1");
+        }
+        let origin = start_service(oversized).await;
+
+        let tls = Tls::new("DNS:shop.test");
+        let mut bootstrap = value_of(PLAIN_SHOP);
+        move_cluster(&mut bootstrap, "shop", origin.addr());
+        let listeners = bootstrap["static_resources"]["listeners"].as_array_mut();
+        listeners.unwrap().push(quic_listener(&tls));
+        let envoy = Envoy::shipped(bootstrap).native(false).start().await;
+
+        let listing = envoy.admin_get("/listeners").await;
+        let address = listing.lines().find_map(|line| line.strip_prefix("quic::"));
+
+        Self {
+            origin,
+            address: address.expect("the QUIC listener").parse().unwrap(),
+            tls,
+            _envoy: envoy,
+        }
+    }
+
+    fn cluster(&self, name: &str) -> Value {
+        let options = json!({
+            "explicit_http_config": {"http3_protocol_options": {}},
+            "common_http_protocol_options": {"max_headers_count": MAX_RESPONSE_HEADERS},
+        });
+        let validation = json!({"trusted_ca": {"filename": self.tls.certificate()}});
+
+        let mut cluster = with_options(cluster(name, self.address), options);
+        cluster["transport_socket"] = json!({"name": "envoy.transport_sockets.quic", "typed_config": {
+            "@type": format!("{EXTENSIONS}.transport_sockets.quic.v3.QuicUpstreamTransport"),
+            "upstream_tls_context": {
+                "sni": "shop.test",
+                "common_tls_context": {"validation_context": validation},
+            },
+        }});
+        cluster
+    }
+}
+
+/// Returns a listener on a free UDP port, which forwards HTTP/3 to the cluster `shop`.
+fn quic_listener(tls: &Tls) -> Value {
+    let mut shop = value_of(PLAIN_SHOP);
+    manager(&mut shop, 0)["codec_type"] = json!("HTTP3");
+    first_host(&mut shop, 0)["routes"] =
+        json!([{"match": {"prefix": "/"}, "route": {"cluster": "shop"}}]);
+
+    let mut listener = shop["static_resources"]["listeners"][0].take();
+    let udp = json!({
+        "name": "quic",
+        "address": {"socket_address": {"protocol": "UDP", "port_value": 0}},
+        // With SO_REUSEPORT, two tests could get the same port.
+        "enable_reuse_port": false,
+        "udp_listener_config": {"quic_options": {}},
+    });
+    deep_merge(&mut listener, &udp);
+
+    listener["filter_chains"][0]["transport_socket"] = json!({"name": "quic", "typed_config": {
+        "@type": format!("{EXTENSIONS}.transport_sockets.quic.v3.QuicDownstreamTransport"),
+        "downstream_tls_context": {"common_tls_context": {"tls_certificates": [{
+            "certificate_chain": {"filename": tls.certificate()},
+            "private_key": {"filename": tls.key()},
+        }]}},
+    }});
+    listener
+}
+
+/// Starts a service that answers the fault `reset` with this reply, and `busy` with 503.
+async fn start_service(reset: Reply) -> Origin {
+    let service = Origin::start().await;
+
+    for rule in ["inline", "detached", "uncovered"] {
+        for route in ROUTES {
+            service.respond(&format!("/{rule}/{route}/busy"), Reply::status(503));
+            service.respond(&format!("/{rule}/{route}/reset"), reset.clone());
+        }
+    }
+    service
+}
+
+fn cluster(name: &str, host: SocketAddr) -> Value {
+    config::cluster(name, host, false)
+}
+
+fn with_options(mut cluster: Value, mut options: Value) -> Value {
+    const NAME: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
+
+    options["@type"] = json!(format!("type.googleapis.com/{NAME}"));
+    cluster["typed_extension_protocol_options"] = json!({NAME: options});
+    cluster
+}
+
+/// Returns the cluster `shop`, of the kind `aggregate` or `composite`.
+fn cluster_with_members(kind: &str, members: &Value) -> Value {
+    json!({"name": "shop", "lb_policy": "CLUSTER_PROVIDED", "cluster_type": {
+        "name": format!("envoy.clusters.{kind}"),
+        "typed_config": {
+            "@type": format!("{EXTENSIONS}.clusters.{kind}.v3.ClusterConfig"),
+            "clusters": members,
+        },
+    }})
+}
+
+/// Returns an aggregate cluster and its only member.
+fn aggregate_of(member: Value) -> [Value; 2] {
+    let aggregate = cluster_with_members("aggregate", &json!([member["name"]]));
+
+    [aggregate, member]
+}
+
+fn retrying_route(name: &str) -> Value {
+    json!({
+        "match": {"safe_regex": {"regex": format!("/[a-z]+/{name}/.*")}},
+        "route": {"cluster": "shop", "retry_policy": {
+            "retry_on": "5xx",
+            "num_retries": 2,
+            "retry_back_off": {"base_interval": "0.001s"},
+        }},
+    })
+}
+
+/// Protects and starts a shop whose routes try the cluster `shop` three times.
+async fn start_shop(clusters: &[Value], flags: &[&str]) -> Envoy {
+    let [policy, mut header] = ROUTES.map(retrying_route);
+    header["request_headers_to_add"] =
+        json!([{"header": {"key": "x-envoy-retry-on", "value": "5xx"}}]);
+
+    let mut source = value_of(PLAIN_SHOP);
+    first_host(&mut source, 0)["routes"] = json!([policy, header]);
+    source["static_resources"]["clusters"] = json!(clusters);
+
+    let protected = Protected::new(RULES, &source.to_string(), flags);
+    protected.assert_no_fallback();
+
+    Envoy::shipped(protected.bootstrap)
+        .native(false)
+        .start()
+        .await
+}
+
+/// Checks that a payment which fails runs once under a rule, and three times without one.
+async fn assert_only_uncovered_requests_run_again(envoy: &Envoy, service: &Origin) {
+    for route in ROUTES {
+        for fault in ["busy", "reset"] {
+            assert_503_after_runs(envoy, service, &format!("/uncovered/{route}/{fault}"), 3).await;
+        }
+
+        for (rule, expected_detached) in [("inline", 0), ("detached", 2)] {
+            let detached_before = detached_requests(envoy).await;
+
+            assert_503_after_runs(envoy, service, &format!("/{rule}/{route}/busy"), 1).await;
+            assert_reset_blocks_the_key(envoy, service, &format!("/{rule}/{route}/reset")).await;
+
+            let detached = detached_requests(envoy).await - detached_before;
+            assert_eq!(detached, expected_detached, "{rule} {route}");
+        }
+    }
+}
+
+async fn assert_503_after_runs(envoy: &Envoy, service: &Origin, path: &str, runs: usize) {
+    let (key, request) = new_payment(path);
+    let response = send(envoy, &request).await;
+
+    assert_eq!(
+        (response.status, service.executions_of(&key)),
+        (503, runs),
+        "{path}"
+    );
+}
+
+async fn assert_reset_blocks_the_key(envoy: &Envoy, service: &Origin, path: &str) {
+    let (key, request) = new_payment(path);
+    let first = send(envoy, &request).await;
+    let retry = send(envoy, &request).await;
+
+    assert_eq!(
+        (retry.status, service.executions_of(&key)),
+        (424, 1),
+        "{path}"
+    );
+    // The guard answers 502 when it stops a retry, and the router 503 when it begins none.
+    assert!(matches!(first.status, 502 | 503), "{path}: {first:?}");
+}
+
+/// Checks that the guard itself stops the router's retry of a reset, on both listeners.
+async fn assert_guard_stops_the_retry(envoy: &Envoy, service: &Origin) {
+    for path in ["/inline/policy/reset", "/detached/header/reset"] {
+        let (key, request) = new_payment(path);
+        let response = send(envoy, &request).await;
+
+        assert_eq!(
+            (response.status, service.executions_of(&key)),
+            (502, 1),
+            "{path}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_aggregate_cluster_runs_a_payment_once() {
+    let service = start_service(Reply::hang_up()).await;
+    let clusters = aggregate_of(cluster("member", service.addr()));
+    let envoy = start_shop(&clusters, &VOUCH_FOR_MEMBERS).await;
+
+    assert_only_uncovered_requests_run_again(&envoy, &service).await;
+    assert_guard_stops_the_retry(&envoy, &service).await;
+}
+
+/// On the route's own cluster, either setting would defeat the guard. Envoy ignores a member's.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_with_its_own_retry_policy_and_filters_runs_a_payment_once() {
+    let options = json!({
+        "explicit_http_config": {"http_protocol_options": {}},
+        "retry_policy": {"retry_on": "5xx,envoy-ratelimited", "num_retries": 4},
+        "http_filters": [{"name": "codec", "typed_config": {
+            "@type": format!("{EXTENSIONS}.filters.http.upstream_codec.v3.UpstreamCodec"),
+        }}],
+    });
+
+    let service = start_service(Reply::hang_up()).await;
+    let clusters = aggregate_of(with_options(cluster("member", service.addr()), options));
+    let envoy = start_shop(&clusters, &VOUCH_FOR_MEMBERS).await;
+
+    assert_only_uncovered_requests_run_again(&envoy, &service).await;
+    assert_guard_stops_the_retry(&envoy, &service).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_composite_cluster_runs_a_payment_once() {
+    let service = start_service(Reply::hang_up()).await;
+    // Each attempt goes to the next member.
+    let members = json!([{"name": "first"}, {"name": "second"}, {"name": "third"}]);
+    let clusters = [
+        cluster_with_members("composite", &members),
+        cluster("first", service.addr()),
+        cluster("second", service.addr()),
+        cluster("third", service.addr()),
+    ];
+    let envoy = start_shop(&clusters, &VOUCH_FOR_MEMBERS).await;
+
+    assert_only_uncovered_requests_run_again(&envoy, &service).await;
+    assert_guard_stops_the_retry(&envoy, &service).await;
+}
+
+/// Here `--into` takes the unsafe retries from covered requests, as it does for HTTP/2.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_http3_cluster_runs_a_payment_once() {
+    let service = Http3Service::start().await;
+    let envoy = start_shop(&[service.cluster("shop")], &VOUCH_FOR_HTTP3).await;
+
+    assert_only_uncovered_requests_run_again(&envoy, &service.origin).await;
+}
+
+/// Here the routes keep their retries, so the guard depends on Envoy counting the bytes of HTTP/3.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_http3_member_runs_a_payment_once() {
+    let service = Http3Service::start().await;
+    let clusters = aggregate_of(service.cluster("member"));
+    let envoy = start_shop(&clusters, &VOUCH_FOR_MEMBERS).await;
+
+    assert_only_uncovered_requests_run_again(&envoy, &service.origin).await;
+    assert_guard_stops_the_retry(&envoy, &service.origin).await;
+}
