@@ -9,7 +9,7 @@ use std::time::Duration;
 use idempotency::store::redis::slot::slot_of;
 use idempotency_redis_client::blocking::{Client, Connection};
 use idempotency_redis_client::endpoint::{SLOTS, Shard, parse_shards};
-use idempotency_redis_client::{Access, Role};
+use idempotency_redis_client::{Access, Role, TlsFault, tls_faults};
 use redis::{
     Cmd, ConnectionAddr, ConnectionInfo, ErrorKind, FromRedisValue, Pipeline, RedisError,
     RedisResult, ServerErrorKind, Value,
@@ -287,9 +287,13 @@ impl Node {
     }
 
     pub fn query<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Error> {
-        self.connection
-            .query(command)
-            .map_err(|error| self.peer.failure(&error))
+        self.query_raw(command)
+            .map_err(|error| self.failure(&error))
+    }
+
+    /// Like [`Self::query`], for a caller that needs the cause of a failure.
+    pub(crate) fn query_raw<T: FromRedisValue>(&mut self, command: &Cmd) -> RedisResult<T> {
+        self.connection.query(command)
     }
 
     /// Sends the commands that `add` adds as one pipeline, in which each can fail separately. A
@@ -337,11 +341,18 @@ impl Node {
     }
 }
 
-/// Whether a message has the words in which a version of Redis says that an ACL refused a command.
-pub(crate) fn is_acl_refusal(message: &str) -> bool {
+/// Whether an ACL has refused a command. Inside a script the code is only `ERR`, so the words of
+/// each version of Redis must tell.
+pub(crate) fn is_acl_refusal(error: &RedisError) -> bool {
+    let said = error.to_string();
     ["can't run this command", "no permissions"]
         .iter()
-        .any(|words| message.contains(words))
+        .any(|words| said.contains(words))
+}
+
+/// Whether Redis has answered `NOAUTH`. The error of a pipeline has that code only in its text.
+fn asks_for_password(error: &RedisError) -> bool {
+    error.code() == Some("NOAUTH") || error.to_string().contains("NOAUTH")
 }
 
 /// Whether Redis redirected the command to another server.
@@ -357,7 +368,7 @@ impl Peer {
     fn failure(&self, error: &RedisError) -> Error {
         let what = self.explain(error);
 
-        let is_denied = matches!(error.code(), Some("READONLY" | "OOM")) || is_acl_refusal(&what);
+        let is_denied = matches!(error.code(), Some("READONLY" | "OOM")) || is_acl_refusal(error);
         let kind = if is_denied {
             crate::ErrorKind::Denied
         } else {
@@ -370,6 +381,7 @@ impl Peer {
     fn explain(&self, error: &RedisError) -> String {
         let code = error.code().unwrap_or_default();
         let said = error.to_string();
+        let faults = tls_faults(error);
 
         if error.is_timeout() {
             let timeout = humantime::format_duration(self.timeout);
@@ -384,7 +396,7 @@ impl Peer {
             "the key belongs to another server: this is a Redis Cluster, so use --cluster; or it is moving, so try again".to_owned()
         } else if code == "READONLY" {
             "this is a replica: give the primary's address".to_owned()
-        } else if code == "NOAUTH" || said.contains("NOAUTH") {
+        } else if asks_for_password(error) {
             format!(
                 "it asks for a password: set {PASSWORD}, or name a file with --redis-password-file"
             )
@@ -398,19 +410,19 @@ impl Peer {
             format!(
                 "nothing accepts connections there: check the address in --redis or {URL}, and whether Redis runs"
             )
-        } else if said.contains("UnknownIssuer") || said.contains("BadSignature") {
+        } else if faults.contains(&TlsFault::Untrusted) {
             format!(
                 "its certificate was issued by an authority that is not trusted: name the authority's file with --redis-ca ({said})"
             )
-        } else if said.contains("CaUsedAsEndEntity") {
+        } else if faults.contains(&TlsFault::CaAsServer) {
             format!("{said} with --redis-ca")
-        } else if said.contains("NotValidForName") || said.contains("not valid for name") {
+        } else if faults.contains(&TlsFault::WrongName) {
             format!("its certificate is for another name: use that name in --redis ({said})")
-        } else if said.contains("HandshakeFailure") {
+        } else if faults.contains(&TlsFault::HandshakeFailure) {
             format!(
                 "{said}. Or it asks for a client's certificate: add --redis-client-cert and --redis-client-key"
             )
-        } else if said.contains("CertificateRequired") {
+        } else if faults.contains(&TlsFault::CertificateRequired) {
             format!(
                 "it asks for a client's certificate: add --redis-client-cert and --redis-client-key ({said})"
             )

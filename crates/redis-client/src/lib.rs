@@ -24,6 +24,7 @@ mod sentinel;
 mod shortage;
 mod start_error;
 mod tls;
+mod tls_error;
 mod tls_socket;
 mod topology;
 mod url;
@@ -37,6 +38,7 @@ use std::time::Duration;
 
 use idempotency::config::ServerConfig;
 use idempotency::store::redis::slot::slot_of;
+pub use idempotency_transport::tls::TlsFault;
 use redis::Cmd;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{oneshot, watch};
@@ -50,6 +52,7 @@ pub use self::request::{OnOutcome, Outcome};
 use self::request::{Request, execute};
 pub use self::start_error::StartError;
 pub use self::tls::Certificates;
+pub use self::tls_error::tls_faults;
 use self::topology::Topology;
 pub use self::url::{RedisUrl, UrlError};
 

@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::context::Context;
 use crate::lookup::Addresses;
+use crate::tls_error::HandshakeError;
 use crate::tls_socket::TlsSocket;
 use crate::warnings::Topic;
 use crate::{CONNECT_TIMEOUT, NONCE_WORD, RETRY_INTERVAL};
@@ -194,14 +195,11 @@ async fn open_socket(
                     context: Arc::clone(context),
                 }));
             }
-            Err(error) => errors.push(error.to_string()),
+            Err(error) => errors.push(error),
         }
     }
 
-    errors.dedup();
-    let causes = errors.join("; ");
-    let advice = idempotency_transport::tls::advice(&causes);
-    let error = format!("TLS failed: {causes}{advice}");
+    let error = HandshakeError::new(&errors);
     context.warnings.warn(
         Topic::Tls,
         format_args!("no connection to {server}: {error}"),

@@ -33,14 +33,15 @@ impl AsyncRead for TlsSocket {
         let read = ready!(Pin::new(&mut self.stream).poll_read(cx, buffer));
 
         if let Err(error) = &read
-            && let Some(rustls::Error::AlertReceived(_)) =
-                error.get_ref().and_then(|cause| cause.downcast_ref())
+            && let Some(alert @ rustls::Error::AlertReceived(_)) = error
+                .get_ref()
+                .and_then(|cause| cause.downcast_ref::<rustls::Error>())
         {
             self.context.warnings.warn(
                 Topic::Tls,
                 format_args!("no connection to {}: TLS failed: {error}", self.server),
             );
-            *lock(&self.context.tls_refusal) = Some(io::Error::other(error.to_string()));
+            *lock(&self.context.tls_refusal) = Some(io::Error::other(alert.clone()));
         }
 
         Poll::Ready(read)

@@ -59,5 +59,6 @@ pub fn innermost_cause(error: &(dyn Error + 'static)) -> String {
 /// The [`innermost_cause`] of an error of a connection, followed by its [`tls::advice`].
 pub fn cause_with_advice(error: &(dyn Error + 'static)) -> String {
     let cause = innermost_cause(error);
-    format!("{cause}{}", tls::advice(&cause))
+    let fault = tls::TlsFault::of(error);
+    format!("{cause}{}", tls::advice(fault.as_slice()))
 }

@@ -31,9 +31,9 @@ pub fn apply(
 
     let command = command(found, change, signature)?;
     let is_compact = found.form == RecordFormat::Compact;
-    let answer: Value = node.query(&command).map_err(|failure| {
-        let is_denied = is_acl_refusal(&failure.message);
-        let rights = if is_compact && is_denied {
+    let answer: Value = node.query_raw(&command).map_err(|error| {
+        let failure = node.failure(&error);
+        let rights = if is_compact && is_acl_refusal(&error) {
             format!("; {COMPACT_RIGHTS}")
         } else {
             String::new()

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use idempotency_transport::Cause;
+use idempotency_transport::tls::TlsFault;
 use tokio::runtime::Runtime;
 use tokio_postgres::config::{Host, SslMode, SslNegotiation};
 use tokio_postgres::error::{Severity, SqlState};
@@ -295,33 +296,39 @@ fn convert_error(name: &str, error: &tokio_postgres::Error) -> Error {
     } else {
         ErrorKind::Unavailable
     };
-    let advice = advice(error.code(), &said);
+    let advice = advice(error, &said);
     Error::new(kind, format!("{name}: {said}{advice}"))
 }
 
 /// What follows the message of an error with a known cause. It is empty for any other.
-fn advice(state: Option<&SqlState>, said: &str) -> String {
+///
+/// The driver has no type for a missing password or a server without TLS, so only what it has
+/// `said` tells these.
+fn advice(error: &tokio_postgres::Error, said: &str) -> String {
+    let state = error.code();
+    let fault = TlsFault::of(error);
+
     if state == Some(&SqlState::INVALID_PASSWORD) || said.contains("password missing") {
         format!(": check the user, and {PASSWORD} or --store-password-file")
     } else if state == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
         ": give the address of the primary".to_owned()
-    } else if said.contains("UnsupportedCertVersion") {
+    } else if fault == Some(TlsFault::UnsupportedVersion) {
         ": a certificate of X.509 version 1 can't be checked against its authority. Sign its request again, with your files and \
          the server's name: echo subjectAltName=DNS:NAME | openssl x509 -req -in server.csr -CA root.crt -CAkey root.key \
          -CAcreateserial -days 365 -extfile /dev/stdin -out server.crt"
             .to_owned()
-    } else if said.contains("CaUsedAsEndEntity") {
+    } else if fault == Some(TlsFault::CaAsServer) {
         ": the server's certificate is that of an authority. If it is self-signed, name that very file with ?sslrootcert=FILE. \
          Otherwise sign it again with: openssl x509 -req -extfile <(echo subjectAltName=DNS:NAME)"
             .to_owned()
-    } else if said.contains("UnknownIssuer") || said.contains("BadSignature") {
+    } else if fault == Some(TlsFault::Untrusted) {
         ": name the file of its authority with ?sslrootcert=FILE".to_owned()
     } else if said.contains("does not support TLS") {
         ": switch it on there, or add ?sslmode=disable if the network is safe".to_owned()
-    } else if said.contains("NotValidForName") || said.contains("not valid for name") {
+    } else if fault == Some(TlsFault::WrongName) {
         ": use a name of the certificate as the host. sslmode=verify-ca accepts any name only with sslrootcert=FILE"
             .to_owned()
     } else {
-        idempotency_transport::tls::advice(said)
+        idempotency_transport::tls::advice(fault.as_slice())
     }
 }

@@ -7,6 +7,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, InconsistentKeys};
 
+use super::fault::TlsFault;
 use super::verifier::Verifier;
 use super::{parse_certificates, provider};
 
@@ -84,19 +85,20 @@ pub fn client_config(
 }
 
 /// What follows an error of rustls whose name doesn't tell its cause. It is empty for any other.
-pub fn advice(error: &str) -> String {
-    if error.contains("HandshakeFailure") {
+/// `faults` are those of all attempts to reach one server.
+pub fn advice(faults: &[TlsFault]) -> String {
+    if faults.contains(&TlsFault::HandshakeFailure) {
         format!(
             ": the server may have a key that is not supported, such as P-521. Use {SUPPORTED_KEYS}"
         )
-    } else if error.contains("UnsupportedSignatureAlgorithm") {
+    } else if faults.contains(&TlsFault::UnsupportedSignature) {
         format!(
             ": its CA has a key or a hash that is not supported, such as P-521 or SHA-1. Use {SUPPORTED_KEYS}"
         )
-    } else if error.contains("CaUsedAsEndEntity") {
+    } else if faults.contains(&TlsFault::CaAsServer) {
         ": the server's certificate is that of a CA. If it is self-signed, trust that very file"
             .to_owned()
-    } else if error.contains("UnsupportedCertVersion") {
+    } else if faults.contains(&TlsFault::UnsupportedVersion) {
         ": a certificate of X.509 version 1 can't be checked against its CA. Sign it again with a subjectAltName".to_owned()
     } else {
         String::new()

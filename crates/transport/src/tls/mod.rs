@@ -2,6 +2,7 @@
 
 mod certificate;
 mod client;
+mod fault;
 mod verifier;
 
 use std::path::Path;
@@ -12,6 +13,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 pub use self::client::{Identity, SettingsError, advice, client_config};
+pub use self::fault::TlsFault;
 pub use self::verifier::{Verification, Verifier};
 use crate::file::{BYTE_ORDER_MARK, FileError, read, read_text};
 
