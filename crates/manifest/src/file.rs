@@ -98,7 +98,7 @@ impl File {
                 Ok(Content::Plugin(plugin.into_bare()))
             }
             // Broken JSON is passed on, so that the filter's loader reports the syntax error.
-            Err(Error::Syntax(..) | Error::Unexplained(..))
+            Err(Error::Syntax(..) | Error::Unexplained { .. })
                 if syntax::begins_as_json(&text, is_json) =>
             {
                 Ok(Content::Plugin(Plugin::from_json(bytes, None)))
@@ -108,7 +108,7 @@ impl File {
     }
 
     fn describe_parse_error(&self, error: &Error) -> InputError {
-        if let Error::Syntax(line, _) | Error::Unexplained(line, _) = error
+        if let Error::Syntax(line, _) | Error::Unexplained { line, .. } = error
             && let Some(template_error) = self.template_error(*line)
         {
             return template_error;

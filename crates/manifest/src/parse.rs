@@ -102,15 +102,14 @@ fn parse_untyped(
 
     let before = *used;
     let documents = match written::parse_yaml(text, depth, used) {
-        Err(Error::Unexplained(_, why))
-            if why == "invalid indentation"
-                && let Some(indented) = written::indent_brackets(text) =>
+        Err(Error::Unexplained { is_indentation, .. })
+            if is_indentation && let Some(indented) = written::indent_brackets(text) =>
         {
             *used = before;
             written::parse_yaml(&indented, depth, used)
         }
         // The parser refuses some tabs that the other readers of YAML allow.
-        Err(Error::Unexplained(..)) if text.contains('\t') => {
+        Err(Error::Unexplained { .. }) if text.contains('\t') => {
             *used = before;
             written::parse_yaml(&text.replace('\t', " "), depth, used)
         }
@@ -136,7 +135,7 @@ fn count_embedded(node: &Node, depth: usize, used: &mut Extent) -> Result<(), Er
             Err(Error::Refused(line_in_file, why))
         }
         // Most strings are no documents.
-        Ok(()) | Err(Error::Syntax(..) | Error::Unexplained(..)) => Ok(()),
+        Ok(()) | Err(Error::Syntax(..) | Error::Unexplained { .. }) => Ok(()),
     }
 }
 

@@ -14,7 +14,12 @@ pub enum Error {
     /// The text is neither JSON nor YAML, for this cause.
     Syntax(usize, String),
     /// Like `Syntax`, with only the parser's own message.
-    Unexplained(usize, String),
+    Unexplained {
+        line: usize,
+        why: String,
+        /// Whether the parser blames the line's indentation.
+        is_indentation: bool,
+    },
     /// The text exceeds a limit, or its reader would not take it as it is meant.
     Refused(usize, String),
 }
@@ -32,7 +37,7 @@ impl Error {
 impl std::fmt::Display for Error {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Syntax(line, why) | Self::Unexplained(line, why) => {
+            Self::Syntax(line, why) | Self::Unexplained { line, why, .. } => {
                 write!(f, "neither JSON nor YAML: line {line}: {why}")
             }
             Self::Refused(line, why) => write!(f, "line {line}: {why}"),
@@ -55,7 +60,11 @@ pub fn explain_yaml_error(text: &str, error: &ScanError) -> Error {
     if error.info() == "recursion limit exceeded" {
         return Error::over_limit(Limit::Depth, line);
     }
-    yaml_cause(text, error).unwrap_or_else(|| Error::Unexplained(line, error.info().to_owned()))
+    yaml_cause(text, error).unwrap_or_else(|| Error::Unexplained {
+        line,
+        why: error.info().to_owned(),
+        is_indentation: error.info() == "invalid indentation",
+    })
 }
 
 /// Whether an invisible character stands at the start of a plain scalar, or after its dash or a

@@ -99,7 +99,8 @@ pub fn indent_brackets(text: &str) -> Option<String> {
     let mut lines: Vec<String> = text.split_inclusive('\n').map(str::to_owned).collect();
     for indented in 0..MAX_BRACKETS {
         let text = lines.concat();
-        let Err(Error::Unexplained(line, _)) = parse_yaml(&text, 0, &mut Extent::default()) else {
+        let Err(Error::Unexplained { line, .. }) = parse_yaml(&text, 0, &mut Extent::default())
+        else {
             return (indented > 0).then_some(text);
         };
 

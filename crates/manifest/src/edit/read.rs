@@ -18,7 +18,7 @@ pub fn parse_root(text: &str, is_json: bool) -> Result<Part, EditError> {
     let documents = match parse_documents(text, is_json) {
         // The parser refuses some tabs that Envoy allows. A space is as long as a tab, so the
         // offsets stay valid.
-        Err(Error::Unexplained(..)) if text.contains('\t') => {
+        Err(Error::Unexplained { .. }) if text.contains('\t') => {
             parse_documents(&text.replace('\t', " "), is_json)
         }
         documents => documents,
