@@ -1,6 +1,7 @@
 //! Compares one rule's `match` with a method, a host and one reading of a path.
 
 use std::borrow::Cow;
+use std::cell::OnceCell;
 
 use crate::config::{HostPattern, Mode, PathMatcher, Rule};
 use crate::http::authority::{Authority, split_port};
@@ -9,24 +10,32 @@ use crate::http::path::decode;
 /// One reading of a path.
 pub(super) struct Reading<'p> {
     path: Cow<'p, [u8]>,
-    /// If the path still has escapes, such as `%20` or `%C3%89`: the text that they stand for, and
-    /// that text in lower case. A regex itself ignores only the case of ASCII letters.
-    decoded: Vec<String>,
+    decoded: OnceCell<Vec<String>>,
 }
 
 impl<'p> Reading<'p> {
-    pub(super) fn new(path: Cow<'p, [u8]>) -> Self {
-        let mut decoded = Vec::new();
-
-        if let Some(text) = decode(&path) {
-            let lower_case: String = text.chars().flat_map(char::to_lowercase).collect();
-            if !lower_case.eq_ignore_ascii_case(&text) {
-                decoded.push(lower_case);
-            }
-            decoded.push(text);
+    pub(super) const fn new(path: Cow<'p, [u8]>) -> Self {
+        Self {
+            path,
+            decoded: OnceCell::new(),
         }
+    }
 
-        Self { path, decoded }
+    /// If the path still has escapes, such as `%20` or `%C3%89`: the text that they stand for, and
+    /// that text in lower case. A regex itself ignores only the case of ASCII letters.
+    fn decoded(&self) -> &[String] {
+        self.decoded.get_or_init(|| {
+            let Some(text) = decode(&self.path) else {
+                return Vec::new();
+            };
+
+            let lower_case: String = text.chars().flat_map(char::to_lowercase).collect();
+            if lower_case.eq_ignore_ascii_case(&text) {
+                vec![text]
+            } else {
+                vec![lower_case, text]
+            }
+        })
     }
 }
 
@@ -93,7 +102,7 @@ fn fit_of_path(rule: &Rule, reading: &Reading<'_>) -> Option<Fit> {
         return None;
     }
     reading
-        .decoded
+        .decoded()
         .iter()
         .any(|text| path_matches(&matcher.path, text.as_bytes(), true))
         .then_some(Fit::Decoded)
