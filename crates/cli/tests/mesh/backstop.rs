@@ -7,7 +7,7 @@ use testkit::mesh::{Proxy, Role};
 use testkit::mesh_site::{HOST, Site, payment, resource};
 use testkit::{Protocol, Request, ask, ask_until_decided, eventually, unique_key};
 
-use crate::release::{Release, render};
+use crate::release::{Release, render, route_patch};
 
 const RULES: &str = r#"
 defaults: { scope: shared }
@@ -166,11 +166,7 @@ async fn it_follows_the_metadata_of_a_route() {
         (json!({"rule": "orders"}), "/other", REFUSED),
     ] {
         let value = json!({"metadata": {"filter_metadata": {"idempotency": metadata}}});
-        let spec = json!({"configPatches": [{
-            "applyTo": "HTTP_ROUTE",
-            "match": {"context": "GATEWAY"},
-            "patch": {"operation": "MERGE", "value": value},
-        }]});
+        let spec = route_patch("GATEWAY", &value);
         let marks = resource("EnvoyFilter", "istio-system", "marks", spec);
         release.site.cluster.apply([marks]);
 

@@ -172,6 +172,22 @@ fn releases_of_two_namespaces_have_different_services_among_the_proxies() {
 }
 
 #[test]
+fn on_istio_it_pushes_without_a_request_but_not_without_the_filter() {
+    for (values, wanted) in [
+        (json!({}), vec!["EnvoyFilter", "Pod"]),
+        (
+            json!({"verify": {"secret": "request"}, "enabled": false}),
+            vec!["Pod"],
+        ),
+    ] {
+        let rendered = resources("istio-gateway", &values.to_string());
+        let hooks = test_hooks(&rendered);
+        let kinds: Vec<_> = hooks.iter().map(|hook| &hook["kind"]).collect();
+        assert_eq!(kinds, wanted, "{values}");
+    }
+}
+
+#[test]
 fn nothing_waits_if_that_is_switched_off_or_the_test_can_only_fail() {
     for values in [
         json!({"verify": {"secret": "request", "waitSeconds": 0}}),

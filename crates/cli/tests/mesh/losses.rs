@@ -6,7 +6,7 @@ use testkit::mesh::Role;
 use testkit::mesh_site::{HOST, payment, resource};
 use testkit::{Protocol, Reply, Request, ask, ask_until_decided, unique_key};
 
-use crate::release::Release;
+use crate::release::{Release, route_patch};
 
 /// A release with `detached`, in front of a service that fails, on a route that retries that.
 async fn retrying(role: Role, mut values: Value) -> Release {
@@ -19,11 +19,7 @@ async fn retrying(role: Role, mut values: Value) -> Release {
     let mut release = Release::install(role, values).await;
 
     let route = json!({"route": {"retry_policy": {"retry_on": "5xx", "num_retries": 2}}});
-    let mut spec = json!({"configPatches": [{
-        "applyTo": "HTTP_ROUTE",
-        "match": {"context": context},
-        "patch": {"operation": "MERGE", "value": route},
-    }]});
+    let mut spec = route_patch(context, &route);
     let mut namespace = "istio-system";
     if role == Role::Waypoint {
         spec["targetRefs"] =

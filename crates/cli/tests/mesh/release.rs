@@ -177,3 +177,12 @@ impl Release {
         mesh::host(service)
     }
 }
+
+/// An `EnvoyFilter`'s `spec` that merges `route` into all routes of this context.
+pub fn route_patch(context: &str, route: &Value) -> Value {
+    json!({"configPatches": [{
+        "applyTo": "HTTP_ROUTE",
+        "match": {"context": context},
+        "patch": {"operation": "MERGE", "value": route},
+    }]})
+}

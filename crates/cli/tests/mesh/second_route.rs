@@ -6,18 +6,14 @@ use testkit::mesh::{self, Proxy, Role};
 use testkit::mesh_site::{HOST, payment, resource, workload};
 use testkit::{Protocol, Reply, ask, ask_until_decided, unique_key};
 
-use crate::release::Release;
+use crate::release::{Release, route_patch};
 
 /// A gateway with `detached`, and with `route` merged into its routes.
 async fn gateway(route: Value) -> Release {
     let values = json!({"detached": true, "routeTable": "http.8080"});
     let mut release = Release::install(Role::Gateway, values).await;
 
-    let spec = json!({"configPatches": [{
-        "applyTo": "HTTP_ROUTE",
-        "match": {"context": "GATEWAY"},
-        "patch": {"operation": "MERGE", "value": route},
-    }]});
+    let spec = route_patch("GATEWAY", &route);
     let patch = resource("EnvoyFilter", "istio-system", "routes", spec);
     release.site.cluster.apply([patch]);
     release
