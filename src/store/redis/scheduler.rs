@@ -6,7 +6,7 @@
 
 use super::command::{PendingCommand, Settled};
 use super::context::Context;
-use super::fault::Cause;
+use super::fault::{Cause, Fault};
 use super::queue::FairQueue;
 use super::resp::Value;
 use super::slot::{RANGES, range_of_slot};
@@ -249,7 +249,8 @@ impl Scheduler {
 
         // `redis_proxy` makes errors of its own, so most errors don't even prove that Redis is
         // there.
-        self.is_failing = matches!(reply, Value::Error(error) if !error.starts_with(b"NOSCRIPT"));
+        self.is_failing =
+            matches!(reply, Value::Error(error) if Fault::of_error(error) != Fault::NoScript);
         self.failing_ranges.set(slot, self.is_failing);
         self.is_connected = true;
         if !self.is_failing {
