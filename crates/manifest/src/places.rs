@@ -35,13 +35,6 @@ impl Manifest {
         places
     }
 
-    /// Whether a body reader stands at this position of a chain.
-    pub fn has_reader_at(&self, chain: usize, place: usize) -> bool {
-        self.readers
-            .iter()
-            .any(|reader| self.places(reader).contains(&(chain, place)))
-    }
-
     /// The innermost Kubernetes resource that contains the instance.
     pub fn owning_resource(&self, instance: &Filter) -> Option<&Placed> {
         self.resources

@@ -89,6 +89,22 @@ impl<'m> Site<'m> {
             .collect()
     }
 
+    /// The filters between an `earlier` site of the same chain and this one. `None` if that site
+    /// is behind.
+    pub fn filters_since(self, earlier: Self) -> Option<Vec<HttpFilter<'m>>> {
+        let between = self.in_front().into_iter().skip(earlier.position + 1);
+        (earlier.position <= self.position).then(|| between.collect())
+    }
+
+    /// Whether this entry of the chain is a body reader.
+    pub fn is_reader(self, entry: HttpFilter<'m>) -> bool {
+        let readers = self.manifest.readers.iter();
+        readers
+            .flat_map(|reader| Self::all(self.manifest, reader, self.config))
+            .filter_map(Self::entry)
+            .any(|reader| std::ptr::eq(reader.node(), entry.node()))
+    }
+
     /// The filters whose retry headers reach the router. The idempotency filter removes those of
     /// earlier filters, unless a rule trusts the retries.
     pub fn retry_header_sources(self) -> Vec<HttpFilter<'m>> {

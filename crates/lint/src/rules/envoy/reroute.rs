@@ -3,7 +3,7 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Manifest, Placed};
-use idempotency_model::envoy::{ConnectionManager, HttpFilter, RouteTable, contains_grpc_lua};
+use idempotency_model::envoy::{HttpFilter, RouteTable, Site, contains_grpc_lua};
 use idempotency_model::paths::route_table::{self, VisitedRoute};
 
 use crate::codes::Code;
@@ -13,12 +13,7 @@ pub const REMEDY: &str = "put an envoy.filters.http.header_mutation without muta
 
 /// The chain of a filter, as far as it decides which route a request ends on.
 pub struct Rerouting<'m> {
-    manifest: &'m Manifest,
-    entries: Vec<HttpFilter<'m>>,
-    /// The index of the chain in the manifest.
-    chain: usize,
-    /// The filter's position in `entries`.
-    position: usize,
+    site: Site<'m>,
     /// Whether the filter still sees the first route after an earlier filter has changed it. Envoy
     /// chooses the route anew only when a filter asks for it, which the Wasm module can't.
     /// The native module, a matcher and `HeaderMutation` do ask, the last two to find their
@@ -27,113 +22,81 @@ pub struct Rerouting<'m> {
 }
 
 impl<'m> Rerouting<'m> {
-    pub fn new(manifest: &'m Manifest, filter: &Filter) -> Option<Self> {
-        let (chain, position) = filter.chain?;
-        let entries = ConnectionManager::from_index(manifest, chain)?.http_filters();
-        let sees_first_route = !filter.is_native && filter.matcher.is_none();
-
-        Some(Self {
-            manifest,
-            entries,
-            chain,
-            position,
-            sees_first_route,
-        })
+    pub fn new(site: Site<'m>, filter: &Filter) -> Self {
+        Self {
+            site,
+            sees_first_route: !filter.is_native && filter.matcher.is_none(),
+        }
     }
 
     /// The earlier filters that can change the route without the module noticing, the nearest
-    /// first.
+    /// first. A header mutation makes Envoy choose the route anew, so the module sees the changes
+    /// of all filters before it.
     pub fn unnoticed(&self) -> Vec<HttpFilter<'m>> {
         if !self.sees_first_route {
             return Vec::new();
         }
 
-        let refresh = self
-            .mutations()
-            .find(|(_, entry)| !entry.is_disabled_by_default().value);
-        let earlier = self
-            .rerouters(refresh.map_or(0, |(index, _)| index + 1))
-            .filter(|(index, _)| *index < self.position);
-        earlier.rev().map(|(_, entry)| entry).collect()
+        let nearest_first = self.site.in_front().into_iter().rev();
+        nearest_first
+            .take_while(|entry| !entry.is_header_mutation() || entry.is_disabled_by_default().value)
+            .filter(|entry| self.may_reroute(*entry))
+            .collect()
     }
 
     /// Finds the first filter that can move a request from this unprotected route to another route,
     /// where it then runs unprotected too.
-    fn unprotected_rerouter(
-        &self,
-        visited: &VisitedRoute<'_, '_>,
-        config: &Config,
-    ) -> Option<HttpFilter<'m>> {
-        let first = self.first_harmful_position(visited, config)?;
-        let mut others = self.rerouters(first).map(|(_, entry)| entry);
-        others.find(|entry| entry.is_enabled(&visited.levels) && !contains_grpc_lua(entry.node()))
+    fn unprotected_rerouter(&self, visited: &VisitedRoute<'_, '_>) -> Option<HttpFilter<'m>> {
+        let mut filters = self.harmful_in_front(visited)?;
+        filters.extend(self.site.behind());
+
+        filters.into_iter().find(|entry| {
+            self.may_reroute(*entry)
+                && entry.is_enabled(&visited.levels)
+                && !contains_grpc_lua(entry.node())
+        })
     }
 
-    /// The position in the chain from which on a filter that changes this route leaves the request
-    /// unprotected. `None` if the idempotency filter is on for the route.
-    fn first_harmful_position(
-        &self,
-        visited: &VisitedRoute<'_, '_>,
-        config: &Config,
-    ) -> Option<usize> {
+    /// The earlier filters that leave a request unprotected if they change this route. `None` if
+    /// the idempotency filter is on for the route.
+    fn harmful_in_front(&self, visited: &VisitedRoute<'_, '_>) -> Option<Vec<HttpFilter<'m>>> {
+        let is_enabled = |entry: &HttpFilter<'m>| entry.is_enabled(&visited.levels);
+        let mut in_front = self.site.in_front();
+
         // Envoy picks the filters by the first route.
-        if !self.entries.get(self.position)?.is_enabled(&visited.levels) {
-            return Some(0);
+        if !is_enabled(&self.site.entry()?) {
+            return Some(in_front);
         }
 
-        if !(config.route_metadata && visited.route().is_off()) {
+        if !(self.site.config.route_metadata && visited.route().is_off()) {
             return None;
         }
 
         // A chain without any mutation is reported by `unnoticed`.
-        let is_enabled_here =
-            |(_, entry): &(usize, HttpFilter<'m>)| entry.is_enabled(&visited.levels);
-        if !self.sees_first_route || self.mutations().next().as_ref().is_none_or(is_enabled_here) {
-            return Some(self.position);
+        let nearest_mutation = in_front.iter().rfind(|entry| entry.is_header_mutation());
+        if !self.sees_first_route || nearest_mutation.is_none_or(is_enabled) {
+            return Some(Vec::new());
         }
 
-        let nearest_enabled = self.mutations().find(is_enabled_here);
-        Some(nearest_enabled.map_or(0, |(index, _)| index))
+        let last_refresh = in_front
+            .iter()
+            .rposition(|entry| entry.is_header_mutation() && is_enabled(entry));
+        Some(in_front.split_off(last_refresh.unwrap_or(0)))
     }
 
-    /// The header mutations in front of the filter, the nearest first. Each makes Envoy choose the
-    /// route anew, so the module sees the changes of all filters before it.
-    fn mutations(&self) -> impl Iterator<Item = (usize, HttpFilter<'m>)> {
-        let earlier = self
-            .entries
-            .iter()
-            .copied()
-            .enumerate()
-            .take(self.position)
-            .rev();
-        earlier.filter(|(_, entry)| entry.is_header_mutation())
-    }
-
-    /// The filters from a position on that can change the route, other than this one and its
-    /// readers.
-    fn rerouters(&self, first: usize) -> impl DoubleEndedIterator<Item = (usize, HttpFilter<'m>)> {
-        self.entries
-            .iter()
-            .copied()
-            .enumerate()
-            .skip(first)
-            .filter(|(index, entry)| {
-                *index != self.position
-                    && !self.manifest.has_reader_at(self.chain, *index)
-                    && entry.may_reroute()
-            })
+    fn may_reroute(&self, entry: HttpFilter<'m>) -> bool {
+        entry.may_reroute() && !self.site.is_reader(entry)
     }
 }
 
 /// Reports the filters that change the route, so that the settings of one route apply to a request
 /// that takes another.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let Some(rerouting) = Rerouting::new(manifest, filter) else {
+    let Some(site) = Site::of(manifest, filter, config) else {
         return;
     };
-    let Some(manager) = ConnectionManager::from_index(manifest, rerouting.chain) else {
-        return;
-    };
+    let rerouting = Rerouting::new(site, filter);
+    let manager = site.manager;
 
     let table = manager.routes(manifest);
     if let Some(table) = &table {
@@ -173,9 +136,7 @@ fn check_unprotected_routes(
     route_table::walk(&table.node, config, |visited| {
         let condition = visited.route().condition();
         let is_chosen_by_client = condition.headers().next().is_some() || condition.tests_query();
-        if is_chosen_by_client
-            && let Some(rerouter) = rerouting.unprotected_rerouter(visited, config)
-        {
+        if is_chosen_by_client && let Some(rerouter) = rerouting.unprotected_rerouter(visited) {
             let kind = rerouter.kind();
             report.warn(
                 Code::RouteStale,

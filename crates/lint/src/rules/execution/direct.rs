@@ -142,11 +142,7 @@ impl Check<'_> {
     /// Reports the filters in front whose choice of a route or a host a direct execution ignores.
     fn check_earlier_filters(&mut self, filter: &Filter, site: Site<'_>) {
         let manager = site.manager;
-        let rerouting = Rerouting::new(self.manifest, filter);
-        let unnoticed = rerouting
-            .map(|rerouting| rerouting.unnoticed())
-            .unwrap_or_default();
-        for earlier in unnoticed {
+        for earlier in Rerouting::new(site, filter).unnoticed() {
             let kind = earlier.kind();
             self.report.error(
                 Code::DirectRoute,

@@ -2,7 +2,7 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Manifest, Node, Span};
-use idempotency_model::envoy::{ConnectionManager, HttpFilter, Levels, Matcher, Site};
+use idempotency_model::envoy::{HttpFilter, Levels, Matcher, Site};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table;
 
@@ -17,23 +17,23 @@ pub fn position(
     reader: &Filter,
     filter: &Filter,
     config: &Config,
-    chain_index: usize,
-    filter_position: usize,
+    place: (usize, usize),
 ) -> Option<ReaderPosition> {
-    let (_, reader_position) = manifest
-        .places(reader)
-        .into_iter()
-        .find(|(chain, _)| *chain == chain_index)?;
-    let manager = ConnectionManager::from_index(manifest, chain_index)?;
-    let entries = manager.http_filters();
-    let reader_entry = entries.get(reader_position)?;
-    let filter_entry = entries.get(filter_position)?;
-    if reader_position > filter_position {
+    let (filter_chain, _) = place;
+    let mut reader_places = manifest.places(reader).into_iter();
+    let reader_place = reader_places.find(|(chain, _)| *chain == filter_chain)?;
+
+    let site = Site::at(manifest, place, config)?;
+    let reader_site = Site::at(manifest, reader_place, config)?;
+    let manager = site.manager;
+    let reader_entry = reader_site.entry()?;
+    let filter_entry = site.entry()?;
+    let Some(entries_between) = site.filters_since(reader_site) else {
         return Some(ReaderPosition::Behind(
             reader_entry.span(),
             "put the reader right before the filter",
         ));
-    }
+    };
 
     let skipped = if matcher_json(reader) == matcher_json(filter) {
         None
@@ -53,7 +53,7 @@ pub fn position(
         None => vec![[&Node::NULL; 3]],
     };
     routes.retain(|levels| filter_entry.is_enabled(levels));
-    if let Some(span) = where_disabled(*reader_entry, &routes) {
+    if let Some(span) = where_disabled(reader_entry, &routes) {
         return Some(ReaderPosition::OtherTraffic(
             span,
             "it is disabled on a route that has the filter".to_owned(),
@@ -61,15 +61,10 @@ pub fn position(
     }
 
     let mut between = Vec::new();
-    for (position, entry) in entries
-        .iter()
-        .enumerate()
-        .take(filter_position)
-        .skip(reader_position + 1)
-    {
-        let mut neighbor = Between::from_entry(*entry, manager.path());
+    for entry in entries_between {
+        let mut neighbor = Between::from_entry(entry, manager.path());
         let runs = routes.is_empty() || routes.iter().any(|levels| entry.is_enabled(levels));
-        if !runs || manifest.has_reader_at(chain_index, position) {
+        if !runs || site.is_reader(entry) {
             neighbor.effect = Effect::None;
         }
         between.push(neighbor);

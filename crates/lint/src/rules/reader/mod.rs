@@ -150,15 +150,8 @@ fn position(
     config: &Config,
     place: Option<(usize, usize)>,
 ) -> Option<ReaderPosition> {
-    if let Some((chain_index, filter_position)) = place {
-        return chain::position(
-            manifest,
-            reader,
-            filter,
-            config,
-            chain_index,
-            filter_position,
-        );
+    if let Some(place) = place {
+        return chain::position(manifest, reader, filter, config, place);
     }
 
     let loaders =
