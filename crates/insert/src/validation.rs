@@ -60,7 +60,6 @@ fn to_diagnostic(finding: &Finding, printed: &Printed) -> Diagnostic {
         code,
         path,
         span,
-        message,
         advice,
         ..
     } = finding;
@@ -80,8 +79,8 @@ fn to_diagnostic(finding: &Finding, printed: &Printed) -> Diagnostic {
         format!("\n  -> {advice}")
     };
 
-    // Drop "(and N more with this line)": the count depends on how copies of a route are printed.
-    let message = message.split(" (and ").next().unwrap_or(message);
+    // The number of merged findings depends on how copies of a route are printed.
+    let message = finding.single_message();
 
     Diagnostic {
         line,

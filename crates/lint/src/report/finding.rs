@@ -31,6 +31,12 @@ pub struct Finding {
     /// The rule that a warning of the loader is about.
     #[serde(skip)]
     pub rule: Option<String>,
+    /// The beginning of `message`, which says what is wrong.
+    #[serde(skip)]
+    problem: String,
+    /// Why the files don't prove the problem.
+    #[serde(skip)]
+    doubt: Option<String>,
 }
 
 #[derive(Debug, Clone, Serialize)]
@@ -54,6 +60,8 @@ impl Finding {
             code,
             path: path.to_owned(),
             span,
+            problem: message.clone(),
+            doubt: None,
             message,
             advice,
             resource: None,
@@ -69,6 +77,24 @@ impl Finding {
         let mut finding = Self::new(Severity::Warning, Code::Config, at, message, String::new());
         finding.rule = rule.map(|rule| rule.name.clone());
         finding
+    }
+
+    pub(super) fn with_doubt(mut self, doubt: &str) -> Self {
+        self.doubt = Some(doubt.to_owned());
+        self.message = self.single_message();
+        self
+    }
+
+    pub(super) fn problem(&self) -> &str {
+        &self.problem
+    }
+
+    /// The message without the number of further findings that were merged into this one.
+    pub fn single_message(&self) -> String {
+        match &self.doubt {
+            Some(doubt) => format!("{}; {doubt}", self.problem),
+            None => self.problem.clone(),
+        }
     }
 
     /// Findings that agree in this are reported once.

@@ -44,9 +44,7 @@ impl Report {
     ) {
         match overlap {
             Overlap::No => {}
-            Overlap::Maybe(why) => {
-                self.warn(code, at, format!("{}; {why}", message.into()), advice)
-            }
+            Overlap::Maybe(why) => self.warn_in_doubt(why, code, at, message, advice),
             Overlap::Yes => self.error(code, at, message, advice),
         }
     }
@@ -96,6 +94,19 @@ impl Report {
         self.add(Severity::Warning, code, at, message, advice);
     }
 
+    /// Warns of a problem that the files don't prove, and says why they don't.
+    pub fn warn_in_doubt(
+        &mut self,
+        doubt: &str,
+        code: Code,
+        at: (&str, Span),
+        message: impl Into<String>,
+        advice: impl Into<String>,
+    ) {
+        let finding = Finding::new(Severity::Warning, code, at, message.into(), advice.into());
+        self.push(finding.with_doubt(doubt));
+    }
+
     pub fn note(
         &mut self,
         code: Code,
@@ -124,11 +135,8 @@ impl Report {
         if manifest.is_closed {
             self.error(code, at, message, advice);
         } else {
-            let message = format!(
-                "{}; this file is not a complete bootstrap, so it may be elsewhere",
-                message.into()
-            );
-            self.warn(code, at, message, advice);
+            let doubt = "this file is not a complete bootstrap, so it may be elsewhere";
+            self.warn_in_doubt(doubt, code, at, message, advice);
         }
     }
 }

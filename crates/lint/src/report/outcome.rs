@@ -249,12 +249,10 @@ fn merge_by_line(findings: Vec<Finding>) -> Vec<Finding> {
     let mut first_positions = HashMap::new();
 
     for finding in findings {
-        // Any uncertainty about the route follows the semicolon.
-        let problem = finding.message.split("; ").next().unwrap_or_default();
         let key = (
             finding.code,
             finding.span.line,
-            problem.to_owned(),
+            finding.problem().to_owned(),
             finding.advice.clone(),
         );
         let first_position = *first_positions.entry(key).or_insert(kept.len());

@@ -432,20 +432,12 @@ fn to_finding(change: Change, filter: &Filter, config: &Config) -> Finding {
         Severity::Warning
     };
 
-    let rule = rule
+    let at = (location.as_str(), span);
+    let mut finding = Finding::new(severity, finding_code(kind), at, message, advice);
+    finding.rule = rule
         .and_then(|index| config.rules.get(index))
         .map(|rule| rule.name.clone());
-
-    Finding {
-        rule,
-        ..Finding::new(
-            severity,
-            finding_code(kind),
-            (&location, span),
-            message,
-            advice,
-        )
-    }
+    finding
 }
 
 /// The input of `CompareRunStores`, which compares the stores in two files of `idempotency run`.

@@ -130,12 +130,10 @@ fn report_fault(fault: &Fault, is_detached: bool, report: &mut Report) {
     let message = format!("{}: {}", fault.cause, fault.danger.unwrap_or(effect));
 
     match &fault.uncertainty {
-        Some(uncertainty) => report.warn(
-            CODE,
-            at,
-            format!("{message}; can't tell: {uncertainty}"),
-            ADVICE,
-        ),
+        Some(uncertainty) => {
+            let doubt = format!("can't tell: {uncertainty}");
+            report.warn_in_doubt(&doubt, CODE, at, message, ADVICE);
+        }
         None if is_detached || fault.danger.is_some() => report.error(CODE, at, message, ADVICE),
         None => report.warn(CODE, at, message, ADVICE),
     }

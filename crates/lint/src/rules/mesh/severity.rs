@@ -16,12 +16,10 @@ pub fn error_unless(
     advice: impl Into<String>,
 ) {
     match uncertainty {
-        Some(uncertainty) => report.warn(
-            code,
-            at,
-            format!("{}; can't tell: {uncertainty}", message.into()),
-            advice,
-        ),
+        Some(uncertainty) => {
+            let doubt = format!("can't tell: {uncertainty}");
+            report.warn_in_doubt(&doubt, code, at, message, advice);
+        }
         None => report.error(code, at, message, advice),
     }
 }
