@@ -12,9 +12,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import unquote
 
+from redirects import html_stubs, in_book
+
 ROOT = Path(__file__).resolve().parent.parent
 DOCS = ROOT / "docs"
 BOOK = ROOT / "target/book"
+CITED = ROOT / "tests/documents/cited.txt"
 LINK = re.compile(r"\[([^][]+)\]\(([\w./-]+)(?:#[^)]*)?\)")
 
 
@@ -29,7 +32,10 @@ def main() -> None:
         # It adds mermaid.min.js, and keeps the files that are there.
         subprocess.run(["mdbook-mermaid", "install", folder], check=True, env={**os.environ, "RUST_LOG": "warn"})
         subprocess.run(["mdbook", "build", "--dest-dir", BOOK, folder], check=True)
-    if broken := list(broken_links()):
+    for name, text in html_stubs():
+        (BOOK / name).parent.mkdir(parents=True, exist_ok=True)
+        (BOOK / name).write_text(text, encoding="utf-8")
+    if broken := [*broken_links(), *broken_citations()]:
         sys.exit("\n".join(["book: these links lead nowhere:", *broken]))
     print(f"open {BOOK / 'index.html'}")
 
@@ -59,6 +65,17 @@ def broken_links() -> Iterator[str]:
             target = (page.parent / path).resolve() if path else page
             if not target.exists() or (anchor and f'id="{anchor}"' not in pages.get(target, "")):
                 yield f"{page.name}: {link}"
+
+
+def broken_citations() -> Iterator[str]:
+    """The pages and headings that a release cites, and that the book lacks even as a stub."""
+    for place in CITED.read_text(encoding="utf-8").splitlines():
+        if not place or place.startswith("#"):
+            continue
+        path, _, anchor = in_book(place.removeprefix("docs/")).partition("#")
+        page = BOOK / path
+        if not page.is_file() or (anchor and f'id="{anchor}"' not in page.read_text(encoding="utf-8")):
+            yield f"{CITED.name}: {place}"
 
 
 if __name__ == "__main__":

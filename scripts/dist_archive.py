@@ -1,11 +1,14 @@
 """The archives for users, with the examples and the manual at the paths that they have there."""
 
+import argparse
 import functools
 import posixpath
 import re
 from collections.abc import Collection, Iterable, Iterator
+from pathlib import Path
 
 from dist_files import ROOT, files_below, gzipped, tar_of
+from redirects import markdown_stubs
 
 # The source of the small module that the examples with Redis contain.
 FRAMING = "crates/envoy-config/parts/framing.wat"
@@ -43,8 +46,9 @@ def examples() -> Iterator[tuple[str, bytes]]:
 
 
 def manual(shipped: Iterable[str]) -> Iterator[tuple[str, bytes]]:
-    """The users' pages. Of a link to something that the release lacks, only the text remains."""
+    """The users' pages, and stubs for former ones. Of a link to something that the release lacks, only the text remains."""
     pages = {name: data for name, data in files_below(ROOT / "docs", "docs/") if not name.startswith("docs/dev/")}
+    pages.update({f"docs/{name}": text.encode() for name, text in markdown_stubs()})
     known = {*pages, *shipped} - {"README.md"}
     known |= {posixpath.dirname(name) for name in known}
 
@@ -73,3 +77,21 @@ def archives(files: dict[str, bytes], commands: Collection[str], version: str) -
         content["idempotency"] = files[command]
         folder = f"idempotency-{version}-{platform}"
         yield f"{folder}.tar.gz", gzipped(tar_of({f"{folder}/{name}": data for name, data in content.items()}), level=6)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description="Writes only the archive's docs/ and examples/, which need no build.")
+    parser.add_argument("folder", type=Path)
+    folder = parser.parse_args().folder
+    if (folder / "docs").exists() or (folder / "examples").exists():
+        parser.error(f"{folder} already has docs/ or examples/")
+
+    files = dict(examples())
+    files.update(dict(manual(files)))
+    for name, data in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_bytes(data)
+
+
+if __name__ == "__main__":
+    main()

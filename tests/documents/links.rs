@@ -8,7 +8,6 @@ use testkit::files::{files, project, read};
 use crate::page::{Page, pages};
 
 const CONTENTS: &str = "docs/SUMMARY.md";
-const CITED: &str = "tests/documents/cited.txt";
 
 #[test]
 fn every_link_and_anchor_leads_somewhere() {
@@ -35,7 +34,6 @@ fn every_link_and_anchor_leads_somewhere() {
                 resolve(&page.path, file)
             };
             assert!(project(&target).exists(), "{here}: no such file");
-            assert!(!has_moved(&target), "{here}: it has moved");
             if let Some(anchor) = anchor {
                 let target = pages.iter().find(|page| page.path == target);
                 let known = target
@@ -50,7 +48,7 @@ fn every_link_and_anchor_leads_somewhere() {
 }
 
 #[test]
-fn the_contents_have_every_page_but_those_that_stay_for_a_release() {
+fn the_contents_have_every_page() {
     let contents = Page::parse(CONTENTS);
     let listed: BTreeSet<PathBuf> = contents
         .links
@@ -61,17 +59,12 @@ fn the_contents_have_every_page_but_those_that_stay_for_a_release() {
         .iter()
         .filter(|page| **page != contents.path)
     {
-        let is_cited = read(CITED).lines().any(|line| Path::new(line) == page);
-        assert!(
-            listed.contains(page) || (is_cited && has_moved(page)),
-            "{CONTENTS} lacks {}",
-            page.display()
-        );
+        assert!(listed.contains(page), "{CONTENTS} lacks {}", page.display());
     }
 }
 
 #[test]
-fn what_the_releases_the_messages_and_the_shipped_files_cite_exists() {
+fn what_the_messages_and_the_shipped_files_cite_exists() {
     let citation = regex::Regex::new(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?").unwrap();
     let folders = [
         "crates",
@@ -84,14 +77,10 @@ fn what_the_releases_the_messages_and_the_shipped_files_cite_exists() {
     let sources = folders
         .iter()
         .flat_map(|folder| ["rs", "yaml", "py"].map(|kind| files(folder, kind)));
-    for source in sources.flatten().chain([PathBuf::from(CITED)]) {
+    for source in sources.flatten() {
         for cited in citation.captures_iter(&read(&source)) {
             let here = format!("{}: {}", source.display(), &cited[0]);
             assert!(project(&cited[1]).exists(), "{here}");
-            assert!(
-                source == Path::new(CITED) || !has_moved(Path::new(&cited[1])),
-                "{here}: it has moved"
-            );
             assert!(
                 cited
                     .get(2)
@@ -100,10 +89,6 @@ fn what_the_releases_the_messages_and_the_shipped_files_cite_exists() {
             );
         }
     }
-}
-
-fn has_moved(page: &Path) -> bool {
-    page.extension().is_some_and(|kind| kind == "md") && read(page).starts_with("# Moved\n")
 }
 
 /// Resolves `link` relative to `page`, removing `.` and `..`.

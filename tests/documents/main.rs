@@ -9,6 +9,7 @@
     missing_docs
 )]
 
+mod archive;
 mod client_guide;
 mod examples;
 mod german;
