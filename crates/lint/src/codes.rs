@@ -55,11 +55,12 @@ codes! {
             `connection.bufferLimit` and `http2.initialStreamWindowSize` in a `ClientTrafficPolicy`.",
     }
     Bypassed = "bypassed" {
-        meaning: "The requests of a Service don't meet the filter: it has no waypoint, is headless, has only \
-            TCP or TLS ports, or another Service selects its pods. Or a gateway's route leads a covered path to a \
-            protected backend without the filter: the filter's policy doesn't target it, its own policy replaces \
-            that one, or it is on another gateway. Or a route may rewrite a path that no rule covers into a covered one. \
-            In a file of Envoy, a listener or a filter chain without the filter leads to a protected cluster.",
+        meaning: "Requests can avoid the filter. A Service has no waypoint, is headless, has only \
+            TCP or TLS ports, or another Service selects its pods. Or a gateway's route leads a \
+            covered path to a protected backend without the filter: the route is no target of the \
+            filter's policy, has its own policy, or is on another gateway. Or a route may rewrite \
+            a path that no rule covers into a covered one. In a file of Envoy, a listener or a \
+            filter chain without the filter leads to a protected cluster.",
         remedy: "Label the Service or its namespace with `istio.io/use-waypoint`, give it a cluster IP, serve \
             plain HTTP with `appProtocol: http`, and target every Service of these pods. Give a listener or a gateway's route \
             the filter, or narrow its matches. For a rewrite, cover the client's path with a rule.",
@@ -73,7 +74,7 @@ codes! {
         meaning: "With `--against`: a rule is removed, narrowed, off or in shadow mode, or such a rule takes \
             its requests, or a listener has lost the filter. Retries of earlier requests run again.",
         remedy: "Keep an enforced rule for these requests, or \
-            [pause](operate/upgrade.md#change-the-configuration).",
+            [stop new requests until retries end](operate/upgrade.md#change-the-configuration).",
     }
     ChangedFingerprint = "changed-fingerprint" {
         meaning: "With `--against`: a rule has another `fingerprint`, or another order of its `headers`. \
@@ -90,9 +91,10 @@ codes! {
         meaning: "With `--against`: a rule has another `header`, or a source of `key.from` is changed or \
             removed. If either list has an `all`, `ce-id` or `x-amz-sns-message-id`, any difference counts. Retries of \
             earlier requests get 400, or run again. It is a warning if the listener may set the key differently.",
-        remedy: "List both in `key.from`, and remove the old one when its last records have expired. With one of \
-            those three, or if a request has different keys in the sources, use the new list on new paths only, or \
-            [pause](operate/upgrade.md#change-the-configuration).",
+        remedy: "List both in `key.from`, and remove the old one when its last records have \
+            expired. With `all`, `ce-id` or `x-amz-sns-message-id`, or if a request has different \
+            keys in the sources, use the new list on new paths only, or [stop new requests until \
+            retries end](operate/upgrade.md#change-the-configuration).",
     }
     ChangedLimit = "changed-limit" {
         meaning: "With `--against`: a limit on keys, scopes or bodies is stricter, `key.from` has a new \
@@ -103,13 +105,14 @@ codes! {
     }
     ChangedNamespace = "changed-namespace" {
         meaning: "With `--against`: requests get another `namespace`. Retries of earlier requests run again.",
-        remedy: "Use it on new paths or hosts only, or [pause](operate/upgrade.md#change-the-configuration).",
+        remedy: "Use it on new paths or hosts only, or [stop new requests until retries \
+            end](operate/upgrade.md#change-the-configuration).",
     }
     ChangedPolicy = "changed-policy" {
         meaning: "With `--against`: `on_abandoned: takeover`, `when_full: evict_completed` or `on_store_error: \
-            allow` is new. In that event, retries of earlier requests run again. Or a rule with `key.format: uuid7` \
-            admits older keys: it has a longer TTL, or has lost that format or its `key.not_before`. Or a detached \
-            rule becomes inline.",
+            allow` is new, so retries of earlier requests can run again. Or a rule with `key.format: \
+            uuid7` admits older keys: it has a longer TTL, or has lost that format or its \
+            `key.not_before`. Or a detached rule becomes inline.",
         remedy: "Keep the old setting, or accept the risk. For `on_abandoned`, \
             [reconcile](operate/resolve.md) the abandoned records first. With a longer TTL, set `key.not_before` to \
             the time of the change.",
@@ -119,27 +122,29 @@ codes! {
             requests get 422; or a key of `protect.keys` is removed or replaced, so they get 409.",
         remedy: "[Keep an old key](deploy/encryption.md#change-the-key) until its records have expired. Before you \
             remove `protect` or change the hash key, remove `seal_with` and wait as long, or \
-            [pause](operate/upgrade.md#change-the-configuration).",
+            [stop new requests until retries end](operate/upgrade.md#change-the-configuration).",
     }
     ChangedRoute = "changed-route" {
         meaning: "With `--against`: a route's metadata or `route_metadata` changes, a route switches the \
             filter off, or the listener changes a port that a rule names. Retries of earlier requests may get another rule, or none. Or a detached route runs inline, \
             where the retry of a client that gave up gets 424. Or `envoy-snippet` would replace a bootstrap without `--into`.",
-        remedy: "Give that rule the [same settings](operate/upgrade.md#change-the-configuration) as the former \
-            one. For an inline route, follow the warning of `envoy-snippet --into`.",
+        remedy: "Give the new rule the [same \
+            settings](operate/upgrade.md#change-the-configuration) as the former one. For an \
+            inline route, follow the warning of `envoy-snippet --into`.",
     }
     ChangedScope = "changed-scope" {
         meaning: "With `--against`: requests get another `scope`, or its parts have another order. Retries of \
             earlier requests run again. It is a warning if the listener may set the scope differently.",
         remedy: "Keep the order, which has no other effect. Use another scope on new paths or hosts only, or \
-            [pause](operate/upgrade.md#change-the-configuration).",
+            [stop new requests until retries end](operate/upgrade.md#change-the-configuration).",
     }
     ChangedStore = "changed-store" {
         meaning: "With `--against`: the records are in another place, such as another kind of store, Redis, \
             database, `run.store`, `key_prefix` or embedded table. Retries of earlier requests run again. Or the \
             connection to Redis has lost its login or TLS, so they may get 503.",
-        remedy: "[Pause](operate/upgrade.md#change-the-configuration) for the change. Another address of the same \
-            Redis is safe.",
+        remedy: "First [stop new requests until retries \
+            end](operate/upgrade.md#change-the-configuration). Another address of the same Redis \
+            is safe.",
     }
     ClusterHeader = "cluster-header" {
         meaning: "A route or a mirror takes its cluster from a header, so a client can name one of the filter's \
@@ -148,8 +153,8 @@ codes! {
             `internal_only_headers`.",
     }
     Config = "config" {
-        meaning: "The filter's own message about the plugin configuration. With an error, the \
-            filter doesn't load. A warning describes a risky choice.",
+        meaning: "The filter's own message about its settings. With an error, the filter doesn't \
+            load. A warning describes a risky choice.",
         remedy: "Correct the [setting](reference/settings.md) that the message names. To accept a warning, give \
             `--allow` the name of the setting, such as `on_failure`.",
     }
@@ -211,9 +216,10 @@ codes! {
         remedy: "Correct the name, or add the cluster. `idempotency envoy-snippet` prints it.",
     }
     ExecuteContext = "execute-context" {
-        meaning: "A setting that affects a detached request [loses its \
-            meaning](reference/execution.md#what-keeps-its-meaning) in the execution listener, so the request could run as \
-            another caller or reach another host. It is a warning if the setting is not known to keep its meaning.",
+        meaning: "A setting that affects a detached request [works \
+            differently](reference/execution.md#what-keeps-its-meaning) in the execution listener, \
+            so the request could run as another caller or reach another host. It is a warning if \
+            `validate` can't tell how the setting works there.",
         remedy: "Generate the file with `idempotency envoy-snippet --into`, which lets such a route run inline. Or let \
             a filter in front put the value into a header, as `claim_to_headers` of `jwt_authn` and `header_mutation` do. \
             Or make the rule inline.",
@@ -267,7 +273,7 @@ codes! {
         remedy: "Lower the route's timeout, or raise `execute_timeout` above it.",
     }
     FailOpen = "fail-open" {
-        meaning: "Without the VM, requests run unprotected.",
+        meaning: "If the Wasm VM fails, requests run unprotected.",
         remedy: "Set `failure_policy: FAIL_RELOAD`. In Istio that is `failStrategy: FAIL_RELOAD`, and in \
             Envoy Gateway `failOpen: false`.",
     }
@@ -336,7 +342,8 @@ codes! {
             `spec.bootstrap` of the `EnvoyProxy`, in Istio by a `BOOTSTRAP` patch.",
     }
     LinkDrained = "link-drained" {
-        meaning: "Draining the inbound listeners would also close the Redis listener.",
+        meaning: "Draining the inbound listeners would also close the internal listener that \
+            passes the filter's commands to Redis.",
         remedy: "Set `traffic_direction: INBOUND` only on the listeners that clients use.",
     }
     MatcherSkips = "matcher-skips" {
@@ -367,19 +374,20 @@ codes! {
         remedy: "Put [`set_filter_state`](reference/native.md) between `jwt_authn` and this filter.",
     }
     NoFilter = "no-filter" {
-        meaning: "The set has no idempotency filter, or only a body reader. It is a warning if the set has one \
-            that doesn't apply to this file, unless the file is a bootstrap that you name.",
+        meaning: "The files have no idempotency filter, or only a body reader. It is a warning if \
+            they have a filter that doesn't apply to this file, unless the file is a bootstrap \
+            that you name.",
         remedy: "Give a file of routes together with the file that loads the filter. A filter is found by its \
             configuration (`store` and `rules`), or by `idempotency` in its name, `root_id` or module.",
     }
     NoTarget = "no-target" {
-        meaning: "A selector or a target matches nothing, although the set has other resources of that kind, \
-            or pods with such a label.",
+        meaning: "A selector or a target matches nothing, although the files have other resources \
+            of that kind, or pods with such a label.",
         remedy: "Correct the name or the labels, or validate the file of the target too.",
     }
     NotCompared = "not-compared" {
-        meaning: "With `--against`: a filter has no partner, the old configuration is invalid, or the rules \
-            are too complex.",
+        meaning: "With `--against`: a filter has no counterpart, the old configuration is invalid, \
+            or the rules are too complex.",
         remedy: "Give `--against` the configuration that is running. Give a filter the name of the one that \
             it replaces, or compare the two alone. Compare complex rules with the [table of \
             changes](operate/upgrade.md#change-the-configuration) yourself.",
@@ -424,8 +432,8 @@ codes! {
     }
     ReaderBetween = "reader-between" {
         meaning: "A filter between the [body reader](reference/execution.md#the-body-reader) and the filter changes or delays the \
-            body, or holds the request. It is a warning if it only may, as Lua, Wasm and unknown \
-            filters.",
+            body, or holds the request. Lua, Wasm and unknown filters get a warning, because they \
+            might.",
         remedy: "Put that filter in front of the reader.",
     }
     ReaderMissing = "reader-missing" {
@@ -508,15 +516,16 @@ codes! {
             prefix matches `store.redis.key_prefix`.",
     }
     RedisUrl = "redis-url" {
-        meaning: "The way to Redis is that of the other module: `store.redis.url` is for the [native \
+        meaning: "The setting belongs to the other module: `store.redis.url` is for the [native \
             module](reference/native.md), `store.redis.cluster` for the Wasm module.",
         remedy: "Give the native module `store.redis.url`. Give the Wasm module `store.redis.cluster`, and \
             a Redis listener.",
     }
     RefusedStreams = "refused-streams" {
         meaning: "A route retries refused HTTP/2 streams, and [the retry guard](reference/execution.md#the-retry-guard) \
-            can't tell them from requests that ran. So it stops the retry, and the key is blocked. This is only a \
-            note if the route also retries on `5xx`, `gateway-error` or `reset`.",
+            can't tell them from requests that ran. That filter therefore stops the router's \
+            retry, and the key is blocked. This is only a note if the route also retries on `5xx`, \
+            `gateway-error` or `reset`.",
         remedy: "Retry on none of these three, and give the route the metadata `filter_metadata: { \
             idempotency_retry_guard: { only_safe_resets: true } }`.",
     }
@@ -526,8 +535,8 @@ codes! {
     }
     RequestChanged = "request-changed" {
         meaning: "Something in front of the filter [changes what a rule reads](reference/limits.md#a-changed-request): \
-            the method, the host, the path, the key or a part of the fingerprint. Or it may, because the files don't \
-            show its code or its server.",
+            the method, the host, the path, the key or a part of the fingerprint. Code or a server \
+            that the files don't show is reported too.",
         remedy: "Let the rules match the request as it reaches the filter, and test them with `idempotency verify`. \
             Then allow the finding.",
     }
@@ -539,14 +548,15 @@ codes! {
     RouteRetries = "route-retries" {
         meaning: "Retries of a route, cluster, `VirtualService`, `HTTPRoute` or `BackendTrafficPolicy` may run \
             a request twice, also those after a gRPC status such as `unavailable`, and those that a route asks for \
-            by a header such as `x-envoy-retry-on`. Retries that [the retry guard](reference/execution.md#the-retry-guard) \
-            covers are not reported; on a mesh's gateway, the files must have the chart with `detached`. A timeout \
-            for each try is reported even then. A mesh's route counts \
-            only if its gateways, hosts and paths can take covered requests; a Gateway of a \
-            `VirtualService` that the set lacks is taken to be the filter's.",
-        remedy: "Let `idempotency envoy-snippet --into` add the guard. Or, on covered routes, retry only on `connect-failure`, `refused-stream` and \
-            `reset-before-request`, and remove `per_try_timeout`. Then set `trust_route_retries: true`. To keep \
-            the retries of other methods, put a copy of the route for the rules' methods in front of it.",
+            by a header such as `x-envoy-retry-on`. Retries are not reported if [the retry \
+            guard](reference/execution.md#the-retry-guard), an upstream filter, stops them. On a \
+            mesh's gateway, that needs the chart with `detached` among the files. A per-try \
+            timeout is always reported.",
+        remedy: "Let `idempotency envoy-snippet --into` add the retry guard. Or, on covered \
+            routes, retry only on `connect-failure`, `refused-stream` and `reset-before-request`, \
+            and remove `per_try_timeout`. Then set `trust_route_retries: true`. To keep the \
+            retries of other methods, put a copy of the route for the rules' methods in front of \
+            it.",
     }
     RouteRule = "route-rule" {
         meaning: "A route names a rule that doesn't exist, or the filter ignores the route's metadata because \
@@ -584,8 +594,9 @@ codes! {
     RuleStatuses = "rule-statuses" {
         meaning: "`release_statuses` lacks 401, 407, 408, 421, 425 or 429, so the class `4xx` replays it. A client that tries again, as \
                   these statuses ask, gets the same error until the record expires.",
-        remedy: "Your list replaces the default, so repeat that in it. If such a status can follow an effect, list single statuses in \
-                 `replay_statuses` in place of `4xx`, which makes it a failure. To replay it on purpose, list it there.",
+        remedy: "Your list replaces the default, so include the default statuses. If such a status \
+            can follow an effect, list single statuses in `replay_statuses` in place of `4xx`, \
+            which makes it a failure. To replay it on purpose, list it there.",
     }
     RuleUnchecked = "rule-unchecked" {
         meaning: "So many rules or routes begin alike that the checks for `rule-unreachable` and \
@@ -597,8 +608,8 @@ codes! {
         remedy: "Put the narrower rule first.",
     }
     RuleUnrouted = "rule-unrouted" {
-        meaning: "No route takes the requests of a rule. Or none can take the route table of a mesh's execution \
-            listener, because the Gateway lacks that table, or it only redirects or has no covered route.",
+        meaning: "No route takes the requests of a rule. Or a mesh's execution listener names a \
+            route table that the Gateway lacks, or that only redirects or has no covered route.",
         remedy: "Compare the rule's hosts and its path with the domains and matches of the routes. In the chart, \
             correct [`routeTable`](reference/chart.md#detached-execution).",
     }

@@ -78,10 +78,10 @@ settings! {
         /// `"detached"`.
         execute_cluster: String [Text::Cluster];
         /// A request goes to the execution listener only if all of these hold, and runs inline
-        /// otherwise. It is for a filter that covers more listeners than the one whose routes the
-        /// execution listener has, as in a mesh. The request then has the name of its route in
-        /// `x-idempotency-execution-route`, which that listener compares with its own choice, and
-        /// removes. The native module refuses this setting.
+        /// otherwise. Use it if the execution listener has only some of the filter's routes, as in
+        /// a mesh. The request then has the name of its route in `x-idempotency-execution-route`,
+        /// which that listener compares with its own choice, and removes. The native module refuses
+        /// this setting.
         execute_if: Vec<Condition> [CONDITIONS];
         /// Further execution listeners, for a proxy with several route tables. A request that
         /// doesn't meet `execute_if` goes to the first whose own conditions hold, and runs inline

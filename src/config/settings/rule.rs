@@ -130,8 +130,8 @@ settings! {
         /// The statuses of protected calls that are kept and replayed.
         grpc_replay_statuses: Vec<Code> [CODES] = ["OK", "INVALID_ARGUMENT", "NOT_FOUND", "ALREADY_EXISTS", "PERMISSION_DENIED", "FAILED_PRECONDITION", "ABORTED", "OUT_OF_RANGE"];
         /// The statuses of protected calls that mean "not processed": nothing is kept, and a retry
-        /// runs again. A status that you write into one of the two lists leaves the default of the
-        /// other. A status in neither is a failure.
+        /// runs again. Listing a status here removes it from the default `grpc_replay_statuses`,
+        /// and vice versa. A status in neither is a failure.
         grpc_release_statuses: Vec<Code> [CODES] = ["UNIMPLEMENTED", "UNAUTHENTICATED"];
         /// How long a protected call may stay open after its first whole message. Then it is
         /// refused as a streaming call.
@@ -168,8 +168,8 @@ settings! {
         /// `"unlimited"` lets any size pass without holding it. It needs an inline rule with
         /// `fingerprint.body` `false` and no key in the body.
         max_request_body_bytes: SizeLimit [BODY_BYTES] = 1048576;
-        /// The longest response body that is kept, in bytes. Of a longer response, only status,
-        /// `Location` and `ETag` are kept.
+        /// The longest response body that is kept, in bytes. A longer response keeps only its
+        /// status, `Location` and `ETag`.
         max_response_body_bytes: u64 [BODY_BYTES] = 262144;
         /// The lease of a claim. It is renewed while the upstream works.
         lock_ttl: Duration [Span("100ms", MAX_DURATION, "60s")] = "60s";
@@ -182,13 +182,14 @@ settings! {
         replay_statuses: Vec<ListedStatus> [REPLAYED] = ["2xx", "3xx", "4xx"];
         /// Responses that mean "not processed": nothing is kept, and a retry runs again. A status
         /// here wins over its class in `replay_statuses`, and must not also be listed there. Your
-        /// list replaces the default, so repeat that in it. 307 and 308 always mean this, unless
-        /// `replay_statuses` lists them singly: the client sends the same request to another
-        /// target.
+        /// list replaces the default, so include the default statuses. 307 and 308 always release
+        /// the key, unless `replay_statuses` lists them singly: the client sends the same request
+        /// to another target.
         release_statuses: Vec<ListedStatus> [RELEASED] = [401, 407, 408, 421, 425, 429, 501, 503];
         not_processed: NotProcessedSettings;
         control: ControlSettings;
-        /// What happens to the claim when the upstream answered with any other status.
+        /// What happens to the claim when the upstream answered with a status that is neither
+        /// replayed nor released.
         on_failure: OnFailure = "retain";
         /// What happens to the claim after a timeout, a reset or an incomplete response, or when
         /// the client disconnected.
@@ -202,8 +203,8 @@ settings! {
         wait_timeout: Duration [Span("100ms", "5m", "10s")] = "10s";
         /// Set it if retries below this filter resend only what never reached the upstream. The
         /// filter can't check that. Without it, request headers by which a client makes Envoy retry
-        /// (`x-envoy-retry-on`, …) are [removed](#headers). Behind [the retry
-        /// guard](reference/execution.md#the-retry-guard), leave it off.
+        /// (`x-envoy-retry-on`, …) are [removed](#headers). Leave it off if [the retry
+        /// guard](reference/execution.md#the-retry-guard) stops the router's retries.
         trust_route_retries: bool = false;
         commit: Commit = "before_response_end";
         execution: ExecutionKind = "inline";

@@ -67,11 +67,10 @@ settings! {
     /// deletes them.
     SharedDataSettings: Any "an object with any of: namespace, max_records, max_bytes, when_full" {
         /// The name of the table. Filters with the same `vm_id` share a table if they give it the
-        /// same name. Without a name, it is that of the plugin: filters with the same `vm_id`,
-        /// `name` and `root_id` then share one, and each of them needs a name of its own here if
-        /// they have different rules.
+        /// same name. By default, filters with the same `vm_id`, `name` and `root_id` share a
+        /// table, so set different names here if their rules differ.
         namespace: String [Text::Name];
-        /// How many records fit at least.
+        /// The table holds at least this many records.
         max_records: u32 [1..=16_777_216] = 131072;
         /// The size of all records together, in bytes. 320 × `max_records` of it is set aside for
         /// the records, and the rest holds their responses.
@@ -110,7 +109,7 @@ settings! {
         format: RecordFormat = "hash";
         /// How many records this Envoy may have in Redis at the same time. If it is set, no caller
         /// can take all of these records: one that has too many gets 429 `over-share`, and the
-        /// others are served. Redis needs memory for as many records of each Envoy.
+        /// others are served. Size Redis for this many records per Envoy.
         max_records: u32 [1..=16_777_216];
         /// How many bytes of responses this Envoy may have in Redis at the same time. If it is set,
         /// no caller can take all of them. A response over its caller's share reaches the client,

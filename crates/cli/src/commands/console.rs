@@ -30,8 +30,8 @@ use crate::records::source::{self, ConfigChoice, Rules};
     idempotency console --config filter.json --admin http://127.0.0.1:9901 \\\n      \
         --trace-url 'https://jaeger.internal/trace/{trace_id}'")]
 pub struct Args {
-    /// A plugin configuration, or a file that contains one: see `validate`. Without one, records
-    /// can't be resolved [default: idempotency.yaml, without --store or --redis].
+    /// The filter's settings, or an Envoy or mesh file with them. Without it, records can't be
+    /// resolved [default: idempotency.yaml, without --store or --redis].
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// The filter to use, if that file has several.

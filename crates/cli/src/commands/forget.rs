@@ -10,8 +10,8 @@ use crate::records::target;
 
 /// Delete a record, so that the next request with its key runs.
 ///
-/// Of a list on standard input, it deletes the records that it may, and names the others. The exit
-/// code is then 4.
+/// If a list on standard input has records that it must not delete, it names them, deletes the
+/// rest, and exits with 4.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     idempotency forget --redis-key eb19260d --note 'ticket 7'\n  \

@@ -45,8 +45,7 @@ pub struct Args {
     // No parser of clap's, whose error would repeat a token.
     #[arg(long, value_name = "URL")]
     url: String,
-    /// A plugin configuration, or a file that contains one: see `validate` [default:
-    /// idempotency.yaml].
+    /// The filter's settings, or an Envoy or mesh file with them [default: idempotency.yaml].
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// The filter to use, if that file has several.

@@ -18,16 +18,15 @@ const STYLES: Styles = Styles {
     dim: DIM,
 };
 
-/// Check a plugin configuration, or the files of Envoy, Istio or Envoy Gateway as one set.
+/// Check the filter's settings, or the files of Envoy, Istio or Envoy Gateway as one set.
 ///
-/// A file is a plugin configuration (JSON or YAML), or contains some: an Envoy bootstrap, xDS file
-/// or /config_dump, EnvoyFilter, WasmPlugin, TrafficExtension, EnvoyExtensionPolicy,
-/// EnvoyPatchPolicy, or a ConfigMap with one of them, with any number of documents. Kubernetes
-/// resources are compared across files. Files that an Envoy file refers to are read too. Each
-/// configuration is read by the filter's own loader. In Envoy's configuration, it also checks
-/// everything that the filter relies on: how it is loaded, the filters in front of it and behind
-/// it, the body reader, the way to Redis, the execution listener, and what copies requests. If a
-/// part is missing from the file, the finding is only a warning.
+/// A file (JSON or YAML) has the filter's settings alone, or inside an Envoy bootstrap, xDS file or
+/// /config_dump, EnvoyFilter, WasmPlugin, TrafficExtension, EnvoyExtensionPolicy, EnvoyPatchPolicy,
+/// or ConfigMap. Kubernetes resources are compared across files. Files that an Envoy file refers to
+/// are read too. The command also checks everything that the filter relies on: how it is loaded,
+/// the filters in front of it and behind it, the body reader, the way to Redis, the execution
+/// listener, and retries or mirrors. If a part is missing from the file, the finding is only a
+/// warning.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Exit code 0: no errors; 1: errors, or warnings with --strict; 2: a file can't be read.\n\
@@ -55,8 +54,7 @@ pub struct Args {
     /// Treat a module path that doesn't exist on this machine as an error.
     #[arg(long)]
     require_module: bool,
-    /// Check a plugin configuration as under `run --redis URL`, whatever store it has. No server is
-    /// asked.
+    /// Check the settings as under `run --redis URL`, whatever store they name. No server is asked.
     #[arg(long, value_name = "URL")]
     redis: Option<String>,
     /// The same for `run --store`.

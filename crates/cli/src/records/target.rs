@@ -30,8 +30,8 @@ pub struct Args {
     /// anything else that --redis-key takes.
     #[arg(value_name = "RECORD", conflicts_with_all = ["redis_key", "key", "scope", "scope_file"])]
     record: Option<String>,
-    /// A plugin configuration, or a file that contains one: see `validate` [default:
-    /// idempotency.yaml, if one is needed].
+    /// The filter's settings, or an Envoy or mesh file with them [default: idempotency.yaml, if one
+    /// is needed].
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// The filter to use, if that file has several.

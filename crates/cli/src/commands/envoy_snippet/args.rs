@@ -4,19 +4,19 @@ use std::path::PathBuf;
 
 const DEFAULT_CA: &str = "/etc/ssl/certs/ca-certificates.crt";
 
-/// Print the Envoy configuration that a plugin configuration needs.
+/// Print the Envoy configuration that the filter's settings need.
 ///
-/// With --into: your own bootstrap with all that the filter needs, and on standard error what else
-/// is different in it. With --whole: a new bootstrap in front of one service. Without either: one
-/// YAML document with the parts to paste, under http_filters, bootstrap_extensions,
-/// layered_runtime, listeners and clusters.
+/// With --into: your own bootstrap with the filter added; standard error lists the other changes.
+/// With --whole: a new bootstrap in front of one service. Without either: one YAML document with
+/// the parts to paste, under http_filters, bootstrap_extensions, layered_runtime, listeners and
+/// clusters.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     idempotency envoy-snippet idempotency.yaml --into envoy.yaml --against protected.yaml --output protected.yaml\n  \
     idempotency envoy-snippet plugin.json --redis redis.internal:6379 --tls\n  \
     idempotency envoy-snippet plugin.json --whole --upstream 127.0.0.1:8080 --output envoy.yaml")]
 pub struct Args {
-    /// A plugin configuration, or a file that contains one: see `validate`; - is standard input.
+    /// The filter's settings, or an Envoy or mesh file with them; - is standard input.
     pub file: PathBuf,
     /// Print this bootstrap of Envoy with the filter added; - is standard input. The file is not
     /// changed. Exit code 4 says that it has the filter already, or that a request could run twice.
@@ -40,9 +40,10 @@ pub struct Args {
     /// repeated.
     #[arg(long, value_name = "NAME|PORT", requires = "into")]
     pub listener: Vec<String>,
-    /// With --into, a route runs inline if a filter, a field, a cluster or a route table is not
-    /// known to keep its meaning for a detached request. This says that the one of this name does.
-    /// rule:NAME lets a rule with `on_unknown: release` run inline. May be repeated.
+    /// Confirm that this filter, field, cluster or route table also works for a detached request,
+    /// which reaches the service through a second, internal listener. Where --into can't tell, it
+    /// otherwise lets the route run inline. rule:NAME lets a rule with `on_unknown: release` run
+    /// inline. May be repeated.
     #[arg(long, value_name = "NAME", requires = "into")]
     pub vouch_for: Vec<String>,
     /// The filter to use, if the file has several.

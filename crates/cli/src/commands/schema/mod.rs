@@ -8,7 +8,7 @@ mod markdown;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
-/// Print the JSON Schema of the plugin configuration.
+/// Print the JSON Schema of the filter's settings.
 ///
 /// A JSON Schema (2020-12) with every setting, its meaning, default and bounds: for editors, and
 /// for pipelines without the filter. It can't compare settings with each other; `validate` does.

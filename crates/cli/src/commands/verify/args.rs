@@ -20,8 +20,8 @@ use reqwest::header::HeaderName;
     Exit code 0: a retry is replayed, and no check failed; 1: a check failed, or nothing was shown; 2: wrong usage; \
     3: the server didn't respond; 5: not confirmed.")]
 pub struct Args {
-    /// The request as a curl command line, or @FILE with one. Its key is replaced; name an unusual
-    /// place of it with --key-header, --key-field or --config.
+    /// The request as a curl command line, or @FILE with one. Its key is replaced; locate an
+    /// unusual key with --key-header, --key-field or --config.
     #[arg(
         long,
         value_name = "COMMAND",
