@@ -31,7 +31,7 @@ pub fn skip_executed(
             Some("a direct execution has none there".to_owned())
         } else {
             hop.log_needs(log)
-                .map(|needed| format!("only this listener is known to have {needed}"))
+                .map(|needed| format!("the execution listener may lack {needed}"))
         };
 
         let message = if let Some(reason) = reason_for_both {

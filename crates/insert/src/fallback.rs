@@ -153,8 +153,8 @@ pub fn warn_of_unused_vouches(inputs: Inputs<'_>, used: &[String]) -> Vec<Diagno
         .filter(|name| !used.contains(name) && !names_rule(name))
         .map(|name| {
             Diagnostic::general(format!(
-                "--vouch-for {name} has no effect: no route runs inline for an unknown setting of this name, and nobody can vouch \
-                 for one that is known to lose its meaning\n  -> leave the flag out"
+                "--vouch-for {name} has no effect: no enforced rule meets a setting of this name, or the setting is known to \
+                 fail for a detached request\n  -> leave the flag out, unless a rule will need it once you enforce it"
             ))
         })
         .collect()
@@ -217,8 +217,8 @@ fn describe(group: &Group<'_>, price: &str, is_native: bool) -> Diagnostic {
 fn vouching_remedy(names: &BTreeSet<&str>) -> Option<String> {
     let condition = match names.len() {
         0 => return None,
-        1 => format!("{} keeps its meaning", quoted(names)),
-        _ => format!("{} keep their meaning", quoted(names)),
+        1 => format!("{} also works for a detached request", quoted(names)),
+        _ => format!("{} also work for a detached request", quoted(names)),
     };
 
     // A name may have an apostrophe, which would end its quotes in a shell.

@@ -13,8 +13,9 @@
 //! 4. `execution` makes an execution listener, with the copies of routes from `pinning`.
 //!    `access_log` and `tracing` keep its requests in the user's logs and traces.
 //!
-//! `resources` then adds the listeners and clusters. Last, `validation` checks the result: an error
-//! there is a refusal, with the line of the user's file. `warnings` orders all that is no error.
+//! `direction` then marks the listener for a drain, and `resources` adds the listeners and clusters.
+//! Last, `validation` checks the result: an error there is a refusal, with the line of the user's
+//! file. `warnings` orders all that is no error.
 //!
 //! The first reading is the *manifest*, and a node of the editable text is a `Part`. The manifest
 //! never changes, so its paths and indexes describe the file as the user wrote it.
@@ -27,6 +28,7 @@ mod chain;
 mod cors;
 mod detachment;
 mod diagnostic;
+mod direction;
 mod execution;
 mod fallback;
 mod guard;
@@ -127,6 +129,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         notices: &mut notices,
     };
     let executions = protector.protect(&managers, &mut document.root)?;
+    direction::mark(&manifest, &managers, &mut document.root, &mut notices)?;
     resources::add(
         &manifest,
         &mut document.root,

@@ -26,11 +26,8 @@ pub fn choose<'m>(
     listeners.dedup_by_key(|listener| listener.path());
     check_choice(&listeners, wanted)?;
 
-    let is_chosen = |listener| {
-        wanted.is_empty()
-            || wanted
-                .iter()
-                .any(|name| has_name_or_address(listener, name))
+    let is_chosen = |listener: Listener<'_>| {
+        wanted.is_empty() || wanted.iter().any(|name| listener.is_called(name))
     };
     managers.retain(|manager| manager.listener().is_some_and(is_chosen));
     Ok(managers)
@@ -104,10 +101,7 @@ fn check_choice(listeners: &[Listener<'_>], wanted: &[String]) -> Result<(), Err
     }
 
     for name in wanted {
-        if !listeners
-            .iter()
-            .any(|listener| has_name_or_address(*listener, name))
-        {
+        if !listeners.iter().any(|listener| listener.is_called(name)) {
             return Err(Error::Choice(format!(
                 "--listener {name}: the listeners for HTTP are {}",
                 describe_all(listeners)
@@ -125,30 +119,12 @@ pub fn is_in_bootstrap(path: &str) -> bool {
         .any(|start| path.starts_with(start))
 }
 
-/// Whether `name` is the listener's name, its address or its port.
-fn has_name_or_address(listener: Listener<'_>, name: &str) -> bool {
-    listener.name() == name
-        || address(listener)
-            .is_some_and(|address| address == name || address.ends_with(&format!(":{name}")))
-}
-
-fn describe_all(listeners: &[Listener<'_>]) -> String {
+pub fn describe_all(listeners: &[Listener<'_>]) -> String {
     let descriptions: Vec<String> = listeners.iter().copied().map(describe).collect();
     descriptions.join(", ")
 }
 
 /// Names a listener for a message, by its name or else its port, with its line.
 fn describe(listener: Listener<'_>) -> String {
-    let address = address(listener).unwrap_or_default();
-    let port = address.rsplit(':').next().unwrap_or_default();
-    let name = if listener.name().is_empty() {
-        port
-    } else {
-        listener.name()
-    };
-    format!("{name} (line {})", listener.span().line)
-}
-
-fn address(listener: Listener<'_>) -> Option<String> {
-    listener.address()?.to_text()
+    format!("{} (line {})", listener.label(), listener.span().line)
 }

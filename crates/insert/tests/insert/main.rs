@@ -8,6 +8,7 @@
 )]
 
 mod changed_requests;
+mod direction;
 mod fallback;
 mod guard;
 mod harness;

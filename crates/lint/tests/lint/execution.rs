@@ -9,7 +9,7 @@ use crate::read;
 
 const MAIN: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
 const EXECUTION: &str = "/static_resources/listeners/1/filter_chains/0/filters/0/typed_config";
-const UNKNOWN: &str = "warning/execute-context not known to keep its meaning";
+const UNKNOWN: &str = "warning/execute-context not known to work the same";
 
 /// `envoy/embedded.yaml`, whose rules cover only `/pay` and `/atomic/`.
 #[derive(Clone)]

@@ -1,5 +1,7 @@
 //! The address of a listener or an endpoint.
 
+use std::net::SocketAddr;
+
 use idempotency_manifest::{Node, Span};
 
 use super::text_with_span;
@@ -28,6 +30,15 @@ impl<'m> Address<'m> {
             return Some(path.to_owned());
         }
         host_and_port(self.socket()?)
+    }
+
+    /// `None` unless it is an IP address with a port.
+    pub(super) fn to_socket(self) -> Option<SocketAddr> {
+        let socket = self.socket()?;
+        let ip = socket.text_field("address")?.parse().ok()?;
+        let port = port(socket)?.integer()?.try_into().ok()?;
+
+        Some(SocketAddr::new(ip, port))
     }
 
     /// Whether both have the same path or the same port, whatever their hosts are.

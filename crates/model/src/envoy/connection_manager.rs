@@ -26,6 +26,15 @@ impl<'m> ConnectionManager<'m> {
         manifest.chains.get(index).map(Self)
     }
 
+    /// The manager of each of the listener's filter chains.
+    pub fn all_of(manifest: &'m Manifest, listener: Listener<'_>) -> Vec<Self> {
+        (0..manifest.chains.len())
+            .filter_map(|index| Self::from_index(manifest, index))
+            .filter(|manager| manager.listener().map(Listener::path) == Some(listener.path()))
+            .filter(|manager| !manager.is_bare_list())
+            .collect()
+    }
+
     pub fn from_listener(manifest: &'m Manifest, listener: Listener<'_>) -> Option<Self> {
         manifest.listener_chain(listener.placed()).map(Self)
     }
@@ -68,6 +77,14 @@ impl<'m> ConnectionManager<'m> {
     /// The name of the filter chain that has the manager.
     pub fn filter_chain_name(self) -> Option<&'m str> {
         self.listener()?.chain_name(self.node())
+    }
+
+    /// What the names of its statistics begin with.
+    pub fn stats_scope(self) -> String {
+        super::stats_scope(
+            "http",
+            self.node().text_field("stat_prefix").unwrap_or_default(),
+        )
     }
 
     pub fn http_filters(self) -> Vec<HttpFilter<'m>> {

@@ -4,7 +4,7 @@ use idempotency_manifest::{Manifest, Node, Placed, Span};
 
 use super::address::Address;
 use super::redis::{self, RedisProxy};
-use super::{BUFFER, Field, find_all, text_with_span, typed_config};
+use super::{BUFFER, Field, find_all, is_variant, stats_scope, text_with_span, typed_config};
 
 /// How much of a request Envoy buffers by default.
 const DEFAULT_BUFFER_BYTES: u64 = 1024 * 1024;
@@ -55,6 +55,68 @@ impl<'m> Listener<'m> {
         }
     }
 
+    /// Its name, or else its port: what a user passes to a flag.
+    pub fn label(self) -> String {
+        if !self.name().is_empty() {
+            return self.name().to_owned();
+        }
+
+        let address = self
+            .address()
+            .and_then(Address::to_text)
+            .unwrap_or_default();
+        address.rsplit(':').next().unwrap_or_default().to_owned()
+    }
+
+    /// Whether `name` is its name, its address or its port.
+    pub fn is_called(self, name: &str) -> bool {
+        let address = self.address().and_then(Address::to_text);
+
+        self.name() == name
+            || address
+                .is_some_and(|address| address == name || address.ends_with(&format!(":{name}")))
+    }
+
+    /// Its address, and the additional ones.
+    pub(super) fn addresses(self) -> impl Iterator<Item = Address<'m>> {
+        let additional = self.0.node.list("additional_addresses").iter();
+        let additional = additional.filter_map(|entry| entry.get("address").map(Address::from));
+
+        self.address().into_iter().chain(additional)
+    }
+
+    /// Whether it accepts connections on a port itself, and not only from another listener.
+    pub fn binds_port(self) -> bool {
+        let node = &self.0.node;
+        let setting = node
+            .get("bind_to_port")
+            .or_else(|| node.at(&["deprecated_v1", "bind_to_port"]));
+
+        self.has_ip_clients() && setting.is_none_or(Node::is_true)
+    }
+
+    /// Whether it hands each connection to the listener of its original destination.
+    pub(super) fn uses_original_destination(self) -> bool {
+        self.0.node.flag("use_original_dst")
+    }
+
+    /// What the names of its statistics begin with.
+    pub fn stats_scope(self) -> String {
+        let name = if let Some(prefix) = self.0.node.text_field("stat_prefix") {
+            prefix.to_owned()
+        } else if self.is_internal() {
+            format!("envoy_internal_{}", self.name())
+        } else if let Some(socket) = self.address().and_then(Address::to_socket) {
+            socket.to_string()
+        } else {
+            self.address()
+                .and_then(Address::to_text)
+                .unwrap_or_default()
+        };
+
+        stats_scope("listener", &name)
+    }
+
     /// The cluster of each `tcp_proxy`, with its line.
     pub fn tcp_clusters(self) -> impl Iterator<Item = (&'m str, Span)> {
         self.network_filters()
@@ -69,6 +131,18 @@ impl<'m> Listener<'m> {
 
     pub fn bypasses_overload_manager(self) -> bool {
         self.0.node.flag("bypass_overload_manager")
+    }
+
+    pub fn is_outbound(self) -> bool {
+        let direction = self.0.node.get("traffic_direction");
+        direction.is_some_and(|direction| is_variant(direction, "OUTBOUND", 2))
+    }
+
+    pub fn has_direction(self) -> bool {
+        let direction = self.0.node.get("traffic_direction");
+        direction.is_some_and(|direction| {
+            !direction.is_null() && !is_variant(direction, "UNSPECIFIED", 0)
+        })
     }
 
     pub fn is_inbound(self) -> Field<bool> {

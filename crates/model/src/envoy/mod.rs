@@ -53,6 +53,7 @@ mod cors;
 mod gate;
 mod grpc_lua;
 mod guard_need;
+mod handover;
 mod http_filter;
 mod id_checksum;
 mod ids;
@@ -83,6 +84,7 @@ pub use self::cors::is_cors_policy;
 pub use self::grpc_lua::contains_grpc_lua;
 pub(crate) use self::grpc_lua::without_comments;
 pub use self::guard_need::GuardNeed;
+pub use self::handover::{Endpoint, Handovers};
 pub use self::http_filter::HttpFilter;
 pub use self::ids::{IdFault, RouteIds};
 pub use self::listener::Listener;
@@ -236,4 +238,13 @@ fn text_with_span(node: &Node) -> Option<(&str, Span)> {
 
 fn members(map: Option<&Node>) -> &[(String, Node)] {
     map.map_or(&[], Node::members)
+}
+
+/// Spells the beginning of a statistic's name as Envoy does, which reserves the colon.
+fn stats_scope(kind: &str, name: &str) -> String {
+    let name = name
+        .replace("://", "_")
+        .replace(":/", "_")
+        .replace(':', "_");
+    format!("{kind}.{}", name.trim_end_matches('.'))
 }

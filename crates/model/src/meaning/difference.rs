@@ -58,7 +58,7 @@ impl Difference {
 
     /// A setting that the table doesn't have.
     pub(super) fn unlisted(name: &str, at: (&str, Span)) -> Self {
-        let reason = format!("{name} is not known to keep its meaning for a detached request");
+        let reason = format!("{name} is not known to work the same for a detached request");
         Self::unknown(name, at, reason)
     }
 

@@ -149,7 +149,7 @@ async fn a_format_that_needs_the_clients_connection_keeps_both_lines() {
     let source = edit(&shop("logging.yaml"), "%RESPONSE_FLAGS%", "%PROTOCOL%");
     let protected = protect(&source);
     protected.assert_says(TWO_LINES);
-    protected.assert_says("is known to have %PROTOCOL%");
+    protected.assert_says("may lack %PROTOCOL%");
 
     let service = Origin::start().await;
     let envoy = protected.start(&service).await;

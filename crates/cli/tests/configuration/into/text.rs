@@ -266,7 +266,7 @@ fn json_gives_json_and_every_spelling_gives_the_same_tree() {
             .contains("\"num_retries\": 2.0")
     );
     let told = insert(RULES, SHOP, &["--json"]).expect(0, "").json();
-    assert_eq!(told["changes"][0]["line"], line_of(SHOP, "32768"));
+    assert_eq!(told["changes"][1]["line"], line_of(SHOP, "32768"));
     assert!(
         told["yaml"]
             .as_str()

@@ -95,7 +95,7 @@ fn add(difference: &Difference, report: &mut Report) {
         }
         Verdict::Unknown => {
             let advice = format!(
-                "{GENERATE}, which lets a route run inline unless it keeps its meaning; or {INLINE}"
+                "{GENERATE}, which lets a route run inline if it may not work detached; or {INLINE}"
             );
             report.warn(Code::ExecuteContext, at, &difference.reason, advice);
         }

@@ -3,6 +3,7 @@ $root
 static_resources:
   listeners:
   - name: ingress
+    $direction
     $address
     filter_chains:
     - filters:

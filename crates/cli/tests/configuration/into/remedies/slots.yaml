@@ -2,6 +2,7 @@
 flags: --redis 127.0.0.1:6379
 
 root: ""
+direction: "traffic_direction: INBOUND"
 address: "address: { socket_address: { address: 127.0.0.1, port_value: 10000 } }"
 paths: |
   normalize_path: true

@@ -19,7 +19,7 @@
 
 # Rate limits
 - says: "[filter-order]"
-  remedy: move it right before the router, and give --into the flag --vouch-for 'limit'
+  remedy: place it right before the router, and give --into the flag --vouch-for 'limit'
   given: { filters: &limit_first "- { name: limit, typed_config: { '@type': $HTTP.local_ratelimit.v3.LocalRateLimit } }\n- { name: envoy.filters.http.cors }" }
   then: { filters: &limit_last "- { name: envoy.filters.http.cors }\n- { name: limit, typed_config: { '@type': $HTTP.local_ratelimit.v3.LocalRateLimit } }" }
   vouches: true

@@ -27,7 +27,7 @@
   then: { flags: "--redis 127.0.0.1:6379 --vouch-for rule:payments" }
   remains: [a retry runs it again]
   is_inline: true
-- says: state is not known to keep its meaning
+- says: state is not known to work the same
   remedy: --vouch-for 'state'
   given: { filters: "- { name: state, typed_config: { '@type': $HTTP.set_filter_state.v3.Config, on_request_headers: [{ object_key: user, factory_key: envoy.string, shared_with_upstream: ONCE }] } }" }
   vouches: true

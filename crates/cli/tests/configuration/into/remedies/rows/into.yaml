@@ -112,6 +112,7 @@
   given:
     listeners: &second |
       - name: second
+        traffic_direction: INBOUND
         address: { socket_address: { address: 127.0.0.1, port_value: 10001 } }
         filter_chains:
         - filters:
@@ -132,6 +133,14 @@
   remedy: as `--into` does for each --listener
   given: { listeners: *second, flags: *first, target: "cluster: other" }
   then: { flags: *both }
+- says: a drain can't close these listeners
+  remedy: set it to INBOUND
+  given: { listeners: *second, flags: *both, direction: "" }
+  then: { direction: "traffic_direction: INBOUND" }
+- says: a drain can't close these listeners
+  remedy: set OUTBOUND
+  given: { listeners: *second, flags: *both, direction: "" }
+  then: { direction: "traffic_direction: OUTBOUND" }
 - says: the listeners from LDS get no filter
   remedy: move them to static_resources and remove lds_config
   given: { root: "dynamic_resources: { lds_config: { ads: {} } }" }

@@ -1,0 +1,58 @@
+//! Marks the listener for clients as `INBOUND`, because a drain closes only such listeners.
+
+use idempotency_manifest::Manifest;
+use idempotency_manifest::edit::Part;
+use idempotency_model::envoy::{ConnectionManager, Listener};
+
+use crate::diagnostic::{Diagnostic, Error, require_editable};
+use crate::listeners::describe_all;
+use crate::notices::Notices;
+use crate::warnings::Harm;
+
+/// Marks an Envoy's only listener. Among several, only the user knows which ones face clients, and
+/// a wrong mark lets the drain harm running requests.
+pub fn mark(
+    manifest: &Manifest,
+    protected: &[ConnectionManager<'_>],
+    root: &mut Part,
+    notices: &mut Notices,
+) -> Result<(), Error> {
+    let mut unmarked: Vec<Listener<'_>> = protected
+        .iter()
+        .filter_map(|manager| manager.listener())
+        .filter(|listener| !listener.has_direction())
+        .collect();
+    unmarked.dedup_by_key(|listener| listener.path());
+    let Some(listener) = unmarked.first() else {
+        return Ok(());
+    };
+
+    let discovers_listeners = root
+        .get("dynamic_resources")
+        .is_some_and(|sources| sources.get("lds_config").is_some());
+    if manifest.listeners.len() > 1 || discovers_listeners || !listener.binds_port() {
+        notices.warnings.add(Harm::Minor, [warning(&unmarked)]);
+        return Ok(());
+    }
+
+    let part = require_editable(root.find_mut(listener.path()), listener.span())?;
+    part.set_before(
+        "filter_chains",
+        "traffic_direction",
+        Part::parse("INBOUND")?,
+    );
+    notices.changes.push(Diagnostic::at(
+        listener.span().line,
+        "traffic_direction is INBOUND, so that a drain closes this listener",
+    ));
+    Ok(())
+}
+
+fn warning(unmarked: &[Listener<'_>]) -> Diagnostic {
+    Diagnostic::general(format!(
+        "a drain can't close these listeners, because they have no traffic_direction: {}\n  -> set it to INBOUND on each \
+         listener for clients, and on any that hands connections to one. If a listener is for your service's own calls, \
+         set OUTBOUND, and name it with `idempotency drain --keep-open`",
+        describe_all(unmarked)
+    ))
+}
