@@ -105,7 +105,7 @@ pub(super) fn warn_about_keys(
         return;
     };
     let Some((sealing_id, _)) = protect.seal_with.given() else {
-        return problems.warn(at, "new records are not protected without seal_with");
+        return problems.warn(at, "new records are not encrypted without seal_with");
     };
 
     let (longest, setting) = longest_ttl(rules);
