@@ -1,6 +1,5 @@
 """The guides' own way to protection and back: shadow mode, the change to enforcing, and the removal."""
 
-import re
 import uuid
 
 from cases import Cases
@@ -47,12 +46,13 @@ class Shadow(Cases):
                 expect([(answer["status"], answer["runs"]) for answer in answers] == [(201, 1), (201, 2)], f"in shadow mode: {answers}")
 
             verdicts = [self.verdict_of(pod) for pod in pods]
-            return all("NO EVIDENCE" not in verdict for verdict in verdicts) and verdicts
+            return not any(verdict.startswith(("NO EVIDENCE", "UNREADABLE")) for verdict in verdicts) and verdicts
 
         verdicts = until("each proxy has claimed a key", verdicts_with_evidence)
-        expect(all(re.fullmatch(r"PASS: \d+ claimed", verdict) for verdict in verdicts), f"the shadow run: {verdicts}")
+        expect(all(verdict.startswith("PASS") for verdict in verdicts), f"the shadow run: {verdicts}")
         self.report("shadow mode", f"each retry ran again; the manual's check prints {' and '.join(verdicts)}")
 
     def verdict_of(self, pod):
-        self.shell.write("metrics", self.metrics_of(pod))
-        return self.run(self.guide("check", "operate/roll-out.md") + 'check "file://$PWD/metrics"').strip()
+        ended = self.shell.attempt(f"POD={pod['metadata']['name']}\n" + self.guide("check"))
+        expect((ended.returncode == 0) == ("PASS" in ended.stdout), ended.stdout + ended.stderr)
+        return ended.stdout.removeprefix("standard input").strip()

@@ -5,6 +5,7 @@
 //! and the other modules what several share. Libraries do the work. The core interprets
 //! settings, keys and records, so the command and the filter can't disagree.
 
+mod admin;
 mod commands;
 mod config_file;
 mod confirm;
@@ -24,8 +25,8 @@ use std::process::ExitCode;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::commands::{
-    completions, console, envoy_snippet, explain, forget, init, inspect, list, man, module,
-    resolve, run, schema, serve_store, settle, validate, verify, wait_for_proxies,
+    completions, console, drain, envoy_snippet, explain, forget, init, inspect, list, man, module,
+    resolve, run, schema, serve_store, settle, shadow, validate, verify, wait_for_proxies,
 };
 use crate::output::{Color, Output};
 
@@ -69,7 +70,9 @@ enum Command {
     Forget(forget::Args),
     Console(console::Args),
     Settle(settle::Args),
+    Shadow(shadow::Args),
     Verify(verify::Args),
+    Drain(drain::Args),
     #[command(alias = "snippet")]
     EnvoySnippet(envoy_snippet::Args),
     Module(module::Args),
@@ -95,6 +98,8 @@ fn main() -> ExitCode {
         Command::Schema(args) => schema::run(args, &output),
         Command::Explain(args) => explain::run(args, &output),
         Command::Verify(args) => verify::run(args, &output),
+        Command::Shadow(args) => shadow::run(args, &output),
+        Command::Drain(args) => drain::run(args, &output),
         Command::Inspect(args) => inspect::run(args, &output),
         Command::List(args) => list::run(args, &output),
         Command::Forget(args) => forget::run(args, &output),

@@ -20,6 +20,7 @@ mod run;
 mod runbooks;
 mod serve_store;
 mod settle;
+mod shadow;
 mod transitions;
 mod verify;
 mod wait_for_proxies;

@@ -1,23 +1,27 @@
 //! A client for Envoy's admin interface.
 
 use std::collections::BTreeMap;
+use std::io::Read as _;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use reqwest::blocking::{Client, ClientBuilder, Response};
+use idempotency_transport::innermost_cause;
+use reqwest::blocking::{Client, ClientBuilder};
 use reqwest::{Method, Url, redirect};
 use url::Position;
 
 use crate::http::{self, describe};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_RESPONSE_BYTES: u64 = 256 << 20;
 
 #[derive(Clone)]
 pub struct Admin {
     client: Client,
     /// Without a final slash.
     base: String,
+    timeout: Duration,
 }
 
 /// Counters and gauges by name.
@@ -46,9 +50,17 @@ impl Admin {
             .redirect(redirect::Policy::none())
             .pool_max_idle_per_host(0);
         Ok(Self {
-            client: builder.timeout(TIMEOUT).build().map_err(describe)?,
+            client: builder.build().map_err(describe)?,
             base: base.to_owned(),
+            timeout: TIMEOUT,
         })
+    }
+
+    /// Gives each call this much time.
+    #[must_use]
+    pub const fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
     }
 
     /// The address of a listener, once Envoy accepts clients.
@@ -67,13 +79,7 @@ impl Admin {
 
     /// The statistics whose names match a regular expression.
     pub fn stats(&self, pattern: &str) -> Option<Stats> {
-        let text = self.stats_text(pattern).ok()?;
-        let values = text
-            .lines()
-            .filter_map(|line| line.split_once(": "))
-            .filter_map(|(name, value)| Some((name.to_owned(), value.parse().ok()?)))
-            .collect();
-        Some(Stats(values))
+        self.stats_text(pattern).ok().as_deref().map(Stats::parse)
     }
 
     /// The statistics whose names match a regular expression, as Envoy prints them.
@@ -114,19 +120,48 @@ impl Admin {
     }
 
     /// Returns the body of a successful response.
-    fn call(&self, method: Method, path: &str) -> Result<String, String> {
-        let response = self
-            .client
-            .request(method, format!("{}{path}", self.base))
-            .send();
-        response
-            .and_then(Response::error_for_status)
-            .and_then(Response::text)
-            .map_err(describe)
+    pub fn call(&self, method: Method, path: &str) -> Result<String, String> {
+        let request = self.client.request(method, format!("{}{path}", self.base));
+        let response = request.timeout(self.timeout).send().map_err(describe)?;
+        if !response.status().is_success() {
+            return Err(format!("http status: {}", response.status().as_u16()));
+        }
+
+        let mut body = Vec::new();
+        let mut bounded = response.take(MAX_RESPONSE_BYTES);
+        bounded
+            .read_to_end(&mut body)
+            .map_err(|error| innermost_cause(&error))?;
+        if bounded.limit() == 0 {
+            return Err(format!(
+                "the answer exceeds {} MiB",
+                MAX_RESPONSE_BYTES >> 20
+            ));
+        }
+
+        Ok(String::from_utf8_lossy(&body).into_owned())
     }
 }
 
 impl Stats {
+    /// Reads the answer of `/stats`.
+    pub fn parse(text: &str) -> Self {
+        let values = text
+            .lines()
+            .filter_map(|line| line.split_once(": "))
+            .filter_map(|(name, value)| Some((name.to_owned(), value.parse().ok()?)))
+            .collect();
+        Self(values)
+    }
+
+    pub fn get(&self, name: &str) -> Option<u64> {
+        self.0.get(name).copied()
+    }
+
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(String::as_str)
+    }
+
     /// The sum of the statistics whose names end with `suffix`.
     pub fn sum(&self, suffix: &str) -> u64 {
         self.0

@@ -45,7 +45,7 @@ mod watch;
 use idempotency_options::{Settings, Store};
 
 pub use crate::access_log::{Contact, Request};
-pub use crate::admin::Admin;
+pub use crate::admin::{Admin, Stats};
 use crate::console::ReservedConsole;
 pub use crate::database::Database;
 use crate::envoy::Envoy;

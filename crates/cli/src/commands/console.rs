@@ -15,6 +15,7 @@ use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 use url::Url;
 
+use crate::admin;
 use crate::config_file;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, STRONG, error_line};
@@ -176,22 +177,11 @@ fn open_audit_writer(log: Option<&Path>) -> Result<WriteAudit, Failure> {
 }
 
 fn stats_reader(url: &str) -> Result<ReadStats, Failure> {
-    let admin = parse_admin(url)
+    let admin = admin::parse_url(url)
         .map_err(str::to_owned)
         .and_then(|url| Admin::from_url(&url));
     let admin = admin.map_err(|why| Failure::usage(format!("--admin: {why}")))?;
     Ok(Box::new(move || admin.stats_text("idempotency")))
-}
-
-fn parse_admin(text: &str) -> Result<Url, &'static str> {
-    let url = if text.contains("://") {
-        Url::parse(text)
-    } else {
-        Url::parse(&format!("http://{text}"))
-    };
-    url.ok()
-        .filter(|url| url.scheme() == "http" && !url.authority().contains('@'))
-        .ok_or("expected http://HOST:PORT, such as http://127.0.0.1:9901")
 }
 
 /// Parses `--trace-url`, and appends the placeholder for the trace id if the URL has none.

@@ -2,6 +2,7 @@
 
 pub mod completions;
 pub mod console;
+pub mod drain;
 pub mod envoy_snippet;
 pub mod explain;
 pub mod forget;
@@ -15,6 +16,7 @@ pub mod run;
 pub mod schema;
 pub mod serve_store;
 pub mod settle;
+pub mod shadow;
 pub mod validate;
 pub mod verify;
 pub mod wait_for_proxies;

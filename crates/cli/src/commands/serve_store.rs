@@ -21,8 +21,7 @@ use crate::output::Output;
 const TOKEN: &str = "IDEMPOTENCY_STORE_TOKEN";
 const SECOND_TOKEN: &str = "IDEMPOTENCY_STORE_SECOND_TOKEN";
 
-/// Serve PostgreSQL or Redis to filters that reach it through an ordinary HTTP/2 cluster, as in a
-/// mesh.
+/// Serve PostgreSQL or Redis to filters over HTTP/2, as in a mesh.
 ///
 /// The service keeps no state, and carries out only the filter's operations. Filters must send the
 /// token in IDEMPOTENCY_STORE_TOKEN, or during a rotation the one in

@@ -18,7 +18,9 @@ const STYLES: Styles = Styles {
     dim: DIM,
 };
 
-/// Check the filter's settings, or the files of Envoy, Istio or Envoy Gateway as one set.
+/// Check the filter's settings, or the files of Envoy, Istio or Envoy Gateway.
+///
+/// The files are checked together, as one set.
 ///
 /// A file (JSON or YAML) has the filter's settings alone, or inside an Envoy bootstrap, xDS file or
 /// /config_dump, EnvoyFilter, WasmPlugin, TrafficExtension, EnvoyExtensionPolicy, EnvoyPatchPolicy,

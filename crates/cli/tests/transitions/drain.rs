@@ -25,9 +25,24 @@ const SHORTEST_DRAIN: Duration = Duration::from_millis(2500);
 #[tokio::test]
 async fn the_manuals_drain_loses_no_payment() {
     let workplace = Workplace::start(&Recording::start()).await;
-    let proxy = start_shop(&workplace, &Design::default().source()).await;
+    // `--into` must mark the listener.
+    let source = edit(
+        &Design::default().source(),
+        "    traffic_direction: INBOUND\n",
+        "",
+    );
+    let proxy = start_shop(&workplace, &source).await;
 
     let drain = manual::drain_command(proxy.admin_addr(), 130);
+    assert_stop_loses_nothing(&workplace, proxy, drain).await;
+}
+
+#[tokio::test]
+async fn the_released_script_still_loses_no_payment() {
+    let workplace = Workplace::start(&Recording::start()).await;
+    let proxy = start_shop(&workplace, &Design::default().source()).await;
+
+    let drain = manual::released_drain_command(proxy.admin_addr(), 130);
     assert_stop_loses_nothing(&workplace, proxy, drain).await;
 }
 
@@ -91,10 +106,14 @@ async fn an_idle_connection_delays_the_manuals_drain_but_a_running_payment_fails
     let pending = client.start(&payment("/payments/held")).await.unwrap();
     barrier.wait_arrived(1, PATIENCE).await;
 
-    let (status, output) = proxy
-        .run(manual::drain_command(proxy.admin_addr(), 1))
-        .await;
-    assert!(!status.success() && output.contains("still"), "{output}");
+    let mut drain = manual::drain_command(proxy.admin_addr(), 1);
+    drain.arg("--stop");
+    let (status, output) = proxy.run(drain).await;
+    assert_eq!(status.code(), Some(1), "{output}");
+    assert!(
+        output.contains("still has 2 open connections, 1 unanswered request, 1 running execution"),
+        "{output}"
+    );
 
     barrier.open();
     assert!(pending.finish().await.unwrap().ran());
@@ -105,28 +124,106 @@ async fn an_idle_connection_delays_the_manuals_drain_but_a_running_payment_fails
 }
 
 #[tokio::test]
-async fn the_manuals_drain_fails_without_an_inbound_listener_or_an_admin_interface() {
+async fn a_result_that_the_store_has_not_accepted_fails_the_drain() {
     let workplace = Workplace::start(&Recording::start()).await;
-    let source = edit(
-        &Design::default().source(),
-        "    traffic_direction: INBOUND\n",
-        "",
+    let proxy = start_shop(&workplace, &Design::default().source()).await;
+
+    let barrier = workplace.ledger().hold("/payments/held");
+    let client = kept_connection(&proxy, Protocol::Http1).await;
+    let pending = client.start(&payment("/payments/held")).await.unwrap();
+    barrier.wait_arrived(1, PATIENCE).await;
+
+    workplace
+        .redis()
+        .command("ACL SETUSER default -eval -evalsha")
+        .await;
+    barrier.open();
+    assert!(pending.finish().await.unwrap().ran());
+    let (status, output) = proxy
+        .run(manual::drain_command(proxy.admin_addr(), 1))
+        .await;
+    assert!(
+        !status.success() && output.contains("1 unstored result"),
+        "{output}"
     );
-    let mut proxy = start_shop(&workplace, &source).await;
 
-    let (status, output) = proxy
-        .run(manual::drain_command(proxy.admin_addr(), 1))
+    workplace
+        .redis()
+        .command("ACL SETUSER default +eval +evalsha")
         .await;
-    assert!(!status.success() && output.contains("INBOUND"), "{output}");
-
-    proxy.terminate().await;
     let (status, output) = proxy
-        .run(manual::drain_command(proxy.admin_addr(), 1))
+        .run(manual::drain_command(proxy.admin_addr(), 30))
         .await;
-    assert!(!status.success(), "{output}");
+    assert!(status.success(), "{output}");
 }
 
-async fn start_shop(workplace: &Workplace, source: &str) -> Proxy {
+#[tokio::test]
+async fn with_the_gradual_strategy_no_connection_counts_as_idle() {
+    let workplace = Workplace::start(&Recording::start()).await;
+    let design = Design::default();
+    let file = workplace
+        .protect(&design.source(), &design.rules(), &[])
+        .text;
+    let flags = vec!["--disable-hot-restart".to_owned()];
+    let proxy = Proxy::start_with(workplace.path(), &file, Resources::Static, flags).await;
+    let _kept = kept_connection(&proxy, Protocol::Http1).await;
+
+    let (status, output) = proxy
+        .run(manual::drain_command(proxy.admin_addr(), 1))
+        .await;
+    assert!(
+        !status.success() && output.contains("--drain-strategy immediate"),
+        "{output}"
+    );
+}
+
+#[tokio::test]
+async fn a_request_on_a_listener_that_lds_has_replaced_holds_the_drain() {
+    let workplace = Workplace::start(&Recording::start()).await;
+    let design = Design::default();
+    let file = workplace
+        .protect(&design.source(), &design.rules(), &[])
+        .text;
+    let mut proxy = Proxy::start_with(
+        workplace.path(),
+        &file,
+        Resources::Dynamic,
+        manual::envoy_flags(),
+    )
+    .await;
+
+    // No rule covers it, so only the former listener's gauges show it.
+    let barrier = workplace.ledger().hold("/payments/held");
+    let client = kept_connection(&proxy, Protocol::Http1).await;
+    let pending = client
+        .start(&Request::get("/payments/held").key(unique_key()))
+        .await
+        .unwrap();
+    barrier.wait_arrived(1, PATIENCE).await;
+
+    let renamed = edit(
+        &edit(&file, "- name: ingress", "- name: renamed"),
+        "stat_prefix: shop",
+        "stat_prefix: renamed",
+    );
+    proxy.replace_listeners(&renamed, 1).await;
+    let (status, output) = proxy
+        .run(manual::drain_command(proxy.admin_addr(), 1))
+        .await;
+    assert!(
+        !status.success() && output.contains("1 unanswered request"),
+        "{output}"
+    );
+
+    barrier.open();
+    assert_eq!(pending.finish().await.unwrap().status, 200);
+    let (status, output) = proxy
+        .run(manual::drain_command(proxy.admin_addr(), 30))
+        .await;
+    assert!(status.success(), "{output}");
+}
+
+pub async fn start_shop(workplace: &Workplace, source: &str) -> Proxy {
     let file = workplace.protect(source, &Design::default().rules(), &[]);
 
     Proxy::start_by_manual(workplace.path(), &file.text).await

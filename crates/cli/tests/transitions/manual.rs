@@ -1,23 +1,27 @@
-//! Takes the commands of the drain from the manual, as they are written.
+//! The manual's commands that start and drain an Envoy.
 
 use std::net::SocketAddr;
 use std::process::Command;
 
+use testkit::cli;
 use testkit::files::read;
 
 const PAGE: &str = "docs/deploy/envoy.md";
 
-/// The script that drains the Envoy with this admin interface.
+/// Drains the Envoy with this admin interface, and leaves it running.
 pub fn drain_command(admin: SocketAddr, limit_seconds: u32) -> Command {
-    let page = read(PAGE);
-    let (_, rest) = page
-        .split_once("<!-- test: save drain.sh -->\n```sh\n")
-        .unwrap();
-    let (script, _) = rest.split_once("```").unwrap();
+    cli::command(&[
+        "drain",
+        &format!("http://{admin}"),
+        &format!("--timeout={limit_seconds}s"),
+    ])
+}
 
+/// The same with the script of 0.7.0's manual, which its users have saved.
+pub fn released_drain_command(admin: SocketAddr, limit_seconds: u32) -> Command {
     let mut command = Command::new("sh");
     command
-        .args(["-c", script, "drain.sh"])
+        .args(["-c", include_str!("drain-0.7.0.sh"), "drain.sh"])
         .arg(format!("http://{admin}"))
         .arg(limit_seconds.to_string())
         .env("no_proxy", "127.0.0.1");

@@ -7,6 +7,8 @@ mod audit;
 mod clients;
 mod design;
 mod drain;
+mod drain_checks;
+mod drain_load;
 mod link;
 mod listener_update;
 mod manual;

@@ -89,7 +89,11 @@ impl Proxy {
     }
 
     pub fn addr(&self) -> SocketAddr {
-        self.ports[INGRESS].addr()
+        self.addr_of(INGRESS)
+    }
+
+    pub fn addr_of(&self, listener: &str) -> SocketAddr {
+        self.ports[listener].addr()
     }
 
     pub fn admin_addr(&self) -> SocketAddr {

@@ -1,4 +1,5 @@
-//! The function `check` of docs/operate/roll-out.md passes only on evidence.
+//! On real Envoys, the command passes only on evidence, and agrees with the function that 0.7.0's
+//! manual had.
 
 use serde_json::{Value, json};
 use testkit::*;
@@ -6,14 +7,9 @@ use testkit::*;
 const H1: Protocol = Protocol::Http1;
 const NO_EVIDENCE: &str = "NO EVIDENCE: no request was claimed in the store\n";
 
-/// Runs the function as the page has it, and returns what it prints.
+/// Runs the released function, and returns what it prints.
 fn check(envoy: &Envoy) -> String {
-    let page = files::read("docs/operate/roll-out.md");
-    let block = page
-        .split("```sh\n")
-        .find(|block| block.starts_with("check() {"));
-    let function = block.unwrap().split("```").next().unwrap();
-
+    let function = include_str!("check-0.7.0.sh");
     let script = format!(
         "{function}check http://{}/stats/prometheus",
         envoy.admin_addr()
@@ -23,6 +19,22 @@ fn check(envoy: &Envoy) -> String {
 
 async fn assert_check_prints(envoy: &Envoy, expected: &str) {
     eventually(expected, async || check(envoy) == expected).await;
+
+    let code = i32::from(!expected.starts_with("PASS"));
+    for path in ["", "/stats/prometheus", "/stats"] {
+        let printed = shadow(envoy, path).expect(code, "").out.replace('.', "_");
+
+        for line in expected.lines() {
+            let part = line
+                .trim_end_matches(" is missing")
+                .trim_end_matches(" in the store");
+            assert!(printed.contains(part), "{part} at {path}: {printed}");
+        }
+    }
+}
+
+fn shadow(envoy: &Envoy, path: &str) -> cli::Ended {
+    cli::run(&["shadow", &format!("http://{}{path}", envoy.admin_addr())])
 }
 
 fn in_shadow() -> Value {
@@ -46,7 +58,7 @@ mod also_native {
         });
         let builder = Envoy::builder().plugin(in_shadow()).routes(vec![retrying]);
         let (envoy, origin) = builder.with_origin().await;
-        assert_eq!(check(&envoy), NO_EVIDENCE);
+        assert_check_prints(&envoy, NO_EVIDENCE).await;
 
         assert_eq!(pay(&envoy, &origin, "/pay").await, (200, 1));
         assert_check_prints(&envoy, "PASS: 1 claimed\n").await;
@@ -86,6 +98,7 @@ mod also_native {
             .wait_metric("shadow.unchecked", unchecked + 1, PATIENCE)
             .await;
         assert!(check(&envoy).contains("NOT YET"));
+        shadow(&envoy, "").expect(1, "NOT YET");
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -119,6 +132,7 @@ mod wasm_only {
         // Envoy notices the crash with the next request.
         let _ = send_once(envoy.addr(), H1, &new_payment("/pay").1).await;
 
+        shadow(&envoy, "").expect(1, "the filter has crashed");
         let printed = check(&envoy);
         assert!(
             printed.contains("_vm_reload_") && printed.contains("NOT YET"),

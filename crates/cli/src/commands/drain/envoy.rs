@@ -1,0 +1,179 @@
+//! The calls of a drain to Envoy's admin interface.
+
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, TcpStream};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use idempotency_manifest::{File, Manifest};
+use idempotency_model::envoy::Endpoint;
+use idempotency_runner::{Admin, Stats};
+use reqwest::Method;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use url::Url;
+
+use crate::admin::{PATIENCE, parse_url};
+use crate::exit::Failure;
+
+const STATS: &str = r"downstream_(cx|pre_cx|rq)_(active|total)$|idempotency\.(in_flight|outbox)$";
+const STOP_POLL_PAUSE: Duration = Duration::from_millis(50);
+
+pub struct Envoy {
+    admin: Admin,
+    url: Url,
+    /// Whether a drain closes each connection after its next response, and not only some.
+    pub closes_connections_at_once: bool,
+}
+
+#[derive(Deserialize)]
+struct ServerInfo {
+    state: String,
+    command_line_options: CommandLine,
+}
+
+#[derive(Deserialize)]
+struct CommandLine {
+    drain_strategy: String,
+}
+
+#[derive(Deserialize)]
+struct Clusters {
+    #[serde(default)]
+    cluster_statuses: Vec<ClusterStatus>,
+}
+
+#[derive(Deserialize)]
+struct ClusterStatus {
+    name: String,
+    #[serde(default)]
+    host_statuses: Vec<Value>,
+}
+
+impl Envoy {
+    /// Checks that an Envoy answers at this address, and has started.
+    pub fn connect(address: &str) -> Result<Self, Failure> {
+        let url = parse_url(address).map_err(Failure::usage)?;
+        let admin = Admin::from_url(&url)
+            .map_err(Failure::usage)?
+            .with_timeout(PATIENCE);
+
+        let info: ServerInfo = get_json(&admin, "/server_info").map_err(|cause| {
+            Failure::store(format!(
+                "found no admin interface of Envoy at {} ({cause})\n  -> check that Envoy runs, and give the address under \
+                 `admin` in its file, such as http://127.0.0.1:9901. After a 403, check its allow_paths. `idempotency run` needs \
+                 no drain: it finishes its requests when you stop it",
+                url.authority()
+            ))
+        })?;
+        if !matches!(info.state.as_str(), "LIVE" | "DRAINING") {
+            return Err(Failure::refused(
+                "nothing was changed: Envoy is still starting, so its listeners are not known yet",
+            ));
+        }
+
+        Ok(Self {
+            admin,
+            url,
+            closes_connections_at_once: info.command_line_options.drain_strategy == "Immediate",
+        })
+    }
+
+    pub fn configuration(&self) -> Result<Manifest, Failure> {
+        let dump = File {
+            name: "Envoy's /config_dump".to_owned(),
+            bytes: self.call(Method::GET, "/config_dump")?.into_bytes(),
+        };
+
+        dump.manifest().map_err(|error| Failure::store(error.0))
+    }
+
+    /// The present hosts of each cluster.
+    pub fn endpoints(&self) -> Result<BTreeMap<String, Vec<Endpoint>>, Failure> {
+        let clusters: Clusters =
+            get_json(&self.admin, "/clusters?format=json").map_err(|cause| self.failure(&cause))?;
+
+        let mut endpoints = BTreeMap::new();
+        for cluster in clusters.cluster_statuses {
+            let hosts = cluster.host_statuses.iter().filter_map(endpoint_of);
+            endpoints.insert(cluster.name, hosts.collect());
+        }
+        Ok(endpoints)
+    }
+
+    pub fn stats(&self) -> Result<Stats, Failure> {
+        match self.admin.stats_text(STATS) {
+            Ok(text) => Ok(Stats::parse(&text)),
+            Err(cause) => Err(self.failure(&format!("GET /stats: {cause}"))),
+        }
+    }
+
+    /// Makes Envoy close each connection after its next response, and then closes the ports.
+    pub fn close_inbound_listeners(&self) -> Result<(), Failure> {
+        self.call(Method::POST, "/drain_listeners?inboundonly&graceful")?;
+        self.call(Method::POST, "/drain_listeners?inboundonly")?;
+        Ok(())
+    }
+
+    /// Returns once the admin port has closed, so that the next Envoy can start.
+    pub fn stop(&self) -> Result<(), Failure> {
+        let sockets = self.url.socket_addrs(|| None).unwrap_or_default();
+        let is_open = |socket| TcpStream::connect_timeout(socket, PATIENCE).is_ok();
+
+        // Envoy may end before its answer is sent, so only the port tells.
+        let answer = self.admin.call(Method::POST, "/quitquitquit");
+        let start = Instant::now();
+        while sockets.iter().any(is_open) {
+            if start.elapsed() > PATIENCE {
+                let cause = answer
+                    .err()
+                    .unwrap_or_else(|| "its admin port is still open".to_owned());
+                return Err(Failure::store(format!(
+                    "Envoy is drained, but may not have stopped (POST /quitquitquit: {cause})"
+                )));
+            }
+            sleep(STOP_POLL_PAUSE);
+        }
+
+        Ok(())
+    }
+
+    fn call(&self, method: Method, path: &str) -> Result<String, Failure> {
+        let request = format!("{method} {path}");
+        self.admin
+            .call(method, path)
+            .map_err(|cause| self.failure(&format!("{request}: {cause}")))
+    }
+
+    fn failure(&self, cause: &str) -> Failure {
+        Failure::store(format!(
+            "the Envoy at {} is not known to be drained ({cause})",
+            self.url.authority()
+        ))
+    }
+}
+
+fn get_json<T: DeserializeOwned>(admin: &Admin, path: &str) -> Result<T, String> {
+    let text = admin
+        .call(Method::GET, path)
+        .map_err(|cause| format!("GET {path}: {cause}"))?;
+
+    serde_json::from_str(&text).map_err(|_| format!("the answer to GET {path} is not Envoy's"))
+}
+
+fn endpoint_of(host: &Value) -> Option<Endpoint> {
+    let address = host.get("address")?;
+    let text = |pointer| address.pointer(pointer)?.as_str();
+
+    if let Some(name) = text("/envoy_internal_address/server_listener_name") {
+        return Some(Endpoint::InternalListener(name.to_owned()));
+    }
+    if let Some(path) = text("/pipe/path") {
+        return Some(Endpoint::Pipe(path.to_owned()));
+    }
+
+    let ip = text("/socket_address/address")?.parse().ok()?;
+    let port = address.pointer("/socket_address/port_value")?.as_u64()?;
+    Some(Endpoint::Socket(SocketAddr::new(ip, port.try_into().ok()?)))
+}

@@ -1,0 +1,207 @@
+//! Decides whether it is safe to close the `INBOUND` listeners, the only choice that Envoy offers
+//! short of closing all.
+
+use std::collections::BTreeSet;
+
+use idempotency_manifest::Manifest;
+use idempotency_model::envoy::{ConnectionManager, Handovers, Listener};
+
+use crate::exit::Failure;
+
+/// What a safe drain closes, and the statistics that show its progress.
+#[derive(Default)]
+pub struct Plan {
+    pub closed: Vec<String>,
+    /// Without the listeners that only Envoy itself calls.
+    pub left_open: Vec<String>,
+    pub closed_scopes: Scopes,
+    pub open_scopes: Scopes,
+    pub has_filter: bool,
+}
+
+/// What the names of some listeners' statistics begin with.
+#[derive(Default)]
+pub struct Scopes {
+    pub of_connections: BTreeSet<String>,
+    pub of_requests: BTreeSet<String>,
+}
+
+impl Scopes {
+    fn add(&mut self, manifest: &Manifest, listener: Listener<'_>) {
+        self.of_connections.insert(listener.stats_scope());
+
+        for manager in ConnectionManager::all_of(manifest, listener) {
+            self.of_requests.insert(manager.stats_scope());
+        }
+    }
+
+    pub fn contains(&self, scope: &str) -> bool {
+        self.of_connections.contains(scope) || self.of_requests.contains(scope)
+    }
+}
+
+/// What a listener is for, as far as the drain cares.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// It takes requests that the filter may cover, so it must close.
+    Protected,
+    /// The user says that running requests need it.
+    KeptOpen,
+    /// The filter reaches its store or the service through it.
+    OfFilter,
+    Other,
+}
+
+impl Plan {
+    /// Refuses unless all protected listeners close, and none that running requests need.
+    pub fn new(handovers: &Handovers<'_>, keep_open: &[String]) -> Result<Self, Failure> {
+        let manifest = handovers.manifest;
+        check_names(manifest, keep_open)?;
+
+        let check = Check {
+            handovers,
+            keep_open,
+        };
+        let mut plan = Self {
+            has_filter: !manifest.filters.is_empty(),
+            ..Self::default()
+        };
+        let mut faults = Vec::new();
+
+        for listener in Listener::all(manifest) {
+            let role = check.role_of(listener);
+            faults.extend(wrong_direction(listener, role));
+            if role == Role::Protected {
+                faults.extend(check.open_sources(listener));
+            }
+
+            if listener.is_inbound().value {
+                plan.closed.push(listener.label());
+                plan.closed_scopes.add(manifest, listener);
+                continue;
+            }
+
+            plan.open_scopes.add(manifest, listener);
+            if role != Role::OfFilter && !listener.is_internal() {
+                plan.left_open.push(listener.label());
+            }
+        }
+
+        if faults.is_empty() && plan.closed.is_empty() {
+            faults.push("no listener would close\n  -> set traffic_direction: INBOUND on the listeners for clients".to_owned());
+        }
+        if !faults.is_empty() {
+            return Err(refusal(&faults));
+        }
+        Ok(plan)
+    }
+}
+
+pub fn refusal(faults: &[String]) -> Failure {
+    Failure::refused(format!(
+        "nothing was changed, because the drain would not be safe:\n{}\nTo restart this Envoy as it is, first take it out of \
+         your load balancer, and wait for longer than your slowest request.",
+        faults.join("\n")
+    ))
+}
+
+fn check_names(manifest: &Manifest, keep_open: &[String]) -> Result<(), Failure> {
+    for name in keep_open {
+        if name.is_empty() || !Listener::all(manifest).any(|listener| listener.is_called(name)) {
+            let labels: Vec<_> = Listener::all(manifest).map(Listener::label).collect();
+            return Err(Failure::usage(format!(
+                "--keep-open {name}: the listeners are {}",
+                labels.join(", ")
+            )));
+        }
+    }
+
+    Ok(())
+}
+
+fn wrong_direction(listener: Listener<'_>, role: Role) -> Option<String> {
+    let title = listener.title();
+
+    match (role, listener.is_inbound().value) {
+        (Role::Protected, false) => Some(format!(
+            "{title} is not INBOUND, so it would go on taking requests\n  -> set traffic_direction: INBOUND on it. If it is \
+             only for your service's own calls, pass --keep-open {} instead",
+            listener.label()
+        )),
+        (Role::KeptOpen, true) => Some(format!(
+            "{title} is INBOUND, so Envoy can't keep it open\n  -> set traffic_direction: OUTBOUND on it"
+        )),
+        (Role::OfFilter, true) => Some(format!(
+            "{title} is INBOUND, but the filter needs it to finish running requests\n  -> remove its traffic_direction"
+        )),
+        (Role::Protected, true) | (Role::KeptOpen | Role::OfFilter, false) | (Role::Other, _) => {
+            None
+        }
+    }
+}
+
+struct Check<'a> {
+    handovers: &'a Handovers<'a>,
+    keep_open: &'a [String],
+}
+
+impl Check<'_> {
+    fn role_of(&self, listener: Listener<'_>) -> Role {
+        let manifest = self.handovers.manifest;
+        let mut filters = manifest.filters.iter();
+        let managers = ConnectionManager::all_of(manifest, listener);
+
+        if self.keep_open.iter().any(|name| listener.is_called(name)) {
+            Role::KeptOpen
+        } else if managers
+            .iter()
+            .any(|manager| may_have_filter(manifest, *manager))
+        {
+            Role::Protected
+        } else if filters.any(|filter| self.handovers.is_called_by(filter, listener)) {
+            Role::OfFilter
+        } else {
+            Role::Other
+        }
+    }
+
+    /// Describes each listener that stays open and leads to `protected`, also through others.
+    fn open_sources(&self, protected: Listener<'_>) -> Vec<String> {
+        let mut faults = Vec::new();
+        let mut seen = BTreeSet::from([protected.path()]);
+        let mut pending = self.handovers.sources_of(protected);
+
+        while let Some(source) = pending.pop() {
+            // The filter's own listeners carry only requests that the drain waits for.
+            if !seen.insert(source.path()) || self.role_of(source) == Role::OfFilter {
+                continue;
+            }
+            pending.extend(self.handovers.sources_of(source));
+
+            if !source.is_inbound().value {
+                faults.push(format!(
+                    "{} is not INBOUND, and can hand connections to {}. Their requests could be cut off, or miss the filter and \
+                     run twice\n  -> set traffic_direction: INBOUND on both",
+                    source.title(),
+                    protected.title()
+                ));
+            }
+        }
+
+        faults
+    }
+}
+
+/// If the dump shows no filter, or not the place of each, any manager may have one.
+fn may_have_filter(manifest: &Manifest, manager: ConnectionManager<'_>) -> bool {
+    let is_here = |(chain, _): &(usize, usize)| {
+        ConnectionManager::from_index(manifest, *chain)
+            .is_some_and(|other| other.path() == manager.path())
+    };
+
+    manifest.filters.is_empty()
+        || manifest.filters.iter().any(|filter| {
+            let places = manifest.places(filter);
+            places.is_empty() || places.iter().any(is_here)
+        })
+}

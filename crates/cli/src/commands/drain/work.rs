@@ -1,0 +1,137 @@
+//! Reads from Envoy's statistics what a drain has to wait for.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use idempotency_runner::Stats;
+
+use super::plan::{Plan, Scopes};
+
+const IN_LISTENER_FILTERS: &str = "downstream_pre_cx_active";
+const REQUESTS: &str = "downstream_rq_active";
+const ADMIN_SCOPES: [&str; 2] = ["listener.admin", "http.admin"];
+
+/// The work of the closed listeners, and that of the filter.
+#[derive(Clone, Copy)]
+pub struct Work {
+    pub connections: u64,
+    requests: u64,
+    /// A detached one outlives its client's request.
+    executions: u64,
+    /// The writes that the store has not accepted yet.
+    writes: u64,
+    /// The connections and requests so far. It shows those that came and went between two polls.
+    pub arrivals: u64,
+}
+
+impl Work {
+    /// Fails if Envoy lacks one of the statistics, which is never taken for 0.
+    pub fn read(stats: &Stats, plan: &Plan) -> Result<Self, String> {
+        let of_filter = |name: &str| {
+            if plan.has_filter && !stats.names().any(|other| other.ends_with(name)) {
+                return Err(missing(name));
+            }
+            Ok(stats.sum(name))
+        };
+
+        let scopes = watched_scopes(stats, plan);
+        let of_connections = |name| sum(stats, &scopes.of_connections, name);
+        let connections = of_connections("downstream_cx_active")?
+            .saturating_add(of_connections(IN_LISTENER_FILTERS)?);
+
+        // A listener that stays open may share these statistics, but a request needs a connection.
+        let of_requests = |name| {
+            sum(stats, &scopes.of_requests, name)
+                .map(|count| if connections > 0 { count } else { 0 })
+        };
+
+        Ok(Self {
+            connections,
+            requests: of_requests(REQUESTS)?,
+            executions: of_filter("idempotency.in_flight")?,
+            writes: of_filter("idempotency.outbox")?,
+            arrivals: of_connections("downstream_cx_total")?
+                .saturating_add(of_requests("downstream_rq_total")?),
+        })
+    }
+
+    pub const fn is_running(&self) -> bool {
+        self.requests > 0 || self.executions > 0 || self.writes > 0
+    }
+
+    /// What to do if this is left when the time is over.
+    pub const fn advice(&self) -> &'static str {
+        if self.writes > 0 {
+            "check that the store is reachable, and drain again. A stop would lose those results"
+        } else if self.executions > 0 {
+            "drain again, because a stop would leave their outcome unknown. If your service is idle, a crashed VM has left its \
+             count behind: docs/runbooks/vm-failed.md"
+        } else if self.requests > 0 {
+            "drain again, or stop Envoy if these are streams without an end, such as WebSockets. None of them has claimed a key"
+        } else {
+            "drain again, or make the clients close their connections"
+        }
+    }
+}
+
+impl fmt::Display for Work {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let counts = [
+            (self.connections, "open connection"),
+            (self.requests, "unanswered request"),
+            (self.executions, "running execution"),
+            (self.writes, "unstored result"),
+        ];
+
+        let mut parts = Vec::new();
+        for (count, noun) in counts {
+            match count {
+                0 => {}
+                1 => parts.push(format!("1 {noun}")),
+                _ => parts.push(format!("{count} {noun}s")),
+            }
+        }
+
+        if parts.is_empty() {
+            return f.write_str("new requests");
+        }
+        f.write_str(&parts.join(", "))
+    }
+}
+
+/// The scopes of the closed listeners, and those of no present listener. One that LDS has replaced
+/// still serves its connections.
+fn watched_scopes(stats: &Stats, plan: &Plan) -> Scopes {
+    let with_former = |closed: &BTreeSet<String>, kind: &str, statistic: &str| {
+        stats
+            .names()
+            .filter(|name| name.starts_with(kind))
+            .filter_map(|name| name.strip_suffix(statistic)?.strip_suffix('.'))
+            .filter(|scope| !plan.open_scopes.contains(scope) && !ADMIN_SCOPES.contains(scope))
+            .map(str::to_owned)
+            .chain(closed.iter().cloned())
+            .collect()
+    };
+
+    let closed = &plan.closed_scopes;
+    Scopes {
+        of_connections: with_former(&closed.of_connections, "listener.", IN_LISTENER_FILTERS),
+        of_requests: with_former(&closed.of_requests, "http.", REQUESTS),
+    }
+}
+
+fn sum(stats: &Stats, scopes: &BTreeSet<String>, statistic: &str) -> Result<u64, String> {
+    let mut total: u64 = 0;
+    for scope in scopes {
+        let name = format!("{scope}.{statistic}");
+        total = total.saturating_add(stats.get(&name).ok_or_else(|| missing(&name))?);
+    }
+    Ok(total)
+}
+
+fn missing(name: &str) -> String {
+    format!(
+        "Envoy's statistics lack {name}, so the drain can't see what still runs\n  -> let your stats_matcher keep the names that \
+         contain `downstream_` or `idempotency`"
+    )
+}

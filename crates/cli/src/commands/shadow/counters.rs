@@ -1,0 +1,91 @@
+//! The counters that speak against enforcing, as in the table of docs/operate/roll-out.md.
+
+/// The evidence: requests that a rule in shadow mode has claimed in the store.
+pub const CLAIMED: &str = "shadow.executed";
+pub const CRASHES_OF_NATIVE: &str = "panics";
+
+pub struct Counter {
+    pub name: &'static str,
+    pub under_enforce: &'static str,
+    pub advice: &'static str,
+}
+
+pub const CRASHES: Counter = Counter {
+    name: "wasm.*.vm_reload_* or panics",
+    under_enforce: "the filter has crashed. Under enforce, a crash fails the running requests",
+    advice: "follow docs/runbooks/vm-failed.md",
+};
+
+pub const OBJECTIONS: [Counter; 11] = [
+    Counter {
+        name: "store_errors",
+        under_enforce: "the store has failed. Under enforce, such a request gets 503",
+        advice: "check the store's address, user and password. The proxy's log has the cause",
+    },
+    Counter {
+        name: "shadow.unchecked",
+        under_enforce: "the filter could not look these requests up, so their outcome under \
+            enforce is unknown",
+        advice: "repair the store. If store_errors is 0, their bodies were cut off or could not \
+            be read",
+    },
+    Counter {
+        name: "shadow.several_attempts",
+        under_enforce: "the route's retry policy has sent these requests more than once. Under enforce, \
+            the client gets the first error, and after a 500 its retry gets 424",
+        advice: "find them by %UPSTREAM_REQUEST_ATTEMPT_COUNT% in your access log, and mend the \
+            cause. Envoy will still retry a failed connection",
+    },
+    Counter {
+        name: "stored_with_retry_after",
+        under_enforce: "these responses ask for a retry. Under enforce, that retry gets the same \
+            response again",
+        advice: "if such a request has no effect, add its status to release_statuses, as a \
+            warning in the proxy's log shows",
+    },
+    Counter {
+        name: "shadow.other_status",
+        under_enforce: "these retries got another status than their first attempt. Under enforce, they \
+            get the first status again",
+        advice: "if the first status means \"try again\", and the request had no effect, add it \
+            to release_statuses. If it was a success, do nothing",
+    },
+    Counter {
+        name: "shadow.rejected",
+        under_enforce: "under enforce, these requests are refused, for example because they have no key",
+        advice: "read the reason in the access log, and correct the client. Until then, \
+            `missing_key: pass` lets requests without a key run unprotected",
+    },
+    Counter {
+        name: "shadow.mismatches",
+        under_enforce: "these requests reused the key of a different request. Under enforce, they get \
+            422",
+        advice: "correct the client, or compare less: \
+            docs/guides/payments.md#which-requests-are-the-same",
+    },
+    Counter {
+        name: "shadow.failed_replies",
+        under_enforce: "these are retries of requests that failed, or whose client gave up. Under \
+            enforce, they get 424",
+        advice: "plan to resolve such records: docs/operate/resolve.md. With `execution: \
+            detached`, a client that gives up causes none",
+    },
+    Counter {
+        name: "shadow.not_kept_replies",
+        under_enforce: "these are retries whose first response could not be kept. Under enforce, they \
+            get 409",
+        advice: "raise max_response_body_bytes",
+    },
+    Counter {
+        name: "scope_unstable",
+        under_enforce: "a caller's scope can change between a request and its retry. Under enforce, that \
+            retry runs again",
+        advice: "choose another scope: docs/guides/payments.md#tell-callers-apart",
+    },
+    Counter {
+        name: "bypassed.key_ignored",
+        under_enforce: "these requests had a key, but no rule covers them. Under enforce, they still run \
+            unprotected",
+        advice: "correct the rule's `match`",
+    },
+];

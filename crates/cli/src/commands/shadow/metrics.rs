@@ -1,0 +1,98 @@
+//! Finds the filter's counters in the metrics of any set-up, in the format of Prometheus or of
+//! Envoy's `/stats`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::counters::{CLAIMED, CRASHES_OF_NATIVE};
+
+/// What stands before a counter's own name, by the kind of module and the version of Envoy.
+const PREFIXES: [&str; 3] = [
+    "idempotency_",
+    "wasmcustom_idempotency_",
+    "dynamicmodulescustom_idempotency_",
+];
+
+#[derive(Default)]
+pub struct Metrics {
+    /// By their names without a prefix, and with `_` for each `.`.
+    of_filter: BTreeMap<String, u64>,
+    /// Envoy's counters of crashed VMs, whose names contain that of their plugin.
+    vm_reloads: BTreeMap<String, u64>,
+}
+
+impl Metrics {
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let samples: Vec<_> = text.split(['\n', '\r']).filter_map(parse_sample).collect();
+        let mut metrics = Self::default();
+        let mut names_of_evidence = BTreeSet::new();
+
+        for (name, value) in &samples {
+            let name = name.strip_prefix("envoy_").unwrap_or(name);
+            let name = name.strip_suffix("_total").unwrap_or(name);
+
+            if let Some(own) = PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix)) {
+                // In a sum, one proxy's evidence would hide that another has none.
+                if own == flat(CLAIMED) && !names_of_evidence.insert(name) {
+                    return Err(
+                        "these are the metrics of several proxies. Check each one by itself"
+                            .to_owned(),
+                    );
+                }
+                add(&mut metrics.of_filter, own, *value);
+            } else if name.starts_with("wasm_") && name.contains("_vm_reload_") {
+                add(&mut metrics.vm_reloads, name, *value);
+            }
+        }
+
+        if samples.is_empty() {
+            return Err(
+                "found no metrics in text form. Envoy's admin interface has them at /stats/prometheus, and \
+                 the --admin-listen of `run` at /metrics"
+                    .to_owned(),
+            );
+        }
+        if metrics.of_filter.is_empty() {
+            return Err("these metrics have none of the filter. Check that this is the right proxy, that it has loaded the module, and \
+                        that no stats_matcher hides them".to_owned());
+        }
+        Ok(metrics)
+    }
+
+    pub fn get(&self, name: &str) -> Option<u64> {
+        self.of_filter.get(&flat(name)).copied()
+    }
+
+    /// The counters of the filter's crashes. If no plugin has the usual name, any may be the filter.
+    pub fn crashes(&self) -> Vec<(&str, u64)> {
+        let panics = self.get(CRASHES_OF_NATIVE);
+        let is_ours = |name: &String| name.contains("idempotency");
+        let knows_ours = panics.is_some() || self.vm_reloads.keys().any(is_ours);
+
+        self.vm_reloads
+            .iter()
+            .filter(|(name, _)| is_ours(name) || !knows_ours)
+            .map(|(name, value)| (name.as_str(), *value))
+            .chain(panics.map(|value| (CRASHES_OF_NATIVE, value)))
+            .collect()
+    }
+}
+
+/// Parses `NAME{LABELS} VALUE TIME`, whose labels and time are optional, or `NAME: VALUE`.
+fn parse_sample(line: &str) -> Option<(String, u64)> {
+    let (name, rest) = line.trim_start().split_once(['{', ' ', '\t'])?;
+    let after_labels = rest.rsplit('}').next()?;
+    let value: f64 = after_labels.split_whitespace().next()?.parse().ok()?;
+
+    let is_count = value.is_finite() && value >= 0.0;
+    is_count.then(|| (flat(name.trim_end_matches(':')), value.ceil() as u64))
+}
+
+/// Spells a name as Prometheus does.
+fn flat(name: &str) -> String {
+    name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_")
+}
+
+fn add(counters: &mut BTreeMap<String, u64>, name: &str, value: u64) {
+    let sum = counters.entry(name.to_owned()).or_default();
+    *sum = sum.saturating_add(value);
+}

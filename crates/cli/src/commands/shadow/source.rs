@@ -1,0 +1,87 @@
+//! Gets the metrics of one proxy.
+
+use std::fmt;
+use std::path::Path;
+
+use idempotency_manifest::File;
+use idempotency_runner::Admin;
+use reqwest::Method;
+use url::{Position, Url};
+
+use super::metrics::Metrics;
+use crate::admin::{PATIENCE, parse_url};
+use crate::exit::Failure;
+
+const ENVOYS_PATH: &str = "/stats/prometheus";
+const RUNS_PATH: &str = "/metrics";
+
+#[derive(PartialEq)]
+pub enum Source {
+    StandardInput,
+    Url(Url),
+}
+
+impl Source {
+    pub fn parse_all(arguments: &[String]) -> Result<Vec<Self>, Failure> {
+        let mut sources = Vec::new();
+
+        for argument in arguments {
+            let source = Self::parse(argument).map_err(|expected| {
+                Failure::usage(format!("{expected}. For a file, TLS or a login, pipe the metrics into `idempotency shadow -`"))
+            })?;
+            if sources.contains(&source) {
+                return Err(Failure::usage(format!("{source} is given twice")));
+            }
+            sources.push(source);
+        }
+
+        Ok(sources)
+    }
+
+    fn parse(argument: &str) -> Result<Self, &'static str> {
+        match argument {
+            "-" => Ok(Self::StandardInput),
+            // The name of a file would pass for that of a host.
+            _ if !argument.contains(':') => Err("expected a URL, such as http://127.0.0.1:9901"),
+            _ => parse_url(argument).map(Self::Url),
+        }
+    }
+
+    pub fn read(&self) -> Result<Metrics, String> {
+        match self {
+            Self::StandardInput => {
+                let file = File::read(Path::new("-")).map_err(|error| error.0)?;
+                let bytes = file.text_bytes().map_err(|error| error.0)?;
+                Metrics::parse(&String::from_utf8_lossy(bytes))
+            }
+            Self::Url(url) => {
+                let text = fetch(url).map_err(|cause| {
+                    format!("{cause}. Check the address, and that the proxy runs")
+                })?;
+                Metrics::parse(&text)
+            }
+        }
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::StandardInput => f.write_str("standard input"),
+            // A query may hold a token.
+            Self::Url(url) => f.write_str(url[..Position::AfterPath].trim_end_matches('/')),
+        }
+    }
+}
+
+fn fetch(url: &Url) -> Result<String, String> {
+    let admin = Admin::from_url(url)?.with_timeout(PATIENCE);
+    let query = &url[Position::AfterPath..Position::AfterQuery];
+    let get = |path: &str| admin.call(Method::GET, &format!("{path}{query}"));
+
+    if url.path() == "/" {
+        get(ENVOYS_PATH).or_else(|cause| get(RUNS_PATH).map_err(|_| cause))
+    } else {
+        get("")
+    }
+}

@@ -1,0 +1,4 @@
+//! `idempotency shadow`.
+
+mod envoys;
+mod inputs;

@@ -1,0 +1,93 @@
+//! `idempotency drain --stop` while many clients pay, some of which leave before their response.
+
+mod under_load {
+    use std::net::SocketAddr;
+    use std::time::Duration;
+
+    use testkit::{Client, Protocol, Request, all_at_once, eventually, send_once};
+    use tokio::time::timeout;
+
+    use crate::transitions::design::Design;
+    use crate::transitions::drain::{payment, start_shop};
+    use crate::transitions::manual;
+    use crate::transitions::recording::Recording;
+    use crate::transitions::workplace::{MILLISECONDS, Workplace};
+
+    const CLIENTS_OF_EACH_KIND: usize = 16;
+
+    /// Pays on one connection until Envoy closes it.
+    async fn stay(proxy: SocketAddr, protocol: Protocol) -> Vec<Request> {
+        let mut client = Client::connect(proxy, protocol).await;
+        let mut sent = Vec::new();
+
+        loop {
+            let request = payment("/payments").header(MILLISECONDS, "100");
+            let answer = client.send(&request).await;
+            sent.push(request);
+            if answer.is_err() {
+                return sent;
+            }
+        }
+    }
+
+    /// Begins slow payments and leaves each, until the port closes.
+    async fn leave(proxy: SocketAddr, protocol: Protocol) -> Vec<Request> {
+        let mut sent = Vec::new();
+
+        loop {
+            let request = payment("/payments").header(MILLISECONDS, "3000");
+            let answer = timeout(
+                Duration::from_millis(300),
+                send_once(proxy, protocol, &request),
+            )
+            .await;
+            sent.push(request);
+            if matches!(answer, Ok(Err(_))) {
+                return sent;
+            }
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn each_payment_runs_once_and_its_retry_succeeds_after_the_restart() {
+        let workplace = Workplace::start(&Recording::start()).await;
+        let mut proxy = start_shop(&workplace, &Design::default().source()).await;
+        let (address, ledger) = (proxy.addr(), workplace.ledger());
+
+        let protocols = || {
+            Protocol::BOTH
+                .into_iter()
+                .cycle()
+                .take(CLIENTS_OF_EACH_KIND)
+        };
+        let operator = async {
+            eventually("the load has begun", async || {
+                ledger.executions(|_| true) >= 200
+            })
+            .await;
+
+            let mut drain = manual::drain_command(proxy.admin_addr(), 20);
+            drain.arg("--stop");
+            proxy.run(drain).await
+        };
+        let (stayed, left, (status, output)) = tokio::join!(
+            all_at_once(protocols().map(|protocol| stay(address, protocol))),
+            all_at_once(protocols().map(|protocol| leave(address, protocol))),
+            operator,
+        );
+        assert!(
+            status.success() && output.contains("running execution"),
+            "{output}"
+        );
+
+        proxy.start_cold().await;
+        let retry_all = async |payments: &Vec<Request>| {
+            for request in payments {
+                let response = send_once(address, Protocol::Http1, request).await.unwrap();
+                let runs = ledger.executions_of(request.value("idempotency-key").unwrap());
+                assert_eq!((response.status, runs), (200, 1), "{response:?}");
+            }
+        };
+        all_at_once(stayed.iter().chain(&left).map(retry_all)).await;
+    }
+}
