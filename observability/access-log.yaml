@@ -1,5 +1,5 @@
 # An access log with what the filter says about each request, one JSON object a line: put it under `access_log` of the
-# HTTP connection manager. docs/operate/monitor.md explains each field and how to find a request in it.
+# HTTP connection manager. docs/operate/monitor.md says how to read it.
 #
 # Left out on purpose: the Idempotency-Key and the caller. Whoever can read them in a log can ask for the kept answer.
 - name: envoy.access_loggers.stdout

@@ -83,7 +83,7 @@ class Story:
         failing = [self.pay("order-5", "?status=500") for _ in range(2)]
         self.case("A handler that charged and then failed doesn't run again", failing, ["500", "424"], 1)
         busy = [self.pay("order-6", "?busy=1") for _ in range(3)]
-        self.case("A 503 is not pinned: the retry runs", busy, ["503", "201", "201 replayed"], 1)
+        self.case("A 503 is not stored: the retry runs", busy, ["503", "201", "201 replayed"], 1)
 
     def invite(self) -> None:
         url, rest = f"http://127.0.0.1:{self.envoy_port}/payments", "-H 'x-account-id: me' -d '{\"amount\":500}'"
