@@ -28,16 +28,16 @@ pub fn skip_executed(
         let reason_for_both = if filter.is_native {
             Some("the native module doesn't mark the response of an execution".to_owned())
         } else if has_direct_rule(filter.config) {
-            Some("a direct execution has none there".to_owned())
+            Some("a direct execution has only the first".to_owned())
         } else {
             hop.log_needs(log)
-                .map(|needed| format!("the execution listener may lack {needed}"))
+                .map(|needed| format!("the second may lack {needed}"))
         };
 
         let message = if let Some(reason) = reason_for_both {
             format!(
-                "a detached request has two lines in this log: the execution listener's has the upstream host, and this one stays \
-                 because {reason}"
+                "a detached request has two lines in this log: one for the client, and one for the call to your service. They \
+                 can't be merged, because {reason}"
             )
         } else {
             add_filter(part)?;

@@ -3,6 +3,8 @@
 //! `envoy` talks to the admin interface, `plan` decides whether the drain is safe, and `work` reads
 //! what still runs.
 
+#![allow(clippy::disallowed_methods, reason = "a drain waits in real time")]
+
 mod envoy;
 mod plan;
 mod work;
