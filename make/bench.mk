@@ -12,8 +12,6 @@ BENCH_NEEDS = $(if $(filter $(filter-out $(if $(NEW_COMMAND),failure release),$(
 
 .PHONY: bench
 bench: setup setup-redis build $(BENCH_NEEDS) ## run the benchmarks; SECTIONS=cpu,redis,detached,run,builds,release,scale,console,failure,mesh,grpc,body,grid,shards,peers,verdicts,growth,memory,callgrind ROUNDS=5 SECONDS_EACH=1 FULL=1 OLD=FILE OLD_COMMAND=FILE NEW_COMMAND=FILE STATIC_COMMAND=FILE SUBJECTS=a,b WITHOUT=peer
-	@$(if $(filter redis others,$(BENCH_SECTIONS)),scripts/build-releases.sh)
-	@$(if $(OLD_COMMAND),,$(if $(filter release,$(BENCH_SECTIONS)),scripts/build-releases.sh 0.6.0))
 	@cargo build --quiet --locked --profile optimized --package idempotency-bench
 	@mkdir -p target/bench; floor() { rustc --edition 2024 --target wasm32-wasip1 --crate-type cdylib -O -C panic=abort -C strip=symbols "$${@:2}" dev/bench/floor/filter.rs -o "target/bench/$$1.wasm"; }; \
 	    floor filter_that_does_nothing; floor filter_that_holds --cfg holds; floor filter_that_reads --cfg reads; floor filter_that_calls --cfg calls

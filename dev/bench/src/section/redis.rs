@@ -1,4 +1,4 @@
-//! What a record costs Redis in each format: its memory, and the processor time of an execution beside that of version 0.2.0.
+//! What a record costs Redis in each format: its memory, and the processor time of an execution beside that of its bare commands.
 
 use std::fs;
 use std::path::PathBuf;
@@ -19,13 +19,8 @@ const PREFIX: &str = "idem:";
 const RECORDS: u32 = 10_000;
 const CLIENTS: u32 = 20;
 const FLOOR: &str = "bare_commands";
-const RELEASED: &str = "target/released/0.2.0/idempotency.wasm";
 
 pub fn measure(bench: &Bench) -> Fallible<Value> {
-    let module = repository().join(RELEASED);
-    if !module.is_file() {
-        return Err(format!("{RELEASED} is missing: run scripts/build-releases.sh").into());
-    }
     let first = |name, store| {
         Variant::first(name, plugin(store, json!({"name": "payments"}))).at(upstream::PAYMENT)
     };
@@ -36,11 +31,6 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     let redis = RedisServer::start();
     let variants = [
         Variant::plain().at(upstream::PAYMENT),
-        Variant {
-            name: "released",
-            build: Some(module),
-            ..hash.clone()
-        },
         compact.native("native_compact"),
         hash.clone(),
         compact.clone(),
@@ -163,7 +153,10 @@ fn used_memory(redis: &RedisServer) -> Fallible<u64> {
 }
 
 fn compare(measured: &Measured) -> Value {
-    println!("\n  {:<28} {:>8}   times that of 0.2.0", "", "Redis µs");
+    println!(
+        "\n  {:<28} {:>8}   times that of the bare commands",
+        "", "Redis µs"
+    );
     let cpu = |name| {
         measured
             .of(name)
@@ -171,8 +164,8 @@ fn compare(measured: &Measured) -> Value {
             .map_or(f64::NAN, |(_, cpu)| *cpu)
     };
     let mut rows = json!({});
-    for name in ["released", "hash", "compact", "native_compact", FLOOR] {
-        let times = cpu(name) / cpu("released");
+    for name in ["hash", "compact", "native_compact", FLOOR] {
+        let times = cpu(name) / cpu(FLOOR);
         println!("  {name:<28} {:>8.1}   {times:.2}", cpu(name));
         rows[name] = json!({"cpu_us": round(cpu(name), 1), "times": round(times, 2)});
     }

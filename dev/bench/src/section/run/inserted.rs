@@ -6,7 +6,7 @@ use std::process::Command;
 use testkit::files::read;
 use testkit::merge::value_of;
 use testkit::scratch::Scratch;
-use testkit::{Envoy, move_cluster};
+use testkit::{Envoy, RedisServer, move_cluster};
 
 use crate::load::{Content, Counter, Expected, Keys, Subject};
 use crate::{Bench, Fallible, records, upstream, wait};
@@ -35,7 +35,13 @@ impl Shop {
     }
 
     /// Runs the file and the module of `command`, with a rule that has this `execution`.
-    pub fn protected(bench: &Bench, name: &str, command: &Path, execution: &str) -> Fallible<Self> {
+    pub fn protected(
+        bench: &Bench,
+        name: &str,
+        command: &Path,
+        execution: &str,
+        redis: &RedisServer,
+    ) -> Fallible<Self> {
         let scratch = Scratch::new();
         let module = scratch.path().join("idempotency.wasm");
         output_of(Command::new(command).arg("module").arg(&module))?;
@@ -47,6 +53,7 @@ impl Shop {
                     &scratch.put("rules.yaml", &rules(execution)),
                 ])
                 .args(["--into", &scratch.put("envoy.yaml", &own_file())])
+                .args(["--redis", &redis.addr().to_string()])
                 .arg("--module")
                 .arg(&module),
         )?;
@@ -92,10 +99,10 @@ fn own_file() -> String {
     read(SHOP).replace("http_filters:", &format!("{ACCESS_LOG}http_filters:"))
 }
 
-/// The store evicts, so that a long measurement can't fill it.
+/// The store is that of docs/deploy/envoy.md, without its quotas.
 fn rules(execution: &str) -> String {
     format!(
-        "store: {{ shared_data: {{ when_full: evict_completed }} }}
+        "store: {{ redis: {{ cluster: redis-link, format: compact, timeout: 1s }} }}
 defaults: {{ scope: shared, execution: {execution} }}
 rules: [{{ name: payments, match: {{ path: {{ prefix: {} }} }} }}]",
         upstream::PAYMENT

@@ -1,8 +1,10 @@
-//! Envoy's CPU time with this build and with the last release, after `--into` and under `run`.
+//! Envoy's CPU time after `--into`, against the same file without the filter. With `OLD_COMMAND`, also
+//! that of another build, and of both under `run`.
 
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
+use testkit::RedisServer;
 use testkit::files::project;
 
 use super::inserted::Shop;
@@ -11,33 +13,40 @@ use crate::load::{Keys, Setting, Subject};
 use crate::turns::take_turns;
 use crate::{Bench, Fallible, text};
 
-/// `make bench` builds it.
-const RELEASED: &str = "target/released/0.6.0/idempotency";
 /// In the shop's own file, it has the route of the payments.
 const UNCOVERED: &str = "/catalog";
 
 pub fn measure(bench: &Bench) -> Fallible<Value> {
-    let old = text("OLD_COMMAND").map_or_else(|| project(RELEASED), PathBuf::from);
+    let old = text("OLD_COMMAND").map(PathBuf::from);
     let new = text("NEW_COMMAND").map_or_else(|| project("dist/idempotency"), PathBuf::from);
 
-    Ok(json!({ "into": after_into(bench, &old, &new)?, "run": under_run(bench, &old, &new)? }))
+    let mut result = json!({ "into": after_into(bench, old.as_deref(), &new)? });
+    if let Some(old) = old {
+        result["run"] = under_run(bench, &old, &new)?;
+    }
+    Ok(result)
 }
 
 /// Payments slow the whole process, so other requests are measured before and after them.
-fn after_into(bench: &Bench, old: &Path, new: &Path) -> Fallible<Value> {
+fn after_into(bench: &Bench, old: Option<&Path>, new: &Path) -> Fallible<Value> {
     let plain = Shop::plain(bench);
+    let redis = RedisServer::start();
+    let mut builds = vec![("", new)];
+    builds.extend(old.map(|old| ("old_", old)));
+
     let mut shops = Vec::new();
     let mut payments = vec![plain.payments.clone()];
     for execution in ["detached", "inline"] {
-        let old = Shop::protected(bench, &format!("old_{execution}"), old, execution)?;
-        let new = Shop::protected(bench, &format!("new_{execution}"), new, execution)?;
+        for (prefix, command) in &builds {
+            let name = format!("{prefix}{execution}");
+            let shop = Shop::protected(bench, &name, command, execution, &redis)?;
 
-        payments.push(old.payments.clone());
-        payments.push(Subject {
-            against: old.payments.name.clone(),
-            ..new.payments.clone()
-        });
-        shops.extend([(old, execution), (new, execution)]);
+            payments.push(Subject {
+                servers: vec![("redis", redis.pid())],
+                ..shop.payments.clone()
+            });
+            shops.push((shop, execution));
+        }
     }
 
     let mut others = Vec::new();
@@ -59,9 +68,17 @@ fn after_into(bench: &Bench, old: &Path, new: &Path) -> Fallible<Value> {
         shop.check_protection(execution)?;
     }
     let paid = phase("payments", &payments)?;
+    println!("\n--into: payments, one at a time");
+    let single = Setting {
+        connections: 1,
+        ..Setting::USUAL
+    };
+    let alone = take_turns(&payments, single, bench.effort)?.json();
     let after = phase("uncovered requests, after the payments", &others)?;
 
-    Ok(json!({ "before_payments": before, "payments": paid, "after_payments": after }))
+    Ok(
+        json!({ "before_payments": before, "payments": paid, "one_connection": alone, "after_payments": after }),
+    )
 }
 
 fn under_run(bench: &Bench, old: &Path, new: &Path) -> Fallible<Value> {
@@ -69,7 +86,7 @@ fn under_run(bench: &Bench, old: &Path, new: &Path) -> Fallible<Value> {
         Instance::start(bench, "old", old, &Rule::Default, &[], None)?,
         Instance::start(bench, "new", new, &Rule::Default, &[], None)?,
     ];
-    // The command's own time doesn't count, because a release is built without optimization here.
+    // The command's own time doesn't count, because `make compat` builds a release without optimization.
     let payments = instances.each_ref().map(|instance| Subject {
         against: "old".to_owned(),
         processes: instance.envoy(),
