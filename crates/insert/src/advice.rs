@@ -6,6 +6,7 @@ use idempotency_manifest::edit::Part;
 use idempotency_model::envoy::{ConnectionManager, RouteTable};
 
 use crate::diagnostic::Diagnostic;
+use crate::listeners::lds_source;
 use crate::warnings::{Harm, Warnings};
 
 /// Warns of the store and of the rules under which a request can run again or be cancelled.
@@ -87,7 +88,7 @@ pub fn warn_of_listener(
 
 /// Warns of the listeners that Envoy discovers, which get no filter.
 pub fn discovered_listeners_warning(root: &Part) -> Option<Diagnostic> {
-    let source = root.get("dynamic_resources")?.get("lds_config")?;
+    let source = lds_source(root)?;
 
     Some(Diagnostic {
         line: source.line(),

@@ -5,7 +5,7 @@ use idempotency_manifest::edit::Part;
 use idempotency_model::envoy::{ConnectionManager, Listener};
 
 use crate::diagnostic::{Diagnostic, Error, require_editable};
-use crate::listeners::describe_all;
+use crate::listeners::{describe_all, lds_source};
 use crate::notices::Notices;
 use crate::warnings::Harm;
 
@@ -27,9 +27,7 @@ pub fn mark(
         return Ok(());
     };
 
-    let discovers_listeners = root
-        .get("dynamic_resources")
-        .is_some_and(|sources| sources.get("lds_config").is_some());
+    let discovers_listeners = lds_source(root).is_some();
     if manifest.listeners.len() > 1 || discovers_listeners || !listener.binds_port() {
         notices.warnings.add(Harm::Minor, [warning(&unmarked)]);
         return Ok(());

@@ -1,5 +1,6 @@
 //! Chooses the connection managers that get the filter.
 
+use idempotency_manifest::edit::Part;
 use idempotency_manifest::{Host, Manifest};
 use idempotency_model::envoy::{ConnectionManager, Listener};
 
@@ -13,8 +14,7 @@ pub fn choose<'m>(
 ) -> Result<Vec<ConnectionManager<'m>>, Error> {
     check_filter_is_absent(manifest)?;
 
-    let mut managers: Vec<_> = (0..manifest.chains.len())
-        .filter_map(|index| ConnectionManager::from_index(manifest, index))
+    let mut managers: Vec<_> = ConnectionManager::all(manifest)
         .filter(|manager| is_in_bootstrap(manager.path()) && !manager.is_bare_list())
         .collect();
 
@@ -41,8 +41,7 @@ pub fn left_out_warning(
     chosen: &[ConnectionManager<'_>],
     reported_lines: &[usize],
 ) -> Option<Diagnostic> {
-    let mut left_out: Vec<String> = (0..manifest.chains.len())
-        .filter_map(|index| ConnectionManager::from_index(manifest, index))
+    let mut left_out: Vec<String> = ConnectionManager::all(manifest)
         .filter(|manager| is_in_bootstrap(manager.path()))
         .filter(|manager| chosen.iter().all(|other| other.path() != manager.path()))
         .filter(|manager| !reported_lines.contains(&manager.span().line))
@@ -110,6 +109,11 @@ fn check_choice(listeners: &[Listener<'_>], wanted: &[String]) -> Result<(), Err
     }
 
     Ok(())
+}
+
+/// Where Envoy discovers further listeners, if it does.
+pub fn lds_source(root: &Part) -> Option<&Part> {
+    root.get("dynamic_resources")?.get("lds_config")
 }
 
 /// Whether a path of the manifest is in the bootstrap itself, and not in a file that it refers to.

@@ -26,10 +26,13 @@ impl<'m> ConnectionManager<'m> {
         manifest.chains.get(index).map(Self)
     }
 
+    pub fn all(manifest: &'m Manifest) -> impl Iterator<Item = Self> {
+        manifest.chains.iter().map(Self)
+    }
+
     /// The manager of each of the listener's filter chains.
     pub fn all_of(manifest: &'m Manifest, listener: Listener<'_>) -> Vec<Self> {
-        (0..manifest.chains.len())
-            .filter_map(|index| Self::from_index(manifest, index))
+        Self::all(manifest)
             .filter(|manager| manager.listener().map(Listener::path) == Some(listener.path()))
             .filter(|manager| !manager.is_bare_list())
             .collect()

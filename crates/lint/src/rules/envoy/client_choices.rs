@@ -39,8 +39,7 @@ fn check_clusters(manifest: &Manifest, filter: &Filter, config: &Config, report:
         return;
     };
 
-    let managers = (0..manifest.chains.len())
-        .filter_map(|index| ConnectionManager::from_index(manifest, index));
+    let managers = ConnectionManager::all(manifest);
     for manager in managers {
         // An internal listener gets executions, and no requests of clients.
         if manager
