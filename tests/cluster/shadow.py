@@ -1,5 +1,6 @@
 """The guides' own way to protection and back: shadow mode, the change to enforcing, and the removal."""
 
+import re
 import uuid
 
 from cases import Cases
@@ -8,6 +9,7 @@ from shell import expect, until
 
 # The guides say that the retry of a payment from before the change runs once more.
 FROM_SHADOW_MODE = ("201 and another 201, ran 2",)
+PASSED = r"PASS: \d+ claimed, and no counter speaks against enforcing"
 
 
 class Shadow(Cases):
@@ -49,7 +51,7 @@ class Shadow(Cases):
             return not any(verdict.startswith(("NO EVIDENCE", "UNREADABLE")) for verdict in verdicts) and verdicts
 
         verdicts = until("each proxy has claimed a key", verdicts_with_evidence)
-        expect(all(verdict.startswith("PASS") for verdict in verdicts), f"the shadow run: {verdicts}")
+        expect(all(re.fullmatch(PASSED, verdict) for verdict in verdicts), f"the shadow run: {verdicts}")
         self.report("shadow mode", f"each retry ran again; the manual's check prints {' and '.join(verdicts)}")
 
     def verdict_of(self, pod):
