@@ -1,12 +1,13 @@
 //! `idempotency drain`: lets an Envoy's requests finish and be stored, before it stops.
 //!
-//! `envoy` talks to the admin interface, `plan` decides whether the drain is safe, and `work` reads
-//! what still runs.
+//! `envoy` talks to the admin interface, `plan` decides whether the drain is safe, `work` reads what
+//! still runs, and `progress` says so.
 
 #![allow(clippy::disallowed_methods, reason = "a drain waits in real time")]
 
 mod envoy;
 mod plan;
+mod progress;
 mod work;
 
 use std::thread::sleep;
@@ -19,6 +20,7 @@ use serde_json::json;
 
 use self::envoy::Envoy;
 use self::plan::Plan;
+use self::progress::Progress;
 use self::work::Work;
 use crate::exit::{Exit, Failure};
 use crate::output::{GOOD, Output};
@@ -27,8 +29,6 @@ const POLL_PAUSE: Duration = Duration::from_millis(200);
 /// How long nothing must run. The workers close their ports a moment after Envoy has answered, and
 /// a request can be between two gauges.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
-/// The least time between two lines that say what the drain waits for.
-const REPORT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Let the requests in your own Envoy finish, before you stop it.
 ///
@@ -176,7 +176,7 @@ impl Drain<'_> {
         let start = Instant::now();
         let mut quiet_since = start;
         let mut previous = self.read_work()?;
-        let mut reported: Option<(String, Instant)> = None;
+        let mut progress = Progress::new(self.output);
 
         loop {
             sleep(POLL_PAUSE);
@@ -195,17 +195,7 @@ impl Drain<'_> {
             let Some(left) = self.timeout.checked_sub(start.elapsed()) else {
                 return Ok(Waited::TimedOut(work));
             };
-
-            let text = work.to_string();
-            let is_news = reported
-                .as_ref()
-                .is_none_or(|(last, at)| *last != text && at.elapsed() >= REPORT_PAUSE);
-            if is_news {
-                let seconds = left.as_secs_f64().ceil();
-                self.output
-                    .print_error(&format!("waiting up to {seconds} s for {text}"));
-                reported = Some((text, Instant::now()));
-            }
+            progress.report(&work, left);
         }
     }
 
