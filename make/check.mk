@@ -22,7 +22,7 @@ ANY_MODULE = IDEMPOTENCY_MODULE="$(or $(wildcard $(IDEMPOTENCY_MODULE)),$(EMPTY_
 ##@ Check
 
 .PHONY: check-config
-check-config: ## check a plugin configuration, or a whole Envoy file: make check-config FILE.json
+check-config: ## check the filter's settings, or a whole Envoy file: make check-config FILE.json
 	@[ -n "$$FILE" ] || { echo 'usage: make check-config FILE.json (or FILE="a path with spaces.json")' >&2; exit 2; }
 	@$(MAKE) --silent build >&2
 	@cargo run --locked --package idempotency-cli -- validate "$$FILE"

@@ -25,7 +25,7 @@ body:
     id: configuration
     attributes:
       label: Configuration
-      description: The plugin configuration or the command line, and what `idempotency validate` says about your files.
+      description: The filter's settings or the command line, and what `idempotency validate` says about your files.
       render: yaml
   - type: textarea
     id: log

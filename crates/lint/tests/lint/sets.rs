@@ -208,10 +208,7 @@ fn a_comment_allows_a_warning_in_its_place_and_no_error() {
 #[test]
 fn the_last_line_says_what_was_not_checked() {
     for (text, gap) in [
-        (
-            HEAD_ONLY.to_owned(),
-            "the Envoy around a bare plugin configuration",
-        ),
+        (HEAD_ONLY.to_owned(), "the Envoy that loads these settings"),
         (filter(), "retries, for lack of routes"),
         (read("envoy/remote-code.yaml"), "remote or inline code"),
     ] {

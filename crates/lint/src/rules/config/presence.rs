@@ -171,7 +171,7 @@ pub fn check_duplicates(set: &Set, reports: &mut [Report]) {
 /// Names what the checks of a filter could not see.
 pub fn note_gaps(manifest: &Manifest, filter: &Filter, report: &mut Report) {
     if filter.host == Host::None {
-        return report.add_unchecked("the Envoy around a bare plugin configuration");
+        return report.add_unchecked("the Envoy that loads these settings");
     }
 
     let manager = ConnectionManager::containing(manifest, filter);

@@ -87,7 +87,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 /// Warns that direct execution is not fully checked, since the files lack Envoy's routes.
 fn warn_of_unseen_routes(filter: &Filter, at: (&str, Span), report: &mut Report) {
     let what = if filter.host == Host::None {
-        "this is a plugin configuration"
+        "this file has only the filter's settings"
     } else {
         "Envoy's routes are not in this file"
     };
