@@ -45,7 +45,7 @@ pub fn print(
 
     if !output.json {
         for change in &changes {
-            output.print_error(&format!("changed: {}", in_file(change)));
+            output.print_error(&format!("in the result: {}", in_file(change)));
         }
         for warning in &warnings {
             if warning.line.is_some() {

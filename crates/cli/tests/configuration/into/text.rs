@@ -192,7 +192,10 @@ fn every_line_stays_but_those_that_it_lists() {
         ("login:", "the provider login has payload_in_metadata: jwt"),
     ];
     for (place, says) in rows {
-        let said = format!("changed: envoy.yaml: line {}: {says}", line_of(SHOP, place));
+        let said = format!(
+            "in the result: envoy.yaml: line {}: {says}",
+            line_of(SHOP, place)
+        );
         assert!(ended.err.contains(&said), "{said}\n{}", ended.err);
     }
     assert!(!ended.err.contains("split"), "{}", ended.err);

@@ -197,7 +197,7 @@ fn generate(scratch: &Scratch, flags: &str) -> (Told, String) {
             _ => messages.push(line.to_owned()),
         }
     }
-    messages.retain(|message| !message.starts_with("changed: "));
+    messages.retain(|message| !message.starts_with("in the result: "));
 
     let told = Told {
         messages,
