@@ -304,7 +304,8 @@ fn request(found: &Found) -> String {
     words.join(" ")
 }
 
-/// Formats a duration in a single unit, to keep the table narrow: the largest that fits twice.
+/// Formats a duration in a single unit, to keep the table narrow: the largest that fits twice. It
+/// rounds down, so that nobody counts on more time than a record has.
 pub fn coarse(span: Duration) -> String {
     let seconds = span.as_secs();
     for (unit, length) in [("d", 86_400), ("h", 3_600), ("m", 60)] {
