@@ -1,6 +1,7 @@
 //! The calls of a drain to Envoy's admin interface.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -118,17 +119,21 @@ impl Envoy {
 
     /// Returns once the admin port has closed, so that the next Envoy can start.
     pub fn stop(&self) -> Result<(), Failure> {
-        let sockets = self.url.socket_addrs(|| None).unwrap_or_default();
-        let is_open = |socket| TcpStream::connect_timeout(socket, PATIENCE).is_ok();
+        let sockets = self.url.socket_addrs(|| None).map_err(|cause| {
+            Failure::store(format!(
+                "Envoy is drained, but was not stopped: the lookup of {} failed ({cause})",
+                self.url.authority()
+            ))
+        })?;
 
         // Envoy may end before its answer is sent, so only the port tells.
         let answer = self.admin.call(Method::POST, "/quitquitquit");
         let start = Instant::now();
-        while sockets.iter().any(is_open) {
+        while sockets.iter().any(|socket| may_be_open(socket, PATIENCE)) {
             if start.elapsed() > PATIENCE {
                 let cause = answer
                     .err()
-                    .unwrap_or_else(|| "its admin port is still open".to_owned());
+                    .unwrap_or_else(|| "its admin port has not closed".to_owned());
                 return Err(Failure::store(format!(
                     "Envoy is drained, but may not have stopped (POST /quitquitquit: {cause})"
                 )));
@@ -154,6 +159,14 @@ impl Envoy {
     }
 }
 
+/// An Envoy that hangs may not answer at all.
+fn may_be_open(socket: &SocketAddr, timeout: Duration) -> bool {
+    match TcpStream::connect_timeout(socket, timeout) {
+        Ok(_) => true,
+        Err(error) => error.kind() == ErrorKind::TimedOut,
+    }
+}
+
 fn get_json<T: DeserializeOwned>(admin: &Admin, path: &str) -> Result<T, String> {
     let text = admin
         .call(Method::GET, path)
@@ -176,4 +189,54 @@ fn endpoint_of(host: &Value) -> Option<Endpoint> {
     let ip = text("/socket_address/address")?.parse().ok()?;
     let port = address.pointer("/socket_address/port_value")?.as_u64()?;
     Some(Endpoint::Socket(SocketAddr::new(ip, port.try_into().ok()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    const SHORT: Duration = Duration::from_millis(200);
+
+    fn bound_socket() -> (TcpSocket, SocketAddr) {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = socket.local_addr().unwrap();
+        (socket, address)
+    }
+
+    #[test]
+    fn a_failed_lookup_is_not_taken_for_a_stop() {
+        let (_socket, address) = bound_socket();
+        let envoy = Envoy {
+            admin: Admin::from_address(address).unwrap(),
+            // Without a port, the lookup fails before it asks anyone.
+            url: Url::parse("admin://127.0.0.1").unwrap(),
+            closes_connections_at_once: true,
+        };
+
+        let failure = envoy.stop().unwrap_err();
+        assert!(failure.message.contains("was not stopped"), "{failure:?}");
+    }
+
+    #[test]
+    fn a_port_that_refuses_is_closed() {
+        let (_socket, address) = bound_socket();
+        assert!(!may_be_open(&address, PATIENCE));
+    }
+
+    #[tokio::test]
+    async fn a_port_that_does_not_answer_may_be_open() {
+        let (socket, address) = bound_socket();
+        let _listener = socket.listen(1).unwrap();
+
+        // Once the backlog is full, further attempts get no answer.
+        let mut backlog = Vec::new();
+        while let Ok(connection) = TcpStream::connect_timeout(&address, SHORT) {
+            backlog.push(connection);
+        }
+
+        assert!(may_be_open(&address, SHORT));
+    }
 }
