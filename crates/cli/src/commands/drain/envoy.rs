@@ -193,24 +193,18 @@ fn endpoint_of(host: &Value) -> Option<Endpoint> {
 
 #[cfg(test)]
 mod tests {
+    use testkit::Port;
     use tokio::net::TcpSocket;
 
     use super::*;
 
     const SHORT: Duration = Duration::from_millis(200);
 
-    fn bound_socket() -> (TcpSocket, SocketAddr) {
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let address = socket.local_addr().unwrap();
-        (socket, address)
-    }
-
     #[test]
     fn a_failed_lookup_is_not_taken_for_a_stop() {
-        let (_socket, address) = bound_socket();
+        let port = Port::new();
         let envoy = Envoy {
-            admin: Admin::from_address(address).unwrap(),
+            admin: Admin::from_address(port.addr()).unwrap(),
             // Without a port, the lookup fails before it asks anyone.
             url: Url::parse("admin://127.0.0.1").unwrap(),
             closes_connections_at_once: true,
@@ -222,13 +216,15 @@ mod tests {
 
     #[test]
     fn a_port_that_refuses_is_closed() {
-        let (_socket, address) = bound_socket();
-        assert!(!may_be_open(&address, PATIENCE));
+        let port = Port::new();
+        assert!(!may_be_open(&port.addr(), PATIENCE));
     }
 
     #[tokio::test]
     async fn a_port_that_does_not_answer_may_be_open() {
-        let (socket, address) = bound_socket();
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = socket.local_addr().unwrap();
         let _listener = socket.listen(1).unwrap();
 
         // Once the backlog is full, further attempts get no answer.
