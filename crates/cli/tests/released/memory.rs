@@ -143,6 +143,11 @@ async fn the_table_and_the_outbox_of_0_7_0_open_whole_with_their_trailers() {
     open_whole_with_trailers("0.7.0").await;
 }
 
+#[tokio::test]
+async fn the_table_and_the_outbox_of_0_8_0_open_whole_with_their_trailers() {
+    open_whole_with_trailers("0.8.0").await;
+}
+
 async fn open_whole_with_trailers(version: &'static str) {
     let mut table = open_whole(version).await;
     for number in [6, 18, 30] {

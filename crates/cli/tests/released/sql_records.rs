@@ -203,6 +203,11 @@ async fn the_file_of_0_7_0_is_read_as_it_read_it() {
     assert_file_opens("0.7.0").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_file_of_0_8_0_is_read_as_it_read_it() {
+    assert_file_opens("0.8.0").await;
+}
+
 async fn assert_file_opens(version: &'static str) {
     const FILE: &str = "records.db";
     let record = async |build| {
@@ -243,6 +248,11 @@ mod postgres {
     #[tokio::test(flavor = "multi_thread")]
     async fn the_dump_of_0_7_0_is_read_as_it_read_it() {
         assert_dump_opens("0.7.0").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_dump_of_0_8_0_is_read_as_it_read_it() {
+        assert_dump_opens("0.8.0").await;
     }
 
     async fn assert_dump_opens(version: &'static str) {

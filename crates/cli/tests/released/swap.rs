@@ -62,6 +62,11 @@ async fn the_embedded_table_of_0_7_0_survives_the_swap() {
     assert_table_survives_the_swap("0.7.0").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_embedded_table_of_0_8_0_survives_the_swap() {
+    assert_table_survives_the_swap("0.8.0").await;
+}
+
 async fn assert_table_survives_the_swap(version: &'static str) {
     // A request runs while V8 compiles today's module, which on a busy machine outlasts a route's usual timeout.
     let routes =
@@ -223,6 +228,9 @@ async fn todays_module_runs_in_the_released_files() {
         ("0.7.0", "envoy/embedded.yaml"),
         ("0.7.0", "envoy/least-privilege.yaml"),
         ("0.7.0", "envoy/detached.yaml"),
+        ("0.8.0", "envoy/embedded.yaml"),
+        ("0.8.0", "envoy/least-privilege.yaml"),
+        ("0.8.0", "envoy/detached.yaml"),
     ] {
         println!("{file} of {version}");
         let envoy = Envoy::shipped(bootstrap(version, file))

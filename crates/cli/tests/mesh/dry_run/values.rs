@@ -54,6 +54,11 @@ fn the_values_of_0_7_0_give_a_valid_filter_with_the_same_rules() {
     assert_released_values_hold("0.7.0");
 }
 
+#[test]
+fn the_values_of_0_8_0_give_a_valid_filter_with_the_same_rules() {
+    assert_released_values_hold("0.8.0");
+}
+
 /// Each line of the fixture has a target, and all values of the release with the example of that target.
 fn assert_released_values_hold(version: &str) {
     let lines = read(format!(
