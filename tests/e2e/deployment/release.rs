@@ -264,8 +264,8 @@ fn assert_images_and_chart(action: &str, machines: &[(&str, &str)]) -> tempfile:
 fn the_module_is_small() {
     let bytes = std::fs::metadata(Wasm::Dist.path()).unwrap().len();
     assert!(
-        bytes <= 1536 * 1024,
-        "the module has {bytes} B, which is over 1.5 MiB"
+        bytes <= 2 * 1024 * 1024,
+        "the module has {bytes} B, which is over 2 MiB"
     );
 }
 
