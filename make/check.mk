@@ -91,7 +91,7 @@ lint-rustdoc:
 .PHONY: lint-shell
 lint-shell:
 	@for script in $(EXEMPT_SCRIPTS); do bash -n "$$script"; done
-	shellcheck $(filter-out $(EXEMPT_SCRIPTS),$(wildcard scripts/*.sh tests/*.sh crates/cli/tests/install/stand-ins/*))
+	shellcheck $(filter-out $(EXEMPT_SCRIPTS),$(wildcard deploy/restart/*.sh scripts/*.sh tests/*.sh crates/cli/tests/install/stand-ins/*))
 	shellcheck --shell bash examples/clients/*.sh
 
 .PHONY: lint-python

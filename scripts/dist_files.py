@@ -26,7 +26,7 @@ def files_below(folder: pathlib.Path, under: str = "") -> Iterator[tuple[str, by
 
 
 def mode_of(data: bytes) -> int:
-    return 0o755 if data.startswith(b"\x7fELF") else 0o644
+    return 0o755 if data.startswith((b"\x7fELF", b"#!")) else 0o644
 
 
 def tar_of(files: Mapping[str, bytes]) -> bytes:

@@ -1,0 +1,327 @@
+#!/bin/bash
+# Restarts a service behind the idempotency filter without blocking a payment: see docs/operate/restart.md.
+#
+#   install -m 755 deploy/restart/restart-service.sh /usr/local/bin/restart-service
+#
+# The pause is Envoy's maintenance mode. In it, a new payment gets 503 and its key is released, while replays go on.
+set -u
+
+USAGE='usage: restart-service --admin URL [OPTION]... -- COMMAND...
+       restart-service --admin URL [OPTION]... --pause | --resume
+
+Pauses the requests to a service, waits for its running payments, runs COMMAND, and ends the pause.
+
+  --admin URL        the admin interface of Envoy, or the path of its socket; once for each Envoy
+  --cluster NAME     the cluster that your routes name; may be repeated. Default: those of "idempotency run"
+  --ready URL        keep the pause until this URL of the service answers with 2xx
+  --timeout SECONDS  the limit for the running payments, for COMMAND, and for --ready, each. Default: 130
+  --pause            only pause, and wait for the running payments
+  --resume           only end a pause
+
+Exits with 2 after a wrong option, with the status of a failed COMMAND, and with 1 after any other failure.'
+
+KEY=upstream.maintenance_mode
+POLL_SECONDS=0.5
+# How long to wait for requests that hold no claim, such as payments in shadow mode. A WebSocket would never end.
+UNCLAIMED_SECONDS=4
+
+# The PATH of a service's unit may have only that service's programs.
+PATH=$PATH:/usr/bin:/bin
+
+admins=()
+named_clusters=()
+ready_url=
+timeout=130
+action=
+restart_command=()
+# The Envoys whose pause this run must end.
+paused=()
+paused_at=0
+
+say() { echo "restart-service: $*" >&2; }
+
+fail() {
+    say "$@"
+    exit 1
+}
+
+refuse_usage() {
+    say "$1"
+    echo "$USAGE" >&2
+    exit 2
+}
+
+parse_options() {
+    while (($#)); do
+        case $1 in
+            --admin | --cluster | --ready | --timeout)
+                [[ -n ${2:-} ]] || refuse_usage "$1 needs a value"
+                set_option "$1" "$2"
+                shift 2
+                ;;
+            --pause | --resume)
+                set_action "${1#--}"
+                shift
+                ;;
+            --)
+                set_action restart
+                restart_command=("${@:2}")
+                break
+                ;;
+            --help)
+                echo "$USAGE"
+                exit 0
+                ;;
+            *) refuse_usage "unknown option $1" ;;
+        esac
+    done
+
+    ((${#admins[@]})) || refuse_usage '--admin is missing'
+    [[ $timeout =~ ^[1-9][0-9]{0,5}$ ]] || refuse_usage '--timeout takes whole seconds, such as 130'
+    case $action in
+        pause | resume) [[ -z $ready_url ]] || refuse_usage '--ready needs a command' ;;
+        *) ((${#restart_command[@]})) || refuse_usage 'the command is missing' ;;
+    esac
+}
+
+set_option() {
+    case $1 in
+        --admin) admins+=("$2") ;;
+        --cluster) named_clusters+=("$2") ;;
+        --ready) ready_url=$2 ;;
+        --timeout) timeout=$2 ;;
+    esac
+}
+
+set_action() {
+    [[ -z $action ]] || refuse_usage 'give only one of a command, --pause and --resume'
+    action=$1
+}
+
+# fetch CURL_ARGUMENT…
+fetch() { curl --disable --silent --show-error --fail --globoff --noproxy '*' --max-time 10 "$@"; }
+
+# ask ADMIN PATH [CURL_ARGUMENT…]
+ask() {
+    case $1 in
+        /*) fetch --unix-socket "$1" "${@:3}" "http://localhost$2" ;;
+        *) fetch "${@:3}" "${1%/}$2" ;;
+    esac
+}
+
+# The clusters to pause, one in each line. `run` has the second one only with gRPC.
+clusters() {
+    if ((${#named_clusters[@]})); then
+        printf '%s\n' "${named_clusters[@]}"
+    else
+        printf '%s\n' payments payments-grpc
+    fi
+}
+
+# set_maintenance ADMIN PERCENT. An empty value removes the keys.
+set_maintenance() {
+    local cluster query=
+    while read -r cluster; do
+        query+="&$KEY.$cluster=$2"
+    done < <(clusters)
+
+    ask "$1" "/runtime_modify?${query#&}" --request POST --output /dev/null
+}
+
+# is_paused RUNTIME CLUSTER, where RUNTIME is the answer of /runtime.
+is_paused() {
+    local entry
+    entry=$(tr -d ' \n' <<<"$1" | tr '}' '\n' | grep -F "\"$KEY.$2\":")
+    [[ $entry == *'"final_value":"100"'* ]]
+}
+
+resume_command() {
+    local word words=("$0" --admin "$1")
+    for word in ${named_clusters[@]+"${named_clusters[@]}"}; do
+        words+=(--cluster "$word")
+    done
+
+    printf '%q ' "${words[@]}"
+    echo --resume
+}
+
+# Envoy answers "OK" to the pause of a cluster that it doesn't have.
+check_clusters() {
+    local admin=$1 listing cluster
+    if ! listing=$(ask "$admin" /clusters); then
+        say "$admin is no admin interface of Envoy, or its allow_paths lacks /clusters. For \`idempotency run\`, set \`admin\`"
+        return 1
+    fi
+
+    local known
+    known=$(sed -n 's/::observability_name::.*//p' <<<"$listing")
+    for cluster in "${named_clusters[@]:-payments}"; do
+        if ! grep -qxF -e "$cluster" <<<"$known"; then
+            say "$admin has no cluster $cluster. Give --cluster one of: ${known//$'\n'/, }"
+            return 1
+        fi
+    done
+}
+
+# The end of this run's pause would also end that of another restart.
+check_not_paused() {
+    local admin=$1 runtime cluster
+    runtime=$(ask "$admin" /runtime) || fail "can't read $admin/runtime, so nothing was restarted"
+
+    while read -r cluster; do
+        if is_paused "$runtime" "$cluster"; then
+            fail "$cluster is paused already. Unless another restart is running, end that pause: $(resume_command "$admin")"
+        fi
+    done < <(clusters)
+}
+
+pause() {
+    local admin=$1 runtime cluster
+    if ! set_maintenance "$admin" 100; then
+        say "$admin has not accepted the pause. Its file needs this last entry in layered_runtime.layers: { name: admin, admin_layer: {} }"
+        return 1
+    fi
+    paused_at=$SECONDS
+
+    runtime=$(ask "$admin" /runtime) || return 1
+    while read -r cluster; do
+        if ! is_paused "$runtime" "$cluster"; then
+            say "the pause of $cluster has no effect on $admin. The admin layer must be the last of layered_runtime.layers"
+            return 1
+        fi
+    done < <(clusters)
+}
+
+# Ends the pause on one Envoy, or says how to.
+resume() {
+    local admin=$1 runtime
+    set_maintenance "$admin" '' 2>/dev/null && return 0
+
+    # An Envoy without an admin layer refuses that call, and was never paused.
+    runtime=$(ask "$admin" /runtime) && [[ $runtime != *"$KEY"* ]] && return 0
+
+    say "can't end the pause on $admin. If that Envoy runs, it may refuse requests until you run: $(resume_command "$admin")"
+    return 1
+}
+
+resume_all() {
+    local admin status=0
+    for admin in "$@"; do
+        resume "$admin" || status=1
+    done
+    return "$status"
+}
+
+# Bash also runs this when a signal ends it.
+resume_at_exit() {
+    local status=$?
+    trap '' HUP INT QUIT PIPE TERM
+
+    resume_all ${paused[@]+"${paused[@]}"} || exit 1
+    exit "$status"
+}
+
+# has_no_requests LISTING GAUGES CLUSTER. A gauge that is missing, as behind a stats_matcher, proves nothing.
+has_no_requests() {
+    local listing=$1 gauges=$2 cluster=$3 lines name
+    lines=$(awk -v prefix="$cluster::" 'index($0, prefix) == 1' <<<"$listing")
+    [[ -n $lines ]] || return 0
+    # An aggregate cluster has no hosts, and its members count its requests.
+    [[ $lines == *::rq_active::* ]] || return 1
+
+    name=$(sed -n 's/.*::observability_name:://p' <<<"$lines")
+    grep -qxF "cluster.$name.upstream_rq_active: 0" <<<"$gauges" &&
+        grep -qxF "cluster.$name.upstream_rq_pending_active: 0" <<<"$gauges"
+}
+
+# Either proof will do: in_flight also counts the payments of other services, and a cluster also counts WebSockets.
+has_no_payments() {
+    local admin=$1 gauges listing cluster
+    gauges=$(ask "$admin" '/stats?filter=in_flight$|rq_active$|rq_pending_active$') || return 1
+
+    local claims
+    claims=$(grep -E '(^|\.)idempotency\.in_flight: ' <<<"$gauges")
+    if ((SECONDS - paused_at >= UNCLAIMED_SECONDS)) && [[ -n $claims ]] && ! grep -qv ': 0$' <<<"$claims"; then
+        return 0
+    fi
+
+    listing=$(ask "$admin" /clusters) || return 1
+    while read -r cluster; do
+        has_no_requests "$listing" "$gauges" "$cluster" || return 1
+    done < <(clusters)
+}
+
+none_has_payments() {
+    local admin
+    for admin in "${paused[@]}"; do
+        has_no_payments "$admin" || return 1
+    done
+}
+
+is_ready() {
+    [[ $(fetch --output /dev/null --write-out '%{http_code}' "$ready_url" 2>/dev/null) == 2?? ]]
+}
+
+# await CHECK. It sleeps first, because a pause takes a moment to reach Envoy's workers, and a reload the service's.
+await() {
+    local deadline=$((SECONDS + timeout))
+    while sleep "$POLL_SECONDS"; do
+        "$1" && return 0
+        ((SECONDS <= deadline)) || return 1
+    done
+    return 1
+}
+
+restart() {
+    local admin status
+    command -v "${restart_command[0]}" >/dev/null || fail "${restart_command[0]}: no such command"
+    for admin in "${admins[@]}"; do
+        check_clusters "$admin" || fail 'nothing was restarted'
+        check_not_paused "$admin"
+    done
+
+    trap resume_at_exit EXIT
+    for admin in "${admins[@]}"; do
+        # A call that fails may still have taken effect.
+        paused+=("$admin")
+        pause "$admin" || fail 'nothing was restarted'
+    done
+    await none_has_payments || fail "requests still run after $timeout s, so nothing was restarted. Try again, or raise --timeout"
+
+    timeout --foreground --kill-after 5 "$timeout" "${restart_command[@]}"
+    status=$?
+    if ((status != 0)); then
+        ((status != 124)) || say "the command has not ended within $timeout s. It must return once it has started the service"
+        say "the command failed with status $status"
+        exit "$status"
+    fi
+
+    if [[ -n $ready_url ]]; then
+        await is_ready || fail "$ready_url has not answered with 2xx within $timeout s"
+    fi
+}
+
+# The caller stops the service in any case, so one Envoy's failure must not leave the others unpaused.
+pause_all() {
+    local admin status=0
+    for admin in "${admins[@]}"; do
+        if check_clusters "$admin" && pause "$admin"; then
+            paused+=("$admin")
+        else
+            status=1
+        fi
+    done
+
+    ((${#paused[@]})) || return 1
+    await none_has_payments || fail "requests still run after $timeout s"
+    return "$status"
+}
+
+parse_options "$@"
+command -v curl >/dev/null || fail 'this needs curl'
+
+case $action in
+    restart) restart ;;
+    pause) pause_all ;;
+    resume) resume_all "${admins[@]}" ;;
+esac
