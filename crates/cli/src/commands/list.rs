@@ -205,6 +205,8 @@ struct Listing {
     groups: Groups,
     listed: usize,
     unreadable: usize,
+    /// How many records of the summary a restart of the service may have caused.
+    cut_off: usize,
 }
 
 impl Listing {
@@ -212,6 +214,7 @@ impl Listing {
     fn add(&mut self, args: &Args, record: Found) {
         self.listed += 1;
         if args.summary {
+            self.cut_off += usize::from(is_cut_off(&record.state));
             let group = self
                 .groups
                 .entry((record.state.words(), record.rule))
@@ -245,6 +248,7 @@ impl Listing {
             groups,
             listed,
             unreadable,
+            cut_off,
         } = &*self;
         let left_out = listed.saturating_sub(found.len());
         let annotated = |json: Value| match searched {
@@ -281,6 +285,12 @@ impl Listing {
         }
 
         self.print_totals(args, scanned, left_out);
+        if *cut_off > 0 {
+            output.print_error(&format!(
+                "{cut_off} failed by a reset, a 502 or an intermediary, as at a restart of the \
+                 service. To prevent that, see docs/operate/restart.md"
+            ));
+        }
     }
 
     /// Prints on standard error how many records were listed, and of how many.
@@ -300,6 +310,16 @@ impl Listing {
             self.listed, scanned.records
         );
     }
+}
+
+/// Whether the request lost its connection to the service, here or at a proxy in between.
+fn is_cut_off(state: &State) -> bool {
+    matches!(
+        state,
+        State::Failed {
+            reason: Reason::Reset | Reason::Status(502) | Reason::Intermediary
+        }
+    )
 }
 
 /// The summary, by state and rule.

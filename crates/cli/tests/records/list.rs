@@ -294,3 +294,17 @@ mod longest {
         assert!(!found.err.contains('\r'), "{}", found.err);
     }
 }
+
+#[test]
+fn a_summary_leads_to_the_page_on_restarts_only_after_a_lost_connection() {
+    const PAGE: &str = "docs/operate/restart.md";
+    let redis = RedisServer::start();
+    let summary = || run(&["list", "--redis", &redis.url(), "--summary"]);
+
+    redis.set_fields(&redis.failed(1), &[("reason", "timeout")]);
+    assert!(!summary().expect(0, "timeout").err.contains(PAGE));
+
+    redis.set_fields(&redis.failed(2), &[("reason", "reset")]);
+    redis.set_fields(&redis.failed(3), &[("reason", "intermediary")]);
+    summary().expect(0, "2 failed by a reset").expect(0, PAGE);
+}

@@ -91,6 +91,19 @@ fn each_counter_of_the_manual_fails_it_unless_it_is_there_and_zero() {
 }
 
 #[test]
+fn a_pass_and_retries_of_failed_requests_lead_to_the_page_on_restarts() {
+    const PAGE: &str = "docs/operate/restart.md";
+    let as_text = |metrics: &str| Cli::new(&["shadow", "-"]).input(metrics.as_bytes()).run();
+
+    // Standard output still ends with the verdict.
+    let passed = as_text(&passing()).expect(0, PAGE);
+    assert!(passed.out.ends_with("speaks against enforcing\n"));
+
+    let with_failures = passing().replace("failed_replies{} 0", "failed_replies{} 3");
+    as_text(&with_failures).expect(1, PAGE);
+}
+
+#[test]
 fn a_crash_of_another_plugin_counts_only_if_that_may_be_the_filter() {
     let metrics = passing().replace(
         "idempotency_panics{} 0",

@@ -68,7 +68,8 @@ pub const OBJECTIONS: [Counter; 11] = [
         under_enforce: "these are retries of requests that failed, or whose client gave up. Under \
             enforce, they get 424",
         advice: "plan to resolve such records: docs/operate/resolve.md. With `execution: \
-            detached`, a client that gives up causes none",
+            detached`, a client that gives up causes none. If they come with restarts of your \
+            service, follow docs/operate/restart.md",
     },
     Counter {
         name: "shadow.not_kept_replies",

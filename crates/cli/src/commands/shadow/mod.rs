@@ -12,6 +12,10 @@ use self::verdict::{Report, Verdict};
 use crate::exit::{Exit, Failure};
 use crate::output::{ERROR, GOOD, Output, STRONG};
 
+/// It is no condition of a pass, because the metrics don't show whether the service has restarted.
+const RESTART_ADVICE: &str = "A restart of your service can block payments. If this run had none, restart \
+    it once as docs/operate/restart.md says, and check again";
+
 /// Say whether the rules in shadow mode are safe to enforce.
 ///
 /// Reads the metrics of each proxy, and explains each counter that speaks against enforcing. Ends
@@ -37,6 +41,10 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     } else {
         let texts: Vec<String> = reports.iter().map(to_text).collect();
         output.print(&texts.join("\n"));
+
+        if has_passed {
+            output.print_error(RESTART_ADVICE);
+        }
     }
 
     if has_passed {
