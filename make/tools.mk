@@ -8,6 +8,7 @@ DIST_TOOLS := $(BUILD_TOOLS) python3 pip micromamba
 E2E_TOOLS := $(TEST_TOOLS) curl node npm webdis micromamba
 DATABASE_TOOLS := postgres pgbouncer
 NAMESPACE_TOOLS := unshare mount
+PROXY_TOOLS := nginx apache2 php-fpm caddy haproxy
 
 .PHONY: run-tools
 run-tools:
@@ -23,7 +24,7 @@ test-tools:
 
 .PHONY: full-tools
 full-tools:
-	@scripts/require.sh $(E2E_TOOLS) $(DATABASE_TOOLS) $(NAMESPACE_TOOLS) git chromium chromedriver nginx systemd-analyze shellcheck
+	@scripts/require.sh $(E2E_TOOLS) $(DATABASE_TOOLS) $(NAMESPACE_TOOLS) $(PROXY_TOOLS) git chromium chromedriver systemd-analyze shellcheck
 
 # For the parts of `make release-check`.
 

@@ -8,6 +8,7 @@ set -euo pipefail
 
 # Debian's packages, where they don't have the program's name.
 declare -A packages=(
+    [apache2]=apache2-bin
     [ar]=binutils [readelf]=binutils [strip]=binutils
     [c++]=g++
     [cc]='gcc libc6-dev'
@@ -40,8 +41,9 @@ declare -A sources=(
 is_present() {
     case $1 in
         # Only root has sbin on its PATH.
-        debootstrap | debugfs | nginx | pgbouncer) PATH=$PATH:/usr/sbin:/sbin command -v "$1" >/dev/null ;;
+        apache2 | debootstrap | debugfs | haproxy | nginx | pgbouncer) PATH=$PATH:/usr/sbin:/sbin command -v "$1" >/dev/null ;;
         postgres) compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || command -v postgres >/dev/null ;;
+        php-fpm) compgen -G '/usr/sbin/php-fpm*' >/dev/null || command -v php-fpm >/dev/null ;;
         pip) python3 -m pip --version >/dev/null 2>&1 ;;
         venv) python3 -c 'import ensurepip' 2>/dev/null ;;
         *) command -v "$1" >/dev/null ;;

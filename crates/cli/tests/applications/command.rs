@@ -18,6 +18,11 @@ pub fn command(folder: &Path, arguments: &[&str]) -> Command {
     command
 }
 
+/// Debian's PATH has no sbin, except for root.
+pub fn path_with_sbin() -> String {
+    format!("{}:/usr/sbin", std::env::var("PATH").unwrap())
+}
+
 pub fn shipped(name: &str) -> String {
     std::fs::read_to_string(format!(
         "{}/../../deploy/run/{name}",

@@ -1,4 +1,4 @@
-//! `run` in front of real applications, and the files of deploy/run/.
+//! The filter in front of real applications, and the files of deploy/run/ and deploy/restart/.
 
 #![allow(
     clippy::disallowed_names,
@@ -17,6 +17,7 @@ mod drain;
 mod frameworks;
 mod issuer;
 mod nginx;
+mod restart;
 mod sidecar;
 mod site;
 mod systemd;

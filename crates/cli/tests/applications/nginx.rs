@@ -6,12 +6,12 @@ use std::process::Command;
 use tempfile::TempDir;
 use testkit::{Port, Process, Tls};
 
-use crate::command::{replaced, shipped};
+use crate::command::{path_with_sbin, replaced, shipped};
 
 pub struct Nginx {
     _process: Process,
     pub url: String,
-    _port: Port,
+    port: Port,
     _folder: TempDir,
 }
 
@@ -38,7 +38,12 @@ impl Nginx {
         Self::start("http", port, &server).await
     }
 
-    async fn start(scheme: &str, port: Port, server: &str) -> Self {
+    pub fn addr(&self) -> SocketAddr {
+        self.port.addr()
+    }
+
+    /// `server` has the content of the block `http`, and must listen on `port`.
+    pub async fn start(scheme: &str, port: Port, server: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
             .map(|it| format!("{it}_temp_path {it};"));
@@ -50,12 +55,8 @@ impl Nginx {
         );
         std::fs::write(folder.path().join("nginx.conf"), text).unwrap();
         let mut nginx = Command::new("nginx");
-        // Debian's PATH has no sbin, except for root.
-        nginx.env(
-            "PATH",
-            format!("{}:/usr/sbin", std::env::var("PATH").unwrap()),
-        );
         nginx
+            .env("PATH", path_with_sbin())
             .arg("-p")
             .arg(folder.path())
             .args(["-c", "nginx.conf"]);
@@ -67,7 +68,7 @@ impl Nginx {
         Self {
             _process: process,
             url,
-            _port: port,
+            port,
             _folder: folder,
         }
     }

@@ -1,0 +1,158 @@
+//! The filter in front of the service: `run`, or the Envoy of the guide.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use testkit::cli::{Ended, Running, run_in};
+use testkit::files::{read, saved};
+use testkit::merge::value_of;
+use testkit::{Envoy, Port, Protocol, Redis, Request, Response, Wasm, deep_merge, send_once};
+
+use crate::restart::page;
+
+pub struct Front {
+    proxy: Proxy,
+    folder: TempDir,
+}
+
+enum Proxy {
+    Run { run: Running, admin: Port },
+    OwnEnvoy { envoy: Box<Envoy>, _redis: Redis },
+}
+
+impl Front {
+    /// Starts `run` with the rule for payments, which here also covers PUT.
+    pub async fn run(service: SocketAddr) -> Self {
+        Self::run_with(service, &json!({"match": {"methods": ["POST", "PUT"]}})).await
+    }
+
+    pub async fn run_with(service: SocketAddr, rule_patch: &Value) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let admin = Port::new();
+
+        let mut rule = value_of(&saved("idempotency.yaml"))["rules"][0].take();
+        deep_merge(&mut rule, rule_patch);
+        let settings = json!({
+            "run": {
+                "upstream": format!("http://{service}"),
+                "listen": "127.0.0.1:0",
+                "admin": admin.addr(),
+                "store": "records.db",
+            },
+            "rules": [rule],
+        });
+        std::fs::write(folder.path().join("idempotency.yaml"), settings.to_string()).unwrap();
+        let run = Running::start_in(folder.path()).await;
+
+        Self {
+            proxy: Proxy::Run { run, admin },
+            folder,
+        }
+    }
+
+    /// Protects the file on Redis, as the guide does, and starts Envoy with the result.
+    pub async fn own_envoy(source: &Value) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let redis = Redis::start().await;
+
+        let protected = protect(folder.path(), source, redis.addr());
+        let envoy = Envoy::shipped(protected).workers(2).start().await;
+
+        Self {
+            proxy: Proxy::OwnEnvoy {
+                envoy: Box::new(envoy),
+                _redis: redis,
+            },
+            folder,
+        }
+    }
+
+    pub fn is_run(&self) -> bool {
+        matches!(self.proxy, Proxy::Run { .. })
+    }
+
+    pub fn addr(&self) -> SocketAddr {
+        match &self.proxy {
+            Proxy::Run { run, .. } => run.addr,
+            Proxy::OwnEnvoy { envoy, .. } => envoy.addr(),
+        }
+    }
+
+    pub fn admin(&self) -> SocketAddr {
+        match &self.proxy {
+            Proxy::Run { admin, .. } => admin.addr(),
+            Proxy::OwnEnvoy { envoy, .. } => envoy.admin_addr(),
+        }
+    }
+
+    pub async fn ask(&self, request: &Request) -> Response {
+        send_once(self.addr(), Protocol::Http1, request)
+            .await
+            .unwrap()
+    }
+
+    /// Counts the failed records of `run`, as the runbook's first command does.
+    pub fn summary(&self) -> Ended {
+        run_in(
+            self.folder.path(),
+            &["list", "--state", "failed", "--summary"],
+        )
+    }
+
+    pub async fn is_paused(&self) -> bool {
+        let runtime = send_once(self.admin(), Protocol::Http1, &Request::get("/runtime"))
+            .await
+            .unwrap();
+
+        runtime.text().contains("maintenance_mode")
+    }
+}
+
+pub fn payment(key: &str) -> Request {
+    Request::post("/payments").key(key).body("amount=1")
+}
+
+/// Returns the guide's `envoy.yaml`, with these instances in its cluster `shop`.
+pub fn guides_file(instances: &[SocketAddr]) -> Value {
+    let mut source = value_of(&saved("envoy.yaml"));
+
+    let endpoints = &mut shop_cluster(&mut source)["load_assignment"]["endpoints"][0];
+    let sample = endpoints["lb_endpoints"][0].take();
+    let mut moved = Vec::new();
+    for instance in instances {
+        let mut endpoint = sample.clone();
+        endpoint["endpoint"]["address"]["socket_address"]["port_value"] = instance.port().into();
+        moved.push(endpoint);
+    }
+    endpoints["lb_endpoints"] = moved.into();
+
+    source
+}
+
+/// Returns the guide's `envoy.yaml` with the page's admin layer.
+pub fn pausable_file(service: SocketAddr) -> Value {
+    let mut source = guides_file(&[service]);
+    deep_merge(&mut source, &value_of(&page::block("admin-layer")));
+    source
+}
+
+pub fn shop_cluster(source: &mut Value) -> &mut Value {
+    &mut source["static_resources"]["clusters"][0]
+}
+
+fn protect(folder: &Path, source: &Value, redis: SocketAddr) -> Value {
+    std::fs::write(folder.join("envoy.json"), format!("{source:#}")).unwrap();
+    std::fs::write(folder.join("idempotency.yaml"), saved("idempotency.yaml")).unwrap();
+
+    let line = format!(
+        "envoy-snippet idempotency.yaml --into envoy.json --module {:?} --redis {redis} --output protected.yaml",
+        Wasm::Dist.path()
+    );
+    let words = shlex::split(&line).unwrap();
+    let arguments: Vec<&str> = words.iter().map(String::as_str).collect();
+    run_in(folder, &arguments).expect(0, "");
+
+    value_of(&read(folder.join("protected.yaml")))
+}

@@ -1,0 +1,46 @@
+//! The blocks of code that the page shows, and the files that it names.
+
+use std::net::SocketAddr;
+
+use testkit::files::read;
+
+use crate::command::replaced;
+use crate::restart::front::Front;
+
+pub const PATH: &str = "docs/operate/restart.md";
+pub const SCRIPT: &str = "deploy/restart/restart-service.sh";
+pub const DROP_IN: &str = "deploy/restart/pause-payments.conf";
+
+pub const ADMIN: &str = "127.0.0.1:9901";
+pub const SERVICE: &str = "127.0.0.1:3000";
+
+/// Returns the block that follows `<!-- restart: NAME -->`.
+pub fn block(name: &str) -> String {
+    let page = read(PATH);
+    let (_, rest) = page
+        .split_once(&format!("<!-- restart: {name} -->\n```"))
+        .unwrap();
+    let (_language, rest) = rest.split_once('\n').unwrap();
+    let (code, _) = rest.split_once("```").unwrap();
+
+    code.to_owned()
+}
+
+/// Returns a block that calls the script, as the reader with this front would type it.
+pub fn command_for(name: &str, front: &Front) -> String {
+    let command = replaced(&block(name), &[(ADMIN, &front.admin().to_string())]);
+
+    if front.is_run() {
+        replaced(&command, &[("--cluster shop", "")])
+    } else {
+        command
+    }
+}
+
+/// Returns the page's restart through the script, for a service that answers at `service`.
+pub fn restart_command(front: &Front, service: SocketAddr) -> String {
+    replaced(
+        &command_for("script", front),
+        &[(SERVICE, &service.to_string())],
+    )
+}

@@ -1,0 +1,284 @@
+//! The page's lines for each proxy, with the service stopped, killed and reloaded.
+
+use testkit::{Request, eventually, unique_key};
+
+use crate::command::replaced;
+use crate::restart::front::Front;
+use crate::restart::page;
+use crate::restart::proxy::Proxy;
+use crate::restart::remedies::restart_under_load;
+use crate::restart::shop::{Server, Shop};
+use crate::restart::terminal::Terminal;
+
+/// What stands in the page's function `pay`, and forms of it that a proxy is more ready to send again.
+const WITH_BODY: &str = "-d amount=1";
+const WITHOUT_BODY: &str = "-X POST";
+const AS_PUT: &str = "-X PUT -d amount=1";
+
+#[derive(Debug, Clone, Copy)]
+enum Fault {
+    KilledWorkers,
+    KilledServer,
+    Reload,
+}
+
+/// What became of a payment that was sent during a fault, and retried after it.
+#[derive(Debug, PartialEq, Eq)]
+struct Outcome {
+    first: u16,
+    retry: u16,
+    runs: usize,
+}
+
+const RAN_ON_RETRY: Outcome = Outcome {
+    first: 503,
+    retry: 201,
+    runs: 1,
+};
+const COMPLETED: Outcome = Outcome {
+    first: 201,
+    retry: 201,
+    runs: 1,
+};
+const BLOCKED_AFTER_ITS_RUN: Outcome = Outcome {
+    first: 502,
+    retry: 424,
+    runs: 1,
+};
+const BLOCKED_WITHOUT_A_RUN: Outcome = Outcome {
+    first: 502,
+    retry: 424,
+    runs: 0,
+};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn by_default_nginx_blocks_the_payments_of_an_outage() {
+    let shop = Shop::new(Server::Gunicorn).await;
+    let nginx = Proxy::nginx(&shop, "").await;
+    let mut site = Site::new(shop, nginx).await;
+
+    assert_eq!(site.pay_during_outage().await, BLOCKED_WITHOUT_A_RUN);
+    site.front.summary().expect(0, page::PATH);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_its_lines_nginx_releases_only_what_it_never_sent() {
+    let shop = Shop::new(Server::GunicornWithThreads).await;
+    let nginx = Proxy::nginx(&shop, &page::block("nginx")).await;
+    let mut site = Site::new(shop, nginx).await;
+
+    assert_eq!(site.pay_during_outage().await, RAN_ON_RETRY);
+    site.assert_no_kill_repeats_a_payment().await;
+    assert_eq!(site.pay_during(Fault::Reload, WITH_BODY).await, COMPLETED);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_rehearsal_exposes_an_nginx_whose_error_page_answers_503() {
+    let shop = Shop::new(Server::Gunicorn).await;
+    let maintenance_page = "error_page 502 =503 @page; location @page { return 503; }";
+    let nginx = Proxy::nginx(&shop, maintenance_page).await;
+    let mut site = Site::new(shop, nginx).await;
+
+    let outcome = site.pay_during(Fault::KilledWorkers, WITH_BODY).await;
+
+    assert_eq!((outcome.retry, outcome.runs), (201, 2));
+}
+
+/// Without nginx's lines, a pause that ended too early would block payments.
+#[tokio::test(flavor = "multi_thread")]
+async fn behind_nginx_the_script_keeps_the_pause_until_the_service_answers() {
+    let mut shop = Shop::new(Server::Gunicorn).await;
+    let nginx = Proxy::nginx(&shop, "").await;
+    let front = Front::run(nginx.addr()).await;
+    let command = page::restart_command(&front, shop.addr());
+
+    let tally = restart_under_load(&front, &mut shop, &command).await;
+
+    tally.assert_all_paid_once();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn by_default_apache_charges_twice_after_a_kill_or_a_reload_of_php_fpm() {
+    let shop = Shop::new(Server::PhpFpm).await;
+    let apache = Proxy::apache(&shop, "").await;
+    let mut site = Site::new(shop, apache).await;
+
+    assert_eq!(site.pay_during_outage().await, RAN_ON_RETRY);
+
+    for fault in [Fault::KilledWorkers, Fault::Reload] {
+        let outcome = site.pay_during(fault, WITH_BODY).await;
+        assert_eq!((outcome.first, outcome.runs), (503, 2), "{fault:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_its_lines_apache_charges_once_and_an_outage_blocks_payments() {
+    let shop = Shop::new(Server::PhpFpm).await;
+    let apache = Proxy::apache(&shop, &page::block("apache")).await;
+    let mut site = Site::new(shop, apache).await;
+
+    assert_eq!(site.pay_during_outage().await, BLOCKED_WITHOUT_A_RUN);
+    site.assert_no_kill_repeats_a_payment().await;
+
+    let reloaded = site.pay_during(Fault::Reload, WITH_BODY).await;
+    assert_eq!(reloaded, BLOCKED_AFTER_ITS_RUN);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reload_of_php_fpm_through_the_script_blocks_no_payment() {
+    let mut shop = Shop::new(Server::PhpFpm).await;
+    let apache = Proxy::apache(&shop, &page::block("apache")).await;
+    let front = Front::run(apache.addr()).await;
+    let command = replaced(
+        &page::restart_command(&front, apache.addr()),
+        &[("systemctl restart", "systemctl reload")],
+    );
+
+    let tally = restart_under_load(&front, &mut shop, &command).await;
+
+    tally.assert_all_paid_once();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_its_lines_caddy_releases_only_what_it_never_sent() {
+    let shop = Shop::new(Server::GunicornWithThreads).await;
+    let caddy = Proxy::caddy(&shop, &page::block("caddy")).await;
+    let mut site = Site::new(shop, caddy).await;
+
+    assert_eq!(site.pay_during_outage().await, RAN_ON_RETRY);
+    site.assert_no_kill_repeats_a_payment().await;
+    assert_eq!(site.pay_during(Fault::Reload, WITH_BODY).await, COMPLETED);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_kept_connections_caddy_charges_a_post_without_a_body_twice() {
+    let shop = Shop::new(Server::GunicornWithThreads).await;
+    let lines = replaced(&page::block("caddy"), &[("keepalive off", "")]);
+    let caddy = Proxy::caddy(&shop, &lines).await;
+    let mut site = Site::new(shop, caddy).await;
+
+    let outcome = site.pay_during(Fault::KilledWorkers, WITHOUT_BODY).await;
+
+    assert_eq!(outcome.runs, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn haproxy_needs_no_lines() {
+    let shop = Shop::new(Server::GunicornWithThreads).await;
+    let haproxy = Proxy::haproxy(&shop).await;
+    let mut site = Site::new(shop, haproxy).await;
+
+    assert_eq!(site.pay_during_outage().await, RAN_ON_RETRY);
+    site.assert_no_kill_repeats_a_payment().await;
+    assert_eq!(site.pay_during(Fault::Reload, WITH_BODY).await, COMPLETED);
+}
+
+/// A service behind a proxy and `run`, on which the page's rehearsal takes place.
+struct Site {
+    front: Front,
+    _proxy: Proxy,
+    shop: Shop,
+}
+
+impl Site {
+    async fn new(shop: Shop, proxy: Proxy) -> Self {
+        Self {
+            front: Front::run(proxy.addr()).await,
+            _proxy: proxy,
+            shop,
+        }
+    }
+
+    async fn assert_no_kill_repeats_a_payment(&mut self) {
+        for form in [WITH_BODY, WITHOUT_BODY, AS_PUT] {
+            for fault in [Fault::KilledWorkers, Fault::KilledServer] {
+                let outcome = self.pay_during(fault, form).await;
+                // The first status varies: HAProxy passes the end of a reused connection on.
+                assert_eq!((outcome.retry, outcome.runs), (424, 1), "{fault:?}, {form}");
+            }
+        }
+    }
+
+    /// The rehearsal's first step.
+    async fn pay_during(&mut self, fault: Fault, form: &str) -> Outcome {
+        // This also leaves the proxy a connection to reuse.
+        self.wait_until_it_serves().await;
+
+        let key = unique_key();
+        self.shop.hold();
+        let first = self.begin_payment(&key, form);
+        eventually("the payment runs", async || self.shop.runs_of(&key) == 1).await;
+
+        self.inject(fault).await;
+        self.shop.release();
+        let first = status_printed_by(first).await;
+
+        self.retry(&key, form, first).await
+    }
+
+    /// The rehearsal's second step.
+    async fn pay_during_outage(&mut self) -> Outcome {
+        self.wait_until_it_serves().await;
+
+        let key = unique_key();
+        self.shop.stop().await;
+        let first = status_printed_by(self.begin_payment(&key, WITH_BODY)).await;
+        self.shop.start().await;
+
+        self.retry(&key, WITH_BODY, first).await
+    }
+
+    async fn inject(&mut self, fault: Fault) {
+        match fault {
+            Fault::KilledWorkers => self.shop.kill_workers(),
+            Fault::KilledServer => {
+                self.shop.kill();
+                self.shop.start().await;
+            }
+            Fault::Reload => {
+                let old_workers = self.shop.workers();
+                self.shop.reload();
+                eventually("a new worker starts", async || {
+                    let workers = self.shop.workers();
+                    workers.iter().any(|worker| !old_workers.contains(worker))
+                })
+                .await;
+            }
+        }
+    }
+
+    async fn retry(&self, key: &str, form: &str, first: u16) -> Outcome {
+        self.wait_until_it_serves().await;
+        let retry = status_printed_by(self.begin_payment(key, form)).await;
+
+        Outcome {
+            first,
+            retry,
+            runs: self.shop.runs_of(key),
+        }
+    }
+
+    async fn wait_until_it_serves(&self) {
+        eventually("the service answers", async || {
+            self.front.ask(&Request::get("/healthz")).await.status == 200
+        })
+        .await;
+    }
+
+    fn begin_payment(&self, key: &str, form: &str) -> Terminal {
+        let function = replaced(
+            &page::block("pay"),
+            &[
+                ("127.0.0.1:10000", &self.front.addr().to_string()),
+                (WITH_BODY, form),
+            ],
+        );
+
+        Terminal::open(&format!("{function}pay {key}"))
+    }
+}
+
+async fn status_printed_by(mut payment: Terminal) -> u16 {
+    assert_eq!(payment.exit_code().await, Some(0));
+    payment.screen().trim().parse().unwrap()
+}
