@@ -323,7 +323,7 @@ static_resources:
       envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
         "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
         # Below the service's own: if the service closes a connection as a request arrives, the outcome is unknown.
-        common_http_protocol_options: { idle_timeout: 4s }
+        common_http_protocol_options: { idle_timeout: 1s }
         explicit_http_config: { http_protocol_options: {} }
     load_assignment:
       cluster_name: payments

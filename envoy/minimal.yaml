@@ -62,7 +62,7 @@ static_resources:
       envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
         "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
         # Envoy must close an idle connection before the service does.
-        common_http_protocol_options: { idle_timeout: 4s }
+        common_http_protocol_options: { idle_timeout: 1s }
         explicit_http_config: { http_protocol_options: {} }
     load_assignment:
       cluster_name: payments

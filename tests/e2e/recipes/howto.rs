@@ -214,7 +214,7 @@ async fn an_idle_timeout_keeps_requests_off_connections_that_the_service_closes(
     {
         let options = recipe("Connections to the service", "yaml")
             .to_string()
-            .replace("4s", timeout);
+            .replace("1s", timeout);
         let builder = Envoy::builder()
             .workers(1)
             .cluster_patch(options.parse().unwrap());

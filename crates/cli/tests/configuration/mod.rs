@@ -11,6 +11,7 @@ mod explain;
 mod explain_grpc;
 mod files;
 mod grpc;
+mod idle_connections;
 mod into;
 mod limits;
 mod matcher;

@@ -53,7 +53,8 @@ impl Service {
             address,
             tries_each_address: false,
             limits: Limits::Default,
-            idle_timeout: Seconds::Short(4.0),
+            // gunicorn closes a connection after 2 s.
+            idle_timeout: Seconds::Short(1.0),
             version: HttpVersion::Http1,
             removes_internal_mark: false,
             is_of_run: false,

@@ -29,7 +29,6 @@ pub fn service(address: &Address, roots: &Path) -> Service {
     Service {
         tries_each_address: true,
         limits: Limits::Raised,
-        idle_timeout: Seconds::Short(1.0),
         version: HttpVersion::Http1WithTrailers,
         removes_internal_mark: true,
         is_of_run: true,
@@ -42,6 +41,8 @@ pub fn key_server(address: &Address, roots: &Path) -> Service {
     Service {
         name: KEY_CLUSTER,
         tries_each_address: true,
+        // Before Envoy 1.38, this also limits the TLS handshake with a distant server.
+        idle_timeout: Seconds::Short(4.0),
         ..server(address, roots)
     }
 }

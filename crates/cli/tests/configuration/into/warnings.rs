@@ -58,7 +58,7 @@ fn each_cause_comes_once_and_the_most_harmful_one_last() {
     for (from, to) in [
         ("normalize_path: true", "normalize_path: false"),
         ("merge_slashes: true", "merge_slashes: false"),
-        ("idle_timeout: 4s", "idle_timeout: 0s"),
+        ("idle_timeout: 1s", "idle_timeout: 0s"),
         (
             "    load_assignment:",
             "    lb_subset_config: {}\n    upstream_config: {}\n    load_assignment:",

@@ -210,7 +210,7 @@ impl Check<'_> {
 /// Warns of a cluster that may use HTTP/1.1, and leaves it to the service to close idle
 /// connections.
 fn check_idle_connections(cluster: Cluster<'_>, report: &mut Report) {
-    const SETTING: &str = "common_http_protocol_options: { idle_timeout: 4s }";
+    const SETTING: &str = "common_http_protocol_options: { idle_timeout: 1s }";
     const OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
 
     if cluster.speaks_only_http2() || cluster.shares_no_connection() {

@@ -5,15 +5,15 @@
   then: { manager: "normalize_path: true\nmerge_slashes: true\npath_with_escaped_slashes_action: UNESCAPE_AND_REDIRECT" }
 
 - says: "[idle-connections]"
-  remedy: &idle 'typed_extension_protocol_options: { envoy.extensions.upstreams.http.v3.HttpProtocolOptions: { "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions, explicit_http_config: { http_protocol_options: {} }, common_http_protocol_options: { idle_timeout: 4s } } }'
+  remedy: &idle 'typed_extension_protocol_options: { envoy.extensions.upstreams.http.v3.HttpProtocolOptions: { "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions, explicit_http_config: { http_protocol_options: {} }, common_http_protocol_options: { idle_timeout: 1s } } }'
   given: { protocol: "" }
   then: { protocol: *idle }
 - says: "[idle-connections]"
-  remedy: "set common_http_protocol_options: { idle_timeout: 4s } in the cluster,"
+  remedy: "set common_http_protocol_options: { idle_timeout: 1s } in the cluster,"
   given: { protocol: "http_protocol_options: { enable_trailers: true }" }
-  then: { cluster: "common_http_protocol_options: { idle_timeout: 4s }" }
+  then: { cluster: "common_http_protocol_options: { idle_timeout: 1s }" }
 - says: to shop without a limit
-  remedy: "set common_http_protocol_options: { idle_timeout: 4s } in the cluster's HttpProtocolOptions"
+  remedy: "set common_http_protocol_options: { idle_timeout: 1s } in the cluster's HttpProtocolOptions"
   given: { protocol: "typed_extension_protocol_options: { $OPTIONS: { explicit_http_config: { http_protocol_options: {} }, common_http_protocol_options: { idle_timeout: 0s } } }" }
   then: { protocol: *idle }
 
@@ -108,7 +108,7 @@
   remains: &breakers [default circuit breakers]
 - says: "[mirroring]"
   remedy: take the mirror out
-  given: { protocol: &mirror "typed_extension_protocol_options: { $OPTIONS: { common_http_protocol_options: { idle_timeout: 4s }, request_mirror_policies: [{ cluster: other }] } }" }
+  given: { protocol: &mirror "typed_extension_protocol_options: { $OPTIONS: { common_http_protocol_options: { idle_timeout: 1s }, request_mirror_policies: [{ cluster: other }] } }" }
   then: { protocol: *idle }
 - says: "[mirroring]"
   remedy: "`# validate --allow mirroring`"
@@ -169,7 +169,7 @@
   remedy: remove the header in the cluster's http_filters
   given: { execution: &direct "execution: detached_direct\nexecute_timeout: 2m" }
   then:
-    protocol: &not_internal "typed_extension_protocol_options: { $OPTIONS: { common_http_protocol_options: { idle_timeout: 4s }, http_filters: [{ name: not_internal, typed_config: { '@type': $HTTP.header_mutation.v3.HeaderMutation, mutations: { request_mutations: [{ remove: x-envoy-internal }] } } }, { name: envoy.filters.http.upstream_codec }] } }"
+    protocol: &not_internal "typed_extension_protocol_options: { $OPTIONS: { common_http_protocol_options: { idle_timeout: 1s }, http_filters: [{ name: not_internal, typed_config: { '@type': $HTTP.header_mutation.v3.HeaderMutation, mutations: { request_mutations: [{ remove: x-envoy-internal }] } } }, { name: envoy.filters.http.upstream_codec }] } }"
   is_inline: true
 - says: a detached request now fails after 2m
   remedy: raise execute_timeout above 600s
