@@ -246,8 +246,7 @@ impl<'m> Planner<'m> {
                 Risk::UnsafePolicy(_)
                 | Risk::UnsafeHeader(_)
                 | Risk::UnreadablePolicy
-                | Risk::TryTimeout { .. }
-                | Risk::OtherTryLimit => loses_retries = true,
+                | Risk::TryTimeout { .. } => loses_retries = true,
                 Risk::Distrusted {
                     is_any_enforced, ..
                 } => loses_retries |= is_any_enforced,

@@ -554,9 +554,9 @@ codes! {
             timeout is always reported.",
         remedy: "Let `idempotency envoy-snippet --into` add the retry guard. Or, on covered \
             routes, retry only on `connect-failure`, `refused-stream` and `reset-before-request`, \
-            and remove `per_try_timeout`. Then set `trust_route_retries: true`. To keep the \
-            retries of other methods, put a copy of the route for the rules' methods in front of \
-            it.",
+            and remove `per_try_timeout` and `per_try_idle_timeout`. Then set `trust_route_retries: true`. \
+            To keep the retries of other methods, put a copy of the route for the rules' methods in \
+            front of it.",
     }
     RouteRule = "route-rule" {
         meaning: "A route names a rule that doesn't exist, or the filter ignores the route's metadata because \

@@ -26,6 +26,7 @@ mod snippet;
 mod spellings;
 mod store_choice;
 mod store_options;
+mod try_limits;
 mod unusual;
 mod usage;
 mod validate;

@@ -100,7 +100,7 @@ pub(crate) use self::retry_guard::{RETRY_HEADER_WORDS, has_single_attempt_mark};
 pub use self::retry_verdict::{Mechanism, RetryVerdict, Risk};
 pub use self::route::{
     Destination, Levels, RetryPolicy, Route, RouteAction, RouteLevel, RouteTable, SAFE_RETRIES,
-    VirtualHost,
+    TRY_LIMITS, VirtualHost,
 };
 pub use self::route_condition::{HeaderCondition, RouteCondition};
 pub use self::route_retries::{

@@ -46,8 +46,6 @@ pub enum Risk<'m> {
         setting: &'m str,
         span: Span,
     },
-    /// So does an idle timeout, or the timeout of a policy whose conditions come from a header.
-    OtherTryLimit,
     /// The retries are safe, but a rule that distrusts them records a failure after one.
     Distrusted {
         /// The index of the first such rule.
@@ -118,15 +116,10 @@ impl<'m> RouteRetries<'m> {
         if let Some(policy) = self.active_policy() {
             risks.extend(Risk::of_conditions(policy, config));
         }
+        // The policy's limits also apply if the conditions come from a header.
+        risks.extend(self.policy.into_iter().flat_map(Risk::of_try_limits));
         for header in &self.headers {
             risks.extend(Risk::of_header(*header, config));
-        }
-
-        let has_timeout = risks
-            .iter()
-            .any(|risk| matches!(risk, Risk::TryTimeout { .. }));
-        if self.limits_tries() && !has_timeout {
-            risks.push(Risk::OtherTryLimit);
         }
 
         risks
@@ -146,29 +139,32 @@ impl<'m> Risk<'m> {
 
     /// Lists the risks of a policy that nothing stops, such as that of a cluster.
     pub fn of_policy(policy: Option<RetryPolicy<'m>>, config: &Config) -> Vec<Self> {
-        match policy {
-            Some(policy) if policy.allows_retries() => Self::of_conditions(policy, config),
-            Some(_) | None => Vec::new(),
+        let Some(policy) = policy else {
+            return Vec::new();
+        };
+        if !policy.allows_retries() || policy.retry_on().value.is_empty() {
+            return Vec::new();
+        }
+
+        let mut risks = Vec::from_iter(Self::of_conditions(policy, config));
+        risks.extend(Self::of_try_limits(policy));
+        risks
+    }
+
+    fn of_conditions(policy: RetryPolicy<'m>, config: &Config) -> Option<Self> {
+        if policy.retry_on().value.is_empty() {
+            None
+        } else if policy.unsafe_conditions().is_empty() {
+            Self::of_safe_retries(config)
+        } else {
+            Some(Self::UnsafePolicy(policy))
         }
     }
 
-    fn of_conditions(policy: RetryPolicy<'m>, config: &Config) -> Vec<Self> {
-        let mut risks = Vec::new();
-        if policy.retry_on().value.is_empty() {
-            return risks;
-        }
-
-        if policy.unsafe_conditions().is_empty() {
-            risks.extend(Self::of_safe_retries(config));
-        } else {
-            risks.push(Self::UnsafePolicy(policy));
-        }
-
-        if let Some(span) = policy.per_try_timeout_span() {
-            let setting = "per_try_timeout";
-            risks.push(Self::TryTimeout { setting, span });
-        }
-        risks
+    fn of_try_limits(policy: RetryPolicy<'m>) -> impl Iterator<Item = Self> {
+        policy
+            .try_limits()
+            .map(|(setting, span)| Self::TryTimeout { setting, span })
     }
 
     fn of_header(header: RetryHeader<'m>, config: &Config) -> Option<Self> {

@@ -11,6 +11,8 @@ use super::{Field, VERDICT, children, enabled_settings, find_all, text_with_span
 
 /// Retry conditions that resend only requests that never reached the upstream.
 pub const SAFE_RETRIES: [&str; 3] = ["connect-failure", "refused-stream", "reset-before-request"];
+/// The settings of a retry policy that can end a try while it is executing.
+pub const TRY_LIMITS: [&str; 2] = ["per_try_timeout", "per_try_idle_timeout"];
 const HOSTS: &str = "virtual_hosts";
 const ROUTES: &str = "routes";
 const OWN_METADATA: [&str; 2] = ["filter_metadata", "idempotency"];
@@ -570,15 +572,18 @@ impl<'m> RetryPolicy<'m> {
 
     /// Whether it can end a try that is executing.
     pub fn limits_tries(self) -> bool {
-        self.per_try_timeout_span().is_some() || self.0.get("per_try_idle_timeout").is_some()
+        self.try_limits().next().is_some()
     }
 
     pub fn allows_retries(self) -> bool {
         self.0.get("num_retries").and_then(Node::integer) != Some(0)
     }
 
-    pub fn per_try_timeout_span(self) -> Option<Span> {
-        self.0.get("per_try_timeout").map(Node::span)
+    /// Those of the [`TRY_LIMITS`] that it has, each with its line.
+    pub fn try_limits(self) -> impl Iterator<Item = (&'static str, Span)> {
+        TRY_LIMITS
+            .into_iter()
+            .filter_map(move |name| Some((name, self.0.get(name)?.span())))
     }
 }
 

@@ -264,8 +264,8 @@ impl<'a> RetryCheck<'a> {
             Risk::Distrusted { rule, .. } => {
                 self.warn_of_untrusted_retries(rule, unguarded, report)
             }
-            // `unread-value` names the first. The second shows only as the gap of other findings.
-            Risk::UnreadablePolicy | Risk::OtherTryLimit => {}
+            // `unread-value` names it.
+            Risk::UnreadablePolicy => {}
         }
     }
 
