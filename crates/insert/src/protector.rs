@@ -98,7 +98,7 @@ impl Protector<'_> {
         let site = Site::planned(manifest, manager, position, config);
         let detachment = Detachment::decide(self.inputs, site);
         let guarded = Guarded::decide(self.inputs, detachment.as_ref());
-        let planner = Planner::new(site, detachment.as_ref(), guarded.main_listener());
+        let planner = Planner::new(site, detachment.as_ref(), &guarded);
         let names_rule = skipping::names_rule(self.inputs, manager);
         let routes = Routes::new(&planner, config);
 

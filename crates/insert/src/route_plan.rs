@@ -15,6 +15,7 @@ use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table::{self, RoutePosition, VisitedRoute};
 
 use crate::detachment::Detachment;
+use crate::guard_plan::Guarded;
 
 /// The changes of one route.
 pub struct Plan {
@@ -24,6 +25,7 @@ pub struct Plan {
     /// What covered requests must not have. They get a copy of the route without it.
     pub faults: Vec<Fault>,
     pub resets: Resets,
+    pub pinned_retries: PinnedRetries,
     /// The `execute_timeout` of each of the route's detached rules, with its name. Empty if the
     /// route runs inline.
     pub execute_timeouts: BTreeSet<(Duration, String)>,
@@ -81,6 +83,17 @@ pub enum Resets {
     },
 }
 
+/// Which retries the route's copy in a pinned execution listener can keep despite its faults.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum PinnedRetries {
+    /// Those that follow no execution.
+    Safe,
+    /// The same, and its metadata must let the guard pass the retry of a refused HTTP/2 stream.
+    SafeAndMarked,
+    /// Something besides the route's policy asks for retries, or defeats the guard.
+    None,
+}
+
 /// Plans the routes of one connection manager.
 pub struct Planner<'m> {
     manifest: &'m Manifest,
@@ -93,11 +106,15 @@ pub struct Planner<'m> {
     is_rerouted: bool,
     detachment: Option<&'m Detachment<'m>>,
     /// Without the guard, a claimed request that runs inline has a single attempt.
-    has_guard: bool,
+    guarded: &'m Guarded,
 }
 
 impl<'m> Planner<'m> {
-    pub fn new(site: Site<'m>, detachment: Option<&'m Detachment<'m>>, has_guard: bool) -> Self {
+    pub fn new(
+        site: Site<'m>,
+        detachment: Option<&'m Detachment<'m>>,
+        guarded: &'m Guarded,
+    ) -> Self {
         let Site {
             manifest,
             manager,
@@ -118,7 +135,7 @@ impl<'m> Planner<'m> {
                 || detachment.is_some_and(|detachment| detachment.hop.may_change_target())
                 || site.behind().iter().any(|filter| filter.may_reroute()),
             detachment,
-            has_guard,
+            guarded,
         }
     }
 
@@ -163,7 +180,7 @@ impl<'m> Planner<'m> {
             .iter()
             .any(|fault| matches!(fault, Fault::Retries(_)));
         // A copy without retries retries no reset either.
-        let resets = if !self.has_guard || loses_retries || takes == Takes::Detours {
+        let resets = if !self.guarded.main_listener() || loses_retries || takes == Takes::Detours {
             Resets::Unchanged
         } else {
             self.resets(visited, &retries, takes)
@@ -175,6 +192,7 @@ impl<'m> Planner<'m> {
             takes,
             faults,
             resets,
+            pinned_retries: self.pinned_retries(&retries),
             execute_timeouts: self.execute_timeouts(visited),
             timeout_seconds: action.timeout_seconds().value,
             longest_seconds: longest_seconds(action),
@@ -230,7 +248,7 @@ impl<'m> Planner<'m> {
         retries: &RouteRetries<'_>,
         takes: Takes,
     ) -> Vec<Fault> {
-        let mechanism = if self.has_guard {
+        let mechanism = if self.guarded.main_listener() {
             Mechanism::Guard
         } else {
             Mechanism::SingleAttempt
@@ -289,6 +307,19 @@ impl<'m> Planner<'m> {
                 inline_prefixes: self.inline_prefixes(visited, takes),
                 is_by_header: retries.has_header_for_unsafe_resets(),
             },
+        }
+    }
+
+    fn pinned_retries(&self, retries: &RouteRetries<'_>) -> PinnedRetries {
+        // A listener lacks the guard only if the policies of its copies decide all retries.
+        if !self.guarded.execution_listener() {
+            PinnedRetries::Safe
+        } else if !retries.has_guardable_safe_part(self.config) {
+            PinnedRetries::None
+        } else if retries.refused_streams() == RefusedStreams::NotRetried {
+            PinnedRetries::Safe
+        } else {
+            PinnedRetries::SafeAndMarked
         }
     }
 

@@ -18,7 +18,7 @@ use serde_json::json;
 use crate::diagnostic::{Diagnostic, Error, require_editable};
 use crate::guard;
 use crate::notices::Notices;
-use crate::route_plan::{Fault, Plan, Planner, Resets, Takes};
+use crate::route_plan::{Fault, PinnedRetries, Plan, Planner, Resets, Takes};
 use crate::safe_retries::{NO_RETRIES, RETRY_POLICY};
 use crate::warnings::Harm;
 
@@ -104,11 +104,14 @@ impl Routes {
 
         // Shadow plans go first: they insert no route, so the positions in all plans stay valid.
         for plan in &self.shadow_plans {
-            set_execution_timeout(plan, host_of(plan, table)?)?;
+            let host = host_of(plan, table)?;
+            set_execution_timeout(plan, host)?;
+            end_limited_tries(plan, host)?;
         }
 
         for plan in self.plans_from_last() {
             let host = host_of(plan, table)?;
+            end_limited_tries(plan, host)?;
             adapt_timeouts_and_resets(plan, host, notices)?;
 
             // This table must get the same copies of routes as that of the listener for clients.
@@ -119,7 +122,8 @@ impl Routes {
     }
 
     /// Returns a route as a pinned execution listener needs it, which gets only covered requests.
-    /// `host` is a copy of its virtual host, in which the route is changed too.
+    /// `host` is a copy of its virtual host, in which the route is changed too. The caller must
+    /// narrow its retries with [`crate::safe_retries::narrow`].
     pub fn for_execution(
         &self,
         position: RoutePosition,
@@ -128,16 +132,26 @@ impl Routes {
     ) -> Result<Part, Error> {
         if let Some(plan) = execution_plan(&self.shadow_plans, position) {
             set_execution_timeout(plan, host)?;
+            if plan.pinned_retries == PinnedRetries::None {
+                end_limited_tries(plan, host)?;
+            }
         }
 
         if let Some(plan) = execution_plan(&self.plans, position) {
+            let mut faults = plan.faults.clone();
+            if plan.pinned_retries == PinnedRetries::None {
+                end_limited_tries(plan, host)?;
+            } else {
+                faults.retain(|fault| !matches!(fault, Fault::Retries(_)));
+            }
             adapt_timeouts_and_resets(plan, host, notices)?;
 
             let route = route_of(plan, host)?;
-            if plan.resets == Resets::Marked {
+            if plan.resets == Resets::Marked || plan.pinned_retries == PinnedRetries::SafeAndMarked
+            {
                 guard::mark_only_safe_resets(route)?;
             }
-            self.override_faults(plan, route)?;
+            self.override_faults(plan, &faults, route)?;
         }
 
         let route = host.find_mut(&format!("routes[{}]", position.route));
@@ -190,7 +204,7 @@ impl Routes {
     /// faults.
     fn without_faults(&self, plan: &Plan, host: &mut Part) -> Result<Part, Error> {
         let mut copy = with_conditions(plan, route_of(plan, host)?, &self.conditions(plan.takes))?;
-        self.override_faults(plan, &mut copy)?;
+        self.override_faults(plan, &plan.faults, &mut copy)?;
 
         let comment = format!(
             "Added for the idempotency filter: the next route without its {}.",
@@ -200,9 +214,9 @@ impl Routes {
     }
 
     /// Gives the copy of a route no retries, hedging or mirrors, and a buffer that is large enough,
-    /// as far as the plan has these faults.
-    fn override_faults(&self, plan: &Plan, copy: &mut Part) -> Result<(), Error> {
-        for fault in &plan.faults {
+    /// as far as `faults` asks for that.
+    fn override_faults(&self, plan: &Plan, faults: &[Fault], copy: &mut Part) -> Result<(), Error> {
+        for fault in faults {
             let (name, value) = match fault {
                 Fault::Retries(_) => (RETRY_POLICY, plan.no_retries()),
                 Fault::Hedging => ("hedge_policy", NO_HEDGING),
@@ -441,7 +455,7 @@ fn adapt_timeouts_and_resets(
 }
 
 /// Sets the timeout of an execution listener's route to just below the shortest `execute_timeout`
-/// of its rules, and removes its other time limits. Returns that `execute_timeout`, or `None` if
+/// of its rules, and removes the limits of its stream. Returns that `execute_timeout`, or `None` if
 /// the route has no detached rule.
 fn set_execution_timeout(plan: &Plan, host: &mut Part) -> Result<Option<Duration>, Error> {
     let Some(&(limit, _)) = plan.execute_timeouts.first() else {
@@ -453,13 +467,21 @@ fn set_execution_timeout(plan: &Plan, host: &mut Part) -> Result<Option<Duration
         "timeout",
         Part::parse(&Seconds::from(route_timeout(limit)).to_string())?,
     );
-    if plan.limits_tries {
-        action.set(RETRY_POLICY, Part::parse(plan.no_retries())?.copy());
-    }
     action.remove("idle_timeout");
     action.remove("max_stream_duration");
 
     Ok(Some(limit))
+}
+
+/// Switches off the retries of an execution listener's route if they have a limit for each try,
+/// which would end an execution before its `execute_timeout`.
+fn end_limited_tries(plan: &Plan, host: &mut Part) -> Result<(), Error> {
+    if plan.limits_tries && !plan.execute_timeouts.is_empty() {
+        let action = require_editable(route_of(plan, host)?.get_mut("route"), plan.span)?;
+        action.set(RETRY_POLICY, Part::parse(plan.no_retries())?.copy());
+    }
+
+    Ok(())
 }
 
 /// Builds a copy of the route that retries only what never reached the service. If a header asks

@@ -4,13 +4,12 @@
 //! claimed requests to the new execution listener.
 
 use idempotency_manifest::edit::{EditError, Part};
-use idempotency_model::envoy::safe_part_of;
+use idempotency_model::envoy::{TRY_LIMITS, safe_part_of};
 
 pub const RETRY_POLICY: &str = "retry_policy";
 pub const NO_RETRIES: &str = "{ num_retries: 0 }";
 /// They ignore the conditions for retries.
 const COPYING: [&str; 2] = ["hedge_policy", "request_mirror_policies"];
-const LIMITS_OF_TRIES: [&str; 2] = ["per_try_timeout", "per_try_idle_timeout"];
 
 /// Removes all that a route could inherit from the copy of its virtual host or its table.
 pub fn remove_policies(level: &mut Part) {
@@ -28,17 +27,13 @@ pub fn narrow(route: &mut Part, host: &Part) -> Result<(), EditError> {
     };
 
     let mut policy = match action.get(RETRY_POLICY).or(host.get(RETRY_POLICY)) {
-        Some(policy)
-            if policy.is_map()
-                && LIMITS_OF_TRIES
-                    .iter()
-                    .all(|name| policy.get(name).is_none()) =>
-        {
-            policy.copy()
-        }
+        Some(policy) if policy.is_map() => policy.copy(),
         Some(_) => Part::parse(NO_RETRIES)?.copy(),
         None => Part::parse("{}")?.copy(),
     };
+    for name in TRY_LIMITS {
+        policy.remove(name);
+    }
     if let Some(retry_on) = policy.get("retry_on") {
         let safe_part = safe_part_of(&retry_on.text().unwrap_or_default());
         policy.set("retry_on", Part::from_text(&safe_part));

@@ -158,6 +158,39 @@ fn a_pinned_route_retries_only_the_safe_part_of_its_policy() {
 }
 
 #[test]
+fn a_pinned_route_keeps_its_safe_retries_without_the_limits_for_a_try() {
+    let policy = json!({"retry_on": "5xx", "per_try_timeout": "1s", "perTryIdleTimeout": "1s"});
+    let mut source = shop(&policy, &http1());
+    first_route(&mut source, 0)["route"]["hedge_policy"] =
+        json!({"hedge_on_per_try_timeout": true});
+
+    for mode in ["enforce", "shadow"] {
+        let mut rule = detached();
+        rule["mode"] = json!(mode);
+
+        let inserted = protect(&source, rule).unwrap();
+
+        let pinned = &routes(&inserted, 1)[0]["route"];
+        assert_eq!(pinned["retry_policy"], json!({"retry_on": SAFE_CONDITIONS}));
+        assert!(!format!("{:?}", inserted.warnings).contains("[execute-routes]"));
+    }
+}
+
+#[test]
+fn a_pinned_route_with_a_limit_keeps_no_retries_if_a_header_steers_them() {
+    let mut source = shop(
+        &json!({"retry_on": "5xx", "per_try_timeout": "1s"}),
+        &http1(),
+    );
+    first_route(&mut source, 0)["request_headers_to_add"] = asking();
+
+    let inserted = protect(&source, detached()).unwrap();
+
+    let pinned = &routes(&inserted, 1)[0]["route"];
+    assert_eq!(pinned["retry_policy"]["num_retries"], 0);
+}
+
+#[test]
 fn a_pinned_route_inherits_nothing_that_copies_a_request_in_any_mode() {
     let mut source = shop(&Value::Null, &http1());
     host(&mut source, 0)["retry_policy"] = json!({"retry_on": "5xx", "per_try_timeout": "1s"});

@@ -1,7 +1,7 @@
 //! All that makes Envoy's router send a request of one route again, and whether the retry guard is
 //! certain to stop it.
 
-use idempotency::config::Config;
+use idempotency::config::{Config, Rule};
 use idempotency_manifest::{Manifest, Node, Span};
 
 use super::cluster::Cluster;
@@ -182,6 +182,25 @@ impl<'m> RouteRetries<'m> {
         {
             return Some(GuardGap::RateLimitedCondition);
         }
+
+        self.gap_outside_route()
+    }
+
+    /// Whether a copy of the route that has only the safe conditions, and nothing that ends or
+    /// copies a try, is safe behind the retry guard and blocks no key.
+    pub fn has_guardable_safe_part(&self, config: &Config) -> bool {
+        let is_trusted = |rule: &Rule| rule.trust_route_retries;
+        let has_mixed_trust =
+            config.active_rules().any(is_trusted) && !config.active_rules().all(is_trusted);
+
+        !has_mixed_trust
+            && self.headers.is_empty()
+            && !self.has_cluster_policy()
+            && self.gap_outside_route().is_none()
+    }
+
+    /// Finds a gap that no change of the route can close.
+    fn gap_outside_route(&self) -> Option<GuardGap> {
         if self.has_header_prefix {
             return Some(GuardGap::HeaderPrefix);
         }

@@ -93,6 +93,12 @@ impl RetryingShop {
         self.guards == Guards::BothWithTrust
     }
 
+    /// Whether the rule's requests keep the safe retries of a route with `retry_on: 5xx`. With
+    /// trust, such a route is split, and only its pinned copy has them.
+    fn keeps_safe_part(&self, rule: &str) -> bool {
+        rule == "detached" || !self.trusts_retries()
+    }
+
     fn routes(&self) -> Vec<Value> {
         let mut routes = routes();
         if matches!(self.guards, Guards::MainListener | Guards::Neither) {
@@ -283,12 +289,13 @@ impl RetryingShop {
         rule: &str,
         sees_attempts: bool,
     ) {
-        // With trust, a route with unsafe conditions is split.
-        let routes: &[&str] = if self.trusts_retries() {
-            &["half-down-safe"]
-        } else {
-            &["half-down-safe", "half-down"]
-        };
+        let mut routes = vec!["half-down-safe"];
+        if self.keeps_safe_part(rule) {
+            routes.push("half-down");
+        }
+        if rule == "detached" {
+            routes.extend(["half-down-per-try", "half-down-idle", "half-down-mirrored"]);
+        }
 
         for route in routes {
             for _ in 0..4 {
@@ -340,10 +347,18 @@ impl RetryingShop {
         rule: &str,
         sees_attempts: bool,
     ) {
-        for route in self.existing(["refusing", "refusing-safe", "refusing-header"]) {
+        let routes = [
+            ("refusing", self.keeps_safe_part(rule)),
+            ("refusing-safe", true),
+            ("refusing-per-try", rule == "detached"),
+            ("refusing-header", false),
+        ];
+
+        for (route, is_retried) in routes {
+            if self.existing([route]).is_empty() {
+                continue;
+            }
             let path = format!("/{rule}/{route}/ok");
-            let is_retried =
-                route == "refusing-safe" || (route == "refusing" && !self.trusts_retries());
 
             self.refusing.refuse(1);
             let (statuses, _) = self.pay_twice(envoy, &path).await;
@@ -476,10 +491,6 @@ fn routes() -> Vec<Value> {
     let weighted = json!({"weighted_clusters": {"clusters": [
         {"name": "shop", "weight": 1, "request_headers_to_add": header_options(&retry_headers)},
     ]}});
-    let mut per_try = retrying("shop", "5xx");
-    per_try["retry_policy"]["per_try_timeout"] = json!("10s");
-    let mut mirrored = retrying("shop", "5xx");
-    mirrored["request_mirror_policies"] = json!([{"cluster": "mirror"}]);
     let mut statuses = retrying(
         "http2",
         "refused-stream,retriable-4xx,retriable-status-codes",
@@ -491,20 +502,24 @@ fn routes() -> Vec<Value> {
         route("policy", retrying("shop", "5xx,reset,retriable-4xx"), &[]),
         route("header", json!({"cluster": "shop"}), &retry_headers),
         route("weighted", weighted, &[]),
-        route("per-try", per_try, &[]),
+        route("per-try", limited("shop", "per_try_timeout"), &[]),
         route("hedged", json!({"cluster": "shop"}), &hedge_headers),
         route("rate-limited", retrying("shop", "envoy-ratelimited,5xx"), &[]),
         route("rate-limited-header", json!({"cluster": "shop"}), &[("x-envoy-retry-on", "envoy-ratelimited")]),
         route("computed", json!({"cluster": "shop"}), &[("x-envoy-retry-on", "%REQ(x-condition)%")]),
         route("own-filters", retrying("own-filters", "reset"), &retry_headers),
-        route("mirrored", mirrored, &[]),
+        route("mirrored", mirrored("shop"), &[]),
         route("http2", retrying("http2", "5xx"), &[]),
         route("http2-statuses", statuses, &[]),
         route("half-down", retrying("half-down", "5xx"), &[]),
         route("half-down-safe", retrying("half-down", SAFE_CONDITIONS), &[]),
+        route("half-down-per-try", limited("half-down", "per_try_timeout"), &[]),
+        route("half-down-idle", limited("half-down", "per_try_idle_timeout"), &[]),
+        route("half-down-mirrored", mirrored("half-down"), &[]),
         route("down", retrying("down", SAFE_CONDITIONS), &[]),
         route("refusing", retrying("refusing", "5xx"), &[]),
         route("refusing-safe", retrying("refusing", SAFE_CONDITIONS), &[]),
+        route("refusing-per-try", limited("refusing", "per_try_timeout"), &[]),
         route("refusing-header", json!({"cluster": "refusing"}), &retry_headers),
     ];
 
@@ -531,6 +546,18 @@ fn retrying(cluster: &str, conditions: &str) -> Value {
     let policy = json!({"retry_on": conditions, "num_retries": 2, "retry_back_off": {"base_interval": "0.001s"}});
 
     json!({"cluster": cluster, "retry_policy": policy})
+}
+
+fn limited(cluster: &str, limit: &str) -> Value {
+    let mut action = retrying(cluster, "5xx");
+    action["retry_policy"][limit] = json!("10s");
+    action
+}
+
+fn mirrored(cluster: &str) -> Value {
+    let mut action = retrying(cluster, "5xx");
+    action["request_mirror_policies"] = json!([{"cluster": "mirror"}]);
+    action
 }
 
 fn header_options(headers: &[(&str, &str)]) -> Value {

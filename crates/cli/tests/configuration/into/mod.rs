@@ -18,6 +18,7 @@ mod storefront;
 mod text;
 mod tracing;
 mod transcoder;
+mod try_limits;
 mod validating;
 mod warnings;
 

@@ -8,7 +8,7 @@ use idempotency::http::retry_guard;
 use idempotency_manifest::{Node, Placed};
 use idempotency_model::envoy::{
     ConnectionManager, HttpFilter, IdFault, Levels, Route, RouteTable, SAFE_RETRIES, Site,
-    VirtualHost, safe_part_of,
+    TRY_LIMITS, VirtualHost, safe_part_of,
 };
 use idempotency_model::paths::route_table::VisitedRoute;
 use serde_json::{Value, json};
@@ -154,12 +154,18 @@ fn users_metadata(level: &Node) -> Value {
     json!([members, typed.map(Node::to_json)])
 }
 
-/// Compares the retry policies. `--into` may switch that of a copy off, or narrow its `retry_on`.
+/// Compares the retry policies. `--into` may switch that of a copy off, or narrow its `retry_on`
+/// and remove its limits for a try.
 fn has_stale_retries(original: &Levels<'_>, copy: &Levels<'_>) -> bool {
     let mut original = retry_policy(original);
     let mut copy = retry_policy(copy);
     if copy.get("num_retries").and_then(Node::integer) == Some(0) {
         return false;
+    }
+
+    for name in TRY_LIMITS {
+        original.remove(name);
+        copy.remove(name);
     }
 
     let safe_part = safe_part_of(original.text_field("retry_on").unwrap_or_default());

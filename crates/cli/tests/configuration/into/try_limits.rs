@@ -1,0 +1,66 @@
+//! What becomes of a route with a time limit for each try, on a real Envoy.
+
+use serde_json::{Value, json};
+use testkit::envoy::config::endpoints;
+use testkit::merge::value_of;
+use testkit::{Envoy, Origin, PATIENCE, Port, Request, new_payment};
+
+use super::protected::{DETACHED_RULE, Protected, first_host, send, shop};
+
+/// A shop whose one route inherits retries with both limits.
+fn limited_shop() -> Value {
+    let mut source = value_of(&shop("logging.yaml"));
+
+    let host = first_host(&mut source, 0);
+    host["retry_policy"] = json!({
+        "retry_on": "5xx,connect-failure",
+        "num_retries": 2,
+        "per_try_timeout": "0.2s",
+        "per_try_idle_timeout": "0.2s",
+    });
+    host["routes"] = json!([{"match": {"prefix": "/"}, "route": {"cluster": "shop"}}]);
+    source
+}
+
+fn protect(source: &Value) -> Protected {
+    Protected::new(DETACHED_RULE, &source.to_string(), &[])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_payment_runs_once_while_one_of_two_hosts_is_down() {
+    let service = Origin::start().await;
+    let down = Port::new();
+    let mut source = limited_shop();
+    source["static_resources"]["clusters"][0]["load_assignment"]["endpoints"] =
+        endpoints(&[down.addr(), service.addr()]);
+    let shipped = Envoy::shipped(protect(&source).bootstrap);
+    let envoy = shipped.native(false).workers(1).start().await;
+
+    let mut outcomes = Vec::new();
+    for _ in 0..20 {
+        let (key, payment) = new_payment("/payments");
+        let response = send(&envoy, &payment).await;
+        outcomes.push((response.status, service.executions_of(&key)));
+    }
+
+    assert_eq!(outcomes, [(200, 1); 20]);
+    assert!(envoy.stat("cluster.shop.upstream_cx_connect_fail").await > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_payment_outlasts_both_limits_and_runs_once() {
+    let service = Origin::start().await;
+    let barrier = service.hold("/");
+    let envoy = protect(&limited_shop()).start(&service).await;
+    let (key, payment) = new_payment("/payments");
+
+    // A later request that has the limits shows that their time has passed.
+    let outlast = async {
+        barrier.wait_arrived(1, PATIENCE).await;
+        assert_eq!(send(&envoy, &Request::get("/")).await.status, 504);
+        barrier.open();
+    };
+    let (response, ()) = tokio::join!(send(&envoy, &payment), outlast);
+
+    assert_eq!((response.status, service.executions_of(&key)), (200, 1));
+}
