@@ -24,6 +24,8 @@ pub struct Plan {
     pub takes: Takes,
     /// What covered requests must not have. They get a copy of the route without it.
     pub faults: Vec<Fault>,
+    /// Why requests that no rule covers lose their retries on that copy, if any may.
+    pub uncovered_loss: Option<GuardGap>,
     pub resets: Resets,
     pub pinned_retries: PinnedRetries,
     /// The `execute_timeout` of each of the route's detached rules, with its name. Empty if the
@@ -65,6 +67,15 @@ pub enum Fault {
     Hedging,
     Mirrors,
     SmallBuffer,
+}
+
+impl Fault {
+    pub const fn retry_gap(self) -> Option<GuardGap> {
+        match self {
+            Self::Retries(gap) => Some(gap),
+            Self::Hedging | Self::Mirrors | Self::SmallBuffer => None,
+        }
+    }
 }
 
 /// What a route needs so that a refused HTTP/2 stream is retried or released. The guard alone would
@@ -176,21 +187,21 @@ impl<'m> Planner<'m> {
         let position = visited.position?;
 
         let faults = self.faults(visited, &retries, takes);
-        let loses_retries = faults
-            .iter()
-            .any(|fault| matches!(fault, Fault::Retries(_)));
+        let retry_gap = faults.iter().find_map(|fault| fault.retry_gap());
         // A copy without retries retries no reset either.
-        let resets = if !self.guarded.main_listener() || loses_retries || takes == Takes::Detours {
-            Resets::Unchanged
-        } else {
-            self.resets(visited, &retries, takes)
-        };
+        let resets =
+            if !self.guarded.main_listener() || retry_gap.is_some() || takes == Takes::Detours {
+                Resets::Unchanged
+            } else {
+                self.resets(visited, &retries, takes)
+            };
 
         Some(Plan {
             position,
             span: visited.route().span(),
             takes,
             faults,
+            uncovered_loss: retry_gap.filter(|_| self.may_take_uncovered(visited, takes)),
             resets,
             pinned_retries: self.pinned_retries(&retries),
             execute_timeouts: self.execute_timeouts(visited),
@@ -227,6 +238,36 @@ impl<'m> Planner<'m> {
         let mut methods = rules.iter().flat_map(|rule| &rule.matcher.methods);
         let has_methods = methods.any(|method| visited.has_method(method));
         (!names_rule && has_methods && visited.takes_detours(self.config)).then_some(Takes::Detours)
+    }
+
+    /// Whether the route's copy may get ordinary requests that no enforced rule covers.
+    fn may_take_uncovered(&self, visited: &VisitedRoute<'_, '_>, takes: Takes) -> bool {
+        if takes != Takes::Methods {
+            return false;
+        }
+        // Such a rule may take requests away from an enforced one.
+        if self
+            .config
+            .rules
+            .iter()
+            .any(|rule| rule.mode != Mode::Enforce)
+        {
+            return true;
+        }
+
+        let is_covered = |method: &String| {
+            let (_, rule) = visited.find(&self.rules, |rule| rule.matcher.methods.contains(method));
+            rule.is_some_and(|rule| visited.is_within(rule))
+        };
+        let methods: BTreeSet<&String> = self
+            .config
+            .enforced_rules()
+            .flat_map(|rule| &rule.matcher.methods)
+            .collect();
+
+        methods
+            .into_iter()
+            .any(|method| visited.has_method(method) && !is_covered(method))
     }
 
     /// Decides whether the route takes requests of the rule. If a filter can reroute, every

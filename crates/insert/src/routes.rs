@@ -74,8 +74,13 @@ impl Routes {
                     .changes
                     .push(Diagnostic::at(plan.span.line, message));
             }
-            let warning = plan.shortening_warning(&plan.direct_timeouts);
-            notices.warnings.add(Harm::Failures, warning);
+            let warnings = [
+                self.uncovered_warning(plan),
+                plan.shortening_warning(&plan.direct_timeouts),
+            ];
+            notices
+                .warnings
+                .add(Harm::Failures, warnings.into_iter().flatten());
         }
 
         for plan in &self.shadow_plans {
@@ -142,7 +147,7 @@ impl Routes {
             if plan.pinned_retries == PinnedRetries::None {
                 end_limited_tries(plan, host)?;
             } else {
-                faults.retain(|fault| !matches!(fault, Fault::Retries(_)));
+                faults.retain(|fault| fault.retry_gap().is_none());
             }
             adapt_timeouts_and_resets(plan, host, notices)?;
 
@@ -286,6 +291,18 @@ impl Routes {
             }
             Fault::Hedging | Fault::Mirrors | Fault::SmallBuffer => split,
         })
+    }
+
+    /// Warns if the split takes the retries from requests that the filter doesn't protect.
+    fn uncovered_warning(&self, plan: &Plan) -> Option<Diagnostic> {
+        let message = format!(
+            "the route's {} requests that no rule covers are no longer retried, because {}\n  -> \
+             remove that cause, or give the paths that need retries a route of their own in front of this one",
+            self.methods.join(" and "),
+            plan.uncovered_loss?.reason()
+        );
+
+        Some(Diagnostic::at(plan.span.line, message))
     }
 
     /// Words the message about how the route now retries resets; `None` if that is unchanged.

@@ -3,7 +3,7 @@
 use idempotency_insert::Error;
 use serde_json::{Value, json};
 
-use crate::harness::{http1, http2, protect, routes, shop};
+use crate::harness::{first_route, http1, http2, protect, routes, shop};
 
 const SAFE_CONDITIONS: &str = "connect-failure,refused-stream,reset-before-request";
 
@@ -37,6 +37,27 @@ fn a_limit_for_each_try_splits_the_route_of_an_enforced_rule_only() {
 
     let shadow = routes(&protect(&bootstrap, json!({"mode": "shadow"})).unwrap(), 0);
     assert_eq!(shadow, enforced[1..]);
+}
+
+#[test]
+fn a_split_gets_a_warning_only_if_uncovered_requests_lose_their_retries() {
+    let limited = json!({"retry_on": "5xx", "per_try_timeout": "1s"});
+
+    for (prefix, policy, is_warned) in [
+        ("/", &limited, true),
+        ("/pay", &limited, true),
+        ("/payments/cards", &limited, false),
+        ("/search", &limited, false),
+        ("/", &json!({"retry_on": "5xx"}), false),
+    ] {
+        let mut bootstrap = shop(policy, &http1());
+        first_route(&mut bootstrap, 0)["match"]["prefix"] = json!(prefix);
+
+        let warnings = protect(&bootstrap, json!({})).unwrap().warnings;
+
+        let has_warning = format!("{warnings:?}").contains("no rule covers are no longer retried");
+        assert_eq!(has_warning, is_warned, "{prefix} {policy}");
+    }
 }
 
 #[test]

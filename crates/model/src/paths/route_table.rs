@@ -197,6 +197,12 @@ impl<'w, 'm> VisitedRoute<'w, 'm> {
         (overlap, rule)
     }
 
+    /// Whether the rule matches every host and path of the route; `false` if that is not certain.
+    pub fn is_within(&self, rule: &Rule) -> bool {
+        rule.matcher.hosts.is_empty()
+            && PathSet::from_rule(&rule.matcher.path).includes(&self.requests.paths)
+    }
+
     /// Whether the route can take a detour: a path such as `/static/../payments`, which matches it
     /// as written, and a rule once it is normalized.
     pub fn takes_detours(&self, config: &Config) -> bool {

@@ -3,20 +3,20 @@
 use serde_json::{Value, json};
 use testkit::envoy::config::endpoints;
 use testkit::merge::value_of;
-use testkit::{Envoy, Origin, PATIENCE, Port, Request, new_payment};
+use testkit::{Envoy, Origin, PATIENCE, Port, Reply, Request, new_payment};
 
 use super::protected::{DETACHED_RULE, Protected, first_host, send, shop};
 
 /// A shop whose one route inherits retries with both limits.
-fn limited_shop() -> Value {
+fn limited_shop(limit: &str) -> Value {
     let mut source = value_of(&shop("logging.yaml"));
 
     let host = first_host(&mut source, 0);
     host["retry_policy"] = json!({
         "retry_on": "5xx,connect-failure",
         "num_retries": 2,
-        "per_try_timeout": "0.2s",
-        "per_try_idle_timeout": "0.2s",
+        "per_try_timeout": limit,
+        "per_try_idle_timeout": limit,
     });
     host["routes"] = json!([{"match": {"prefix": "/"}, "route": {"cluster": "shop"}}]);
     source
@@ -30,7 +30,7 @@ fn protect(source: &Value) -> Protected {
 async fn each_payment_runs_once_while_one_of_two_hosts_is_down() {
     let service = Origin::start().await;
     let down = Port::new();
-    let mut source = limited_shop();
+    let mut source = limited_shop("10s");
     source["static_resources"]["clusters"][0]["load_assignment"]["endpoints"] =
         endpoints(&[down.addr(), service.addr()]);
     let shipped = Envoy::shipped(protect(&source).bootstrap);
@@ -51,7 +51,7 @@ async fn each_payment_runs_once_while_one_of_two_hosts_is_down() {
 async fn a_payment_outlasts_both_limits_and_runs_once() {
     let service = Origin::start().await;
     let barrier = service.hold("/");
-    let envoy = protect(&limited_shop()).start(&service).await;
+    let envoy = protect(&limited_shop("0.2s")).start(&service).await;
     let (key, payment) = new_payment("/payments");
 
     // A later request that has the limits shows that their time has passed.
@@ -63,4 +63,36 @@ async fn a_payment_outlasts_both_limits_and_runs_once() {
     let (response, ()) = tokio::join!(send(&envoy, &payment), outlast);
 
     assert_eq!((response.status, service.executions_of(&key)), (200, 1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn uncovered_posts_lose_their_retries_with_a_warning_unless_they_have_a_route() {
+    let service = Origin::start().await;
+    service.respond("/", Reply::status(500));
+    let mut source = limited_shop("10s");
+    first_host(&mut source, 0)["routes"] = json!([
+        {"match": {"prefix": "/search"}, "route": {"cluster": "shop"}},
+        {"match": {"prefix": "/"}, "route": {"cluster": "shop"}},
+    ]);
+
+    let protected = protect(&source);
+    let warning = "warning: envoy.yaml: line 1: the route's POST requests that no rule covers";
+    protected.assert_says(warning);
+    let envoy = protected.start(&service).await;
+
+    for (path, runs) in [
+        ("/search", 3),
+        ("/carts", 1),
+        ("/payments", 1),
+        ("/Payments", 1),
+    ] {
+        let (key, request) = new_payment(path);
+        let response = send(&envoy, &request).await;
+
+        assert_eq!(
+            (response.status, service.executions_of(&key)),
+            (500, runs),
+            "{path}"
+        );
+    }
 }

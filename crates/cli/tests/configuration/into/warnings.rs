@@ -75,6 +75,7 @@ fn each_cause_comes_once_and_the_most_harmful_one_last() {
         &source,
         &[
             "normalize_path, merge_slashes are not set",
+            "that no rule covers are no longer retried",
             "[idle-connections]",
             SCOPE,
             STORE,

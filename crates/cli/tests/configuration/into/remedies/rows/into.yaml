@@ -106,6 +106,12 @@
   given: { rules: *refunds }
   then: { match: "match: { prefix: /payments }", routes: "- { match: { prefix: /refunds }, route: { cluster: shop } }" }
 
+# Retries
+- says: requests that no rule covers are no longer retried, because each try has a time limit
+  remedy: remove that cause
+  given: { action: "retry_policy: { retry_on: 5xx, per_try_timeout: 1s }" }
+  then: { action: "retry_policy: { retry_on: 5xx }" }
+
 # Listeners
 - says: it has several listeners for HTTP
   remedy: choose with --listener
