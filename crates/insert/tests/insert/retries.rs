@@ -100,6 +100,57 @@ fn only_covered_requests_lose_the_retry_of_a_reset_over_http2() {
     assert_eq!(routes(&detached, 1)[0]["route"]["retry_policy"], narrowed);
 }
 
+/// A shop with `retry_on: 5xx`, whose cluster has these members. It also has the clusters `one` and
+/// `two`, named by their versions of HTTP.
+fn shop_with_members(members: &Value) -> Value {
+    let kind = json!({"name": "envoy.clusters.aggregate", "typed_config": {
+        "@type": "type.googleapis.com/envoy.extensions.clusters.aggregate.v3.ClusterConfig",
+        "clusters": members,
+    }});
+
+    let mut bootstrap = shop(&json!({"retry_on": "5xx"}), &http1());
+    bootstrap["static_resources"]["clusters"] = json!([
+        {"name": "shop", "lb_policy": "CLUSTER_PROVIDED", "cluster_type": kind},
+        {"name": "one", "connect_timeout": "1s"},
+        {"name": "two", "connect_timeout": "1s", "http2_protocol_options": {}},
+    ]);
+    bootstrap
+}
+
+#[test]
+fn a_cluster_with_members_is_judged_by_them_and_is_unknown_if_one_is() {
+    let no_retries = json!({"num_retries": 0});
+
+    for (members, policy) in [
+        (json!(["one"]), &json!({"retry_on": "5xx"})),
+        (json!(["one", "two"]), &json!({"retry_on": SAFE_CONDITIONS})),
+        (json!(["one", "discovered"]), &no_retries),
+        (json!("${MEMBERS}"), &no_retries),
+        (json!(["shop"]), &no_retries),
+    ] {
+        let inserted = protect(&shop_with_members(&members), json!({})).unwrap();
+
+        assert_eq!(
+            &routes(&inserted, 0)[0]["route"]["retry_policy"],
+            policy,
+            "{members}"
+        );
+    }
+}
+
+#[test]
+fn the_member_needs_the_idle_timeout() {
+    let inserted = protect(&shop_with_members(&json!(["one", "two"])), json!({})).unwrap();
+
+    let warnings = format!("{:?}", inserted.warnings);
+    assert_eq!(
+        warnings.matches("[idle-connections]").count(),
+        1,
+        "{warnings}"
+    );
+    assert!(warnings.contains("idle connections to one"), "{warnings}");
+}
+
 #[test]
 fn a_file_that_has_the_filter_is_refused() {
     let inserted = protect(&shop(&json!({}), &http1()), json!({})).unwrap();

@@ -59,6 +59,7 @@ mod id_checksum;
 mod ids;
 mod listener;
 mod matcher;
+mod members;
 mod module;
 mod overload;
 pub mod path_rewrite;

@@ -31,6 +31,8 @@ pub struct RouteRetries<'m> {
     has_header_prefix: bool,
     /// `None` if the files don't show them all.
     clusters: Option<Vec<Cluster<'m>>>,
+    /// The same, with its members in place of an aggregate or composite cluster.
+    connecting_clusters: Option<Vec<Cluster<'m>>>,
 }
 
 /// The settings that copy a request while its first try still runs.
@@ -102,7 +104,7 @@ impl<'m> RouteRetries<'m> {
         let mut header_levels = vec![route, host, table];
         header_levels.extend(action.weighted_clusters().map(|cluster| cluster.level()));
 
-        let clusters = if action.names_all_clusters() {
+        let clusters: Option<Vec<Cluster<'m>>> = if action.names_all_clusters() {
             action
                 .clusters()
                 .map(|name| Cluster::named(manifest, name))
@@ -110,6 +112,12 @@ impl<'m> RouteRetries<'m> {
         } else {
             None
         };
+        let connecting_clusters = clusters.as_ref().and_then(|clusters| {
+            clusters
+                .iter()
+                .flat_map(|cluster| cluster.connecting_clusters(manifest))
+                .collect()
+        });
 
         Some(Self {
             policy: policy_levels.iter().find_map(|level| level.retry_policy()),
@@ -117,6 +125,7 @@ impl<'m> RouteRetries<'m> {
             copies: Copies::of(&policy_levels),
             has_header_prefix: manifest.header_prefix.is_some(),
             clusters,
+            connecting_clusters,
         })
     }
 
@@ -205,7 +214,7 @@ impl<'m> RouteRetries<'m> {
             return Some(GuardGap::HeaderPrefix);
         }
 
-        let Some(clusters) = &self.clusters else {
+        let (Some(clusters), Some(_)) = (&self.clusters, &self.connecting_clusters) else {
             return Some(GuardGap::UnseenCluster);
         };
         clusters.iter().copied().find_map(cluster_gap)
@@ -226,7 +235,7 @@ impl<'m> RouteRetries<'m> {
     /// Classifies how the route retries a refused HTTP/2 stream. Clusters that speak only HTTP/1
     /// have no such streams.
     pub fn refused_streams(&self) -> RefusedStreams {
-        let has_only_http1 = match &self.clusters {
+        let has_only_http1 = match &self.connecting_clusters {
             Some(clusters) => clusters.iter().all(|cluster| cluster.speaks_only_http1()),
             None => false,
         };

@@ -65,7 +65,7 @@ pub struct RetryingShop {
 }
 
 /// An HTTP/2 service that refuses streams on demand.
-struct RefusingService {
+pub struct RefusingService {
     server: Server,
     refusals_left: Arc<AtomicUsize>,
     executions: Arc<AtomicUsize>,
@@ -201,7 +201,7 @@ impl RetryingShop {
             cluster("down", &[dead]),
             with_options(cluster("own-filters", &[service]), own_filters),
             with_options(cluster("http2", &[service]), http2.clone()),
-            with_options(cluster("refusing", &[self.refusing.server.addr]), http2),
+            with_options(cluster("refusing", &[self.refusing.addr()]), http2),
         ];
 
         // An ejection lasts, so each rule has its own.
@@ -424,7 +424,7 @@ impl RetryingShop {
 }
 
 impl RefusingService {
-    fn start() -> Self {
+    pub fn start() -> Self {
         let refusals_left = Arc::new(AtomicUsize::new(0));
         let executions = Arc::new(AtomicUsize::new(0));
 
@@ -451,11 +451,15 @@ impl RefusingService {
         }
     }
 
-    fn refuse(&self, streams: usize) {
+    pub const fn addr(&self) -> SocketAddr {
+        self.server.addr
+    }
+
+    pub fn refuse(&self, streams: usize) {
         self.refusals_left.store(streams, Ordering::SeqCst);
     }
 
-    fn take_executions(&self) -> usize {
+    pub fn take_executions(&self) -> usize {
         self.executions.swap(0, Ordering::SeqCst)
     }
 }

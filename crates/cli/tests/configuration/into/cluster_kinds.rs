@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use serde_json::{Value, json};
 use testkit::envoy::config;
 use testkit::merge::value_of;
+use testkit::retrying_shop::RefusingService;
 use testkit::shipped::manager;
 use testkit::{Envoy, Origin, Reply, Tls, deep_merge, move_cluster, new_payment};
 
@@ -119,7 +120,7 @@ fn quic_listener(tls: &Tls) -> Value {
 async fn start_service(reset: Reply) -> Origin {
     let service = Origin::start().await;
 
-    for rule in ["inline", "detached", "uncovered"] {
+    for rule in ["inline", "Inline", "detached", "uncovered"] {
         for route in ROUTES {
             service.respond(&format!("/{rule}/{route}/busy"), Reply::status(503));
             service.respond(&format!("/{rule}/{route}/reset"), reset.clone());
@@ -160,7 +161,7 @@ fn aggregate_of(member: Value) -> [Value; 2] {
 
 fn retrying_route(name: &str) -> Value {
     json!({
-        "match": {"safe_regex": {"regex": format!("/[a-z]+/{name}/.*")}},
+        "match": {"safe_regex": {"regex": format!("/[A-Za-z]+/{name}/.*")}},
         "route": {"cluster": "shop", "retry_policy": {
             "retry_on": "5xx",
             "num_retries": 2,
@@ -301,7 +302,8 @@ async fn an_http3_cluster_runs_a_payment_once() {
     assert_only_uncovered_requests_run_again(&envoy, &service.origin).await;
 }
 
-/// Here the routes keep their retries, so the guard depends on Envoy counting the bytes of HTTP/3.
+/// Another spelling of an inline rule's path stays on the route with all retries. There the guard
+/// depends on Envoy counting the bytes of HTTP/3.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_http3_member_runs_a_payment_once() {
     let service = Http3Service::start().await;
@@ -309,5 +311,39 @@ async fn an_http3_member_runs_a_payment_once() {
     let envoy = start_shop(&clusters, &VOUCH_FOR_MEMBERS).await;
 
     assert_only_uncovered_requests_run_again(&envoy, &service.origin).await;
-    assert_guard_stops_the_retry(&envoy, &service.origin).await;
+
+    let (key, request) = new_payment("/Inline/policy/reset");
+    let response = send(&envoy, &request).await;
+    assert_eq!(
+        (response.status, service.origin.executions_of(&key)),
+        (502, 1)
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_that_a_member_refuses_blocks_no_key() {
+    let service = RefusingService::start();
+    let member = |name| config::cluster(name, service.addr(), true);
+    let composite = vec![
+        cluster_with_members("composite", &json!([{"name": "first"}, {"name": "second"}])),
+        member("first"),
+        member("second"),
+    ];
+
+    for clusters in [aggregate_of(member("member")).to_vec(), composite] {
+        let envoy = start_shop(&clusters, &VOUCH_FOR_MEMBERS).await;
+
+        for rule in ["inline", "detached"] {
+            let (_, payment) = new_payment(&format!("/{rule}/policy/ok"));
+            service.refuse(1);
+            let first = send(&envoy, &payment).await;
+            let retry = send(&envoy, &payment).await;
+
+            assert_eq!(
+                (first.status, retry.status, service.take_executions()),
+                (200, 200, 1),
+                "{rule} {clusters:?}"
+            );
+        }
+    }
 }

@@ -170,6 +170,8 @@ impl Check<'_> {
         for cluster in action
             .clusters()
             .filter_map(|name| Cluster::named(self.manifest, name))
+            .flat_map(|cluster| cluster.connecting_clusters(self.manifest))
+            .flatten()
         {
             check_idle_connections(cluster, report);
         }

@@ -47,8 +47,14 @@ pub fn check_routes(site: Site<'_>, report: &mut Report) {
             return;
         };
 
-        for name in action.clusters() {
-            let Some(cluster) = Cluster::named(manifest, name) else {
+        let clusters = action
+            .clusters()
+            .flat_map(|name| match Cluster::named(manifest, name) {
+                Some(cluster) => cluster.connecting_clusters(manifest),
+                None => vec![None],
+            });
+        for cluster in clusters {
+            let Some(cluster) = cluster else {
                 may_have_http2 = true;
                 continue;
             };
