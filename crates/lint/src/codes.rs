@@ -551,7 +551,7 @@ codes! {
             by a header such as `x-envoy-retry-on`. Retries are not reported if [the retry \
             guard](reference/execution.md#the-retry-guard), an upstream filter, stops them. On a \
             mesh's gateway, that needs the chart with `detached` among the files. A per-try \
-            timeout is always reported.",
+            timeout is always reported, and so is an `EnvoyFilter` that gives the service's sidecar unsafe retries.",
         remedy: "Let `idempotency envoy-snippet --into` add the retry guard. Or, on covered \
             routes, retry only on `connect-failure`, `refused-stream` and `reset-before-request`, \
             and remove `per_try_timeout` and `per_try_idle_timeout`. Then set `trust_route_retries: true`. \

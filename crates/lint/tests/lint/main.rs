@@ -30,6 +30,7 @@ mod meshes;
 mod mistakes;
 mod overlap;
 mod reader;
+mod route_patches;
 mod route_tables;
 mod scopes;
 mod sets;

@@ -19,6 +19,7 @@ pub mod known_fields;
 mod networking;
 mod patch;
 mod patch_content;
+mod patched_proxy;
 mod pod;
 mod proxies;
 mod selection;
@@ -34,6 +35,7 @@ pub use self::networking::{
 };
 pub use self::patch::{ConfigPatch, Context, Operation};
 pub use self::patch_content::PatchContent;
+pub use self::patched_proxy::{PatchedProxies, PatchedProxy};
 pub use self::pod::NoSidecar;
 pub use self::proxies::{Proxies, Proxy, gateway_name};
 pub use self::selection::{Mode, Selection, reaches};

@@ -3,7 +3,7 @@
 use idempotency_manifest::{Node, Span};
 
 use super::patch_content::PatchContent;
-use crate::envoy::{GuardGap, has_single_attempt_mark, patched_cluster_gap};
+use crate::envoy::{GuardGap, RouteLevel, has_single_attempt_mark, patched_cluster_gap};
 use crate::kubernetes::{Location, Resource};
 
 const CONTEXT: &[&str] = &["match", "context"];
@@ -91,6 +91,26 @@ impl<'m> ConfigPatch<'m> {
             .is_some_and(has_single_attempt_mark);
 
         is_merged && has_mark && self.matches_all_gateway_routes()
+    }
+
+    /// Whether the patch does nothing but give inbound routes a policy of safe retries.
+    pub fn only_sets_safe_inbound_retries(self) -> bool {
+        let is_merged_inbound = self.node.text_field("applyTo") == Some("HTTP_ROUTE")
+            && self.operation() == Some(Operation::Other("MERGE"))
+            && self.context() == Some(Context::SidecarInbound);
+        let policy = self
+            .value()
+            .filter(|route| route.members().len() == 1)
+            .and_then(|route| route.get("route"))
+            .filter(|action| action.members().len() == 1)
+            .and_then(|action| RouteLevel::from(action).retry_policy());
+
+        is_merged_inbound
+            && policy.is_some_and(|policy| {
+                policy.conditions().next().is_some()
+                    && policy.unsafe_conditions().is_empty()
+                    && !policy.limits_tries()
+            })
     }
 
     /// Why the retry guard may not cover the clusters that the patch changes, if there is a reason.

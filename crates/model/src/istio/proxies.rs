@@ -70,16 +70,30 @@ impl<'i, 'm> Proxies<'i, 'm> {
     /// Whether the filter is only in the sidecar of the service, behind the retries of its clients'
     /// proxies.
     pub fn is_only_in_server_sidecars(&self) -> bool {
+        let is_server =
+            self.selection.has_only(Mode::Server) || self.inserts_only_in(Context::SidecarInbound);
+        is_server && matches!(self.kind, Proxy::Sidecar | Proxy::Unknown)
+    }
+
+    /// Whether the filter is only in gateways, by the kind of the proxies or by how it is loaded.
+    pub(super) fn is_only_in_gateways(&self) -> bool {
+        // The chart's plugins have `mode: SERVER` in a sidecar, and targets in a waypoint.
+        let is_charts_gateway = self.resource.is_of_the_chart()
+            && self.kind == Proxy::Unknown
+            && !self.is_only_in_server_sidecars();
+
+        self.kind == Proxy::Gateway || is_charts_gateway || self.inserts_only_in(Context::Gateway)
+    }
+
+    /// Whether the resource has patches of HTTP filters, and all have this context.
+    fn inserts_only_in(&self, context: Context) -> bool {
         let mut insertions = self
             .resource
             .patches()
             .filter(|patch| patch.applies_to_http_filter())
             .peekable();
-        let inserts_only_inbound = insertions.peek().is_some()
-            && insertions.all(|patch| patch.context() == Some(Context::SidecarInbound));
 
-        let is_server = self.selection.has_only(Mode::Server) || inserts_only_inbound;
-        is_server && matches!(self.kind, Proxy::Sidecar | Proxy::Unknown)
+        insertions.peek().is_some() && insertions.all(|patch| patch.context() == Some(context))
     }
 
     /// Whether the Helm chart has put the filter into a waypoint. It detaches only the requests of

@@ -6,7 +6,8 @@ use std::collections::HashMap;
 
 use idempotency_manifest::{Filter, Group, Host, Manifest, Set, Span, namespace};
 use idempotency_model::envoy::ConnectionManager;
-use idempotency_model::kubernetes::Resource;
+use idempotency_model::istio::{ConfigPatch, EnvoyFilter};
+use idempotency_model::kubernetes::{Resource, resources};
 
 use crate::codes::Code;
 use crate::report::Report;
@@ -46,6 +47,10 @@ pub fn check_filter(
         return;
     }
 
+    if has_only_retries_of_sidecars(manifest) {
+        return report.add_unchecked("the filter, which is in another proxy than these patches");
+    }
+
     if let Some(store) = store_of_disabled_chart(manifest).filter(|_| !other_group_has_filter) {
         report.note(
             Code::NoFilter,
@@ -77,6 +82,22 @@ pub fn check_filter(
             );
         }
     }
+}
+
+/// Whether the files have nothing but patches that make the retries of a service's sidecar safe.
+/// Those belong to the service, and are deployed without the filter.
+fn has_only_retries_of_sidecars(manifest: &Manifest) -> bool {
+    let is_of_sidecar = |filter: &EnvoyFilter<'_>| {
+        filter.patches().next().is_some()
+            && filter
+                .patches()
+                .all(ConfigPatch::only_sets_safe_inbound_retries)
+    };
+    let count = resources::<EnvoyFilter>(manifest)
+        .filter(is_of_sidecar)
+        .count();
+
+    count > 0 && count == manifest.resources.len() && manifest.listeners.is_empty()
 }
 
 /// Finds the store's Service in what the Helm chart renders with `enabled: false`. Without its

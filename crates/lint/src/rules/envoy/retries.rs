@@ -20,6 +20,8 @@ use crate::rules::resending::MIRRORED;
 
 const ONLY_SAFE: &str = "allow only retry_on: connect-failure,refused-stream,reset-before-request on covered routes, and then set \
                          trust_route_retries: true";
+const ONLY_SAFE_IN_LATER_PROXY: &str =
+    "allow only retry_on: refused-stream in a proxy between the filter and the service";
 const HEDGED: &str =
     "hedging sends a second request while the first still runs: both execute under one claim";
 const NO_HEADER: &str = "take this header out of covered routes";
@@ -33,7 +35,16 @@ pub struct RetryCheck<'a> {
     control: RetryControl<'a>,
     /// The filters whose headers reach the router.
     header_sources: Vec<HttpFilter<'a>>,
-    is_execution_listener: bool,
+    router: Router,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Router {
+    /// That of the filter's own chain.
+    ForClients,
+    ForExecutions,
+    /// That of another proxy, between the filter and the service.
+    OfLaterProxy,
 }
 
 /// The context of a finding about a setting that the retry guard doesn't cover.
@@ -58,7 +69,15 @@ impl<'a> RetryCheck<'a> {
             manager: site.map(|site| site.manager),
             control: site.map_or(RetryControl::None, RetryControl::behind),
             header_sources: site.map(Site::retry_header_sources).unwrap_or_default(),
-            is_execution_listener: false,
+            router: Router::ForClients,
+        }
+    }
+
+    /// A check of the router in another proxy that a claimed request may pass.
+    pub fn for_later_proxy(manifest: &'a Manifest, filter: &'a Filter, config: &'a Config) -> Self {
+        Self {
+            router: Router::OfLaterProxy,
+            ..Self::for_clients(manifest, filter, config)
         }
     }
 
@@ -76,7 +95,7 @@ impl<'a> RetryCheck<'a> {
             manager: Some(execution),
             control: RetryControl::of_execution(execution),
             header_sources: execution.http_filters(),
-            is_execution_listener: true,
+            router: Router::ForExecutions,
         }
     }
 
@@ -196,7 +215,7 @@ impl<'a> RetryCheck<'a> {
 
     /// Whether this router's chain has two idempotency filters.
     fn has_second_filter(&self) -> bool {
-        if self.is_execution_listener {
+        if self.router != Router::ForClients {
             return false;
         }
         let Some((own_chain, _)) = self.filter.chain else {
@@ -215,7 +234,9 @@ impl<'a> RetryCheck<'a> {
     /// execution listener for a detached rule, and that of the filter's own chain for an inline
     /// one.
     fn usually_sends(&self, rule: &Rule) -> bool {
-        rule.mode == Mode::Enforce && rule.execute_timeout().is_some() == self.is_execution_listener
+        let is_for_executions = self.router == Router::ForExecutions;
+
+        rule.mode == Mode::Enforce && rule.execute_timeout().is_some() == is_for_executions
     }
 
     fn check_cluster_policy(
@@ -249,6 +270,7 @@ impl<'a> RetryCheck<'a> {
             Risk::UnsafePolicy(policy) => {
                 let setting = format!("retry_on: {}", policy.unsafe_conditions().join(","));
                 let advice = match self.control {
+                    _ if self.router == Router::OfLaterProxy => ONLY_SAFE_IN_LATER_PROXY,
                     RetryControl::SingleAttempt(_) | RetryControl::SafeRetries(_) => GENERATE,
                     RetryControl::Guard(_) | RetryControl::None => ONLY_SAFE,
                 };
@@ -276,6 +298,10 @@ impl<'a> RetryCheck<'a> {
         unguarded: &Unguarded<'_>,
         report: &mut Report,
     ) {
+        // `trust_route_retries` is about the routes of the filter's own proxy.
+        if self.router == Router::OfLaterProxy {
+            return;
+        }
         // That filter reports a single attempt, so the rule never learns of a retry.
         if let RetryControl::SafeRetries(_) = self.control {
             return;

@@ -3,7 +3,7 @@
 use idempotency::config::Config;
 use idempotency_manifest::{Chain, Filter, Manifest, Placed};
 use idempotency_model::envoy::{Cluster, ConnectionManager, HttpFilter, Route, RouteTable};
-use idempotency_model::istio::PatchContent;
+use idempotency_model::istio::{PatchContent, PatchedProxies, PatchedProxy};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table::{self, VisitedRoute};
 
@@ -30,6 +30,12 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         return;
     }
 
+    let patched_proxies = PatchedProxies::new(manifest, filter);
+    let of_later_proxy = Check {
+        retries: RetryCheck::for_later_proxy(manifest, filter, config),
+        ..check
+    };
+
     let is_other_chain = |chain: &Chain| manager.is_none_or(|manager| manager.path() != chain.path);
     for table in &manifest.routes {
         // The rules of `mesh` check these.
@@ -44,8 +50,14 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             .chains
             .iter()
             .any(|chain| table.path.starts_with(&chain.path) && is_other_chain(chain));
-        if !is_in_other_chain {
-            check.check_unattached(table, report);
+        if is_in_other_chain {
+            continue;
+        }
+
+        match patched_proxies.of(table) {
+            PatchedProxy::Own => check.check_unattached(table, report),
+            PatchedProxy::Later => of_later_proxy.check_unattached(table, report),
+            PatchedProxy::Unrelated => {}
         }
     }
 }

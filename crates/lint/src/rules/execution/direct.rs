@@ -11,7 +11,7 @@ use idempotency_model::envoy::{
     Site,
 };
 use idempotency_model::gateway::HttpRoute;
-use idempotency_model::istio::{PatchContent, VirtualService};
+use idempotency_model::istio::{PatchContent, PatchedProxies, PatchedProxy, VirtualService};
 use idempotency_model::kubernetes::{Kind as _, Resource};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table;
@@ -80,7 +80,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         return;
     }
 
-    check.check_unattached_routes();
+    check.check_unattached_routes(filter);
     warn_of_unseen_routes(filter, at, report);
 }
 
@@ -297,8 +297,10 @@ impl Check<'_> {
     }
 
     /// Checks the routes that are not tied to a chain: those of a mesh, and patches.
-    fn check_unattached_routes(&mut self) {
+    fn check_unattached_routes(&mut self, filter: &Filter) {
         let manifest = self.manifest;
+        let patched_proxies = PatchedProxies::new(manifest, filter);
+
         for table in &manifest.routes {
             let is_in_chain = manifest
                 .chains
@@ -308,7 +310,7 @@ impl Check<'_> {
             match table.kind() {
                 VirtualService::KIND => self.check_virtual_service(Resource::new(table).into()),
                 HttpRoute::KIND => self.check_http_route(Resource::new(table).into()),
-                _ if is_in_chain => {}
+                _ if is_in_chain || patched_proxies.of(table) != PatchedProxy::Own => {}
                 _ => self.check_table_or_patch(table),
             }
         }
