@@ -112,10 +112,12 @@ codes! {
         meaning: "With `--against`: `on_abandoned: takeover`, `when_full: evict_completed` or `on_store_error: \
             allow` is new, so retries of earlier requests can run again. Or a rule with `key.format: \
             uuid7` admits older keys: it has a longer TTL, or has lost that format or its \
-            `key.not_before`. Or a detached rule becomes inline.",
+            `key.not_before`. Or a detached rule becomes inline. Or `on_failure: release` or \
+            `on_unknown: release` is new.",
         remedy: "Keep the old setting, or accept the risk. For `on_abandoned`, \
             [reconcile](operate/resolve.md) the abandoned records first. With a longer TTL, set `key.not_before` to \
-            the time of the change.",
+            the time of the change. A released key forgets its fingerprint, so `release` suits \
+            [few handlers](guides/partially-applied-handlers.md#simpler-handlers).",
     }
     ChangedProtect = "changed-protect" {
         meaning: "With `--against`: `protect` is removed or has another hash key, so retries of earlier \

@@ -140,7 +140,7 @@ fn request_cases() -> Vec<Case> {
     let harmless = json!([[{}, {
         "missing_key": "pass", "grpc": "pass", "upgrade": "pass", "body_timeout": "1s", "body_deadline": "2s",
         "max_response_body_bytes": 1, "lock_ttl": "1s", "record_ttl": "1m", "failed_ttl": "1m", "replay_statuses": ["2xx"],
-        "release_statuses": [500], "on_failure": "release", "on_unknown": "release", "on_abandoned": "retain",
+        "release_statuses": [500], "on_abandoned": "retain",
         "in_flight": "wait", "wait_timeout": "1s", "trust_route_retries": true, "commit": "after_response",
         "execution": "detached_direct", "execute_timeout": "5s", "replay_header": "X-Again",
         "respond_timeout": "1s", "labels": labels(json!([{ "body": "/id" }, { "header": "x-b" }, { "query": "q" }, { "form": "f" }])),
@@ -316,6 +316,32 @@ fn key_age_cases() -> Vec<Case> {
     cases(table, with_rule)
 }
 
+/// The changes of whether a key is released after a request that may have run.
+fn release_cases() -> Vec<Case> {
+    const POLICY: &str = "warning changed-policy";
+    let retaining = with_rule(&json!({}));
+    let mut cases = Vec::new();
+
+    for setting in ["on_failure", "on_unknown"] {
+        let in_rule = with_rule(&json!({ setting: "release" }));
+        let defaults = json!({ "defaults": { setting: "release" } });
+        let by_default = merged(retaining.clone(), &defaults);
+        let overridden = merged(with_rule(&json!({ setting: "retain" })), &defaults);
+
+        for (old, new, expected) in [
+            (&retaining, &in_rule, POLICY),
+            (&retaining, &by_default, POLICY),
+            (&retaining, &overridden, ""),
+            (&in_rule, &by_default, ""),
+            (&in_rule, &retaining, ""),
+        ] {
+            cases.push((old.clone(), new.clone(), expected.to_owned()));
+        }
+    }
+
+    cases
+}
+
 fn assert_findings(cases: &[Case]) {
     let pairs: Vec<_> = cases
         .iter()
@@ -357,6 +383,11 @@ fn changes_that_admit_older_keys_are_named() {
 }
 
 #[test]
+fn a_new_release_of_keys_is_named() {
+    assert_findings(&release_cases());
+}
+
+#[test]
 fn the_advice_waits_for_the_longest_life_that_the_service_can_give() {
     let old = with_rule(&json!({ "control": { "max_ttl": "7d" } }));
     let reports = compare_each(&[(old, with_rule(&json!({ "namespace": "new" })))]);
@@ -388,6 +419,7 @@ fn every_setting_is_changed_by_a_case() {
         record_cases(),
         call_and_stream_cases(),
         key_age_cases(),
+        release_cases(),
     ]
     .concat();
     // `defaults` has the settings of a rule.
