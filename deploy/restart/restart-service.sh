@@ -4,6 +4,7 @@
 #   install -m 755 deploy/restart/restart-service.sh /usr/local/bin/restart-service
 #
 # The pause is Envoy's maintenance mode. In it, a new payment gets 503 and its key is released, while replays go on.
+[ -n "${BASH_VERSION:-}" ] || exec bash "$0" "$@"
 set -u
 
 USAGE='usage: restart-service --admin URL [OPTION]... -- COMMAND...
@@ -21,6 +22,7 @@ Pauses the requests to a service, waits for its running payments, runs COMMAND, 
 Exits with 2 after a wrong option, with the status of a failed COMMAND, and with 1 after any other failure.'
 
 KEY=upstream.maintenance_mode
+GAUGES='/stats?filter=in_flight$|rq_active$|rq_pending_active$'
 POLL_SECONDS=0.5
 # How long to wait for requests that hold no claim, such as payments in shadow mode. A WebSocket would never end.
 UNCLAIMED_SECONDS=4
@@ -128,12 +130,20 @@ set_maintenance() {
     ask "$1" "/runtime_modify?${query#&}" --request POST --output /dev/null
 }
 
-# is_paused RUNTIME CLUSTER, where RUNTIME is the answer of /runtime.
-is_paused() {
-    local entry
-    entry=$(tr -d ' \n' <<<"$1" | tr '}' '\n' | grep -F "\"$KEY.$2\":")
-    [[ $entry == *'"final_value":"100"'* ]]
+# Prints the clusters that an Envoy pauses, one in each line.
+paused_clusters() {
+    local runtime
+    if ! runtime=$(ask "$1" /runtime); then
+        say "can't read /runtime at $1"
+        return 1
+    fi
+
+    # Each entry of that JSON gets a line of its own.
+    tr -d ' \n' <<<"$runtime" | tr '}' '\n' | grep -F '"final_value":"100"' | sed -n "s/.*\"$KEY\.\([^\"]*\)\".*/\1/p"
 }
+
+# has_line TEXT LINE
+has_line() { grep -qxF -e "$2" <<<"$1"; }
 
 resume_command() {
     local word words=("$0" --admin "$1")
@@ -146,18 +156,18 @@ resume_command() {
 }
 
 # Envoy answers "OK" to the pause of a cluster that it doesn't have.
-check_clusters() {
+check_envoy() {
     local admin=$1 listing cluster
-    if ! listing=$(ask "$admin" /clusters); then
-        say "$admin is no admin interface of Envoy, or its allow_paths lacks /clusters. For \`idempotency run\`, set \`admin\`"
+    if ! listing=$(ask "$admin" /clusters) || ! ask "$admin" "$GAUGES" >/dev/null; then
+        say "can't read /clusters and /stats at $admin. Check that Envoy's admin interface answers there, and its allow_paths. \`idempotency run\` opens it only with \`admin\`"
         return 1
     fi
 
     local known
     known=$(sed -n 's/::observability_name::.*//p' <<<"$listing")
     for cluster in "${named_clusters[@]:-payments}"; do
-        if ! grep -qxF -e "$cluster" <<<"$known"; then
-            say "$admin has no cluster $cluster. Give --cluster one of: ${known//$'\n'/, }"
+        if ! has_line "$known" "$cluster"; then
+            say "$admin has no cluster $cluster. Give --cluster the one that your service's route names, of: ${known//$'\n'/, }"
             return 1
         fi
     done
@@ -165,27 +175,27 @@ check_clusters() {
 
 # The end of this run's pause would also end that of another restart.
 check_not_paused() {
-    local admin=$1 runtime cluster
-    runtime=$(ask "$admin" /runtime) || fail "can't read $admin/runtime, so nothing was restarted"
+    local admin=$1 refusing cluster
+    refusing=$(paused_clusters "$admin") || fail 'nothing was restarted'
 
     while read -r cluster; do
-        if is_paused "$runtime" "$cluster"; then
+        if has_line "$refusing" "$cluster"; then
             fail "$cluster is paused already. Unless another restart is running, end that pause: $(resume_command "$admin")"
         fi
     done < <(clusters)
 }
 
 pause() {
-    local admin=$1 runtime cluster
+    local admin=$1 refusing cluster
     if ! set_maintenance "$admin" 100; then
-        say "$admin has not accepted the pause. Its file needs this last entry in layered_runtime.layers: { name: admin, admin_layer: {} }"
+        say "$admin has not accepted the pause. After a 503, add this last entry to layered_runtime.layers: { name: admin, admin_layer: {} }. After a 403, add /runtime_modify to allow_paths"
         return 1
     fi
     paused_at=$SECONDS
 
-    runtime=$(ask "$admin" /runtime) || return 1
+    refusing=$(paused_clusters "$admin") || return 1
     while read -r cluster; do
-        if ! is_paused "$runtime" "$cluster"; then
+        if ! has_line "$refusing" "$cluster"; then
             say "the pause of $cluster has no effect on $admin. The admin layer must be the last of layered_runtime.layers"
             return 1
         fi
@@ -194,31 +204,44 @@ pause() {
 
 # Ends the pause on one Envoy, or says how to.
 resume() {
-    local admin=$1 runtime
+    local admin=$1 refusing
     set_maintenance "$admin" '' 2>/dev/null && return 0
 
     # An Envoy without an admin layer refuses that call, and was never paused.
-    runtime=$(ask "$admin" /runtime) && [[ $runtime != *"$KEY"* ]] && return 0
+    refusing=$(paused_clusters "$admin") && [[ -z $refusing ]] && return 0
 
     say "can't end the pause on $admin. If that Envoy runs, it may refuse requests until you run: $(resume_command "$admin")"
     return 1
 }
 
+# With a wrong --cluster, Envoy would answer "OK", and stay paused.
 resume_all() {
-    local admin status=0
-    for admin in "$@"; do
-        resume "$admin" || status=1
+    local admin refusing status=0
+    for admin in "${admins[@]}"; do
+        if ! resume "$admin" || ! refusing=$(paused_clusters "$admin"); then
+            status=1
+        elif [[ -n $refusing ]]; then
+            say "$admin still pauses ${refusing//$'\n'/, }. To end that pause too, name it with --cluster"
+            status=1
+        fi
     done
     return "$status"
 }
 
-# Bash also runs this when a signal ends it.
 resume_at_exit() {
-    local status=$?
+    local status=$? admin
     trap '' HUP INT QUIT PIPE TERM
 
-    resume_all ${paused[@]+"${paused[@]}"} || exit 1
+    for admin in ${paused[@]+"${paused[@]}"}; do
+        resume "$admin" || status=1
+    done
     exit "$status"
+}
+
+# Bash also runs the trap for EXIT when a signal ends it. But without a trap of its own, a second Ctrl-C would cut that short.
+set_traps() {
+    trap resume_at_exit EXIT
+    trap 'trap "" INT; exit 130' INT
 }
 
 # has_no_requests LISTING GAUGES CLUSTER. A gauge that is missing, as behind a stats_matcher, proves nothing.
@@ -230,14 +253,14 @@ has_no_requests() {
     [[ $lines == *::rq_active::* ]] || return 1
 
     name=$(sed -n 's/.*::observability_name:://p' <<<"$lines")
-    grep -qxF "cluster.$name.upstream_rq_active: 0" <<<"$gauges" &&
-        grep -qxF "cluster.$name.upstream_rq_pending_active: 0" <<<"$gauges"
+    has_line "$gauges" "cluster.$name.upstream_rq_active: 0" &&
+        has_line "$gauges" "cluster.$name.upstream_rq_pending_active: 0"
 }
 
 # Either proof will do: in_flight also counts the payments of other services, and a cluster also counts WebSockets.
 has_no_payments() {
     local admin=$1 gauges listing cluster
-    gauges=$(ask "$admin" '/stats?filter=in_flight$|rq_active$|rq_pending_active$') || return 1
+    gauges=$(ask "$admin" "$GAUGES") || return 1
 
     local claims
     claims=$(grep -E '(^|\.)idempotency\.in_flight: ' <<<"$gauges")
@@ -276,11 +299,11 @@ restart() {
     local admin status
     command -v "${restart_command[0]}" >/dev/null || fail "${restart_command[0]}: no such command"
     for admin in "${admins[@]}"; do
-        check_clusters "$admin" || fail 'nothing was restarted'
+        check_envoy "$admin" || fail 'nothing was restarted'
         check_not_paused "$admin"
     done
 
-    trap resume_at_exit EXIT
+    set_traps
     for admin in "${admins[@]}"; do
         # A call that fails may still have taken effect.
         paused+=("$admin")
@@ -304,16 +327,23 @@ restart() {
 # The caller stops the service in any case, so one Envoy's failure must not leave the others unpaused.
 pause_all() {
     local admin status=0
+    set_traps
     for admin in "${admins[@]}"; do
-        if check_clusters "$admin" && pause "$admin"; then
+        if check_envoy "$admin"; then
             paused+=("$admin")
+            pause "$admin" || status=1
         else
             status=1
         fi
     done
 
-    ((${#paused[@]})) || return 1
-    await none_has_payments || fail "requests still run after $timeout s"
+    if ((${#paused[@]})) && ! await none_has_payments; then
+        say "requests still run after $timeout s"
+        status=1
+    fi
+
+    # From here on, the pause is the caller's to end.
+    paused=()
     return "$status"
 }
 
@@ -323,5 +353,5 @@ command -v curl >/dev/null || fail 'this needs curl'
 case $action in
     restart) restart ;;
     pause) pause_all ;;
-    resume) resume_all "${admins[@]}" ;;
+    resume) resume_all ;;
 esac

@@ -75,6 +75,7 @@ async fn the_drop_in_blocks_no_payment() {
         "systemctl stop shop",
         value("ExecStopPost=-"),
         "systemctl start shop",
+        value("ExecStartPost=-"),
     ];
 
     let tally = restart_under_load(&front, &mut shop, &restart.join("\n")).await;

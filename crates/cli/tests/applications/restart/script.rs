@@ -70,6 +70,21 @@ async fn a_signal_ends_the_pause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_wait_for_the_payments_ends_the_pause() {
+    let site = Site::behind_run().await;
+    let _running = begin_held(&site.front, &site.shop, payment).await;
+
+    for arguments in ["--pause", RESTART] {
+        let mut terminal = site.call(arguments);
+        eventually("it pauses", async || site.front.is_paused().await).await;
+        terminal.signal_all(libc::SIGINT);
+
+        assert_eq!(terminal.exit_code().await, Some(130), "{arguments}");
+        assert!(!site.front.is_paused().await, "{arguments}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn after_sigkill_the_pages_command_ends_the_pause() {
     let mut site = Site::behind_run().await;
     let mut killed = site.begin_restart().await;
@@ -81,6 +96,11 @@ async fn after_sigkill_the_pages_command_ends_the_pause() {
     assert_eq!(next.exit_code().await, Some(1));
     assert!(next.screen().contains("--resume"), "{}", next.screen());
     assert!(site.front.is_paused().await);
+
+    // With another cluster's name, it must not look like a success.
+    let mut mistaken = site.call("--cluster shop --resume");
+    assert_eq!(mistaken.exit_code().await, Some(1));
+    assert!(mistaken.screen().contains("still pauses payments"));
 
     let resume = page::command_for("resume", &site.front);
     Terminal::run(&resume, &mut site.shop).await;
@@ -105,7 +125,7 @@ async fn nothing_is_restarted_unless_every_envoy_has_paused() {
     let also = |admin| format!("--admin 'http://{admin}'");
     for (options, message) in [
         ("--cluster paymnets".to_owned(), "no cluster paymnets"),
-        (also(closed.addr()), "is no admin interface"),
+        (also(closed.addr()), "can't read /clusters"),
         (also(without_layer.admin()), "admin_layer"),
         (also(overridden.admin()), "has no effect"),
     ] {
