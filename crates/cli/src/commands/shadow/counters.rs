@@ -34,7 +34,8 @@ pub const OBJECTIONS: [Counter; 11] = [
         under_enforce: "the route's retry policy has sent these requests more than once. Under enforce, \
             the client gets the first error, and after a 500 its retry gets 424",
         advice: "find them by %UPSTREAM_REQUEST_ATTEMPT_COUNT% in your access log, and mend the \
-            cause. Envoy will still retry a failed connection",
+            cause, such as a restart of your service: docs/operate/restart.md. Envoy will still \
+            retry a failed connection",
     },
     Counter {
         name: "stored_with_retry_after",

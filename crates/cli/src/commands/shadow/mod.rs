@@ -14,7 +14,7 @@ use crate::output::{ERROR, GOOD, Output, STRONG};
 
 /// It is no condition of a pass, because the metrics don't show whether the service has restarted.
 const RESTART_ADVICE: &str = "A restart of your service can block payments. If this run had none, restart \
-    it once as docs/operate/restart.md says, and check again";
+    it once while clients pay and retry, as docs/operate/restart.md says, and check again";
 
 /// Say whether the rules in shadow mode are safe to enforce.
 ///

@@ -1,5 +1,7 @@
 //! The page's lines for each proxy, with the service stopped, killed and reloaded.
 
+use testkit::files::read;
+use testkit::merge::value_of;
 use testkit::{Request, eventually, unique_key};
 
 use crate::command::replaced;
@@ -122,6 +124,36 @@ async fn with_its_lines_apache_charges_once_and_an_outage_blocks_payments() {
 
     let reloaded = site.pay_during(Fault::Reload, WITH_BODY).await;
     assert_eq!(reloaded, BLOCKED_AFTER_ITS_RUN);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rule_that_treats_503_as_a_failure_replaces_the_lines_for_apache() {
+    let guarantees = read("docs/reference/guarantees.md");
+    let (_, section) = guarantees.split_once("## Treat 503 and 408").unwrap();
+    let statuses = section.split("```").nth(1).unwrap();
+    let rule_patch = value_of(statuses.strip_prefix("yaml").unwrap());
+
+    let shop = Shop::new(Server::PhpFpm).await;
+    let apache = Proxy::apache(&shop, "").await;
+    let mut site = Site {
+        front: Front::run_with(apache.addr(), &rule_patch).await,
+        _proxy: apache,
+        shop,
+    };
+
+    for fault in [Fault::KilledWorkers, Fault::Reload] {
+        let outcome = site.pay_during(fault, WITH_BODY).await;
+        assert_eq!((outcome.retry, outcome.runs), (424, 1), "{fault:?}");
+    }
+
+    // The 503 of a pause is Envoy's own, and still releases the key.
+    let key = unique_key();
+    let script = format!("restart-service --admin 'http://{}'", site.front.admin());
+    Terminal::run(&format!("{script} --pause"), &mut site.shop).await;
+    let first = status_printed_by(site.begin_payment(&key, WITH_BODY)).await;
+    Terminal::run(&format!("{script} --resume"), &mut site.shop).await;
+
+    assert_eq!(site.retry(&key, WITH_BODY, first).await, RAN_ON_RETRY);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -38,11 +38,11 @@ impl Proxy {
         Self::Nginx(Nginx::start("http", port, &settings).await)
     }
 
-    /// It hands PHP files to PHP-FPM as Debian's own configuration does.
+    /// It hands PHP files to PHP-FPM as Debian's own configuration does, and one of them serves all paths.
     pub async fn apache(shop: &Shop, lines: &str) -> Self {
         let port = Port::new();
         let mut settings = String::new();
-        for module in "mpm_event authz_core dir proxy proxy_fcgi rewrite".split(' ') {
+        for module in "mpm_event authz_core proxy proxy_fcgi rewrite".split(' ') {
             settings +=
                 &format!("LoadModule {module}_module /usr/lib/apache2/modules/mod_{module}.so\n");
         }
@@ -53,12 +53,15 @@ impl Proxy {
             Group #65534
             PidFile pid
             ErrorLog error.log
-            DocumentRoot {root}
             <FilesMatch "\.php$">
                 SetHandler "proxy:fcgi://{service}"
             </FilesMatch>
-            FallbackResource /shop.php
-            {lines}"#,
+            <VirtualHost *>
+                DocumentRoot {root}
+                {lines}
+                RewriteEngine on
+                RewriteRule ^ /shop.php [L]
+            </VirtualHost>"#,
             listen = port.addr(),
             root = shop.folder().display(),
             service = shop.addr(),
