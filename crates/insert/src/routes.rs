@@ -297,7 +297,8 @@ impl Routes {
     fn uncovered_warning(&self, plan: &Plan) -> Option<Diagnostic> {
         let message = format!(
             "the route's {} requests that no rule covers are no longer retried, because {}\n  -> \
-             remove that cause, or give the paths that need retries a route of their own in front of this one",
+             remove that cause. Or give each path that needs retries a route of its own in front of this \
+             one, and then ignore this warning",
             self.methods.join(" and "),
             plan.uncovered_loss?.reason()
         );
