@@ -2,14 +2,7 @@
 {{- $redis := .Values.redis }}
 {{- $postgres := include "idempotency.postgres" . | fromJson }}
 {{- $store := .Values.store }}
-{{- $hasSidecar := include "idempotency.storeHasSidecar" . }}
-{{- $annotations := dict "prometheus.io/scrape" "true" "prometheus.io/port" "9001" "prometheus.io/path" "/metrics" }}
-{{- $_ := set $annotations "envoy-idempotency/records" (include "idempotency.recordsConfiguration" .) }}
-{{- $_ := set $annotations "kubectl.kubernetes.io/default-container" "store" }}
-{{- if $hasSidecar }}
-  {{- /* By default a sidecar ends after 5 seconds, before the store has drained. */}}
-  {{- $_ := set $annotations "proxy.istio.io/config" (toJson (dict "terminationDrainDuration" "30s" "holdApplicationUntilProxyStarts" true)) }}
-{{- end -}}
+{{- $hasSidecar := include "idempotency.storeHasSidecar" . -}}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -25,7 +18,7 @@ spec:
   template:
     metadata:
       labels: {{- include "idempotency.storePodLabels" . | nindent 8 }}
-      annotations: {{- mergeOverwrite $annotations $store.podAnnotations | toYaml | nindent 8 }}
+      annotations: {{- include "idempotency.recordsAnnotations" (list . "store") | nindent 8 }}
     spec:
       {{- include "idempotency.pod" . | nindent 6 }}
       serviceAccountName: {{ $name }}
@@ -58,44 +51,20 @@ spec:
         - --admin-listen={{ $store.bindAddress }}:9001
         - --drain-time=10s
         - {{ print "--key-prefix=" (dig "store" "redis" "key_prefix" "idem:" .Values.filter) | quote }}
-        {{- with $redis.user }}
-        - {{ print "--redis-user=" . | quote }}
-        {{- end }}
-        {{- if $redis.cluster }}
-        - --cluster
-        {{- end }}
-        {{- with $redis.sentinel }}
-        - {{ print "--sentinel=" . | quote }}
+        {{- range include "idempotency.databaseArguments" . | fromJsonArray }}
+        - {{ quote . }}
         {{- end }}
         {{- with $redis.minReplicas }}
         - --min-replicas={{ . }}
-        {{- end }}
-        {{- if $redis.caSecret }}
-        - --redis-ca=/etc/redis/ca/ca.crt
-        {{- end }}
-        {{- if $redis.clientSecret }}
-        - --redis-client-cert=/etc/redis/client/tls.crt
-        - --redis-client-key=/etc/redis/client/tls.key
-        {{- end }}
-        {{- if $postgres.passwordSecret.name }}
-        - --store-password-file=/etc/postgres/password/{{ $postgres.passwordSecret.key }}
         {{- end }}
         {{- with $postgres.sizeLimit }}
         - --store-limit={{ . }}
         {{- end }}
         env:
-        {{- if $postgres.url }}
-        - { name: IDEMPOTENCY_STORE_URL, value: {{ include "idempotency.postgresUrl" . | quote }} }
-        {{- else }}
-        - { name: IDEMPOTENCY_REDIS_URL, value: {{ quote $redis.url }} }
-        {{- end }}
-        {{- range $variable, $secret := dict "REDIS_PASSWORD" $redis.passwordSecret "IDEMPOTENCY_STORE_TOKEN" $store.tokenSecret }}
-        {{- if $secret.name }}
-        - name: {{ $variable }}
-          valueFrom: { secretKeyRef: {{ toJson $secret }} }
-        {{- end }}
-        {{- end }}
+        {{- include "idempotency.databaseVariables" . | trim | nindent 8 }}
         {{- with $store.tokenSecret.name }}
+        - name: IDEMPOTENCY_STORE_TOKEN
+          valueFrom: { secretKeyRef: {{ toJson $store.tokenSecret }} }
         - name: IDEMPOTENCY_STORE_SECOND_TOKEN
           valueFrom: { secretKeyRef: { name: {{ quote . }}, key: previous-token, optional: true } }
         {{- end }}
@@ -110,38 +79,10 @@ spec:
           # Proxies connect to a pod that is cut off until three of these have failed.
           periodSeconds: 1
           timeoutSeconds: 1
-      {{- $folder := "/etc/redis" }}
-      {{- $secrets := dict "ca" $redis.caSecret "client" $redis.clientSecret }}
-      {{- if $postgres.url }}
-        {{- $folder = "/etc/postgres" }}
-        {{- $secrets = dict "ca" $postgres.caSecret "client" $postgres.clientSecret "password" $postgres.passwordSecret.name }}
-      {{- end }}
         # For the record commands, by `kubectl exec`.
         workingDir: /etc/idempotency
-        volumeMounts:
-        {{- range $volume, $secret := $secrets }}
-        {{- if $secret }}
-        - { name: {{ $volume }}, mountPath: {{ $folder }}/{{ $volume }}, readOnly: true }
-        {{- end }}
-        {{- end }}
-        - { name: records, mountPath: /etc/idempotency, readOnly: true }
-      volumes:
-      {{- range $volume, $secret := $secrets }}
-      {{- if $secret }}
-      {{- if eq $volume "password" }}
-      {{- /* The Secret of an operator such as CloudNativePG has further keys. */}}
-      {{- $key := quote $postgres.passwordSecret.key }}
-      - { name: password, secret: { secretName: {{ quote $secret }}, items: [ { key: {{ $key }}, path: {{ $key }} } ] } }
-      {{- else }}
-      - { name: {{ $volume }}, secret: { secretName: {{ quote $secret }} } }
-      {{- end }}
-      {{- end }}
-      {{- end }}
-      - name: records
-        downwardAPI:
-          items:
-          - path: records.json
-            fieldRef: { fieldPath: "metadata.annotations['envoy-idempotency/records']" }
+        volumeMounts: {{- include "idempotency.recordsMounts" . | trim | nindent 8 }}
+      volumes: {{- include "idempotency.recordsVolumes" . | trim | nindent 6 }}
 ---
 apiVersion: v1
 kind: Service
