@@ -17,6 +17,7 @@ mod helm_test;
 mod losses;
 mod release;
 mod second_route;
+mod settle;
 mod spellings;
 mod targets;
 mod unusual;

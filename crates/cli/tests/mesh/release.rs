@@ -154,7 +154,10 @@ impl Release {
     }
 
     fn deployment(&self) -> &Value {
-        self.site.cluster.all("Deployment").next().unwrap()
+        let mut deployments = self.site.cluster.all("Deployment");
+        deployments
+            .find(|deployment| deployment["metadata"]["name"] == "idempotency-store")
+            .unwrap()
     }
 
     fn container(&self) -> &Value {

@@ -130,6 +130,11 @@ names it in its notes, so that what an earlier chart accepted still upgrades. Th
     {{- $secrets = append $secrets (list $there $.Values.envoyGateway.protectSecret .) }}
   {{- end }}
 {{- end }}
+{{- if include "idempotency.hasSettle" . }}
+  {{- range include "idempotency.settleVariables" . | fromJsonArray }}
+    {{- $secrets = append $secrets (list $here $.Values.settle.secret .) }}
+  {{- end }}
+{{- end }}
 {{- range $secrets }}
   {{- $name := index . 1 }}
   {{- if and $name (not (dig "data" (last .) "" (lookup "v1" "Secret" (first .) $name))) }}

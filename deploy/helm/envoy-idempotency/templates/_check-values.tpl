@@ -66,6 +66,7 @@
 {{- include "idempotency.checkDetached" . }}
 {{- include "idempotency.checkFilter" . }}
 {{- include "idempotency.checkGrpc" . }}
+{{- include "idempotency.checkSettle" . }}
 {{- include "idempotency.checkModuleTakesTables" . }}
 {{- end }}
 

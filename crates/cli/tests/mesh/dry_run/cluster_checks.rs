@@ -6,6 +6,7 @@ use testkit::deep_merge;
 use super::api_server::ApiServer;
 use super::detached::the_install_refuses;
 use super::helm::assert_refused;
+use crate::settle::with_settle;
 
 const GATEWAY_API: &str = "gateway.networking.k8s.io";
 
@@ -55,6 +56,7 @@ pub fn istio(server: &ApiServer) {
         ("istio-sidecar", r#"{"store": {"tokenSecret": {"name": "t"}}}"#, "variable IDEMPOTENCY_STORE_TOKEN"),
         ("istio-sidecar", r#"{"redis": {"passwordSecret": {"key": "other"}}}"#, "Secret redis with the key other"),
         ("istio-sidecar", super::ON_POSTGRES, "Secret db with the key secret"),
+        ("istio-sidecar", &with_settle("{}"), "Secret settle with the key IDEMPOTENCY_SETTLE_SECRET"),
         ("istio-gateway", r#"{"module": {"url": "file:///module/a.wasm"}}"#, "has no volume with /module/a.wasm"),
         ("istio-waypoint", r#"{"services": ["pay"]}"#, "has no Service pay"),
         ("istio-gateway", r#"{"imagePullSecret": "pull"}"#, "Secret pull with the key .dockerconfigjson"),

@@ -20,8 +20,10 @@ use testkit::files::{files, read};
 use api_server::ApiServer;
 use helm::{TARGETS, render};
 
+use crate::settle::with_settle;
+
 /// Values that bring out the parts of the templates that the examples leave out.
-const OPTIONAL: &str = r#"{
+pub const OPTIONAL: &str = r#"{
     "imagePullSecret": "registry",
     "module": {"digest": "sha256:0000000000000000000000000000000000000000000000000000000000000000"},
     "redis": {"user": "u", "caSecret": "ca", "clientSecret": "client", "sentinel": "main", "minReplicas": 1},
@@ -40,7 +42,7 @@ const OPTIONAL: &str = r#"{
 }"#;
 
 /// PostgreSQL in place of an example's Redis, with each of its values.
-const ON_POSTGRES: &str = r#"{
+pub const ON_POSTGRES: &str = r#"{
     "redis": {"url": "", "passwordSecret": {"name": ""}},
     "postgres": {
         "url": "postgres://shop@db.example:5432/payments", "passwordSecret": {"name": "db", "key": "secret"},
@@ -73,9 +75,10 @@ fn accepts_each_target(server: &ApiServer) {
     let mut at_address = json!({"module": module});
     let of_istio = at_address.to_string();
     at_address["module"]["caSecret"] = json!("ca");
+    let optional = with_settle(OPTIONAL);
     let usual = TARGETS
         .into_iter()
-        .flat_map(|target| [(target, "{}"), (target, OPTIONAL)]);
+        .flat_map(|target| [(target, "{}"), (target, optional.as_str())]);
     let rendered: Vec<String> = usual
         .chain([
             ("istio-gateway", direct),
