@@ -10,7 +10,7 @@ use testkit::cli::Cli;
 use testkit::mesh::{Proxy, Role};
 use testkit::mesh_site::{HOST, Site};
 
-use crate::dry_run::helm::{TARGETS, helm, output, resources};
+use crate::dry_run::helm::{TARGETS, documents, helm, output, resources};
 use crate::release::Release;
 
 #[test]
@@ -39,7 +39,7 @@ fn the_pod_calls_as_a_client_does_and_no_policy_or_plugin_selects_it() {
         );
         assert_eq!(
             annotations["helm.sh/hook-delete-policy"],
-            "before-hook-creation"
+            "before-hook-creation,hook-succeeded"
         );
         assert_eq!(pod["spec"]["restartPolicy"], "Never");
 
@@ -154,6 +154,31 @@ fn on_istio_it_first_pushes_the_settings_to_the_proxies_of_the_release() {
                 push["metadata"]["annotations"]["helm.sh/hook-delete-policy"],
                 "before-hook-creation,hook-succeeded,hook-failed"
             );
+        }
+    }
+}
+
+/// Helm 4.2.0 prints the log of the pod with each hook's name, and fails if there is none.
+#[test]
+fn each_hook_names_another_pod_and_is_deleted_when_the_test_has_passed() {
+    let values = r#"{"verify": {"secret": "request"}}"#;
+    let name = |resource: &Value| resource["metadata"]["name"].clone();
+
+    for target in TARGETS {
+        let rendered = resources(target, values);
+        let mut pods = test_hooks(&rendered);
+        pods.retain(|hook| hook["kind"] == "Pod");
+        let documents = documents(target, values);
+        let hooks = test_hooks(&documents);
+
+        assert_eq!(pods.len(), 2, "{target}");
+        assert_eq!(
+            Vec::from_iter(hooks.iter().copied().map(name)),
+            Vec::from_iter(pods.into_iter().map(name))
+        );
+        for hook in hooks {
+            let policy = hook["metadata"]["annotations"]["helm.sh/hook-delete-policy"].as_str();
+            assert!(policy.unwrap().contains("hook-succeeded"), "{hook}");
         }
     }
 }

@@ -1,10 +1,10 @@
 {{- $verify := .Values.verify }}
-{{- $annotations := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation" }}
+{{- $annotations := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" (include "idempotency.testPodDeletion" .) }}
 {{- if eq .Values.target "istio-sidecar" }}
   {{- /* A native sidecar is ready before the command starts and ends with it. Beside any other, Helm could not read the log. */}}
   {{- $_ := set $annotations "sidecar.istio.io/nativeSidecar" "true" }}
 {{- end -}}
-# Not a Job, which would replace a lost pod and send the requests again. The pod stays until the next test, for its log.
+# Not a Job, which would replace a lost pod and send the requests again. A pod that fails stays until the next test, for its log.
 apiVersion: v1
 kind: Pod
 metadata:

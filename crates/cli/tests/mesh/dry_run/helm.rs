@@ -25,8 +25,20 @@ pub fn render(target: &str, values: &str) -> Result<String, String> {
     )
 }
 
-/// What [`render`] prints, parsed.
+/// The resources that [`render`] prints, with the items of a list in its place.
 pub fn resources(target: &str, values: &str) -> Vec<Value> {
+    let mut resources = vec![];
+    for document in documents(target, values) {
+        match document["items"].as_array() {
+            Some(items) => resources.extend_from_slice(items),
+            None => resources.push(document),
+        }
+    }
+    resources
+}
+
+/// What [`render`] prints, parsed.
+pub fn documents(target: &str, values: &str) -> Vec<Value> {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, render(target, values).unwrap()).unwrap();
     documents_of(file.path().to_str().unwrap())

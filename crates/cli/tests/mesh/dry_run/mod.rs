@@ -96,10 +96,14 @@ fn accepts_each_target(server: &ApiServer) {
         ])
         .map(|(target, values)| render(target, values).unwrap())
         .collect();
-    let accepted = server.dry_run(&rendered.concat()).unwrap();
+    let rendered = rendered.concat();
+
+    let accepted = server.dry_run(&rendered).unwrap();
+    let count = |text| rendered.matches(text).count();
+    let items_of_lists = count("\n  apiVersion: ");
     assert_eq!(
         accepted.lines().count(),
-        rendered.concat().matches("\nkind: ").count(),
+        count("\nkind: ") - count("\nkind: List") + items_of_lists,
         "{accepted}"
     );
 }
