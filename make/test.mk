@@ -67,12 +67,14 @@ test-mesh: setup setup-redis build build-tests ## test the Helm chart with a Kub
 	@$(WITH_NATIVE_HOOKS) $(CARGO_TEST) --test mesh -- $(ARGS)
 
 .PHONY: cluster-test
+cluster-test: ONLY_SOME_CASES = $(filter --only%,$(ARGS))
 cluster-test: ## follow the guides on a cluster with Istio or Envoy Gateway; CONTEXT=NAME ARGS='sidecar gateway', see docs/dev/testing.md
 	@[ '$(origin CONTEXT)' = 'command line' ] && [ -n '$(CONTEXT)' ] || { echo 'usage: make cluster-test CONTEXT=NAME, with the context of a test cluster' >&2; exit 2; }
 	@scripts/require.sh python3 curl git openssl skopeo helm kubectl
 	@$(if $(IMAGES),,$(MAKE) images)
-	@$(if $(RELEASED),,$(MAKE) $(RELEASED_IMAGES))
-	@python3 -B tests/cluster/main.py --context '$(CONTEXT)' --images '$(or $(IMAGES),dist/images)' --released '$(or $(RELEASED),$(RELEASED_IMAGES))' $(ARGS)
+	@$(if $(RELEASED)$(ONLY_SOME_CASES),,$(MAKE) $(RELEASED_IMAGES))
+	@python3 -B tests/cluster/main.py --context '$(CONTEXT)' --images '$(or $(IMAGES),dist/images)' \
+	    $(if $(ONLY_SOME_CASES),,--released '$(or $(RELEASED),$(RELEASED_IMAGES))') $(ARGS)
 
 # The chart and the images of 0.7.0. They are built outside the checkout, whose .cargo/config.toml Cargo would apply.
 RELEASED_IMAGES := target/released-images-0.7.0

@@ -12,6 +12,7 @@ import uuid
 
 from losses import Losses
 from namespace import MALFORMED_KEY, QUICK
+from restarts import Restarts
 from shell import expect, until
 
 # The VM of the old module may end before its execution does.
@@ -25,7 +26,7 @@ STORE = "deployment/idempotency-store"
 WITH_GRPC = "--set filter.defaults.grpc=protect"
 
 
-class Cases(Losses):
+class Cases(Losses, Restarts):
     def check_refusal(self, words, flags="", manifests=None):
         if manifests:
             self.shell.apply(manifests)

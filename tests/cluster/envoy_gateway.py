@@ -45,9 +45,15 @@ class EnvoyGateway(Operations, Shadow):
     page = "deploy/envoy-gateway.md"
     metrics_port = 19001
 
+    def check_only_restarts(self):
+        self.create_gateway()
+        self.install()
+        self.check_restarts()
+
     def check(self):
         self.create_gateway()
-        self.follow_guide()
+        self.install()
+        self.check_without_shadow_mode()
         self.check_policy_status("envoyextensionpolicy")
         self.check_policy_status("clienttrafficpolicy")
         self.check_backstop("EnvoyExtensionPolicy/idempotency")
@@ -75,6 +81,7 @@ class EnvoyGateway(Operations, Shadow):
         with self.load("a rollout of the service and of the controller"):
             self.restart("deployment/payments")
             self.restart(CONTROLLER, SYSTEM)
+        self.check_restarts()
         self.check_recoveries()
         self.check_store()
         self.check_module_change()
@@ -131,7 +138,7 @@ class EnvoyGateway(Operations, Shadow):
     def registry_values(self):
         return "module: { caSecret: registry }\n" if self.settings.registry_ca else ""
 
-    def follow_guide(self):
+    def install(self):
         if self.settings.registry_ca:
             self.run(f"kubectl create secret generic registry --from-file=ca.crt={shlex.quote(self.settings.registry_ca)}")
         self.shell.write("values.yaml", self.guide("values") + self.registry_values())
@@ -141,7 +148,6 @@ class EnvoyGateway(Operations, Shadow):
         for value in ["routeTable", "envoyGateway.backstop"]:
             advice = printed.partition(f"add to `{value}`:")[2].split("\n\n")[0]
             expect(self.table("unlisted") in advice, f"the notes don't name the listener that {value} lacks: {printed}")
-        self.check_without_shadow_mode()
 
     def conditions_of(self, kind):
         policy = json.loads(self.run(f"kubectl get {kind} idempotency -o json"))

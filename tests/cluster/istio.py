@@ -98,6 +98,12 @@ class Istio(Stale):
     metrics_port = 15090
 
     def follow_guide(self, values, pods):
+        self.install(values, pods)
+        self.check_stale_proxy()
+        self.check_without_shadow_mode()
+        self.check_backstop("WasmPlugin/idempotency")
+
+    def install(self, values, pods):
         """The arguments name blocks of the guide. Those of `pods` write the patch and set the guide's variables."""
         self.shell.write("values.yaml", self.guide(values))
         without_secrets = "--set redis.passwordSecret.name= --set postgres.passwordSecret.name="
@@ -109,9 +115,6 @@ class Istio(Stale):
         self.settle(self.proxies)
         notes = self.run(prepare + self.guide("install"))
         self.check_from_shadow_mode(notes, self.proxies, self.namespace, prepare + self.guide("restart") + self.guide("test"))
-        self.check_stale_proxy()
-        self.check_without_shadow_mode()
-        self.check_backstop("WasmPlugin/idempotency")
 
     def remove(self):
         self.check_removal(f"PROXIES={self.proxies}\n" + self.guide("restart"))
@@ -254,7 +257,7 @@ class Gateway(Istio):
     proxies = "deployment/istio-ingressgateway"
     database = "postgres"
 
-    def check(self):
+    def create_gateway(self):
         self.url = "http://istio-ingressgateway"
         self.names |= {
             "istio-system": self.namespace,
@@ -265,6 +268,14 @@ class Gateway(Istio):
         }
         self.apply("istio-gateway.yaml")
         self.settle(self.proxies)
+
+    def check_only_restarts(self):
+        self.create_gateway()
+        self.install("values", ["pods", "gateway-names"])
+        self.check_restarts(with_sidecar=True)
+
+    def check(self):
+        self.create_gateway()
         self.follow_guide("values", ["pods", "gateway-names"])
         self.check_refusal("http.8080", "--set routeTable=http.80")
         self.check_refusal(f"VirtualService {self.namespace}/admins", manifests=BY_CLAIM)
@@ -280,6 +291,7 @@ class Gateway(Istio):
         with self.load("a rollout of the service and of istiod"):
             self.restart("deployment/payments")
             self.restart("deployment/istiod", "istio-system")
+        self.check_restarts(with_sidecar=True)
         self.check_store()
         self.run(self.upgrade(WITH_GRPC))
         self.check_grpc(self.url)

@@ -18,6 +18,7 @@ from shell import ROOT, Failure, Shell, block, expect
 from waypoint import Waypoint
 
 TARGETS = {"sidecar": Sidecar, "gateway": Gateway, "gateway-api": GatewayApi, "waypoint": Waypoint, "envoy-gateway": EnvoyGateway}
+WITH_RESTARTS = ["gateway", "envoy-gateway"]
 IMAGES = {"NODE_IMAGE": "node:22-alpine", "REDIS_IMAGE": "redis:7-alpine", "POSTGRES_IMAGE": "postgres:17-alpine"}
 
 
@@ -71,39 +72,56 @@ def installed(shell):
     return [name for name in TARGETS if has[name]], envoy_class
 
 
+def prepare_whole_run(shell, settings, released):
+    """Adds the settings for the outages of the registry, the change of the module, and the upgrade."""
+    settings.registry_stop, settings.registry_start = required("REGISTRY_STOP"), required("REGISTRY_START")
+    settings.released_chart, _, settings.released_module, settings.released_command = push(shell, released, f"{settings.registry}/released")
+    settings.other_module = push_other_module(shell, settings.registry)
+
+
 def check(arguments, folder):
     settings = types.SimpleNamespace(context=arguments.context, registry=required("REGISTRY"), registry_ca=os.environ.get("REGISTRY_CA"))
-    settings.registry_stop, settings.registry_start = required("REGISTRY_STOP"), required("REGISTRY_START")
     shell = Shell(arguments.context, folder / "images", "default")
     present, envoy_class = installed(shell)
     expect(present, "the cluster has neither Istio nor a GatewayClass of Envoy Gateway")
     expect(set(arguments.targets) <= set(present), f"the cluster has only the targets {', '.join(present)}")
     settings.variables = {"GATEWAY_CLASS": envoy_class, **{name: os.environ.get(name, default) for name, default in IMAGES.items()}}
     settings.chart, settings.version, settings.module, settings.command = push(shell, arguments.images.resolve(), settings.registry)
-    settings.released_chart, _, settings.released_module, settings.released_command = push(shell, arguments.released.resolve(), f"{settings.registry}/released")
-    settings.other_module = push_other_module(shell, settings.registry)
     settings.cli_folder = unpack_cli(shell, arguments.images.resolve())
+
+    if arguments.only:
+        present = [name for name in present if name in WITH_RESTARTS]
+    else:
+        prepare_whole_run(shell, settings, arguments.released.resolve())
 
     chosen = arguments.targets or present
     for name in chosen:
         target = TARGETS[name](name, settings, folder)
         target.create()
-        target.check()
+        if arguments.only:
+            target.check_only_restarts()
+        else:
+            target.check()
         # A failure leaves the namespace, for a look at its pods.
         target.delete()
-    print(f"passed: {', '.join(chosen)}. Not run: {', '.join(name for name in TARGETS if name not in chosen) or 'nothing'}.")
+    part = f" (only {arguments.only})" if arguments.only else ""
+    print(f"passed{part}: {', '.join(chosen)}. Not run: {', '.join(name for name in TARGETS if name not in chosen) or 'nothing'}.")
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--context", required=True)
     parser.add_argument("--images", type=pathlib.Path, required=True, help="what `make images` has built")
-    parser.add_argument("--released", type=pathlib.Path, required=True, help="the same of 0.7.0")
+    extent = parser.add_mutually_exclusive_group(required=True)
+    extent.add_argument("--released", type=pathlib.Path, help="the same of 0.7.0")
+    extent.add_argument("--only", choices=["restarts"], help="only the guide's installation, and the restarts of the service")
     parser.add_argument("targets", nargs="*", help=f"of {', '.join(TARGETS)}; by default all that the cluster has")
     arguments = parser.parse_args()
     # To kubectl, an empty name means the current context.
     if not arguments.context:
         parser.error("--context is empty")
+    if arguments.only and not set(arguments.targets) <= set(WITH_RESTARTS):
+        parser.error(f"--only restarts: choose among {', '.join(WITH_RESTARTS)}")
     with tempfile.TemporaryDirectory() as folder:
         try:
             check(arguments, pathlib.Path(folder))

@@ -104,12 +104,17 @@ class Namespace:
 
     @contextlib.contextmanager
     def load(self, case, kinds=MIXED, also=(), after=25, rate=5, may_refuse=True):
-        """Pays `rate` times a second, and `after` times more at the end. Each payment must run once and end with 201, or as `also` says."""
+        """Pays `rate` times a second, and `after` times more at the end. Each payment must run once and end with 201, or as `also` says.
+
+        Yields a dict, which afterwards has how many payments came to each end.
+        """
+        final = {}
         self.ask("start", url=f"{self.url}/payments", host=self.host, rate=rate, kinds=kinds)
         self.ask("more", count=10)
-        yield
+        yield final
         self.ask("more", count=after)
         counts = self.ask("stop")
+        final |= counts["ends"]
         ends = [f"{count} x {end}" for end, count in counts["ends"].items()]
         self.report(case, "; ".join(ends + [f"on the way {refusal}" for refusal in counts["refusals"]]))
         expect(PAID in counts["ends"] and set(counts["ends"]) <= {PAID, *also}, f"{case}: {counts}")

@@ -10,6 +10,8 @@ from shell import expect, until
 # The guides say that the retry of a payment from before the change runs once more.
 FROM_SHADOW_MODE = ("201 and another 201, ran 2",)
 PASSED = r"PASS: \d+ claimed, and no counter speaks against enforcing"
+# Only from this version of Helm can the chart delete the pods of its test.
+DELETES_AFTER_LOGS = (4, 0, 5)
 
 
 class Shadow(Cases):
@@ -21,6 +23,7 @@ class Shadow(Cases):
         with self.older_connections("connections from shadow mode"), self.load("the change to enforcing", QUICK, also=FROM_SHADOW_MODE):
             printed = self.run(self.guide("compare") + self.guide("enforce") + last_steps)
         expect("WARNING" not in notes + printed, notes + printed)
+        self.check_test_pods(printed)
         self.report("the guide", f"helm test passes at the first try; {len((notes + printed).splitlines())} lines of output")
         return printed
 
@@ -47,14 +50,28 @@ class Shadow(Cases):
                 answers = [self.send(key=key) for _ in range(2)]
                 expect([(answer["status"], answer["runs"]) for answer in answers] == [(201, 1), (201, 2)], f"in shadow mode: {answers}")
 
-            verdicts = [self.verdict_of(pod) for pod in pods]
-            return not any(verdict.startswith(("NO EVIDENCE", "UNREADABLE")) for verdict in verdicts) and verdicts
+            verdicts = self.shadow_verdicts(proxies)
+            return len(verdicts) == len(pods) and not any(verdict.startswith(("NO EVIDENCE", "UNREADABLE")) for verdict in verdicts) and verdicts
 
         verdicts = until("each proxy has claimed a key", verdicts_with_evidence)
         expect(all(re.fullmatch(PASSED, verdict) for verdict in verdicts), f"the shadow run: {verdicts}")
         self.report("shadow mode", f"each retry ran again; the manual's check prints {' and '.join(verdicts)}")
 
-    def verdict_of(self, pod):
-        ended = self.shell.attempt(f"POD={pod['metadata']['name']}\n" + self.guide("check"))
-        expect((ended.returncode == 0) == ("PASS" in ended.stdout), ended.stdout + ended.stderr)
-        return ended.stdout.removeprefix("standard input").strip()
+    def shadow_verdicts(self, proxies):
+        """The first line of each verdict. The guide's loop ends at the first proxy that doesn't pass."""
+        ended = self.shell.attempt(f"PROXIES={proxies}\n" + self.guide("check"))
+        verdicts = re.findall(r"(?m)^standard input\s*(.*)", ended.stdout)
+        has_passed = bool(verdicts) and verdicts[-1].startswith("PASS")
+        expect((ended.returncode == 0) == has_passed, ended.stdout + ended.stderr)
+        return verdicts
+
+    def check_test_pods(self, printed):
+        """`printed` has the output of one `helm test --logs`."""
+        version = re.search(r"v(\d+)\.(\d+)\.(\d+)", self.run("helm version --short")).groups()
+        if tuple(map(int, version)) < DELETES_AFTER_LOGS:
+            return
+
+        logs = re.findall(r"(?m)^POD LOGS: (\S+)", printed)
+        expect(len(logs) == len(set(logs)) == 2, f"helm test has printed the logs of {logs}")
+        left = self.run("kubectl get pods -l 'app.kubernetes.io/component in (wait, verify)' -o name")
+        expect(not left, f"helm test has left {left}")

@@ -12,6 +12,7 @@ const RETRIED = [0, 409, 500, 502, 503, 504];
 const COMMANDS_PER_SECOND = 5;
 const ledger = new Map();
 const runs = (key) => ledger.get(key)?.size ?? 0;
+const closedKeys = new Set();
 const spans = [];
 let load;
 let held;
@@ -47,14 +48,18 @@ function keptConnections(url, count) {
 }
 
 // One payment, and later the same again. With `leaves`, the first try ends after a second, and no connection waits for the service.
-async function pay({ url, patience = 90, ...target }, { delay, leaves, status = 201, ...content }, refusals) {
+// With `awaitsSettle`, the client also retries a 424.
+async function pay({ url, patience = 90, ...target }, { delay, leaves, awaitsSettle, status = 201, ...content }, refusals) {
   const request = { url: `${url}?delay=${delay}&status=${status}`, ...target, ...content };
+  let wasBlocked = false;
   const ask = async () => {
     for (const end = Date.now() + patience * 1000; ; await sleep(1000)) {
       const answer = await send(request);
       const reason = /problems\/([a-z-]+)/.exec(answer.body)?.[1] ?? answer.body.slice(0, 40);
       if (answer.status !== 201) (refusals[`${answer.status} ${reason}`] ??= []).push(Date.now());
-      if (!RETRIED.includes(answer.status) || Date.now() > end) return answer;
+      const isUnsettled = Boolean(awaitsSettle) && answer.status === 424;
+      wasBlocked ||= isUnsettled;
+      if (!(isUnsettled || RETRIED.includes(answer.status)) || Date.now() > end) return answer;
     }
   };
   if (leaves) await send({ ...request, timeout: 1 }).then(() => sleep(delay * 1000));
@@ -62,7 +67,8 @@ async function pay({ url, patience = 90, ...target }, { delay, leaves, status = 
   await sleep(1000);
   const second = await ask();
   const isSame = first.status === second.status && (first.status !== 201 || first.body === second.body);
-  return { key: request.key, end: isSame ? `${first.status}` : `${first.status} and another ${second.status}` };
+  const end = isSame ? `${first.status}` : `${first.status} and another ${second.status}`;
+  return { key: request.key, end: wasBlocked ? `424 and then ${end}` : end };
 }
 
 // On a busy node the store can time out. Nothing has run then, so the client tries again with the same key.
@@ -82,7 +88,18 @@ async function payOn(agent, target) {
 }
 
 const commands = {
-  ran: ({ key, id }) => ledger.set(key, (ledger.get(key) ?? new Set()).add(id)).size,
+  // Answers whether the payment may run.
+  ran({ key, id }) {
+    if (closedKeys.has(key)) return false;
+    ledger.set(key, (ledger.get(key) ?? new Set()).add(id));
+    return true;
+  },
+  // Answers the ID of the key's execution. Without one, a request that is still on its way must not run.
+  close({ key }) {
+    const [id = null] = ledger.get(key) ?? [];
+    if (!id) closedKeys.add(key);
+    return id;
+  },
   // Zipkin's collector, for the gateway's tracer.
   "api/v2/spans": (batch) => spans.push(...batch),
   urlsOfTrace: ({ id }) => spans.filter((span) => span.traceId === id).map((span) => span.tags?.["http.url"] ?? ""),

@@ -1,0 +1,124 @@
+"""The cases in which the service's pods are replaced or killed, with the guides' steps for them."""
+
+import json
+import uuid
+
+from namespace import PAID, QUICK, Namespace
+from shell import ROOT, expect, until
+
+SERVICE = "deployment/payments"
+SETTLE = "deployment/idempotency-settle"
+CHART_PAGE = "reference/chart.md"
+ROLLOUTS = 3
+# Enough for a payment to meet a pod in the moment before the proxies know that it is leaving.
+ROLLOUT_RATE = 20
+# These still run when the pod's sleep ends.
+WITH_SLOW = [*QUICK * 9, {"delay": 8}]
+NEVER_RAN = "424, ran 0"
+SETTLED_AS_PAID = "424 and then 201, ran 1"
+SETTLED_AS_CANCELLED = "424 and then 410, ran 0"
+REFUSED_PAYMENTS = 10
+TO_CLOSED_PORT = {"x-port": "closed"}
+CLOSED_ROUTE = {
+    "name": "closed",
+    "match": [{"headers": {"x-port": {"exact": "closed"}}}],
+    "route": [{"destination": {"host": "payments", "port": {"number": 8084}}}],
+}
+
+
+class Restarts(Namespace):
+    def check_restarts(self, with_sidecar=False):
+        """Afterwards the service and the release are as before."""
+        revision = self.run(rf"kubectl get {SERVICE} -o 'jsonpath={{.metadata.annotations.deployment\.kubernetes\.io/revision}}'")
+        self.run(self.guide("settle-secret", CHART_PAGE))
+        self.start_ordinary_service(with_sidecar)
+
+        # Whether a payment meets the moment is chance, so this only shows what the guide's step is for.
+        self.roll_out_service("without the guide's patch", 1, also=[NEVER_RAN])
+        self.run(self.guide("service").replace("-n default ", ""))
+        self.settle(SERVICE)
+
+        if with_sidecar:
+            self.check_refused_connections()
+        self.roll_out_service("with the guide's patch", ROLLOUTS)
+        self.check_killed_pod()
+
+        self.run(self.upgrade())
+        self.run(f"kubectl rollout undo {SERVICE} --to-revision {revision}")
+        self.settle(SERVICE)
+
+    def start_ordinary_service(self, with_sidecar):
+        """The service of the other cases takes requests for a while after SIGTERM, and so needs no `preStop`."""
+        container = {"name": "payments", "env": [{"name": "STOPS_AT_ONCE", "value": "true"}], "envFrom": [{"secretRef": {"name": "settle"}}]}
+        template = {"metadata": {"labels": {"sidecar.istio.io/inject": str(with_sidecar).lower()}}, "spec": {"containers": [container]}}
+        self.run(f"kubectl patch {SERVICE} --patch-file /dev/stdin", json.dumps({"spec": {"template": template}}))
+        self.settle(SERVICE)
+
+        for pod in self.pods_of(SERVICE):
+            names = [container["name"] for container in pod["spec"]["containers"] + pod["spec"].get("initContainers", [])]
+            expect(("istio-proxy" in names) == with_sidecar, f"the service's containers: {names}")
+        until("payments pass", lambda: all(self.send()["status"] == 201 for _ in range(8)))
+
+    def service_pods(self):
+        return {pod["metadata"]["name"] for pod in self.pods_of(SERVICE)}
+
+    def roll_out_service(self, how, times, also=()):
+        with self.load(f"{times} x a rollout of the service {how}", WITH_SLOW, also, rate=ROLLOUT_RATE):
+            for _ in range(times):
+                old = self.service_pods()
+                self.restart(SERVICE)
+                expect(old and not old & self.service_pods(), f"the rollout has left some of {old}")
+
+    def check_refused_connections(self):
+        """A route leads to a port on which the service doesn't listen, so its sidecar is refused as after a crash."""
+        patch = "kubectl patch virtualservice payments --type json --patch-file /dev/stdin"
+        self.run(patch, json.dumps([{"op": "add", "path": "/spec/http/0", "value": CLOSED_ROUTE}]))
+        until("the route applies", lambda: all(self.send(method="GET", headers=TO_CLOSED_PORT)["status"] == 503 for _ in range(8)))
+        self.check_refused_payments("without the guide's EnvoyFilter", NEVER_RAN)
+
+        shipped = (ROOT / "envoy/istio/sidecar-retries.yaml").read_text()
+        self.shell.write("sidecar-retries.yaml", shipped.replace("namespace: default", f"namespace: {self.namespace}"))
+        self.run(self.guide("sidecar-retries"))
+        until("the sidecars have the patch", lambda: all(map(self.has_sidecar_patch, self.service_pods())))
+        self.check_refused_payments("with the guide's EnvoyFilter", PAID)
+
+        self.run(patch, json.dumps([{"op": "remove", "path": "/spec/http/0"}]))
+
+    def has_sidecar_patch(self, pod):
+        """The gateway's older connections keep the former route until they have drained."""
+        admin = f"kubectl exec {pod} -c istio-proxy -- pilot-agent request GET"
+        listeners = self.run(f"{admin} 'config_dump?resource=dynamic_listeners&mask=active_state'")
+        return "reset-before-request" not in listeners and "total_filter_chains_draining: 0" in self.run(f"{admin} stats")
+
+    def check_refused_payments(self, how, wanted):
+        """Each payment is refused, and its retry reaches the service's open port."""
+        ends = []
+        for _ in range(REFUSED_PAYMENTS):
+            key = uuid.uuid4().hex
+            refused = self.send(key=key, headers=TO_CLOSED_PORT)
+            expect(refused["status"] == 503 and "connection failure" in refused["body"], f"the connection was not refused: {refused}")
+            ends.append("{status}, ran {runs}".format(**self.send(key=key)))
+
+        expect(set(ends) == {wanted}, f"refused connections {how}: {ends}")
+        self.report(f"the service's sidecar is refused, {how}", f"the retries: {len(ends)} x {wanted}")
+
+    def check_killed_pod(self):
+        self.shell.write("settle.yaml", self.guide("settle-values", CHART_PAGE).replace("payments.default", f"payments.{self.namespace}"))
+        self.run(self.upgrade("-f settle.yaml"))
+        self.settle("deployment/idempotency-store")
+        # A connection from before the upgrade would write records without the label `caller`.
+        self.run("helm test idempotency --logs")
+
+        # These outlast the 2 seconds that the kubelet grants in any case.
+        kinds = [{"delay": 6, "awaitsSettle": True}]
+        with self.load("a pod of the service is killed, with settle", kinds, also=[SETTLED_AS_PAID, SETTLED_AS_CANCELLED], rate=10) as ends:
+            self.ask("more", count=30)
+            self.run(f"kubectl delete pod {min(self.service_pods())} --grace-period 1")
+            self.settle(SERVICE)
+        expect(SETTLED_AS_PAID in ends, f"the kill has blocked no running payment: {ends}")
+
+        blocked = sum(ends.values()) - ends[PAID]
+        audited = sum(line.startswith("{") for line in self.run(f"kubectl logs {SETTLE}").splitlines())
+        self.report("settle", f"{audited} audit lines; {blocked} clients had seen a 424")
+        # A client misses the 424 if `settle` is quicker than its retry.
+        expect(audited >= blocked, f"settle has answered {audited} of {blocked} blocked payments")
