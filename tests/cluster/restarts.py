@@ -15,8 +15,8 @@ ROLLOUT_RATE = 20
 # These still run when the pod's sleep ends.
 WITH_SLOW = [*QUICK * 9, {"delay": 8}]
 NEVER_RAN = "424, ran 0"
-SETTLED_AS_PAID = "424 and then 201, ran 1"
-SETTLED_AS_CANCELLED = "424 and then 410, ran 0"
+SETTLED_AS_PAID = "201 by settle, ran 1"
+SETTLED_AS_CANCELLED = "410 by settle, ran 0"
 REFUSED_PAYMENTS = 10
 TO_CLOSED_PORT = {"x-port": "closed"}
 CLOSED_ROUTE = {
@@ -117,8 +117,6 @@ class Restarts(Namespace):
             self.settle(SERVICE)
         expect(SETTLED_AS_PAID in ends, f"the kill has blocked no running payment: {ends}")
 
-        blocked = sum(ends.values()) - ends[PAID]
+        settled = sum(ends.values()) - ends[PAID]
         audited = sum(line.startswith("{") for line in self.run(f"kubectl logs {SETTLE}").splitlines())
-        self.report("settle", f"{audited} audit lines; {blocked} clients had seen a 424")
-        # A client misses the 424 if `settle` is quicker than its retry.
-        expect(audited >= blocked, f"settle has answered {audited} of {blocked} blocked payments")
+        expect(audited == settled, f"settle has {audited} audit lines for {settled} payments")

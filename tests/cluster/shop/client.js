@@ -51,14 +51,12 @@ function keptConnections(url, count) {
 // With `awaitsSettle`, the client also retries a 424.
 async function pay({ url, patience = 90, ...target }, { delay, leaves, awaitsSettle, status = 201, ...content }, refusals) {
   const request = { url: `${url}?delay=${delay}&status=${status}`, ...target, ...content };
-  let wasBlocked = false;
   const ask = async () => {
     for (const end = Date.now() + patience * 1000; ; await sleep(1000)) {
       const answer = await send(request);
       const reason = /problems\/([a-z-]+)/.exec(answer.body)?.[1] ?? answer.body.slice(0, 40);
       if (answer.status !== 201) (refusals[`${answer.status} ${reason}`] ??= []).push(Date.now());
-      const isUnsettled = Boolean(awaitsSettle) && answer.status === 424;
-      wasBlocked ||= isUnsettled;
+      const isUnsettled = awaitsSettle && answer.status === 424;
       if (!(isUnsettled || RETRIED.includes(answer.status)) || Date.now() > end) return answer;
     }
   };
@@ -68,7 +66,7 @@ async function pay({ url, patience = 90, ...target }, { delay, leaves, awaitsSet
   const second = await ask();
   const isSame = first.status === second.status && (first.status !== 201 || first.body === second.body);
   const end = isSame ? `${first.status}` : `${first.status} and another ${second.status}`;
-  return { key: request.key, end: wasBlocked ? `424 and then ${end}` : end };
+  return { key: request.key, end: first.body.includes('"settled":true') ? `${end} by settle` : end };
 }
 
 // On a busy node the store can time out. Nothing has run then, so the client tries again with the same key.

@@ -58,7 +58,7 @@ async function settle(request, response) {
 
   const id = await tellLedger("close", { key });
   response.writeHead(id ? 201 : CANCELLED, { "content-type": "application/json", "x-idempotency-control": "outcome=complete" });
-  response.end(JSON.stringify({ id }));
+  response.end(JSON.stringify({ id, settled: true }));
 }
 
 async function serve(request, response) {
