@@ -32,6 +32,8 @@ PATH=$PATH:/usr/bin:/bin
 
 admins=()
 named_clusters=()
+# The clusters to pause: the named ones, or else those of `run`, which has the second only with gRPC.
+clusters=(payments payments-grpc)
 ready_url=
 timeout=130
 action=
@@ -78,6 +80,10 @@ parse_options() {
         esac
     done
 
+    if ((${#named_clusters[@]})); then
+        clusters=("${named_clusters[@]}")
+    fi
+
     ((${#admins[@]})) || refuse_usage '--admin is missing'
     [[ $timeout =~ ^[1-9][0-9]{0,5}$ ]] || refuse_usage '--timeout takes whole seconds, such as 130'
     case $action in
@@ -111,21 +117,12 @@ ask() {
     esac
 }
 
-# The clusters to pause, one in each line. `run` has the second one only with gRPC.
-clusters() {
-    if ((${#named_clusters[@]})); then
-        printf '%s\n' "${named_clusters[@]}"
-    else
-        printf '%s\n' payments payments-grpc
-    fi
-}
-
 # set_maintenance ADMIN PERCENT. An empty value removes the keys.
 set_maintenance() {
     local cluster query=
-    while read -r cluster; do
+    for cluster in "${clusters[@]}"; do
         query+="&$KEY.$cluster=$2"
-    done < <(clusters)
+    done
 
     ask "$1" "/runtime_modify?${query#&}" --request POST --output /dev/null
 }
@@ -178,11 +175,11 @@ check_not_paused() {
     local admin=$1 refusing cluster
     refusing=$(paused_clusters "$admin") || fail 'nothing was restarted'
 
-    while read -r cluster; do
+    for cluster in "${clusters[@]}"; do
         if has_line "$refusing" "$cluster"; then
             fail "$cluster is paused already. Unless another restart is running, end that pause: $(resume_command "$admin")"
         fi
-    done < <(clusters)
+    done
 }
 
 pause() {
@@ -194,12 +191,12 @@ pause() {
     paused_at=$SECONDS
 
     refusing=$(paused_clusters "$admin") || return 1
-    while read -r cluster; do
+    for cluster in "${clusters[@]}"; do
         if ! has_line "$refusing" "$cluster"; then
             say "the pause of $cluster has no effect on $admin. The admin layer must be the last of layered_runtime.layers"
             return 1
         fi
-    done < <(clusters)
+    done
 }
 
 # Ends the pause on one Envoy, or says how to.
@@ -269,9 +266,9 @@ has_no_payments() {
     fi
 
     listing=$(ask "$admin" /clusters) || return 1
-    while read -r cluster; do
+    for cluster in "${clusters[@]}"; do
         has_no_requests "$listing" "$gauges" "$cluster" || return 1
-    done < <(clusters)
+    done
 }
 
 none_has_payments() {
