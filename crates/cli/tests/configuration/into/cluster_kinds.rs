@@ -193,13 +193,21 @@ async fn start_shop(clusters: &[Value], flags: &[&str]) -> Envoy {
 async fn assert_only_uncovered_requests_run_again(envoy: &Envoy, service: &Origin) {
     for route in ROUTES {
         for fault in ["busy", "reset"] {
-            assert_503_after_runs(envoy, service, &format!("/uncovered/{route}/{fault}"), 3).await;
+            assert_status_after_runs(
+                envoy,
+                service,
+                &format!("/uncovered/{route}/{fault}"),
+                503,
+                3,
+            )
+            .await;
         }
 
         for (rule, expected_detached) in [("inline", 0), ("detached", 2)] {
             let detached_before = detached_requests(envoy).await;
 
-            assert_503_after_runs(envoy, service, &format!("/{rule}/{route}/busy"), 1).await;
+            assert_status_after_runs(envoy, service, &format!("/{rule}/{route}/busy"), 503, 1)
+                .await;
             assert_reset_blocks_the_key(envoy, service, &format!("/{rule}/{route}/reset")).await;
 
             let detached = detached_requests(envoy).await - detached_before;
@@ -208,13 +216,19 @@ async fn assert_only_uncovered_requests_run_again(envoy: &Envoy, service: &Origi
     }
 }
 
-async fn assert_503_after_runs(envoy: &Envoy, service: &Origin, path: &str, runs: usize) {
+async fn assert_status_after_runs(
+    envoy: &Envoy,
+    service: &Origin,
+    path: &str,
+    status: u16,
+    runs: usize,
+) {
     let (key, request) = new_payment(path);
     let response = send(envoy, &request).await;
 
     assert_eq!(
         (response.status, service.executions_of(&key)),
-        (503, runs),
+        (status, runs),
         "{path}"
     );
 }
@@ -236,14 +250,7 @@ async fn assert_reset_blocks_the_key(envoy: &Envoy, service: &Origin, path: &str
 /// Checks that the guard itself stops the router's retry of a reset, on both listeners.
 async fn assert_guard_stops_the_retry(envoy: &Envoy, service: &Origin) {
     for path in ["/inline/policy/reset", "/detached/header/reset"] {
-        let (key, request) = new_payment(path);
-        let response = send(envoy, &request).await;
-
-        assert_eq!(
-            (response.status, service.executions_of(&key)),
-            (502, 1),
-            "{path}"
-        );
+        assert_status_after_runs(envoy, service, path, 502, 1).await;
     }
 }
 
@@ -311,13 +318,12 @@ async fn an_http3_member_runs_a_payment_once() {
     let envoy = start_shop(&clusters, &VOUCH_FOR_MEMBERS).await;
 
     assert_only_uncovered_requests_run_again(&envoy, &service.origin).await;
+    assert_status_after_runs(&envoy, &service.origin, "/Inline/policy/reset", 502, 1).await;
 
-    let (key, request) = new_payment("/Inline/policy/reset");
-    let response = send(&envoy, &request).await;
-    assert_eq!(
-        (response.status, service.origin.executions_of(&key)),
-        (502, 1)
-    );
+    // These take routes without unsafe retries, so the client gets the reset's own 503.
+    for path in ["/inline/policy/reset", "/detached/header/reset"] {
+        assert_status_after_runs(&envoy, &service.origin, path, 503, 1).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
