@@ -40,6 +40,7 @@ const CRATES: &[&str] = &[
     "verify",
     "records",
     "options",
+    "admin",
     "settle",
     "console",
     "lint",

@@ -99,6 +99,18 @@ impl From<idempotency_runner::Error> for Failure {
     }
 }
 
+impl From<idempotency_admin::Error> for Failure {
+    fn from(error: idempotency_admin::Error) -> Self {
+        let exit = match error.kind {
+            idempotency_admin::ErrorKind::Usage => Exit::Usage,
+            idempotency_admin::ErrorKind::Unreachable => Exit::StoreUnreachable,
+            idempotency_admin::ErrorKind::Refused => Exit::Refused,
+            idempotency_admin::ErrorKind::Unfinished => Exit::Findings,
+        };
+        Self::new(exit, error.message)
+    }
+}
+
 impl From<idempotency_records::Error> for Failure {
     fn from(error: idempotency_records::Error) -> Self {
         let exit = match error.kind {

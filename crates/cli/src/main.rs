@@ -5,7 +5,6 @@
 //! and the other modules what several share. Libraries do the work. The core interprets
 //! settings, keys and records, so the command and the filter can't disagree.
 
-mod admin;
 mod commands;
 mod config_file;
 mod confirm;

@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
 
 use idempotency::config;
+use idempotency_admin::Admin;
 use idempotency_console::{Listener, Options};
 use idempotency_records::audit::WriteAudit;
 use tokio::sync::oneshot;
 
-use crate::admin::Admin;
 use crate::error::Error;
 use crate::network;
 use crate::plugin::Plugin;

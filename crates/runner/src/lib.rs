@@ -19,7 +19,6 @@
 mod access_log;
 mod acl;
 mod activity;
-mod admin;
 mod advice;
 mod change;
 mod console;
@@ -29,7 +28,6 @@ mod envoy_binary;
 mod envoy_files;
 mod error;
 mod event;
-mod http;
 mod journal;
 mod network;
 mod options;
@@ -42,10 +40,10 @@ mod signals;
 mod supervisor;
 mod watch;
 
+use idempotency_admin::Admin;
 use idempotency_options::{Settings, Store};
 
 pub use crate::access_log::{Contact, Request};
-pub use crate::admin::{Admin, Stats};
 use crate::console::ReservedConsole;
 pub use crate::database::Database;
 use crate::envoy::Envoy;

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
+use idempotency_admin::Admin;
 use idempotency_settle::{Metrics, PROMETHEUS};
 use idempotency_store_service::{Probed, serve_probes};
 
-use crate::admin::Admin;
 use crate::error::Error;
 use crate::network;
 

@@ -6,16 +6,16 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use idempotency::config::Config;
+use idempotency_admin::{Admin, address};
 use idempotency_console::{Listener, LoadConfig, Options, ReadStats, TRACE_ID, Token};
 use idempotency_manifest::limits;
 use idempotency_options::{ConfigFile, Settings, parse_local};
 use idempotency_records::audit::WriteAudit;
-use idempotency_runner::{Admin, Signals};
+use idempotency_runner::Signals;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 use url::Url;
 
-use crate::admin;
 use crate::config_file;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, STRONG, error_line};
@@ -177,7 +177,7 @@ fn open_audit_writer(log: Option<&Path>) -> Result<WriteAudit, Failure> {
 }
 
 fn stats_reader(url: &str) -> Result<ReadStats, Failure> {
-    let admin = admin::parse_url(url)
+    let admin = address::parse_url(url)
         .map_err(str::to_owned)
         .and_then(|url| Admin::from_url(&url));
     let admin = admin.map_err(|why| Failure::usage(format!("--admin: {why}")))?;

@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use idempotency_admin::Stats;
+
 use super::{Interruption, Supervisor, TICK};
-use crate::admin::Stats;
 use crate::console::Console;
 use crate::error::Error;
 use crate::event::{Event, Work};

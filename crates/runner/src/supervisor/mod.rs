@@ -20,6 +20,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use idempotency::config::Config;
+use idempotency_admin::Admin;
 
 use self::earlier::Told;
 use self::pace::LogThrottle;
@@ -28,7 +29,6 @@ use self::refused_responses::RefusedResponses;
 pub use self::reload::Watches;
 use crate::Setup;
 use crate::access_log::Contact;
-use crate::admin::Admin;
 use crate::advice::Advice;
 use crate::change::History;
 use crate::console::{Console, ReservedConsole};

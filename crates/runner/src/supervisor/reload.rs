@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use idempotency_admin::Admin;
 use idempotency_manifest::File;
 
 use super::{Interruption, Supervisor, TICK, read_filter_loads};
-use crate::admin::Admin;
 use crate::error::Error;
 use crate::event::Event;
 use crate::options::Options;

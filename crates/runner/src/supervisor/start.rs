@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 
 use envoy_config::run::{Trust, forwarded_names, has_peer_as_caller};
+use idempotency_admin::Admin;
 use idempotency_console::reachable;
 
 use super::{Interruption, Supervisor, TICK, read_filter_loads};
 use crate::access_log::Contact;
-use crate::admin::Admin;
 use crate::console::ReservedConsole;
 use crate::event::{Event, Started};
 use crate::network;

@@ -1,34 +1,17 @@
 //! `idempotency drain`: lets an Envoy's requests finish and be stored, before it stops.
-//!
-//! `envoy` talks to the admin interface, `plan` decides whether the drain is safe, `work` reads what
-//! still runs, and `progress` says so.
 
 #![allow(clippy::disallowed_methods, reason = "a drain waits in real time")]
 
-mod envoy;
-mod plan;
 mod progress;
-mod work;
 
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use idempotency::config::{self, StoreConfig};
-use idempotency_manifest::Manifest;
-use idempotency_model::envoy::Handovers;
+use idempotency_admin::drain::{Drain, Plan};
 use serde_json::json;
 
-use self::envoy::Envoy;
-use self::plan::Plan;
 use self::progress::Progress;
-use self::work::Work;
 use crate::exit::{Exit, Failure};
 use crate::output::{GOOD, Output};
-
-const POLL_PAUSE: Duration = Duration::from_millis(200);
-/// How long nothing must run. The workers close their ports a moment after Envoy has answered, and
-/// a request can be between two gauges.
-const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
 /// Let the requests in your own Envoy finish, before you stop it.
 ///
@@ -57,18 +40,11 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let envoy = Envoy::connect(&args.url)?;
-    let manifest = envoy.configuration()?;
-    let handovers = Handovers {
-        manifest: &manifest,
-        endpoints: envoy.endpoints()?,
-    };
-    let plan = Plan::new(&handovers, &args.keep_open)?;
-    Work::read(&envoy.stats()?, &plan).map_err(|missing| plan::refusal(&[missing]))?;
+    let drain = Drain::prepare(&args.url, &args.keep_open)?;
+    output.warn_of(&drain.warnings);
 
-    warn_of_set_up(&envoy, &manifest, output);
-
-    envoy.close_inbound_listeners()?;
+    let plan = &drain.plan;
+    drain.close_listeners()?;
     output.print_error(&format!(
         "closed to new connections: {}",
         plan.closed.join(", ")
@@ -80,37 +56,15 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         ));
     }
 
-    let drain = Drain {
-        envoy: &envoy,
-        plan: &plan,
-        timeout: args.timeout,
-        output,
-    };
-    let idle_connections = drain.finish()?;
+    let mut progress = Progress::new(output);
+    let idle_connections =
+        drain.wait(args.timeout, &mut |work, left| progress.report(work, left))?;
     if args.stop {
-        envoy.stop()?;
+        drain.stop_envoy()?;
     }
 
-    report(&plan, idle_connections, args.stop, output);
+    report(plan, idle_connections, args.stop, output);
     Ok(Exit::Ok)
-}
-
-fn warn_of_set_up(envoy: &Envoy, manifest: &Manifest, output: &Output) {
-    if !envoy.closes_connections_at_once {
-        output.warn(
-            "this Envoy runs without --drain-strategy immediate, so busy connections may stay open for minutes. The \
-             drain succeeds only once all have closed",
-        );
-    }
-
-    let has_embedded_store = manifest
-        .filters
-        .iter()
-        .filter_map(|filter| config::load(&filter.plugin.json).ok())
-        .any(|config| matches!(config.store, StoreConfig::SharedData(_)));
-    if has_embedded_store {
-        output.warn("the embedded store loses its records when Envoy stops, so retries of earlier requests will run again");
-    }
 }
 
 fn report(plan: &Plan, idle_connections: u64, is_stopped: bool, output: &Output) {
@@ -136,70 +90,5 @@ fn report(plan: &Plan, idle_connections: u64, is_stopped: bool, output: &Output)
         output.print(&format!(
             "{GOOD}drained:{GOOD:#} no request runs, and {envoy}\n"
         ));
-    }
-}
-
-struct Drain<'a> {
-    envoy: &'a Envoy,
-    plan: &'a Plan,
-    timeout: Duration,
-    output: &'a Output,
-}
-
-enum Waited {
-    Done(Work),
-    TimedOut(Work),
-}
-
-impl Drain<'_> {
-    /// Waits until nothing runs, and returns the number of idle connections that remain.
-    fn finish(&self) -> Result<u64, Failure> {
-        let mut waited = self.wait_until(|work| work.connections == 0 && !work.is_running())?;
-
-        // Envoy closes a connection only after a response, so an idle one can outlast any limit.
-        // And its last request may have begun just now.
-        if matches!(waited, Waited::TimedOut(_)) && self.envoy.closes_connections_at_once {
-            waited = self.wait_until(|work| !work.is_running())?;
-        }
-
-        match waited {
-            Waited::Done(work) => Ok(work.connections),
-            Waited::TimedOut(work) => Err(Failure::findings(format!(
-                "the time is over, and Envoy still has {work}. It runs on, closed to new connections\n  -> {}",
-                work.advice()
-            ))),
-        }
-    }
-
-    /// Polls until `is_done` has held for the quiet period, in which no request may have begun.
-    fn wait_until(&self, is_done: fn(&Work) -> bool) -> Result<Waited, Failure> {
-        let start = Instant::now();
-        let mut quiet_since = start;
-        let mut previous = self.read_work()?;
-        let mut progress = Progress::new(self.output);
-
-        loop {
-            sleep(POLL_PAUSE);
-            let work = self.read_work()?;
-            let is_quiet = is_done(&work) && work.arrivals <= previous.arrivals;
-            previous = work;
-
-            if is_quiet {
-                if quiet_since.elapsed() >= QUIET_PERIOD {
-                    return Ok(Waited::Done(work));
-                }
-                continue;
-            }
-
-            quiet_since = Instant::now();
-            let Some(left) = self.timeout.checked_sub(start.elapsed()) else {
-                return Ok(Waited::TimedOut(work));
-            };
-            progress.report(&work, left);
-        }
-    }
-
-    fn read_work(&self) -> Result<Work, Failure> {
-        Work::read(&self.envoy.stats()?, self.plan).map_err(Failure::findings)
     }
 }

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::work::Work;
+use idempotency_admin::drain::Work;
+
 use crate::output::Output;
 
 /// The least time between two lines.

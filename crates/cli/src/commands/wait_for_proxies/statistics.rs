@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
+use idempotency_admin::prometheus::{self, Sample};
 use idempotency_transport::{innermost_cause, tls};
 use reqwest::{Client, StatusCode, redirect};
 
@@ -78,13 +79,13 @@ pub async fn check(
              that no NetworkPolicy blocks the port"
         )
     })?;
-    let samples: Vec<_> = text.lines().filter_map(Sample::parse).collect();
+    let samples = prometheus::samples(&text);
 
-    if !samples.iter().any(Sample::is_of_filter) {
+    if !samples.iter().any(is_of_filter) {
         return Err(format!("it has no metrics of the filter. {READ_THE_LOGS}"));
     }
     // The metrics outlive a filter that was removed.
-    if !samples.iter().any(Sample::shows_active_vm) {
+    if !samples.iter().any(shows_active_vm) {
         return Err(format!("it runs no Wasm VM. {READ_THE_LOGS}"));
     }
 
@@ -126,32 +127,16 @@ async fn fetch(client: &Client, proxy: SocketAddr) -> Result<String, String> {
     Ok(String::from_utf8_lossy(&body).into_owned())
 }
 
-/// A counter or a gauge of Envoy, without its labels.
-struct Sample<'a> {
-    name: &'a str,
-    value: u64,
+/// The filter defines this counter when it starts, even if no rule is detached.
+fn is_of_filter(sample: &Sample<'_>) -> bool {
+    sample.name.ends_with("idempotency_detached")
 }
 
-impl<'a> Sample<'a> {
-    /// Parses `NAME{LABELS} VALUE`.
-    fn parse(line: &'a str) -> Option<Self> {
-        let (name, _) = line.split_once(['{', ' '])?;
-        let (_, value) = line.rsplit_once(' ')?;
-        let value = value.parse().ok()?;
-        Some(Self { name, value })
-    }
-
-    /// The filter defines this counter when it starts, even if no rule is detached.
-    fn is_of_filter(&self) -> bool {
-        self.name.ends_with("idempotency_detached")
-    }
-
-    /// The runtime `null` runs extensions that are compiled into the proxy, never a module.
-    fn shows_active_vm(&self) -> bool {
-        let runtime = self
-            .name
-            .strip_prefix("envoy_wasm_envoy_wasm_runtime_")
-            .and_then(|rest| rest.strip_suffix("_active"));
-        runtime.is_some_and(|runtime| runtime != "null") && self.value > 0
-    }
+/// The runtime `null` runs extensions that are compiled into the proxy, never a module.
+fn shows_active_vm(sample: &Sample<'_>) -> bool {
+    let runtime = sample
+        .name
+        .strip_prefix("envoy_wasm_envoy_wasm_runtime_")
+        .and_then(|rest| rest.strip_suffix("_active"));
+    runtime.is_some_and(|runtime| runtime != "null") && sample.value > 0
 }

@@ -1,6 +1,5 @@
 //! A client for Envoy's admin interface.
 
-use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -12,6 +11,7 @@ use reqwest::{Method, Url, redirect};
 use url::Position;
 
 use crate::http::{self, describe};
+use crate::stats::Stats;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_RESPONSE_BYTES: u64 = 256 << 20;
@@ -23,9 +23,6 @@ pub struct Admin {
     base: String,
     timeout: Duration,
 }
-
-/// Counters and gauges by name.
-pub struct Stats(BTreeMap<String, u64>);
 
 impl Admin {
     /// The interface at an `http://` URL, which may have a path.
@@ -140,34 +137,5 @@ impl Admin {
         }
 
         Ok(String::from_utf8_lossy(&body).into_owned())
-    }
-}
-
-impl Stats {
-    /// Reads the answer of `/stats`.
-    pub fn parse(text: &str) -> Self {
-        let values = text
-            .lines()
-            .filter_map(|line| line.split_once(": "))
-            .filter_map(|(name, value)| Some((name.to_owned(), value.parse().ok()?)))
-            .collect();
-        Self(values)
-    }
-
-    pub fn get(&self, name: &str) -> Option<u64> {
-        self.0.get(name).copied()
-    }
-
-    pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.0.keys().map(String::as_str)
-    }
-
-    /// The sum of the statistics whose names end with `suffix`.
-    pub fn sum(&self, suffix: &str) -> u64 {
-        self.0
-            .iter()
-            .filter(|(name, _)| name.ends_with(suffix))
-            .map(|(_, value)| value)
-            .sum()
     }
 }

@@ -4,13 +4,13 @@ use std::fmt;
 use std::path::Path;
 
 use idempotency_manifest::File;
-use idempotency_runner::Admin;
 use reqwest::Method;
 use url::{Position, Url};
 
 use super::metrics::Metrics;
-use crate::admin::{PATIENCE, parse_url};
-use crate::exit::Failure;
+use crate::address::{PATIENCE, parse_url};
+use crate::client::Admin;
+use crate::error::Error;
 
 const ENVOYS_PATH: &str = "/stats/prometheus";
 const RUNS_PATH: &str = "/metrics";
@@ -22,15 +22,15 @@ pub enum Source {
 }
 
 impl Source {
-    pub fn parse_all(arguments: &[String]) -> Result<Vec<Self>, Failure> {
+    pub fn parse_all(arguments: &[String]) -> Result<Vec<Self>, Error> {
         let mut sources = Vec::new();
 
         for argument in arguments {
             let source = Self::parse(argument).map_err(|expected| {
-                Failure::usage(format!("{expected}. For a file, TLS or a login, pipe the metrics into `idempotency shadow -`"))
+                Error::usage(format!("{expected}. For a file, TLS or a login, pipe the metrics into `idempotency shadow -`"))
             })?;
             if sources.contains(&source) {
-                return Err(Failure::usage(format!("{source} is given twice")));
+                return Err(Error::usage(format!("{source} is given twice")));
             }
             sources.push(source);
         }

@@ -1,14 +1,8 @@
 //! `idempotency shadow`: says from the metrics of a shadow run whether enforcing is safe.
 
-mod counters;
-mod metrics;
-mod source;
-mod verdict;
-
+use idempotency_admin::shadow::{Report, Source, Verdict};
 use serde_json::json;
 
-use self::source::Source;
-use self::verdict::{Report, Verdict};
 use crate::exit::{Exit, Failure};
 use crate::output::{ERROR, GOOD, Output, STRONG};
 

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use idempotency_runner::Stats;
-
 use super::plan::{Plan, Scopes};
+use crate::stats::Stats;
 
 const IN_LISTENER_FILTERS: &str = "downstream_pre_cx_active";
 const REQUESTS: &str = "downstream_rq_active";

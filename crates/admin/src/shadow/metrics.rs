@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::counters::{CLAIMED, CRASHES_OF_NATIVE};
+use crate::prometheus;
 
 /// What stands before a counter's own name, by the kind of module and the version of Envoy.
 const PREFIXES: [&str; 3] = [
@@ -22,25 +23,26 @@ pub struct Metrics {
 
 impl Metrics {
     pub fn parse(text: &str) -> Result<Self, String> {
-        let samples: Vec<_> = text.split(['\n', '\r']).filter_map(parse_sample).collect();
+        let samples = prometheus::samples(text);
         let mut metrics = Self::default();
         let mut names_of_evidence = BTreeSet::new();
 
-        for (name, value) in &samples {
-            let name = name.strip_prefix("envoy_").unwrap_or(name);
+        for sample in &samples {
+            let name = flat(sample.name);
+            let name = name.strip_prefix("envoy_").unwrap_or(&name);
             let name = name.strip_suffix("_total").unwrap_or(name);
 
             if let Some(own) = PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix)) {
                 // In a sum, one proxy's evidence would hide that another has none.
-                if own == flat(CLAIMED) && !names_of_evidence.insert(name) {
+                if own == flat(CLAIMED) && !names_of_evidence.insert(name.to_owned()) {
                     return Err(
                         "these are the metrics of several proxies. Check each one by itself"
                             .to_owned(),
                     );
                 }
-                add(&mut metrics.of_filter, own, *value);
+                add(&mut metrics.of_filter, own, sample.value);
             } else if name.starts_with("wasm_") && name.contains("_vm_reload_") {
-                add(&mut metrics.vm_reloads, name, *value);
+                add(&mut metrics.vm_reloads, name, sample.value);
             }
         }
 
@@ -75,16 +77,6 @@ impl Metrics {
             .chain(panics.map(|value| (CRASHES_OF_NATIVE, value)))
             .collect()
     }
-}
-
-/// Parses `NAME{LABELS} VALUE TIME`, whose labels and time are optional, or `NAME: VALUE`.
-fn parse_sample(line: &str) -> Option<(String, u64)> {
-    let (name, rest) = line.trim_start().split_once(['{', ' ', '\t'])?;
-    let after_labels = rest.rsplit('}').next()?;
-    let value: f64 = after_labels.split_whitespace().next()?.parse().ok()?;
-
-    let is_count = value.is_finite() && value >= 0.0;
-    is_count.then(|| (flat(name.trim_end_matches(':')), value.ceil() as u64))
 }
 
 /// Spells a name as Prometheus does.

@@ -8,15 +8,16 @@ use std::time::{Duration, Instant};
 
 use idempotency_manifest::{File, Manifest};
 use idempotency_model::envoy::Endpoint;
-use idempotency_runner::{Admin, Stats};
 use reqwest::Method;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use url::Url;
 
-use crate::admin::{PATIENCE, parse_url};
-use crate::exit::Failure;
+use crate::address::{PATIENCE, parse_url};
+use crate::client::Admin;
+use crate::error::Error;
+use crate::stats::Stats;
 
 const STATS: &str = r"downstream_(cx|pre_cx|rq)_(active|total)$|idempotency\.(in_flight|outbox)$";
 const STOP_POLL_PAUSE: Duration = Duration::from_millis(50);
@@ -54,14 +55,14 @@ struct ClusterStatus {
 
 impl Envoy {
     /// Checks that an Envoy answers at this address, and has started.
-    pub fn connect(address: &str) -> Result<Self, Failure> {
-        let url = parse_url(address).map_err(Failure::usage)?;
+    pub fn connect(address: &str) -> Result<Self, Error> {
+        let url = parse_url(address).map_err(Error::usage)?;
         let admin = Admin::from_url(&url)
-            .map_err(Failure::usage)?
+            .map_err(Error::usage)?
             .with_timeout(PATIENCE);
 
         let info: ServerInfo = get_json(&admin, "/server_info").map_err(|cause| {
-            Failure::store(format!(
+            Error::unreachable(format!(
                 "found no admin interface of Envoy at {} ({cause})\n  -> check that Envoy runs, and give the address under \
                  `admin` in its file, such as http://127.0.0.1:9901. After a 403, check its allow_paths. `idempotency run` needs \
                  no drain: it finishes its requests when you stop it",
@@ -69,7 +70,7 @@ impl Envoy {
             ))
         })?;
         if !matches!(info.state.as_str(), "LIVE" | "DRAINING") {
-            return Err(Failure::refused(
+            return Err(Error::refused(
                 "nothing was changed: Envoy is still starting, so its listeners are not known yet",
             ));
         }
@@ -81,17 +82,17 @@ impl Envoy {
         })
     }
 
-    pub fn configuration(&self) -> Result<Manifest, Failure> {
+    pub fn configuration(&self) -> Result<Manifest, Error> {
         let dump = File {
             name: "Envoy's /config_dump".to_owned(),
             bytes: self.call(Method::GET, "/config_dump")?.into_bytes(),
         };
 
-        dump.manifest().map_err(|error| Failure::store(error.0))
+        dump.manifest().map_err(|error| Error::unreachable(error.0))
     }
 
     /// The present hosts of each cluster.
-    pub fn endpoints(&self) -> Result<BTreeMap<String, Vec<Endpoint>>, Failure> {
+    pub fn endpoints(&self) -> Result<BTreeMap<String, Vec<Endpoint>>, Error> {
         let clusters: Clusters =
             get_json(&self.admin, "/clusters?format=json").map_err(|cause| self.failure(&cause))?;
 
@@ -103,7 +104,7 @@ impl Envoy {
         Ok(endpoints)
     }
 
-    pub fn stats(&self) -> Result<Stats, Failure> {
+    pub fn stats(&self) -> Result<Stats, Error> {
         match self.admin.stats_text(STATS) {
             Ok(text) => Ok(Stats::parse(&text)),
             Err(cause) => Err(self.failure(&format!("GET /stats: {cause}"))),
@@ -111,16 +112,16 @@ impl Envoy {
     }
 
     /// Makes Envoy close each connection after its next response, and then closes the ports.
-    pub fn close_inbound_listeners(&self) -> Result<(), Failure> {
+    pub fn close_inbound_listeners(&self) -> Result<(), Error> {
         self.call(Method::POST, "/drain_listeners?inboundonly&graceful")?;
         self.call(Method::POST, "/drain_listeners?inboundonly")?;
         Ok(())
     }
 
     /// Returns once the admin port has closed, so that the next Envoy can start.
-    pub fn stop(&self) -> Result<(), Failure> {
+    pub fn stop(&self) -> Result<(), Error> {
         let sockets = self.url.socket_addrs(|| None).map_err(|cause| {
-            Failure::store(format!(
+            Error::unreachable(format!(
                 "Envoy is drained, but was not stopped: the lookup of {} failed ({cause})",
                 self.url.authority()
             ))
@@ -134,7 +135,7 @@ impl Envoy {
                 let cause = answer
                     .err()
                     .unwrap_or_else(|| "its admin port has not closed".to_owned());
-                return Err(Failure::store(format!(
+                return Err(Error::unreachable(format!(
                     "Envoy is drained, but may not have stopped (POST /quitquitquit: {cause})"
                 )));
             }
@@ -144,15 +145,15 @@ impl Envoy {
         Ok(())
     }
 
-    fn call(&self, method: Method, path: &str) -> Result<String, Failure> {
+    fn call(&self, method: Method, path: &str) -> Result<String, Error> {
         let request = format!("{method} {path}");
         self.admin
             .call(method, path)
             .map_err(|cause| self.failure(&format!("{request}: {cause}")))
     }
 
-    fn failure(&self, cause: &str) -> Failure {
-        Failure::store(format!(
+    fn failure(&self, cause: &str) -> Error {
+        Error::unreachable(format!(
             "the Envoy at {} is not known to be drained ({cause})",
             self.url.authority()
         ))

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use idempotency_manifest::Manifest;
 use idempotency_model::envoy::{ConnectionManager, Handovers, Listener};
 
-use crate::exit::Failure;
+use crate::error::Error;
 
 /// What a safe drain closes, and the statistics that show its progress.
 #[derive(Default)]
@@ -54,7 +54,7 @@ enum Role {
 
 impl Plan {
     /// Refuses unless all protected listeners close, and none that running requests need.
-    pub fn new(handovers: &Handovers<'_>, keep_open: &[String]) -> Result<Self, Failure> {
+    pub fn new(handovers: &Handovers<'_>, keep_open: &[String]) -> Result<Self, Error> {
         let manifest = handovers.manifest;
         check_names(manifest, keep_open)?;
 
@@ -97,19 +97,19 @@ impl Plan {
     }
 }
 
-pub fn refusal(faults: &[String]) -> Failure {
-    Failure::refused(format!(
+pub fn refusal(faults: &[String]) -> Error {
+    Error::refused(format!(
         "nothing was changed, because the drain would not be safe:\n{}\nTo restart this Envoy as it is, first take it out of \
          your load balancer, and wait for longer than your slowest request.",
         faults.join("\n")
     ))
 }
 
-fn check_names(manifest: &Manifest, keep_open: &[String]) -> Result<(), Failure> {
+fn check_names(manifest: &Manifest, keep_open: &[String]) -> Result<(), Error> {
     for name in keep_open {
         if name.is_empty() || !Listener::all(manifest).any(|listener| listener.is_called(name)) {
             let labels: Vec<_> = Listener::all(manifest).map(Listener::label).collect();
-            return Err(Failure::usage(format!(
+            return Err(Error::usage(format!(
                 "--keep-open {name}: the listeners are {}",
                 labels.join(", ")
             )));

@@ -1,0 +1,12 @@
+//! Says from the metrics of a shadow run whether enforcing is safe.
+//!
+//! A [`Source`] gives the metrics of one proxy, and a [`Report`] judges them.
+
+mod counters;
+mod metrics;
+mod source;
+mod verdict;
+
+pub use self::metrics::Metrics;
+pub use self::source::Source;
+pub use self::verdict::{Counted, Report, Verdict};
