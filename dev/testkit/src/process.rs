@@ -86,6 +86,22 @@ impl Process {
         self.child.id()
     }
 
+    /// The ids of its children, whichever of its threads started them.
+    pub fn children(&self) -> Vec<u32> {
+        let mut children = Vec::new();
+        let Ok(threads) = std::fs::read_dir(format!("/proc/{}/task", self.pid())) else {
+            return children;
+        };
+
+        for thread in threads.flatten() {
+            let list = std::fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+            for pid in list.split_whitespace() {
+                children.push(pid.parse().expect("a pid"));
+            }
+        }
+        children
+    }
+
     /// Returns the exit status, if any.
     pub fn exited(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("waiting for the child")
@@ -115,7 +131,23 @@ impl Process {
         self.signal(libc::SIGHUP);
     }
 
-    fn signal(&self, signal: i32) {
+    /// Signals it with all that it has started, as a key of a terminal does. They may all have ended.
+    pub fn signal_group(&self, signal: i32) {
+        // SAFETY: the group is that of our child, and its id is not reused while it has members.
+        unsafe { libc::kill(-self.pid().cast_signed(), signal) };
+    }
+
+    /// Signals each of its children, and returns their ids. They may have ended.
+    pub fn signal_children(&self, signal: i32) -> Vec<u32> {
+        let children = self.children();
+        for child in &children {
+            // SAFETY: it is a system call without a pointer.
+            unsafe { libc::kill(child.cast_signed(), signal) };
+        }
+        children
+    }
+
+    pub fn signal(&self, signal: i32) {
         // SAFETY: the child has not been reaped, so its pid is still valid.
         assert_eq!(
             unsafe { libc::kill(self.pid().cast_signed(), signal) },

@@ -33,23 +33,18 @@ impl Terminal {
     }
 
     pub fn press_ctrl_c(&mut self) {
-        self.signal(libc::SIGINT);
+        self.shell.signal_group(libc::SIGINT);
         self.wait_for_exit();
     }
 
     pub fn screen(&self) -> String {
         self.shell.output()
     }
-
-    fn signal(&self, signal: i32) {
-        // SAFETY: the group is that of our child, and has members as long as a job runs.
-        unsafe { libc::kill(-self.shell.pid().cast_signed(), signal) };
-    }
 }
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        self.signal(libc::SIGKILL);
+        self.shell.signal_group(libc::SIGKILL);
         wait_until(PATIENCE, "the shell ends", || self.shell.exited());
     }
 }

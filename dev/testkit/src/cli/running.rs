@@ -165,24 +165,13 @@ impl Running {
 
     /// The folder in /proc of the command's Envoy.
     pub fn envoy(&self) -> PathBuf {
-        let parent = format!("PPid:\t{}\n", self.process.pid());
-        let mut processes = std::fs::read_dir("/proc")
-            .unwrap()
-            .map(|entry| entry.unwrap().path());
-        let is_child = |path: &PathBuf| {
-            std::fs::read_to_string(path.join("status"))
-                .is_ok_and(|status| status.contains(&parent))
-        };
-        processes.find(is_child).expect("an Envoy")
+        let envoy = *self.process.children().first().expect("an Envoy");
+        PathBuf::from(format!("/proc/{envoy}"))
     }
 
     /// Signals the command's process group, as a terminal does.
     pub fn signal(&self, signal: libc::c_int) {
-        // SAFETY: the group is that of our child, which has not been waited for.
-        assert_eq!(
-            unsafe { libc::kill(-i32::try_from(self.process.pid()).unwrap(), signal) },
-            0
-        );
+        self.process.signal_group(signal);
     }
 
     /// Waits for the command's end; `None` if a signal ended it.

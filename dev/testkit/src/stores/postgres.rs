@@ -178,26 +178,15 @@ impl Postgres {
         wait_until(PATIENCE, "the postmaster stops", || {
             has_stopped().then_some(())
         });
-        let children = self.pids().split_off(1);
-        for child in &children {
-            // SAFETY: it is a system call without a pointer.
-            unsafe { libc::kill(child.cast_signed(), signal) };
-        }
-        children
+
+        self.process.signal_children(signal)
     }
 
     /// The postmaster and its children.
     pub fn pids(&self) -> Vec<u32> {
-        let own = self.process.pid();
-        let children =
-            std::fs::read_to_string(format!("/proc/{own}/task/{own}/children")).unwrap_or_default();
-        std::iter::once(own)
-            .chain(
-                children
-                    .split_whitespace()
-                    .map(|pid| pid.parse().expect("a pid")),
-            )
-            .collect()
+        let mut pids = vec![self.process.pid()];
+        pids.extend(self.process.children());
+        pids
     }
 
     /// Sends SIGKILL to all of its processes.

@@ -114,41 +114,32 @@ impl Shop {
             Server::Gunicorn | Server::GunicornWithThreads => libc::SIGHUP,
             Server::PhpFpm => libc::SIGUSR2,
         };
-        signal(self.pid(), reload_signal);
+        self.process().signal(reload_signal);
     }
 
     /// Kills the server with its workers.
     pub fn kill(&mut self) {
-        signal(-self.pid(), libc::SIGKILL);
+        self.process().signal_group(libc::SIGKILL);
         self.process = None;
     }
 
     /// The server replaces them at once, so a proxy that sends the request again finds a worker.
     pub fn kill_workers(&self) {
-        for worker in self.workers() {
-            signal(worker, libc::SIGKILL);
+        // Otherwise a worker could take that request just before its own end, and never run it.
+        let workers = self.process().signal_children(libc::SIGSTOP);
+
+        for worker in workers {
+            // SAFETY: it is a system call without a pointer.
+            unsafe { libc::kill(worker.cast_signed(), libc::SIGKILL) };
         }
     }
 
-    pub fn workers(&self) -> Vec<i32> {
-        let parent = format!("PPid:\t{}\n", self.pid());
-        let mut workers = Vec::new();
-
-        for entry in fs::read_dir("/proc").unwrap() {
-            let entry = entry.unwrap();
-            let Ok(pid) = entry.file_name().to_string_lossy().parse() else {
-                continue;
-            };
-            let status = fs::read_to_string(entry.path().join("status")).unwrap_or_default();
-            if status.contains(&parent) {
-                workers.push(pid);
-            }
-        }
-        workers
+    pub fn workers(&self) -> Vec<u32> {
+        self.process().children()
     }
 
-    fn pid(&self) -> i32 {
-        self.process.as_ref().unwrap().pid().cast_signed()
+    fn process(&self) -> &Process {
+        self.process.as_ref().unwrap()
     }
 
     fn gunicorn(&self, options: &[&str]) -> Command {
@@ -197,10 +188,4 @@ fn php_fpm_program() -> PathBuf {
         }
     }
     PathBuf::from("php-fpm")
-}
-
-/// A negative `pid` names a process group.
-pub fn signal(pid: i32, signal: libc::c_int) {
-    // SAFETY: a plain system call. Its target is a child of this test, or one of that child.
-    unsafe { libc::kill(pid, signal) };
 }

@@ -11,7 +11,7 @@ use testkit::process::heed_hangups;
 use testkit::{PATIENCE, Process, poll_until};
 
 use crate::restart::page::SCRIPT;
-use crate::restart::shop::{Shop, signal};
+use crate::restart::shop::Shop;
 
 /// Leaves its verb in a file, and returns when the test has carried it out.
 const SYSTEMCTL: &str = r#"#!/bin/sh
@@ -84,12 +84,12 @@ impl Terminal {
     }
 
     pub fn signal_shell(&self, number: libc::c_int) {
-        signal(self.shell.pid().cast_signed(), number);
+        self.shell.signal(number);
     }
 
     /// Signals the shell and its children, as a key of the terminal does.
     pub fn signal_all(&self, number: libc::c_int) {
-        signal(-self.shell.pid().cast_signed(), number);
+        self.shell.signal_group(number);
     }
 
     /// Waits for the shell's end, and leaves a call of `systemctl` unanswered.
