@@ -190,11 +190,12 @@ impl ApiServer {
 
     /// Installs or upgrades the release, and returns its notes. No Job can run here, so the hook is left out.
     pub fn install(&self, target: &str, values: &str) -> Result<String, String> {
-        output(
-            self.connected(helm("upgrade", target))
-                .args(["--install", "--no-hooks"]),
-            values,
-        )
+        // Helm would decode ten earlier releases, and the schemas of all kinds. `dry_run` validates.
+        let quickly = ["--history-max=1", "--disable-openapi-validation"];
+
+        let mut upgrade = self.connected(helm("upgrade", target));
+        upgrade.args(["--install", "--no-hooks"]).args(quickly);
+        output(&mut upgrade, values)
     }
 
     /// What a first install would print, also while the release exists.

@@ -64,6 +64,8 @@ pub fn tool(name: &str) -> Command {
     static FOLDER: LazyLock<PathBuf> = LazyLock::new(|| testkit::provided::tool("kubernetes"));
     let mut command = Command::new(FOLDER.join(name));
     command.env_clear();
+    // With Go's default, these programs spend up to a quarter of their time on garbage.
+    command.env("GOGC", "400");
     command
 }
 
