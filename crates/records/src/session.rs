@@ -58,6 +58,7 @@ struct Peer {
     name: String,
     timeout: Duration,
     is_tls: bool,
+    password_flaw: Option<String>,
 }
 
 /// Every server that holds records.
@@ -277,6 +278,7 @@ impl Store {
             name: names.join(", "),
             timeout: self.timeout,
             is_tls: servers.iter().any(is_tls),
+            password_flaw: self.access.password_flaw(),
         }
     }
 }
@@ -382,6 +384,10 @@ impl Peer {
         let code = error.code().unwrap_or_default();
         let said = error.to_string();
         let faults = tls_faults(error);
+        let flaw = match &self.password_flaw {
+            Some(flaw) => format!(": {flaw}"),
+            None => String::new(),
+        };
 
         if error.is_timeout() {
             let timeout = humantime::format_duration(self.timeout);
@@ -398,10 +404,10 @@ impl Peer {
             "this is a replica: give the primary's address".to_owned()
         } else if asks_for_password(error) {
             format!(
-                "it asks for a password: set {PASSWORD}, or name a file with --redis-password-file"
+                "it asks for a password: set {PASSWORD}, or name a file with --redis-password-file{flaw}"
             )
         } else if code == "WRONGPASS" || error.kind() == ErrorKind::AuthenticationFailed {
-            format!("the user or the password is refused: {LOGIN_ADVICE} ({said})")
+            format!("the user or the password is refused: {LOGIN_ADVICE} ({said}){flaw}")
         } else if code == "NOPERM" {
             format!(
                 "the user may not do this: give it the permissions that docs/deploy/redis.md#permissions lists ({said})"

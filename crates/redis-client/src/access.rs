@@ -1,8 +1,9 @@
 //! Where a Redis is, and what it takes to be let in.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use idempotency::config::ServerConfig;
+use idempotency_transport::{password_flaw, read_password};
 use redis::ConnectionInfo;
 
 use crate::start_error::StartError;
@@ -47,6 +48,11 @@ impl Role {
 }
 
 impl Access {
+    /// Names a likely mistake in the password, for the message about a refused login.
+    pub fn password_flaw(&self) -> Option<String> {
+        login_flaw(self.servers.first()?, self.password_file.as_deref())
+    }
+
     /// Reads the native module's settings.
     pub(crate) fn of(server: &ServerConfig) -> Result<Self, StartError> {
         let password = server
@@ -67,6 +73,17 @@ impl Access {
             login_advice: "check the user in the URL, and the password that password_env names",
         })
     }
+}
+
+/// Names a likely mistake in the password that `file` has by now, or else in that of `server`.
+pub(crate) fn login_flaw(server: &ConnectionInfo, file: Option<&Path>) -> Option<String> {
+    // A pipe can be read only once.
+    let current = file
+        .filter(|file| file.is_file())
+        .and_then(|file| read_password(file).ok());
+    let password = current.as_deref().or(server.redis_settings().password())?;
+
+    password_flaw(password, file)
 }
 
 fn read_password_env(variable: &str) -> Result<String, StartError> {

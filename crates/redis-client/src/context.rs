@@ -5,9 +5,10 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
+use redis::ConnectionInfo;
 use tokio::time::Instant;
 
-use crate::access::Access;
+use crate::access::{Access, login_flaw};
 use crate::endpoint::endpoint_of;
 use crate::lookup::Resolver;
 use crate::tls::Tls;
@@ -24,7 +25,7 @@ pub struct Context {
     pub tls: Tls,
     /// Why a server has last refused a TLS connection.
     pub tls_refusal: Mutex<Option<io::Error>>,
-    pub login_advice: &'static str,
+    login_advice: &'static str,
     password_file: Option<PathBuf>,
     /// How many replicas must have a write before it is answered.
     pub min_replicas: u32,
@@ -53,6 +54,14 @@ impl Context {
             shortages: Mutex::default(),
             warnings: Warnings::default(),
         })
+    }
+
+    /// What to tell the operator if `server` has refused the login.
+    pub fn login_advice(&self, server: &ConnectionInfo) -> String {
+        match login_flaw(server, self.password_file.as_deref()) {
+            Some(flaw) => format!("{}: {flaw}", self.login_advice),
+            None => self.login_advice.to_owned(),
+        }
     }
 
     /// Reads the password file again. Returns `None` for a pipe, which can be read only once, and

@@ -124,7 +124,7 @@ impl Node {
         let (connection, driver) = opened.inspect_err(|error| {
             if error.kind() == ErrorKind::AuthenticationFailed {
                 let server = info.addr();
-                let advice = context.login_advice;
+                let advice = context.login_advice(info);
                 context.warnings.warn(
                     Topic::Authentication,
                     format_args!("no connection to {server}: authentication failed: {advice}"),

@@ -10,7 +10,7 @@ pub mod tls;
 use std::error::Error;
 use std::io;
 
-pub use self::password::read_password;
+pub use self::password::{password_flaw, read_password};
 
 /// Why a connection has failed, by the type of the error. Its text can quote any name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -22,7 +22,7 @@ use tokio_postgres::types::{FromSql, Type};
 
 use self::clock::Reading;
 pub use self::server::{PASSWORD, Postgres};
-use self::session::{Failure, NO_CLOCK, Parameter, Session};
+use self::session::{Failure, Parameter, Session};
 use crate::backend::{Backend, Listed, Page, Row, Swap, Wanted, signed, timestamp};
 use crate::error::{Error, ErrorKind};
 use crate::key::Key;
@@ -151,8 +151,7 @@ impl Connection {
         let asked = Instant::now();
         let mut rows = self.session.query(&statement, parameters)?;
         if rows.is_empty() {
-            let name = self.session.name();
-            return Err(Error::unavailable(format!("{name}: {NO_CLOCK}")));
+            return Err(setup::missing_clock(&self.session));
         }
 
         let server_time: SystemTime = column(first(&rows)?, 0)?;

@@ -8,7 +8,7 @@ use crate::backend::signed;
 use crate::error::Error;
 
 /// A condition in SQL, and what it means. `records` and `clock` are the tables' rows of `pg_class`.
-const RISKS: [(&str, &str); 8] = [
+const RISKS: [(&str, &str); 9] = [
     (
         "current_setting('fsync') = 'off'",
         "it has fsync off, so a crash of its machine can lose records, and their keys run again: set fsync = on",
@@ -30,6 +30,11 @@ const RISKS: [(&str, &str); 8] = [
         "records.relpersistence <> 'p'",
         "its table is unlogged, so a crash or a failover loses all records, and their keys run again: \
          ALTER TABLE idempotency_v1.records SET LOGGED",
+    ),
+    (
+        "row_security_active(records.oid)",
+        "its table has row-level security. A record that a policy hides is missing from `list`, and can't be replayed: \
+         ALTER TABLE idempotency_v1.records DISABLE ROW LEVEL SECURITY",
     ),
     (
         "current_setting('autovacuum') = 'off' OR 'autovacuum_enabled=false' = ANY (records.reloptions)

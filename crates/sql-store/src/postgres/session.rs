@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use idempotency_transport::Cause;
 use idempotency_transport::tls::TlsFault;
+use idempotency_transport::{Cause, password_flaw};
 use tokio::runtime::Runtime;
 use tokio_postgres::config::{Host, SslMode, SslNegotiation};
 use tokio_postgres::error::{Severity, SqlState};
@@ -35,11 +35,6 @@ const CONFLICTS: [SqlState; 4] = [
 
 pub const NO_PRIMARY_KEY: &str = "the table idempotency_v1.records has no primary key. If a restore is running, wait for its \
                                   end, and otherwise see docs/deploy/sql.md#backup-and-restore";
-
-pub const NO_CLOCK: &str = "the table idempotency_v1.clock lacks its row, as after a dump without data or a TRUNCATE. If a \
-                            restore is running, wait for its end. Otherwise restore the records \
-                            (docs/deploy/sql.md#backup-and-restore), or go on without the lost ones, whose retries then run \
-                            again: INSERT INTO idempotency_v1.clock VALUES (0)";
 
 pub struct Session {
     client: Client,
@@ -69,7 +64,8 @@ impl Session {
             .enable_all()
             .build()
             .map_err(|error| Error::unavailable(format!("{name}: {error}")))?;
-        let (client, connection) = connect(&runtime, &name, timeout, &hosts, &tls)?;
+        let (client, connection) = connect(&runtime, &name, timeout, &hosts, &tls)
+            .map_err(|error| with_password_flaw(error, server, &hosts))?;
 
         let was_warned = Arc::new(AtomicBool::new(false));
         runtime.spawn(drive(connection, Arc::clone(&was_warned)));
@@ -181,6 +177,25 @@ fn connect(
     }
 
     Err(failure)
+}
+
+/// Adds to the error of a refused login what seems wrong with the password.
+fn with_password_flaw(mut error: Error, server: &Postgres, hosts: &[Config]) -> Error {
+    let is_refused =
+        error.message.ends_with(&login_advice()) || error.message.contains("authentication failed");
+    let password = hosts.first().and_then(Config::get_password);
+
+    if is_refused
+        && let Some(password) = password.map(String::from_utf8_lossy)
+        && let Some(flaw) = password_flaw(&password, server.password_file.as_deref())
+    {
+        error.message = format!("{}: {flaw}", error.message);
+    }
+    error
+}
+
+fn login_advice() -> String {
+    format!(": check the user, and {PASSWORD} or --store-password-file")
 }
 
 /// An equal share of `time` for each of several attempts.
@@ -309,7 +324,7 @@ fn advice(error: &tokio_postgres::Error, said: &str) -> String {
     let fault = TlsFault::of(error);
 
     if state == Some(&SqlState::INVALID_PASSWORD) || said.contains("password missing") {
-        format!(": check the user, and {PASSWORD} or --store-password-file")
+        login_advice()
     } else if state == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
         ": give the address of the primary".to_owned()
     } else if fault == Some(TlsFault::UnsupportedVersion) {

@@ -6,7 +6,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
 use super::server::Postgres;
-use super::session::{Failure, NO_CLOCK, NO_PRIMARY_KEY, Session};
+use super::session::{Failure, NO_PRIMARY_KEY, Session};
 use super::{SCHEMA, column, first};
 use crate::error::Error;
 
@@ -16,7 +16,21 @@ SELECT EXISTS (SELECT FROM pg_tables WHERE schemaname = 'idempotency_v1' AND tab
     EXISTS (SELECT FROM pg_namespace WHERE nspname = 'idempotency_v1'),
     pg_is_in_recovery(),
     EXISTS (SELECT FROM pg_index JOIN pg_class ON pg_class.oid = indrelid JOIN pg_namespace ON pg_namespace.oid = relnamespace
-        WHERE nspname = 'idempotency_v1' AND relname = 'records' AND indisunique)";
+        WHERE nspname = 'idempotency_v1' AND relname = 'records' AND indisunique),
+    EXISTS (SELECT FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
+        WHERE nspname = 'idempotency_v1' AND relname = 'records' AND row_security_active(pg_class.oid)
+        AND NOT EXISTS (SELECT FROM pg_policy WHERE polrelid = pg_class.oid))";
+
+const HAS_ROW_SECURITY: &str = "SELECT row_security_active('idempotency_v1.clock')";
+
+const NO_CLOCK: &str = "the table idempotency_v1.clock lacks its row, as after a dump without data or a TRUNCATE. If a \
+                            restore is running, wait for its end. Otherwise restore the records \
+                            (docs/deploy/sql.md#backup-and-restore), or go on without the lost ones, whose retries then run \
+                            again: INSERT INTO idempotency_v1.clock VALUES (0)";
+
+const HIDDEN_ROWS: &str = "row-level security hides the store's rows from this user, so don't restore anything. Have the \
+                           tables' owner run: ALTER TABLE idempotency_v1.records DISABLE ROW LEVEL SECURITY; \
+                           ALTER TABLE idempotency_v1.clock DISABLE ROW LEVEL SECURITY";
 
 const CLOCK_ROW: &str = "SELECT correction FROM idempotency_v1.clock LIMIT 1";
 
@@ -59,6 +73,12 @@ pub fn prepare(session: &Session, server: &Postgres, may_create: bool) -> Result
         return create(session, server, has_schema);
     }
 
+    // Without a policy, the table would seem to be empty.
+    let hides_all_records: bool = column(row, 5)?;
+    if hides_all_records {
+        return Err(Error::unavailable(format!("{name}: {HIDDEN_ROWS}")));
+    }
+
     if may_create {
         let has_primary_key: bool = column(row, 4)?;
         if !has_primary_key {
@@ -66,10 +86,26 @@ pub fn prepare(session: &Session, server: &Postgres, may_create: bool) -> Result
         }
         // The row is not created here, because a restore may still be filling the tables.
         if session.query(CLOCK_ROW, &[])?.is_empty() {
-            return Err(Error::unavailable(format!("{name}: {NO_CLOCK}")));
+            return Err(missing_clock(session));
         }
     }
     Ok(false)
+}
+
+/// Says why the table `clock` shows no row.
+pub fn missing_clock(session: &Session) -> Error {
+    let cause = match has_row_security(session) {
+        Ok(true) => HIDDEN_ROWS,
+        Ok(false) => NO_CLOCK,
+        Err(error) => return error,
+    };
+
+    Error::unavailable(format!("{}: {cause}", session.name()))
+}
+
+fn has_row_security(session: &Session) -> Result<bool, Error> {
+    let rows = session.query(HAS_ROW_SECURITY, &[])?;
+    column(first(&rows)?, 0)
 }
 
 /// Fails while an earlier statement of this application is still waiting in the server. The

@@ -9,6 +9,7 @@ use envoy_config::blocks::{
 use idempotency::config::{Config, RedisConfig, StoreConfig};
 use idempotency_manifest as manifest;
 use idempotency_options::envoy_address;
+use idempotency_transport::{password_flaw, read_password};
 
 use super::args::{Args, Topology};
 use crate::exit::Failure;
@@ -122,19 +123,27 @@ fn login(args: &Args, addresses: &[Address], output: &Output) -> Result<Option<L
         return Ok(None);
     };
 
-    warn_of_line_break(file, output);
+    warn_of_flaws(file, output);
     Ok(Some(Login {
         user: user.map(Scalar::quoted),
         password: Password::File(Scalar::quoted(file)),
     }))
 }
 
-/// Warns if the password file ends with a line break. Envoy sends the whole file as the password,
-/// and has no setting to trim it.
-fn warn_of_line_break(file: &str, output: &Output) {
-    if Path::new(file).is_file()
-        && manifest::limits::read(file.as_ref()).is_ok_and(|password| password.ends_with(b"\n"))
+/// Warns of likely mistakes in the password file. Envoy sends the whole file as the password, and
+/// has no setting to trim it.
+fn warn_of_flaws(file: &str, output: &Output) {
+    let path = Path::new(file);
+    if !path.is_file() {
+        return;
+    }
+
+    if let Ok(password) = read_password(path)
+        && let Some(flaw) = password_flaw(&password, Some(path))
     {
+        output.warn(&format!("{flaw}, and Envoy sends it to Redis as it is"));
+    }
+    if manifest::limits::read(path).is_ok_and(|password| password.ends_with(b"\n")) {
         let quoted = shlex::try_quote(file).unwrap_or(file.into());
         output.warn(&format!("{file} ends with a line break, which Envoy sends as a part of the password, so Redis will refuse it: \
              run `password=$(tr -d '\\r\\n' < {quoted}) && printf %s \"$password\" > {quoted}`"));

@@ -55,10 +55,12 @@ mod sqlite {
 }
 
 mod postgres {
-    use testkit::Postgres;
+    use idempotency_sql_store::Location;
+    use testkit::{PATIENCE, Postgres};
 
     use super::cases;
     use testkit::cli::database::Database;
+    use testkit::cli::run;
 
     #[test]
     fn records_look_as_in_redis_and_changes_are_fenced() {
@@ -70,6 +72,39 @@ mod postgres {
     #[test]
     fn records_are_found_by_what_people_know() {
         cases::records_are_found_by_what_people_know(&Postgres::start().url());
+    }
+
+    #[test]
+    fn row_level_security_is_named_with_a_remedy_that_works() {
+        let server = Postgres::start();
+        Database::create(&server.url()).failed(1);
+        server.sql("CREATE USER shop IN ROLE pg_read_all_data, pg_write_all_data");
+        let url = format!("postgres://shop@{}/postgres", server.addr());
+        let list = || run(&["list", "--store", &url]);
+
+        for table in ["clock", "records"] {
+            server.sql(&format!(
+                "ALTER TABLE idempotency_v1.{table} ENABLE ROW LEVEL SECURITY"
+            ));
+
+            let message = list().expect(3, "row-level security hides").err;
+
+            let (_, remedy) = message.rsplit_once(": ").unwrap();
+            server.sql(remedy);
+            list().expect(0, "failed");
+        }
+
+        for table in ["clock", "records"] {
+            server.sql(&format!(
+                "ALTER TABLE idempotency_v1.{table} ENABLE ROW LEVEL SECURITY;
+                CREATE POLICY everything ON idempotency_v1.{table} USING (true)"
+            ));
+        }
+        list().expect(0, "failed");
+
+        let location = Location::parse(&url, ".".as_ref()).unwrap();
+        let risks = location.connect(PATIENCE).unwrap().risks(None).unwrap();
+        assert!(risks.concat().contains("row-level security"), "{risks:?}");
     }
 
     /// A planner that expects thousands of rows compiles each page of a search, which takes ten times as long as to read it.
