@@ -331,9 +331,9 @@ groups:
       description: '{{ $value | printf "%.0f" }} requests of the last 5 minutes got 503, because the proxy lacks the filter or is still in shadow mode. They did not run.'
       runbook_url: docs/runbooks/backstop.md
 
-# Envoy's own metrics have the plugin's name, which in a mesh only contains `idempotency`. This group records their sums
-# under the names that the alerts and the dashboard read. On Google's managed Prometheus, delete it: see
-# docs/operate/monitor.md#alerts.
+# Envoy's own metrics have the plugin's name, which in a mesh only contains `idempotency`. On Istio, those of the backstop
+# have the `name` of a Gateway's HTTPS server. This group records their sums under the names that the alerts and the
+# dashboard read. On Google's managed Prometheus, delete it: see docs/operate/monitor.md#alerts.
 - name: idempotency-plugin-names
   interval: 15s
   rules:
@@ -349,3 +349,6 @@ groups:
   - record: envoy_wasm_idempotency_vm_reload_backoff
     expr: sum without () ({__name__=~"envoy_wasm_(.+idempotency.*|idempotency.+)_vm_reload_backoff"})
     labels: { plugin: other }
+  - record: envoy_http_rbac_idempotency_backstop_
+    expr: sum without () ({__name__=~"envoy_http_.+_rbac_idempotency_backstop_"})
+    labels: { server: named }

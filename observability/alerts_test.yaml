@@ -633,12 +633,24 @@ tests:
   - expr: count(ALERTS{alertname="IdempotencyBackstopRefuses",alertstate="firing"}) or vector(0)
     eval_time: 29m
     exp_samples: [ { labels: '{}', value: 2 } ]
+- name: IdempotencyBackstopRefuses fires
+  # One of two HTTPS servers of an Istio Gateway that have a name.
+  interval: 1m
+  input_series:
+  - { series: 'envoy_http_rbac_idempotency_backstop_{job="envoy",instance="a",authz_dry_run_result="denied"}', values: '0x40' }
+  - { series: 'envoy_http_shop_tls_rbac_idempotency_backstop_{job="envoy",instance="a",authz_dry_run_result="denied"}', values: '0x20 1+1x20' }
+  - { series: 'envoy_http_admin_rbac_idempotency_backstop_{job="envoy",instance="a",authz_dry_run_result="denied"}', values: '0x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyBackstopRefuses",alertstate="firing"}) or vector(0)
+    eval_time: 29m
+    exp_samples: [ { labels: '{}', value: 1 } ]
 - name: IdempotencyBackstopRefuses stays quiet
   # An upgrade's refusals, requests that pass, and another filter's dry run.
   interval: 1m
   input_series:
   - { series: 'envoy_http_rbac_idempotency_backstop_{job="envoy",instance="a",authz_dry_run_result="denied"}', values: '0x20 30 40x20' }
   - { series: 'envoy_http_rbac_idempotency_backstop_{job="envoy",instance="a",authz_dry_run_result="allowed"}', values: '0+9x40' }
+  - { series: 'envoy_http_shop_tls_rbac_idempotency_backstop_{job="envoy",instance="a",authz_dry_run_result="allowed"}', values: '0+9x40' }
   - { series: 'envoy_http_rbac_shadow_denied{job="envoy",instance="b",envoy_rbac_http_prefix="firewall_"}', values: '0+9x40' }
   promql_expr_test:
   - expr: count(ALERTS{alertname="IdempotencyBackstopRefuses",alertstate="firing"}) or vector(0)
