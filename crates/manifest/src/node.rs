@@ -279,11 +279,6 @@ impl Node {
             .any(|url| url.ends_with(suffix))
     }
 
-    /// Whether this node, or one at any depth below it, passes the test.
-    pub fn any(&self, test: &impl Fn(&Self) -> bool) -> bool {
-        test(self) || self.children().any(|child| child.any(test))
-    }
-
     pub fn to_json(&self) -> serde_json::Value {
         match &self.value {
             Value::Null => serde_json::Value::Null,

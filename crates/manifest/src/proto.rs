@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use idempotency::config::camel_case;
 
+use crate::keys::Keys;
 use crate::node::{Node, Value, spells_field};
 use crate::reading::{MERGE, Reader};
 use crate::syntax::Error;
@@ -202,7 +203,7 @@ pub fn normalize(document: &mut Node, reader: Reader) -> Result<(), Error> {
         is_policy: document.text_field("kind") == Some("EnvoyExtensionPolicy"),
         is_for_envoy: reader == Reader::Envoy,
     };
-    messages.normalize_message("", document)
+    messages.normalize_message("", Keys::Fields, document)
 }
 
 /// Normalizes each resource of a Kubernetes list.
@@ -230,28 +231,45 @@ struct Messages {
 
 impl Messages {
     /// Normalizes `node`, the value of `field`, and everything below it. Drops null members, and
-    /// leaves free-form values as they are.
-    fn normalize_message(&self, field: &str, node: &mut Node) -> Result<(), Error> {
+    /// leaves free-form values as they are. Other data of the user is respelled like a message,
+    /// since the IDs of routes are made of the result.
+    fn normalize_message(&self, field: &str, keys: Keys, node: &mut Node) -> Result<(), Error> {
         if node.has_type("protobuf.Struct") || node.has_type("protobuf.Value") {
             return Ok(());
         }
 
         let patched_field = patched_field(field, node);
 
+        if let Value::Map(members) = &mut node.value {
+            members.retain(|(_, member)| !member.is_null());
+        }
+        let keys_below: Vec<Keys> = node
+            .members()
+            .iter()
+            .map(|(name, member)| keys.below(node, name, member))
+            .collect();
+
         let Value::Map(members) = &mut node.value else {
             return node
                 .children_mut()
-                .try_for_each(|item| self.normalize_message("", item));
+                .try_for_each(|item| self.normalize_message("", keys, item));
         };
 
-        members.retain(|(_, member)| !member.is_null());
-        // The keys of these two maps are the user's own, and are not fields of a message.
-        let has_fields = !is_among(field, &["map", "typed_per_filter_config"]);
-        if self.is_for_envoy && has_fields {
+        // The keys of these maps are the user's own, and are not fields of a message.
+        let has_fields = !is_among(
+            field,
+            &[
+                "map",
+                "providers",
+                "requirement_map",
+                "typed_per_filter_config",
+            ],
+        );
+        if self.is_for_envoy && keys == Keys::Fields {
             check_spellings(members)?;
         }
 
-        for (name, member) in members {
+        for ((name, member), member_keys) in members.iter_mut().zip(keys_below) {
             if self.is_for_envoy && name == MERGE {
                 let why = "Envoy has no merge keys (<<): it refuses a bootstrap with one, and ignores one in an xDS file. \
                            Write the members out, or use an alias for the whole value";
@@ -269,7 +287,7 @@ impl Messages {
                 };
                 self.respell(field_name, member);
             }
-            self.normalize_message(name, member)?;
+            self.normalize_message(name, member_keys, member)?;
         }
 
         Ok(())

@@ -36,7 +36,7 @@ pub fn has_variable(text: &str) -> bool {
     begins_with_variable(text) || contains_variable(text, char::is_ascii_uppercase)
 }
 
-/// Whether filling in a template may change the node's text or one of its keys. This also counts
+/// Whether filling in a template may change a text or a key at any depth. This also counts
 /// what is too doubtful for a warning, such as `/$batch`.
 pub fn may_have_variable(node: &Node) -> bool {
     let may_change = |text: &str| {
@@ -47,7 +47,9 @@ pub fn may_have_variable(node: &Node) -> bool {
     };
     let keys = node.members().iter().map(|(key, _)| key.as_str());
 
-    node.has_foreign_tag || keys.chain(node.text()).any(may_change)
+    node.has_foreign_tag
+        || keys.chain(node.text()).any(may_change)
+        || node.children().any(may_have_variable)
 }
 
 pub fn begins_with_variable(text: &str) -> bool {

@@ -9,7 +9,8 @@ mod mesh_fields;
 mod shapes;
 
 use self::fields::Shape;
-use crate::node::{Node, Value};
+use crate::keys::Keys;
+use crate::node::{Node, Value, spells_field};
 use crate::placed::join;
 use crate::span::Span;
 use crate::template;
@@ -23,6 +24,9 @@ const MESH_KINDS: [&str; 6] = [
     "HTTPRoute",
     "VirtualService",
 ];
+
+/// Stands for a parent whose name the user has chosen.
+const USERS_KEY: &str = "*";
 
 /// A value that may be anything. Its text may be a secret.
 #[derive(Debug, Clone)]
@@ -57,13 +61,15 @@ pub fn find(document: &Node, path: &str) -> Vec<Unreadable> {
     let root = Field {
         parent: "",
         name: "",
+        among: Keys::Fields,
+        inner: Keys::Fields,
         is_of_mesh: kind.is_some(),
     };
     match (kind, document.get("spec")) {
         (None, _) => search.read_members(root, document),
         (Some(kind), Some(spec)) if MESH_KINDS.contains(&kind) => {
             search.steps.push(Step::Member("spec"));
-            search.read_field(root.member("spec"), spec);
+            search.read_field(root.member(document, "spec", spec), spec);
         }
         (Some(_), _) => {}
     }
@@ -76,15 +82,32 @@ pub fn find(document: &Node, path: &str) -> Vec<Unreadable> {
 struct Field<'n> {
     parent: &'n str,
     name: &'n str,
+    /// What the keys are in the map that has it, and in its own value.
+    among: Keys,
+    inner: Keys,
     /// A mesh's fields have the names of Envoy's, with other shapes.
     is_of_mesh: bool,
 }
 
 impl<'n> Field<'n> {
-    fn member(self, name: &'n str) -> Self {
+    /// The member of `map`, which is this field's value or one of its items.
+    fn member(self, map: &Node, name: &'n str, value: &Node) -> Self {
+        // The checks read the filter's own metadata as if it were a message.
+        let inner = if spells_field(name, "filter_metadata") && self.inner == Keys::Fields {
+            Keys::Fields
+        } else {
+            self.inner.below(map, name, value)
+        };
+
         Self {
-            parent: self.name,
+            parent: if self.among == Keys::Fields {
+                self.name
+            } else {
+                USERS_KEY
+            },
             name,
+            among: self.inner,
+            inner,
             is_of_mesh: self.is_of_mesh && !self.is_patch(),
         }
     }
@@ -105,7 +128,7 @@ struct Search<'n> {
 impl<'n> Search<'n> {
     fn read_members(&mut self, parent: Field<'n>, map: &'n Node) {
         for (name, member) in map.members() {
-            let field = parent.member(name);
+            let field = parent.member(map, name, member);
 
             self.steps.push(Step::Member(name));
             if template::has_variable(name) {

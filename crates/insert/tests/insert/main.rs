@@ -17,3 +17,4 @@ mod pinning;
 mod retries;
 mod target_changes;
 mod unreadable;
+mod user_keys;

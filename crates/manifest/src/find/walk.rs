@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use super::{Chain, Discovery, Manifest};
 use crate::filter::{Filter, Host, is_named_idempotency};
+use crate::keys::Keys;
 use crate::node::{Node, Value};
 use crate::placed::{Placed, join};
 use crate::plugin::{Plugin, looks_like_our_config};
@@ -23,7 +24,12 @@ impl Manifest {
                 self.collect_extension(node, path, &mut ancestors);
 
                 for (name, member) in members.iter().filter(|(_, member)| is_container(member)) {
-                    self.walk(member, &join(path, name), &ancestors);
+                    let path = join(path, name);
+                    match Keys::Fields.below(node, name, member) {
+                        Keys::Fields => self.walk(member, &path, &ancestors),
+                        Keys::Names => self.walk_named(member, &path, &ancestors),
+                        Keys::Data => {}
+                    }
                 }
             }
             Value::List(items) => {
@@ -37,6 +43,13 @@ impl Manifest {
             }
             Value::Null | Value::Bool(_) | Value::Integer(_) | Value::Float(_) | Value::Text(_) => {
             }
+        }
+    }
+
+    /// Walks the messages of a map, whose keys are no fields.
+    fn walk_named<'n>(&mut self, map: &'n Node, path: &str, ancestors: &Ancestors<'n>) {
+        for (name, message) in map.members() {
+            self.walk(message, &join(path, name), ancestors);
         }
     }
 

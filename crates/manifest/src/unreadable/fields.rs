@@ -5,6 +5,7 @@
 
 use super::shapes::Shapes;
 use super::{Field, mesh_fields};
+use crate::keys::Keys;
 use crate::node::{Node, Value, spells_field};
 use crate::proto;
 
@@ -22,7 +23,7 @@ const HARMLESS: &[&str] = &[
     "secrets", "transport_socket", "transport_socket_matches", "credential", "credentials",
     "auth_username", "auth_password", "downstream_auth_username", "downstream_auth_password",
     "downstream_auth_passwords", "local_jwks", "remote_jwks", "issuer", "audiences", "users",
-    "rules.policies",
+    "rules.policies", "context_extensions",
     // Files and modules. A plugin configuration has its own loader.
     "filename", "path_config_source", "api_config_source", "ads_config", "vm_config",
     "dynamic_module_config", "configuration", "filter_config",
@@ -31,7 +32,8 @@ const HARMLESS: &[&str] = &[
     "routes.name", "http.name", "stat_prefix", "server_name", "version_info",
     // The process, and what it tells of itself
     ".admin", ".node", "static_layer", "overload_manager", "stats_config", "stats_sinks",
-    "stats_flush_interval", "access_log", "upstream_log", "tracing", "decorator",
+    "stats_flush_interval", "access_log", "upstream_log", "tracing", "decorator", "json_format",
+    "typed_json_format",
     // The choice of a host, and its load
     "clusters.type", "lb_policy", "dns_lookup_family", "dns_refresh_rate", "connect_timeout",
     "health_checks", "outlier_detection", "circuit_breakers", "token_bucket", "weight",
@@ -239,10 +241,11 @@ impl Field<'_> {
     }
 
     fn is(self, entry: &str) -> bool {
+        let has_name = |name| self.among == Keys::Fields && spells_field(self.name, name);
         let Some((parent, name)) = entry.split_once('.') else {
-            return spells_field(self.name, entry);
+            return has_name(entry);
         };
 
-        spells_field(self.parent, parent) && (name == "*" || spells_field(self.name, name))
+        spells_field(self.parent, parent) && (name == "*" || has_name(name))
     }
 }

@@ -161,7 +161,7 @@ impl<'m> ConnectionManager<'m> {
             .into_iter()
             .flatten()
             .chain(settings);
-        if parts.any(|part| part.any(&may_have_variable)) {
+        if parts.any(may_have_variable) {
             return None;
         }
 

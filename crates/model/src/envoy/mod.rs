@@ -181,23 +181,9 @@ pub fn find_all<'m, T>(
 ) -> Vec<T> {
     let mut found = Vec::new();
     for node in nodes {
-        collect(node, &select, &mut found);
+        node.visit(|part| found.extend(select(part)));
     }
     found
-}
-
-fn collect<'m, T>(node: &'m Node, select: &impl Fn(&'m Node) -> Option<T>, found: &mut Vec<T>) {
-    found.extend(select(node));
-    for child in children(node) {
-        collect(child, select, found);
-    }
-}
-
-fn children(node: &Node) -> impl Iterator<Item = &Node> {
-    node.members()
-        .iter()
-        .map(|(_, value)| value)
-        .chain(node.items())
 }
 
 /// The settings among `names` that are switched on, with their lines.

@@ -7,7 +7,7 @@ use idempotency_manifest::{Node, Span};
 
 use super::path_rewrite::PathRewrite;
 use super::route_condition::RouteCondition;
-use super::{Field, VERDICT, children, enabled_settings, find_all, text_with_span};
+use super::{Field, VERDICT, enabled_settings, find_all, text_with_span};
 
 /// Retry conditions that resend only requests that never reached the upstream.
 pub const SAFE_RETRIES: [&str; 3] = ["connect-failure", "refused-stream", "reset-before-request"];
@@ -269,7 +269,7 @@ fn collect_routes<'m>(node: &'m Node, found: &mut Vec<Route<'m>>) {
         return;
     }
 
-    for child in children(node) {
+    for child in node.children() {
         collect_routes(child, found);
     }
 }

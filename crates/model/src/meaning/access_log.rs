@@ -22,9 +22,11 @@ impl Hop<'_> {
             return Some(log.text_field("name").unwrap_or("this logger").to_owned());
         };
 
-        let format = FORMAT_FIELDS.into_iter().find_map(|name| logger.get(name));
+        let format = FORMAT_FIELDS
+            .into_iter()
+            .find_map(|name| Some((name, logger.get(name)?)));
         let has_command = |node: &Node| node.text().is_some_and(|text| text.contains('%'));
-        let Some(format) = format.filter(|format| format.any(&has_command)) else {
+        let Some((field, format)) = format.filter(|(_, format)| format.any(&has_command)) else {
             return Some("%PROTOCOL% in the default format".to_owned());
         };
 
@@ -35,7 +37,7 @@ impl Hop<'_> {
         }
 
         let mut reader = Reader::new(self, Side::Behind, "");
-        reader.search(format);
+        reader.search_field(field, format);
         if let Some(filter) = log.get("filter") {
             read_log_filter(filter, &mut reader);
 

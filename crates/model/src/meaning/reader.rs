@@ -1,6 +1,6 @@
 //! Reads settings against the table, and collects the differences.
 
-use idempotency_manifest::{Node, Span};
+use idempotency_manifest::{Keys, Node, Span};
 
 use super::Hop;
 use super::difference::Difference;
@@ -59,7 +59,7 @@ impl<'h> Reader<'h> {
         let known_before = self.found.len();
         match entry.class {
             Class::Apart => {}
-            Class::Kept => self.search(value),
+            Class::Kept => self.search_field(name, value),
             Class::Needs(source) => self.require(self.side, source, name, value.span()),
             Class::NeedsBehind(source) => self.require(Side::Behind, source, name, value.span()),
             Class::Inside(inner) => {
@@ -104,7 +104,7 @@ impl<'h> Reader<'h> {
     /// Reports a setting as unknown, unless something in it is known to be lost.
     pub fn unlisted(&mut self, name: &str, value: &Node) {
         let mut inside = Self::new(self.hop, self.side, self.path);
-        inside.search(value);
+        inside.search_field(name, value);
         inside.found.retain(Difference::is_lost);
 
         let unknown = Difference::unlisted(name, (self.path, value.span()));
@@ -118,23 +118,37 @@ impl<'h> Reader<'h> {
     /// Searches a value at any depth for the fields, types and texts that count wherever they
     /// stand.
     pub fn search(&mut self, node: &Node) {
+        self.search_among(Keys::Fields, node);
+    }
+
+    /// Like [`Self::search`], for the value of a field that may hold the user's own keys.
+    pub fn search_field(&mut self, name: &str, value: &Node) {
+        self.search_among(Keys::Fields.below(&Node::NULL, name, value), value);
+    }
+
+    fn search_among(&mut self, keys: Keys, node: &Node) {
         if let Some(text) = node.text() {
             return self.text(text, node.span());
         }
 
-        self.any_type(node);
+        let has_fields = keys == Keys::Fields;
+        if has_fields {
+            self.any_type(node);
+        }
         for (name, value) in node.members() {
-            self.any_field(node, name, value);
+            if has_fields {
+                self.any_field(node, name, value);
+            }
 
             match value.text() {
-                Some(expression) if name == "expression" => {
+                Some(expression) if has_fields && name == "expression" => {
                     self.uses(texts::uses_of_expression(expression), value.span());
                 }
-                Some(_) | None => self.search(value),
+                Some(_) | None => self.search_among(keys.below(node, name, value), value),
             }
         }
         for item in node.items() {
-            self.search(item);
+            self.search_among(keys, item);
         }
     }
 

@@ -1,0 +1,105 @@
+//! A key that the user has chosen is no field of Envoy, whatever its name.
+
+use serde_json::{Value, json};
+
+use crate::harness::{detached, first_route, guards, http1, manager, protect, routes, shop};
+
+const HTTP: &str = "type.googleapis.com/envoy.extensions.filters.http";
+
+/// Fields whose shape is checked, that are searched for at any depth, or that a detached request
+/// lacks.
+const FIELDS: [&str; 12] = [
+    "route",
+    "match",
+    "disabled",
+    "retry_policy",
+    "idle_timeout",
+    "cluster_header",
+    "http_filters",
+    "filter_chains",
+    "virtual_hosts",
+    "authenticated",
+    "filter_state",
+    "remote_address",
+];
+
+/// A shop that has the key in each kind of map.
+fn shop_with_key(key: &str) -> Value {
+    let mut file = shop(&Value::Null, &http1());
+
+    first_route(&mut file, 0)["typed_per_filter_config"] = json!({
+        "authz": {
+            "@type": format!("{HTTP}.ext_authz.v3.ExtAuthzPerRoute"),
+            "check_settings": {"context_extensions": {key: "v1"}},
+        },
+        "script": {"@type": format!("{HTTP}.lua.v3.LuaPerRoute"), "filter_context": {key: "v1", "nested": [{key: 1}]}},
+    });
+
+    let manager = manager(&mut file, 0);
+    manager["local_reply_config"] = json!({"mappers": [{
+        "filter": {"not_health_check_filter": {}},
+        "body_format_override": {"json_format": {key: "%RESPONSE_CODE%"}},
+    }]});
+    manager["access_log"] = json!([{"name": "log", "typed_config": {
+        "@type": "type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StdoutAccessLog",
+        "log_format": {"json_format": {key: "%RESPONSE_CODE%"}},
+    }}]);
+    manager["http_filters"] = json!([
+        {"name": "jwt", "typed_config": {
+            "@type": format!("{HTTP}.jwt_authn.v3.JwtAuthentication"),
+            "providers": {key: {"issuer": "a"}},
+            "requirement_map": {key: {"allow_missing": {}}},
+        }},
+        {"name": "authz", "typed_config": {"@type": format!("{HTTP}.ext_authz.v3.ExtAuthz"), "grpc_service": {}}},
+        {"name": "envoy.filters.http.router"},
+    ]);
+    file
+}
+
+/// What `--into` makes of the shop: the length of its file, its guards, its number of detached
+/// routes, and its numbers of changes and of warnings.
+fn outline(key: &str) -> (usize, [bool; 2], usize, [usize; 2]) {
+    let inserted = protect(&shop_with_key(key), detached()).unwrap();
+
+    let warnings = format!("{:?}", inserted.warnings);
+    assert!(!warnings.contains("[unread-value]"), "{key}: {warnings}");
+    (
+        inserted.text.lines().count(),
+        guards(&inserted),
+        routes(&inserted, 1).len(),
+        [inserted.changes.len(), inserted.warnings.len()],
+    )
+}
+
+#[test]
+fn a_key_with_the_name_of_a_field_changes_nothing() {
+    let expected = outline("team");
+    let (_, _, detached_routes, _) = expected;
+    assert_eq!(detached_routes, 1);
+
+    for key in FIELDS {
+        assert_eq!(outline(key), expected, "{key}");
+    }
+}
+
+#[test]
+fn two_keys_may_differ_only_in_their_spelling() {
+    let mut file = shop_with_key("user_id");
+    let format = &mut manager(&mut file, 0)["access_log"][0]["typed_config"]["log_format"];
+    format["json_format"]["userId"] = json!("%REQ(x-user)%");
+
+    let inserted = protect(&file, json!({})).unwrap();
+
+    assert!(inserted.text.contains("userId"));
+}
+
+#[test]
+fn a_variable_in_the_data_of_a_script_still_counts() {
+    let mut file = shop_with_key("team");
+    first_route(&mut file, 0)["typed_per_filter_config"]["script"]["filter_context"]["team"] =
+        json!("${TEAM}");
+
+    let warnings = protect(&file, json!({})).unwrap().warnings;
+
+    assert!(format!("{warnings:?}").contains("[unread-value]"));
+}
