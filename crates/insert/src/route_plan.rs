@@ -8,7 +8,7 @@ use idempotency::config::{Config, Mode, PathMatcher, Rule};
 use idempotency_manifest::{Manifest, Span};
 use idempotency_model::envoy::{
     ConnectionManager, GuardGap, HttpFilter, Mechanism, RefusedStreams, Risk, RouteAction,
-    RouteLevel, RouteRetries, Site,
+    RouteLevel, RouteRetries, Site, safe_part_of,
 };
 use idempotency_model::meaning::Effects;
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
@@ -28,6 +28,8 @@ pub struct Plan {
     pub uncovered_loss: Option<GuardGap>,
     pub resets: Resets,
     pub pinned_retries: PinnedRetries,
+    /// Whether its detached requests are still retried if they have not reached the service.
+    pub keeps_safe_retries: bool,
     /// The `execute_timeout` of each of the route's detached rules, with its name. Empty if the
     /// route runs inline.
     pub execute_timeouts: BTreeSet<(Duration, String)>,
@@ -204,6 +206,8 @@ impl<'m> Planner<'m> {
             uncovered_loss: retry_gap.filter(|_| self.may_take_uncovered(visited, takes)),
             resets,
             pinned_retries: self.pinned_retries(&retries),
+            keeps_safe_retries: takes != Takes::Detours
+                && self.keeps_safe_retries(visited, &retries),
             execute_timeouts: self.execute_timeouts(visited),
             timeout_seconds: action.timeout_seconds().value,
             longest_seconds: longest_seconds(action),
@@ -362,6 +366,23 @@ impl<'m> Planner<'m> {
         } else {
             PinnedRetries::SafeAndMarked
         }
+    }
+
+    /// Whether the route has a copy in a pinned execution listener, with a policy that retries.
+    fn keeps_safe_retries(
+        &self,
+        visited: &VisitedRoute<'_, '_>,
+        retries: &RouteRetries<'_>,
+    ) -> bool {
+        let is_pinned = self
+            .detachment
+            .is_some_and(|detachment| !detachment.is_repeated())
+            && !self.execute_timeouts(visited).is_empty();
+        let has_safe_part = retries.policy.is_some_and(|policy| {
+            policy.allows_retries() && !safe_part_of(policy.retry_on().value).is_empty()
+        });
+
+        is_pinned && has_safe_part && self.pinned_retries(retries) != PinnedRetries::None
     }
 
     /// Collects the path prefixes of the enforced inline rules on this route; an empty one stands

@@ -284,8 +284,13 @@ impl Routes {
 
         Some(match first_fault {
             Fault::Retries(gap) => {
+                let kept = if plan.keeps_safe_retries {
+                    ". A detached request is still retried if it has not reached the service"
+                } else {
+                    ""
+                };
                 format!(
-                    "{split}. The retry guard doesn't cover these retries, because {}",
+                    "{split}. The retry guard doesn't cover these retries, because {}{kept}",
                     gap.reason()
                 )
             }

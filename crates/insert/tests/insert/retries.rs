@@ -3,7 +3,7 @@
 use idempotency_insert::Error;
 use serde_json::{Value, json};
 
-use crate::harness::{first_route, http1, http2, protect, routes, shop};
+use crate::harness::{detached, first_route, http1, http2, protect, routes, shop};
 
 const SAFE_CONDITIONS: &str = "connect-failure,refused-stream,reset-before-request";
 
@@ -37,6 +37,28 @@ fn a_limit_for_each_try_splits_the_route_of_an_enforced_rule_only() {
 
     let shadow = routes(&protect(&bootstrap, json!({"mode": "shadow"})).unwrap(), 0);
     assert_eq!(shadow, enforced[1..]);
+}
+
+#[test]
+fn the_line_on_a_split_says_if_detached_requests_keep_their_safe_retries() {
+    for (retry_on, rule, is_kept) in [
+        ("5xx", detached(), true),
+        ("retriable-4xx", detached(), false),
+        ("5xx", json!({}), false),
+    ] {
+        let policy = json!({"retry_on": retry_on, "per_try_timeout": "1s"});
+
+        let inserted = protect(&shop(&policy, &http1()), rule).unwrap();
+
+        let changes = format!("{:?}", inserted.changes);
+        assert!(changes.contains("the route is split"), "{changes}");
+        assert_eq!(changes.contains("is still retried"), is_kept, "{changes}");
+
+        let copies = routes(&inserted, 1);
+        let has_safe_retries =
+            |copy: &Value| copy["route"]["retry_policy"]["retry_on"] == SAFE_CONDITIONS;
+        assert_eq!(copies.iter().any(has_safe_retries), is_kept, "{copies:?}");
+    }
 }
 
 #[test]
