@@ -64,8 +64,8 @@ static_resources:
                   inline_string: "[%START_TIME%] %REQ(:METHOD)% %PATH(NQ)% %RESPONSE_CODE% %RESPONSE_CODE_DETAILS% %DURATION%ms %FILTER_STATE(wasm.idempotency:PLAIN)%\n"
           http_filters:
           # Put authentication and authorization here, before idempotency: a replay must not outlive a revoked grant.
-          # They also set or check the header that the scope below uses. This file has none, so callers can claim
-          # any identity.
+          # If a scope below is a header such as x-account-id, they must set it, and replace the client's own. This file has
+          # no authentication, so a client can pose as another caller: that is validate's warning scope-forgeable.
           - name: idempotency
             typed_config:
               "@type": type.googleapis.com/envoy.extensions.filters.http.wasm.v3.Wasm
