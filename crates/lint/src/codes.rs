@@ -422,7 +422,9 @@ codes! {
     }
     PathNormalization = "path-normalization" {
         meaning: "A rule matches a path, but `normalize_path`, `merge_slashes` or \
-            `path_with_escaped_slashes_action` is not set, so one path has several spellings.",
+            `path_with_escaped_slashes_action` is not set, so one path has several spellings. The rule covers them \
+            all, so this is a note, unless `/static/../payments` may be treated otherwise than `/payments`: its \
+            route has other settings or is not in the files, or `jwt_authn` or `rbac` in front decides by the path.",
         remedy: "Set them in the connection manager, to the values that the finding gives.",
     }
     PolicyConflict = "policy-conflict" {
@@ -589,8 +591,9 @@ codes! {
         remedy: "Write the moment at which the last lost record was written, in UTC.",
     }
     RulePath = "rule-path" {
-        meaning: "The path of a rule matches no request, or has a placeholder or a list that is compared as text.",
-        remedy: "For a placeholder, write a prefix up to there, or a regex such as `/payments/[^/]+/refund`. \
+        meaning: "The path of a rule matches no request, or has a placeholder or a list that is compared as text. \
+            As a note: its regex has `\\w`, which takes no letter outside ASCII.",
+        remedy: "For a placeholder or `\\w`, write a prefix up to there, or a regex such as `/payments/[^/]+/refund`. \
             A regex has to match the whole path, from its first `/`. Give each path of a list its own rule.",
     }
     RuleStatuses = "rule-statuses" {
@@ -622,10 +625,13 @@ codes! {
     ScopeForgeable = "scope-forgeable" {
         meaning: "A client can set a header of the `scope`, and get another caller's response. In a bootstrap, no \
             filter in front is seen to replace it in every covered request. Or `run` listens on a public address \
-            without a `trusted_proxy`. A mesh's resources and a `/config_dump` are not checked.",
+            without a `trusted_proxy`. A header beside a token's `sub` or `authorization` is harmless. A mesh's \
+            resources and a `/config_dump` are not checked.",
         remedy: "List the header in `internal_only_headers` and let your authentication set it, or use \
-            [a token's claim](guides/payments.md#tell-callers-apart). Allow the finding if a proxy that no client can \
-            avoid sets the header, or if its value is a secret.",
+            [a token's claim](guides/payments.md#tell-callers-apart). That list spares the addresses of \
+            `internal_address_config`, such as a balancer's: with that setting, remove the header in \
+            `early_header_mutation_extensions`. Allow the finding if a proxy that no client can avoid sets the \
+            header, or if its value is a secret, such as an API key.",
     }
     ScopeJwt = "scope-jwt" {
         meaning: "The scope uses a verified claim, but no `jwt_authn` filter provides it under `metadata_key`. \

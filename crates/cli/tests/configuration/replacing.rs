@@ -148,7 +148,7 @@ fn allow_also_takes_a_warning_about_the_file_itself() {
     folder.snippet(INTO).expect(0, "[idle-connections]");
 
     let allowed = folder.snippet(&format!("{INTO} --allow idle-connections"));
-    let messages = allowed.expect(0, "[path-normalization]").err;
+    let messages = allowed.expect(0, "[scope-forgeable]").err;
     assert!(!messages.contains("[idle-connections]"), "{messages}");
 }
 

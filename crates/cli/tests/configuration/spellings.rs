@@ -224,8 +224,10 @@ fn findings(listener: &str) -> Vec<String> {
     let found = report["files"][0]["findings"]
         .as_array()
         .unwrap_or_else(|| panic!("{report}: {listener}"));
+    let notes = report["files"][0]["notes"].as_array().unwrap();
     let mut found: Vec<String> = found
         .iter()
+        .chain(notes)
         .map(|it| format!("{} {}", it["code"], it["message"]))
         .collect();
     found.sort();

@@ -377,9 +377,16 @@ fn a_client_steers_envoy_neither_to_the_filters_clusters_nor_into_retries() {
         by_header(on_redis.clone()),
         &["error/cluster-header change the records"],
     );
+    let listed =
+        by_header(on_redis).merge(&[MAIN], "/route_config", "internal_only_headers: [x-to]");
+    cases.add(listed.clone(), &[]);
     cases.add(
-        by_header(on_redis).merge(&[MAIN], "/route_config", "internal_only_headers: [x-to]"),
-        &[],
+        listed.merge(
+            &[MAIN],
+            "",
+            "internal_address_config: { unix_sockets: true }",
+        ),
+        &["warning/cluster-header behind a balancer"],
     );
     let prefixed = Bootstrap::new().merge(&[""], "", "header_prefix: x-own");
     cases.add(prefixed.clone(), &[]);

@@ -22,10 +22,10 @@ const MISTAKES: &[Mistake] = &[
     ("embedded", "per_connection_buffer_limit_bytes: 2097152", "per_connection_buffer_limit_bytes: 65536", "error", "buffer-limit"),
     ("embedded", "normalize_path: true", "normalize_path: true\n          http2_protocol_options: { initial_stream_window_size: 65536 }", "error", "buffer-limit"),
     ("embedded", "- match: { prefix: \"/\" }", "- match: { prefix: \"/\" }\n                request_body_buffer_limit: 65536", "error", "buffer-limit"),
-    ("embedded", "normalize_path: true", "normalize_path: false", "warning", "path-normalization"),
+    ("embedded", "normalize_path: true", "normalize_path: false", "note", "path-normalization"),
     ("embedded", "normalize_path: true", "normalize_path: true\n          upgrade_configs: [{ upgrade_type: websocket, filters: [{ name: router }] }]", "warning", "upgrade-filters"),
     ("embedded", "{ idle_timeout: 1s }", "{}", "warning", "idle-connections"),
-    ("embedded", "UNESCAPE_AND_REDIRECT", "KEEP_UNCHANGED", "warning", "path-normalization"),
+    ("embedded", "UNESCAPE_AND_REDIRECT", "KEEP_UNCHANGED", "note", "path-normalization"),
     ("embedded", "\"lock_ttl\": \"60s\"", "\"lock_tll\": \"60s\"", "error", "config"),
     ("embedded", "retry_on: connect-failure", "retry_on: 5xx,connect-failure", "error", "route-retries"),
     ("embedded", "num_retries: 1", "num_retries: 1\n                    per_try_timeout: 1s", "warning", "route-retries"),
@@ -186,7 +186,8 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
         let ok = if code.is_empty() {
             found(index).is_empty()
         } else {
-            found(index).iter().any(is_it)
+            let notes = ended["files"][index]["notes"].as_array().unwrap();
+            found(index).iter().chain(notes).any(is_it)
         };
         if !ok {
             wrong.push(format!(

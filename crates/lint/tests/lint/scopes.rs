@@ -3,14 +3,13 @@
 use envoy_config::run::Trust;
 use idempotency_lint::run_warnings;
 use idempotency_manifest::File;
-use serde_json::{Value, json};
+use testkit::files::files;
 use testkit::merge::value_of;
 
 use crate::harness::Check;
+use crate::shop::{HTTP, Shop};
 use crate::{Scratch, read};
 
-const MANAGER: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
-const HTTP: &str = "type.googleapis.com/envoy.extensions.filters.http";
 const AUTHZ: &str = "ext_authz.v3.ExtAuthz";
 const MUTATION: &str = "header_mutation.v3.HeaderMutation";
 const ALLOWS: &str = "http_service: { authorization_response: { allowed_upstream_headers: { patterns: [{ exact: x-account-id }] } } }";
@@ -42,43 +41,7 @@ fn assert_says(text: &str, says: &str) {
     assert!(is_right, "wanted {says:?}, got {message:?}: {text}");
 }
 
-/// `envoy/minimal.yaml`, whose rule covers `/payments`, without its comments.
-struct Shop(Value);
-
 impl Shop {
-    fn new() -> Self {
-        Self(value_of(&read("envoy/minimal.yaml")))
-    }
-
-    fn behind(kind: &str, fields: &str) -> Self {
-        Self::new().with_first_filter("front", kind, fields)
-    }
-
-    fn with_first_filter(mut self, name: &str, kind: &str, fields: &str) -> Self {
-        let mut config = value_of(&format!("{{ {fields} }}"));
-        config["@type"] = json!(format!("{HTTP}.{kind}"));
-
-        let filters = self.0.pointer_mut(&format!("{MANAGER}/http_filters"));
-        let filter = json!({"name": name, "typed_config": config});
-        filters.unwrap().as_array_mut().unwrap().insert(0, filter);
-        self
-    }
-
-    fn set(mut self, parent: &str, name: &str, yaml: &str) -> Self {
-        let parent = self.0.pointer_mut(&format!("{MANAGER}{parent}")).unwrap();
-        parent[name] = value_of(&format!("value: {yaml}"))["value"].take();
-        self
-    }
-
-    /// Puts a route with these settings for filters in front of the one that takes all paths.
-    fn route(self, prefix: &str, settings: &str) -> Self {
-        let routes = format!(
-            "[{{ match: {{ prefix: {prefix} }}, route: {{ cluster: payments }}, typed_per_filter_config: {settings} }}, \
-             {{ match: {{ prefix: / }}, route: {{ cluster: payments }} }}]"
-        );
-        self.set("/route_config/virtual_hosts/0", "routes", &routes)
-    }
-
     #[track_caller]
     fn says(self, says: &str) {
         assert_says(&self.0.to_string(), says);
@@ -330,10 +293,90 @@ fn internal_only_headers_do_not_count_if_a_client_can_pose_as_internal() {
             .set("", "internal_address_config", "{ unix_sockets: true }")
     };
 
-    shop().says("");
-    shop()
-        .set("", "use_remote_address", "false")
-        .says("no filter sets");
+    let removal =
+        "[{ typed_config: { '@type': a.HeaderMutation, mutations: [{ remove: x-account-id }] } }]";
+
+    for uses_remote_address in ["true", "false"] {
+        let shop = || shop().set("", "use_remote_address", uses_remote_address);
+
+        shop().says("internal_only_headers doesn't remove it");
+        shop()
+            .set("", "early_header_mutation_extensions", removal)
+            .says("");
+    }
+}
+
+#[test]
+fn a_header_is_harmless_only_beside_what_tells_each_caller_from_all_others() {
+    for (part, says) in [
+        (r#"{ "jwt_claim": "sub", "metadata_key": "jwt" }"#, ""),
+        (r#"{ "authorization": true }"#, ""),
+        (
+            r#"{ "jwt_claim": "tenant", "metadata_key": "jwt" }"#,
+            "no filter sets",
+        ),
+        (r#"{ "cookie": "region" }"#, "no filter sets"),
+        (r#"{ "constant": "shop" }"#, "no filter sets"),
+    ] {
+        beside(part).says(says);
+    }
+}
+
+#[test]
+fn a_header_is_harmless_beside_one_that_always_has_the_verified_subject() {
+    for (claim, guarded, says) in [
+        ("sub", "/", ""),
+        ("tenant", "/", "no filter sets x-account-id"),
+        ("sub", "/admin", "no filter sets x-account-id"),
+    ] {
+        let fields = format!(
+            "providers: {{ login: {{ claim_to_headers: [{{ header_name: x-user, claim_name: {claim} }}] }} }}, \
+             rules: [{{ match: {{ prefix: {guarded} }}, requires: {LOGIN} }}]"
+        );
+
+        beside(r#"{ "header": "x-user" }"#)
+            .with_first_filter("jwt", "jwt_authn.v3.JwtAuthentication", &fields)
+            .says(says);
+    }
+}
+
+/// A shop whose scope has this part beside its header.
+fn beside(part: &str) -> Shop {
+    Shop::new().configured(r#""scope": ["#, &format!(r#""scope": [{part},"#))
+}
+
+#[test]
+fn the_warning_says_how_to_accept_the_header_of_an_api_key() {
+    let run = "run: { listen: '0.0.0.0:1' }\nstore: { shared_data: {} }\nrules: [{ name: p, scope: [{ header: x-api-key }] }]";
+    let bootstrap = read("envoy/embedded.yaml").replace("x-account-id", "x-api-key");
+    let scratch = Scratch::new();
+
+    for text in [run, &bootstrap] {
+        let output = Check::new([scratch.put("a.yaml", text)]).run().out;
+
+        let (_, advice) = output
+            .split_once("an API key, accept this with the comment `")
+            .unwrap();
+        let (comment, _) = advice.split_once('`').unwrap();
+        assert_says(&format!("{comment}\n{text}"), "");
+    }
+}
+
+#[test]
+fn each_shipped_bootstrap_with_the_warning_says_what_must_set_the_header() {
+    let mut bootstraps = files("envoy", "yaml");
+    bootstraps.retain(|path| read(path).contains("\nstatic_resources:"));
+    assert!(bootstraps.len() >= 10, "{bootstraps:?}");
+
+    for path in bootstraps {
+        let output = Check::new([&path]).run().out;
+
+        let is_explained = read(&path).contains("such as x-account-id, they must set it");
+        assert!(
+            is_explained || !output.contains("[scope-forgeable]"),
+            "{path:?}"
+        );
+    }
 }
 
 #[test]

@@ -71,6 +71,34 @@ impl<'m> WayToFilter<'m> {
         }
     }
 
+    /// Whether `internal_only_headers` has the header.
+    pub fn is_internal_only(&self, header: &str) -> bool {
+        let is_listed = |table: &Placed| RouteTable::from(&table.node).is_internal_only(header);
+
+        self.site.manager.node().get("scoped_routes").is_none() && self.tables.iter().any(is_listed)
+    }
+
+    /// Whether the header has this claim of a verified token in the requests of these rules, and
+    /// nothing else.
+    pub fn has_claim(&self, header: &str, claim: &str, is_reader: impl Fn(&Rule) -> bool) -> bool {
+        let mut claims = Vec::new();
+        for effects in &self.in_front {
+            if effects.of_clients_header(header) != Change::Written {
+                continue;
+            }
+
+            let copied = claims_in_header(effects.filter, header);
+            if copied.is_empty() {
+                return false;
+            }
+            claims.extend(copied);
+        }
+
+        !claims.is_empty()
+            && claims.iter().all(|copied| *copied == claim)
+            && self.origin(header, is_reader) == HeaderOrigin::Envoy
+    }
+
     fn origin_without_copies(
         &self,
         header: &str,
@@ -124,13 +152,9 @@ impl<'m> WayToFilter<'m> {
                 .contains(&manager.client_certificate_details().value);
         }
 
-        // Without the peer's address, Envoy believes an internal one in x-forwarded-for.
-        let can_pose_as_internal =
-            manager.has_internal_callers() && !manager.uses_remote_address().value;
-        let is_listed = |table: &Placed| RouteTable::from(&table.node).is_internal_only(header);
-        let is_internal_only =
-            manager.node().get("scoped_routes").is_none() && self.tables.iter().any(is_listed);
-        if is_internal_only && !can_pose_as_internal {
+        // Behind a balancer whose address is internal, each client is. And without the peer's
+        // address, Envoy believes an internal one in x-forwarded-for.
+        if self.is_internal_only(header) && !manager.has_internal_callers() {
             return true;
         }
 
@@ -236,6 +260,19 @@ impl<'m> WayToFilter<'m> {
             .iter()
             .any(|effects| effects.of_target() == Change::Written)
     }
+}
+
+/// The claims that the providers of a `jwt_authn` filter copy into a header.
+fn claims_in_header<'m>(filter: HttpFilter<'m>, header: &str) -> Vec<&'m str> {
+    filter
+        .jwt_providers()
+        .flat_map(|(_, provider)| provider.list("claim_to_headers"))
+        .filter(|copy| {
+            copy.text_field("header_name")
+                .is_some_and(|name| name.eq_ignore_ascii_case(header))
+        })
+        .filter_map(|copy| copy.text_field("claim_name"))
+        .collect()
 }
 
 /// A weighted cluster has settings for filters too, which come before those of its route.

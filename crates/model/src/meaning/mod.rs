@@ -14,6 +14,7 @@
 mod access_log;
 mod chart;
 mod choice;
+mod detours;
 mod difference;
 mod effects;
 mod filters;
@@ -36,6 +37,7 @@ mod texts;
 use idempotency_manifest::Manifest;
 
 pub use self::chart::chart_lists;
+pub use self::detours::are_detours_harmless;
 pub use self::difference::{Difference, Verdict};
 pub use self::effects::{Area, Change, Effects};
 pub use self::gap::Gap;

@@ -7,6 +7,7 @@ mod coverage;
 mod fallback;
 mod guardless;
 mod meaning;
+mod outcomes;
 mod process;
 mod protected;
 mod remedies;

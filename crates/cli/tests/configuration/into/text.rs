@@ -199,9 +199,7 @@ fn every_line_stays_but_those_that_it_lists() {
         assert!(ended.err.contains(&said), "{said}\n{}", ended.err);
     }
     assert!(!ended.err.contains("split"), "{}", ended.err);
-    assert!(
-        !ended.out.contains("normalize_path") && ended.err.contains("set normalize_path: true")
-    );
+    assert!(!ended.out.contains("normalize_path"));
     assert!(
         ended
             .err
@@ -213,10 +211,7 @@ fn every_line_stays_but_those_that_it_lists() {
         filter_names(&ended.out, 0),
         ["cors", "jwt_authn", "idempotency", "router"]
     );
-    assert_eq!(
-        codes(&ended.out),
-        ["path-normalization", "idle-connections"]
-    );
+    assert_eq!(codes(&ended.out), ["idle-connections"]);
     insert(RULES, &ended.out, &[]).expect(4, "has the idempotency filter already");
 }
 
@@ -255,7 +250,7 @@ fn json_gives_json_and_every_spelling_gives_the_same_tree() {
     });
     assert_eq!(
         codes(&insert(RULES, &camel, &redis).expect(0, "").out),
-        ["path-normalization", "idle-connections"]
+        ["idle-connections"]
     );
     let with_fraction = edit(
         &shop.to_string(),

@@ -2,7 +2,7 @@
 //!
 //! A mesh's resources don't show that way, nor does a `/config_dump`, which may be a sidecar's.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use envoy_config::run::forwarded_names;
@@ -15,6 +15,14 @@ use idempotency_model::meaning::{HeaderOrigin, WayToFilter};
 use super::rules::RuleWarnings;
 use crate::codes::Code;
 use crate::report::Report;
+
+/// The claim that names one caller. Several callers may share any other, such as a tenant.
+const SUBJECT: &str = "sub";
+
+const ACCEPT: &str =
+    "accept this with the comment `# validate --allow scope-forgeable` in Envoy's file";
+const IS_SECRET: &str = "if the value is a secret such as an API key";
+const REMOVE_EARLY: &str = "remove the client's own header in early_header_mutation_extensions";
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     if let Some(run) = filter.plugin.run() {
@@ -34,43 +42,106 @@ fn check_bootstrap(manifest: &Manifest, filter: &Filter, config: &Config, report
     };
 
     let way = WayToFilter::new(site);
-    for (header, index) in headers {
-        let is_reader = |rule: &Rule| headers_of(rule).contains(&header);
-        let (message, advice) = match way.origin(&header, is_reader) {
-            HeaderOrigin::Envoy => continue,
-            HeaderOrigin::Partly { filter, gap } => (
-                format!(
-                    "{filter} doesn't set {header} in every covered request, so a client may pose as another caller: {gap}"
-                ),
-                "list the header in internal_only_headers, which removes the client's own, or let that filter always set it",
-            ),
-            HeaderOrigin::Copied(filter) => (
-                format!(
-                    "{filter} copies what a client may set, and {header} gets that value, so a client can pose as another caller"
-                ),
-                "let your authentication set the copied header first. If no client can set it, accept this with the comment \
-                 `# validate --allow scope-forgeable` in Envoy's file",
-            ),
-            HeaderOrigin::Unseen(filters) => (
-                format!(
-                    "the file doesn't show that {} sets {header}: if nothing does, a client can pose as another caller",
-                    filters.join(" or ")
-                ),
-                "list it in internal_only_headers, or see that your authentication replaces the client's own, and accept \
-                 this with the comment `# validate --allow scope-forgeable` in Envoy's file",
-            ),
-            HeaderOrigin::Client => (
-                format!(
-                    "no filter sets {header}, so a client can pose as another caller, unless a proxy in front sets it"
-                ),
-                "let your authentication set it, or use a claim of jwt_authn as the scope. Behind such a proxy, accept this \
-                 with the comment `# validate --allow scope-forgeable` in Envoy's file",
-            ),
+    let has_internal_callers = site.manager.has_internal_callers();
+    let with_subject = rules_with_subject_header(&way, config, headers.keys());
+    let is_exposed = |rule: &Rule| !with_subject.contains(rule.name.as_str());
+
+    for header in headers.keys() {
+        let is_reader = |rule: &Rule| is_exposed(rule) && headers_of(rule).contains(header);
+        let Some(index) = config.rules.iter().position(|rule| is_reader(rule)) else {
+            continue;
         };
+        let origin = way.origin(header, is_reader);
+        let Some((mut message, mut advice)) = describe(header, &origin, has_internal_callers)
+        else {
+            continue;
+        };
+
+        if way.is_internal_only(header) && !matches!(origin, HeaderOrigin::Copied(_)) {
+            message.push_str(
+                ". internal_only_headers doesn't remove it behind a balancer whose address is in internal_address_config",
+            );
+            advice = format!(
+                "{REMOVE_EARLY}, or remove internal_address_config. If no client comes by way of such an address, {ACCEPT}"
+            );
+        }
 
         let span = filter.plugin.span_at(&format!("rules[{index}].scope"));
         report.warn(Code::ScopeForgeable, (&filter.path, span), message, advice);
     }
+}
+
+/// The names of the rules whose scope has a header that `jwt_authn` fills with the token's subject.
+fn rules_with_subject_header<'c, 'h>(
+    way: &WayToFilter<'_>,
+    config: &'c Config,
+    headers: impl Iterator<Item = &'h String>,
+) -> BTreeSet<&'c str> {
+    let mut names = BTreeSet::new();
+
+    for header in headers {
+        let is_reader = |rule: &Rule| headers_of(rule).contains(header);
+        if way.has_claim(header, SUBJECT, is_reader) {
+            let readers = config.rules.iter().filter(|rule| is_reader(rule));
+            names.extend(readers.map(|rule| rule.name.as_str()));
+        }
+    }
+
+    names
+}
+
+/// Words the message and the advice; `None` if no client can set the header.
+fn describe(
+    header: &str,
+    origin: &HeaderOrigin<'_>,
+    has_internal_callers: bool,
+) -> Option<(String, String)> {
+    let removal = |of_others: &'static str| {
+        if has_internal_callers {
+            REMOVE_EARLY
+        } else {
+            of_others
+        }
+    };
+
+    Some(match origin {
+        HeaderOrigin::Envoy => return None,
+        HeaderOrigin::Partly { filter, gap } => (
+            format!(
+                "{filter} doesn't set {header} in every covered request, so a client may pose as another caller: {gap}"
+            ),
+            format!(
+                "{}, or let that filter always set it",
+                removal("list the header in internal_only_headers, which removes the client's own")
+            ),
+        ),
+        HeaderOrigin::Copied(filter) => (
+            format!(
+                "{filter} copies what a client may set, and {header} gets that value, so a client can pose as another caller"
+            ),
+            format!(
+                "let your authentication set the copied header first. If no client can set it, {ACCEPT}"
+            ),
+        ),
+        HeaderOrigin::Unseen(filters) => (
+            format!(
+                "the file doesn't show that {} sets {header}: if nothing does, a client can pose as another caller",
+                filters.join(" or ")
+            ),
+            format!(
+                "{}. If your authentication replaces the client's own, or {IS_SECRET}, {ACCEPT}",
+                removal("list it in internal_only_headers")
+            ),
+        ),
+        HeaderOrigin::Client => (
+            format!(
+                "no filter sets {header}, so a client can pose as another caller, unless a proxy in front sets it"
+            ),
+            format!(
+                "let your authentication set it, or use a claim of jwt_authn as the scope. Behind such a proxy, or {IS_SECRET}, {ACCEPT}"
+            ),
+        ),
+    })
 }
 
 /// `run` has no filter that sets a caller's header, so only a proxy in front can.
@@ -116,7 +187,8 @@ pub fn check_public_address(
             ".scope",
             format!("every client that reaches {listen} can set {header}, and pose as another caller"),
             "use a token's claim as the scope. If a proxy sets the header and is the only way to this address, name it in \
-             run.trusted_proxy or --trusted-proxy",
+             run.trusted_proxy or --trusted-proxy. If the value is a secret such as an API key, accept this with the comment \
+             `# validate --allow scope-forgeable`",
         );
     }
 }
@@ -148,7 +220,7 @@ fn scope_headers(config: &Config) -> BTreeMap<String, usize> {
 /// The headers, in lower case, that name the caller of an enforced rule. A credential is meant to
 /// come from the client.
 fn headers_of(rule: &Rule) -> Vec<String> {
-    if rule.mode != Mode::Enforce {
+    if rule.mode != Mode::Enforce || scope_parts(rule).iter().any(proves_caller) {
         return Vec::new();
     }
 
@@ -158,6 +230,14 @@ fn headers_of(rule: &Rule) -> Vec<String> {
         .filter_map(header_of)
         .map(str::to_ascii_lowercase)
         .collect()
+}
+
+/// Whether the part tells each caller from all others. With any header beside it, a client reaches
+/// only its own records.
+fn proves_caller(part: &ScopePart) -> bool {
+    let is_subject = matches!(part, ScopePart::JwtClaim { claim, .. } if claim == SUBJECT);
+
+    is_subject || *part == ScopePart::Authorization
 }
 
 fn header_of(part: &ScopePart) -> Option<&str> {

@@ -67,6 +67,17 @@ fn in_regex(pattern: &str) -> Option<PathMistake> {
     })
 }
 
+/// Whether a regex has the class `\w`, or `\W` in a negated one, and doesn't provide for escapes.
+/// In Python and .NET, that class also takes the letters outside ASCII.
+pub fn has_ascii_word_class(matcher: &PathMatcher) -> bool {
+    let PathMatcher::Regex(regex) = matcher else {
+        return false;
+    };
+    let pattern = regex.as_str().replace(r"\\", "");
+
+    (pattern.contains(r"\w") || pattern.contains(r"[^\W")) && !pattern.contains('%')
+}
+
 /// Finds an apparent placeholder, or a part of a regex, in a literal path.
 fn placeholder_in(path: &str) -> Option<&str> {
     let star = path.find('*').and_then(|at| path.get(at..=at));

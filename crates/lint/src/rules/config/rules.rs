@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::UNIX_EPOCH;
 
 use idempotency::clock::UnixTime;
-use idempotency::config::{Config, HostPattern, Matcher, Rule};
-use idempotency_manifest::{Filter, Manifest};
+use idempotency::config::{Config, HostPattern, Matcher, Mode, Rule};
+use idempotency_manifest::{Filter, Manifest, Span};
 use idempotency_model::envoy::Site;
 use idempotency_model::meaning::{Change, Effects};
 use idempotency_model::paths::automaton::TooComplex;
@@ -47,6 +47,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         if !is_path_usable {
             continue;
         }
+        check_word_class(rule, &mut warnings);
 
         let hosts = Hosts::from_rule(&rule.matcher.hosts);
         let mut first: Option<usize> = None;
@@ -161,6 +162,16 @@ pub(super) struct RuleWarnings<'a> {
 
 impl RuleWarnings<'_> {
     pub fn add(&mut self, code: Code, field: &str, message: String, advice: &str) {
+        let (path, span) = self.place(field);
+        self.report.warn(code, (&path, span), message, advice);
+    }
+
+    fn note(&mut self, code: Code, field: &str, message: String, advice: &str) {
+        let (path, span) = self.place(field);
+        self.report.note(code, (&path, span), message, advice);
+    }
+
+    fn place(&self, field: &str) -> (String, Span) {
         let setting = format!("rules[{}]{field}", self.index);
         let span = self.filter.plugin.span_at(&setting);
         let path = if self.filter.path.is_empty() {
@@ -169,7 +180,7 @@ impl RuleWarnings<'_> {
             format!("{}: {setting}", self.filter.path)
         };
 
-        self.report.warn(code, (&path, span), message, advice);
+        (path, span)
     }
 }
 
@@ -214,6 +225,20 @@ fn check_path(rule: &Rule, paths: &PathSet, warnings: &mut RuleWarnings<'_>) -> 
     }
 
     true
+}
+
+/// Notes a regex that misses the letters outside ASCII. A rule that is off only exempts less then.
+fn check_word_class(rule: &Rule, warnings: &mut RuleWarnings<'_>) {
+    let as_written = rule.matcher.path_with_precedence();
+
+    if rule.mode != Mode::Off && path_mistakes::has_ascii_word_class(as_written) {
+        let message = format!(
+            "\\w takes only ASCII, so rule {} doesn't cover a path with jos%C3%A9 there, and its retry runs again",
+            rule.name
+        );
+        let advice = "if your service takes such paths, write [^/]+ for a segment";
+        warnings.note(Code::RulePath, ".match.path", message, advice);
+    }
 }
 
 /// Whether a method looks like a typo or a pattern. Any token is a valid method, so the filter

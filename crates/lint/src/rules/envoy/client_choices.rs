@@ -52,7 +52,9 @@ fn check_clusters(manifest: &Manifest, filter: &Filter, config: &Config, report:
         for table in manager.possible_tables(manifest) {
             let routes = RouteTable::from(&table.node);
             for (header, span) in routes.cluster_headers() {
-                if routes.is_internal_only(header) || manager.may_set_header(header) {
+                let is_listed = routes.is_internal_only(header);
+                let is_removed = is_listed && !manager.has_internal_callers();
+                if is_removed || manager.may_set_header(header) {
                     continue;
                 }
 
@@ -61,7 +63,15 @@ fn check_clusters(manifest: &Manifest, filter: &Filter, config: &Config, report:
                 );
                 let advice =
                     "name the cluster in the route, or list the header in internal_only_headers";
-                if redis_cluster.is_some() {
+                if is_listed {
+                    report.warn_in_doubt(
+                        "internal_only_headers doesn't remove it behind a balancer whose address is in internal_address_config",
+                        Code::ClusterHeader,
+                        (&table.path, span),
+                        message,
+                        "name the cluster in the route, or remove the header in early_header_mutation_extensions",
+                    );
+                } else if redis_cluster.is_some() {
                     report.error(
                         Code::ClusterHeader,
                         (&table.path, span),

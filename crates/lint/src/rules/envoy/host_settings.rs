@@ -2,9 +2,10 @@
 
 use idempotency::config::{BodyFrom, BodyPart, Config, PathMatcher, Rule};
 use idempotency_manifest::{Filter, Host, Manifest};
-use idempotency_model::envoy::{ConnectionManager, Field, HttpFilter, ModuleSettings};
+use idempotency_model::envoy::{ConnectionManager, Field, HttpFilter, ModuleSettings, Site};
 use idempotency_model::gateway::EnvoyPatchPolicy;
 use idempotency_model::kubernetes::resources;
+use idempotency_model::meaning::are_detours_harmless;
 
 use super::buffers;
 use crate::codes::Code;
@@ -40,11 +41,15 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         .active_rules()
         .any(|rule| !matches!(rule.matcher.path, PathMatcher::Any));
     if !manager.is_bare_list() && matches_path {
-        check_path_normalization(manager, report);
+        check_path_normalization(manager, Site::of(manifest, filter, config), report);
     }
 }
 
-fn check_path_normalization(manager: ConnectionManager<'_>, report: &mut Report) {
+fn check_path_normalization(
+    manager: ConnectionManager<'_>,
+    site: Option<Site<'_>>,
+    report: &mut Report,
+) {
     let settings = [
         (manager.normalizes_path(), "true"),
         (manager.merges_slashes(), "true"),
@@ -62,15 +67,21 @@ fn check_path_normalization(manager: ConnectionManager<'_>, report: &mut Report)
         .map(|(field, value)| format!("{}: {value}", field.name))
         .collect();
     let verb = if missing.len() == 1 { "is" } else { "are" };
-    report.warn(
-        Code::PathNormalization,
-        (manager.path(), first.span),
-        format!(
-            "{} {verb} not set: one path has several spellings, and a request can reach another route than the one meant",
-            names.join(", ")
-        ),
-        format!("set {} in the connection manager", assignments.join(", ")),
-    );
+    let unset = format!("{} {verb} not set", names.join(", "));
+    let at = (manager.path(), first.span);
+    let advice = format!("set {} in the connection manager", assignments.join(", "));
+
+    if site.is_some_and(are_detours_harmless) {
+        let message = format!(
+            "{unset}: one path has several spellings, but the rules cover them all, and the routes treat them alike"
+        );
+        report.note(Code::PathNormalization, at, message, advice);
+    } else {
+        let message = format!(
+            "{unset}: one path has several spellings, and a request can reach another route than the one meant"
+        );
+        report.warn(Code::PathNormalization, at, message, advice);
+    }
 }
 
 /// Checks how a body reader is loaded.

@@ -1,7 +1,7 @@
 # The findings that `--into` passes on from `validate`. row.rs has the format.
 - says: "[path-normalization]"
   remedy: "set normalize_path: true, merge_slashes: true, path_with_escaped_slashes_action: UNESCAPE_AND_REDIRECT"
-  given: { paths: "" }
+  given: { paths: "", routes: "- { match: { prefix: /search }, route: { cluster: shop, timeout: 1s } }" }
   then: { manager: "normalize_path: true\nmerge_slashes: true\npath_with_escaped_slashes_action: UNESCAPE_AND_REDIRECT" }
 
 - says: "[idle-connections]"

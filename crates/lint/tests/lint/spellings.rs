@@ -1,0 +1,144 @@
+//! The findings about the spellings of a path: `path-normalization`, and the note on `\w`.
+
+use crate::shop::Shop;
+
+const CODE: &str = "path-normalization";
+const JWT: &str = "jwt_authn.v3.JwtAuthentication";
+const FORWARDS: &str = "route: { cluster: payments }";
+const OFF: &str =
+    "route: { cluster: payments }, metadata: { filter_metadata: { idempotency: { 'off': true } } }";
+
+/// A shop that doesn't normalize paths, with this route in front of one that takes all.
+fn shop_with(condition: &str, settings: &str) -> Shop {
+    let routes = format!(
+        "[{{ match: {{ {condition} }}, {settings} }}, {{ match: {{ prefix: / }}, {FORWARDS} }}]"
+    );
+
+    Shop::new().set("", "normalize_path", "false").set(
+        "/route_config/virtual_hosts/0",
+        "routes",
+        &routes,
+    )
+}
+
+#[test]
+fn it_is_a_note_if_each_spelling_of_a_payment_is_treated_alike() {
+    let only_get = "prefix: /static, headers: [{ name: ':method', string_match: { exact: GET } }]";
+
+    for (condition, settings) in [
+        ("prefix: /payments", FORWARDS),
+        ("prefix: /static", "name: files, route: { cluster: files }"),
+        ("prefix: /old", "redirect: { path_redirect: /new }"),
+        ("prefix: /health", "direct_response: { status: 200 }"),
+        ("path: /health", OFF),
+        (only_get, OFF),
+    ] {
+        let severities = shop_with(condition, settings).severities(CODE);
+
+        assert_eq!(severities, ["note"], "{condition}: {settings}");
+    }
+}
+
+#[test]
+fn it_is_a_note_if_another_spelling_is_refused() {
+    let routes = format!(
+        "[{{ match: {{ prefix: /payments }}, {FORWARDS} }}, {{ match: {{ prefix: / }}, direct_response: {{ status: 404 }} }}]"
+    );
+
+    let shop =
+        shop_with("prefix: /", FORWARDS).set("/route_config/virtual_hosts/0", "routes", &routes);
+
+    assert_eq!(shop.severities(CODE), ["note"]);
+}
+
+#[test]
+fn it_is_a_warning_if_another_spelling_may_be_treated_otherwise() {
+    let disabling = |filter: &str| {
+        format!("{FORWARDS}, typed_per_filter_config: {{ {filter}: {{ disabled: true }} }}")
+    };
+
+    for (condition, settings) in [
+        ("prefix: /static", OFF),
+        ("prefix: /static", &disabling("idempotency")),
+        ("prefix: /static", &disabling("authentication")),
+        (
+            "prefix: /search",
+            "route: { cluster: payments, retry_policy: { retry_on: 5xx } }",
+        ),
+        (
+            "prefix: /search",
+            "route: { cluster: payments, request_mirror_policies: [{ cluster: payments }] }",
+        ),
+        (
+            "path: /payments",
+            "route: { cluster: payments, timeout: 60s }",
+        ),
+        (
+            "prefix: /payments/internal",
+            "direct_response: { status: 403 }",
+        ),
+    ] {
+        let severities = shop_with(condition, settings).severities(CODE);
+
+        assert_eq!(severities, ["warning"], "{condition}: {settings}");
+    }
+}
+
+#[test]
+fn it_is_a_warning_if_the_file_lacks_some_routes() {
+    let shop = shop_with("prefix: /payments", FORWARDS).set("/route_config", "vhds", "{}");
+
+    assert_eq!(shop.severities(CODE), ["warning"]);
+}
+
+#[test]
+fn it_is_a_warning_if_another_spelling_may_avoid_the_authentication() {
+    let required = |condition: &str| {
+        format!("{{ match: {{ {condition} }}, requires: {{ provider_name: login }} }}")
+    };
+    let all = required("prefix: /");
+    let rbac = "rules: { policies: { open: { permissions: [{ url_path: { path: { prefix: /static } } }] } } }";
+
+    for (kind, fields, severity) in [
+        (JWT, format!("rules: [{all}]"), "note"),
+        (
+            JWT,
+            format!("rules: [{{ match: {{ path: /health }} }}, {all}]"),
+            "note",
+        ),
+        (
+            JWT,
+            format!("rules: [{{ match: {{ prefix: /static }} }}, {all}]"),
+            "warning",
+        ),
+        (
+            JWT,
+            format!("rules: [{}]", required("path: /payments")),
+            "warning",
+        ),
+        ("rbac.v3.RBAC", rbac.to_owned(), "warning"),
+    ] {
+        let shop =
+            shop_with("prefix: /payments", FORWARDS).with_first_filter("front", kind, &fields);
+
+        assert_eq!(shop.severities(CODE), [severity], "{fields}");
+    }
+}
+
+#[test]
+fn a_regex_whose_word_class_misses_letters_outside_ascii_gets_a_note() {
+    for (regex, has_note) in [
+        (r"/shops/[\w-]+/pay", true),
+        (r"/shops/\w+/pay", true),
+        (r"/shops/[^\W_]+/pay", true),
+        (r"/shops/[\w%-]+/pay", false),
+        (r"/shops/[^/]+/pay", false),
+        (r"/shops/\d+/pay", false),
+    ] {
+        let matcher = format!(r#""regex": {regex:?}"#);
+        let shop = Shop::new().configured(r#""prefix": "/payments""#, &matcher);
+
+        let expected = Vec::from_iter(has_note.then_some("note"));
+        assert_eq!(shop.severities("rule-path"), expected, "{regex}");
+    }
+}

@@ -1,0 +1,146 @@
+//! Tells whether the spelling of its path can change what happens to a covered request.
+//!
+//! A rule covers every spelling, but Envoy chooses by the path as it is written. Unless Envoy
+//! normalizes it, `/static/../payments` takes the route of `/static`. That is a *detour*, and it
+//! does no harm if that route treats the request as its usual one does.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use idempotency::config::{Config, camel_case};
+use idempotency_manifest::{Node, spells_field};
+use serde_json::{Map, Value, json};
+
+use crate::envoy::{HttpFilter, Route, RouteRetries, RouteTable, Site};
+use crate::paths::overlap::{Overlap, RuleSet};
+use crate::paths::route_table::{self, VisitedRoute};
+use crate::paths::trie::Hosts;
+
+/// The settings of a route, or of its action, by which a request is neither run, retried, cut off
+/// nor checked. Of the metadata, only that for the filter counts.
+const INDIFFERENT: [&str; 9] = [
+    "decorator",
+    "host_rewrite_literal",
+    "match",
+    "metadata",
+    "name",
+    "response_headers_to_add",
+    "response_headers_to_remove",
+    "stat_prefix",
+    "tracing",
+];
+
+/// How the routes of one virtual host treat requests, each way as a text.
+#[derive(Default)]
+struct Treatments {
+    usual: BTreeSet<String>,
+    on_detours: BTreeSet<String>,
+    has_unprotected_detour: bool,
+}
+
+impl Treatments {
+    fn differ(&self) -> bool {
+        let can_compare = !self.usual.is_empty() && !self.on_detours.is_empty();
+        let count = self.usual.union(&self.on_detours).count();
+
+        self.has_unprotected_detour || (can_compare && count > 1)
+    }
+}
+
+/// Whether the files show that each spelling of a covered path is treated alike.
+pub fn are_detours_harmless(site: Site<'_>) -> bool {
+    let Some(table) = site.manager.routes(site.manifest) else {
+        return false;
+    };
+    let table = RouteTable::from(&table.node);
+    if !table.lists_all_routes() || site.in_front().into_iter().any(admits_by_path) {
+        return false;
+    }
+
+    let rules = RuleSet::new(site.config);
+    let mut hosts: BTreeMap<usize, Treatments> = BTreeMap::new();
+    route_table::walk(table, site.config, |visited| {
+        let treatments = hosts.entry(visited.host_index()).or_default();
+
+        // A last route that refuses all the rest is not meant for payments.
+        let route = visited.route();
+        let refuses_rest = route.action().is_none() && route.condition().takes_every_path();
+        if !refuses_rest && visited.overlap(&rules) != Overlap::No {
+            treatments.usual.insert(treatment(site, visited));
+        }
+        if forwards_detours(visited, site.config) {
+            treatments.on_detours.insert(treatment(site, visited));
+            treatments.has_unprotected_detour |= route.is_off() || !visited.runs(site.entry());
+        }
+    });
+
+    !hosts.values().any(Treatments::differ)
+}
+
+/// Whether a filter asks more of some paths than of others, so that a detour may avoid it.
+fn admits_by_path(filter: HttpFilter<'_>) -> bool {
+    let filter = filter.without_matcher();
+    let settings = filter.config().unwrap_or(&Node::NULL);
+
+    match filter.package() {
+        Some("jwt_authn") => !settings.list("rules").iter().all(suits_each_spelling),
+        Some("rbac") => {
+            filter.mentions("path") || settings.any(&|node| node.get("url_path").is_some())
+        }
+        Some(_) | None => false,
+    }
+}
+
+/// Whether a rule of `jwt_authn` takes all paths, or exempts a single spelling.
+fn suits_each_spelling(rule: &Node) -> bool {
+    let condition = Route::from(rule).condition();
+    let has_requirement = rule.get("requirement_name").is_some()
+        || rule
+            .get("requires")
+            .is_some_and(|own| !own.members().is_empty());
+
+    condition.takes_every_path() || (condition.exact_path().is_some() && !has_requirement)
+}
+
+fn forwards_detours(visited: &VisitedRoute<'_, '_>, config: &Config) -> bool {
+    let route = visited.route();
+    if route.action().is_none() || route.condition().exact_path().is_some() {
+        return false;
+    }
+
+    let hosts = Hosts::new(visited.host().domains());
+    config.active_rules().any(|rule| {
+        let mut methods = rule.matcher.methods.iter();
+        Hosts::from_rule(&rule.matcher.hosts).overlap(&hosts)
+            && methods.any(|method| visited.has_method(method))
+    })
+}
+
+/// Describes what a route does with a request. Its cluster counts only if that may retry, since the
+/// filter claims the request wherever it goes.
+fn treatment(site: Site<'_>, visited: &VisitedRoute<'_, '_>) -> String {
+    let route = visited.route();
+    let mut settings = decisive_settings(route.node());
+
+    if let Some(action) = route.node().get("route") {
+        let retries = RouteRetries::of(site.manifest, &visited.levels, &[]);
+        let mut action = decisive_settings(action);
+        if retries.is_some_and(|retries| !retries.has_cluster_policy()) {
+            action.remove("cluster");
+        }
+        settings.insert("route".to_owned(), action.into());
+    }
+
+    json!([settings, route.named_rule(), route.is_off()]).to_string()
+}
+
+fn decisive_settings(message: &Node) -> Map<String, Value> {
+    let mut settings = Map::new();
+    for (name, value) in message.members() {
+        if !INDIFFERENT.iter().any(|field| spells_field(name, field)) {
+            settings.insert(camel_case(name), value.to_json());
+        }
+    }
+
+    settings.sort_keys();
+    settings
+}
