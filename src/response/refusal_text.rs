@@ -65,11 +65,11 @@ impl Problem {
                 format!("At most {limit} bytes are accepted here. Nothing was executed.")
             }
             Self::InFlight { retry_after } => format!(
-                "Send the same request again in {retry_after} s: you will get the response of the first one."
+                "Send the same request with the same key in {retry_after} s, to learn how the first one has ended."
             ),
             Self::StillRunning { retry_after } => format!(
-                "The service has not answered yet. Send the same request with the same key in {retry_after} s: you will \
-                 get its response. Don't use a new key."
+                "The service has not answered yet. Send the same request with the same key in {retry_after} s, to learn \
+                 how it has ended. Don't use a new key."
             ),
             Self::Mismatch => "The method, the host, the path, the query, the body or a compared header differs \
                                from the request this key was first used for. Use a new key for a new request; \

@@ -102,6 +102,24 @@ fn a_crash_heals_after_the_lease_and_not_after_the_records_life() {
     assert_eq!(next.retry("b"), "replayed 201 second");
 }
 
+#[test]
+fn the_409_after_a_crash_promises_no_response() {
+    let mut proxy = with_rule(json!({"on_abandoned": "retain"}));
+    proxy.post("k", "b");
+    let mut next = crash(proxy);
+
+    let early = next.post("k", "b");
+    next.pass(SECOND * 61);
+
+    assert_eq!(next.outcome(early), "409 in-flight");
+    let problem = String::from_utf8_lossy(&next.received[&early].body).into_owned();
+    assert!(
+        problem.contains("to learn how the first one has ended"),
+        "{problem}"
+    );
+    assert_eq!(next.retry("b"), "424 abandoned");
+}
+
 /// The first attempt may have run, whatever becomes of the second.
 #[test]
 fn a_takeover_that_is_given_back_is_no_new_beginning() {
