@@ -256,7 +256,8 @@ fn read_secret(name: &str, variable: impl Fn(&str) -> Option<String>) -> Result<
     secret.ok_or_else(|| {
         format!(
             "protect: the environment variable {name} has no key, expected 64 hexadecimal digits in lower case, as \
-             `openssl rand -hex 32` prints them. The VM gets them by vm_config.environment_variables"
+             `openssl rand -hex 32` prints them. Set it in the environment in which the program starts. The Wasm module \
+             gets only the variables that vm_config.environment_variables lists"
         )
     })
 }

@@ -19,8 +19,9 @@ pub enum SetupError {
     )]
     NeedsUrl,
     #[error(
-        "store.redis.{section}.token_env: the VM has no token in its environment variable {token_env}: \
-             add it to vm_config.environment_variables (host_env_keys takes it from Envoy's own)"
+        "store.redis.{section}.token_env: the VM has no token in its environment variable {token_env}. \
+             Set {token_env} to the token, without spaces or line breaks, in the environment in which Envoy starts. The Wasm \
+             module gets only the variables that vm_config.environment_variables.host_env_keys lists"
     )]
     NoToken {
         section: &'static str,

@@ -176,7 +176,8 @@ mod wasm_only {
         let log = refused.err().expect("it does not start");
         assert!(
             log.contains(
-                "the VM has no token in its environment variable UPSTASH_REDIS_REST_TOKEN"
+                "the VM has no token in its environment variable UPSTASH_REDIS_REST_TOKEN. \
+                 Set UPSTASH_REDIS_REST_TOKEN to the token"
             ),
             "{log}"
         );
