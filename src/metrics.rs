@@ -166,7 +166,7 @@ metrics! {
         BypassedGrpc = "bypassed.grpc",
         /// Unprotected requests: an upgrade or CONNECT.
         BypassedUpgrade = "bypassed.upgrade",
-        /// Unprotected requests: no key, and `missing_key` is `pass`.
+        /// Unprotected requests: no key, and `missing_key` is `pass`. Shadow mode counts here, too.
         BypassedNoKey = "bypassed.no_key",
         /// Unprotected requests: the route's metadata switches the filter off.
         BypassedRouteOff = "bypassed.route_off",
@@ -192,11 +192,19 @@ metrics! {
         ShadowNotKeptReplies = "shadow.not_kept_replies",
         /// Shadow mode: would have been refused before it ran, also because the store is full.
         ShadowRejected = "shadow.rejected",
+        /// Shadow mode: covered requests without a key. They also count in `shadow.rejected`, or in
+        /// `bypassed.no_key` if `missing_key` is `pass`.
+        ShadowNoKey = "shadow.no_key",
+        /// Shadow mode: would have failed as a detached execution, because the response began after
+        /// `execute_timeout`, or was above 32 MiB.
+        ShadowOverLimits = "shadow.over_limits",
         /// Shadow mode: requests that Envoy tried more than once. Under `enforce`, the client gets
         /// the result of the first attempt that reaches the service.
         ShadowSeveralAttempts = "shadow.several_attempts",
         /// Shadow mode: requests of which it can't say what would have happened. The store gave no
-        /// usable answer to the claim, or the request ended before its body or could not be read.
+        /// usable answer to the claim, or the request could not be read or was answered before its
+        /// body ended. Under a detached rule, also the retry of a request whose route timed out, and
+        /// a retry that failed after the first client had left.
         ShadowUnchecked = "shadow.unchecked",
         /// Duplicates that waited for the first execution.
         Waited = "waited",

@@ -131,6 +131,19 @@ pub(super) fn identify(
     Ok((Identity { client_key, key }, partial_identity))
 }
 
+/// Counts a gRPC call or an upgrade that passes unprotected although it has a key.
+pub(super) fn count_ignored_key(
+    why: &Unclaimed,
+    rule: &Rule,
+    head: &RequestHead<'_>,
+    cx: &mut StepContext<'_>,
+) {
+    let is_passed = matches!(why, Unclaimed::Passed(Bypass::Grpc | Bypass::Upgrade));
+    if is_passed && head.headers.first(&rule.header).is_some() {
+        cx.count(Counter::BypassedKeyIgnored);
+    }
+}
+
 /// Returns the request's scope, which identifies its caller, or the refusal if it has no valid one.
 /// Warns if the configuration may be the cause.
 fn require_scope(

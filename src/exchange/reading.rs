@@ -6,7 +6,9 @@ use std::rc::Rc;
 use super::access_log::{LogEntry, LogOutcome};
 use super::call::{OpenCall, check_ended};
 use super::claiming::request_claim;
-use super::identify::{Identity, PartialIdentity, Unclaimed, identify, start_hasher, too_large};
+use super::identify::{
+    Identity, PartialIdentity, Unclaimed, count_ignored_key, identify, start_hasher, too_large,
+};
 use super::replying::Rejection;
 use super::request::{HeadersToStrip, Request, needs_single_attempt};
 use super::shadow::Shadow;
@@ -21,7 +23,6 @@ use crate::record::encryption::LabelPart;
 use crate::request::fingerprint::FingerprintHasher;
 use crate::request::grpc::{PREFIX_BYTES, is_call};
 use crate::request::labels::LabelReader;
-use crate::request::policy::Bypass;
 use crate::response::refusal::Problem;
 use crate::response::refusal_reply::MAX_ORIGIN_BYTES;
 
@@ -106,19 +107,6 @@ pub(super) fn on_head(
         progress_at: cx.now,
         until,
     }))
-}
-
-/// Counts a gRPC call or an upgrade that passes unprotected although it has a key.
-fn count_ignored_key(
-    why: &Unclaimed,
-    rule: &Rule,
-    head: &RequestHead<'_>,
-    cx: &mut StepContext<'_>,
-) {
-    let is_passed = matches!(why, Unclaimed::Passed(Bypass::Grpc | Bypass::Upgrade));
-    if is_passed && head.headers.first(&rule.header).is_some() {
-        cx.count(Counter::BypassedKeyIgnored);
-    }
 }
 
 /// Refuses or bypasses an unclaimed request.

@@ -280,7 +280,12 @@ impl Capture {
                 self.has_last_event() || self.announced.is_none_or(|length| length == self.received)
             }
         };
-        is_complete && matches!(self.kept, Kept::Whole { .. } | Kept::Measured)
+        is_complete && self.is_kept_so_far()
+    }
+
+    /// Whether nothing that has arrived reduces the response to a tombstone.
+    pub const fn is_kept_so_far(&self) -> bool {
+        matches!(self.kept, Kept::Whole { .. } | Kept::Measured)
     }
 
     /// Counts, searches and keeps the next part of the body. `skipped_bytes` is the number of

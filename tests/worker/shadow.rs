@@ -402,3 +402,47 @@ fn a_scope_that_is_new_in_each_request_is_counted() {
 
     assert_eq!(proxy.count(Counter::ScopeUnstable), 1);
 }
+
+#[test]
+fn a_request_without_a_key_is_counted_whether_it_would_pass_or_not() {
+    for (missing_key, bypassed, rejected) in [("pass", 1, 0), ("reject", 0, 1)] {
+        let mut proxy = with_rule(json!({"mode": "shadow", "missing_key": missing_key}));
+
+        let id = proxy.send(&Request::post("k", "b").without("idempotency-key"));
+
+        assert_eq!(proxy.outcome(id), "forwarded");
+        assert_eq!(proxy.count(Counter::ShadowNoKey), 1);
+        assert_eq!(proxy.count(Counter::BypassedNoKey), bypassed);
+        assert_eq!(proxy.count(Counter::ShadowRejected), rejected);
+    }
+}
+
+#[test]
+fn calls_and_upgrades_that_pass_unprotected_are_counted_as_under_enforce() {
+    for mode in ["shadow", "enforce"] {
+        let mut proxy = with_rule(json!({"mode": mode, "grpc": "pass", "upgrade": "pass"}));
+
+        proxy.send(&Request::grpc("k", "b"));
+        let upgrade = Request::post("k", "").with("connection", "upgrade");
+        proxy.send(&upgrade.with("upgrade", "websocket"));
+
+        assert_eq!(proxy.executions.len(), 2, "{mode}");
+        assert_eq!(proxy.count(Counter::BypassedGrpc), 1, "{mode}");
+        assert_eq!(proxy.count(Counter::BypassedUpgrade), 1, "{mode}");
+        assert_eq!(proxy.count(Counter::BypassedKeyIgnored), 2, "{mode}");
+    }
+}
+
+#[test]
+fn a_client_that_leaves_within_its_body_leaves_nothing_unknown() {
+    for mode in ["shadow", "enforce"] {
+        let mut proxy = with_rule(json!({"mode": mode}));
+        let id = proxy.begin(&Request::post("k", ""));
+        proxy.request_body(id, "the first half", false);
+
+        proxy.disconnect(id);
+
+        assert_eq!(proxy.retry("b"), "forwarded", "{mode}");
+        assert_eq!(proxy.count(Counter::ShadowUnchecked), 0, "{mode}");
+    }
+}

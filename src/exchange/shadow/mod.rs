@@ -7,6 +7,9 @@
 //! counted and otherwise ignored. Shadow mode has its own table, counter and budget, so it takes no
 //! room from `enforce`.
 //!
+//! Envoy cancels a request whose client leaves, or whose route times out. If `enforce` would have
+//! detached it, it would have gone on, so its record is completed, with a mark in place of a status.
+//!
 //! ```text
 //! Hashing
 //!  │ end of the request
@@ -16,6 +19,7 @@
 //!  └─ the response may end first: its outcome waits for the answer
 //! ```
 
+mod detached;
 mod record;
 mod report;
 
@@ -24,12 +28,15 @@ use std::rc::Rc;
 
 use sha2::{Digest as _, Sha256};
 
+use self::detached::Detached;
 use self::record::{ShadowResponse, Status};
 use self::report::UNDECIDED;
 use super::access_log::outcome_of_end;
 use super::call::{OpenCall, check_ended};
 use super::control::report_objection;
-use super::identify::{Identity, PartialIdentity, Unclaimed, identify, start_hasher, too_large};
+use super::identify::{
+    Identity, PartialIdentity, Unclaimed, count_ignored_key, identify, start_hasher, too_large,
+};
 use super::lease::Lease;
 use super::replying::Rejection;
 use super::{
@@ -46,7 +53,8 @@ use crate::request::grpc::is_call;
 use crate::request::key::{IdempotencyKey, StoreKey};
 use crate::response::capture::{Capture, Purpose, ResponseHead};
 use crate::response::outcome::{
-    ClaimEnd, ClosingFacts, Outcome, ResponseFacts, ResponseSource, closed_reason, response_source,
+    ClaimEnd, ClosingFacts, Outcome, ResponseFacts, ResponseSource, VIA_UPSTREAM, closed_reason,
+    response_source,
 };
 use crate::response::temporary::TemporaryError;
 use crate::response::verdict::RecordTerms;
@@ -71,6 +79,8 @@ pub(super) struct Shadow {
     /// Set if the key may be in the body.
     partial_identity: Option<PartialIdentity>,
     phase: Phase,
+    /// Set if `enforce` would have detached the request.
+    detached: Option<Detached>,
     /// A hash of the raw body if the rule compares values; otherwise empty.
     body_hash: Vec<u8>,
     response: Option<Capture>,
@@ -113,6 +123,7 @@ impl Shadow {
             match identify(&rule, head, is_call, cx) {
                 Ok(identity) => identity,
                 Err(why) => {
+                    count_ignored_key(&why, &rule, head, cx);
                     report::unclaimed(why, &rule, cx);
                     return None;
                 }
@@ -126,6 +137,7 @@ impl Shadow {
             key,
             client_key,
             provenance: Rc::new(cx.env.provenance(&rule, head.headers).in_shadow()),
+            detached: Detached::of(&rule, &cx.env.config, head),
             rule,
             owner,
             partial_identity,
@@ -169,7 +181,11 @@ impl Shadow {
                 return State::Done;
             }
             Event::RequestBody { chunk, end, .. } => self.on_request_body(chunk, end, cx),
-            Event::RequestTrailers { .. } => self.request_claim(cx),
+            Event::RequestTrailers { .. } => {
+                // A callout can't carry trailers.
+                self.detached = None;
+                self.request_claim(cx);
+            }
             Event::StoreAnswered(answer) => self.on_store_answered(answer, cx),
             Event::ResponseHead {
                 facts,
@@ -221,7 +237,7 @@ impl Shadow {
                 Some(capture) => Body::for_capture(capture),
                 None => Body::Unseen,
             },
-            end: is_open,
+            end: is_open || is_hashing,
             gate: Gate::Pass,
         }
     }
@@ -336,6 +352,9 @@ impl Shadow {
             digests,
             ended: None,
         };
+        if let Some(detached) = &mut self.detached {
+            detached.start(cx.now);
+        }
         self.log(UNDECIDED, 0, cx);
         cx.push(Effect::Store(StoreOp::Claim(claim)));
     }
@@ -505,7 +524,12 @@ impl Shadow {
             self.report_answer(Counter::ShadowNotKeptReplies, "response_not_kept", cx);
         }
 
-        self.phase = Phase::Comparing(Status::of_record(&stored));
+        let first = Status::of_record(&stored);
+        if first == Status::TIMED_OUT {
+            cx.count(Counter::ShadowUnchecked);
+        }
+
+        self.phase = Phase::Comparing(first);
         if let Some((outcome, kept)) = ended {
             self.end_claim(outcome, kept, cx);
         }
@@ -529,11 +553,17 @@ impl Shadow {
             ResponseSource::NotSent => {
                 return self.end_claim(Outcome::NotSent, ShadowResponse::Nothing, cx);
             }
+            ResponseSource::Failed(Reason::Timeout) if self.detached.is_some() => {
+                return self.end_without_response(Status::TIMED_OUT, cx);
+            }
             ResponseSource::Failed(reason) => {
                 return self.end_claim(Outcome::Failed(reason), ShadowResponse::Nothing, cx);
             }
         }
 
+        if let Some(detached) = &mut self.detached {
+            detached.note_wait(cx.now);
+        }
         if let Some(headers) = headers {
             cx.warn_of_unstable_scope(&self.rule, headers);
         }
@@ -566,6 +596,9 @@ impl Shadow {
             return;
         };
 
+        if let Some(detached) = &mut self.detached {
+            detached.note_body(chunk.len().saturating_add(skipped));
+        }
         capture.on_body(chunk, skipped, &self.rule);
         if end || capture.has_last_event() {
             self.on_response_end(cx);
@@ -579,10 +612,14 @@ impl Shadow {
         };
 
         capture.end(&self.rule);
-        self.note_response(&capture, cx);
+        self.end_with_response(&capture, capture.is_whole(), cx);
+    }
 
-        let status = Status::of_response(&capture);
-        let kept = if capture.is_whole() {
+    fn end_with_response(&mut self, capture: &Capture, is_kept: bool, cx: &mut StepContext<'_>) {
+        self.note_response(capture, cx);
+
+        let status = Status::of_response(capture);
+        let kept = if is_kept {
             ShadowResponse::Whole(status)
         } else {
             ShadowResponse::Tombstone(status)
@@ -598,6 +635,48 @@ impl Shadow {
 
     /// Ends the claim when the stream closes, unless the response has ended it already.
     fn on_closed(&mut self, facts: &ClosingFacts<'_>, cx: &mut StepContext<'_>) {
+        let has_client_left = closed_reason(facts, false) == Reason::ClientGone;
+
+        match &self.phase {
+            Phase::Hashing { .. } => {
+                // `enforce` neither claims nor forwards a request whose client leaves within the
+                // body. But if the service has answered, the client may have left for that reason.
+                if !has_client_left || facts.code_details == VIA_UPSTREAM {
+                    cx.count(Counter::ShadowUnchecked);
+                }
+                self.phase = Phase::Done;
+            }
+            Phase::Asking { ended: None, .. } | Phase::Holding(_) | Phase::Comparing(_) => {
+                if has_client_left && self.detached.is_some() {
+                    self.end_as_detached(cx);
+                } else {
+                    self.end_as_cut_off(facts, cx);
+                }
+            }
+            Phase::Asking { ended: Some(_), .. } | Phase::Ending | Phase::Done => {}
+        }
+    }
+
+    /// Ends the claim of a request that would have outlived its client. What has not arrived of
+    /// the response is assumed to come.
+    fn end_as_detached(&mut self, cx: &mut StepContext<'_>) {
+        match self.response.take() {
+            Some(capture) => self.end_with_response(&capture, capture.is_kept_so_far(), cx),
+            None => self.end_without_response(Status::CLIENT_LEFT, cx),
+        }
+    }
+
+    /// Completes the record of a request that Envoy has cancelled, but that would have gone on as
+    /// a detached execution. `mark` takes the place of its status.
+    fn end_without_response(&mut self, mark: Status, cx: &mut StepContext<'_>) {
+        if let Some(detached) = &mut self.detached {
+            detached.note_wait(cx.now);
+        }
+        self.end_claim(Outcome::Completed, ShadowResponse::Whole(mark), cx);
+    }
+
+    /// Ends the claim of a request that would have ended with its stream.
+    fn end_as_cut_off(&mut self, facts: &ClosingFacts<'_>, cx: &mut StepContext<'_>) {
         let outcome = match &mut self.response {
             Some(capture) => capture.on_closed(facts, &self.rule),
             None => Some(Outcome::Failed(closed_reason(facts, false))),
@@ -609,18 +688,7 @@ impl Shadow {
         if let Some(capture) = self.response.take() {
             self.note_response(&capture, cx);
         }
-
-        match &self.phase {
-            Phase::Hashing { .. } => {
-                cx.count(Counter::ShadowUnchecked);
-                self.phase = Phase::Done;
-            }
-            Phase::Comparing(_) => self.phase = Phase::Done,
-            Phase::Asking { ended: None, .. } | Phase::Holding(_) => {
-                self.end_claim(outcome, ShadowResponse::Nothing, cx)
-            }
-            Phase::Asking { ended: Some(_), .. } | Phase::Ending | Phase::Done => {}
-        }
+        self.end_claim(outcome, ShadowResponse::Nothing, cx);
     }
 
     /// Renews the lease if that is due, or stops following a gRPC call that stays open for too
@@ -648,6 +716,16 @@ impl Shadow {
                 };
             }
             Phase::Holding(lease) => self.write_outcome(lease.claim, outcome, kept, cx),
+            // The first try may have failed as its retry does, and left a failed record.
+            Phase::Comparing(Status::CLIENT_LEFT) => {
+                let has_failed =
+                    matches!(outcome, Outcome::Failed(reason) if reason != Reason::ClientGone);
+                let has_timed_out = kept.status() == Some(Status::TIMED_OUT);
+                if has_failed || has_timed_out || self.detached_failure().is_some() {
+                    cx.count(Counter::ShadowUnchecked);
+                }
+                self.phase = Phase::Done;
+            }
             Phase::Comparing(first) => {
                 if let Some(retry) = kept.status() {
                     report::compare(first, retry, &self.rule, &self.key, cx);
@@ -660,15 +738,27 @@ impl Shadow {
         }
     }
 
+    fn detached_failure(&self) -> Option<Reason> {
+        self.detached.as_ref()?.failure
+    }
+
     /// Sends the claim's final write, and reports how it ends.
     fn write_outcome(
-        &self,
+        &mut self,
         claim: ClaimRef,
         outcome: Outcome,
         kept: ShadowResponse,
         cx: &mut StepContext<'_>,
     ) {
-        let end = self.terms.claim_end(&self.rule, outcome);
+        let end = match self.detached_failure() {
+            // Such an execution has no response, so the service's headers set no terms.
+            Some(reason) => {
+                cx.count(Counter::ShadowOverLimits);
+                self.terms = RecordTerms::default();
+                self.terms.claim_end(&self.rule, Outcome::Failed(reason))
+            }
+            None => self.terms.claim_end(&self.rule, outcome),
+        };
         self.log(&outcome_of_end(end), claim.attempt, cx);
 
         if let (ClaimEnd::Complete, Some(error)) = (end, self.temporary_error) {

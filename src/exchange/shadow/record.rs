@@ -28,6 +28,12 @@ pub(super) enum ShadowResponse {
 }
 
 impl Status {
+    /// The client has left before the response began. Such a mark is a status that no response
+    /// has, so that older modules can read its record.
+    pub const CLIENT_LEFT: Self = Self::Http(0);
+    /// The route has timed out. A detached execution has other time limits, so its end is unknown.
+    pub const TIMED_OUT: Self = Self::Http(1);
+
     pub fn of_response(capture: &Capture) -> Self {
         match capture.grpc_status().and_then(Code::from_number) {
             Some(code) => Self::Grpc(code),
@@ -50,6 +56,9 @@ impl Status {
     /// the HTTP status of a gRPC response.
     pub fn differs_from(self, other: Self) -> bool {
         match (self, other) {
+            (Self::CLIENT_LEFT | Self::TIMED_OUT, _) | (_, Self::CLIENT_LEFT | Self::TIMED_OUT) => {
+                false
+            }
             (Self::Http(status), Self::Grpc(_)) | (Self::Grpc(_), Self::Http(status)) => {
                 status != GRPC_HTTP_STATUS
             }

@@ -6,6 +6,7 @@ use crate::exchange::identify::Unclaimed;
 use crate::exchange::{Effect, LogEntry, LogOutcome, StepContext, Warning};
 use crate::metrics::Counter;
 use crate::request::key::StoreKey;
+use crate::request::policy::Bypass;
 use crate::response::temporary::TemporaryError;
 
 /// The outcome of a request that ends before the store has answered, or before its own body has.
@@ -32,8 +33,21 @@ pub(super) fn entry<'a>(
 
 /// Reports a request that `enforce` would have refused or passed without a claim.
 pub(super) fn unclaimed(why: Unclaimed, rule: &Rule, cx: &mut StepContext<'_>) {
+    let lacks_key = match &why {
+        Unclaimed::Passed(bypass) => *bypass == Bypass::NoKey,
+        Unclaimed::Refused(rejection) => rejection.counter == Counter::RejectedMissingKey,
+    };
+    if lacks_key {
+        cx.count(Counter::ShadowNoKey);
+    }
+
     let outcome = match why {
-        Unclaimed::Passed(bypass) => LogOutcome::Bypassed(bypass),
+        Unclaimed::Passed(bypass) => {
+            if let Some(counter) = Counter::bypassed(bypass) {
+                cx.count(counter);
+            }
+            LogOutcome::Bypassed(bypass)
+        }
         Unclaimed::Refused(rejection) => {
             cx.count(Counter::ShadowRejected);
             LogOutcome::Refused(rejection.problem.kind())

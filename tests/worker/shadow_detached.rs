@@ -1,0 +1,215 @@
+//! Shadow mode under a detached rule: what it counts is what `enforce` does with a request that
+//! outlives its client.
+
+use idempotency::metrics::Counter;
+use idempotency::worker::host::StreamId;
+use serde_json::{Value, json};
+use simulation::proxy::{Memory, Proxy, Request};
+use simulation::reference::ReferenceStore;
+
+use crate::SECOND;
+use crate::detached::{Executions, KINDS, Kind};
+
+/// The counters of a retry, and those that speak against enforcing.
+const OF_RETRIES: [Counter; 7] = [
+    Counter::ShadowReplayed,
+    Counter::ShadowConflicts,
+    Counter::ShadowFailedReplies,
+    Counter::ShadowNotKeptReplies,
+    Counter::ShadowOtherStatus,
+    Counter::ShadowOverLimits,
+    Counter::ShadowUnchecked,
+];
+
+fn worker(kind: Kind, rule: &Value) -> Proxy {
+    Proxy::new(&Memory::default(), &kind.configuration(&json!({}), rule))
+}
+
+fn in_shadow(kind: Kind) -> Proxy {
+    worker(kind, &json!({"mode": "shadow"}))
+}
+
+fn risen(proxy: &mut Proxy) -> Vec<Counter> {
+    let mut counters = OF_RETRIES.to_vec();
+    counters.retain(|counter| proxy.count(*counter) > 0);
+    counters
+}
+
+fn retry_with_status(proxy: &mut Proxy, status: u16) {
+    let retry = proxy.post("k", "b");
+    proxy.respond(retry, status, "x");
+}
+
+fn pass_seconds(proxy: &mut Proxy, seconds: u32) {
+    for _ in 0..seconds {
+        proxy.pass(SECOND);
+    }
+}
+
+#[test]
+fn the_retry_of_a_client_that_left_is_a_replay() {
+    for kind in KINDS {
+        for on_unknown in ["retain", "release"] {
+            let [mut shadow, mut enforce] = ["shadow", "enforce"]
+                .map(|mode| worker(kind, &json!({"mode": mode, "on_unknown": on_unknown})));
+            for proxy in [&mut shadow, &mut enforce] {
+                let first = proxy.post("k", "b");
+                proxy.disconnect(first);
+            }
+
+            retry_with_status(&mut shadow, 201);
+            enforce.finish_execution("201", "x");
+
+            assert_eq!(enforce.retry("b"), "replayed 201 x");
+            assert_eq!((shadow.executions.len(), enforce.runs()), (2, 1));
+            assert_eq!(risen(&mut shadow), [Counter::ShadowReplayed]);
+        }
+    }
+}
+
+#[test]
+fn a_client_may_leave_before_the_store_answers() {
+    let configuration = Kind::Listener.configuration(&json!({}), &json!({"mode": "shadow"}));
+    let mut proxy = Proxy::with_remote_store(&Memory::default(), &configuration);
+    let mut store = ReferenceStore::default();
+
+    let first = proxy.post("k", "b");
+    proxy.disconnect(first);
+    proxy.serve_from(&mut store);
+    retry_with_status(&mut proxy, 201);
+    proxy.serve_from(&mut store);
+
+    assert_eq!(risen(&mut proxy), [Counter::ShadowReplayed]);
+}
+
+#[test]
+fn a_request_that_would_run_inline_fails_with_its_client() {
+    type Begin = fn(&mut Proxy) -> StreamId;
+    let requests: [(&str, Begin); 2] = [
+        ("a header that is not UTF-8", |proxy| {
+            proxy.send(&Request::post("k", "b").with("x-name", b"Jos\xe9"))
+        }),
+        ("trailers", |proxy| {
+            let id = proxy.begin(&Request::post("k", ""));
+            proxy.request_body(id, "b", false);
+            proxy.request_trailers(id, &[("x-checksum", "1")]);
+            id
+        }),
+    ];
+
+    for kind in KINDS {
+        for (case, send) in requests {
+            let [mut shadow, mut enforce] =
+                ["shadow", "enforce"].map(|mode| worker(kind, &json!({"mode": mode})));
+            for proxy in [&mut shadow, &mut enforce] {
+                let first = send(proxy);
+                proxy.disconnect(first);
+            }
+
+            retry_with_status(&mut shadow, 201);
+
+            assert_eq!(enforce.retry("b"), "424 failed", "{case}");
+            assert_eq!(risen(&mut shadow), [Counter::ShadowFailedReplies], "{case}");
+        }
+    }
+}
+
+#[test]
+fn a_client_that_leaves_within_the_response_is_judged_by_its_head() {
+    for (status, length, expected) in [
+        (201, "4", Some(Counter::ShadowReplayed)),
+        (201, "20000000", Some(Counter::ShadowNotKeptReplies)),
+        (500, "4", Some(Counter::ShadowFailedReplies)),
+        (429, "4", None),
+    ] {
+        let mut proxy = in_shadow(Kind::Listener);
+        let first = proxy.post("k", "b");
+        proxy.response_head(first, status, &[("content-length", length)], false);
+        proxy.disconnect(first);
+
+        retry_with_status(&mut proxy, 201);
+
+        assert_eq!(risen(&mut proxy), expected.as_slice(), "{status}, {length}");
+    }
+}
+
+#[test]
+fn a_close_that_the_client_has_not_caused_is_a_failure() {
+    let mut proxy = in_shadow(Kind::Listener);
+    let first = proxy.post("k", "b");
+    proxy.cut(
+        first,
+        "upstream_reset_after_response_started{remote_reset}",
+        0,
+    );
+
+    retry_with_status(&mut proxy, 201);
+
+    assert_eq!(risen(&mut proxy), [Counter::ShadowFailedReplies]);
+}
+
+#[test]
+fn a_retry_that_fails_casts_doubt_on_a_first_try_whose_end_was_not_seen() {
+    let mut proxy = in_shadow(Kind::Listener);
+    let first = proxy.post("k", "b");
+    proxy.disconnect(first);
+
+    let impatient = proxy.post("k", "b");
+    proxy.disconnect(impatient);
+    assert_eq!(proxy.count(Counter::ShadowUnchecked), 0);
+
+    retry_with_status(&mut proxy, 500);
+    assert_eq!(proxy.count(Counter::ShadowUnchecked), 1);
+}
+
+#[test]
+fn what_follows_a_timeout_of_the_route_is_unknown() {
+    let mut proxy = in_shadow(Kind::Listener);
+    let first = proxy.post("k", "b");
+    proxy.respond_as(first, ("response_timeout", Some(1)), 504);
+
+    retry_with_status(&mut proxy, 201);
+
+    assert_eq!(
+        risen(&mut proxy),
+        [Counter::ShadowReplayed, Counter::ShadowUnchecked]
+    );
+}
+
+#[test]
+fn an_execution_that_outlasts_its_timeout_would_have_failed() {
+    type End = fn(&mut Proxy, StreamId);
+    let ends: [End; 2] = [|proxy, id| proxy.respond(id, 201, "x"), Proxy::disconnect];
+    let failed = [Counter::ShadowFailedReplies, Counter::ShadowOverLimits];
+
+    // `execute_timeout` is 10 s.
+    for (seconds, expected) in [(9, &[Counter::ShadowReplayed][..]), (11, &failed)] {
+        for end in ends {
+            let mut proxy = in_shadow(Kind::Listener);
+            let first = proxy.post("k", "b");
+            pass_seconds(&mut proxy, seconds);
+            end(&mut proxy, first);
+
+            retry_with_status(&mut proxy, 201);
+
+            assert_eq!(risen(&mut proxy), expected, "after {seconds} s");
+        }
+    }
+}
+
+#[test]
+fn a_response_above_32_mib_would_have_failed() {
+    let mebibyte = vec![b'x'; 1 << 20];
+
+    for (rest, over_limits) in [("", 0), ("x", 1)] {
+        let mut proxy = in_shadow(Kind::Listener);
+        let first = proxy.post("k", "b");
+        proxy.response_head(first, 200, &[], false);
+        for _ in 0..32 {
+            proxy.response_body(first, &mebibyte, false);
+        }
+        proxy.response_body(first, rest, true);
+
+        assert_eq!(proxy.count(Counter::ShadowOverLimits), over_limits);
+    }
+}
