@@ -10,6 +10,7 @@ from shell import expect, until
 # The guides say that the retry of a payment from before the change runs once more.
 FROM_SHADOW_MODE = ("201 and another 201, ran 2",)
 PASSED = r"PASS: \d+ claimed, and no counter speaks against enforcing"
+VERDICT = r"(?m)^  ((?:PASS|NOT YET|NO EVIDENCE|UNREADABLE):.*)"
 # Only from this version of Helm can the chart delete the pods of its test.
 DELETES_AFTER_LOGS = (4, 0, 5)
 
@@ -58,11 +59,13 @@ class Shadow(Cases):
         self.report("shadow mode", f"each retry ran again; the manual's check prints {' and '.join(verdicts)}")
 
     def shadow_verdicts(self, proxies):
-        """The first line of each verdict. The guide's loop ends at the first proxy that doesn't pass."""
+        """The line of each verdict. The guide's loop ends at the first proxy that doesn't pass."""
         ended = self.shell.attempt(f"PROXIES={proxies}\n" + self.guide("check"))
-        verdicts = re.findall(r"(?m)^standard input\s*(.*)", ended.stdout)
+        verdicts = re.findall(VERDICT, ended.stdout)
         has_passed = bool(verdicts) and verdicts[-1].startswith("PASS")
         expect((ended.returncode == 0) == has_passed, ended.stdout + ended.stderr)
+        # Only the lines above the verdict say which counter has risen.
+        expect(not any(verdict.startswith("NOT YET") for verdict in verdicts), ended.stdout)
         return verdicts
 
     def check_test_pods(self, printed):

@@ -1,8 +1,22 @@
-//! The counters that speak against enforcing, as in the table of docs/operate/roll-out.md.
+//! The counters of a verdict. Those that speak against enforcing are the table of
+//! docs/operate/roll-out.md.
 
 /// The evidence: requests that a rule in shadow mode has claimed in the store.
 pub const CLAIMED: &str = "shadow.executed";
 pub const CRASHES_OF_NATIVE: &str = "panics";
+pub const WITHOUT_KEY: &str = "shadow.no_key";
+const OVER_LIMITS: &str = "shadow.over_limits";
+
+/// Each counts requests that repeat an earlier one, and that would not have reached the service.
+pub const DUPLICATES: [&str; 4] = [
+    "shadow.replayed",
+    "shadow.conflicts",
+    "shadow.failed_replies",
+    "shadow.not_kept_replies",
+];
+
+/// Modules before 0.9.0 lack these, and can pass without them.
+pub const OPTIONAL: [&str; 2] = [WITHOUT_KEY, OVER_LIMITS];
 
 pub struct Counter {
     pub name: &'static str,
@@ -16,7 +30,7 @@ pub const CRASHES: Counter = Counter {
     advice: "follow docs/runbooks/vm-failed.md",
 };
 
-pub const OBJECTIONS: [Counter; 11] = [
+pub const OBJECTIONS: [Counter; 12] = [
     Counter {
         name: "store_errors",
         under_enforce: "the store has failed. Under enforce, such a request gets 503",
@@ -24,10 +38,11 @@ pub const OBJECTIONS: [Counter; 11] = [
     },
     Counter {
         name: "shadow.unchecked",
-        under_enforce: "the filter could not look these requests up, so their outcome under \
+        under_enforce: "the filter could not follow these requests, so their outcome under \
             enforce is unknown",
-        advice: "repair the store. If store_errors is 0, their bodies were cut off or could not \
-            be read",
+        advice: "repair the store. If store_errors is 0, they were answered before their bodies ended. \
+            Under a detached rule, they can also be retries after the route's timeout, or retries \
+            that failed after the first client had left",
     },
     Counter {
         name: "shadow.several_attempts",
@@ -66,11 +81,17 @@ pub const OBJECTIONS: [Counter; 11] = [
     },
     Counter {
         name: "shadow.failed_replies",
-        under_enforce: "these are retries of requests that failed, or whose client gave up. Under \
-            enforce, they get 424",
+        under_enforce: "these are retries of requests that failed, or that run inline and whose client \
+            gave up. Under enforce, they get 424",
         advice: "plan to resolve such records: docs/operate/resolve.md. With `execution: \
-            detached`, a client that gives up causes none. If they come with restarts of your \
-            service, follow docs/operate/restart.md",
+            detached`, a client that gives up causes none, although modules before 0.9.0 count it. \
+            If they come with restarts of your service, follow docs/operate/restart.md",
+    },
+    Counter {
+        name: OVER_LIMITS,
+        under_enforce: "these requests of a detached rule took longer than execute_timeout, or their \
+            responses were above 32 MiB. Under enforce, they get 504 or 502, although the service runs",
+        advice: "raise execute_timeout, or give their paths a rule with `execution: inline`",
     },
     Counter {
         name: "shadow.not_kept_replies",
@@ -88,6 +109,7 @@ pub const OBJECTIONS: [Counter; 11] = [
         name: "bypassed.key_ignored",
         under_enforce: "these requests had a key, but no rule covers them. Under enforce, they still run \
             unprotected",
-        advice: "correct the rule's `match`",
+        advice: "correct the rule's `match`. If you have exempted them, as with `mode: off`, pass \
+            --accept bypassed.key_ignored",
     },
 ];

@@ -13,12 +13,17 @@ const PREFIXES: [&str; 3] = [
     "dynamicmodulescustom_idempotency_",
 ];
 
+/// OpenMetrics adds a series with this suffix to a counter. Its value is a time.
+const CREATED: &str = "_created";
+const UPTIME: &str = "server_uptime";
+
 #[derive(Default)]
 pub struct Metrics {
     /// By their names without a prefix, and with `_` for each `.`.
     of_filter: BTreeMap<String, u64>,
     /// Envoy's counters of crashed VMs, whose names contain that of their plugin.
     vm_reloads: BTreeMap<String, u64>,
+    pub(super) uptime_seconds: Option<u64>,
 }
 
 impl Metrics {
@@ -31,6 +36,9 @@ impl Metrics {
             let name = flat(sample.name);
             let name = name.strip_prefix("envoy_").unwrap_or(&name);
             let name = name.strip_suffix("_total").unwrap_or(name);
+            if name.ends_with(CREATED) {
+                continue;
+            }
 
             if let Some(own) = PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix)) {
                 // In a sum, one proxy's evidence would hide that another has none.
@@ -41,8 +49,10 @@ impl Metrics {
                     );
                 }
                 add(&mut metrics.of_filter, own, sample.value);
-            } else if name.starts_with("wasm_") && name.contains("_vm_reload_") {
+            } else if is_vm_reload(name) {
                 add(&mut metrics.vm_reloads, name, sample.value);
+            } else if name == UPTIME {
+                metrics.uptime_seconds = Some(sample.value);
             }
         }
 
@@ -79,8 +89,12 @@ impl Metrics {
     }
 }
 
+pub(super) fn is_vm_reload(flat_name: &str) -> bool {
+    flat_name.starts_with("wasm_") && flat_name.contains("_vm_reload_")
+}
+
 /// Spells a name as Prometheus does.
-fn flat(name: &str) -> String {
+pub(super) fn flat(name: &str) -> String {
     name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_")
 }
 

@@ -2,7 +2,8 @@
 
 use serde::Serialize;
 
-use super::counters::{CLAIMED, CRASHES, Counter, OBJECTIONS};
+use super::accepted::Accepted;
+use super::counters::{CLAIMED, CRASHES, Counter, DUPLICATES, OBJECTIONS, OPTIONAL, WITHOUT_KEY};
 use super::metrics::Metrics;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
@@ -14,13 +15,23 @@ pub enum Verdict {
     Unreadable,
 }
 
+/// A number is `None` if the metrics lack it.
 #[derive(Serialize)]
 pub struct Report {
     pub proxy: String,
     pub verdict: Verdict,
     pub claimed: u64,
+    /// The retries that would not have reached the service.
+    pub duplicates: Option<u64>,
+    pub without_key: Option<u64>,
+    /// For how long the proxy has been counting.
+    pub uptime_seconds: Option<u64>,
     pub counters: Vec<Counted>,
+    /// The counters that would be in `counters`, had the user not accepted them.
+    pub accepted: Vec<Counted>,
     pub missing: Vec<&'static str>,
+    /// The missing counters that a pass doesn't need.
+    pub not_counted: Vec<&'static str>,
     pub error: Option<String>,
 }
 
@@ -34,24 +45,44 @@ pub struct Counted {
 }
 
 impl Report {
-    pub fn new(proxy: String, metrics: Result<Metrics, String>) -> Self {
+    pub fn new(proxy: String, metrics: Result<Metrics, String>, accepted: &Accepted) -> Self {
         let mut report = Self {
             proxy,
             verdict: Verdict::Unreadable,
             claimed: 0,
+            duplicates: None,
+            without_key: None,
+            uptime_seconds: None,
             counters: Vec::new(),
+            accepted: Vec::new(),
             missing: Vec::new(),
+            not_counted: Vec::new(),
             error: None,
         };
 
         match metrics {
-            Ok(metrics) => report.judge(&metrics),
+            Ok(metrics) => {
+                report.read_numbers(&metrics);
+                report.judge(&metrics, accepted);
+            }
             Err(error) => report.error = Some(error),
         }
         report
     }
 
-    fn judge(&mut self, metrics: &Metrics) {
+    fn read_numbers(&mut self, metrics: &Metrics) {
+        self.duplicates = DUPLICATES.iter().try_fold(0, |sum: u64, name| {
+            Some(sum.saturating_add(metrics.get(name)?))
+        });
+        self.without_key = metrics.get(WITHOUT_KEY);
+        self.uptime_seconds = metrics.uptime_seconds;
+        self.not_counted = OPTIONAL
+            .into_iter()
+            .filter(|name| metrics.get(name).is_none())
+            .collect();
+    }
+
+    fn judge(&mut self, metrics: &Metrics, accepted: &Accepted) {
         match metrics.get(CLAIMED) {
             Some(claimed) => self.claimed = claimed,
             None => self.missing.push(CLAIMED),
@@ -60,6 +91,7 @@ impl Report {
         for counter in &OBJECTIONS {
             match metrics.get(counter.name) {
                 Some(value) => self.note(counter, counter.name, value),
+                None if OPTIONAL.contains(&counter.name) => {}
                 None => self.missing.push(counter.name),
             }
         }
@@ -71,6 +103,11 @@ impl Report {
         for (name, value) in crashes {
             self.note(&CRASHES, name, value);
         }
+
+        self.accepted = self
+            .counters
+            .extract_if(.., |counted| accepted.contains(&counted.name))
+            .collect();
 
         self.verdict = if self.claimed == 0 {
             Verdict::NoEvidence

@@ -1,6 +1,9 @@
 //! `idempotency shadow`: says from the metrics of a shadow run whether enforcing is safe.
 
-use idempotency_admin::shadow::{Report, Source, Verdict};
+use std::time::Duration;
+
+use idempotency_admin::shadow::{Accepted, Report, Source, Verdict};
+use idempotency_records::time::span;
 use serde_json::json;
 
 use crate::exit::{Exit, Failure};
@@ -9,24 +12,31 @@ use crate::output::{ERROR, GOOD, Output, STRONG};
 /// It is no condition of a pass, because the metrics don't show whether the service has restarted.
 const RESTART_ADVICE: &str = "A restart of your service can block payments. If this run had none, restart \
     it once while clients pay and retry, as docs/operate/restart.md says, and check again";
+const UNKNOWN: &str = "unknown";
 
 /// Say whether the rules in shadow mode are safe to enforce.
 ///
-/// Reads the metrics of each proxy, and explains each counter that speaks against enforcing. Ends
-/// with 0 only if every proxy has claimed a key in the store, and has no such counter.
+/// Reads the metrics of each proxy, says how many duplicates enforcing would have stopped, and
+/// explains each counter that speaks against enforcing. Ends with 0 only if every proxy has claimed
+/// a key in the store, and has no such counter that you haven't accepted.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: idempotency shadow http://127.0.0.1:9901")]
 pub struct Args {
     /// The admin interface or the metrics of each proxy, or - for one proxy's metrics on standard input.
     #[arg(value_name = "URL", required = true)]
     proxies: Vec<String>,
+
+    /// Pass although this counter isn't 0, because you accept its effect. Can be repeated.
+    #[arg(long, value_name = "COUNTER", value_delimiter = ',')]
+    accept: Vec<String>,
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let sources = Source::parse_all(&args.proxies)?;
+    let accepted = Accepted::parse(&args.accept)?;
     let reports: Vec<Report> = sources
         .iter()
-        .map(|source| Report::new(source.to_string(), source.read()))
+        .map(|source| Report::new(source.to_string(), source.read(), &accepted))
         .collect();
 
     let has_passed = reports.iter().all(|report| report.verdict == Verdict::Pass);
@@ -56,6 +66,15 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 fn to_text(report: &Report) -> String {
     let mut lines = vec![format!("{STRONG}{}{STRONG:#}", report.proxy)];
 
+    if report.verdict != Verdict::Unreadable {
+        lines.extend(numbers(report));
+    }
+    for counted in &report.accepted {
+        lines.push(format!(
+            "  accepted: {} {}: {}",
+            counted.name, counted.value, counted.under_enforce
+        ));
+    }
     for counted in &report.counters {
         lines.push(format!(
             "  {STRONG}{} {}{STRONG:#}: {}",
@@ -74,7 +93,7 @@ fn to_text(report: &Report) -> String {
     let claimed = report.claimed;
     lines.push(match report.verdict {
         Verdict::Pass => format!("  {GOOD}PASS:{GOOD:#} {claimed} claimed, and no counter speaks against enforcing"),
-        Verdict::NotYet => format!("  {ERROR}NOT YET:{ERROR:#} {claimed} claimed. Fix the causes above, and restart the proxy to reset its counters"),
+        Verdict::NotYet => format!("  {ERROR}NOT YET:{ERROR:#} {claimed} claimed. Fix the causes above, and restart the proxy to reset its counters. To accept a counter's effect, pass --accept COUNTER"),
         Verdict::NoEvidence => format!(
             "  {ERROR}NO EVIDENCE:{ERROR:#} no request was claimed in shadow mode\n    -> check that the filter reaches its store, \
              and that requests with a key match a rule with `mode: shadow`"
@@ -83,4 +102,42 @@ fn to_text(report: &Report) -> String {
     });
 
     lines.join("\n") + "\n"
+}
+
+/// Says what the run has seen, whatever its verdict.
+fn numbers(report: &Report) -> Vec<String> {
+    let time = match report.uptime_seconds {
+        Some(seconds) => format!(
+            "{}, since the proxy started",
+            span(Duration::from_secs(seconds))
+        ),
+        None => "unknown, because the metrics lack server.uptime".to_owned(),
+    };
+    let duplicates = match report.duplicates {
+        Some(0) => "0".to_owned(),
+        Some(count) => format!(
+            "{count}. If your clients retry less often, one of them uses a key for several requests"
+        ),
+        None => UNKNOWN.to_owned(),
+    };
+    let without_key = match report.without_key {
+        Some(0) => "0".to_owned(),
+        Some(count) => format!(
+            "{count}. Under enforce, they are refused, or run unprotected with `missing_key: pass`"
+        ),
+        None => UNKNOWN.to_owned(),
+    };
+
+    let mut lines = vec![
+        format!("  time observed: {time}"),
+        format!("  duplicates that enforcing would have stopped: {duplicates}"),
+        format!("  requests without a key: {without_key}"),
+    ];
+    if !report.not_counted.is_empty() {
+        lines.push(format!(
+            "  not counted, as by a module before 0.9.0: {}",
+            report.not_counted.join(", ")
+        ));
+    }
+    lines
 }

@@ -139,4 +139,30 @@ mod wasm_only {
             "{printed}"
         );
     }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_crash_under_fail_closed_shows_only_where_the_runbook_says() {
+        let (envoy, origin) = Envoy::builder()
+            .workers(1)
+            .wasm(Wasm::TestHooks)
+            .plugin(in_shadow())
+            .main(|main| main.filter_mut().patch = json!({"failure_policy": "FAIL_CLOSED"}))
+            .access_log_format("%RESPONSE_CODE_DETAILS%\n")
+            .with_origin()
+            .await;
+        assert_eq!(pay(&envoy, &origin, "/pay").await, (200, 1));
+
+        let trapping = new_payment("/pay").1.header("x-test-fault", "trap");
+        let _ = send_once(envoy.addr(), H1, &trapping).await;
+
+        assert_eq!(pay(&envoy, &origin, "/pay").await, (503, 0));
+        shadow(&envoy, "").expect(0, "PASS");
+        eventually("the access log names the crash", async || {
+            envoy
+                .access_log_lines()
+                .concat()
+                .contains("wasm_fail_stream")
+        })
+        .await;
+    }
 }

@@ -5,6 +5,9 @@ use testkit::cli::{self, Cli, Ended};
 use testkit::files::read;
 use testkit::{Origin, Port, Reply};
 
+/// The counters that 0.9.0 has added.
+const NEW_COUNTERS: [&str; 2] = ["shadow.no_key", "shadow.over_limits"];
+
 /// The filter's counters in the manual's table.
 fn documented_counters() -> Vec<String> {
     let page = read("docs/operate/roll-out.md");
@@ -18,7 +21,7 @@ fn documented_counters() -> Vec<String> {
         .map(str::to_owned)
         .collect();
 
-    assert_eq!(names.len(), 12, "{names:?}");
+    assert_eq!(names.len(), 13, "{names:?}");
     names
 }
 
@@ -45,6 +48,10 @@ fn shadow(metrics: &str) -> Ended {
         .run()
 }
 
+fn as_text(metrics: &str) -> Ended {
+    Cli::new(&["shadow", "-"]).input(metrics.as_bytes()).run()
+}
+
 #[test]
 fn it_takes_the_names_and_the_formats_of_all_set_ups() {
     for template in [
@@ -52,6 +59,8 @@ fn it_takes_the_names_and_the_formats_of_all_set_ups() {
         "idempotency_NAME VALUE\r\n",
         "idempotency_NAME VALUE\r",
         "idempotency_NAME_total{pod=\"a} 9\"} VALUE.0 1700000000000\n",
+        "idempotency_NAME_total VALUE # {trace_id=\"a\"} 1.0\n",
+        "idempotency_NAME_total{path=\"\\\"} 9\"} VALUE # {trace_id=\"a\"} 1.0\n",
         "envoy_wasmcustom_idempotency_NAME{} VALUE\n",
         "envoy_dynamicmodulescustom_idempotency_NAME{} VALUE\n",
     ] {
@@ -83,6 +92,14 @@ fn each_counter_of_the_manual_fails_it_unless_it_is_there_and_zero() {
                 .contains("nder enforce")
         );
 
+        let accepting = Cli::new(&["shadow", "-", "--accept", &name]);
+        let risen = passing().replace(&format!("{sample}0"), &format!("{sample}3"));
+        let accepted = accepting.input(risen.as_bytes()).run();
+        accepted.expect(0, &format!("accepted: {name} 3: "));
+
+        if NEW_COUNTERS.contains(&name.as_str()) {
+            continue;
+        }
         for line in [String::new(), format!("{sample}NaN"), format!("{sample}-1")] {
             let missing = report_with(&line)["missing"].to_string();
             assert!(missing.contains(&name), "{line}: {missing}");
@@ -93,7 +110,6 @@ fn each_counter_of_the_manual_fails_it_unless_it_is_there_and_zero() {
 #[test]
 fn a_pass_and_retries_of_failed_requests_lead_to_the_page_on_restarts() {
     const PAGE: &str = "docs/operate/restart.md";
-    let as_text = |metrics: &str| Cli::new(&["shadow", "-"]).input(metrics.as_bytes()).run();
 
     // Standard output still ends with the verdict.
     let passed = as_text(&passing()).expect(0, PAGE);
@@ -112,6 +128,70 @@ fn a_crash_of_another_plugin_counts_only_if_that_may_be_the_filter() {
     shadow(&metrics).expect(1, "wasm_shop_vm_reload_success");
 
     shadow(&(metrics + "envoy_wasm_idempotency_vm_reload_success{} 0\n")).expect(0, "pass");
+}
+
+#[test]
+fn the_time_at_which_a_counter_was_created_is_no_crash() {
+    let reloads = "envoy_wasm_idempotency_vm_reload_success_total 0\n\
+        envoy_wasm_idempotency_vm_reload_success_created 1.7e9\n# EOF\n";
+    let metrics =
+        metrics_like("idempotency_NAME_total VALUE\nidempotency_NAME_created 1.7e9\n") + reloads;
+
+    shadow(&metrics).expect(0, "pass");
+    shadow(&metrics.replace("success_total 0", "success_total 1")).expect(1, "has crashed");
+}
+
+#[test]
+fn a_verdict_has_its_numbers() {
+    let metrics = passing()
+        + "idempotency_shadow_replayed 11\nidempotency_shadow_conflicts 2\n\
+           idempotency_shadow_no_key 20\nenvoy_server_uptime{} 42\n";
+
+    let report = &shadow(&metrics).expect(0, "").json()["proxies"][0];
+    assert_eq!(report["duplicates"], 13);
+    assert_eq!(report["without_key"], 20);
+    assert_eq!(report["uptime_seconds"], 42);
+
+    as_text(&metrics)
+        .expect(0, "time observed: 42")
+        .expect(0, "would have stopped: 13.")
+        .expect(0, "without a key: 20.");
+}
+
+#[test]
+fn an_older_module_passes_and_what_it_does_not_count_is_unknown() {
+    // Such a module leaves `bypassed.no_key` at 0 in shadow mode.
+    let metrics = passing().replace("shadow_over_limits", "bypassed_no_key");
+
+    let report = &shadow(&metrics).expect(0, "pass").json()["proxies"][0];
+    assert_eq!(report["missing"], json!([]));
+    assert_eq!(report["not_counted"], json!(NEW_COUNTERS));
+    for number in ["duplicates", "without_key", "uptime_seconds"] {
+        assert_eq!(report.get(number), Some(&json!(null)), "{number}");
+    }
+
+    as_text(&metrics).expect(0, "without a key: unknown");
+}
+
+#[test]
+fn accepting_a_counter_excuses_nothing_else() {
+    let accepting = |names: &str, metrics: &str| {
+        Cli::new(&["shadow", "-", "--accept", names])
+            .input(metrics.as_bytes())
+            .run()
+    };
+    let both = passing()
+        .replace("key_ignored{} 0", "key_ignored{} 1")
+        .replace("mismatches{} 0", "mismatches{} 1");
+    let hidden = passing().replace("idempotency_store_errors{} 0", "");
+    let crashed = passing() + "envoy_wasm_idempotency_vm_reload_success{} 1\n";
+
+    accepting("bypassed.key_ignored", &both).expect(1, "NOT YET");
+    accepting("bypassed_key_ignored,shadow.mismatches", &both).expect(0, "PASS");
+    accepting("wasm_idempotency_vm_reload_success", &crashed).expect(0, "PASS");
+    accepting("store_errors", &hidden).expect(1, "missing");
+    accepting("store_errors", &passing().replace(" 7", " 0")).expect(1, "NO EVIDENCE");
+    cli::run(&["shadow", "-", "--accept", "key_ignored"]).expect(2, "bypassed.key_ignored");
 }
 
 #[test]

@@ -2,3 +2,5 @@
 
 mod envoys;
 mod inputs;
+mod predictions;
+mod traffic;

@@ -1,0 +1,206 @@
+//! The same traffic goes through shadow mode and through `enforce`, and the verdict on the one must
+//! say what happens in the other.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+use testkit::{Response, cli};
+
+use super::traffic::{Site, Traffic};
+
+/// What enforcing serves under any rule. It has 15 duplicates, and 20 requests without a key.
+const HARMLESS: [Traffic; 7] = [
+    Traffic::Repeats(1),
+    Traffic::Repeats(2),
+    Traffic::Repeats(14),
+    Traffic::ClicksTwice,
+    Traffic::LosesConnection,
+    Traffic::RetriesAt("/pay/busy"),
+    Traffic::OmitsOptionalKey(20),
+];
+
+/// The traffic of one more client, the counters that the verdict names for it, and the statuses
+/// that it gets under `enforce`.
+type Case = (Traffic, &'static [&'static str], &'static [u16]);
+
+const UNDER_ANY_RULE: [Case; 7] = [
+    (Traffic::OmitsRequiredKey, &["shadow.rejected"], &[400]),
+    (
+        Traffic::ReusesKeyForAnotherAmount,
+        &["shadow.mismatches"],
+        &[200, 422],
+    ),
+    (
+        Traffic::GivesUpWithTrailers,
+        &["shadow.failed_replies"],
+        &[424],
+    ),
+    (
+        Traffic::RetriesAt("/pay/broken"),
+        &["shadow.failed_replies"],
+        &[500, 424],
+    ),
+    (
+        Traffic::RetriesAt("/pay/large"),
+        &["shadow.not_kept_replies"],
+        &[200, 409],
+    ),
+    (
+        Traffic::RetriesAt("/pay/locked"),
+        &["stored_with_retry_after", "shadow.other_status"],
+        &[409, 409],
+    ),
+    (
+        Traffic::RetriesExempt,
+        &["bypassed.key_ignored"],
+        &[200, 200],
+    ),
+];
+
+/// The counters that predict a refusal, each for as many requests as its value.
+const OF_REFUSALS: [&str; 5] = [
+    "shadow.rejected",
+    "shadow.mismatches",
+    "shadow.failed_replies",
+    "shadow.not_kept_replies",
+    "shadow.over_limits",
+];
+
+mod also_native {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_verdict_on_an_inline_rule_says_what_enforcing_does() {
+        let cases: [Case; 2] = [
+            (Traffic::GivesUp, &["shadow.failed_replies"], &[424]),
+            (Traffic::GetsHugeResponse, &[], &[200]),
+        ];
+
+        assert_predicted("inline", &cases).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_verdict_on_a_detached_rule_says_what_enforcing_does() {
+        let cases: [Case; 2] = [
+            (Traffic::GivesUp, &[], &[200]),
+            (Traffic::GetsHugeResponse, &["shadow.over_limits"], &[502]),
+        ];
+
+        assert_predicted("detached", &cases).await;
+    }
+}
+
+async fn assert_predicted(execution: &str, own_cases: &[Case]) {
+    let (shadow, enforce) = tokio::join!(
+        Site::start("shadow", execution),
+        Site::start("enforce", execution)
+    );
+
+    let (report, _) = compare(&shadow, &enforce, &HARMLESS).await;
+    assert_eq!(report["verdict"], "pass", "{report}");
+    assert_eq!(report["duplicates"], 15);
+    assert_eq!(report["without_key"], 20);
+    assert!(report["uptime_seconds"].is_u64(), "{report}");
+    for site in [&shadow, &enforce] {
+        assert_eq!(site.envoy.metric("bypassed.no_key").await, 20);
+    }
+
+    for &(traffic, counters, statuses) in own_cases.iter().chain(&UNDER_ANY_RULE) {
+        let mixed = [&HARMLESS[..], &[traffic]].concat();
+
+        let (report, responses) = compare(&shadow, &enforce, &mixed).await;
+
+        let named: Vec<&str> = counters_of(&report).map(|(name, _)| name).collect();
+        let got: Vec<u16> = responses.iter().map(|response| response.status).collect();
+        assert_eq!(named, counters, "{traffic:?}");
+        assert_eq!(got, statuses, "{traffic:?}");
+        assert_eq!(report["verdict"] == "pass", named.is_empty(), "{report}");
+        assert_eq!(verdict(&shadow, &named)["verdict"], "pass", "{traffic:?}");
+    }
+}
+
+/// Sends the traffic to both, and asserts that the verdict has predicted each refusal and each
+/// saved run. Returns the verdict, and the responses of the last client under `enforce`.
+async fn compare(shadow: &Site, enforce: &Site, traffic: &[Traffic]) -> (Value, Vec<Response>) {
+    let case = format!("{:?}", traffic.last().unwrap());
+    let (observed, mut enforced) =
+        tokio::join!(Run::of(shadow, traffic), Run::of(enforce, traffic));
+    let report = verdict(shadow, &[]);
+
+    let predicted: BTreeMap<&str, u64> = counters_of(&report)
+        .filter(|(name, _)| OF_REFUSALS.contains(name))
+        .collect();
+    assert_eq!(observed.refusals(), BTreeMap::new(), "{case}");
+    assert_eq!(enforced.refusals(), predicted, "{case}");
+
+    // Enforcing also stops these, which repeat no request.
+    let invalid: u64 = ["shadow.rejected", "shadow.mismatches"]
+        .iter()
+        .filter_map(|name| predicted.get(name))
+        .sum();
+    let saved_runs = observed.runs - enforced.runs;
+    assert_eq!(report["duplicates"], saved_runs - invalid, "{case}");
+
+    (report, enforced.responses.pop().unwrap())
+}
+
+fn verdict(site: &Site, accepted: &[&str]) -> Value {
+    let address = format!("http://{}", site.envoy.admin_addr());
+    let mut arguments = vec!["shadow", "--json", &address];
+    for name in accepted {
+        arguments.extend(["--accept", name]);
+    }
+
+    cli::run(&arguments).json()["proxies"][0].take()
+}
+
+fn counters_of(report: &Value) -> impl Iterator<Item = (&str, u64)> {
+    let counters = report["counters"].as_array().unwrap();
+    counters.iter().map(|counter| {
+        let name = counter["name"].as_str().unwrap();
+        (name, counter["value"].as_u64().unwrap())
+    })
+}
+
+/// What the clients and the service have seen.
+struct Run {
+    responses: Vec<Vec<Response>>,
+    runs: u64,
+}
+
+impl Run {
+    async fn of(site: &Site, traffic: &[Traffic]) -> Self {
+        site.envoy.admin_post("/reset_counters").await;
+        let earlier_runs = site.runs();
+
+        let mut responses = Vec::new();
+        for client in traffic {
+            responses.push(site.play(*client).await);
+        }
+
+        Self {
+            responses,
+            runs: (site.runs() - earlier_runs) as u64,
+        }
+    }
+
+    /// Counts the filter's refusals, by the counter that should have predicted them.
+    fn refusals(&self) -> BTreeMap<&'static str, u64> {
+        let mut refusals = BTreeMap::new();
+
+        for response in self.responses.iter().flatten() {
+            let counter = match (response.status, response.header("x-idempotency-refusal")) {
+                // To tell a duplicate to wait is to stop it, which `duplicates` counts.
+                (_, None) | (409, Some("in-flight")) => continue,
+                (400, Some("missing-key")) => "shadow.rejected",
+                (422, Some("mismatch")) => "shadow.mismatches",
+                (424, Some("failed")) => "shadow.failed_replies",
+                (409, Some("response-not-kept")) => "shadow.not_kept_replies",
+                (502, Some("failed")) => "shadow.over_limits",
+                other => panic!("no counter predicts {other:?}"),
+            };
+            *refusals.entry(counter).or_default() += 1;
+        }
+        refusals
+    }
+}
