@@ -112,8 +112,8 @@ settings! {
         prefix: String [Text::Path];
         /// A regular expression that matches the **whole** path, as Envoy's `safe_regex` does: at
         /// most 4096 bytes, and 1 MiB when compiled. It has no look-around, no back-references and
-        /// no `\p{…}`. It covers the same spellings, and both cases of a letter outside ASCII that
-        /// you write in lower case.
+        /// no `\p{…}`, and `\w`, `\d` and `\s` take only ASCII. It covers the same spellings, and
+        /// both cases of a letter outside ASCII that you write in lower case.
         regex: Regex;
     }
 }
