@@ -5,6 +5,7 @@ use idempotency_manifest::{Chain, Filter, Manifest, Node, Placed, Span};
 use super::http_filter::HttpFilter;
 use super::listener::Listener;
 use super::route::RouteTable;
+use super::stats_name::canonical_stats_name;
 use super::{Field, WINDOW, find_all};
 
 /// Envoy's default.
@@ -84,10 +85,8 @@ impl<'m> ConnectionManager<'m> {
 
     /// What the names of its statistics begin with.
     pub fn stats_scope(self) -> String {
-        super::stats_scope(
-            "http",
-            self.node().text_field("stat_prefix").unwrap_or_default(),
-        )
+        let prefix = self.node().text_field("stat_prefix").unwrap_or_default();
+        canonical_stats_name(&format!("http.{prefix}"))
     }
 
     pub fn http_filters(self) -> Vec<HttpFilter<'m>> {

@@ -4,7 +4,8 @@ use idempotency_manifest::{Manifest, Node, Placed, Span};
 
 use super::address::Address;
 use super::redis::{self, RedisProxy};
-use super::{BUFFER, Field, find_all, is_variant, stats_scope, text_with_span, typed_config};
+use super::stats_name::canonical_stats_name;
+use super::{BUFFER, Field, find_all, is_variant, text_with_span, typed_config};
 
 /// How much of a request Envoy buffers by default.
 const DEFAULT_BUFFER_BYTES: u64 = 1024 * 1024;
@@ -114,7 +115,7 @@ impl<'m> Listener<'m> {
                 .unwrap_or_default()
         };
 
-        stats_scope("listener", &name)
+        canonical_stats_name(&format!("listener.{name}"))
     }
 
     /// The cluster of each `tcp_proxy`, with its line.

@@ -45,6 +45,7 @@ macro_rules! view {
 }
 
 mod address;
+mod bootstrap;
 mod breakers;
 mod cluster;
 mod cluster_patch;
@@ -72,11 +73,13 @@ mod route_condition;
 mod route_retries;
 mod site;
 mod stats_matcher;
+mod stats_name;
 mod unreadable;
 
 use idempotency_manifest::{Node, Span};
 
 pub use self::address::Address;
+pub use self::bootstrap::Bootstrap;
 pub use self::cluster::Cluster;
 pub(crate) use self::cluster_patch::{UNCOUNTED, patched_cluster_gap, patched_path_gap};
 pub use self::connection_manager::ConnectionManager;
@@ -110,6 +113,7 @@ pub use self::route_retries::{
 };
 pub use self::site::Site;
 pub use self::stats_matcher::{KeptStats, StatsMatcher};
+pub use self::stats_name::canonical_stats_name;
 pub use self::unreadable::unreadable_values;
 
 /// The field of a listener that limits a request over HTTP/1.
@@ -225,13 +229,4 @@ fn text_with_span(node: &Node) -> Option<(&str, Span)> {
 
 fn members(map: Option<&Node>) -> &[(String, Node)] {
     map.map_or(&[], Node::members)
-}
-
-/// Spells the beginning of a statistic's name as Envoy does, which reserves the colon.
-fn stats_scope(kind: &str, name: &str) -> String {
-    let name = name
-        .replace("://", "_")
-        .replace(":/", "_")
-        .replace(':', "_");
-    format!("{kind}.{}", name.trim_end_matches('.'))
 }

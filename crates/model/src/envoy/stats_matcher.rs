@@ -3,6 +3,7 @@
 use idempotency_manifest::Node;
 
 use super::StringMatcher;
+use crate::paths::automaton::Automaton;
 
 view! {
     /// The `stats_matcher` of a bootstrap.
@@ -32,7 +33,36 @@ impl StatsMatcher<'_> {
     }
 }
 
-fn patterns(list: &Node) -> Vec<Option<String>> {
-    let matchers = list.list("patterns").iter().map(StringMatcher::from);
+impl KeptStats {
+    /// `None` if that depends on a pattern that can't be read.
+    pub fn contains(&self, name: &str) -> Option<bool> {
+        match self {
+            Self::Only(patterns) => any_matches(patterns, name),
+            Self::AllBut(patterns) => any_matches(patterns, name).map(|is_listed| !is_listed),
+        }
+    }
+}
+
+/// `None` if that depends on a pattern that can't be read.
+pub(super) fn any_matches(patterns: &[Option<String>], text: &str) -> Option<bool> {
+    let mut answer = Some(false);
+
+    for pattern in patterns {
+        match pattern.as_deref().and_then(Automaton::from_pattern) {
+            Some(automaton) if automaton.takes(text.as_bytes()) => return Some(true),
+            Some(_) => {}
+            None => answer = None,
+        }
+    }
+
+    answer
+}
+
+pub(super) fn regexes(matchers: &[Node]) -> Vec<Option<String>> {
+    let matchers = matchers.iter().map(StringMatcher::from);
     matchers.map(StringMatcher::to_regex).collect()
+}
+
+fn patterns(list: &Node) -> Vec<Option<String>> {
+    regexes(list.list("patterns"))
 }
