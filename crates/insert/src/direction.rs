@@ -41,7 +41,8 @@ pub fn mark(
     );
     notices.changes.push(Diagnostic::at(
         listener.span().line,
-        "traffic_direction is INBOUND, so that a drain closes this listener",
+        "traffic_direction is INBOUND, so that a drain closes this listener. If your service calls through it, say to its \
+         ledger, a drain fails the running payments: give those calls an OUTBOUND listener",
     ));
     Ok(())
 }
