@@ -10,6 +10,7 @@ use reqwest::blocking::{Client, ClientBuilder};
 use reqwest::{Method, Url, redirect};
 use url::Position;
 
+use crate::address::Address;
 use crate::http::{self, describe};
 use crate::stats::Stats;
 
@@ -24,7 +25,32 @@ pub struct Admin {
     timeout: Duration,
 }
 
+/// Why a call has no result.
+#[derive(Debug, thiserror::Error)]
+pub enum CallError {
+    /// The request was not sent.
+    #[error("{0}")]
+    NotConnected(String),
+    #[error("no answer within {} s", .0.as_secs())]
+    TimedOut(Duration),
+    #[error("http status: {0}")]
+    Status(u16),
+    /// The request may have arrived.
+    #[error("{0}")]
+    Broken(String),
+}
+
 impl Admin {
+    pub fn at(address: &Address) -> Result<Self, String> {
+        match address {
+            Address::Url(url) => Self::from_url(url),
+            Address::Socket(path) => match path.to_str().and_then(|path| path.strip_prefix('@')) {
+                Some(name) => Self::from_socket(Path::new(&format!("\0{name}"))),
+                None => Self::from_socket(path),
+            },
+        }
+    }
+
     /// The interface at an `http://` URL, which may have a path.
     pub fn from_url(url: &Url) -> Result<Self, String> {
         Self::new(
@@ -81,9 +107,7 @@ impl Admin {
 
     /// The statistics whose names match a regular expression, as Envoy prints them.
     pub fn stats_text(&self, pattern: &str) -> Result<String, String> {
-        let pattern =
-            percent_encoding::utf8_percent_encode(pattern, percent_encoding::NON_ALPHANUMERIC);
-        self.call(Method::GET, &format!("/stats?filter={pattern}"))
+        self.call(Method::GET, &stats_path(pattern))
     }
 
     /// All statistics, for Prometheus.
@@ -118,24 +142,49 @@ impl Admin {
 
     /// Returns the body of a successful response.
     pub fn call(&self, method: Method, path: &str) -> Result<String, String> {
+        self.try_call(method, path)
+            .map_err(|error| error.to_string())
+    }
+
+    pub(crate) fn try_call(&self, method: Method, path: &str) -> Result<String, CallError> {
         let request = self.client.request(method, format!("{}{path}", self.base));
-        let response = request.timeout(self.timeout).send().map_err(describe)?;
+        let response = request
+            .timeout(self.timeout)
+            .send()
+            .map_err(|error| self.classify(error))?;
         if !response.status().is_success() {
-            return Err(format!("http status: {}", response.status().as_u16()));
+            return Err(CallError::Status(response.status().as_u16()));
         }
 
         let mut body = Vec::new();
         let mut bounded = response.take(MAX_RESPONSE_BYTES);
         bounded
             .read_to_end(&mut body)
-            .map_err(|error| innermost_cause(&error))?;
+            .map_err(|error| CallError::Broken(innermost_cause(&error)))?;
         if bounded.limit() == 0 {
-            return Err(format!(
+            return Err(CallError::Broken(format!(
                 "the answer exceeds {} MiB",
                 MAX_RESPONSE_BYTES >> 20
-            ));
+            )));
         }
 
         Ok(String::from_utf8_lossy(&body).into_owned())
     }
+
+    fn classify(&self, error: reqwest::Error) -> CallError {
+        if error.is_timeout() {
+            CallError::TimedOut(self.timeout)
+        } else if error.is_connect() {
+            CallError::NotConnected(describe(error))
+        } else {
+            CallError::Broken(describe(error))
+        }
+    }
+}
+
+/// The request for the statistics whose names match a regular expression.
+pub fn stats_path(pattern: &str) -> String {
+    let pattern =
+        percent_encoding::utf8_percent_encode(pattern, percent_encoding::NON_ALPHANUMERIC);
+    format!("/stats?filter={pattern}")
 }

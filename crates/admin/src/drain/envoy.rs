@@ -1,43 +1,52 @@
-//! The calls of a drain to Envoy's admin interface.
+//! Sends the calls of a drain to Envoy's admin interface, and says what a failed one shows.
+
+#![allow(clippy::disallowed_methods, reason = "a drain waits in real time")]
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use idempotency_manifest::{File, Manifest};
 use idempotency_model::envoy::Endpoint;
-use reqwest::Method;
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
-use url::Url;
 
-use crate::address::{PATIENCE, parse_url};
-use crate::client::Admin;
+use super::call::Call;
+use super::dump::Dump;
+use crate::address::{Address, PATIENCE};
+use crate::client::{Admin, CallError};
 use crate::error::Error;
 use crate::stats::Stats;
 
-const STATS: &str = r"downstream_(cx|pre_cx|rq)_(active|total)$|idempotency\.(in_flight|outbox)$";
 const STOP_POLL_PAUSE: Duration = Duration::from_millis(50);
+const FORBIDDEN: u16 = 403;
 
 pub struct Envoy {
     admin: Admin,
-    url: Url,
-    /// Whether a drain closes each connection after its next response, and not only some.
-    pub closes_connections_at_once: bool,
+    address: Address,
+    /// As of the first call.
+    pub info: ServerInfo,
 }
 
 #[derive(Deserialize)]
-struct ServerInfo {
+pub struct ServerInfo {
     state: String,
-    command_line_options: CommandLine,
+    #[serde(deserialize_with = "parse_seconds")]
+    pub uptime_current_epoch: Duration,
+    #[serde(rename = "command_line_options")]
+    pub options: CommandLine,
 }
 
 #[derive(Deserialize)]
-struct CommandLine {
+pub struct CommandLine {
     drain_strategy: String,
+    #[serde(default)]
+    pub restart_epoch: u32,
+    #[serde(default)]
+    pub disable_hot_restart: bool,
+    #[serde(deserialize_with = "parse_seconds")]
+    pub parent_shutdown_time: Duration,
 }
 
 #[derive(Deserialize)]
@@ -53,22 +62,23 @@ struct ClusterStatus {
     host_statuses: Vec<Value>,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub enum Failed {
+    #[error("{0}: {1}")]
+    Call(Call, CallError),
+    #[error("the answer to {0} is not Envoy's")]
+    Foreign(Call),
+}
+
 impl Envoy {
     /// Checks that an Envoy answers at this address, and has started.
-    pub fn connect(address: &str) -> Result<Self, Error> {
-        let url = parse_url(address).map_err(Error::usage)?;
-        let admin = Admin::from_url(&url)
+    pub fn connect(address: &Address) -> Result<Self, Error> {
+        let admin = Admin::at(address)
             .map_err(Error::usage)?
             .with_timeout(PATIENCE);
 
-        let info: ServerInfo = get_json(&admin, "/server_info").map_err(|cause| {
-            Error::unreachable(format!(
-                "found no admin interface of Envoy at {} ({cause})\n  -> check that Envoy runs, and give the address under \
-                 `admin` in its file, such as http://127.0.0.1:9901. After a 403, check its allow_paths. `idempotency run` needs \
-                 no drain: it finishes its requests when you stop it",
-                url.authority()
-            ))
-        })?;
+        let info: ServerInfo = get_json(&admin, Call::ServerInfo)
+            .map_err(|failed| Error::unreachable(describe_first_failure(address, &failed)))?;
         if !matches!(info.state.as_str(), "LIVE" | "DRAINING") {
             return Err(Error::refused(
                 "nothing was changed: Envoy is still starting, so its listeners are not known yet",
@@ -77,24 +87,24 @@ impl Envoy {
 
         Ok(Self {
             admin,
-            url,
-            closes_connections_at_once: info.command_line_options.drain_strategy == "Immediate",
+            address: address.clone(),
+            info,
         })
     }
 
-    pub fn configuration(&self) -> Result<Manifest, Error> {
-        let dump = File {
-            name: "Envoy's /config_dump".to_owned(),
-            bytes: self.call(Method::GET, "/config_dump")?.into_bytes(),
-        };
+    /// Whether a drain closes each connection after its next response, and not only some.
+    pub fn closes_connections_at_once(&self) -> bool {
+        self.info.options.drain_strategy == "Immediate"
+    }
 
-        dump.manifest().map_err(|error| Error::unreachable(error.0))
+    pub fn dump(&self) -> Result<Dump, Error> {
+        Dump::parse(self.call(Call::ConfigDump)?)
     }
 
     /// The present hosts of each cluster.
     pub fn endpoints(&self) -> Result<BTreeMap<String, Vec<Endpoint>>, Error> {
         let clusters: Clusters =
-            get_json(&self.admin, "/clusters?format=json").map_err(|cause| self.failure(&cause))?;
+            get_json(&self.admin, Call::Clusters).map_err(|failed| self.failure(&failed))?;
 
         let mut endpoints = BTreeMap::new();
         for cluster in clusters.cluster_statuses {
@@ -105,38 +115,71 @@ impl Envoy {
     }
 
     pub fn stats(&self) -> Result<Stats, Error> {
-        match self.admin.stats_text(STATS) {
-            Ok(text) => Ok(Stats::parse(&text)),
-            Err(cause) => Err(self.failure(&format!("GET /stats: {cause}"))),
-        }
+        Ok(Stats::parse(&self.call(Call::Stats)?))
     }
 
-    /// Makes Envoy close each connection after its next response, and then closes the ports.
+    /// The line of the statistics that says how long Envoy took to start.
+    pub fn start_up_histogram(&self) -> Result<String, Error> {
+        self.call(Call::StartUpTime)
+    }
+
+    /// The value that is in effect, after all layers.
+    pub fn runtime_value(&self, key: &str) -> Result<Option<String>, Failed> {
+        let runtime: Value = get_json(&self.admin, Call::Runtime)?;
+        let value = runtime.pointer(&format!("/entries/{key}/final_value"));
+
+        Ok(value.and_then(Value::as_str).map(str::to_owned))
+    }
+
+    pub fn fail_health_check(&self) -> Result<(), Failed> {
+        send(&self.admin, Call::FailHealthCheck).map(drop)
+    }
+
     pub fn close_inbound_listeners(&self) -> Result<(), Error> {
-        self.call(Method::POST, "/drain_listeners?inboundonly&graceful")?;
-        self.call(Method::POST, "/drain_listeners?inboundonly")?;
+        self.call(Call::DrainConnections)?;
+        self.call(Call::ClosePorts)?;
         Ok(())
     }
 
-    /// Returns once the admin port has closed, so that the next Envoy can start.
+    /// Fails if a restart has given the admin interface to another process since the first call.
+    pub fn check_same_process(&self) -> Result<(), Error> {
+        let now: ServerInfo =
+            get_json(&self.admin, Call::ServerInfo).map_err(|failed| self.failure(&failed))?;
+
+        if now.options.restart_epoch != self.info.options.restart_epoch
+            || now.uptime_current_epoch < self.info.uptime_current_epoch
+        {
+            return Err(Error::unfinished(
+                "Envoy was restarted during the drain. The new process is not drained, and what became of the old one's \
+                 requests is unknown",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns once the admin interface has closed, so that the next Envoy can start.
     pub fn stop(&self) -> Result<(), Error> {
-        let sockets = self.url.socket_addrs(|| None).map_err(|cause| {
+        // Without Envoy's answer, a closed port may just as well be a broken tunnel.
+        send(&self.admin, Call::Quit).map_err(|failed| {
+            let state = match failed {
+                Failed::Call(_, CallError::Status(FORBIDDEN) | CallError::NotConnected(_)) => {
+                    "was not stopped"
+                }
+                Failed::Call(..) | Failed::Foreign(_) => "may not have stopped",
+            };
             Error::unreachable(format!(
-                "Envoy is drained, but was not stopped: the lookup of {} failed ({cause})",
-                self.url.authority()
+                "Envoy is drained, but {state} ({failed}){}",
+                failed.advice()
             ))
         })?;
 
-        // Envoy may end before its answer is sent, so only the port tells.
-        let answer = self.admin.call(Method::POST, "/quitquitquit");
         let start = Instant::now();
-        while sockets.iter().any(|socket| may_be_open(socket, PATIENCE)) {
+        while !self.is_closed() {
             if start.elapsed() > PATIENCE {
-                let cause = answer
-                    .err()
-                    .unwrap_or_else(|| "its admin port has not closed".to_owned());
                 return Err(Error::unreachable(format!(
-                    "Envoy is drained, but may not have stopped (POST /quitquitquit: {cause})"
+                    "Envoy is drained and has accepted the stop, but may not have stopped: {} still takes connections, as a \
+                     tunnel would",
+                    self.address
                 )));
             }
             sleep(STOP_POLL_PAUSE);
@@ -145,35 +188,77 @@ impl Envoy {
         Ok(())
     }
 
-    fn call(&self, method: Method, path: &str) -> Result<String, Error> {
-        let request = format!("{method} {path}");
-        self.admin
-            .call(method, path)
-            .map_err(|cause| self.failure(&format!("{request}: {cause}")))
+    fn is_closed(&self) -> bool {
+        matches!(
+            send(&self.admin, Call::ServerInfo),
+            Err(Failed::Call(_, CallError::NotConnected(_)))
+        )
     }
 
-    fn failure(&self, cause: &str) -> Error {
+    fn call(&self, call: Call) -> Result<String, Error> {
+        send(&self.admin, call).map_err(|failed| self.failure(&failed))
+    }
+
+    fn failure(&self, failed: &Failed) -> Error {
         Error::unreachable(format!(
-            "the Envoy at {} is not known to be drained ({cause})",
-            self.url.authority()
+            "the Envoy at {} is not known to be drained ({failed}){}",
+            self.address,
+            failed.advice()
         ))
     }
 }
 
-/// An Envoy that hangs may not answer at all.
-fn may_be_open(socket: &SocketAddr, timeout: Duration) -> bool {
-    match TcpStream::connect_timeout(socket, timeout) {
-        Ok(_) => true,
-        Err(error) => error.kind() == ErrorKind::TimedOut,
+impl Failed {
+    /// A further line, or nothing.
+    fn advice(&self) -> String {
+        match self {
+            Self::Call(call, CallError::Status(FORBIDDEN)) => format!(
+                "\n  -> add `prefix: {}` to the allow_paths of the admin interface, or allow it in a proxy in front",
+                call.path()
+            ),
+            Self::Call(_, CallError::TimedOut(_)) => {
+                "\n  -> Envoy may be frozen or overloaded, or the way to it may be broken"
+                    .to_owned()
+            }
+            Self::Call(..) | Self::Foreign(_) => String::new(),
+        }
     }
 }
 
-fn get_json<T: DeserializeOwned>(admin: &Admin, path: &str) -> Result<T, String> {
-    let text = admin
-        .call(Method::GET, path)
-        .map_err(|cause| format!("GET {path}: {cause}"))?;
+fn describe_first_failure(address: &Address, failed: &Failed) -> String {
+    match failed {
+        Failed::Call(_, CallError::Status(FORBIDDEN) | CallError::TimedOut(_)) => format!(
+            "nothing was changed: the first call to {address} failed ({failed}){}",
+            failed.advice()
+        ),
+        Failed::Call(..) | Failed::Foreign(_) => format!(
+            "found no admin interface of Envoy at {address} ({failed})\n  -> check that Envoy runs, and give the address under \
+             `admin` in its file, such as http://127.0.0.1:9901 or unix:/run/envoy/admin.sock. `idempotency run` needs no \
+             drain: it finishes its requests when you stop it"
+        ),
+    }
+}
 
-    serde_json::from_str(&text).map_err(|_| format!("the answer to GET {path} is not Envoy's"))
+fn send(admin: &Admin, call: Call) -> Result<String, Failed> {
+    admin
+        .try_call(call.method(), &call.path_and_query())
+        .map_err(|error| Failed::Call(call, error))
+}
+
+fn get_json<T: DeserializeOwned>(admin: &Admin, call: Call) -> Result<T, Failed> {
+    serde_json::from_str(&send(admin, call)?).map_err(|_| Failed::Foreign(call))
+}
+
+/// Reads a duration of Protocol Buffers, such as `900s`.
+fn parse_seconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    let seconds: f64 = text
+        .trim_end_matches('s')
+        .parse()
+        .map_err(D::Error::custom)?;
+
+    // The uptime is negative after the clock was set back.
+    Duration::try_from_secs_f64(seconds.max(0.0)).map_err(D::Error::custom)
 }
 
 fn endpoint_of(host: &Value) -> Option<Endpoint> {
@@ -190,50 +275,4 @@ fn endpoint_of(host: &Value) -> Option<Endpoint> {
     let ip = text("/socket_address/address")?.parse().ok()?;
     let port = address.pointer("/socket_address/port_value")?.as_u64()?;
     Some(Endpoint::Socket(SocketAddr::new(ip, port.try_into().ok()?)))
-}
-
-#[cfg(test)]
-mod tests {
-    use testkit::Port;
-    use tokio::net::TcpSocket;
-
-    use super::*;
-
-    const SHORT: Duration = Duration::from_millis(200);
-
-    #[test]
-    fn a_failed_lookup_is_not_taken_for_a_stop() {
-        let port = Port::new();
-        let envoy = Envoy {
-            admin: Admin::from_address(port.addr()).unwrap(),
-            // Without a port, the lookup fails before it asks anyone.
-            url: Url::parse("admin://127.0.0.1").unwrap(),
-            closes_connections_at_once: true,
-        };
-
-        let failure = envoy.stop().unwrap_err();
-        assert!(failure.message.contains("was not stopped"), "{failure:?}");
-    }
-
-    #[test]
-    fn a_port_that_refuses_is_closed() {
-        let port = Port::new();
-        assert!(!may_be_open(&port.addr(), PATIENCE));
-    }
-
-    #[tokio::test]
-    async fn a_port_that_does_not_answer_may_be_open() {
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let address = socket.local_addr().unwrap();
-        let _listener = socket.listen(1).unwrap();
-
-        // Once the backlog is full, further attempts get no answer.
-        let mut backlog = Vec::new();
-        while let Ok(connection) = TcpStream::connect_timeout(&address, SHORT) {
-            backlog.push(connection);
-        }
-
-        assert!(may_be_open(&address, SHORT));
-    }
 }

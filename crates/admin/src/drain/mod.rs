@@ -1,69 +1,195 @@
 //! Lets an Envoy's requests finish and be stored, before it stops.
 //!
-//! `envoy` talks to the admin interface, `plan` decides whether the drain is safe, `work` reads what
-//! still runs, and `wait` polls that.
+//! `envoy` sends each `call` to the admin interface. Before anything changes, `dump`, `plan`, `health`
+//! and `old_process` decide what is possible and safe. Then `wait` polls the `work` that still runs,
+//! and `outcomes` and `kept_open` tell what has happened meanwhile.
 
+#![allow(clippy::disallowed_methods, reason = "a drain waits in real time")]
+
+mod call;
+mod dump;
 mod envoy;
+mod health;
+mod kept_open;
+mod old_process;
+mod outcomes;
 mod plan;
 mod wait;
 mod work;
 
-use std::time::Duration;
+use std::fmt;
+use std::time::{Duration, Instant};
 
 use idempotency::config::{self, StoreConfig};
 use idempotency_manifest::Manifest;
 use idempotency_model::envoy::Handovers;
 
+use self::call::Call;
+use self::dump::Dump;
 use self::envoy::Envoy;
+pub use self::outcomes::Outcomes;
 pub use self::plan::Plan;
 use self::wait::Wait;
 pub use self::work::Work;
+use crate::address::Address;
 use crate::error::Error;
+use crate::stats::Stats;
+
+pub struct Options<'a> {
+    pub keep_open: &'a [String],
+    /// For connections to close, and then again for running requests.
+    pub timeout: Duration,
+    /// Whether the caller will call [`Drain::stop_envoy`].
+    pub stops: bool,
+}
 
 /// A drain that has passed its checks.
 pub struct Drain {
     envoy: Envoy,
+    dump: Dump,
+    first_stats: Stats,
+    timeout: Duration,
+    stops: bool,
+    prepared_at: Instant,
+    /// How long the old process of a hot restart may live, from `prepared_at`.
+    old_process: Option<Duration>,
     pub plan: Plan,
-    pub warnings: Vec<&'static str>,
+    pub may_fail_health_check: bool,
+    /// If not, the [`Outcomes`] may be too low.
+    pub sees_all_outcomes: bool,
+    pub warnings: Vec<String>,
+}
+
+/// What a drain waits for at the moment.
+#[derive(Clone, Copy)]
+pub enum Awaited<'a> {
+    Work(&'a Work),
+    OldProcess,
+}
+
+/// What has happened during a drain, whether or not it has finished.
+pub struct Report {
+    /// The idle rest of a finished drain.
+    pub rest: Result<Work, Error>,
+    pub outcomes: Outcomes,
+    /// The listeners of `--keep-open` that still take requests.
+    pub busy_listeners: Vec<String>,
 }
 
 impl Drain {
     /// Runs every check, and changes nothing.
-    pub fn prepare(address: &str, keep_open: &[String]) -> Result<Self, Error> {
+    pub fn prepare(address: &Address, options: &Options<'_>) -> Result<Self, Error> {
         let envoy = Envoy::connect(address)?;
-        let manifest = envoy.configuration()?;
+        let dump = envoy.dump()?;
+        let mut calls = vec![
+            Call::Clusters,
+            Call::Stats,
+            Call::DrainConnections,
+            Call::ClosePorts,
+        ];
+        calls.extend(options.stops.then_some(Call::Quit));
+        dump.check_allowed(&calls)?;
+
         let handovers = Handovers {
-            manifest: &manifest,
+            manifest: &dump.manifest,
             endpoints: envoy.endpoints()?,
         };
+        let plan = Plan::new(&handovers, options.keep_open)?;
 
-        let plan = Plan::new(&handovers, keep_open)?;
-        Work::read(&envoy.stats()?, &plan).map_err(|missing| plan::refusal(&[missing]))?;
+        let first_stats = envoy.stats()?;
+        Work::read(&first_stats, &plan)
+            .map_err(|missing| plan::refusal(&[dump.explain(&missing)]))?;
+
+        let old_process = old_process::time_left(&envoy)?;
+        check_old_process(old_process, options)?;
+
+        let mut warnings = warnings(&envoy, &dump.manifest);
+        let health = health::check_may_fail(&envoy, &dump, &plan);
+        warnings.extend(health.as_ref().err().map(|reason| health::warning(reason)));
+        let hidden_counter = outcomes::hidden_counter(&dump, &first_stats);
+        warnings.extend(hidden_counter.as_ref().map(|name| {
+            format!(
+                "your stats_matcher hides {name}, so the drain can't say what becomes of the payments\n  -> let it keep the \
+                 names that contain `idempotency`"
+            )
+        }));
 
         Ok(Self {
-            warnings: warnings(&envoy, &manifest),
             envoy,
+            dump,
+            first_stats,
+            timeout: options.timeout,
+            stops: options.stops,
+            prepared_at: Instant::now(),
+            old_process,
             plan,
+            may_fail_health_check: health.is_ok(),
+            sees_all_outcomes: hidden_counter.is_none(),
+            warnings,
         })
+    }
+
+    /// The calls that change something, so that no check can try them. With each comes whether
+    /// `allow_paths` is known to let it pass.
+    pub fn untried_calls(&self) -> Vec<(String, bool)> {
+        let calls = [
+            self.may_fail_health_check.then_some(Call::FailHealthCheck),
+            Some(Call::DrainConnections),
+            self.stops.then_some(Call::Quit),
+        ];
+
+        calls
+            .into_iter()
+            .flatten()
+            .map(|call| (call.to_string(), self.dump.allows(call) == Some(true)))
+            .collect()
+    }
+
+    /// Fails the health check if that is safe, and returns whether it has. The error is only a
+    /// warning, because the drain can go on.
+    pub fn tell_load_balancer(&self) -> Result<bool, String> {
+        if self.may_fail_health_check {
+            self.envoy.fail_health_check().map_err(|failed| {
+                format!(
+                    "Envoy's health check may go on passing, and warn no load balancer ({failed})"
+                )
+            })?;
+        }
+
+        Ok(self.may_fail_health_check)
     }
 
     pub fn close_listeners(&self) -> Result<(), Error> {
         self.envoy.close_inbound_listeners()
     }
 
-    /// Waits until nothing runs, and returns the number of idle connections that remain.
-    pub fn wait(
-        &self,
-        timeout: Duration,
-        on_progress: &mut dyn FnMut(&Work, Duration),
-    ) -> Result<u64, Error> {
-        let mut wait = Wait {
-            envoy: &self.envoy,
-            plan: &self.plan,
-            timeout,
-            on_progress,
+    /// Waits until nothing runs.
+    pub fn wait(&self, on_progress: &mut dyn FnMut(Awaited<'_>, Duration)) -> Report {
+        let mut wait = Wait::new(self, on_progress);
+        let rest = wait.finish();
+
+        let busy_listeners = match &wait.after_requests {
+            Some(since) => kept_open::busy_listeners(&self.plan, since, &wait.latest),
+            None => Vec::new(),
         };
-        wait.finish()
+        Report {
+            rest,
+            outcomes: Outcomes::between(&self.first_stats, &wait.latest),
+            busy_listeners,
+        }
+    }
+
+    /// How much longer the old process of a hot restart may live. A stop would end it too.
+    pub fn old_process_time_left(&self) -> Option<Duration> {
+        self.old_process?.checked_sub(self.prepared_at.elapsed())
+    }
+
+    /// The same, if the drain has the time to wait for that.
+    fn awaited_old_process(&self) -> Option<Duration> {
+        if self.old_process? > self.timeout {
+            return None;
+        }
+        self.old_process_time_left()
     }
 
     pub fn stop_envoy(&self) -> Result<(), Error> {
@@ -71,10 +197,33 @@ impl Drain {
     }
 }
 
-fn warnings(envoy: &Envoy, manifest: &Manifest) -> Vec<&'static str> {
+impl fmt::Display for Awaited<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Work(work) => work.fmt(f),
+            Self::OldProcess => f.write_str("the old process of a hot restart"),
+        }
+    }
+}
+
+fn check_old_process(time_left: Option<Duration>, options: &Options<'_>) -> Result<(), Error> {
+    match time_left {
+        Some(left) if options.stops && left > options.timeout => {
+            let seconds = left.as_secs().saturating_add(1);
+            Err(Error::refused(format!(
+                "nothing was changed: the old process of a hot restart may live for {seconds} s more, and a stop would cut off \
+                 its requests\n  -> drain after that time, or wait with --timeout {seconds}s. Envoy's \
+                 --parent-shutdown-time-s sets how long it lives"
+            )))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn warnings(envoy: &Envoy, manifest: &Manifest) -> Vec<String> {
     let mut warnings = Vec::new();
 
-    if !envoy.closes_connections_at_once {
+    if !envoy.closes_connections_at_once() {
         warnings.push(
             "this Envoy runs without --drain-strategy immediate, so busy connections may stay open for minutes. The \
              drain succeeds only once all have closed",
@@ -90,5 +239,5 @@ fn warnings(envoy: &Envoy, manifest: &Manifest) -> Vec<&'static str> {
         warnings.push("the embedded store loses its records when Envoy stops, so retries of earlier requests will run again");
     }
 
-    warnings
+    warnings.into_iter().map(str::to_owned).collect()
 }

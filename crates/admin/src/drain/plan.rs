@@ -17,6 +17,10 @@ pub struct Plan {
     pub closed_scopes: Scopes,
     pub open_scopes: Scopes,
     pub has_filter: bool,
+    /// The listeners of `--keep-open`, each with its label.
+    pub kept_open: Vec<(String, Scopes)>,
+    /// Whether a listener that stays open has a `redis_proxy`, as the filter's link has.
+    pub has_redis_link: bool,
 }
 
 /// What the names of some listeners' statistics begin with.
@@ -82,6 +86,12 @@ impl Plan {
             }
 
             plan.open_scopes.add(manifest, listener);
+            plan.has_redis_link |= listener.redis_proxy().is_some();
+            if role == Role::KeptOpen {
+                let mut scopes = Scopes::default();
+                scopes.add(manifest, listener);
+                plan.kept_open.push((listener.label(), scopes));
+            }
             if role != Role::OfFilter && !listener.is_internal() {
                 plan.left_open.push(listener.label());
             }

@@ -5,10 +5,10 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::envoy::Envoy;
-use super::plan::Plan;
 use super::work::Work;
+use super::{Awaited, Drain};
 use crate::error::Error;
+use crate::stats::Stats;
 
 const POLL_PAUSE: Duration = Duration::from_millis(200);
 /// How long nothing must run. The workers close their ports a moment after Envoy has answered, and
@@ -16,11 +16,12 @@ const POLL_PAUSE: Duration = Duration::from_millis(200);
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
 pub struct Wait<'a> {
-    pub envoy: &'a Envoy,
-    pub plan: &'a Plan,
-    pub timeout: Duration,
+    drain: &'a Drain,
     /// Gets what is left, and the time for it, after each poll.
-    pub on_progress: &'a mut dyn FnMut(&Work, Duration),
+    on_progress: &'a mut dyn FnMut(Awaited<'_>, Duration),
+    pub latest: Stats,
+    /// As of the first poll after the last request of the closed listeners.
+    pub after_requests: Option<Stats>,
 }
 
 enum Waited {
@@ -28,18 +29,30 @@ enum Waited {
     TimedOut(Work),
 }
 
-impl Wait<'_> {
-    pub fn finish(&mut self) -> Result<u64, Error> {
+impl<'a> Wait<'a> {
+    pub fn new(drain: &'a Drain, on_progress: &'a mut dyn FnMut(Awaited<'_>, Duration)) -> Self {
+        Self {
+            drain,
+            on_progress,
+            latest: drain.first_stats.clone(),
+            after_requests: None,
+        }
+    }
+
+    /// Returns what is left, which is idle.
+    pub fn finish(&mut self) -> Result<Work, Error> {
+        let envoy = &self.drain.envoy;
         let mut waited = self.wait_until(|work| work.connections == 0 && !work.is_running())?;
 
         // Envoy closes a connection only after a response, so an idle one can outlast any limit.
         // And its last request may have begun just now.
-        if matches!(waited, Waited::TimedOut(_)) && self.envoy.closes_connections_at_once {
+        if matches!(waited, Waited::TimedOut(_)) && envoy.closes_connections_at_once() {
             waited = self.wait_until(|work| !work.is_running())?;
         }
 
+        envoy.check_same_process()?;
         match waited {
-            Waited::Done(work) => Ok(work.connections),
+            Waited::Done(work) => Ok(work),
             Waited::TimedOut(work) => Err(Error::unfinished(format!(
                 "the time is over, and Envoy still has {work}. It runs on, closed to new connections\n  -> {}",
                 work.advice()
@@ -60,21 +73,32 @@ impl Wait<'_> {
             previous = work;
 
             if is_quiet {
-                if quiet_since.elapsed() >= QUIET_PERIOD {
+                if let Some(left) = self.drain.awaited_old_process() {
+                    (self.on_progress)(Awaited::OldProcess, left);
+                } else if quiet_since.elapsed() >= QUIET_PERIOD {
                     return Ok(Waited::Done(work));
                 }
                 continue;
             }
 
             quiet_since = Instant::now();
-            let Some(left) = self.timeout.checked_sub(start.elapsed()) else {
+            let Some(left) = self.drain.timeout.checked_sub(start.elapsed()) else {
                 return Ok(Waited::TimedOut(work));
             };
-            (self.on_progress)(&work, left);
+            (self.on_progress)(Awaited::Work(&work), left);
         }
     }
 
-    fn read_work(&self) -> Result<Work, Error> {
-        Work::read(&self.envoy.stats()?, self.plan).map_err(Error::unfinished)
+    fn read_work(&mut self) -> Result<Work, Error> {
+        self.latest = self.drain.envoy.stats()?;
+        let work = Work::read(&self.latest, &self.drain.plan)
+            .map_err(|missing| Error::unfinished(self.drain.dump.explain(&missing)))?;
+
+        if work.has_requests() {
+            self.after_requests = None;
+        } else if self.after_requests.is_none() {
+            self.after_requests = Some(self.latest.clone());
+        }
+        Ok(work)
     }
 }

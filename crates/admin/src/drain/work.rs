@@ -8,13 +8,20 @@ use crate::stats::Stats;
 
 const IN_LISTENER_FILTERS: &str = "downstream_pre_cx_active";
 const REQUESTS: &str = "downstream_rq_active";
+const UPGRADES: &str = "downstream_cx_upgrades_active";
 const ADMIN_SCOPES: [&str; 2] = ["listener.admin", "http.admin"];
+
+/// The name of a statistic that Envoy lacks.
+pub struct Missing(pub String);
 
 /// The work of the closed listeners, and that of the filter.
 #[derive(Clone, Copy)]
 pub struct Work {
     pub connections: u64,
+    /// Without the upgraded ones.
     requests: u64,
+    /// WebSockets and tunnels. They have no end and no claim, so they count as idle.
+    pub upgraded: u64,
     /// A detached one outlives its client's request.
     executions: u64,
     /// The writes that the store has not accepted yet.
@@ -25,10 +32,10 @@ pub struct Work {
 
 impl Work {
     /// Fails if Envoy lacks one of the statistics, which is never taken for 0.
-    pub fn read(stats: &Stats, plan: &Plan) -> Result<Self, String> {
+    pub(super) fn read(stats: &Stats, plan: &Plan) -> Result<Self, Missing> {
         let of_filter = |name: &str| {
             if plan.has_filter && !stats.names().any(|other| other.ends_with(name)) {
-                return Err(missing(name));
+                return Err(Missing(name.to_owned()));
             }
             Ok(stats.sum(name))
         };
@@ -44,9 +51,13 @@ impl Work {
                 .map(|count| if connections > 0 { count } else { 0 })
         };
 
+        // Without their gauge, they pass for requests, which the drain waits for.
+        let upgraded = of_requests(UPGRADES).unwrap_or(0);
+
         Ok(Self {
             connections,
-            requests: of_requests(REQUESTS)?,
+            requests: of_requests(REQUESTS)?.saturating_sub(upgraded),
+            upgraded,
             executions: of_filter("idempotency.in_flight")?,
             writes: of_filter("idempotency.outbox")?,
             arrivals: of_connections("downstream_cx_total")?
@@ -58,6 +69,10 @@ impl Work {
         self.requests > 0 || self.executions > 0 || self.writes > 0
     }
 
+    pub(super) const fn has_requests(&self) -> bool {
+        self.requests > 0
+    }
+
     /// What to do if this is left when the time is over.
     pub const fn advice(&self) -> &'static str {
         if self.writes > 0 {
@@ -66,7 +81,7 @@ impl Work {
             "drain again, because a stop would leave their outcome unknown. If your service is idle, a crashed VM has left its \
              count behind: docs/runbooks/vm-failed.md"
         } else if self.requests > 0 {
-            "drain again, or stop Envoy if these are streams without an end, such as WebSockets. None of them has claimed a key"
+            "drain again, or stop Envoy if these are streams without an end, such as server-sent events. None of them has claimed a key"
         } else {
             "drain again, or make the clients close their connections"
         }
@@ -119,18 +134,17 @@ fn watched_scopes(stats: &Stats, plan: &Plan) -> Scopes {
     }
 }
 
-fn sum(stats: &Stats, scopes: &BTreeSet<String>, statistic: &str) -> Result<u64, String> {
+/// The requests that run in these connection managers, without the upgraded ones.
+pub fn running_requests(stats: &Stats, scopes: &Scopes) -> Result<u64, Missing> {
+    let upgraded = sum(stats, &scopes.of_requests, UPGRADES).unwrap_or(0);
+    Ok(sum(stats, &scopes.of_requests, REQUESTS)?.saturating_sub(upgraded))
+}
+
+pub fn sum(stats: &Stats, scopes: &BTreeSet<String>, statistic: &str) -> Result<u64, Missing> {
     let mut total: u64 = 0;
     for scope in scopes {
         let name = format!("{scope}.{statistic}");
-        total = total.saturating_add(stats.get(&name).ok_or_else(|| missing(&name))?);
+        total = total.saturating_add(stats.get(&name).ok_or(Missing(name))?);
     }
     Ok(total)
-}
-
-fn missing(name: &str) -> String {
-    format!(
-        "Envoy's statistics lack {name}, so the drain can't see what still runs\n  -> let your stats_matcher keep the names that \
-         contain `downstream_` or `idempotency`"
-    )
 }

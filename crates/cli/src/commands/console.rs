@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use idempotency::config::Config;
-use idempotency_admin::{Admin, address};
+use idempotency_admin::Admin;
+use idempotency_admin::address::Address;
 use idempotency_console::{Listener, LoadConfig, Options, ReadStats, TRACE_ID, Token};
 use idempotency_manifest::limits;
 use idempotency_options::{ConfigFile, Settings, parse_local};
@@ -44,7 +45,7 @@ pub struct Args {
     /// The address of the pages; port 0 is any free port.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:0", value_parser = parse_local)]
     listen: SocketAddr,
-    /// Envoy's admin interface, for a chart of executions, replays and refusals.
+    /// Envoy's admin interface, as a URL or `unix:PATH`, for a chart of executions, replays and refusals.
     // No parser of clap's, whose error would repeat a password.
     #[arg(long, value_name = "URL")]
     admin: Option<String>,
@@ -177,9 +178,9 @@ fn open_audit_writer(log: Option<&Path>) -> Result<WriteAudit, Failure> {
 }
 
 fn stats_reader(url: &str) -> Result<ReadStats, Failure> {
-    let admin = address::parse_url(url)
+    let admin = Address::parse(url)
         .map_err(str::to_owned)
-        .and_then(|url| Admin::from_url(&url));
+        .and_then(|address| Admin::at(&address));
     let admin = admin.map_err(|why| Failure::usage(format!("--admin: {why}")))?;
     Ok(Box::new(move || admin.stats_text("idempotency")))
 }

@@ -20,7 +20,7 @@ use super::workplace::Workplace;
 
 const UNIT: &str = "deploy/envoy-idempotency.service";
 /// A drain that has nothing to wait for ends within this time.
-const SHORTEST_DRAIN: Duration = Duration::from_millis(2500);
+pub const SHORTEST_DRAIN: Duration = Duration::from_millis(2500);
 
 #[tokio::test]
 async fn the_manuals_drain_loses_no_payment() {
@@ -61,7 +61,11 @@ async fn the_manuals_drain_loses_no_payment_of_the_native_module() {
     let proxy = Proxy::start_by_manual(workplace.path(), &file).await;
 
     let drain = manual::drain_command(proxy.admin_addr(), 130);
-    assert_stop_loses_nothing(&workplace, proxy, drain).await;
+    let output = assert_stop_loses_nothing(&workplace, proxy, drain).await;
+    assert!(
+        output.contains("the health check fails") && !output.contains("warning"),
+        "{output}"
+    );
 }
 
 #[tokio::test]
@@ -252,8 +256,12 @@ fn stop_command(unit: &str, admin: SocketAddr) -> Command {
 }
 
 /// Sends payments on kept connections after the port has closed, and checks that `drain` waits for
-/// each. After the restart that follows it, all are replayed.
-async fn assert_stop_loses_nothing(workplace: &Workplace, mut proxy: Proxy, drain: Command) {
+/// each. After the restart that follows it, all are replayed. Returns the drain's output.
+async fn assert_stop_loses_nothing(
+    workplace: &Workplace,
+    mut proxy: Proxy,
+    drain: Command,
+) -> String {
     let ledger = workplace.ledger();
     let barrier = ledger.hold("/payments/held");
     let payments = ["/payments", "/payments", "/payments/held"].map(payment);
@@ -285,7 +293,7 @@ async fn assert_stop_loses_nothing(workplace: &Workplace, mut proxy: Proxy, drai
         sleep(SHORTEST_DRAIN).await;
     };
 
-    {
+    let output = {
         let mut drain = std::pin::pin!(proxy.run(drain));
         tokio::select! {
             (_, output) = &mut drain => panic!("the drain has ended too early: {output}"),
@@ -294,7 +302,8 @@ async fn assert_stop_loses_nothing(workplace: &Workplace, mut proxy: Proxy, drai
 
         let (status, output) = timeout(PATIENCE, drain).await.unwrap();
         assert!(status.success(), "{output}");
-    }
+        output
+    };
 
     proxy.terminate().await;
     proxy.start_cold().await;
@@ -308,6 +317,7 @@ async fn assert_stop_loses_nothing(workplace: &Workplace, mut proxy: Proxy, drai
             1
         );
     }
+    output
 }
 
 /// Opens a connection, and makes a payment on it.

@@ -1,89 +1,16 @@
 //! `idempotency drain` changes nothing unless the drain is safe.
 
 use std::net::TcpStream;
-use std::process::Command;
 
 use serde_json::{Value, json};
 use testkit::cli;
 use testkit::files::read;
 use testkit::merge::value_of;
-use testkit::{
-    Client, Origin, PATIENCE, Port, Protocol, Reply, Request, eventually, send_once, unique_key,
-};
+use testkit::{Client, Origin, PATIENCE, Port, Protocol, Reply, Request, unique_key};
 
 use super::design::Design;
 use super::drain::{kept_connection, payment};
-use super::manual;
-use super::proxy::Proxy;
-use super::recording::Recording;
-use super::workplace::Workplace;
-
-struct Shop {
-    workplace: Workplace,
-    proxy: Proxy,
-}
-
-impl Shop {
-    /// Starts an Envoy with the protected file, after `change`.
-    async fn start(change: impl FnOnce(&mut Value)) -> Self {
-        let workplace = Workplace::start(&Recording::start()).await;
-        let design = Design::default();
-        let mut file = value_of(
-            &workplace
-                .protect(&design.source(), &design.rules(), &[])
-                .text,
-        );
-        change(&mut file);
-
-        let proxy = Proxy::start_by_manual(workplace.path(), &file.to_string()).await;
-        Self { workplace, proxy }
-    }
-
-    fn command(&self, limit_seconds: u32, flags: &[&str]) -> Command {
-        let mut command = manual::drain_command(self.proxy.admin_addr(), limit_seconds);
-        command.args(flags);
-        command
-    }
-
-    async fn drain(&self, flags: &[&str], code: i32, says: &str) {
-        let (status, output) = self.proxy.run(self.command(30, flags)).await;
-        assert!(
-            status.code() == Some(code) && output.contains(says),
-            "{status}: {output}"
-        );
-    }
-
-    async fn assert_refused(&self, says: &str) {
-        self.drain(&["--stop"], 4, says).await;
-
-        let stopped = self
-            .proxy
-            .admin("GET", "/stats?filter=listener_stopped")
-            .await;
-        assert_eq!(stopped.unwrap(), "listener_manager.listener_stopped: 0\n");
-    }
-
-    /// A payment through this listener runs once, and its connection stays open.
-    async fn assert_serves(&self, listener: &str) {
-        let request = payment("/payments");
-        for _ in 0..2 {
-            let response = send_once(self.proxy.addr_of(listener), Protocol::Http1, &request)
-                .await
-                .unwrap();
-            assert_eq!(
-                (response.status, response.header("connection")),
-                (200, None)
-            );
-        }
-
-        let key = request.value("idempotency-key").unwrap();
-        assert_eq!(self.workplace.ledger().executions_of(key), 1);
-    }
-}
-
-fn list<'f>(file: &'f mut Value, name: &str) -> &'f mut Vec<Value> {
-    file["static_resources"][name].as_array_mut().unwrap()
-}
+use super::drain_shop::{Shop, add_own_calls, list};
 
 fn tcp_listener(name: &str, direction: &str, cluster: &str) -> Value {
     json!({
@@ -121,14 +48,6 @@ fn inner_addresses() -> [Value; 2] {
         json!({"envoy_internal_address": {"server_listener_name": "inner"}}),
         json!({"pipe": {"path": "inner.sock"}}),
     ]
-}
-
-/// Adds a second protected listener, which shares its `stat_prefix` with the first.
-fn add_own_calls(file: &mut Value, direction: &str) {
-    let mut copy = list(file, "listeners")[0].clone();
-    copy["name"] = json!("own-calls");
-    copy["traffic_direction"] = json!(direction);
-    list(file, "listeners").push(copy);
 }
 
 #[tokio::test]
@@ -185,16 +104,13 @@ async fn a_protected_listener_stays_open_only_if_it_is_named() {
     barrier.wait_arrived(1, PATIENCE).await;
 
     let service = async {
-        eventually("the port closes", async || {
-            TcpStream::connect(shop.proxy.addr()).is_err()
-        })
-        .await;
-        shop.assert_serves("own-calls").await;
+        shop.wait_closed().await;
+        shop.assert_runs_once("own-calls").await;
 
         barrier.open();
         assert!(pending.finish().await.unwrap().ran());
     };
-    tokio::join!(
+    let (output, ()) = tokio::join!(
         shop.drain(
             &["--keep-open=own-calls"],
             0,
@@ -202,6 +118,7 @@ async fn a_protected_listener_stays_open_only_if_it_is_named() {
         ),
         service
     );
+    assert!(output.contains("drained: no request runs"), "{output}");
 }
 
 #[tokio::test]
@@ -221,6 +138,7 @@ async fn a_request_of_an_open_listener_with_the_same_stat_prefix_does_not_hold_t
         .run(shop.command(1, &["--keep-open=own-calls"]))
         .await;
     assert!(status.success(), "{output}");
+    assert!(output.contains("own-calls stayed in use"), "{output}");
 }
 
 #[tokio::test]
@@ -264,6 +182,8 @@ async fn a_hidden_gauge_is_not_taken_for_zero() {
             Shop::start(|file| file["stats_config"] = json!({"stats_matcher": hidden})).await;
 
         shop.assert_refused(gauge).await;
+        shop.drain(&["--dry-run"], 4, "let your stats_matcher keep")
+            .await;
     }
 }
 

@@ -148,17 +148,49 @@ impl Proxy {
         self.remove_shared_memory();
     }
 
+    pub fn process(&mut self) -> &mut Process {
+        self.process.as_mut().unwrap()
+    }
+
     pub async fn start_cold(&mut self) {
         self.epoch = 0;
         let mut process = self.spawn();
 
         poll_until(START_PATIENCE, "Envoy serves", async || {
             assert_eq!(process.exited(), None, "Envoy has not started");
-            let stats = self.stats().await;
-            (stats.get("listener_manager.workers_started") == Some(&1)).then_some(())
+            self.serves().await.then_some(())
         })
         .await;
         self.process = Some(process);
+    }
+
+    /// Returns the old process, once the new one serves.
+    pub async fn begin_hot_restart(&mut self) -> Process {
+        self.epoch += 1;
+        let child = self.spawn();
+        let parent = self.process.replace(child).unwrap();
+
+        poll_until(START_PATIENCE, "the new Envoy serves", async || {
+            let info = value_of(&self.admin("GET", "/server_info").await?);
+            let is_new = info["command_line_options"]["restart_epoch"] == self.epoch;
+            (is_new && info["state"] == "LIVE").then_some(())
+        })
+        .await;
+        parent
+    }
+
+    async fn serves(&self) -> bool {
+        if self.has_admin_socket() {
+            let request = Request::get("/");
+            let answer = send_once(self.addr(), Protocol::Http1, &request).await;
+            return answer.is_ok();
+        }
+
+        self.stats().await.get("listener_manager.workers_started") == Some(&1)
+    }
+
+    fn has_admin_socket(&self) -> bool {
+        self.bootstrap.pointer("/admin/address/pipe").is_some()
     }
 
     async fn restart_hot(&mut self) {
@@ -242,8 +274,10 @@ impl Proxy {
     /// Reads a file, and gives its listeners and its admin interface the ports of this Envoy.
     fn load(&mut self, file: &str) {
         self.bootstrap = value_of(file);
-        self.bootstrap["admin"]["address"]["socket_address"]["port_value"] =
-            json!(self.admin.number());
+        if !self.has_admin_socket() {
+            self.bootstrap["admin"]["address"]["socket_address"]["port_value"] =
+                json!(self.admin.number());
+        }
 
         for listener in self.bootstrap["static_resources"]["listeners"]
             .as_array_mut()

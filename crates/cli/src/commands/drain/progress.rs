@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use idempotency_admin::drain::Work;
+use idempotency_admin::drain::Awaited;
 
 use crate::output::Output;
 
@@ -22,8 +22,8 @@ impl<'a> Progress<'a> {
         }
     }
 
-    pub fn report(&mut self, work: &Work, time_left: Duration) {
-        let text = work.to_string();
+    pub fn report(&mut self, awaited: Awaited<'_>, time_left: Duration) {
+        let text = awaited.to_string();
         let is_news = self
             .last_report
             .as_ref()

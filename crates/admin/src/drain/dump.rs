@@ -1,0 +1,88 @@
+//! What Envoy's `/config_dump` says about the calls and the statistics that a drain needs.
+
+use idempotency_manifest::{File, Manifest, Node};
+use idempotency_model::envoy::{Bootstrap, KeptStats};
+
+use super::call::Call;
+use super::work::Missing;
+use crate::error::Error;
+
+pub struct Dump {
+    pub manifest: Manifest,
+    document: Node,
+}
+
+impl Dump {
+    pub fn parse(text: String) -> Result<Self, Error> {
+        let documents = Node::parse_all(&text).unwrap_or_default();
+        let file = File {
+            name: "Envoy's /config_dump".to_owned(),
+            bytes: text.into_bytes(),
+        };
+
+        Ok(Self {
+            manifest: file
+                .manifest()
+                .map_err(|error| Error::unreachable(error.0))?,
+            document: documents.into_iter().next().unwrap_or(Node::NULL),
+        })
+    }
+
+    /// Whether `allow_paths` lets the call pass; `None` if the dump doesn't tell.
+    pub fn allows(&self, call: Call) -> Option<bool> {
+        self.bootstrap()?.allows_admin_path(&call.path_and_query())
+    }
+
+    /// Fails if `allow_paths` refuses one of these calls, and names them all.
+    pub fn check_allowed(&self, calls: &[Call]) -> Result<(), Error> {
+        let mut refused = calls.to_vec();
+        refused.retain(|call| self.allows(*call) == Some(false));
+        refused.dedup_by_key(|call| call.path());
+        if refused.is_empty() {
+            return Ok(());
+        }
+
+        let faults: Vec<String> = refused.iter().map(|call| self.refusal(*call)).collect();
+        Err(Error::unreachable(format!(
+            "nothing was changed, because the admin interface refuses what the drain needs:\n{}",
+            faults.join("\n")
+        )))
+    }
+
+    /// Says that `allow_paths` refuses the call, and what to write there.
+    pub fn refusal(&self, call: Call) -> String {
+        let path = call.path();
+        let allows_bare_path = self
+            .bootstrap()
+            .and_then(|bootstrap| bootstrap.allows_admin_path(path));
+        let cause = if allows_bare_path == Some(true) {
+            format!("allow_paths has {path}, but not with a query, which `exact` refuses")
+        } else {
+            format!("allow_paths lacks {path}")
+        };
+
+        format!("{cause}\n  -> add `prefix: {path}` to it")
+    }
+
+    /// `None` without a `stats_matcher`.
+    pub fn kept_stats(&self) -> Option<KeptStats> {
+        Some(self.bootstrap()?.stats_matcher()?.kept())
+    }
+
+    /// Says what a missing statistic means, and its likely cause.
+    pub fn explain(&self, Missing(name): &Missing) -> String {
+        let advice = if self.kept_stats().is_some() {
+            "let your stats_matcher keep the names that contain `downstream_` or `idempotency`"
+        } else {
+            "the bootstrap has no stats_matcher, so check Envoy's log for a listener or a module that has not loaded"
+        };
+
+        format!(
+            "Envoy's statistics lack {name}, so the drain can't see what still runs\n  -> {advice}"
+        )
+    }
+
+    fn bootstrap(&self) -> Option<Bootstrap<'_>> {
+        Bootstrap::in_dump(&self.document)
+    }
+}

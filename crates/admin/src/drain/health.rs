@@ -1,0 +1,42 @@
+//! Decides whether a drain may fail Envoy's health check. That tells a load balancer, but it drains
+//! every listener, including the filter's link to Redis.
+
+use super::call::Call;
+use super::dump::Dump;
+use super::envoy::Envoy;
+use super::plan::Plan;
+
+const KEY: &str = "redis.drain_close_enabled";
+
+/// The error says why not.
+pub fn check_may_fail(envoy: &Envoy, dump: &Dump, plan: &Plan) -> Result<(), String> {
+    check_allowed(dump, Call::FailHealthCheck)?;
+    if !plan.has_redis_link {
+        return Ok(());
+    }
+
+    // The file alone doesn't tell, because a layer can change while Envoy runs.
+    check_allowed(dump, Call::Runtime)?;
+    let value = envoy
+        .runtime_value(KEY)
+        .map_err(|cause| format!("{KEY} can't be read ({cause})"))?;
+    if value.as_deref() == Some("0") {
+        return Ok(());
+    }
+
+    Err(format!(
+        "failing it would close the link to Redis under running payments\n  -> set `{KEY}: 0` in a static_layer of \
+         layered_runtime"
+    ))
+}
+
+pub fn warning(reason: &str) -> String {
+    format!("Envoy's health check goes on passing, so it warns no load balancer: {reason}")
+}
+
+fn check_allowed(dump: &Dump, call: Call) -> Result<(), String> {
+    if dump.allows(call) == Some(false) {
+        return Err(dump.refusal(call));
+    }
+    Ok(())
+}

@@ -1,0 +1,162 @@
+//! `idempotency drain` on unusual admin interfaces, and what `--dry-run` says about them.
+
+use std::net::SocketAddr;
+
+use serde_json::{Value, json};
+use testkit::envoy::binary_version;
+use testkit::{PATIENCE, Port, Protocol, cli};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
+use tokio::net::TcpStream;
+
+use super::drain::{kept_connection, payment};
+use super::drain_shop::{Shop, list, manager};
+use super::manual;
+
+/// What the manual of 0.8.0 asks for, without `/quitquitquit`.
+const NEEDED_PATHS: [&str; 5] = [
+    "/server_info",
+    "/config_dump",
+    "/clusters",
+    "/stats",
+    "/drain_listeners",
+];
+
+#[tokio::test]
+async fn a_unix_socket_and_a_colon_in_the_stat_prefix_work() {
+    let mut shop = Shop::start(|file| {
+        file["admin"]["address"] = json!({"pipe": {"path": "admin.sock"}});
+        manager(&mut list(file, "listeners")[0])["stat_prefix"] = json!("shop:443");
+    })
+    .await;
+    let address = format!("unix:{}/admin.sock", shop.workplace.path().display());
+
+    let dry_run = cli::command(&["drain", &address, "--stop", "--dry-run"]);
+    let output = shop.expect(dry_run, 0, "ready: nothing was changed").await;
+    assert!(
+        output.contains("POST /healthcheck/fail, POST /drain_listeners, POST /quitquitquit"),
+        "{output}"
+    );
+    shop.assert_serves("ingress").await;
+
+    let barrier = shop.workplace.ledger().hold("/payments/held");
+    let client = kept_connection(&shop.proxy, Protocol::Http1).await;
+    let request = payment("/payments/held");
+    let pending = client.start(&request).await.unwrap();
+    barrier.wait_arrived(1, PATIENCE).await;
+
+    let service = async {
+        shop.wait_closed().await;
+        barrier.open();
+        assert!(pending.finish().await.unwrap().ran());
+    };
+    let drain = cli::command(&["drain", &address, "--stop"]);
+    let says = "drained: no request runs, and Envoy has stopped\n";
+    tokio::join!(shop.expect(drain, 0, says), service);
+
+    shop.restart().await;
+    assert_eq!(shop.retry(&request).await, (200, 1));
+}
+
+#[tokio::test]
+async fn hidden_counters_are_not_taken_for_no_failure() {
+    let hidden = json!({"exclusion_list": {"patterns": [{"suffix": "retained.reset"}]}});
+    let shop = Shop::start(|file| file["stats_config"] = json!({"stats_matcher": hidden})).await;
+
+    let says = "your stats_matcher hides wasmcustom.idempotency.retained.reset";
+    shop.drain(&["--dry-run"], 0, says).await;
+    shop.drain(&["--json"], 0, "\"failed_records\": null").await;
+}
+
+#[tokio::test]
+async fn allow_paths_is_named_before_anything_changes() {
+    if binary_version() < [1, 37, 0] {
+        return println!("this Envoy has no allow_paths");
+    }
+    let mut exact = allow_paths("exact");
+    // By this, the test learns that Envoy has started.
+    exact.push(json!({"exact": "/stats?filter=_manager"}));
+    let (exact, prefixes) = tokio::join!(
+        Shop::start(|file| file["admin"]["allow_paths"] = json!(exact)),
+        Shop::start(|file| file["admin"]["allow_paths"] = json!(allow_paths("prefix"))),
+    );
+
+    for flags in [&["--stop", "--dry-run"][..], &["--stop"]] {
+        let says = "has /drain_listeners, but not with a query, which `exact` refuses";
+        exact.drain(flags, 3, says).await;
+        prefixes
+            .drain(flags, 3, "add `prefix: /quitquitquit`")
+            .await;
+    }
+    exact.assert_serves("ingress").await;
+    prefixes.assert_serves("ingress").await;
+
+    prefixes
+        .drain(&[], 0, "allow_paths lacks /healthcheck/fail")
+        .await;
+    prefixes.wait_closed().await;
+}
+
+fn allow_paths(kind: &str) -> Vec<Value> {
+    NEEDED_PATHS.map(|path| json!({kind: path})).into()
+}
+
+#[tokio::test]
+async fn a_stop_that_does_not_reach_envoy_is_not_taken_for_one() {
+    let mut shop = Shop::start(|_| {}).await;
+    let refusal = "HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n";
+
+    for (answer, says) in [
+        ("", "is drained, but may not have stopped"),
+        (
+            refusal,
+            "was not stopped (POST /quitquitquit: http status: 403)",
+        ),
+    ] {
+        let port = Port::new();
+        let mut drain = manual::drain_command(port.addr(), 30);
+        drain.arg("--stop");
+        let tunnel = start_tunnel(port, shop.proxy.admin_addr(), answer);
+
+        shop.expect(drain, 3, says).await;
+        tunnel.await.unwrap();
+        assert_eq!(shop.proxy.process().exited(), None);
+    }
+}
+
+/// Leads to `admin` until the request to stop. It gives that one `answer`, and closes its port.
+fn start_tunnel(
+    port: Port,
+    admin: SocketAddr,
+    answer: &'static str,
+) -> tokio::task::JoinHandle<()> {
+    let listener = port.listen();
+
+    tokio::spawn(async move {
+        loop {
+            let (mut client, _) = listener.accept().await.unwrap();
+            let mut head = Vec::new();
+            while !head.ends_with(b"\r\n\r\n") {
+                head.push(client.read_u8().await.unwrap());
+            }
+            if head.starts_with(b"POST /quitquitquit") {
+                return client.write_all(answer.as_bytes()).await.unwrap();
+            }
+
+            let mut envoy = TcpStream::connect(admin).await.unwrap();
+            envoy.write_all(&head).await.unwrap();
+            tokio::spawn(async move { copy_bidirectional(&mut client, &mut envoy).await });
+        }
+    })
+}
+
+#[tokio::test]
+async fn a_frozen_envoy_is_not_taken_for_a_wrong_address() {
+    let mut shop = Shop::start(|_| {}).await;
+
+    shop.proxy.process().pause();
+    let output = shop.drain(&["--stop"], 3, "Envoy may be frozen").await;
+    shop.proxy.process().resume();
+
+    assert!(output.contains("nothing was changed"), "{output}");
+    shop.assert_serves("ingress").await;
+}

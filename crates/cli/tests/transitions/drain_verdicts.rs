@@ -1,0 +1,235 @@
+//! What `idempotency drain` says about the payments is what has become of them.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use testkit::manifests::edit;
+use testkit::{
+    Barrier, Behaviour, End, PATIENCE, Protocol, RawOrigin, RawReply, Reply, Request, all_at_once,
+    move_cluster, send_once, unique_key,
+};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+use super::design::Design;
+use super::drain::{SHORTEST_DRAIN, kept_connection, payment};
+use super::drain_shop::{Shop, add_own_calls, list, manager};
+use super::proxy::Proxy;
+use super::recording::Recording;
+use super::workplace::Workplace;
+
+const FAILED_DEPENDENCY: u16 = 424;
+const WORKERS_PAUSE: Duration = Duration::from_millis(250);
+const UPGRADE: &str = "connection: upgrade\r\nupgrade: websocket\r\n\r\n";
+
+#[tokio::test]
+async fn payments_that_need_the_closed_listener_are_reported_as_failed() {
+    const ORDERS: usize = 10;
+    let workplace = Workplace::start(&Recording::start()).await;
+    let design = Design::default();
+    let unmarked = edit(&design.source(), "    traffic_direction: INBOUND\n", "");
+    let file = workplace.protect(&unmarked, &design.rules(), &[]);
+    let proxy = Proxy::start_by_manual(workplace.path(), &file.text).await;
+    let mut shop = Shop { workplace, proxy };
+
+    let barrier = call_ledger_through_envoy(&shop);
+    let service = shop.workplace.ledger();
+    service.respond("/payments/broken", Reply::status(500));
+    service.respond("/payments/busy", Reply::status(503));
+    let earlier_failure = payment("/payments/broken");
+    assert_eq!(shop.retry(&earlier_failure).await, (500, 1));
+
+    let orders: Vec<_> = (0..ORDERS).map(|_| payment("/payments/order")).collect();
+    let released = payment("/payments/busy");
+    let mut kept = kept_connection(&shop.proxy, Protocol::Http1).await;
+    let operator = async {
+        barrier.wait_arrived(ORDERS, PATIENCE).await;
+        shop.drain(&["--stop"], 0, "drained: ").await
+    };
+    let closing = async {
+        shop.wait_closed().await;
+        assert_eq!(kept.send(&released).await.unwrap().status, 503);
+        barrier.open();
+    };
+    let clients = all_at_once(orders.iter().map(|order| shop.retry(order)));
+    let (output, (), answers) = tokio::join!(operator, closing, clients);
+
+    assert_eq!(answers, [(500, 1); ORDERS]);
+    assert!(
+        output.contains("has stopped; 10 records failed during the drain")
+            && output.contains("1 request ended without a result"),
+        "{output}"
+    );
+    assert!(file.messages.contains("to its ledger"), "{}", file.messages);
+
+    shop.restart().await;
+    for order in &orders {
+        assert_eq!(shop.retry(order).await, (FAILED_DEPENDENCY, 1));
+    }
+    assert_eq!(shop.retry(&released).await, (503, 2));
+}
+
+/// Makes each order wait at the barrier, and then fail unless it reaches the ledger.
+fn call_ledger_through_envoy(shop: &Shop) -> Barrier {
+    let barrier = Barrier::new();
+    let (held, envoy) = (barrier.clone(), shop.proxy.addr());
+
+    let take_order = move |_, _| {
+        let held = held.clone();
+        async move {
+            held.pass().await;
+            let entry = Request::get("/payments/ledger").key(unique_key());
+            match send_once(envoy, Protocol::Http1, &entry).await {
+                Ok(_) => Reply::echo(200),
+                Err(_) => Reply::status(500),
+            }
+        }
+    };
+    let service = shop.workplace.ledger();
+    service.on("/payments/order", Behaviour::func(take_order));
+    barrier
+}
+
+#[tokio::test]
+async fn a_worker_that_pays_through_an_open_listener_is_reported() {
+    const PAYMENTS_WHILE_HELD: usize = 4;
+    let shop = Shop::start(|file| {
+        add_own_calls(file, "OUTBOUND");
+        let own_calls = list(file, "listeners").last_mut().unwrap();
+        manager(own_calls)["stat_prefix"] = json!("own");
+    })
+    .await;
+    let mut idle = Some(kept_connection(&shop.proxy, Protocol::Http1).await);
+
+    let worker = async {
+        shop.wait_closed().await;
+        for number in 1.. {
+            shop.assert_runs_once("own-calls").await;
+            idle.take_if(|_| number == PAYMENTS_WHILE_HELD);
+            sleep(WORKERS_PAUSE).await;
+        }
+    };
+    let says = "warning: the listener own-calls may still take requests";
+    let output = tokio::select! {
+        output = shop.drain(&["--keep-open=own-calls"], 0, says) => output,
+        () = worker => unreachable!(),
+    };
+
+    assert!(
+        output.contains("drained: ") && !output.contains("no request runs"),
+        "{output}"
+    );
+}
+
+#[tokio::test]
+async fn a_load_balancer_is_told_unless_that_would_close_the_link_to_redis() {
+    let with_key = async {
+        let shop = Shop::start(|_| {}).await;
+        assert!(!is_ready_during_drain(&shop, "the health check fails").await);
+    };
+    let without_key = async {
+        let shop = Shop::start(|file| file["layered_runtime"] = Value::Null).await;
+        assert!(is_ready_during_drain(&shop, "set `redis.drain_close_enabled: 0`").await);
+    };
+
+    tokio::join!(with_key, without_key);
+}
+
+/// Also checks that a payment during the drain runs, on an intact link.
+async fn is_ready_during_drain(shop: &Shop, says: &str) -> bool {
+    let mut idle = kept_connection(&shop.proxy, Protocol::Http1).await;
+
+    let balancer = async {
+        shop.wait_closed().await;
+        let is_ready = shop.is_ready().await;
+        assert!(idle.send(&payment("/payments")).await.unwrap().ran());
+        is_ready
+    };
+    let (_, is_ready) = tokio::join!(shop.drain(&[], 0, says), balancer);
+
+    let path = "/stats?filter=^redis.*downstream_cx_drain_close";
+    let closed = shop.proxy.admin("GET", path).await.unwrap();
+    assert!(closed.ends_with("drain_close: 0\n"), "{closed}");
+    is_ready
+}
+
+#[tokio::test]
+async fn a_websocket_counts_as_idle_and_a_request_beside_it_does_not() {
+    let accepted = format!("HTTP/1.1 101 Switching Protocols\r\n{UPGRADE}");
+    let chat = RawOrigin::start(RawReply::new(accepted, End::HangForever)).await;
+    let mut shop = Shop::start(|file| {
+        move_cluster(file, "members", chat.addr());
+        let manager = manager(&mut list(file, "listeners")[0]);
+        manager["upgrade_configs"] = json!([{"upgrade_type": "websocket"}]);
+        let routes = manager["route_config"]["virtual_hosts"][0]["routes"].as_array_mut();
+        let route = json!({"match": {"path": "/chat"}, "route": {"cluster": "members"}});
+        routes.unwrap().insert(0, route);
+    })
+    .await;
+    let mut websocket = open_websocket(&shop).await;
+
+    // No rule covers it, so only the listener's gauges show it.
+    let barrier = shop.workplace.ledger().hold("/payments/held");
+    let client = kept_connection(&shop.proxy, Protocol::Http1).await;
+    let request = Request::get("/payments/held").key(unique_key());
+    let pending = client.start(&request).await.unwrap();
+    barrier.wait_arrived(1, PATIENCE).await;
+
+    let stop = || shop.command(1, &["--stop"]);
+    shop.expect(stop(), 1, "1 unanswered request").await;
+    barrier.open();
+    assert_eq!(pending.finish().await.unwrap().status, 200);
+
+    shop.expect(stop(), 0, "has cut off 1 upgraded connection")
+        .await;
+    assert_eq!(shop.proxy.process().exit_code().await, Some(0));
+    let next_byte = timeout(PATIENCE, websocket.read_u8()).await.unwrap();
+    assert!(next_byte.is_err());
+}
+
+async fn open_websocket(shop: &Shop) -> TcpStream {
+    let mut socket = TcpStream::connect(shop.proxy.addr()).await.unwrap();
+    let handshake = format!("GET /chat HTTP/1.1\r\nhost: shop\r\n{UPGRADE}");
+    socket.write_all(handshake.as_bytes()).await.unwrap();
+
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        let byte = timeout(PATIENCE, socket.read_u8()).await.unwrap();
+        head.push(byte.unwrap().into());
+    }
+    assert!(head.starts_with("HTTP/1.1 101"), "{head}");
+    socket
+}
+
+#[tokio::test]
+async fn a_stop_spares_the_payment_of_a_hot_restarts_old_process() {
+    let flags = "--drain-strategy immediate --drain-time-s 11 --parent-shutdown-time-s 12 \
+                 --skip-hot-restart-parent-stats";
+    let mut shop = Shop::start_with(shlex::split(flags).unwrap(), |_| {}).await;
+
+    let barrier = shop.workplace.ledger().hold("/payments/held");
+    let client = kept_connection(&shop.proxy, Protocol::Http1).await;
+    let request = payment("/payments/held");
+    let pending = client.start(&request).await.unwrap();
+    barrier.wait_arrived(1, PATIENCE).await;
+    let mut old_process = shop.proxy.begin_hot_restart().await;
+
+    let hasty = shop.command(1, &["--stop"]);
+    shop.expect(hasty, 4, "old process of a hot restart may live")
+        .await;
+    assert!(shop.is_ready().await);
+
+    let service = async {
+        // The new process has nothing to wait for during this time.
+        sleep(SHORTEST_DRAIN).await;
+        barrier.open();
+        assert!(pending.finish().await.unwrap().ran());
+    };
+    let says = "for the old process of a hot restart";
+    tokio::join!(shop.drain(&["--stop"], 0, says), service);
+    assert_eq!(old_process.exit_code().await, Some(0));
+
+    shop.restart().await;
+    assert_eq!(shop.retry(&request).await, (200, 1));
+}
