@@ -177,8 +177,8 @@ fn open_audit_writer(log: Option<&Path>) -> Result<WriteAudit, Failure> {
     }))
 }
 
-fn stats_reader(url: &str) -> Result<ReadStats, Failure> {
-    let admin = Address::parse(url)
+fn stats_reader(address: &str) -> Result<ReadStats, Failure> {
+    let admin = Address::parse(address)
         .map_err(str::to_owned)
         .and_then(|address| Admin::at(&address));
     let admin = admin.map_err(|why| Failure::usage(format!("--admin: {why}")))?;

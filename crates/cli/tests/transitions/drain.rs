@@ -49,16 +49,7 @@ async fn the_released_script_still_loses_no_payment() {
 #[tokio::test]
 async fn the_manuals_drain_loses_no_payment_of_the_native_module() {
     let workplace = Workplace::start(&Recording::start()).await;
-    let design = Design::default();
-    let url = format!("url: \"redis://{}\"", workplace.redis().addr());
-    let rules = edit(&design.rules(), "cluster: idempotency-redis-link", &url);
-    let module = native::folder().join("libidempotency.so");
-
-    let flag = format!("--module={}", module.display());
-    let file = workplace.protect(&design.source(), &rules, &[&flag]).text;
-    let socket = workplace.path().join("execute.sock");
-    let file = file.replace("/tmp/idempotency-execute.sock", socket.to_str().unwrap());
-    let proxy = Proxy::start_by_manual(workplace.path(), &file).await;
+    let proxy = start_native_shop(&workplace).await;
 
     let drain = manual::drain_command(proxy.admin_addr(), 130);
     let output = assert_stop_loses_nothing(&workplace, proxy, drain).await;
@@ -231,6 +222,19 @@ pub async fn start_shop(workplace: &Workplace, source: &str) -> Proxy {
     let file = workplace.protect(source, &Design::default().rules(), &[]);
 
     Proxy::start_by_manual(workplace.path(), &file.text).await
+}
+
+pub async fn start_native_shop(workplace: &Workplace) -> Proxy {
+    let design = Design::default();
+    let url = format!("url: \"redis://{}\"", workplace.redis().addr());
+    let rules = edit(&design.rules(), "cluster: idempotency-redis-link", &url);
+    let module = native::folder().join("libidempotency.so");
+
+    let flag = format!("--module={}", module.display());
+    let file = workplace.protect(&design.source(), &rules, &[&flag]).text;
+    let socket = workplace.path().join("execute.sock");
+    let file = file.replace("/tmp/idempotency-execute.sock", socket.to_str().unwrap());
+    Proxy::start_by_manual(workplace.path(), &file).await
 }
 
 /// Joins the unit's `ExecStop` lines to one script. As in systemd, it goes on after a failure.

@@ -8,8 +8,9 @@ mod under_load {
     use tokio::time::timeout;
 
     use crate::transitions::design::Design;
-    use crate::transitions::drain::{payment, start_shop};
+    use crate::transitions::drain::{payment, start_native_shop, start_shop};
     use crate::transitions::manual;
+    use crate::transitions::proxy::Proxy;
     use crate::transitions::recording::Recording;
     use crate::transitions::workplace::{MILLISECONDS, Workplace};
 
@@ -51,7 +52,22 @@ mod under_load {
     #[tokio::test(flavor = "multi_thread")]
     async fn each_payment_runs_once_and_its_retry_succeeds_after_the_restart() {
         let workplace = Workplace::start(&Recording::start()).await;
-        let mut proxy = start_shop(&workplace, &Design::default().source()).await;
+        let proxy = start_shop(&workplace, &Design::default().source()).await;
+
+        assert_stop_harms_no_payment(&workplace, proxy).await;
+    }
+
+    /// The failed health check also drains the connections to the execution listener, which this
+    /// module opens itself.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn each_payment_of_the_native_module_runs_once_and_its_retry_succeeds() {
+        let workplace = Workplace::start(&Recording::start()).await;
+        let proxy = start_native_shop(&workplace).await;
+
+        assert_stop_harms_no_payment(&workplace, proxy).await;
+    }
+
+    async fn assert_stop_harms_no_payment(workplace: &Workplace, mut proxy: Proxy) {
         let (address, ledger) = (proxy.addr(), workplace.ledger());
 
         let protocols = || {
@@ -76,7 +92,7 @@ mod under_load {
             operator,
         );
         assert!(
-            status.success() && output.contains("running execution"),
+            status.success() && output.contains("running execution") && !output.contains("warning"),
             "{output}"
         );
 
