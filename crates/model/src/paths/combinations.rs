@@ -2,11 +2,16 @@
 //!
 //! All matchers read a path together, byte by byte, as in a trie. So the work grows with the number
 //! of rules, not of their pairs.
+//!
+//! A rule's regex also matches a path whose escapes it reads as the characters that they stand for.
+//! It then yields to any rule that matches the path as it is sent, so that is a combination of its
+//! own.
 
 use std::cell::{Cell, OnceCell};
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeSet, HashSet, VecDeque};
 
 use idempotency::config::PathMatcher;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode, percent_encode};
 use regex_automata::MatchKind;
 use regex_automata::dfa::dense;
 use regex_automata::util::primitives::StateID;
@@ -19,6 +24,9 @@ pub const MAX_TOTAL_AUTOMATON_BYTES: usize = 32 * MAX_AUTOMATON_BYTES;
 /// The bytes that are tried in a path. The first that fits appears in the example.
 const ALPHABET: &[u8] =
     b"xabcdefghijklmnopqrstuvwyz1023456789/-_ABCDEFGHIJKLMNOPQRSTUVWXYZ~.:@!$&'()*+,=\"<>[]^`{|}%;\\";
+
+/// The characters of ASCII that a regex may ask for, and that a path can have only as an escape.
+const ALWAYS_ESCAPED: &str = " ?#";
 
 /// The steps that a comparison may still take.
 pub struct Budget(pub usize);
@@ -47,7 +55,7 @@ pub struct Pattern<'a> {
 }
 
 /// How far a pattern has read.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Progress {
     /// This many bytes of the literal beginning have matched.
     Beginning(usize),
@@ -147,6 +155,24 @@ impl<'a> Pattern<'a> {
         }
     }
 
+    /// Advances the pattern by several bytes.
+    fn after(&self, progress: Progress, bytes: &[u8]) -> Option<Progress> {
+        bytes
+            .iter()
+            .try_fold(progress, |progress, byte| self.next(progress, *byte))
+    }
+
+    /// The text of a regex that also matches decoded paths.
+    fn decoding_regex(&self) -> Option<&str> {
+        match self.matcher {
+            PathMatcher::Regex(regex) if self.is_lenient => Some(regex.as_str()),
+            PathMatcher::Any
+            | PathMatcher::Exact(_)
+            | PathMatcher::Prefix(_)
+            | PathMatcher::Regex(_) => None,
+        }
+    }
+
     /// Whether the pattern matches a path that ends at this point.
     fn is_match(&self, progress: Progress) -> bool {
         let has_slash = match self.matcher {
@@ -168,11 +194,13 @@ impl<'a> Pattern<'a> {
 }
 
 /// A pattern that can still match, and how far it has read.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Cursor {
     /// The pattern's index.
     index: usize,
     progress: Progress,
+    /// Whether it has read the path's escapes as the characters that they stand for.
+    is_decoded: bool,
 }
 
 /// Finds each set of patterns that match some path together and include a wanted one. Calls `visit`
@@ -190,6 +218,7 @@ pub fn each_combination(
         .map(|(index, pattern)| Cursor {
             index,
             progress: pattern.progress_at(0),
+            is_decoded: false,
         })
         .collect();
     let mut queue = VecDeque::from([(b"/".to_vec(), advance(patterns, &start, b'/'))]);
@@ -198,25 +227,30 @@ pub fn each_combination(
 
     while let Some((path, cursors)) = queue.pop_front() {
         let combination = matching_patterns(patterns, &cursors);
-        if combination.iter().copied().any(is_wanted)
-            && seen_combinations.insert(combination.clone())
-        {
-            visit(&path, &combination, budget)?;
+        let indexes: Vec<usize> = combination.iter().map(|(index, _)| *index).collect();
+        if indexes.iter().copied().any(is_wanted) && seen_combinations.insert(combination) {
+            visit(&path, &indexes, budget)?;
         }
 
-        for byte in next_bytes(patterns, &cursors, &path) {
+        let mut enqueue = |sent: &[u8], next: Vec<Cursor>| {
             budget.spend(cursors.len())?;
-            let next = advance(patterns, &cursors, byte);
-            if !next.iter().any(|cursor| is_wanted(cursor.index)) {
-                continue;
-            }
 
             // After a slash fewer bytes are tried, so that is another state.
-            if seen_states.insert((next.clone(), byte == b'/')) {
+            if next.iter().any(|cursor| is_wanted(cursor.index))
+                && seen_states.insert((next.clone(), sent == b"/"))
+            {
                 // States are kept, so they cost more than a step.
                 budget.spend(next.len() + path.len())?;
-                queue.push_back(([path.as_slice(), &[byte]].concat(), next));
+                queue.push_back(([path.as_slice(), sent].concat(), next));
             }
+            Ok(())
+        };
+
+        for byte in next_bytes(patterns, &cursors, &path) {
+            enqueue(&[byte], advance(patterns, &cursors, byte))?;
+        }
+        for escape in next_escapes(patterns, &cursors) {
+            enqueue(&escape, advance_by_escape(patterns, &cursors, &escape))?;
         }
     }
 
@@ -225,17 +259,59 @@ pub fn each_combination(
 
 /// The cursors that can still match after `byte`.
 fn advance(patterns: &[Pattern<'_>], cursors: &[Cursor], byte: u8) -> Vec<Cursor> {
-    cursors
-        .iter()
-        .filter_map(|&Cursor { index, progress }| {
-            let progress = patterns.get(index)?.next(progress, byte)?;
-            Some(Cursor { index, progress })
+    let advanced = cursors.iter().filter_map(|cursor| {
+        let progress = patterns.get(cursor.index)?.next(cursor.progress, byte)?;
+        Some(Cursor {
+            progress,
+            ..*cursor
         })
-        .collect()
+    });
+
+    without_repeats(advanced.collect())
 }
 
-/// The indexes of the patterns that match the path read so far.
-fn matching_patterns(patterns: &[Pattern<'_>], cursors: &[Cursor]) -> Vec<usize> {
+/// The cursors that can still match after an escape. That of a regex splits in two: one reads the
+/// escape as it is sent, and one decodes it.
+fn advance_by_escape(patterns: &[Pattern<'_>], cursors: &[Cursor], escape: &[u8]) -> Vec<Cursor> {
+    let decoded: Vec<u8> = percent_decode(escape).collect();
+    let mut advanced = Vec::new();
+
+    for cursor in cursors {
+        let Some(pattern) = patterns.get(cursor.index) else {
+            continue;
+        };
+
+        if !cursor.is_decoded
+            && let Some(progress) = pattern.after(cursor.progress, escape)
+        {
+            advanced.push(Cursor {
+                progress,
+                ..*cursor
+            });
+        }
+        if pattern.decoding_regex().is_some()
+            && let Some(progress) = pattern.after(cursor.progress, &decoded)
+        {
+            advanced.push(Cursor {
+                index: cursor.index,
+                progress,
+                is_decoded: true,
+            });
+        }
+    }
+
+    without_repeats(advanced)
+}
+
+/// Drops a decoded cursor that is where its pattern's other one is, since it can match nothing more.
+fn without_repeats(mut cursors: Vec<Cursor>) -> Vec<Cursor> {
+    cursors.sort_unstable();
+    cursors.dedup_by_key(|cursor| (cursor.index, cursor.progress));
+    cursors
+}
+
+/// The patterns that match the path read so far: the index of each, and whether it has decoded it.
+fn matching_patterns(patterns: &[Pattern<'_>], cursors: &[Cursor]) -> Vec<(usize, bool)> {
     cursors
         .iter()
         .filter(|cursor| {
@@ -243,8 +319,41 @@ fn matching_patterns(patterns: &[Pattern<'_>], cursors: &[Cursor]) -> Vec<usize>
                 .get(cursor.index)
                 .is_some_and(|pattern| pattern.is_match(cursor.progress))
         })
-        .map(|cursor| cursor.index)
+        .map(|cursor| (cursor.index, cursor.is_decoded))
         .collect()
+}
+
+/// Chooses the escapes to try while a regex can decode them: those of the characters that it may ask
+/// for, and those that another pattern expects next.
+fn next_escapes(patterns: &[Pattern<'_>], cursors: &[Cursor]) -> BTreeSet<Vec<u8>> {
+    let mut characters = BTreeSet::new();
+    let mut escapes = BTreeSet::new();
+
+    for cursor in cursors {
+        let Some(pattern) = patterns.get(cursor.index) else {
+            continue;
+        };
+
+        if let Some(regex) = pattern.decoding_regex() {
+            characters.extend(ALWAYS_ESCAPED.chars());
+            characters.extend(regex.chars().filter(|character| !character.is_ascii()));
+        }
+        if let Progress::Beginning(read) = cursor.progress
+            && let Some(escape @ [b'%', _, _]) = pattern.beginning.get(read..read + 3)
+        {
+            escapes.insert(escape.to_vec());
+        }
+    }
+    if characters.is_empty() {
+        return BTreeSet::new();
+    }
+
+    for character in characters {
+        let text = character.to_string();
+        let escape = percent_encode(text.as_bytes(), NON_ALPHANUMERIC);
+        escapes.insert(escape.to_string().into_bytes());
+    }
+    escapes
 }
 
 /// Chooses the bytes to try after `path`: few, but enough to reach every state that can follow.
@@ -263,6 +372,7 @@ fn next_bytes(patterns: &[Pattern<'_>], cursors: &[Cursor], path: &[u8]) -> Vec<
         if let Progress::Beginning(read) = cursor.progress
             && let Some(expected) = pattern.beginning.get(read)
             && !bytes.contains(expected)
+            && (pattern.decoding_regex().is_none() || !needs_escape(*expected))
         {
             bytes.push(*expected);
         }
@@ -291,6 +401,10 @@ fn next_bytes(patterns: &[Pattern<'_>], cursors: &[Cursor], path: &[u8]) -> Vec<
 
     bytes.extend(unexpected);
     bytes
+}
+
+fn needs_escape(byte: u8) -> bool {
+    !byte.is_ascii() || ALWAYS_ESCAPED.as_bytes().contains(&byte)
 }
 
 /// Finds a byte other than `/` that is not among `expected`, in either case.

@@ -151,6 +151,39 @@ fn a_spelling_that_a_regex_yields_moves_when_the_later_rule_goes() {
 }
 
 #[test]
+fn a_later_rule_takes_the_escaped_paths_of_a_regex() {
+    #[rustfmt::skip]
+    let rows = [
+        ("/shops/[a-z ]+/pay", json!({ "prefix": "/" }), "/shops/%20/pay"),
+        ("/shops/[a-z ]+/pay", json!({ "prefix": "/shops/my%20shop" }), "/shops/my%20shop/pay"),
+        ("/my shop/[0-9]", json!({ "prefix": "/" }), "/my%20shop/1"),
+        ("/(a|é)/pay", json!({ "regex": "/.*" }), "/%C3%A9/pay"),
+        ("/pay/[a-z#]", json!({ "prefix": "/pay" }), "/pay/%23"),
+    ];
+
+    for (regex, later_path, moved) in rows {
+        let first = json!({ "name": "pay", "match": { "path": { "regex": regex } } });
+        let with_later = |mode: &str| {
+            let later = json!({ "name": "later", "match": { "path": later_path }, "mode": mode });
+            config(&[first.clone(), later])
+        };
+        let old = config(std::slice::from_ref(&first));
+
+        let pairs = ["shadow", "enforce"].map(|mode| (old.clone(), with_later(mode)));
+        let reports = compare_each(&pairs);
+
+        let sample = Sample::new("POST", "other", moved, "k");
+        assert!(
+            sample.is_harmed(&load(&old), &load(&with_later("shadow"))),
+            "{regex}"
+        );
+        assert_eq!(summary(&reports[0]), "error changed-coverage", "{regex}");
+        assert!(reports[0].to_string().contains(moved), "{}", reports[0]);
+        assert_eq!(summary(&reports[1]), "", "{regex}");
+    }
+}
+
+#[test]
 fn an_expression_without_an_automaton_gives_a_warning() {
     let odd =
         json!({ "name": "odd", "match": { "path": { "regex": "/[aé]+" } }, "namespace": "odd" });
