@@ -45,7 +45,7 @@ pub fn print(
 
     if !output.json {
         for change in &changes {
-            output.print_error(&format!("in the result: {}", in_file(change)));
+            output.print_error(&describe_change(change, name));
         }
         for warning in &warnings {
             if warning.line.is_some() {
@@ -56,4 +56,14 @@ pub fn print(
         }
     }
     Ok(delivery.finish(output))
+}
+
+/// Says how the result differs. The line is one of the user's file, which stays as it is.
+fn describe_change(change: &Diagnostic, file: &str) -> String {
+    let message = &change.message;
+
+    match change.line {
+        Some(line) => format!("in the result: {message} (compare line {line} of {file})"),
+        None => format!("in the result: {message}"),
+    }
 }

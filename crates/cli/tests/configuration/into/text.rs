@@ -91,13 +91,11 @@ fn a_route_is_split_only_where_the_guard_is_not_certain_and_the_message_says_why
     ];
     for (rules, shop, reason) in rows {
         let shop = needing_guard(&shop);
-        let split = format!(
-            "line {}: the route is split: its PATCH and POST",
-            line_of(&shop, "- match: { prefix: / }")
-        );
+        let line = line_of(&shop, "- match: { prefix: / }");
 
         insert(rules, &shop, &[])
-            .expect(0, &split)
+            .expect(0, "the route is split: its PATCH and POST")
+            .expect(0, &format!("(compare line {line} of envoy.yaml)"))
             .expect(0, &format!("these retries, because {reason}"));
     }
 
@@ -192,11 +190,11 @@ fn every_line_stays_but_those_that_it_lists() {
         ("login:", "the provider login has payload_in_metadata: jwt"),
     ];
     for (place, says) in rows {
-        let said = format!(
-            "in the result: envoy.yaml: line {}: {says}",
-            line_of(SHOP, place)
-        );
-        assert!(ended.err.contains(&said), "{said}\n{}", ended.err);
+        let start = format!("in the result: {says}");
+        let end = format!("(compare line {} of envoy.yaml)", line_of(SHOP, place));
+
+        let is_said = |line: &str| line.starts_with(&start) && line.ends_with(&end);
+        assert!(ended.err.lines().any(is_said), "{start}\n{}", ended.err);
     }
     assert!(!ended.err.contains("split"), "{}", ended.err);
     assert!(!ended.out.contains("normalize_path"));
