@@ -90,7 +90,8 @@ codes! {
     ChangedKey = "changed-key" {
         meaning: "With `--against`: a rule has another `header`, or a source of `key.from` is changed or \
             removed. If either list has an `all`, `ce-id` or `x-amz-sns-message-id`, any difference counts. Retries of \
-            earlier requests get 400, or run again. It is a warning if the listener may set the key differently.",
+            earlier requests get 400, or run again. The same goes for a listener that gives the key's header another \
+            value; if it only may, this is a warning.",
         remedy: "List both in `key.from`, and remove the old one when its last records have \
             expired. With `all`, `ce-id` or `x-amz-sns-message-id`, or if a request has different \
             keys in the sources, use the new list on new paths only, or [stop new requests until \
@@ -135,8 +136,9 @@ codes! {
             inline route, follow the warning of `envoy-snippet --into`.",
     }
     ChangedScope = "changed-scope" {
-        meaning: "With `--against`: requests get another `scope`, or its parts have another order. Retries of \
-            earlier requests run again. It is a warning if the listener may set the scope differently.",
+        meaning: "With `--against`: requests get another `scope`, its parts have another order, or the \
+            listener gives one of them another value, such as another claim. Retries of earlier requests run again. It is a \
+            warning if the files don't show whether the value changes.",
         remedy: "Keep the order, which has no other effect. Use another scope on new paths or hosts only, or \
             [stop new requests until retries end](operate/upgrade.md#change-the-configuration).",
     }

@@ -72,5 +72,5 @@ pub use placed::Placed;
 pub use plugin::Plugin;
 pub use set::{Group, Set};
 pub use span::Span;
-pub use template::may_have_variable;
+pub use template::{has_variable, may_have_variable};
 pub use unreadable::{Cause, Unreadable};

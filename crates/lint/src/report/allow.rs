@@ -83,7 +83,8 @@ impl Allowance {
     /// An error in the configuration can't be allowed: the filter does not load with it.
     fn has_code(&self, finding: &Finding) -> bool {
         if finding.code != Code::Config {
-            return finding.code.name() == self.code;
+            let mut codes = finding.released_code.into_iter().chain([finding.code]);
+            return codes.any(|code| code.name() == self.code);
         }
 
         finding.severity == Severity::Warning

@@ -31,6 +31,9 @@ pub struct Finding {
     /// The rule that a warning of the loader is about.
     #[serde(skip)]
     pub rule: Option<String>,
+    /// The code under which version 0.8.0 reports this warning. Allowances for that one cover it too.
+    #[serde(skip)]
+    pub released_code: Option<Code>,
     /// The beginning of `message`, which says what is wrong.
     #[serde(skip)]
     problem: String,
@@ -66,6 +69,7 @@ impl Finding {
             advice,
             resource: None,
             rule: None,
+            released_code: None,
         }
     }
 

@@ -72,6 +72,7 @@ mod route;
 mod route_condition;
 mod route_retries;
 mod site;
+pub mod spelling;
 mod stats_matcher;
 mod stats_name;
 mod unreadable;

@@ -40,6 +40,10 @@ impl<'m> RouteCondition<'m> {
         "case_sensitive",
     ];
 
+    pub const fn node(self) -> &'m Node {
+        self.0
+    }
+
     /// The values of the `PATH_FIELDS`, in a form that can be compared.
     pub fn path_as_json(self) -> serde_json::Value {
         Self::PATH_FIELDS

@@ -9,6 +9,7 @@
 
 pub mod automaton;
 pub mod combinations;
+pub mod first_match;
 mod mesh_match;
 pub(crate) mod outline;
 pub mod overlap;

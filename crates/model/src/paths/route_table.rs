@@ -197,6 +197,15 @@ impl<'w, 'm> VisitedRoute<'w, 'm> {
         (overlap, rule)
     }
 
+    /// Like [`Self::find`], as if the route had no metadata.
+    pub fn find_by_match<'c>(&self, rules: &RuleSet<'c>) -> (Overlap, Option<&'c Rule>) {
+        if self.is_shadowed() {
+            return (Overlap::No, None);
+        }
+
+        rules.find(self.requests, &self.host.hosts, self.host, |_| true)
+    }
+
     /// Whether the rule matches every host and path of the route; `false` if that is not certain.
     pub fn is_within(&self, rule: &Rule) -> bool {
         rule.matcher.hosts.is_empty()

@@ -27,6 +27,8 @@ const RULES: &str = "rules:
 struct Shop {
     rules: String,
     source: Value,
+    /// The first line of Envoy's file.
+    comment: &'static str,
     /// The flags that lead to Redis.
     link: String,
     folder: Scratch,
@@ -47,6 +49,7 @@ impl Shop {
         Self {
             rules: rules.to_owned(),
             source,
+            comment: "",
             link: format!("--redis {}", redis.addr()),
             folder: Scratch::new(),
             service,
@@ -57,7 +60,8 @@ impl Shop {
     /// Replaces `protected.yaml` as the guide's script does.
     fn generate(&self, flags: &str) -> Ended {
         self.folder.put("rules.yaml", &self.rules);
-        self.folder.put("envoy.yaml", &format!("{:#}", self.source));
+        self.folder
+            .put("envoy.yaml", &format!("{}{:#}", self.comment, self.source));
 
         let module = Wasm::Dist.path();
         let line = "envoy-snippet rules.yaml --into envoy.yaml --against protected.yaml --output protected.yaml";
@@ -155,7 +159,7 @@ async fn a_listener_that_rewrites_the_url_of_stripe_is_refused_since_events_run_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_claim_for_the_scope_gets_a_warning_and_runs_a_retry_again() {
+async fn another_claim_for_the_scope_is_an_error_that_no_comment_covers() {
     let mut shop = Shop::new(&edit(RULES, "shared", "[{ header: x-tenant }]")).await;
     let header = json!({ "key": "x-tenant", "value": "%REQ(x-user)%" });
     let append = json!({ "header": header, "append_action": "OVERWRITE_IF_EXISTS_OR_ADD" });
@@ -172,9 +176,13 @@ async fn another_claim_for_the_scope_gets_a_warning_and_runs_a_retry_again() {
 
     let verifier = &mut manager(&mut shop.source, 0)["http_filters"][1]["typed_config"];
     verifier["providers"]["login"]["claim_to_headers"][0]["claim_name"] = json!("jti");
-    let new = shop
-        .deploy("", "jwt_authn may give a request another scope")
-        .await;
+    shop.comment = "# validate --allow changed-scope\n";
+    shop.generate("").expect(
+        1,
+        "takes x-tenant from the claim jti in place of the claim sub",
+    );
+
+    let new = shop.deploy("--allow changed-scope", "").await;
     assert_eq!(shop.executions_after(&new, &payment).await, 2);
 }
 
@@ -199,7 +207,10 @@ async fn the_rule_that_a_route_names_gets_the_same_settings() {
         routes.unwrap().insert(0, route);
     }
 
-    let new = shop.deploy("", "with the same scope, namespace").await;
+    let refused = shop.generate("").expect(1, "a route names the rule other");
+    assert!(!refused.err.contains("names the rule same"), "{refused:#?}");
+
+    let new = shop.deploy("--allow changed-route", "").await;
     assert_eq!(shop.executions_after(&new, &payment("same")).await, 1);
     assert_eq!(shop.executions_after(&new, &payment("other")).await, 2);
 }

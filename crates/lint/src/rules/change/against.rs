@@ -8,7 +8,7 @@ use idempotency::config::{self, Config};
 use idempotency_manifest::{Filter, Host, InputError, Manifest, Set, Span};
 use idempotency_model::envoy::{ConnectionManager, HttpFilter, Site};
 
-use super::{Change, Deployment, Kind, Version, listener};
+use super::{Change, Deployment, Kind, Version, listener, route_choices};
 use crate::codes::Code;
 use crate::report::{Finding, Report, Severity};
 use crate::rules::change;
@@ -75,7 +75,7 @@ pub fn check(
         }
     }
 
-    warn_of_unpaired_new(&new, &pairs, reports);
+    warn_of_unpaired_new(&old, &new, &pairs, reports);
     if let Some(report) = reports.first_mut() {
         warn_of_unpaired_old(&old, &pairs, &removed, report);
     }
@@ -118,8 +118,8 @@ fn managers(manifest: &Manifest) -> impl Iterator<Item = (ConnectionManager<'_>,
         .filter_map(|filter| Some(filter.chain?.0))
         .collect();
 
-    (0..manifest.chains.len()).filter_map(move |index| {
-        let manager = ConnectionManager::from_index(manifest, index)?;
+    let managers = ConnectionManager::all(manifest).enumerate();
+    managers.filter_map(move |(index, manager)| {
         manager.listener()?;
 
         let filters = manager.http_filters();
@@ -129,10 +129,15 @@ fn managers(manifest: &Manifest) -> impl Iterator<Item = (ConnectionManager<'_>,
 }
 
 /// Warns of each new filter that replaces no old one, in the report of its group.
-fn warn_of_unpaired_new(new: &[Instance<'_>], pairs: &BTreeSet<Pair>, reports: &mut [Report]) {
+fn warn_of_unpaired_new(
+    old: &[Instance<'_>],
+    new: &[Instance<'_>],
+    pairs: &BTreeSet<Pair>,
+    reports: &mut [Report],
+) {
     let replacing: BTreeSet<usize> = pairs.iter().map(|pair| pair.new).collect();
     for (index, instance) in new.iter().enumerate() {
-        if replacing.contains(&index) {
+        if replacing.contains(&index) || is_harmless_copy(instance, old) {
             continue;
         }
         let Some(report) = reports.get_mut(instance.group) else {
@@ -146,6 +151,21 @@ fn warn_of_unpaired_new(new: &[Instance<'_>], pairs: &BTreeSet<Pair>, reports: &
             "if it replaces a filter, give it that filter's name, or compare the two alone",
         );
     }
+}
+
+/// Whether a filter in a further listener or chain finds the records of the first old one with its
+/// name, so that clients can move there.
+fn is_harmless_copy(instance: &Instance<'_>, old: &[Instance<'_>]) -> bool {
+    let Some(original) = old.iter().find(|old| old.name() == instance.name()) else {
+        return false;
+    };
+    if original.site().is_none() || instance.site().is_none() {
+        return false;
+    }
+
+    let mut trial = Report::default();
+    report_changes(original, instance, None, &mut trial);
+    trial.findings.is_empty()
 }
 
 /// Warns of each old filter that no new one replaces, unless it is known to be `removed`.
@@ -377,12 +397,26 @@ fn report_changes(
         },
     );
 
-    for change in changes {
-        report.push(to_finding(change, new.filter, after));
-    }
+    let mut findings: Vec<Finding> = changes
+        .into_iter()
+        .map(|change| to_finding(change, new.filter, after))
+        .collect();
 
     if let (Some(old), Some(new)) = (old.site(), new.site()) {
-        listener::compare(old, new, report);
+        let mut of_listener = Report::default();
+        listener::compare(old, new, &mut of_listener);
+        findings.extend(of_listener.findings);
+
+        // An error takes the place of the warnings with its code.
+        let errors = route_choices::compare(old, new);
+        if !errors.is_empty() {
+            findings.retain(|finding| finding.code != Code::ChangedRoute);
+            findings.extend(errors);
+        }
+    }
+
+    for finding in findings {
+        report.push(finding);
     }
 }
 

@@ -4,8 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Host, Manifest, filter_name, namespace};
-use idempotency_model::envoy::{Cluster, ConnectionManager, Listener, ModuleSettings, RouteTable};
+use idempotency_model::envoy::spelling::{as_in_dump, with_proto_names};
+use idempotency_model::envoy::{
+    Cluster, ConnectionManager, Listener, ModuleSettings, RouteCondition, RouteTable,
+};
 use idempotency_model::kubernetes::Resource;
+use idempotency_model::paths::overlap::{Overlap, RuleSet};
+use idempotency_model::paths::route_table;
 use idempotency_redis_client::RedisUrl;
 
 use super::{Change, Kind, Version};
@@ -31,6 +36,8 @@ pub struct Deployment {
     variables: BTreeMap<String, String>,
     /// `None` if the files have no route table.
     routes: Option<BTreeSet<RouteChoice>>,
+    /// Those of them that switch the filter off for requests which no enforced rule matches.
+    idle_routes: BTreeSet<RouteChoice>,
 }
 
 /// The names by which Envoy finds the embedded table.
@@ -60,12 +67,25 @@ struct RouteChoice {
     rule: Option<String>,
 }
 
+impl RouteChoice {
+    fn new(condition: RouteCondition<'_>, rule: Option<String>) -> Self {
+        let mut requests = as_in_dump(&with_proto_names(condition.node()));
+        requests.sort_all_objects();
+
+        Self {
+            requests: requests.to_string(),
+            rule,
+        }
+    }
+}
+
 impl Deployment {
     pub fn new(manifest: &Manifest, filter: &Filter, config: &Config) -> Self {
         let mut deployment = Self {
             plugin: Plugin::new(manifest, filter),
             variables: ModuleSettings::new(filter).variable_values(),
             routes: route_overrides(manifest, filter),
+            idle_routes: idle_overrides(manifest, filter, config),
             ..Self::default()
         };
 
@@ -131,7 +151,15 @@ impl Deployment {
         let what = if let Some(before) = before
             && let Some(after) = after
         {
-            let route = before.symmetric_difference(&after).next()?;
+            let is_idle = |route: &RouteChoice| {
+                if before.contains(route) {
+                    self.idle_routes.contains(route)
+                } else {
+                    new.deployment.idle_routes.contains(route)
+                }
+            };
+            let mut changed = before.symmetric_difference(&after);
+            let route = changed.find(|route| !is_idle(route))?;
             format!("the route {} chooses its rule differently", route.requests)
         } else if config.route_metadata != new.config.route_metadata {
             "with another route_metadata, routes that have metadata choose their rule differently"
@@ -323,10 +351,33 @@ fn route_overrides(manifest: &Manifest, filter: &Filter) -> Option<BTreeSet<Rout
         } else {
             Some(metadata.rule().value?.to_owned())
         };
-        Some(RouteChoice {
-            requests: condition.to_json().to_string(),
-            rule,
-        })
+        Some(RouteChoice::new(condition, rule))
     });
     Some(overrides.collect())
+}
+
+/// Collects the routes whose metadata switches the filter off, and that take no request of an
+/// enforced rule.
+fn idle_overrides(manifest: &Manifest, filter: &Filter, config: &Config) -> BTreeSet<RouteChoice> {
+    let mut idle = BTreeSet::new();
+    let manager = ConnectionManager::containing(manifest, filter);
+    let Some(table) = manager.and_then(|manager| manager.routes(manifest)) else {
+        return idle;
+    };
+
+    let rules = RuleSet::enforced(config);
+    let mut covered = BTreeSet::new();
+    route_table::walk(&table.node, config, |visited| {
+        if visited.route().is_off() {
+            let choice = RouteChoice::new(visited.route().condition(), None);
+            match visited.find_by_match(&rules) {
+                (Overlap::No, _) => idle.insert(choice),
+                (Overlap::Maybe(_) | Overlap::Yes, _) => covered.insert(choice),
+            };
+        }
+    });
+
+    // Two virtual hosts can have routes with the same `match`.
+    idle.retain(|choice| !covered.contains(choice));
+    idle
 }

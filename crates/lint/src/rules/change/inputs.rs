@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 
 use envoy_config::scope_parts;
 use idempotency::config::{Rule, ScopePart};
+use idempotency_manifest::FileKind;
 use idempotency_model::envoy::Site;
 
+use super::front::Front;
 use super::needs::{Dependence, Input};
 use super::steps::{self, Step};
-use super::{describe_life, pause_advice, record_life};
+use super::{describe_life, pause_advice, record_life, sources};
 use crate::codes::Code;
-use crate::report::Report;
+use crate::report::{Finding, Report, Severity};
 
 /// A switch of the connection manager that is known to rewrite some URLs.
 struct Rewrite {
@@ -31,7 +33,8 @@ const REWRITES: [Rewrite; 5] = [
     Rewrite { setting: "normalize_path", attributes: &["path", "url_path"], trigger: "an unnormalized path" },
 ];
 
-/// Names each changed step once, under the most harmful input that may depend on it.
+/// Reports as errors what the files show to change a scope or a key. Names each other changed step
+/// once, under the most harmful input that may depend on it.
 pub fn compare(old: Site<'_>, new: Site<'_>, report: &mut Report) {
     // A list of filters is only a part of a chain.
     if old.manager.is_bare_list() || new.manager.is_bare_list() {
@@ -45,11 +48,22 @@ pub fn compare(old: Site<'_>, new: Site<'_>, report: &mut Report) {
         old_tables.clear();
         new_tables.clear();
     }
-    let before = steps::list(old, old.config, &old_tables);
-    let after = steps::list(new, old.config, &new_tables);
+    let old_front = Front::new(old, old.config, &old_tables);
+    let new_front = Front::new(new, old.config, &new_tables);
+    let changed_inputs = sources::compare(&old_front, &new_front, report);
+
+    let mut before = steps::list(&old_front);
+    let mut after = steps::list(&new_front);
+    if is_dump(old) != is_dump(new) {
+        before
+            .iter_mut()
+            .chain(&mut after)
+            .for_each(Step::spell_as_in_dump);
+    }
 
     let mut worst_by_name: BTreeMap<&str, Option<Dependence>> = BTreeMap::new();
-    for step in changed_steps(&before, &after) {
+    let changed = changed_steps(&before, &after);
+    for step in &changed {
         let worst = worst_by_name.entry(&step.name).or_default();
         *worst = step.dependence.max(*worst);
     }
@@ -72,8 +86,21 @@ pub fn compare(old: Site<'_>, new: Site<'_>, report: &mut Report) {
     }
 
     for (dependence, names) in names_by_dependence.into_iter().rev() {
-        warn(new, dependence, &names.join(", "), report);
+        if !changed_inputs.contains(&dependence.input) {
+            let named = changed.iter().filter(|step| names.contains(&&*step.name));
+            let released_input = named.filter_map(|step| step.released_input).max();
+
+            let mut finding = warning(new, dependence, &names.join(", "));
+            finding.released_code = released_input
+                .filter(|input| *input > dependence.input)
+                .map(Input::code);
+            report.push(finding);
+        }
     }
+}
+
+const fn is_dump(site: Site<'_>) -> bool {
+    matches!(site.manifest.kind, FileKind::ConfigDump)
 }
 
 impl Rewrite {
@@ -141,9 +168,7 @@ fn changed_steps<'s>(before: &'s [Step], after: &'s [Step]) -> Vec<&'s Step> {
     let mut furthest: Option<(usize, &Step)> = None;
 
     for old in before {
-        let found = added
-            .iter()
-            .position(|(_, new)| new.settings == old.settings);
+        let found = added.iter().position(|(_, new)| new.is_like(old));
         let Some((position, new)) = found.map(|index| added.remove(index)) else {
             changed.push(old);
             continue;
@@ -162,12 +187,12 @@ fn changed_steps<'s>(before: &'s [Step], after: &'s [Step]) -> Vec<&'s Step> {
     changed
 }
 
-fn warn(site: Site<'_>, dependence: Dependence, names: &str, report: &mut Report) {
-    let (code, input, result) = match dependence.input {
-        Input::Scope => (Code::ChangedScope, "scope", "run again"),
-        Input::Rule => (Code::ChangedRoute, "rule", "may find no record"),
-        Input::Key => (Code::ChangedKey, "key", "run again"),
-        Input::Fingerprint => (Code::ChangedFingerprint, "fingerprint", "get 422"),
+fn warning(site: Site<'_>, dependence: Dependence, names: &str) -> Finding {
+    let input = dependence.input.name();
+    let result = match dependence.input {
+        Input::Scope | Input::Key => "run again",
+        Input::Rule => "may find no record",
+        Input::Fingerprint => "get 422",
     };
 
     let message = if dependence.is_shown {
@@ -181,10 +206,12 @@ fn warn(site: Site<'_>, dependence: Dependence, names: &str, report: &mut Report
         )
     };
 
-    report.warn(
-        code,
+    Finding::new(
+        Severity::Warning,
+        dependence.input.code(),
         (site.manager.path(), site.manager.span()),
         message,
-        "make sure that your clients' requests keep their rule, scope, key and fingerprint, or first let them stop retrying",
-    );
+        "make sure that your clients' requests keep their rule, scope, key and fingerprint, or first let them stop retrying. \
+         To accept this change, pass the code to --allow once: a comment would hide the next change too".to_owned(),
+    )
 }

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use idempotency::config::{Mode, Rule};
 use idempotency_manifest::{Manifest, Span};
-use idempotency_model::envoy::{ConnectionManager, Site};
+use idempotency_model::envoy::spelling::{as_in_dump, with_proto_names};
+use idempotency_model::envoy::{ConnectionManager, Route, RouteCondition, Site};
 use idempotency_model::paths::overlap::RuleSet;
 use idempotency_model::paths::route_table;
+use serde_json::{Value, json};
 
 use super::rule::price_of_inline;
 use super::{browsers, inputs};
@@ -115,6 +117,16 @@ fn report_route(route: &CoveredRoute<'_>, report: &mut Report) {
     }
 }
 
+/// A route's condition on the path, with the same spelling in a file and in a dump.
+fn path_condition(route: Route<'_>) -> Value {
+    let condition = route.node().get("match").map(with_proto_names);
+    let condition = as_in_dump(&condition.unwrap_or_default());
+
+    let mut fields = json!(RouteCondition::PATH_FIELDS.map(|name| condition.get(name)));
+    fields.sort_all_objects();
+    fields
+}
+
 fn covered_routes(site: Site<'_>) -> CoveredRoutes<'_> {
     let mut routes = CoveredRoutes::new();
     let Some(table) = site.manager.routes(site.manifest) else {
@@ -138,7 +150,7 @@ fn covered_routes(site: Site<'_>) -> CoveredRoutes<'_> {
 
         if let Some(rule) = rule.filter(|_| route.action().is_some()) {
             let domains: Vec<&str> = visited.host().domains().collect();
-            let requests = format!("{domains:?} {}", route.condition().path_as_json());
+            let requests = format!("{domains:?} {}", path_condition(route));
             routes.entry(requests).or_default().push(CoveredRoute {
                 treatment,
                 rule,

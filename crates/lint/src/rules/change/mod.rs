@@ -2,18 +2,25 @@
 //! `validate --against`.
 
 pub mod against;
+mod authorization;
 mod browsers;
 mod deployment;
+mod filter_steps;
+mod front;
 mod inputs;
 mod key;
 mod key_age;
 mod listener;
+mod mutations;
 mod needs;
 mod protect;
+mod route_choices;
 mod rule;
+mod sources;
 mod steps;
 mod store;
 mod succession;
+mod tokens;
 
 use std::time::Duration;
 

@@ -8,6 +8,7 @@ use envoy_config::scope_parts;
 use idempotency::config::{AuthorityPart, Config, HostPattern, KeyPart, Rule, ScopePart};
 
 use super::key;
+use crate::codes::Code;
 
 /// The host with its port.
 pub const AUTHORITY: &str = ":authority";
@@ -19,6 +20,8 @@ pub const SCHEME: &str = ":scheme";
 pub const BODY: &str = ":body";
 /// The client's address.
 pub const ADDRESS: &str = ":address";
+/// The name that the client asks for in TLS.
+pub const SERVER_NAME: &str = ":server-name";
 /// The claims that `jwt_authn` has verified.
 pub const CLAIMS: &str = ":claims";
 /// Any other dynamic metadata, and filter state.
@@ -49,6 +52,29 @@ pub struct Needs {
     parts: BTreeMap<String, Dependence>,
     /// The dependence through a later filter that may read any part.
     any_part: Option<Dependence>,
+    /// The same for one that may read any header, but no metadata.
+    any_header: Option<Dependence>,
+}
+
+impl Input {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Fingerprint => "fingerprint",
+            Self::Key => "key",
+            Self::Rule => "rule",
+            Self::Scope => "scope",
+        }
+    }
+
+    /// The code for a change of it.
+    pub const fn code(self) -> Code {
+        match self {
+            Self::Fingerprint => Code::ChangedFingerprint,
+            Self::Key => Code::ChangedKey,
+            Self::Rule => Code::ChangedRoute,
+            Self::Scope => Code::ChangedScope,
+        }
+    }
 }
 
 impl Dependence {
@@ -83,18 +109,37 @@ impl Needs {
     }
 
     pub fn add(&mut self, part: &str, dependence: Dependence) {
-        let part = match part.to_ascii_lowercase() {
-            name if name == "host" => AUTHORITY.to_owned(),
-            name => name,
-        };
-
-        let known = self.parts.entry(part).or_insert(dependence);
+        let known = self.parts.entry(part_name(part)).or_insert(dependence);
         *known = dependence.max(*known);
     }
 
     /// Notes a filter that matters in this way, and may read any part.
     pub fn add_any_part(&mut self, dependence: Dependence) {
         self.any_part = self.any_part.max(Some(dependence.unshown()));
+    }
+
+    /// Notes a filter that matters in this way, and may read any header.
+    pub fn add_any_header(&mut self, dependence: Dependence) {
+        self.any_header = self.any_header.max(Some(dependence.unshown()));
+    }
+
+    /// Whether headers matter that are not among the [`Self::named_parts`].
+    pub const fn has_any_header(&self) -> bool {
+        self.any_part.is_some() || self.any_header.is_some()
+    }
+
+    pub fn named_parts(&self) -> impl Iterator<Item = &str> {
+        self.parts.keys().map(String::as_str)
+    }
+
+    /// What depends on a writer of this header, in any case.
+    pub fn of_header(&self, name: &str) -> Option<Dependence> {
+        match part_name(name).as_str() {
+            AUTHORITY => self.of_parts(&[AUTHORITY, HOST]),
+            // The method chooses the rule.
+            ":method" => self.of_unknown_writer(),
+            part => self.of_parts(&[part]),
+        }
     }
 
     /// What depends on a writer of the parts that pass the test.
@@ -104,14 +149,19 @@ impl Needs {
         written
             .map(|(_, dependence)| *dependence)
             .chain(self.any_part)
+            .chain(self.any_header)
             .max()
     }
 
     /// What depends on a writer of these parts.
     pub fn of_parts(&self, parts: &[&str]) -> Option<Dependence> {
         let written = parts.iter().filter_map(|part| self.parts.get(*part));
+        let has_header = parts
+            .iter()
+            .any(|part| ![BODY, CLAIMS, SERVER_NAME, STATE].contains(part));
+        let as_header = self.any_header.filter(|_| has_header);
 
-        written.copied().chain(self.any_part).max()
+        written.copied().chain(self.any_part).chain(as_header).max()
     }
 
     /// What may depend on a writer of unknown parts.
@@ -125,7 +175,14 @@ impl Needs {
     }
 }
 
-fn parts_of_scope(rule: &Rule) -> Vec<String> {
+fn part_name(header: &str) -> String {
+    match header.to_ascii_lowercase() {
+        name if name == "host" => AUTHORITY.to_owned(),
+        name => name,
+    }
+}
+
+pub fn parts_of_scope(rule: &Rule) -> Vec<String> {
     let mut parts = Vec::new();
 
     for part in scope_parts(rule) {
@@ -155,7 +212,7 @@ fn parts_of_match(rule: &Rule) -> Vec<String> {
     Vec::from_iter(names_port.then(|| AUTHORITY.to_owned()))
 }
 
-fn parts_of_key(rule: &Rule) -> Vec<String> {
+pub fn parts_of_key(rule: &Rule) -> Vec<String> {
     let mut parts = Vec::new();
 
     for source in key::sources(rule) {
@@ -199,6 +256,7 @@ fn part_of_attribute(path: &[String]) -> &str {
         ["request", "id"] => "x-request-id",
         ["request", "referer"] => "referer",
         ["request", "useragent"] => "user-agent",
+        ["connection", "requested_server_name"] => SERVER_NAME,
         ["source" | "destination" | "connection", ..] => ADDRESS,
         ["xds" | "route_name" | "route_metadata" | "cluster_name", ..] => ROUTE,
         _ => STATE,

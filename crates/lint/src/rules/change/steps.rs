@@ -3,29 +3,19 @@
 //! A step is a setting or a filter that may change a request. The list is made from the last step to
 //! the first, so that what a step reads is needed of the earlier ones.
 
-use idempotency::config::Config;
-use idempotency_manifest::{Manifest, Node, Placed, spells_field};
-use idempotency_model::envoy::{HttpFilter, Site, find_all};
-use idempotency_model::meaning::{Area, Change, Effects};
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table::{self, VisitedRoute};
+use std::collections::BTreeSet;
+
+use idempotency_manifest::{Manifest, Node, Placed};
+use idempotency_model::envoy::spelling::{as_in_dump, is_default, with_proto_names};
+use idempotency_model::envoy::{ConnectionManager, Site, find_all};
 use serde_json::{Value, json};
 
+use super::filter_steps;
+use super::front::{Front, items, text};
+use super::mutations::NeededMutations;
 use super::needs::{
-    ADDRESS, AUTHORITY, BODY, CLAIMS, Dependence, HOST, Needs, PATH, ROUTE, SCHEME, STATE,
+    ADDRESS, AUTHORITY, Dependence, HOST, Input, Needs, PATH, ROUTE, SCHEME, SERVER_NAME, STATE,
 };
-
-/// The packages of the filters that pass a request as it is, or refuse it.
-#[rustfmt::skip]
-const PASSING: [&str; 11] = [
-    "adaptive_concurrency", "admission_control", "bandwidth_limit", "buffer", "cors", "csrf",
-    "custom_response", "fault", "file_system_buffer", "health_check", "tap",
-];
-/// The settings of a provider of `jwt_authn` that only decide whether it accepts a token.
-#[rustfmt::skip]
-const TOKEN_CHECKS: [&str; 5] = [
-    "audiences", "clock_skew_seconds", "jwt_cache_config", "local_jwks", "remote_jwks",
-];
 
 /// What depends on who Envoy takes for the client, and whether it trusts that one.
 #[rustfmt::skip]
@@ -67,264 +57,135 @@ const OWN_MUTATION: &str = "idempotency_own_headers";
 pub struct Step {
     pub name: String,
     /// Two steps with the same settings do the same, whatever their names are.
-    pub settings: Value,
+    settings: Value,
+    /// Those of the settings that can change a needed part.
+    pub needed_settings: Value,
+    /// The addresses of the servers that it asks, as far as the files have them.
+    pub servers: BTreeSet<String>,
     /// `None` if the step is known not to matter.
     pub dependence: Option<Dependence>,
+    /// The input under which version 0.8.0 names a change of the step. That version takes each
+    /// later filter to read any part.
+    pub released_input: Option<Input>,
 }
 
-/// Lists the steps in front of a filter, the last one first. `config` has the rules that made the
-/// records, and `tables` the routes to take into account.
-pub fn list(site: Site<'_>, config: &Config, tables: &[Placed]) -> Vec<Step> {
-    let mut needs = Needs::new(config);
+impl Step {
+    pub fn new(name: &str, settings: Value, dependence: Option<Dependence>) -> Self {
+        Self {
+            name: name.to_owned(),
+            needed_settings: settings.clone(),
+            settings,
+            servers: BTreeSet::new(),
+            dependence,
+            released_input: None,
+        }
+    }
+
+    /// Whether both do the same to the needed parts. The replicas of a server answer alike, so one
+    /// common address is enough.
+    pub fn is_like(&self, other: &Self) -> bool {
+        let has_other_server = !self.servers.is_empty()
+            && !other.servers.is_empty()
+            && self.servers.is_disjoint(&other.servers);
+
+        !has_other_server
+            && (self.settings == other.settings || self.needed_settings == other.needed_settings)
+    }
+
+    /// Prepares the step for a comparison of a file with a dump.
+    pub fn spell_as_in_dump(&mut self) {
+        self.settings = as_in_dump(&self.settings);
+        self.needed_settings = as_in_dump(&self.needed_settings);
+    }
+}
+
+/// Lists the steps in front of a filter, the last one first.
+pub fn list(front: &Front<'_>) -> Vec<Step> {
+    let Front { site, tables, .. } = *front;
+    let mut needs = Needs::new(front.config);
     let mut steps = Vec::new();
 
-    let filters = Effects::in_front(site);
-    for effects in filters.iter().rev() {
-        if !only_passes(effects.filter) {
-            let of_routes = settings_of_routes(effects.filter, config, tables);
-            steps.push(filter_step(site.manifest, effects, &of_routes, &mut needs));
-        }
+    for filter in front.filters.iter().rev() {
+        steps.extend(filter_steps::step(site.manifest, filter, &mut needs));
     }
 
     steps.extend(route_step(tables, &needs));
 
-    let manager = site.manager.node();
-    let early_mutations = manager.list("early_header_mutation_extensions");
-    for extension in early_mutations.iter().rev() {
-        if extension.text_field("name") != Some(OWN_MUTATION) {
-            steps.push(early_mutation_step(extension, &mut needs));
-        }
+    for extension in early_mutations(site).rev() {
+        steps.push(early_mutation_step(extension, &mut needs));
     }
 
     steps.extend(internal_header_steps(tables, &mut needs));
-    steps.extend(manager_steps(manager, &needs));
+    steps.extend(manager_steps(site.manager.node(), &needs));
 
     for filter in site.connection_filters().into_iter().rev() {
         steps.push(connection_filter_step(site.manifest, filter, &mut needs));
     }
 
+    let mut behind = None;
+    for step in &mut steps {
+        behind = behind.max(step.released_input);
+        step.released_input = behind;
+    }
+
     steps
-}
-
-fn only_passes(filter: HttpFilter<'_>) -> bool {
-    let inner = filter.without_matcher();
-
-    match package(filter) {
-        Some("compressor") => !inner.compresses_requests(),
-        Some("decompressor") => !inner.decompresses_requests(),
-        Some("local_ratelimit") => !has_field(filter, "request_headers_to_add_when_not_enforced"),
-        Some(package) => PASSING.contains(&package),
-        None => false,
-    }
-}
-
-/// `None` for a filter that Envoy discovers later, which may be of any kind.
-fn package(filter: HttpFilter<'_>) -> Option<&str> {
-    let package = filter.without_matcher().package();
-    package.filter(|_| !filter.is_discovered())
-}
-
-fn has_field(filter: HttpFilter<'_>, name: &str) -> bool {
-    filter.node().any(&|node| node.get(name).is_some())
-}
-
-/// Makes the step of an HTTP filter, and adds what that reads to `needs` if it matters.
-fn filter_step(
-    manifest: &Manifest,
-    effects: &Effects<'_>,
-    of_routes: &[Value],
-    needs: &mut Needs,
-) -> Step {
-    let filter = effects.filter;
-    let other_parts = parts_beside_headers(filter);
-
-    let writes = |part: &str| {
-        let change = match part {
-            AUTHORITY | HOST => effects.of(Area::Host),
-            PATH => effects.of(Area::Path).max(effects.of(Area::Query)),
-            BODY => effects.of(Area::Body),
-            ADDRESS | CLAIMS | ROUTE | SCHEME | STATE => Change::No,
-            header => effects.of_header(header),
-        };
-        change == Change::Written || other_parts.is_some_and(|parts| parts.contains(&part))
-    };
-    let mut dependence = needs.of_writer(writes);
-    if other_parts.is_none() {
-        dependence = dependence.max(needs.of_unknown_writer());
-    }
-
-    if let Some(dependence) = dependence {
-        if filter.is_header_mutation() && of_routes.is_empty() {
-            add_formats(filter.node(), dependence, needs);
-        } else {
-            needs.add_any_part(dependence);
-        }
-    }
-
-    Step {
-        name: effects.name().to_owned(),
-        settings: json!([
-            own_settings(filter),
-            of_routes,
-            discovered_settings(manifest, filter.node())
-        ]),
-        dependence,
-    }
-}
-
-/// The parts that a filter writes beside the headers which its settings name. `None` if it may
-/// write any.
-fn parts_beside_headers(filter: HttpFilter<'_>) -> Option<&'static [&'static str]> {
-    match package(filter)? {
-        "header_mutation" | "basic_auth" => Some(&[]),
-        "jwt_authn" if has_field(filter, "from_params") => Some(&[CLAIMS, STATE, PATH]),
-        "jwt_authn" | "set_metadata" | "header_to_metadata" | "json_to_metadata" => {
-            Some(&[CLAIMS, STATE])
-        }
-        "rbac" | "grpc_stats" | "grpc_field_extraction" => Some(&[STATE]),
-        "compressor" | "decompressor" => Some(&[BODY, "content-encoding", "content-length"]),
-        _ => None,
-    }
-}
-
-/// A filter's entry, without what is known not to matter.
-fn own_settings(filter: HttpFilter<'_>) -> Value {
-    let mut settings = filter.node().to_json();
-
-    if filter.config().is_some()
-        && let Some(entry) = settings.as_object_mut()
-    {
-        entry.remove("name");
-    }
-
-    if package(filter) == Some("jwt_authn")
-        && let Some(Value::Object(providers)) = settings.pointer_mut("/typed_config/providers")
-    {
-        for provider in providers.values_mut().filter_map(Value::as_object_mut) {
-            provider.retain(|field, _| !TOKEN_CHECKS.iter().any(|name| spells_field(field, name)));
-        }
-    }
-
-    settings
 }
 
 /// What ECDS delivers for a filter, or for those inside it. Each is `None` if the files lack it, and
 /// so differs from whatever the other version shows.
-fn discovered_settings(manifest: &Manifest, filter: &Node) -> Vec<Option<Value>> {
+pub fn discovered_settings(manifest: &Manifest, filter: &Node) -> Vec<Option<Value>> {
     let names = find_all([filter], |node| {
         node.get("config_discovery").and(node.text_field("name"))
     });
 
     names
         .into_iter()
-        .map(|name| manifest.extension_config(name).map(Node::to_json))
+        .map(|name| manifest.extension_config(name).map(with_proto_names))
         .collect()
-}
-
-/// What the covered routes set for a filter, in their order. Empty if they set nothing.
-fn settings_of_routes(filter: HttpFilter<'_>, config: &Config, tables: &[Placed]) -> Vec<Value> {
-    let Some(name) = filter.name() else {
-        return Vec::new();
-    };
-    let names_filter = |table: &Placed| table.node.any(&|node| node.get(name).is_some());
-    if !tables.iter().any(names_filter) {
-        return Vec::new();
-    }
-
-    let rules = RuleSet::enforced(config);
-    let mut routes = Vec::new();
-
-    for table in tables {
-        route_table::walk(&table.node, config, |visited| {
-            if visited.overlap(&rules) != Overlap::No {
-                let domains: Vec<&str> = visited.host().domains().collect();
-                let condition = visited.route().node().get("match").map(Node::to_json);
-                let requests = json!([domains, condition]);
-                routes.push((requests, settings_of_route(name, visited)));
-            }
-        });
-    }
-
-    // If all routes agree, it doesn't matter which of them takes a request.
-    if let Some((_, first)) = routes.first()
-        && routes.iter().all(|(_, settings)| settings == first)
-    {
-        return first.clone();
-    }
-
-    routes.into_iter().map(|route| json!(route)).collect()
-}
-
-/// What a route sets or inherits for the filter with this name.
-fn settings_of_route(name: &str, visited: &VisitedRoute<'_, '_>) -> Vec<Value> {
-    let [route, host, table] = visited.levels;
-    let path = ["typed_per_filter_config", name];
-
-    // A route's weighted clusters have such settings too.
-    let mut settings = find_all([route], |level| level.at(&path));
-    settings.extend(host.at(&path));
-    settings.extend(table.at(&path));
-    settings.extend(route.at(&["metadata", "filter_metadata", name]));
-
-    settings.into_iter().map(Node::to_json).collect()
-}
-
-/// Adds what the formats in the settings of a header mutation read.
-fn add_formats(settings: &Node, dependence: Dependence, needs: &mut Needs) {
-    for format in find_all([settings], Node::text) {
-        let commands = format.split('%').skip(1).step_by(2);
-
-        for command in commands.filter(|command| !command.is_empty()) {
-            let arguments = command
-                .strip_prefix("REQ(")
-                .and_then(|rest| rest.split_once(')'));
-            let Some((headers, _)) = arguments else {
-                needs.add_any_part(dependence);
-                continue;
-            };
-
-            for header in headers.split('?') {
-                needs.add(header, dependence);
-            }
-        }
-    }
 }
 
 /// The routes as one step, if a rule reads their attributes.
 fn route_step(tables: &[Placed], needs: &Needs) -> Option<Step> {
     let dependence = needs.of_named_part(ROUTE)?;
+    let settings = tables.iter().map(|table| with_proto_names(&table.node));
 
-    Some(Step {
-        name: "the routes".to_owned(),
-        settings: tables.iter().map(|table| table.node.to_json()).collect(),
-        dependence: Some(dependence),
-    })
+    Some(Step::new(
+        "the routes",
+        settings.collect(),
+        Some(dependence),
+    ))
+}
+
+/// The user's extensions that change headers before the route is chosen.
+pub fn early_mutations(site: Site<'_>) -> impl DoubleEndedIterator<Item = &Node> {
+    let extensions = site.manager.node().list(ConnectionManager::EARLY_MUTATIONS);
+
+    extensions
+        .iter()
+        .filter(|extension| extension.text_field("name") != Some(OWN_MUTATION))
+}
+
+/// The mutations of such an extension. `None` if it is of an unknown kind.
+pub fn listed_mutations(extension: &Value) -> Option<&[Value]> {
+    let is_known = text(extension, "/typed_config/@type")?.ends_with(".HeaderMutation");
+
+    is_known.then(|| items(extension, "/typed_config/mutations"))
 }
 
 fn early_mutation_step(extension: &Node, needs: &mut Needs) -> Step {
-    let names = find_all([extension], |node| {
-        node.text_field("key").or(node.text_field("remove"))
-    });
-    let mut dependence =
-        needs.of_writer(|part| names.iter().any(|name| name.eq_ignore_ascii_case(part)));
+    let settings = with_proto_names(extension);
+    let mut step = Step::new(ConnectionManager::EARLY_MUTATIONS, settings.clone(), None);
 
-    let names_its_headers = extension.any(&|node| node.has_type(".HeaderMutation"))
-        && !extension.any(&|node| node.get("remove_on_match").is_some());
-    if !names_its_headers {
-        dependence = dependence.max(needs.of_unknown_writer());
+    if let Some(mutations) = listed_mutations(&settings) {
+        let needed = NeededMutations::new(mutations, needs);
+        step.needed_settings = json!([step.name, needed.mutations]);
+        step.dependence = needed.dependence;
+    } else if let Some(dependence) = needs.of_unknown_writer() {
+        needs.add_any_part(dependence);
+        step.dependence = Some(dependence);
     }
 
-    match dependence {
-        Some(dependence) if names_its_headers => add_formats(extension, dependence, needs),
-        Some(dependence) => needs.add_any_part(dependence),
-        None => {}
-    }
-
-    Step {
-        name: "early_header_mutation_extensions".to_owned(),
-        settings: extension.to_json(),
-        dependence,
-    }
+    step
 }
 
 /// One step for each header that Envoy removes from external requests.
@@ -345,11 +206,7 @@ fn internal_header_steps(tables: &[Placed], needs: &mut Needs) -> Vec<Step> {
             needs.add(ADDRESS, dependence);
         }
 
-        steps.push(Step {
-            name: NAME.to_owned(),
-            settings: json!([NAME, header]),
-            dependence,
-        });
+        steps.push(Step::new(NAME, json!([NAME, header]), dependence));
     }
     steps
 }
@@ -359,18 +216,18 @@ fn manager_steps(manager: &Node, needs: &Needs) -> Vec<Step> {
     let mut steps = Vec::new();
 
     for (name, parts) in MANAGER_SETTINGS {
-        let Some(value) = manager.get(name).map(Node::to_json) else {
+        let Some(value) = manager.get(name).map(with_proto_names) else {
             continue;
         };
-        if value == (name == GENERATES_ID) || value == 0 {
+        if is_default(name, &value) || (name == GENERATES_ID && value == true) {
             continue;
         }
 
-        steps.push(Step {
-            name: name.to_owned(),
-            settings: json!([name, value]),
-            dependence: needs.of_parts(parts),
-        });
+        steps.push(Step::new(
+            name,
+            json!({ name: value }),
+            needs.of_parts(parts),
+        ));
     }
 
     steps
@@ -381,9 +238,12 @@ fn manager_steps(manager: &Node, needs: &Needs) -> Vec<Step> {
 fn connection_filter_step(manifest: &Manifest, filter: &Node, needs: &mut Needs) -> Step {
     let dependence = match connection_package(filter) {
         Some("connection_limit" | "http_inspector" | "local_ratelimit" | "ratelimit") => None,
+        // It only refuses a connection, and notes its decision.
+        Some("rbac") if !has_shadow_rules(filter) => needs.of_named_part(STATE),
         Some("ext_authz" | "rbac" | "set_filter_state") => needs.of_parts(&[STATE]),
-        // The server name is an attribute of the connection, like the address.
-        Some("tls_inspector") => needs.of_parts(&[ADDRESS, STATE]).map(Dependence::unshown),
+        Some("tls_inspector") => needs
+            .of_parts(&[SERVER_NAME, STATE])
+            .map(Dependence::unshown),
         Some("original_dst" | "original_src" | "proxy_protocol") => {
             needs.of_parts(OF_CLIENT).max(needs.of_parts(&[STATE]))
         }
@@ -397,11 +257,16 @@ fn connection_filter_step(manifest: &Manifest, filter: &Node, needs: &mut Needs)
     let name = filter
         .text_field("name")
         .unwrap_or("a filter of the connection");
-    Step {
-        name: name.to_owned(),
-        settings: json!([filter.to_json(), discovered_settings(manifest, filter)]),
-        dependence,
-    }
+    let settings = json!([
+        with_proto_names(filter),
+        discovered_settings(manifest, filter)
+    ]);
+    Step::new(name, settings, dependence)
+}
+
+/// Whether an `rbac` filter has rules whose only effect is their metadata.
+fn has_shadow_rules(filter: &Node) -> bool {
+    filter.any(&|node| node.get("shadow_rules").is_some() || node.get("shadow_matcher").is_some())
 }
 
 /// The package of a listener filter or a network filter, by its type.

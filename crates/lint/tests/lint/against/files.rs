@@ -75,7 +75,7 @@ fn what_surrounds_a_configuration_counts() {
         (&table, "- name: idempotency", "- name: other", ""),
         (&named, "root_id: idempotency", "root_id: other", ""),
         (&named, "vm_id: idempotency", "vm_id: other", "error changed-store"),
-        (&table, route, &off, "warning changed-route"),
+        (&table, route, &off, "error changed-route"),
         (&redis, "vm_id: idempotency", "vm_id: other", ""),
         (&redis, "redis-link", "renamed", ""),
         (&redis, "port_value: 6379", "port_value: 6380", "warning changed-store"),

@@ -7,9 +7,9 @@ use crate::Scratch;
 use crate::harness::Check;
 
 const EXTENSIONS: &str = "type.googleapis.com/envoy.extensions";
-const SCOPE: &str = "warning changed-scope";
+pub const SCOPE: &str = "warning changed-scope";
 
-fn filter(package: &str, kind: &str, mut settings: Value) -> Value {
+pub fn filter(package: &str, kind: &str, mut settings: Value) -> Value {
     settings["@type"] = json!(format!("{EXTENSIONS}.filters.http.{package}.v3.{kind}"));
     json!({ "name": package, "typed_config": settings })
 }
@@ -49,7 +49,7 @@ pub fn lua(statement: &str) -> Value {
 }
 
 /// A bootstrap with this rule, these filters in front of it, and these settings of the manager.
-fn bootstrap(rule: &Value, in_front: &[&Value], settings: &Value) -> Value {
+pub fn bootstrap(rule: &Value, in_front: &[&Value], settings: &Value) -> Value {
     bootstrap_with_rules(std::slice::from_ref(rule), in_front, settings)
 }
 
@@ -87,17 +87,17 @@ pub fn routes(routes: &[Value]) -> Value {
     json!({ "virtual_hosts": [{ "name": "shop", "domains": ["*"], "routes": routes }] })
 }
 
-fn with_scope(part: Value) -> Value {
+pub fn with_scope(part: Value) -> Value {
     json!({ "name": "pay", "match": { "path": { "prefix": "/pay" } }, "scope": [part] })
 }
 
-fn by_account() -> Value {
+pub fn by_account() -> Value {
     with_scope(json!({ "header": "x-account" }))
 }
 
 /// Asserts the findings, and that their only message has this text.
 #[track_caller]
-fn assert_found(old: Value, new: Value, expected: &str, text: &str) {
+pub fn assert_found(old: Value, new: Value, expected: &str, text: &str) {
     let report = compare_each(&[(old, new)]).remove(0);
     assert_eq!(summary(&report), expected, "{text}: {report:#}");
 

@@ -1,11 +1,13 @@
 //! `validate NEW --against OLD`.
 
 mod advice;
+mod authentication;
 mod files;
 mod growth;
 mod listeners;
 mod rules;
 mod settings;
+mod spellings;
 mod truth;
 
 use serde_json::Value;

@@ -1,0 +1,218 @@
+//! Makes the step of an HTTP filter: what it writes, what it reads, and which of its settings count.
+
+use std::collections::BTreeSet;
+
+use idempotency_manifest::Manifest;
+use idempotency_model::envoy::Cluster;
+use idempotency_model::meaning::{Area, Change};
+use serde_json::{Value, json};
+
+use super::front::{FrontFilter, items, remove_field};
+use super::mutations::NeededMutations;
+use super::needs::{
+    ADDRESS, AUTHORITY, BODY, CLAIMS, Dependence, HOST, Needs, PATH, ROUTE, SCHEME, SERVER_NAME,
+    STATE,
+};
+use super::steps::{Step, discovered_settings};
+use super::{authorization, tokens};
+
+/// The packages of the filters that pass a request as it is, or refuse it.
+#[rustfmt::skip]
+const PASSING: [&str; 12] = [
+    "adaptive_concurrency", "admission_control", "bandwidth_limit", "buffer", "cors", "csrf",
+    "custom_response", "fault", "file_system_buffer", "health_check", "kill_request", "tap",
+];
+/// The setting by which a rate limit marks a request in place of refusing it.
+const MARKS_REQUESTS: &str = "request_headers_to_add_when_not_enforced";
+
+/// What a filter may write.
+enum Writes {
+    Nothing,
+    /// Metadata about its own decision, which counts only for a rule that reads metadata.
+    Decision,
+    /// These kinds of metadata, and nothing of the request itself.
+    Metadata(&'static [&'static str]),
+    /// The headers that its settings name, and these parts.
+    Named(&'static [&'static str]),
+    Anything,
+}
+
+/// Makes a filter's step, and adds what that reads to `needs` if it matters. Returns `None` for a
+/// filter that can only refuse a request.
+pub fn step(manifest: &Manifest, filter: &FrontFilter<'_>, needs: &mut Needs) -> Option<Step> {
+    let dependence = match writes(filter) {
+        Writes::Nothing => return None,
+        Writes::Decision => needs.of_named_part(STATE),
+        Writes::Metadata(parts) => needs.of_parts(parts),
+        Writes::Named(parts) => of_written_parts(filter, parts, needs),
+        Writes::Anything => of_written_parts(filter, &[], needs).max(needs.of_unknown_writer()),
+    };
+
+    let of_routes = filter.of_routes.values();
+    let discovered = discovered_settings(manifest, filter.effects.filter.node());
+    let mut step = Step::new(
+        filter.effects.name(),
+        json!([filter.entry, of_routes, discovered]),
+        dependence,
+    );
+
+    if has_only_request_mutations(filter) {
+        let all = items(&filter.entry, "/typed_config/mutations/request_mutations");
+        let needed = NeededMutations::new(all, needs);
+        step.needed_settings = json!([filter.entry.get("disabled"), needed.mutations]);
+        step.dependence = needed.dependence;
+        return Some(step);
+    }
+
+    step.needed_settings = json!([needed_settings(filter, needs), of_routes, discovered]);
+    step.servers = servers(manifest, filter);
+    step.released_input = released_dependence(filter, dependence, needs).map(|found| found.input);
+    if let Some(dependence) = dependence {
+        add_reads(filter, dependence, needs);
+    }
+    Some(step)
+}
+
+fn writes(filter: &FrontFilter<'_>) -> Writes {
+    let inner = filter.effects.filter.without_matcher();
+    let Some(package) = filter.package() else {
+        return Writes::Anything;
+    };
+
+    match package {
+        _ if PASSING.contains(&package) => Writes::Nothing,
+        "compressor" if !inner.compresses_requests() => Writes::Nothing,
+        "decompressor" if !inner.decompresses_requests() => Writes::Nothing,
+        "local_ratelimit" if !filter.has_field(MARKS_REQUESTS) => Writes::Nothing,
+        "basic_auth" if !filter.has_field("forward_username_header") => Writes::Nothing,
+        "api_key_auth" if !filter.has_field("forwarding") => Writes::Nothing,
+        "lua" if sees_only_responses(filter) => Writes::Nothing,
+
+        "ratelimit" if !filter.has_field(MARKS_REQUESTS) => Writes::Decision,
+        "rbac" if !filter.has_field("shadow_rules") && !filter.has_field("shadow_matcher") => {
+            Writes::Decision
+        }
+
+        "grpc_field_extraction" | "grpc_stats" | "rbac" | "set_filter_state" => {
+            Writes::Metadata(&[STATE])
+        }
+        "header_to_metadata" if filter.has_field("remove") => Writes::Named(metadata_of(filter)),
+        "header_to_metadata" | "json_to_metadata" | "set_metadata" => {
+            Writes::Metadata(metadata_of(filter))
+        }
+
+        "basic_auth" | "header_mutation" => Writes::Named(&[]),
+        "cdn_loop" => Writes::Named(&["cdn-loop"]),
+        "compressor" | "decompressor" => {
+            Writes::Named(&[BODY, "content-encoding", "content-length"])
+        }
+        "ext_authz" if authorization::names_its_headers(filter) => Writes::Named(&[STATE]),
+        "jwt_authn" if filter.has_field("from_params") => Writes::Named(&[CLAIMS, STATE, PATH]),
+        "jwt_authn" => Writes::Named(&[CLAIMS, STATE]),
+
+        _ => Writes::Anything,
+    }
+}
+
+/// Whether the files have all scripts of a Lua filter, and none of them handles requests.
+fn sees_only_responses(filter: &FrontFilter<'_>) -> bool {
+    filter.effects.of(Area::Headers) == Change::No && !filter.mentions("envoy_on_request")
+}
+
+/// A filter can write claims only under the name of `jwt_authn`.
+fn metadata_of(filter: &FrontFilter<'_>) -> &'static [&'static str] {
+    if filter.mentions("jwt_authn") {
+        &[CLAIMS, STATE]
+    } else {
+        &[STATE]
+    }
+}
+
+/// What depends on the parts that a filter's settings or scripts name, and on `other_parts`.
+fn of_written_parts(
+    filter: &FrontFilter<'_>,
+    other_parts: &[&str],
+    needs: &Needs,
+) -> Option<Dependence> {
+    let effects = &filter.effects;
+
+    needs.of_writer(|part| {
+        let changes: &[Change] = match part {
+            AUTHORITY | HOST => &[effects.of(Area::Host), effects.of_header(AUTHORITY)],
+            PATH => &[
+                effects.of(Area::Path),
+                effects.of(Area::Query),
+                effects.of_header(PATH),
+            ],
+            BODY => &[effects.of(Area::Body)],
+            ADDRESS | CLAIMS | ROUTE | SCHEME | SERVER_NAME | STATE => &[],
+            header => &[effects.of_header(header)],
+        };
+        changes.contains(&Change::Written) || other_parts.contains(&part)
+    })
+}
+
+/// Whether it is a `header_mutation` whose own `request_mutations` are all that it does to a covered
+/// request.
+pub fn has_only_request_mutations(filter: &FrontFilter<'_>) -> bool {
+    filter.is_plain("header_mutation")
+        && filter.of_routes.values().is_empty()
+        && !filter.has_field("query_parameter_mutations")
+}
+
+/// A filter's entry, without what is known not to matter.
+fn needed_settings(filter: &FrontFilter<'_>, needs: &Needs) -> Value {
+    if let Some(verifier) = &filter.verifier {
+        return json!([filter.entry.get("disabled"), verifier.settings(needs)]);
+    }
+    if filter.is_plain("ext_authz") {
+        return authorization::settings(filter, needs);
+    }
+
+    let mut entry = filter.entry.clone();
+    if filter.is_plain("jwt_authn") {
+        tokens::remove_token_checks(&mut entry);
+    }
+    if filter.is_plain("basic_auth") {
+        // A user's name comes from the request, and the list only says whether it is accepted.
+        remove_field(&mut entry, "/typed_config/users");
+    }
+    entry
+}
+
+fn add_reads(filter: &FrontFilter<'_>, dependence: Dependence, needs: &mut Needs) {
+    if let Some(verifier) = &filter.verifier {
+        verifier.add_reads(dependence, needs);
+    } else if filter.is_plain("ext_authz") {
+        authorization::add_reads(filter, dependence, needs);
+    } else {
+        needs.add_any_part(dependence);
+    }
+}
+
+/// What version 0.8.0 takes to depend on a filter, and so on all that stands in front of it.
+fn released_dependence(
+    filter: &FrontFilter<'_>,
+    dependence: Option<Dependence>,
+    needs: &Needs,
+) -> Option<Dependence> {
+    match filter.package()? {
+        "cdn_loop" | "ext_authz" | "ratelimit" | "set_filter_state" => needs.of_unknown_writer(),
+        "header_mutation" => None,
+        _ => dependence,
+    }
+}
+
+/// The addresses of the servers that may change a request for this filter.
+fn servers(manifest: &Manifest, filter: &FrontFilter<'_>) -> BTreeSet<String> {
+    if !matches!(filter.package(), Some("ext_authz" | "ext_proc")) {
+        return BTreeSet::new();
+    }
+
+    ["cluster", "cluster_name"]
+        .into_iter()
+        .flat_map(|field| filter.fields(field))
+        .filter_map(|name| Cluster::named(manifest, name.as_str()?))
+        .flat_map(Cluster::socket_addresses)
+        .collect()
+}

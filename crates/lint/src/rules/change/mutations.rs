@@ -1,0 +1,88 @@
+//! Reads lists of header mutations, and the formats in them.
+
+use serde_json::Value;
+
+use super::front::{fields, text};
+use super::needs::{Dependence, Needs};
+
+/// A piece of a format such as `eu-%REQ(x-user)%`.
+pub enum FormatPiece<'f> {
+    Text(&'f str),
+    /// What stands between two percent signs.
+    Command(&'f str),
+}
+
+/// The mutations of a list that write a needed header.
+pub struct NeededMutations<'v> {
+    /// The last one first.
+    pub mutations: Vec<&'v Value>,
+    pub dependence: Option<Dependence>,
+}
+
+impl<'v> NeededMutations<'v> {
+    /// Finds them, and adds what they read to `needs`.
+    pub fn new(all: &'v [Value], needs: &mut Needs) -> Self {
+        let mut mutations = Vec::new();
+        let mut worst = None;
+
+        for mutation in all.iter().rev() {
+            let dependence = match written_header(mutation) {
+                Some(header) => needs.of_header(header),
+                None => needs.of_unknown_writer(),
+            };
+
+            if let Some(dependence) = dependence {
+                add_formats(mutation, dependence, needs);
+                mutations.push(mutation);
+            }
+            worst = worst.max(dependence);
+        }
+
+        Self {
+            mutations,
+            dependence: worst,
+        }
+    }
+}
+
+/// The header that a mutation sets or removes. `None` if it doesn't name one.
+pub fn written_header(mutation: &Value) -> Option<&str> {
+    text(mutation, "/append/header/key").or_else(|| text(mutation, "/remove"))
+}
+
+pub fn format_pieces(format: &str) -> impl Iterator<Item = FormatPiece<'_>> {
+    format.split('%').enumerate().map(|(index, piece)| {
+        let is_between_signs = index % 2 == 1;
+
+        match piece {
+            "" if is_between_signs => FormatPiece::Text("%"),
+            command if is_between_signs => FormatPiece::Command(command),
+            text => FormatPiece::Text(text),
+        }
+    })
+}
+
+/// Adds what the formats in the values of some headers read.
+pub fn add_formats(headers: &Value, dependence: Dependence, needs: &mut Needs) {
+    if !fields(headers, "raw_value").is_empty() {
+        needs.add_any_part(dependence);
+    }
+
+    let formats = fields(headers, "value").into_iter();
+    for piece in formats.filter_map(Value::as_str).flat_map(format_pieces) {
+        let FormatPiece::Command(command) = piece else {
+            continue;
+        };
+        let arguments = command
+            .strip_prefix("REQ(")
+            .and_then(|rest| rest.split_once(')'));
+        let Some((names, _)) = arguments else {
+            needs.add_any_part(dependence);
+            continue;
+        };
+
+        for name in names.split('?') {
+            needs.add(name, dependence);
+        }
+    }
+}

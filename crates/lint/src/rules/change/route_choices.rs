@@ -1,0 +1,107 @@
+//! Finds the routes that the files show to take requests away from their rule.
+
+use idempotency::config::{Config, Mode, Rule};
+use idempotency_manifest::Node;
+use idempotency_model::envoy::Site;
+use idempotency_model::paths::overlap::{Overlap, RuleSet};
+use idempotency_model::paths::route_table::{self, VisitedRoute};
+
+use super::{Kind, describe_life, pause_advice, rule};
+use crate::codes::Code;
+use crate::report::{Finding, Severity};
+
+/// What a route does in place of leaving the choice to the rules' `match`.
+enum Choice<'m> {
+    /// It switches the filter off, by its metadata or its `typed_per_filter_config`.
+    NoRule,
+    Rule(&'m str),
+}
+
+/// Returns an error for each new route whose choice loses the records of an old rule.
+///
+/// If an old route has made a choice too, the same requests may have taken that one. The files then
+/// prove nothing, and other comparisons warn.
+pub fn compare(old: Site<'_>, new: Site<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let (Some(before), Some(after)) = (
+        old.manager.routes(old.manifest),
+        new.manager.routes(new.manifest),
+    ) else {
+        return findings;
+    };
+
+    let rules = RuleSet::enforced(old.config);
+    if has_choice(old, &before.node, &rules) {
+        return findings;
+    }
+
+    // `--skip-uncovered` switches the filter off where a rule has gone, which has its own finding.
+    let new_rules = RuleSet::enforced(new.config);
+
+    route_table::walk(&after.node, old.config, |visited| {
+        if let Some(choice) = choice(new, visited)
+            && let (Overlap::Yes, Some(rule)) = visited.find_by_match(&rules)
+            && visited.find_by_match(&new_rules).0 == Overlap::Yes
+            && visited.route().action().is_some()
+            && let Some((what, undo)) = harm(&choice, rule, new.config)
+        {
+            let path = format!("{}{}", after.path, visited.path);
+            findings.push(Finding::new(
+                Severity::Error,
+                Code::ChangedRoute,
+                (&path, visited.route().span()),
+                format!(
+                    "a route {what} for requests of rule {}, so retries of earlier ones would run again",
+                    rule.name
+                ),
+                format!("{undo}. Otherwise, {}", pause_advice(&describe_life(rule))),
+            ));
+        }
+    });
+
+    findings
+}
+
+/// Whether a route makes a choice for requests that one of the rules may match.
+fn has_choice(site: Site<'_>, table: &Node, rules: &RuleSet<'_>) -> bool {
+    let mut has_choice = false;
+
+    route_table::walk(table, site.config, |visited| {
+        has_choice |=
+            choice(site, visited).is_some() && visited.find_by_match(rules).0 != Overlap::No;
+    });
+    has_choice
+}
+
+fn choice<'m>(site: Site<'_>, visited: &VisitedRoute<'_, 'm>) -> Option<Choice<'m>> {
+    let route = visited.route();
+    let obeys_metadata = site.config.route_metadata;
+
+    if !visited.runs(site.entry()) || (obeys_metadata && route.is_off()) {
+        return Some(Choice::NoRule);
+    }
+    route
+        .named_rule()
+        .filter(|_| obeys_metadata)
+        .map(Choice::Rule)
+}
+
+/// What the route does, and how to undo it. `None` if a retry still finds its record.
+fn harm(choice: &Choice<'_>, old: &Rule, config: &Config) -> Option<(String, &'static str)> {
+    let Choice::Rule(name) = choice else {
+        let undo = "remove the filter from the route's typed_per_filter_config, and `off` from its metadata";
+        return Some(("switches the filter off".to_owned(), undo));
+    };
+
+    let named = config.rules.iter().find(|rule| rule.name == *name)?;
+    let loses_records = |kind: Kind| matches!(kind, Kind::Scope | Kind::Namespace | Kind::Key);
+    let changes = rule::compare(old, Some(named));
+    let is_harmful = named.mode != Mode::Enforce
+        || changes
+            .iter()
+            .any(|change| change.is_certain && loses_records(change.kind));
+
+    // A change of the rule itself has its own finding.
+    let undo = "enforce that rule, with the same scope, namespace and key";
+    (is_harmful && named.name != old.name).then(|| (format!("names the rule {name}"), undo))
+}

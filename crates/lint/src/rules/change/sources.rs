@@ -1,0 +1,355 @@
+//! Traces the headers of scopes and keys to their sources, and reports those that the files show to
+//! get another value.
+//!
+//! If `jwt_authn` puts the claim `sub` into `x-user`, and a mutation then sets `x-account` to
+//! `eu-%REQ(x-user)%`, the source of `x-account` is the text `eu-` and the claim `sub`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use idempotency::config::{Config, Rule};
+use idempotency_manifest::has_variable;
+use idempotency_model::envoy::spelling::{as_in_dump, with_proto_names};
+use idempotency_model::meaning::Change;
+use serde_json::{Value, json};
+
+use super::filter_steps::has_only_request_mutations;
+use super::front::{Front, FrontFilter, RouteSettings, items, may_be_on, text};
+use super::mutations::{FormatPiece, format_pieces, written_header};
+use super::needs::{Input, parts_of_key, parts_of_scope};
+use super::steps::{early_mutations, listed_mutations};
+use super::tokens::Verifier;
+use super::{describe_life, pause_advice, record_life};
+use crate::report::{Finding, Report, Severity};
+
+/// How many headers the trace of one header may read. Formats can double that with each mutation.
+const MAX_READS: usize = 100;
+/// Begins the command of a format that reads a verified claim.
+const CLAIM_COMMAND: &str = "DYNAMIC_METADATA(envoy.filters.http.jwt_authn:";
+
+/// A piece of a header's value.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Piece {
+    Text(String),
+    Claim(String),
+    /// The value with which this header arrives.
+    Sent(String),
+    /// A value that the files don't show. Two are the same only if the same settings make them.
+    Unseen(String),
+}
+
+/// Something that may write headers.
+enum Writer<'f> {
+    Mutation(Value),
+    Filter(&'f FrontFilter<'f>),
+    /// An early mutation of an unknown kind, with its settings.
+    Unknown(Value),
+}
+
+/// Follows one header of the requests with a token of one issuer.
+struct Trace<'f> {
+    issuer: Option<&'f str>,
+    reads_left: usize,
+}
+
+/// Reports each header of a scope or a key that gets another source. Returns the inputs of those.
+pub fn compare(old: &Front<'_>, new: &Front<'_>, report: &mut Report) -> BTreeSet<Input> {
+    let before = writers(old);
+    let after = writers(new);
+
+    let mut choices: Vec<_> = issuers(old)
+        .intersection(&issuers(new))
+        .copied()
+        .map(Some)
+        .collect();
+    choices.push(None);
+
+    // A header that no new rule reads is the business of the rules' own comparison.
+    let still_read = readers(new.site.config);
+    let mut changed = BTreeSet::new();
+
+    for (read, rule) in readers(old.config) {
+        let (input, header) = &read;
+        let change = choices.iter().find_map(|issuer| {
+            let earlier = Trace::source_of(header, &before, *issuer)?;
+            let later = Trace::source_of(header, &after, *issuer)?;
+            is_other_value(header, &earlier, &later).then(|| describe(header, &earlier, &later))
+        });
+
+        if let Some(change) = change.filter(|_| still_read.contains_key(&read)) {
+            report.push(finding(new, *input, rule, &change));
+            changed.insert(*input);
+        }
+    }
+
+    changed
+}
+
+/// The parts of scopes and keys, each with the reader whose records live longest.
+fn readers(config: &Config) -> BTreeMap<(Input, String), &Rule> {
+    let mut rules: Vec<&Rule> = config.enforced_rules().collect();
+    rules.sort_by_key(|rule| record_life(rule).0);
+
+    let mut readers = BTreeMap::new();
+    for rule in rules {
+        for (input, parts) in [
+            (Input::Scope, parts_of_scope(rule)),
+            (Input::Key, parts_of_key(rule)),
+        ] {
+            let headers = parts.iter().filter(|part| !part.starts_with(':'));
+            readers.extend(headers.map(|header| ((input, header.to_ascii_lowercase()), rule)));
+        }
+    }
+    readers
+}
+
+fn issuers<'f>(front: &'f Front<'_>) -> BTreeSet<&'f str> {
+    let filters = front.filters.iter();
+
+    filters
+        .filter_map(|filter| filter.verifier.as_ref())
+        .flat_map(Verifier::issuers)
+        .collect()
+}
+
+/// Lists the writers in the order in which a request passes them.
+fn writers<'f>(front: &'f Front<'f>) -> Vec<Writer<'f>> {
+    let mut writers = Vec::new();
+
+    for extension in early_mutations(front.site).map(with_proto_names) {
+        match listed_mutations(&extension) {
+            Some(mutations) => writers.extend(mutations.iter().cloned().map(Writer::Mutation)),
+            None => writers.push(Writer::Unknown(extension)),
+        }
+    }
+
+    for filter in &front.filters {
+        match applied_mutations(filter) {
+            Some(mutations) => writers.extend(mutations.into_iter().cloned().map(Writer::Mutation)),
+            None => writers.push(Writer::Filter(filter)),
+        }
+    }
+
+    writers
+}
+
+/// The mutations of a `header_mutation`, if each covered request gets the same ones.
+fn applied_mutations<'f>(filter: &'f FrontFilter<'_>) -> Option<Vec<&'f Value>> {
+    let mut mutations = Vec::from_iter(items(
+        &filter.entry,
+        "/typed_config/mutations/request_mutations",
+    ));
+    if has_only_request_mutations(filter) && !may_be_on(&filter.entry, "/disabled") {
+        return Some(mutations);
+    }
+
+    if let RouteSettings::Alike(settings) = &filter.of_routes
+        && let [setting] = settings.as_slice()
+        && filter.is_plain("header_mutation")
+        && setting.get("mutations").is_some()
+    {
+        mutations.extend(items(setting, "/mutations/request_mutations"));
+        return Some(mutations);
+    }
+
+    None
+}
+
+impl<'f> Trace<'f> {
+    /// The source of a header behind all writers. `None` if it is too involved.
+    fn source_of(
+        header: &str,
+        writers: &[Writer<'_>],
+        issuer: Option<&'f str>,
+    ) -> Option<Vec<Piece>> {
+        let mut trace = Self {
+            issuer,
+            reads_left: MAX_READS,
+        };
+
+        trace.read(header, writers)
+    }
+
+    fn read(&mut self, header: &str, mut writers: &[Writer<'_>]) -> Option<Vec<Piece>> {
+        self.reads_left = self.reads_left.checked_sub(1)?;
+
+        while let Some((last, earlier)) = writers.split_last() {
+            match last {
+                Writer::Mutation(mutation) if may_write(mutation, header) => {
+                    return match replacing_format(mutation, header, earlier) {
+                        Some(format) => self.expand(format, earlier),
+                        None => Some(vec![unseen(header, mutation)]),
+                    };
+                }
+                Writer::Filter(filter) if filter.effects.of_header(header) != Change::No => {
+                    return Some(vec![self.written_by(filter, header)]);
+                }
+                Writer::Unknown(settings) => return Some(vec![unseen(header, settings)]),
+                Writer::Mutation(_) | Writer::Filter(_) => writers = earlier,
+            }
+        }
+
+        Some(vec![Piece::Sent(header.to_owned())])
+    }
+
+    fn written_by(&self, filter: &FrontFilter<'_>, header: &str) -> Piece {
+        if let Some(verifier) = &filter.verifier
+            && let Some(claim) = self
+                .issuer
+                .and_then(|issuer| verifier.claim(issuer, header))
+        {
+            return Piece::Claim(claim.to_owned());
+        }
+
+        unseen(header, &json!([filter.entry, filter.of_routes.values()]))
+    }
+
+    fn expand(&mut self, format: &str, writers: &[Writer<'_>]) -> Option<Vec<Piece>> {
+        let mut pieces = Vec::new();
+
+        for piece in format_pieces(format) {
+            match piece {
+                FormatPiece::Text("") => {}
+                FormatPiece::Text(text) => pieces.push(Piece::Text(text.to_owned())),
+                FormatPiece::Command(command) => pieces.extend(self.run(command, writers)?),
+            }
+        }
+
+        Some(pieces)
+    }
+
+    fn run(&mut self, command: &str, writers: &[Writer<'_>]) -> Option<Vec<Piece>> {
+        let argument = |start: &str| command.strip_prefix(start)?.strip_suffix(')');
+
+        if let Some(header) = argument("REQ(").filter(|header| !header.contains('?')) {
+            return self.read(&header.to_ascii_lowercase(), writers);
+        }
+
+        let piece = match argument(CLAIM_COMMAND).and_then(|path| path.split_once(':')) {
+            Some((_metadata_key, claim)) => Piece::Claim(claim.replace(':', ".")),
+            None => Piece::Unseen(command.to_owned()),
+        };
+        Some(vec![piece])
+    }
+}
+
+fn may_write(mutation: &Value, header: &str) -> bool {
+    written_header(mutation).is_none_or(|name| name.eq_ignore_ascii_case(header))
+}
+
+/// The format of a mutation that leaves nothing of the header's earlier value.
+fn replacing_format<'v>(
+    mutation: &'v Value,
+    header: &str,
+    earlier: &[Writer<'_>],
+) -> Option<&'v str> {
+    let action = text(mutation, "/append/append_action").unwrap_or_default();
+    let follows_removal = matches!(
+        earlier.last(),
+        Some(Writer::Mutation(last)) if last.get("remove").is_some() && may_write(last, header)
+    );
+
+    text(mutation, "/append/header/value")
+        .filter(|_| follows_removal || action.to_ascii_uppercase().starts_with("OVERWRITE_"))
+}
+
+fn unseen(header: &str, settings: &Value) -> Piece {
+    let mut settings = as_in_dump(settings);
+    settings.sort_all_objects();
+
+    Piece::Unseen(format!("{header} {settings}"))
+}
+
+/// Whether the files show that the two sources give a request different values. A claim in place of
+/// a client's header doesn't, since the client may have sent just that value.
+fn is_other_value(header: &str, old: &[Piece], new: &[Piece]) -> bool {
+    if old.iter().chain(new).any(is_template) {
+        return false;
+    }
+
+    let (old_text, old_values) = split(old);
+    let (new_text, new_values) = split(new);
+
+    let has_common_values = old_values.is_empty() == new_values.is_empty()
+        && (old_values.is_subset(&new_values) || new_values.is_subset(&old_values));
+    if has_common_values && old_text != new_text {
+        return true;
+    }
+    if old_values.is_empty() || new_values.is_empty() || old_values == new_values {
+        return false;
+    }
+
+    let is_claim = |piece: &&Piece| matches!(piece, Piece::Claim(_));
+    let is_copy = |piece: &&Piece| matches!(piece, Piece::Sent(name) if name != header);
+    let values = || old_values.union(&new_values);
+    values().all(is_claim) || values().all(is_copy)
+}
+
+/// Whether the piece has a variable, which may stand for the other version's value.
+fn is_template(piece: &Piece) -> bool {
+    match piece {
+        Piece::Text(text) | Piece::Claim(text) | Piece::Sent(text) => has_variable(text),
+        Piece::Unseen(_) => false,
+    }
+}
+
+/// Splits a source into its fixed text, and the pieces that depend on the request.
+fn split(source: &[Piece]) -> (String, BTreeSet<&Piece>) {
+    let mut fixed = String::new();
+    let mut values = BTreeSet::new();
+
+    for piece in source {
+        if let Piece::Text(text) = piece {
+            fixed.push_str(text);
+        } else {
+            values.insert(piece);
+        }
+    }
+
+    (fixed, values)
+}
+
+/// Words a change. It leaves out fixed texts, which may be a scope.
+fn describe(header: &str, old: &[Piece], new: &[Piece]) -> String {
+    match (origin(old), origin(new)) {
+        (Some(before), Some(after)) if before != after => {
+            format!("the listener takes {header} from {after} in place of {before}")
+        }
+        _ => format!("the listener gives {header} another value"),
+    }
+}
+
+fn origin(source: &[Piece]) -> Option<String> {
+    let mut names = Vec::new();
+
+    for piece in source {
+        match piece {
+            Piece::Claim(claim) => names.push(format!("the claim {claim}")),
+            Piece::Sent(header) => names.push(format!("the header {header}")),
+            Piece::Text(_) => {}
+            Piece::Unseen(_) => return None,
+        }
+    }
+
+    (!names.is_empty()).then(|| names.join(" and "))
+}
+
+fn finding(front: &Front<'_>, input: Input, rule: &Rule, change: &str) -> Finding {
+    let what = input.name();
+    let manager = front.site.manager;
+
+    let mut finding = Finding::new(
+        Severity::Error,
+        input.code(),
+        (manager.path(), manager.span()),
+        format!(
+            "{change}: requests of rule {} would get another {what}, so retries of earlier ones would run again",
+            rule.name
+        ),
+        format!(
+            "keep the header as it was, and give the new value to another one. Otherwise, {}",
+            pause_advice(&describe_life(rule))
+        ),
+    );
+    finding.rule = Some(rule.name.clone());
+    finding
+}
