@@ -4,6 +4,7 @@ mod access_log;
 mod cluster_kinds;
 mod cors;
 mod coverage;
+mod edits;
 mod fallback;
 mod guardless;
 mod meaning;
