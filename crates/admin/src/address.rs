@@ -31,7 +31,7 @@ impl Address {
             Some(path) if path.parse::<u16>().is_err() => Ok(Self::Socket(path.into())),
             // The first folder of a bare path would pass for a host.
             _ if text.starts_with(['/', '.']) => Err(EXPECTED),
-            _ => parse_url(text).map(Self::Url).map_err(|_| EXPECTED),
+            _ => parse_url(text).map(Self::Url).ok_or(EXPECTED),
         }
     }
 }
@@ -46,8 +46,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// The error doesn't repeat the text, which may hold a password.
-pub fn parse_url(text: &str) -> Result<Url, &'static str> {
+fn parse_url(text: &str) -> Option<Url> {
     let url = if text.contains("://") {
         Url::parse(text)
     } else {
@@ -58,7 +57,6 @@ pub fn parse_url(text: &str) -> Result<Url, &'static str> {
 
     url.ok()
         .filter(|url| url.scheme() == "http" && !url.authority().contains('@') && !is_bare_port)
-        .ok_or("expected http://HOST:PORT, such as http://127.0.0.1:9901")
 }
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ impl Admin {
     }
 
     /// The interface at an `http://` URL, which may have a path.
-    pub fn from_url(url: &Url) -> Result<Self, String> {
+    fn from_url(url: &Url) -> Result<Self, String> {
         Self::new(
             http::client(),
             url[..Position::AfterPath].trim_end_matches('/'),

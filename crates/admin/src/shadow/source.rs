@@ -5,10 +5,10 @@ use std::path::Path;
 
 use idempotency_manifest::File;
 use reqwest::Method;
-use url::{Position, Url};
+use url::Position;
 
 use super::metrics::Metrics;
-use crate::address::{PATIENCE, parse_url};
+use crate::address::{Address, PATIENCE};
 use crate::client::Admin;
 use crate::error::Error;
 
@@ -18,7 +18,7 @@ const RUNS_PATH: &str = "/metrics";
 #[derive(PartialEq)]
 pub enum Source {
     StandardInput,
-    Url(Url),
+    Proxy(Address),
 }
 
 impl Source {
@@ -43,7 +43,7 @@ impl Source {
             "-" => Ok(Self::StandardInput),
             // The name of a file would pass for that of a host.
             _ if !argument.contains(':') => Err("expected a URL, such as http://127.0.0.1:9901"),
-            _ => parse_url(argument).map(Self::Url),
+            _ => Address::parse(argument).map(Self::Proxy),
         }
     }
 
@@ -54,8 +54,8 @@ impl Source {
                 let bytes = file.text_bytes().map_err(|error| error.0)?;
                 Metrics::parse(&String::from_utf8_lossy(bytes))
             }
-            Self::Url(url) => {
-                let text = fetch(url).map_err(|cause| {
+            Self::Proxy(address) => {
+                let text = fetch(address).map_err(|cause| {
                     format!("{cause}. Check the address, and that the proxy runs")
                 })?;
                 Metrics::parse(&text)
@@ -69,13 +69,20 @@ impl fmt::Display for Source {
         match self {
             Self::StandardInput => f.write_str("standard input"),
             // A query may hold a token.
-            Self::Url(url) => f.write_str(url[..Position::AfterPath].trim_end_matches('/')),
+            Self::Proxy(Address::Url(url)) => {
+                f.write_str(url[..Position::AfterPath].trim_end_matches('/'))
+            }
+            Self::Proxy(socket @ Address::Socket(_)) => socket.fmt(f),
         }
     }
 }
 
-fn fetch(url: &Url) -> Result<String, String> {
-    let admin = Admin::from_url(url)?.with_timeout(PATIENCE);
+fn fetch(address: &Address) -> Result<String, String> {
+    let admin = Admin::at(address)?.with_timeout(PATIENCE);
+    let Address::Url(url) = address else {
+        return admin.prometheus();
+    };
+
     let query = &url[Position::AfterPath..Position::AfterQuery];
     let get = |path: &str| admin.call(Method::GET, &format!("{path}{query}"));
 

@@ -22,7 +22,7 @@ const UNKNOWN: &str = "unknown";
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: idempotency shadow http://127.0.0.1:9901")]
 pub struct Args {
-    /// The admin interface or the metrics of each proxy, or - for one proxy's metrics on standard input.
+    /// The admin interface or the metrics of each proxy, as a URL or `unix:PATH`, or - for one proxy's metrics on standard input.
     #[arg(value_name = "URL", required = true)]
     proxies: Vec<String>,
 

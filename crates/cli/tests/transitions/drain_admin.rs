@@ -38,6 +38,9 @@ async fn a_unix_socket_and_a_colon_in_the_stat_prefix_work() {
     );
     shop.assert_serves("ingress").await;
 
+    let shadow = cli::command(&["shadow", &address]);
+    shop.expect(shadow, 1, "NO EVIDENCE").await;
+
     let barrier = shop.workplace.ledger().hold("/payments/held");
     let client = kept_connection(&shop.proxy, Protocol::Http1).await;
     let request = payment("/payments/held");
