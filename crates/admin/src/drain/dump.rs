@@ -34,7 +34,7 @@ impl Dump {
     }
 
     /// Fails if `allow_paths` refuses one of these calls, and names them all.
-    pub fn check_allowed(&self, calls: &[Call]) -> Result<(), Error> {
+    pub fn check_allowed(&self, calls: &[Call]) -> Result<(), String> {
         let mut refused = calls.to_vec();
         refused.retain(|call| self.allows(*call) == Some(false));
         refused.dedup_by_key(|call| call.path());
@@ -43,14 +43,11 @@ impl Dump {
         }
 
         let faults: Vec<String> = refused.iter().map(|call| self.refusal(*call)).collect();
-        Err(Error::unreachable(format!(
-            "nothing was changed, because the admin interface refuses what the drain needs:\n{}",
-            faults.join("\n")
-        )))
+        Err(faults.join("\n"))
     }
 
     /// Says that `allow_paths` refuses the call, and what to write there.
-    pub fn refusal(&self, call: Call) -> String {
+    fn refusal(&self, call: Call) -> String {
         let path = call.path();
         let allows_bare_path = self
             .bootstrap()

@@ -10,13 +10,12 @@ const KEY: &str = "redis.drain_close_enabled";
 
 /// The error says why not.
 pub fn check_may_fail(envoy: &Envoy, dump: &Dump, plan: &Plan) -> Result<(), String> {
-    check_allowed(dump, Call::FailHealthCheck)?;
     if !plan.has_redis_link {
-        return Ok(());
+        return dump.check_allowed(&[Call::FailHealthCheck]);
     }
 
     // The file alone doesn't tell, because a layer can change while Envoy runs.
-    check_allowed(dump, Call::Runtime)?;
+    dump.check_allowed(&[Call::FailHealthCheck, Call::Runtime])?;
     let value = envoy
         .runtime_value(KEY)
         .map_err(|cause| format!("{KEY} can't be read ({cause})"))?;
@@ -32,11 +31,4 @@ pub fn check_may_fail(envoy: &Envoy, dump: &Dump, plan: &Plan) -> Result<(), Str
 
 pub fn warning(reason: &str) -> String {
     format!("Envoy's health check goes on passing, so it warns no load balancer: {reason}")
-}
-
-fn check_allowed(dump: &Dump, call: Call) -> Result<(), String> {
-    if dump.allows(call) == Some(false) {
-        return Err(dump.refusal(call));
-    }
-    Ok(())
 }

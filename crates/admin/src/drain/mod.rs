@@ -88,7 +88,11 @@ impl Drain {
             Call::ClosePorts,
         ];
         calls.extend(options.stops.then_some(Call::Quit));
-        dump.check_allowed(&calls)?;
+        dump.check_allowed(&calls).map_err(|faults| {
+            Error::unreachable(format!(
+                "nothing was changed, because the admin interface refuses what the drain needs:\n{faults}"
+            ))
+        })?;
 
         let handovers = Handovers {
             manifest: &dump.manifest,
@@ -168,14 +172,10 @@ impl Drain {
         let mut wait = Wait::new(self, on_progress);
         let rest = wait.finish();
 
-        let busy_listeners = match &wait.after_requests {
-            Some(since) => kept_open::busy_listeners(&self.plan, since, &wait.latest),
-            None => Vec::new(),
-        };
         Report {
             rest,
             outcomes: Outcomes::between(&self.first_stats, &wait.latest),
-            busy_listeners,
+            busy_listeners: wait.busy_listeners(),
         }
     }
 

@@ -6,7 +6,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::work::Work;
-use super::{Awaited, Drain};
+use super::{Awaited, Drain, kept_open};
 use crate::error::Error;
 use crate::stats::Stats;
 
@@ -21,7 +21,7 @@ pub struct Wait<'a> {
     on_progress: &'a mut dyn FnMut(Awaited<'_>, Duration),
     pub latest: Stats,
     /// As of the first poll after the last request of the closed listeners.
-    pub after_requests: Option<Stats>,
+    after_requests: Option<Stats>,
 }
 
 enum Waited {
@@ -55,8 +55,24 @@ impl<'a> Wait<'a> {
             Waited::Done(work) => Ok(work),
             Waited::TimedOut(work) => Err(Error::unfinished(format!(
                 "the time is over, and Envoy still has {work}. It runs on, closed to new connections\n  -> {}",
-                work.advice()
+                self.advice(&work)
             ))),
+        }
+    }
+
+    /// The labels of the listeners of `--keep-open` that still take requests.
+    pub fn busy_listeners(&self) -> Vec<String> {
+        match &self.after_requests {
+            Some(since) => kept_open::busy_listeners(&self.drain.plan, since, &self.latest),
+            None => Vec::new(),
+        }
+    }
+
+    fn advice(&self, work: &Work) -> &'static str {
+        if work.has_unstored_results() || self.busy_listeners().is_empty() {
+            work.advice()
+        } else {
+            "stop the callers of the listeners that stay open, and drain again"
         }
     }
 

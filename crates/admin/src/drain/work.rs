@@ -73,9 +73,13 @@ impl Work {
         self.requests > 0
     }
 
+    pub(super) const fn has_unstored_results(&self) -> bool {
+        self.writes > 0
+    }
+
     /// What to do if this is left when the time is over.
     pub const fn advice(&self) -> &'static str {
-        if self.writes > 0 {
+        if self.has_unstored_results() {
             "check that the store is reachable, and drain again. A stop would lose those results"
         } else if self.executions > 0 {
             "drain again, because a stop would leave their outcome unknown. If your service is idle, a crashed VM has left its \

@@ -40,9 +40,9 @@ pub const OBJECTIONS: [Counter; 12] = [
         name: "shadow.unchecked",
         under_enforce: "the filter could not follow these requests, so their outcome under \
             enforce is unknown",
-        advice: "repair the store. If store_errors is 0, they were answered before their bodies ended. \
-            Under a detached rule, they can also be retries after the route's timeout, or retries \
-            that failed after the first client had left",
+        advice: "unless store_errors explains them, look in the access log for requests that were \
+            answered before their bodies ended. Under a detached rule, also look for a retry after the \
+            route's timeout, and for one that failed or was too slow after the first client had left",
     },
     Counter {
         name: "shadow.several_attempts",
@@ -84,8 +84,8 @@ pub const OBJECTIONS: [Counter; 12] = [
         under_enforce: "these are retries of requests that failed, or that run inline and whose client \
             gave up. Under enforce, they get 424",
         advice: "plan to resolve such records: docs/operate/resolve.md. With `execution: \
-            detached`, a client that gives up causes none, although modules before 0.9.0 count it. \
-            If they come with restarts of your service, follow docs/operate/restart.md",
+            detached`, a client that gives up causes none, unless its route runs inline or the module \
+            is older than 0.9.0. If they come with restarts of your service, follow docs/operate/restart.md",
     },
     Counter {
         name: OVER_LIMITS,

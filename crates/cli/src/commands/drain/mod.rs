@@ -24,8 +24,8 @@ use crate::output::Output;
 /// unsafe, it changes nothing, and ends with 4.
 ///
 /// Right before it closes them, it fails Envoy's health check, so that `/ready` tells a load
-/// balancer. With a link to Redis, it does so only under the runtime key
-/// `redis.drain_close_enabled: 0`.
+/// balancer. It doesn't wait for the balancer's next check. With a link to Redis, it fails the check
+/// only under the runtime key `redis.drain_close_enabled: 0`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     idempotency drain http://127.0.0.1:9901 --stop\n  \

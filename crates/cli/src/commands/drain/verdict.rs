@@ -42,7 +42,7 @@ pub fn warnings(report: &Report) -> Vec<String> {
     }
     for listener in &report.busy_listeners {
         warnings.push(format!(
-            "the listener {listener} may still take requests, although the closed ones are idle. A stop can cut off such a \
+            "the listener {listener} may still take requests that no running request has caused. A stop can cut off such a \
              payment, and block its retries\n  -> stop its callers before the drain"
         ));
     }
