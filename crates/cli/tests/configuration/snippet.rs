@@ -117,15 +117,31 @@ fn an_envoy_takes_every_topology() {
     for (store, detached, more) in rows {
         let scratch = Scratch::new();
         let file = whole(&scratch, &plugin(store, detached), more);
-        let output = Command::new(binary())
-            .env("UPSTASH_REDIS_REST_TOKEN", "token")
-            .args(["--mode", "validate", "-l", "error", "-c", &file])
-            .output()
-            .unwrap();
-        let said = String::from_utf8_lossy(&output.stdout).into_owned()
-            + &String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{store} {more:?}\n{said}");
+
+        assert_envoy_accepts(&file, &format!("{store} {more:?}"));
     }
+}
+
+#[test]
+fn an_envoy_takes_a_timeout_whose_share_is_no_round_number() {
+    let scratch = Scratch::new();
+    let plugin = plugin("redis", false).replace("2s", "1500ms");
+
+    let file = whole(&scratch, &plugin, &["--redis", "127.0.0.1:1"]);
+
+    assert_envoy_accepts(&file, "op_timeout");
+}
+
+fn assert_envoy_accepts(file: &str, case: &str) {
+    let output = Command::new(binary())
+        .env("UPSTASH_REDIS_REST_TOKEN", "token")
+        .args(["--mode", "validate", "-l", "error", "-c", file])
+        .output()
+        .unwrap();
+
+    let said = String::from_utf8_lossy(&output.stdout).into_owned()
+        + &String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{case}\n{said}");
 }
 
 #[test]

@@ -53,7 +53,8 @@ impl From<Duration> for Seconds {
 impl fmt::Display for Seconds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Short(seconds) => write!(f, "{seconds}s"),
+            // Envoy refuses more than nine decimals, which a product such as 1.5 × 0.4 has.
+            Self::Short(seconds) => write!(f, "{}s", (seconds * 1e9).round() / 1e9),
             Self::Millis(duration) => {
                 write!(f, "{}.{:03}s", duration.as_secs(), duration.subsec_millis())
             }
