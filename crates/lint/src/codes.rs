@@ -426,7 +426,8 @@ codes! {
         meaning: "A rule matches a path, but `normalize_path`, `merge_slashes` or \
             `path_with_escaped_slashes_action` is not set, so one path has several spellings. The rule covers them \
             all, so this is a note, unless `/static/../payments` may be treated otherwise than `/payments`: its \
-            route has other settings or is not in the files, or `jwt_authn` or `rbac` in front decides by the path.",
+            route has other settings or is not in the files, `jwt_authn` or `rbac` in front decides by the path, or a \
+            scope or key has the path.",
         remedy: "Set them in the connection manager, to the values that the finding gives.",
     }
     PolicyConflict = "policy-conflict" {
@@ -627,8 +628,8 @@ codes! {
     ScopeForgeable = "scope-forgeable" {
         meaning: "A client can set a header of the `scope`, and get another caller's response. In a bootstrap, no \
             filter in front is seen to replace it in every covered request. Or `run` listens on a public address \
-            without a `trusted_proxy`. A header beside a token's `sub` or `authorization` is harmless. A mesh's \
-            resources and a `/config_dump` are not checked.",
+            without a `trusted_proxy`. A header beside `authorization`, or beside the `sub` of a single issuer, is \
+            harmless. An authorizer is trusted to always send the headers that it may send. A mesh's resources and a `/config_dump` are not checked.",
         remedy: "List the header in `internal_only_headers` and let your authentication set it, or use \
             [a token's claim](guides/payments.md#tell-callers-apart). That list spares the addresses of \
             `internal_address_config`, such as a balancer's: with that setting, remove the header in \

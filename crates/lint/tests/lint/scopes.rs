@@ -340,6 +340,29 @@ fn a_header_is_harmless_beside_one_that_always_has_the_verified_subject() {
     }
 }
 
+#[test]
+fn a_subject_tells_callers_apart_only_within_one_issuer() {
+    for (second_issuer, says) in [("login", ""), ("partner", "no filter sets")] {
+        let fields = format!(
+            "providers: {{ web: {{ issuer: login }}, app: {{ issuer: {second_issuer} }} }}"
+        );
+
+        beside(r#"{ "jwt_claim": "sub", "metadata_key": "jwt" }"#)
+            .with_first_filter("jwt", "jwt_authn.v3.JwtAuthentication", &fields)
+            .says(says);
+    }
+}
+
+#[test]
+fn a_credential_that_a_filter_replaces_tells_no_callers_apart() {
+    let one_for_all = "mutations: { request_mutations: [{ append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, \
+         header: { key: authorization, value: Bearer shop } } }] }";
+
+    beside(r#"{ "authorization": true }"#)
+        .with_first_filter("front", MUTATION, one_for_all)
+        .says("no filter sets");
+}
+
 /// A shop whose scope has this part beside its header.
 fn beside(part: &str) -> Shop {
     Shop::new().configured(r#""scope": ["#, &format!(r#""scope": [{part},"#))

@@ -85,6 +85,20 @@ fn it_is_a_warning_if_another_spelling_may_be_treated_otherwise() {
 }
 
 #[test]
+fn it_is_a_warning_if_another_spelling_has_another_record() {
+    let path = r#"{ "property": ["request", "url_path"] }"#;
+
+    for settings in [
+        format!(r#""scope": [{path},"#),
+        format!(r#""key": {{ "from": [{path}] }}, "scope": ["#),
+    ] {
+        let shop = shop_with("prefix: /payments", FORWARDS).configured(r#""scope": ["#, &settings);
+
+        assert_eq!(shop.severities(CODE), ["warning"], "{settings}");
+    }
+}
+
+#[test]
 fn it_is_a_warning_if_the_file_lacks_some_routes() {
     let shop = shop_with("prefix: /payments", FORWARDS).set("/route_config", "vhds", "{}");
 

@@ -6,7 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use idempotency::config::{Config, camel_case};
+use envoy_config::scope_parts;
+use idempotency::config::{Config, KeyPart, Rule, ScopePart, camel_case};
 use idempotency_manifest::{Node, spells_field};
 use serde_json::{Map, Value, json};
 
@@ -55,6 +56,13 @@ pub fn are_detours_harmless(site: Site<'_>) -> bool {
     if !table.lists_all_routes() || site.in_front().into_iter().any(admits_by_path) {
         return false;
     }
+    if site
+        .config
+        .active_rules()
+        .any(|rule| finds_record_by_path(rule))
+    {
+        return false;
+    }
 
     let rules = RuleSet::new(site.config);
     let mut hosts: BTreeMap<usize, Treatments> = BTreeMap::new();
@@ -74,6 +82,18 @@ pub fn are_detours_harmless(site: Site<'_>) -> bool {
     });
 
     !hosts.values().any(Treatments::differ)
+}
+
+/// Whether the path, as it is written, is a part of the rule's scope or key.
+fn finds_record_by_path(rule: &Rule) -> bool {
+    let is_path = |attribute: &[String]| {
+        attribute == ["request", "path"] || attribute == ["request", "url_path"]
+    };
+    let mut of_scope = scope_parts(rule).iter();
+    let mut of_key = rule.key_from.iter().flat_map(|source| &source.0);
+
+    of_scope.any(|part| matches!(part, ScopePart::Property(attribute) if is_path(attribute)))
+        || of_key.any(|part| matches!(part, KeyPart::Property(attribute) if is_path(attribute)))
 }
 
 /// Whether a filter asks more of some paths than of others, so that a detour may avoid it.

@@ -99,6 +99,19 @@ impl<'m> WayToFilter<'m> {
             && self.origin(header, is_reader) == HeaderOrigin::Envoy
     }
 
+    /// Whether the tokens of at most one issuer are accepted. Two issuers may give the same subject
+    /// to different callers.
+    pub fn has_one_issuer(&self) -> bool {
+        let mut issuers = BTreeSet::new();
+        for effects in &self.in_front {
+            for (name, provider) in effects.filter.jwt_providers() {
+                issuers.insert(provider.text_field("issuer").unwrap_or(name));
+            }
+        }
+
+        issuers.len() <= 1
+    }
+
     fn origin_without_copies(
         &self,
         header: &str,

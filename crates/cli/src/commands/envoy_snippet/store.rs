@@ -141,7 +141,7 @@ fn warn_of_flaws(file: &str, output: &Output) {
     if let Ok(password) = read_password(path)
         && let Some(flaw) = password_flaw(&password, Some(path))
     {
-        output.warn(&format!("{flaw}, and Envoy sends it to Redis as it is"));
+        output.warn(&format!("{flaw}, and Envoy sends it to Redis as it is. Unless that is the password, correct the file"));
     }
     if manifest::limits::read(path).is_ok_and(|password| password.ends_with(b"\n")) {
         let quoted = shlex::try_quote(file).unwrap_or(file.into());

@@ -2,7 +2,7 @@
 //!
 //! A mesh's resources don't show that way, nor does a `/config_dump`, which may be a sidecar's.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use envoy_config::run::forwarded_names;
@@ -43,10 +43,10 @@ fn check_bootstrap(manifest: &Manifest, filter: &Filter, config: &Config, report
 
     let way = WayToFilter::new(site);
     let has_internal_callers = site.manager.has_internal_callers();
-    let with_subject = rules_with_subject_header(&way, config, headers.keys());
-    let is_exposed = |rule: &Rule| !with_subject.contains(rule.name.as_str());
+    let proven = rules_that_prove_callers(&way, config, &headers);
+    let is_exposed = |rule: &Rule| !proven.contains(rule.name.as_str());
 
-    for header in headers.keys() {
+    for header in &headers {
         let is_reader = |rule: &Rule| is_exposed(rule) && headers_of(rule).contains(header);
         let Some(index) = config.rules.iter().position(|rule| is_reader(rule)) else {
             continue;
@@ -71,19 +71,34 @@ fn check_bootstrap(manifest: &Manifest, filter: &Filter, config: &Config, report
     }
 }
 
-/// The names of the rules whose scope has a header that `jwt_authn` fills with the token's subject.
-fn rules_with_subject_header<'c, 'h>(
+/// The names of the rules whose scope tells each caller from all others. With any header beside
+/// that, a client reaches only its own records.
+fn rules_that_prove_callers<'c>(
     way: &WayToFilter<'_>,
     config: &'c Config,
-    headers: impl Iterator<Item = &'h String>,
+    headers: &BTreeSet<String>,
 ) -> BTreeSet<&'c str> {
     let mut names = BTreeSet::new();
+    let mut add = |is_proven: &dyn Fn(&Rule) -> bool| {
+        let proven = config.rules.iter().filter(|rule| is_proven(rule));
+        names.extend(proven.map(|rule| rule.name.as_str()));
+    };
 
-    for header in headers {
-        let is_reader = |rule: &Rule| headers_of(rule).contains(header);
-        if way.has_claim(header, SUBJECT, is_reader) {
-            let readers = config.rules.iter().filter(|rule| is_reader(rule));
-            names.extend(readers.map(|rule| rule.name.as_str()));
+    // A filter in front may replace the clients' credentials with one for all.
+    if config.rules.iter().any(|rule| has_authorization(rule))
+        && way.origin("authorization", has_authorization) == HeaderOrigin::Client
+    {
+        add(&has_authorization);
+    }
+
+    if way.has_one_issuer() {
+        add(&has_subject);
+
+        for header in headers {
+            let is_reader = |rule: &Rule| headers_of(rule).contains(header);
+            if way.has_claim(header, SUBJECT, is_reader) {
+                add(&is_reader);
+            }
         }
     }
 
@@ -168,8 +183,14 @@ pub fn check_public_address(
     report: &mut Report,
 ) {
     let forwarded = forwarded_names(config);
+    let is_exposed = |rule: &Rule| !has_subject(rule) && !has_authorization(rule);
 
-    for (header, index) in scope_headers(config) {
+    for header in scope_headers(config) {
+        let is_reader = |rule: &Rule| is_exposed(rule) && headers_of(rule).contains(&header);
+        let Some(index) = config.rules.iter().position(|rule| is_reader(rule)) else {
+            continue;
+        };
+
         // Envoy puts the peer's address into x-forwarded-for.
         let is_exempt =
             header == "x-forwarded-for" || (skips_forwarded && forwarded.contains(header.as_str()));
@@ -204,23 +225,18 @@ fn is_public(listen: &str) -> bool {
     !host.is_empty() && !host.eq_ignore_ascii_case("localhost")
 }
 
-/// The headers of all scopes, each with the index of its first rule.
-fn scope_headers(config: &Config) -> BTreeMap<String, usize> {
-    let mut headers = BTreeMap::new();
-
-    for (index, rule) in config.rules.iter().enumerate() {
-        for header in headers_of(rule) {
-            headers.entry(header).or_insert(index);
-        }
-    }
-
-    headers
+fn scope_headers(config: &Config) -> BTreeSet<String> {
+    config
+        .rules
+        .iter()
+        .flat_map(|rule| headers_of(rule))
+        .collect()
 }
 
 /// The headers, in lower case, that name the caller of an enforced rule. A credential is meant to
 /// come from the client.
 fn headers_of(rule: &Rule) -> Vec<String> {
-    if rule.mode != Mode::Enforce || scope_parts(rule).iter().any(proves_caller) {
+    if rule.mode != Mode::Enforce {
         return Vec::new();
     }
 
@@ -232,12 +248,14 @@ fn headers_of(rule: &Rule) -> Vec<String> {
         .collect()
 }
 
-/// Whether the part tells each caller from all others. With any header beside it, a client reaches
-/// only its own records.
-fn proves_caller(part: &ScopePart) -> bool {
-    let is_subject = matches!(part, ScopePart::JwtClaim { claim, .. } if claim == SUBJECT);
+fn has_subject(rule: &Rule) -> bool {
+    let mut parts = scope_parts(rule).iter();
 
-    is_subject || *part == ScopePart::Authorization
+    parts.any(|part| matches!(part, ScopePart::JwtClaim { claim, .. } if claim == SUBJECT))
+}
+
+fn has_authorization(rule: &Rule) -> bool {
+    scope_parts(rule).contains(&ScopePart::Authorization)
 }
 
 fn header_of(part: &ScopePart) -> Option<&str> {
