@@ -2,19 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use idempotency_manifest::Manifest;
+use idempotency_manifest::{Manifest, Node};
 use idempotency_model::envoy::Cluster;
 use idempotency_model::meaning::{Area, Change};
 use serde_json::{Value, json};
 
-use super::front::{FrontFilter, items, remove_field};
+use super::front::{FrontFilter, items, may_be_on, remove_field};
 use super::mutations::NeededMutations;
 use super::needs::{
     ADDRESS, AUTHORITY, BODY, CLAIMS, Dependence, HOST, Needs, PATH, ROUTE, SCHEME, SERVER_NAME,
     STATE,
 };
 use super::steps::{Step, discovered_settings};
-use super::{authorization, tokens};
+use super::{authorization, token_providers};
 
 /// The packages of the filters that pass a request as it is, or refuse it.
 #[rustfmt::skip]
@@ -67,10 +67,30 @@ pub fn step(manifest: &Manifest, filter: &FrontFilter<'_>, needs: &mut Needs) ->
     step.needed_settings = json!([needed_settings(filter, needs), of_routes, discovered]);
     step.servers = servers(manifest, filter);
     step.released_input = released_dependence(filter, dependence, needs).map(|found| found.input);
+    if let Some(verifier) = &filter.verifier
+        && !may_be_on(&filter.entry, "/disabled")
+    {
+        needs.forget(|header| verifier.replaces(header) && !may_choose_route(manifest, header));
+    }
     if let Some(dependence) = dependence {
         add_reads(filter, dependence, needs);
     }
     Some(step)
+}
+
+/// Whether a route's condition may read this header, which Envoy does before any filter replaces it.
+fn may_choose_route(manifest: &Manifest, header: &str) -> bool {
+    let reads = |node: &Node| {
+        let conditions = node.list_at(&["match", "headers"]).iter();
+        let names = conditions.filter_map(|condition| condition.text_field("name"));
+
+        names
+            .chain(node.text_field("vhost_header"))
+            .any(|name| name.eq_ignore_ascii_case(header))
+    };
+
+    let mut places = manifest.listeners.iter().chain(&manifest.routes);
+    places.any(|place| place.node.any(&reads))
 }
 
 fn writes(filter: &FrontFilter<'_>) -> Writes {
@@ -171,7 +191,7 @@ fn needed_settings(filter: &FrontFilter<'_>, needs: &Needs) -> Value {
 
     let mut entry = filter.entry.clone();
     if filter.is_plain("jwt_authn") {
-        tokens::remove_token_checks(&mut entry);
+        token_providers::remove_token_checks(&mut entry, needs);
     }
     if filter.is_plain("basic_auth") {
         // A user's name comes from the request, and the list only says whether it is accepted.

@@ -20,6 +20,7 @@ mod sources;
 mod steps;
 mod store;
 mod succession;
+mod token_providers;
 mod tokens;
 
 use std::time::Duration;

@@ -2,7 +2,7 @@
 //!
 //! A part is a header, by its name in lower case, or one of the constants below.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use envoy_config::scope_parts;
 use idempotency::config::{AuthorityPart, Config, HostPattern, KeyPart, Rule, ScopePart};
@@ -50,6 +50,8 @@ pub struct Dependence {
 #[derive(Clone, Default)]
 pub struct Needs {
     parts: BTreeMap<String, Dependence>,
+    /// The parts that nothing but rules reads, each with the names of those.
+    readers: BTreeMap<String, BTreeSet<String>>,
     /// The dependence through a later filter that may read any part.
     any_part: Option<Dependence>,
     /// The same for one that may read any header, but no metadata.
@@ -90,6 +92,7 @@ impl Needs {
     /// What the enforced rules read.
     pub fn new(config: &Config) -> Self {
         let mut needs = Self::default();
+        let mut readers: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
 
         for rule in config.enforced_rules() {
             for (input, parts) in [
@@ -101,14 +104,33 @@ impl Needs {
                 let is_shown = true;
                 for part in parts {
                     needs.add(&part, Dependence { input, is_shown });
+                    let names = readers.entry(part_name(&part)).or_default();
+                    names.insert(rule.name.clone());
                 }
             }
         }
 
-        needs
+        Self { readers, ..needs }
+    }
+
+    /// What matters for the requests of the rules whose names pass the test.
+    pub fn of_rules(&self, is_wanted: impl Fn(&str) -> bool) -> Self {
+        let mut parts = self.parts.clone();
+        parts.retain(|part, _| {
+            let readers = self.readers.get(part);
+            readers.is_none_or(|names| names.iter().any(|name| is_wanted(name)))
+        });
+
+        Self {
+            parts,
+            readers: BTreeMap::new(),
+            ..*self
+        }
     }
 
     pub fn add(&mut self, part: &str, dependence: Dependence) {
+        self.readers.remove(&part_name(part));
+
         let known = self.parts.entry(part_name(part)).or_insert(dependence);
         *known = dependence.max(*known);
     }
@@ -121,6 +143,11 @@ impl Needs {
     /// Notes a filter that matters in this way, and may read any header.
     pub fn add_any_header(&mut self, dependence: Dependence) {
         self.any_header = self.any_header.max(Some(dependence.unshown()));
+    }
+
+    /// Notes a filter that replaces these parts, so that their earlier values don't matter.
+    pub fn forget(&mut self, is_replaced: impl Fn(&str) -> bool) {
+        self.parts.retain(|part, _| !is_replaced(part));
     }
 
     /// Whether headers matter that are not among the [`Self::named_parts`].

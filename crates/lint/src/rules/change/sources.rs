@@ -17,7 +17,7 @@ use super::front::{Front, FrontFilter, RouteSettings, items, may_be_on, text};
 use super::mutations::{FormatPiece, format_pieces, written_header};
 use super::needs::{Input, parts_of_key, parts_of_scope};
 use super::steps::{early_mutations, listed_mutations};
-use super::tokens::Verifier;
+use super::tokens::{Caller, Reader};
 use super::{describe_life, pause_advice, record_life};
 use crate::report::{Finding, Report, Severity};
 
@@ -45,9 +45,9 @@ enum Writer<'f> {
     Unknown(Value),
 }
 
-/// Follows one header of the requests with a token of one issuer.
+/// Follows one header of the requests of one caller, or of any.
 struct Trace<'f> {
-    issuer: Option<&'f str>,
+    caller: Option<Caller<'f>>,
     reads_left: usize,
 }
 
@@ -55,60 +55,73 @@ struct Trace<'f> {
 pub fn compare(old: &Front<'_>, new: &Front<'_>, report: &mut Report) -> BTreeSet<Input> {
     let before = writers(old);
     let after = writers(new);
-
-    let mut choices: Vec<_> = issuers(old)
-        .intersection(&issuers(new))
-        .copied()
-        .map(Some)
-        .collect();
-    choices.push(None);
+    let rule_count = old.config.enforced_rules().count();
 
     // A header that no new rule reads is the business of the rules' own comparison.
     let still_read = readers(new.site.config);
     let mut changed = BTreeSet::new();
 
-    for (read, rule) in readers(old.config) {
-        let (input, header) = &read;
-        let change = choices.iter().find_map(|issuer| {
-            let earlier = Trace::source_of(header, &before, *issuer)?;
-            let later = Trace::source_of(header, &after, *issuer)?;
-            is_other_value(header, &earlier, &later).then(|| describe(header, &earlier, &later))
-        });
+    for (read, rules) in readers(old.config) {
+        if !still_read.contains_key(&read) {
+            continue;
+        }
 
-        if let Some(change) = change.filter(|_| still_read.contains_key(&read)) {
-            report.push(finding(new, *input, rule, &change));
-            changed.insert(*input);
+        let (input, header) = &read;
+        for rule in &rules {
+            let reader = Reader {
+                rule: &rule.name,
+                is_like_all: rules.len() == rule_count,
+            };
+            let change = callers([old, new], reader).into_iter().find_map(|caller| {
+                let earlier = Trace::source_of(header, &before, caller)?;
+                let later = Trace::source_of(header, &after, caller)?;
+                is_other_value(header, &earlier, &later).then(|| describe(header, &earlier, &later))
+            });
+
+            if let Some(change) = change {
+                report.push(finding(new, *input, rule, &change));
+                changed.insert(*input);
+                break;
+            }
         }
     }
 
     changed
 }
 
-/// The parts of scopes and keys, each with the reader whose records live longest.
-fn readers(config: &Config) -> BTreeMap<(Input, String), &Rule> {
+/// The headers of scopes and keys, each with its readers. The one whose records live longest is first.
+fn readers(config: &Config) -> BTreeMap<(Input, String), Vec<&Rule>> {
     let mut rules: Vec<&Rule> = config.enforced_rules().collect();
     rules.sort_by_key(|rule| record_life(rule).0);
 
-    let mut readers = BTreeMap::new();
-    for rule in rules {
+    let mut readers: BTreeMap<_, Vec<&Rule>> = BTreeMap::new();
+    for rule in rules.into_iter().rev() {
         for (input, parts) in [
             (Input::Scope, parts_of_scope(rule)),
             (Input::Key, parts_of_key(rule)),
         ] {
             let headers = parts.iter().filter(|part| !part.starts_with(':'));
-            readers.extend(headers.map(|header| ((input, header.to_ascii_lowercase()), rule)));
+            let headers: BTreeSet<String> = headers.map(|name| name.to_ascii_lowercase()).collect();
+            for header in headers {
+                readers.entry((input, header)).or_default().push(rule);
+            }
         }
     }
     readers
 }
 
-fn issuers<'f>(front: &'f Front<'_>) -> BTreeSet<&'f str> {
-    let filters = front.filters.iter();
+/// The reader's callers with a token, and then `None` for any caller.
+fn callers<'f>(fronts: [&'f Front<'f>; 2], reader: Reader<'f>) -> Vec<Option<Caller<'f>>> {
+    let mut callers = Vec::new();
 
-    filters
-        .filter_map(|filter| filter.verifier.as_ref())
-        .flat_map(Verifier::issuers)
-        .collect()
+    for filter in fronts.into_iter().flat_map(|front| &front.filters) {
+        if let Some(verifier) = &filter.verifier {
+            callers.extend(verifier.callers(reader).into_iter().map(Some));
+        }
+    }
+
+    callers.push(None);
+    callers
 }
 
 /// Lists the writers in the order in which a request passes them.
@@ -159,10 +172,10 @@ impl<'f> Trace<'f> {
     fn source_of(
         header: &str,
         writers: &[Writer<'_>],
-        issuer: Option<&'f str>,
+        caller: Option<Caller<'f>>,
     ) -> Option<Vec<Piece>> {
         let mut trace = Self {
-            issuer,
+            caller,
             reads_left: MAX_READS,
         };
 
@@ -194,8 +207,8 @@ impl<'f> Trace<'f> {
     fn written_by(&self, filter: &FrontFilter<'_>, header: &str) -> Piece {
         if let Some(verifier) = &filter.verifier
             && let Some(claim) = self
-                .issuer
-                .and_then(|issuer| verifier.claim(issuer, header))
+                .caller
+                .and_then(|caller| verifier.claim(caller, header))
         {
             return Piece::Claim(claim.to_owned());
         }
@@ -274,7 +287,10 @@ fn is_other_value(header: &str, old: &[Piece], new: &[Piece]) -> bool {
     if has_common_values && old_text != new_text {
         return true;
     }
-    if old_values.is_empty() || new_values.is_empty() || old_values == new_values {
+    if old_values == new_values {
+        return placed_values(old) != placed_values(new);
+    }
+    if old_values.is_empty() || new_values.is_empty() {
         return false;
     }
 
@@ -306,6 +322,23 @@ fn split(source: &[Piece]) -> (String, BTreeSet<&Piece>) {
     }
 
     (fixed, values)
+}
+
+/// The pieces that depend on the request, in their order, each with the length of the fixed text in
+/// front of it.
+fn placed_values(source: &[Piece]) -> Vec<(usize, &Piece)> {
+    let mut offset = 0;
+    let mut values = Vec::new();
+
+    for piece in source {
+        if let Piece::Text(text) = piece {
+            offset += text.len();
+        } else {
+            values.push((offset, piece));
+        }
+    }
+
+    values
 }
 
 /// Words a change. It leaves out fixed texts, which may be a scope.

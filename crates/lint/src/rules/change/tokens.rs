@@ -1,26 +1,19 @@
 //! What `jwt_authn` does to the covered requests: which providers verify their tokens, and where
 //! those put the claims.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use idempotency::config::Config;
 use idempotency_manifest::Node;
 use idempotency_model::envoy::HttpFilter;
 use idempotency_model::envoy::spelling::with_proto_names;
-use idempotency_model::paths::first_match::{Reached, reached_entries};
-use serde_json::{Map, Value, json};
+use idempotency_model::paths::first_match::{TakenRules, reached_entries};
+use serde_json::{Value, json};
 
-use super::front::{RouteSettings, fields, items, may_be_on, remove_field, text};
-use super::needs::{CLAIMS, Dependence, Needs, PATH, STATE};
+use super::front::{RouteSettings, fields, items, may_be_on, text};
+use super::needs::{Dependence, Needs, PATH};
+use super::token_providers::{Providers, claims_by_header, needed_claims, token_headers};
 
-/// The settings of a provider that only decide whether it accepts a token.
-#[rustfmt::skip]
-const TOKEN_CHECKS: [&str; 8] = [
-    "audiences", "clock_skew_seconds", "jwt_cache_config", "local_jwks", "max_lifetime", "remote_jwks",
-    "require_expiration", "subjects",
-];
-/// The settings of a provider that write metadata, beside the one for the claims.
-const OTHER_METADATA: [&str; 2] = ["failed_status_in_metadata", "header_in_metadata"];
 /// The settings of the filter that `Verifier` reads, and those that change no covered request.
 #[rustfmt::skip]
 const KNOWN_SETTINGS: [&str; 7] = [
@@ -29,15 +22,44 @@ const KNOWN_SETTINGS: [&str; 7] = [
 
 /// A `jwt_authn` filter.
 pub struct Verifier {
-    providers: Map<String, Value>,
+    providers: Providers,
     /// Each requirement that a covered request may meet, with what selects it.
     choices: Vec<Choice>,
+    /// Whether the files show that each covered request meets one of them.
+    takes_all: bool,
 }
 
 struct Choice {
     /// The `match` of a rule, or the name by which routes ask for it. Null for all requests.
     selector: Value,
     requirement: Value,
+    reach: Reach,
+}
+
+/// The enforced rules whose requests a [`Choice`] takes.
+enum Reach {
+    Each,
+    /// At least one, but it is not known which.
+    OneOrMore,
+    Unknown,
+    Listed(TakenRules),
+}
+
+/// The rule for which a header is traced.
+#[derive(Clone, Copy)]
+pub struct Reader<'r> {
+    pub rule: &'r str,
+    /// Whether all other enforced rules read the header too.
+    pub is_like_all: bool,
+}
+
+/// Requests of a rule that have a token of one issuer.
+#[derive(Clone, Copy)]
+pub struct Caller<'v> {
+    reader: Reader<'v>,
+    issuer: &'v str,
+    /// If it is set, only the requests that this one takes.
+    choice: Option<&'v Choice>,
 }
 
 impl Verifier {
@@ -72,7 +94,11 @@ impl Verifier {
             of_routes,
             Some(RouteSettings::Alike(values)) if values.len() == 1 && !choices.is_empty()
         );
+        let mut takes_all = false;
         if !do_all_routes_choose {
+            takes_all = config.is_some()
+                && has_rule_for_all(&settings)
+                && of_routes.is_some_and(|routes| routes.values().is_empty());
             choices.extend(choices_of_rules(&settings, node.list("rules"), config));
         }
 
@@ -81,8 +107,9 @@ impl Verifier {
         }
 
         Some(Self {
-            providers: settings.get("providers")?.as_object()?.clone(),
+            providers: Providers::new(&settings)?,
             choices,
+            takes_all,
         })
     }
 
@@ -90,46 +117,34 @@ impl Verifier {
     pub fn settings(&self, needs: &Needs) -> Value {
         let mut choices = Vec::new();
         for choice in &self.choices {
-            let requirement = self.with_providers(&choice.requirement, needs);
+            let own_needs = needs.of_rules(|rule| choice.may_take(rule));
+            let requirement = self.providers.resolve(&choice.requirement, &own_needs);
             choices.push(json!([choice.selector, requirement]));
         }
 
         // Envoy may remove the client's value of a header that any provider sets.
         let removed: BTreeSet<String> = self
             .providers
-            .values()
+            .all()
             .flat_map(|provider| needed_claims(provider, needs).into_keys())
             .collect();
 
         json!([choices, removed])
     }
 
-    /// Puts into a requirement each provider's settings in place of its name.
-    fn with_providers(&self, requirement: &Value, needs: &Needs) -> Value {
-        let name = text(requirement, "/provider_name")
-            .or_else(|| text(requirement, "/provider_and_audiences/provider_name"));
-        if let Some(provider) = name.and_then(|name| self.providers.get(name)) {
-            return provider_settings(provider, needs);
-        }
+    /// Whether no covered request keeps the value with which this header reaches the filter.
+    pub fn replaces(&self, header: &str) -> bool {
+        let mut requirements = self.choices.iter().map(|choice| &choice.requirement);
 
-        let resolve = |part: &Value| self.with_providers(part, needs);
-        match requirement {
-            Value::Object(members) => members
-                .iter()
-                .map(|(name, part)| (name.clone(), resolve(part)))
-                .collect(),
-            Value::Array(parts) => parts.iter().map(resolve).collect(),
-            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
-                requirement.clone()
-            }
-        }
+        self.takes_all
+            && requirements.all(|requirement| self.providers.replace(requirement, header))
     }
 
     /// Adds the parts by which it chooses a requirement and finds a token.
     pub fn add_reads(&self, dependence: Dependence, needs: &mut Needs) {
         let mut parts = vec![PATH, "authorization"];
 
-        for provider in self.providers.values() {
+        for provider in self.providers.all() {
             parts.extend(token_headers(provider));
             parts.extend(provider.get("from_cookies").map(|_| "cookie"));
         }
@@ -143,43 +158,93 @@ impl Verifier {
         }
     }
 
-    /// The issuers of the tokens of covered requests.
-    pub fn issuers(&self) -> BTreeSet<&str> {
-        let providers = self.used_providers().into_iter();
+    /// The callers that the files show the rule to have.
+    pub fn callers<'v>(&'v self, reader: Reader<'v>) -> Vec<Caller<'v>> {
+        let mut callers = Vec::new();
 
-        providers.map(|(issuer, _)| issuer).collect()
+        for choice in self.choices.iter().filter(|choice| choice.takes(reader)) {
+            for (issuer, _) in self.providers.named_in(&choice.requirement) {
+                let caller = |choice| Caller {
+                    reader,
+                    issuer,
+                    choice,
+                };
+
+                callers.push(caller(None));
+                if choice.depends_only_on_path() {
+                    callers.push(caller(Some(choice)));
+                }
+            }
+        }
+
+        callers
     }
 
-    /// The claim that a token of this issuer puts into the header, if there is exactly one.
-    pub fn claim(&self, issuer: &str, header: &str) -> Option<&str> {
+    /// The claim that the caller's token puts into the header, if the files show exactly one.
+    pub fn claim(&self, caller: Caller<'_>, header: &str) -> Option<&str> {
         let mut claims = BTreeSet::new();
 
-        for (other, provider) in self.used_providers() {
-            if other == issuer {
-                let setting = claims_by_header(provider).filter(|(name, _)| name == header);
-                claims.extend(setting.map(|(_, claim)| claim));
+        for choice in self.choices_of(caller)? {
+            for (issuer, provider) in self.providers.named_in(&choice.requirement) {
+                if issuer == caller.issuer {
+                    let setting = claims_by_header(provider).filter(|(name, _)| name == header);
+                    claims.extend(setting.map(|(_, claim)| claim));
+                }
             }
         }
 
         claims.pop_first().filter(|_| claims.is_empty())
     }
 
-    /// The providers that a requirement names, each with its issuer, or else its name.
-    fn used_providers(&self) -> Vec<(&str, &Value)> {
-        let names: BTreeSet<&str> = self
-            .choices
-            .iter()
-            .flat_map(|choice| fields(&choice.requirement, "provider_name"))
-            .filter_map(Value::as_str)
-            .collect();
+    /// Those that may take the caller's requests. `None` unless one is known to verify the token.
+    fn choices_of(&self, caller: Caller<'_>) -> Option<Vec<&Choice>> {
+        let mut choices: Vec<&Choice> = self.choices.iter().collect();
+        choices.retain(|choice| choice.may_take(caller.reader.rule));
 
-        let mut used = Vec::new();
-        for name in names {
-            if let Some(provider) = self.providers.get(name) {
-                used.push((text(provider, "/issuer").unwrap_or(name), provider));
-            }
+        let has_issuer = |choice: &Choice| {
+            let providers = self.providers.named_in(&choice.requirement);
+            providers.iter().any(|(issuer, _)| *issuer == caller.issuer)
+        };
+
+        let Some(chosen) = caller.choice else {
+            let is_verified = choices
+                .iter()
+                .any(|choice| choice.takes(caller.reader) && has_issuer(choice));
+            return is_verified.then_some(choices);
+        };
+        if let Some(own) = choices.iter().find(|own| std::ptr::eq(**own, chosen)) {
+            return Some(vec![*own]);
         }
-        used
+
+        // The choice is another filter's, so any of these may take its requests.
+        let is_verified = self.takes_all && choices.iter().copied().all(has_issuer);
+        is_verified.then_some(choices)
+    }
+}
+
+impl Choice {
+    fn may_take(&self, rule: &str) -> bool {
+        match &self.reach {
+            Reach::Each | Reach::OneOrMore | Reach::Unknown => true,
+            Reach::Listed(rules) => rules.contains_key(rule),
+        }
+    }
+
+    /// Whether the files show that it takes requests of the reader.
+    fn takes(&self, reader: Reader<'_>) -> bool {
+        match &self.reach {
+            Reach::Each => true,
+            Reach::OneOrMore => reader.is_like_all,
+            Reach::Unknown => false,
+            Reach::Listed(rules) => rules.get(reader.rule) == Some(&true),
+        }
+    }
+
+    /// With any other condition, it may be meant for clients that have sent nothing yet.
+    fn depends_only_on_path(&self) -> bool {
+        let has = |name: &str| self.selector.get(name).is_some();
+
+        self.selector.is_object() && !has("headers") && !has("query_parameters")
     }
 }
 
@@ -202,123 +267,74 @@ fn choices_of_routes(settings: &Value, of_routes: Option<&RouteSettings>) -> Vec
         .map(|(name, requirement)| Choice {
             selector: json!(name),
             requirement: requirement.clone(),
+            reach: match of_routes {
+                Some(RouteSettings::Alike(values)) if values.len() == 1 => Reach::Each,
+                Some(_) => Reach::OneOrMore,
+                None => Reach::Unknown,
+            },
         })
         .collect()
 }
 
 /// The filter's `rules` that may take a covered request.
 fn choices_of_rules(settings: &Value, rules: &[Node], config: Option<&Config>) -> Vec<Choice> {
-    let reached = match config {
-        Some(config) => reached_entries(rules, config),
-        None => Reached {
-            entries: rules.iter().collect(),
-            takes_all: false,
-        },
+    let mut takes_all = false;
+    let reached: Vec<(&Node, Option<TakenRules>)> = match config {
+        Some(config) => {
+            let reached = reached_entries(rules, config);
+            takes_all = reached.takes_all;
+
+            let entries = reached.entries.into_iter();
+            entries.map(|(rule, taken)| (rule, Some(taken))).collect()
+        }
+        None => rules.iter().map(|rule| (rule, None)).collect(),
     };
 
     let mut choices = Vec::new();
-    for rule in reached.entries.into_iter().map(with_proto_names) {
+    for (rule, taken) in reached {
+        let rule = with_proto_names(rule);
         let requirement = match text(&rule, "/requirement_name") {
             Some(name) => settings
                 .get("requirement_map")
                 .and_then(|map| map.get(name)),
             None => rule.get("requires"),
         };
+        let selector = rule.get("match").cloned().unwrap_or_default();
+        let reach = match taken {
+            Some(taken) => Reach::Listed(taken),
+            None if rules.len() == 1 || matches_all(&selector) => Reach::OneOrMore,
+            None => Reach::Unknown,
+        };
+
         choices.push(Choice {
-            selector: rule.get("match").cloned().unwrap_or_default(),
+            selector,
             requirement: requirement.cloned().unwrap_or_default(),
+            reach,
         });
     }
 
     // If all rules agree, it doesn't matter which of them takes a request.
     if let Some(first) = choices.first().map(|choice| choice.requirement.clone())
-        && reached.takes_all
+        && takes_all
         && choices.iter().all(|choice| choice.requirement == first)
     {
         return vec![Choice {
             selector: Value::Null,
             requirement: first,
+            reach: Reach::Each,
         }];
     }
 
     choices
 }
 
-/// A provider without the settings that change no needed part.
-fn provider_settings(provider: &Value, needs: &Needs) -> Value {
-    let mut unneeded = Vec::from(TOKEN_CHECKS);
-    unneeded.push("claim_to_headers");
-
-    if needs.of_parts(&[STATE]).is_none() {
-        unneeded.extend(OTHER_METADATA);
-    }
-    if needs.of_parts(&[CLAIMS, STATE]).is_none() {
-        unneeded.extend(["normalize_payload_in_metadata", "payload_in_metadata"]);
-    }
-    if text(provider, "/forward_payload_header")
-        .is_none_or(|header| needs.of_header(header).is_none())
-    {
-        unneeded.extend(["forward_payload_header", "pad_forward_payload_header"]);
-    }
-
-    // Without `forward`, it removes the token from where it has found it.
-    let mut places = token_headers(provider).chain(["authorization"]);
-    let is_token_needed = provider.get("from_params").is_some()
-        || provider.get("from_cookies").is_some()
-        || places.any(|header| needs.of_header(header).is_some());
-    if !is_token_needed || !may_be_on(provider, "/forward") {
-        unneeded.push("forward");
-    }
-
-    let mut settings = provider.clone();
-    for name in unneeded {
-        remove_field(&mut settings, &format!("/{name}"));
-    }
-    json!([settings, needed_claims(provider, needs)])
+/// Whether the `match` of a rule takes all requests.
+fn matches_all(selector: &Value) -> bool {
+    *selector == json!({ "prefix": "/" })
 }
 
-/// The entries of `claim_to_headers` without their headers, by the needed header that they set.
-fn needed_claims(provider: &Value, needs: &Needs) -> BTreeMap<String, Vec<Value>> {
-    let mut claims: BTreeMap<String, Vec<Value>> = BTreeMap::new();
+fn has_rule_for_all(settings: &Value) -> bool {
+    let rules = items(settings, "/rules").iter();
 
-    for entry in items(provider, "/claim_to_headers") {
-        let header = text(entry, "/header_name").unwrap_or_default();
-        if needs.of_header(header).is_some() {
-            let mut claim = entry.clone();
-            remove_field(&mut claim, "/header_name");
-            claims
-                .entry(header.to_ascii_lowercase())
-                .or_default()
-                .push(claim);
-        }
-    }
-
-    claims
-}
-
-/// Each header, in lower case, with the claim that a provider puts into it.
-fn claims_by_header(provider: &Value) -> impl Iterator<Item = (String, &str)> {
-    items(provider, "/claim_to_headers")
-        .iter()
-        .filter_map(|entry| {
-            let header = text(entry, "/header_name")?.to_ascii_lowercase();
-            Some((header, text(entry, "/claim_name")?))
-        })
-}
-
-fn token_headers(provider: &Value) -> impl Iterator<Item = &str> {
-    let places = items(provider, "/from_headers").iter();
-
-    places.filter_map(|place| text(place, "/name"))
-}
-
-/// Removes the checks of tokens from the entry of a `jwt_authn` that is no [`Verifier`].
-pub fn remove_token_checks(entry: &mut Value) {
-    let Some(Value::Object(providers)) = entry.pointer_mut("/typed_config/providers") else {
-        return;
-    };
-
-    for provider in providers.values_mut().filter_map(Value::as_object_mut) {
-        provider.retain(|field, _| !TOKEN_CHECKS.contains(&field.as_str()));
-    }
+    rules.filter_map(|rule| rule.get("match")).any(matches_all)
 }

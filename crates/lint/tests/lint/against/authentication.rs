@@ -10,18 +10,18 @@ use super::summary;
 use crate::Scratch;
 use crate::harness::Check;
 
-const ERROR: &str = "error changed-scope";
+pub const ERROR: &str = "error changed-scope";
 
-fn provider(issuer: &str, header: &str, claim: &str) -> Value {
+pub fn provider(issuer: &str, header: &str, claim: &str) -> Value {
     json!({ "issuer": issuer, "claim_to_headers": [{ "header_name": header, "claim_name": claim }] })
 }
 
-fn requirement(prefix: &str, provider: &str) -> Value {
+pub fn requirement(prefix: &str, provider: &str) -> Value {
     json!({ "match": { "prefix": prefix }, "requires": { "provider_name": provider } })
 }
 
 /// A `jwt_authn` that puts the claim `sub` into `x-account`, with this patch.
-fn verifier(patch: &Value) -> Value {
+pub fn verifier(patch: &Value) -> Value {
     let mut settings = json!({
         "providers": { "login": provider("a", "x-account", "sub"), "staff": provider("b", "x-account", "id") },
         "rules": [requirement("/admin", "staff"), requirement("/", "login")],
@@ -31,7 +31,7 @@ fn verifier(patch: &Value) -> Value {
     filter("jwt_authn", "JwtAuthentication", settings)
 }
 
-fn authorizer(patch: &Value) -> Value {
+pub fn authorizer(patch: &Value) -> Value {
     let headers = json!({ "patterns": [{ "exact": "x-account" }] });
     let mut settings = json!({ "http_service": {
         "server_uri": { "cluster": "authorizer", "timeout": "1s" },
@@ -42,7 +42,7 @@ fn authorizer(patch: &Value) -> Value {
     filter("ext_authz", "ExtAuthz", settings)
 }
 
-fn file(in_front: &[&Value]) -> Value {
+pub fn file(in_front: &[&Value]) -> Value {
     bootstrap(&by_account(), in_front, &json!({}))
 }
 
@@ -95,9 +95,11 @@ fn a_mutation_is_an_error_if_the_files_show_another_value() {
     let claim = |name: &str| format!("%DYNAMIC_METADATA(envoy.filters.http.jwt_authn:jwt:{name})%");
 
     #[rustfmt::skip]
-    let rows: [(&str, &str, &str, &str); 8] = [
+    let rows: [(&str, &str, &str, &str); 10] = [
         ("%REQ(x-a)%", "%REQ(x-b)%", ERROR, "from the header x-b in place of the header x-a"),
         ("%REQ(x-a)%", "%REQ(x-a)%/%REQ(x-b)%", ERROR, "x-account"),
+        ("%REQ(x-a)%/%REQ(x-b)%", "%REQ(x-b)%/%REQ(x-a)%", ERROR, "x-account"),
+        ("-%REQ(x-a)%", "%REQ(x-a)%-", ERROR, "gives x-account another value"),
         ("one", "two", ERROR, "gives x-account another value"),
         (&claim("sub"), &claim("email"), ERROR, "the claim email"),
         ("%REQ(x-a)%", &claim("sub"), SCOPE, "sets-x-account"),

@@ -8,6 +8,7 @@ mod listeners;
 mod rules;
 mod settings;
 mod spellings;
+mod tokens;
 mod truth;
 
 use serde_json::Value;
