@@ -17,5 +17,6 @@ pub mod path_set;
 pub mod route_index;
 pub mod route_match;
 pub mod route_table;
+pub mod router;
 pub mod search;
 pub mod trie;

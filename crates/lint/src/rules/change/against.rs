@@ -1,13 +1,18 @@
 //! `validate --against`: pairs the filters with those that they replace, and reports what the
 //! change does to retries.
 
+mod chain_moves;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
+use std::rc::Rc;
 
 use idempotency::config::{self, Config};
 use idempotency_manifest::{Filter, Host, InputError, Manifest, Set, Span};
 use idempotency_model::envoy::{ConnectionManager, HttpFilter, Site};
 
+use self::chain_moves::ChainPlace;
+use super::chains::Chains;
 use super::{Change, Deployment, Kind, Version, listener, route_choices};
 use crate::codes::Code;
 use crate::report::{Finding, Report, Severity};
@@ -23,6 +28,8 @@ struct Instance<'a> {
     filter: &'a Filter,
     /// `None` if the configuration is invalid.
     config: Option<Config>,
+    /// `None` unless the files show its listener.
+    chain: Option<ChainPlace<'a>>,
 }
 
 /// The indexes of an old filter and of the new one that replaces it.
@@ -60,7 +67,7 @@ pub fn check(
     reports: &mut [Report],
 ) {
     let old = instances(old);
-    let removed = report_removals(new, &old, reports);
+    let mut removed = report_removals(new, &old, reports);
     let new = instances(new);
     let pairs = pair_filters(&old, &new);
 
@@ -75,7 +82,10 @@ pub fn check(
         }
     }
 
-    warn_of_unpaired_new(&old, &new, &pairs, reports);
+    let moves = chain_moves::report(&old, &new, &pairs, reports);
+    removed.extend(moves.iter().map(|moved| moved.old));
+
+    warn_of_unpaired_new(&old, &new, &(&pairs | &moves), reports);
     if let Some(report) = reports.first_mut() {
         warn_of_unpaired_old(&old, &pairs, &removed, report);
     }
@@ -194,6 +204,8 @@ fn warn_of_unpaired_old(
 }
 
 fn instances(set: &Set) -> Vec<Instance<'_>> {
+    let mut listeners: BTreeMap<(usize, &str), Rc<Chains>> = BTreeMap::new();
+
     set.filters()
         .map(|found| Instance {
             file: found.file,
@@ -201,6 +213,7 @@ fn instances(set: &Set) -> Vec<Instance<'_>> {
             manifest: found.manifest,
             filter: found.filter,
             config: config::load(&found.filter.plugin.json).ok(),
+            chain: ChainPlace::new(found.group, found.manifest, found.filter, &mut listeners),
         })
         .collect()
 }
@@ -244,6 +257,12 @@ impl Instance<'_> {
         }
     }
 
+    /// Its name, its listener and the condition of its filter chain.
+    fn chain_key(&self) -> Option<String> {
+        let condition = self.chain.as_ref()?.condition()?;
+        Some(format!("{} {} {condition}", self.name(), self.location()))
+    }
+
     /// The sorted names of the rules, as one string. `None` if the configuration is invalid.
     fn rule_names(&self) -> Option<String> {
         let rules = &self.config.as_ref()?.rules;
@@ -253,7 +272,15 @@ impl Instance<'_> {
 }
 
 /// What an old and a new filter may have in common, from the closest match to the loosest.
-const PAIRING_KEYS: [fn(&Instance<'_>) -> Option<String>; 6] = [
+const PAIRING_KEYS: [fn(&Instance<'_>) -> Option<String>; 8] = [
+    |instance| {
+        Some(format!(
+            "{} {}",
+            instance.chain_key()?,
+            instance.rule_names()?
+        ))
+    },
+    |instance| instance.chain_key(),
     |instance| {
         Some(format!(
             "{} {} {}",
@@ -408,11 +435,11 @@ fn report_changes(
         findings.extend(of_listener.findings);
 
         // An error takes the place of the warnings with its code.
-        let errors = route_choices::compare(old, new);
-        if !errors.is_empty() {
+        let of_routes = route_choices::compare(old, new);
+        if of_routes.iter().any(|it| it.severity == Severity::Error) {
             findings.retain(|finding| finding.code != Code::ChangedRoute);
-            findings.extend(errors);
         }
+        findings.extend(of_routes);
     }
 
     for finding in findings {

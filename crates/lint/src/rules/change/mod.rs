@@ -4,6 +4,7 @@
 pub mod against;
 mod authorization;
 mod browsers;
+mod chains;
 mod deployment;
 mod filter_steps;
 mod front;
@@ -15,6 +16,8 @@ mod mutations;
 mod needs;
 mod protect;
 mod route_choices;
+mod route_inputs;
+mod route_moves;
 mod rule;
 mod sources;
 mod steps;

@@ -2,16 +2,17 @@
 
 use idempotency::config::{Config, Mode, Rule};
 use idempotency_manifest::Node;
-use idempotency_model::envoy::Site;
+use idempotency_model::envoy::{Levels, Route, Site};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table::{self, VisitedRoute};
+use idempotency_model::paths::route_table;
 
-use super::{Kind, describe_life, pause_advice, rule};
+use super::{Kind, describe_life, pause_advice, route_moves, rule};
 use crate::codes::Code;
 use crate::report::{Finding, Severity};
 
 /// What a route does in place of leaving the choice to the rules' `match`.
-enum Choice<'m> {
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Choice<'m> {
     /// It switches the filter off, by its metadata or its `typed_per_filter_config`.
     NoRule,
     Rule(&'m str),
@@ -19,8 +20,8 @@ enum Choice<'m> {
 
 /// Returns an error for each new route whose choice loses the records of an old rule.
 ///
-/// If an old route has made a choice too, the same requests may have taken that one. The files then
-/// prove nothing, and other comparisons warn.
+/// If an old route has made a choice too, the same requests may have taken that one. Then
+/// [`route_moves`] compares request by request.
 pub fn compare(old: Site<'_>, new: Site<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     let (Some(before), Some(after)) = (
@@ -32,14 +33,14 @@ pub fn compare(old: Site<'_>, new: Site<'_>) -> Vec<Finding> {
 
     let rules = RuleSet::enforced(old.config);
     if has_choice(old, &before.node, &rules) {
-        return findings;
+        return Vec::from_iter(route_moves::compare(old, new, [&before, &after]));
     }
 
     // `--skip-uncovered` switches the filter off where a rule has gone, which has its own finding.
     let new_rules = RuleSet::enforced(new.config);
 
     route_table::walk(&after.node, old.config, |visited| {
-        if let Some(choice) = choice(new, visited)
+        if let Some(choice) = choice(new, &visited.levels)
             && let (Overlap::Yes, Some(rule)) = visited.find_by_match(&rules)
             && visited.find_by_match(&new_rules).0 == Overlap::Yes
             && visited.route().action().is_some()
@@ -67,17 +68,18 @@ fn has_choice(site: Site<'_>, table: &Node, rules: &RuleSet<'_>) -> bool {
     let mut has_choice = false;
 
     route_table::walk(table, site.config, |visited| {
-        has_choice |=
-            choice(site, visited).is_some() && visited.find_by_match(rules).0 != Overlap::No;
+        has_choice |= choice(site, &visited.levels).is_some()
+            && visited.find_by_match(rules).0 != Overlap::No;
     });
     has_choice
 }
 
-fn choice<'m>(site: Site<'_>, visited: &VisitedRoute<'_, 'm>) -> Option<Choice<'m>> {
-    let route = visited.route();
+pub fn choice<'m>(site: Site<'_>, levels: &Levels<'m>) -> Option<Choice<'m>> {
+    let route = Route::from(levels[0]);
+    let runs = site.entry().is_none_or(|entry| entry.is_enabled(levels));
     let obeys_metadata = site.config.route_metadata;
 
-    if !visited.runs(site.entry()) || (obeys_metadata && route.is_off()) {
+    if !runs || (obeys_metadata && route.is_off()) {
         return Some(Choice::NoRule);
     }
     route
@@ -94,14 +96,18 @@ fn harm(choice: &Choice<'_>, old: &Rule, config: &Config) -> Option<(String, &'s
     };
 
     let named = config.rules.iter().find(|rule| rule.name == *name)?;
-    let loses_records = |kind: Kind| matches!(kind, Kind::Scope | Kind::Namespace | Kind::Key);
-    let changes = rule::compare(old, Some(named));
-    let is_harmful = named.mode != Mode::Enforce
-        || changes
-            .iter()
-            .any(|change| change.is_certain && loses_records(change.kind));
+    let is_harmful = named.mode != Mode::Enforce || !keeps_records(old, named);
 
     // A change of the rule itself has its own finding.
     let undo = "enforce that rule, with the same scope, namespace and key";
     (is_harmful && named.name != old.name).then(|| (format!("names the rule {name}"), undo))
+}
+
+/// Whether `new` may find the records of `old`.
+pub fn keeps_records(old: &Rule, new: &Rule) -> bool {
+    let loses_records = |kind: Kind| matches!(kind, Kind::Scope | Kind::Namespace | Kind::Key);
+
+    !rule::compare(old, Some(new))
+        .iter()
+        .any(|change| change.is_certain && loses_records(change.kind))
 }

@@ -11,11 +11,12 @@ use idempotency_model::envoy::{ConnectionManager, Site, find_all};
 use serde_json::{Value, json};
 
 use super::filter_steps;
-use super::front::{Front, items, text};
+use super::front::{Front, RouteSettings, items, text};
 use super::mutations::NeededMutations;
 use super::needs::{
     ADDRESS, AUTHORITY, Dependence, HOST, Input, Needs, PATH, ROUTE, SCHEME, SERVER_NAME, STATE,
 };
+use super::route_inputs::RouteInputs;
 
 /// What depends on who Envoy takes for the client, and whether it trusts that one.
 #[rustfmt::skip]
@@ -105,10 +106,23 @@ pub fn list(front: &Front<'_>) -> Vec<Step> {
     let mut needs = Needs::new(front.config);
     let mut steps = Vec::new();
 
-    for filter in front.filters.iter().rev() {
-        steps.extend(filter_steps::step(site.manifest, filter, &mut needs));
+    let mut route_inputs = RouteInputs::new(front);
+    if route_inputs.decide_rule {
+        let (input, is_shown) = (Input::Rule, true);
+        route_inputs.add_to(&mut needs, Dependence { input, is_shown });
     }
 
+    for filter in front.filters.iter().rev() {
+        let step = filter_steps::step(site.manifest, filter, &mut needs);
+        if let Some(dependence) = step.as_ref().and_then(|step| step.dependence)
+            && matches!(filter.of_routes, RouteSettings::Different(_))
+        {
+            route_inputs.add_to(&mut needs, dependence);
+        }
+        steps.extend(step);
+    }
+
+    steps.extend(route_inputs.host_steps(front));
     steps.extend(route_step(tables, &needs));
 
     for extension in early_mutations(site).rev() {

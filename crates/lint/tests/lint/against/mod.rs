@@ -5,6 +5,7 @@ mod authentication;
 mod files;
 mod growth;
 mod listeners;
+mod moves;
 mod rules;
 mod settings;
 mod spellings;
