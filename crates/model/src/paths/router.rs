@@ -5,14 +5,11 @@ use std::collections::BTreeSet;
 use idempotency::config::Config;
 use idempotency::http::authority::split_port;
 
-use super::overlap::Requests;
+use super::overlap::{Requests, RoutePath};
 use super::path_set::{PathSet, Shared};
 use super::route_match::MatchReader;
 use super::trie::{Hosts, Trie};
-use crate::envoy::{Levels, RouteTable};
-
-/// An earlier route may take exactly a sample, but not a longer path.
-const SUFFIXES: [&str; 3] = ["", "/0", "0"];
+use crate::envoy::{Levels, Route, RouteTable};
 
 /// The listed routes of a table.
 pub struct Router<'m> {
@@ -156,15 +153,24 @@ impl<'c> RulePaths<'c> {
 
     /// Makes up paths that a route of these hosts shares with a rule. `None` if that is too complex.
     pub fn samples(&self, hosts: [&HostRoutes<'_>; 2]) -> Option<BTreeSet<String>> {
+        let all_paths = PathSet::from_route(RoutePath::Any, false);
         let mut samples = BTreeSet::new();
 
         for route in hosts.into_iter().flat_map(|host| &host.routes) {
             let paths = &route.requests.paths;
+
+            // A route that names its rule may have requests of it on any path.
+            if Route::from(route.levels[0]).named_rule().is_some()
+                && let Shared::Path(path) = paths.shared_with(&all_paths, &self.index).ok()?
+            {
+                samples.extend(with_suffixes(&path));
+            }
+
             let add_shared = |position: usize| {
                 let rule = self.sets.get(position);
                 let shared = rule.map(|rule| paths.shared_with(rule, &self.index));
                 if let Some(Ok(Shared::Path(path))) = &shared {
-                    samples.extend(SUFFIXES.map(|suffix| format!("{path}{suffix}")));
+                    samples.extend(with_suffixes(path));
                 }
                 matches!(shared, Some(Err(_)))
             };
@@ -178,4 +184,9 @@ impl<'c> RulePaths<'c> {
         }
         Some(samples)
     }
+}
+
+/// An earlier route may take exactly a sample, but not a longer path.
+fn with_suffixes(path: &str) -> [String; 3] {
+    ["", "/0", "0"].map(|suffix| format!("{path}{suffix}"))
 }

@@ -60,6 +60,12 @@ pub fn compare(old: Site<'_>, new: Site<'_>) -> Vec<Finding> {
         }
     });
 
+    // Such a route gives its rule requests that no `match` has.
+    let names_rule = |node: &Node| Route::from(node).named_rule().is_some();
+    if findings.is_empty() && before.node.any(&names_rule) {
+        findings.extend(route_moves::compare(old, new, [&before, &after]));
+    }
+
     findings
 }
 

@@ -67,6 +67,21 @@ fn a_renamed_domain_leaves_its_payments_to_another_virtual_host() {
 }
 
 #[test]
+fn a_renamed_domain_takes_a_request_from_the_route_that_names_its_rule() {
+    let on = |domain: &str| {
+        let mut naming = route("/checkout", None);
+        naming["metadata"] = json!({ "filter_metadata": { "idempotency": { "rule": "pay" } } });
+
+        let mut table = two_hosts(domain, &route("/", None));
+        table["virtual_hosts"][0]["routes"] = json!([naming]);
+        file(&table)
+    };
+
+    let example = "shop.test/checkout";
+    assert_found(on("shop.test"), on("www.shop.test"), ERROR, example);
+}
+
+#[test]
 fn what_chooses_between_routes_that_differ_is_an_input() {
     let rest = route("/", None);
 
