@@ -41,6 +41,8 @@ pub struct Edit {
     pub path: Option<String>,
     /// More flags of `envoy-snippet`.
     pub flags: String,
+    /// What the running files have in place of this edit, if they differ from `shop.yaml`.
+    pub before: Option<Box<Self>>,
 
     // Merge patches. `jwt`, `http` and `grpc` are for the authentication of that kind.
     listener: Option<Value>,

@@ -219,3 +219,23 @@
 - name: a route that switches the filter off
   is_shown: true
   route: { match: { prefix: /payments }, route: { cluster: shop }, metadata: { filter_metadata: { idempotency: { "off": true } } } }
+
+# A last route switches the filter off for all that the earlier ones leave.
+- name: the route of payments is deleted
+  behind: [jwt]
+  is_shown: true
+  before: &with_exempt_rest
+    host:
+      routes:
+      - &payments { match: { prefix: /payments }, route: { cluster: shop } }
+      - &exempt_rest { match: { prefix: / }, route: { cluster: shop }, metadata: { filter_metadata: { idempotency: { "off": true } } } }
+  host: { routes: [*exempt_rest] }
+- name: the route of payments moves to the end
+  behind: [grpc]
+  is_shown: true
+  before: *with_exempt_rest
+  host: { routes: [*exempt_rest, *payments] }
+- name: a route to a new service, in front of the exempt rest
+  behind: [jwt]
+  before: *with_exempt_rest
+  host: { routes: [*payments, { match: { prefix: /search }, route: { cluster: second } }, *exempt_rest] }

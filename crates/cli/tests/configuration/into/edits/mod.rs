@@ -58,13 +58,19 @@ async fn behind_ext_authz_the_comparison_says_what_an_edit_does_to_a_retry() {
 async fn assert_verdicts_hold(kinds: [Authentication; 2]) {
     let servers = Servers::start().await;
     let edits = Edit::all(&servers);
-    let running = kinds.map(|kind| protect(&Edit::default(), kind, "", &servers).1);
+    let unedited = kinds.map(|kind| protect(&Edit::default(), kind, "", &servers).1);
+    let mut running = Vec::from(unedited);
 
     let mut cases = Vec::new();
     for (index, authentication) in kinds.into_iter().enumerate() {
-        let old = running[index].to_string();
-
         for edit in edits.iter().filter(|edit| edit.is_behind(authentication)) {
+            let mut index = index;
+            if let Some(before) = &edit.before {
+                index = running.len();
+                running.push(protect(before, authentication, "", &servers).1);
+            }
+
+            let old = running[index].to_string();
             let (verdict, protected) = protect(edit, authentication, &old, &servers);
             cases.push(Case {
                 edit,
