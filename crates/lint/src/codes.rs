@@ -128,8 +128,9 @@ codes! {
             [stop new requests until retries end](operate/upgrade.md#change-the-configuration).",
     }
     ChangedRoute = "changed-route" {
-        meaning: "With `--against`: a route's metadata or `route_metadata` changes, a route switches the \
-            filter off, or the listener changes a port that a rule names. Retries of earlier requests may get another rule, or none. Or a detached route runs inline, \
+        meaning: "With `--against`: a route's metadata or `route_metadata` changes, covered requests move to a \
+            route that switches the filter off or chooses another rule, or the listener changes a header, host or port that \
+            chooses the rule. Retries of earlier requests may get another rule, or none. Or a detached route runs inline, \
             where the retry of a client that gave up gets 424. Or `envoy-snippet` would replace a bootstrap without `--into`.",
         remedy: "Give the new rule the [same \
             settings](operate/upgrade.md#change-the-configuration) as the former one. For an \
