@@ -7,6 +7,7 @@
 //! them, [`paths`] says which requests a route takes, and [`meaning`] what a detached request
 //! loses.
 
+pub mod automaton;
 pub mod entries;
 pub mod envoy;
 pub mod execution;

@@ -3,7 +3,7 @@
 use idempotency_manifest::Node;
 
 use super::StringMatcher;
-use crate::paths::automaton::Automaton;
+use crate::automaton::Automaton;
 
 view! {
     /// The `stats_matcher` of a bootstrap.

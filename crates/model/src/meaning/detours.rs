@@ -56,11 +56,7 @@ pub fn are_detours_harmless(site: Site<'_>) -> bool {
     if !table.lists_all_routes() || site.in_front().into_iter().any(admits_by_path) {
         return false;
     }
-    if site
-        .config
-        .active_rules()
-        .any(|rule| finds_record_by_path(rule))
-    {
+    if site.config.active_rules().any(finds_record_by_path) {
         return false;
     }
 

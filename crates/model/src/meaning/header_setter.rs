@@ -7,8 +7,8 @@ use super::gap::Gap;
 use super::jwt_rules::JwtRules;
 use super::lua_writes::always_replaces;
 use super::request_changes::RequestChanges;
+use crate::automaton::Automaton;
 use crate::envoy::{HttpFilter, Route, RouteLevel, StringMatcher, is_on};
-use crate::paths::automaton::Automaton;
 use crate::paths::overlap::RuleSet;
 
 const LENIENT_SETTINGS: [&str; 5] = [

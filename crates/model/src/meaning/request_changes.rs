@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use idempotency_manifest::Node;
 
+use crate::automaton::Automaton;
 use crate::envoy::{HttpFilter, RouteTable, StringMatcher, find_all};
-use crate::paths::automaton::Automaton;
 
 pub(crate) struct RequestChanges<'m> {
     pub filter: HttpFilter<'m>,

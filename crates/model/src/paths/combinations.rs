@@ -16,7 +16,7 @@ use regex_automata::MatchKind;
 use regex_automata::dfa::dense;
 use regex_automata::util::primitives::StateID;
 
-use super::automaton::{Automaton, MAX_AUTOMATON_BYTES, TooComplex};
+use crate::automaton::{Automaton, MAX_AUTOMATON_BYTES, TooComplex};
 
 /// The memory limit of all automata together, in bytes. One that fails counts with its limit.
 pub const MAX_TOTAL_AUTOMATON_BYTES: usize = 32 * MAX_AUTOMATON_BYTES;

@@ -4,10 +4,9 @@
 //! [`path_set::PathSet`]. Their *outlines*, `/pay…` and `/payments/…/`, meet in a [`trie::Trie`],
 //! so the two are worth comparing. A *sample* such as `/payments/0` is in both sets, so the
 //! [`overlap::Overlap`] is certain. Where samples don't decide, [`search`] runs the two
-//! [`automaton`]s together. [`route_table`] asks this for each route of a table, and
+//! [automata](crate::automaton) together. [`route_table`] asks this for each route of a table, and
 //! [`combinations`] compares many rules at once.
 
-pub mod automaton;
 pub mod combinations;
 pub mod first_match;
 mod mesh_match;

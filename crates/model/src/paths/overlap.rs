@@ -9,9 +9,9 @@ use std::collections::HashMap;
 
 use idempotency::config::{Config, HostPattern, Mode, Rule};
 
-use super::automaton::TooComplex;
 use super::path_set::{PathSet, Shared};
 use super::trie::{Hosts, Trie};
+use crate::automaton::TooComplex;
 
 pub use super::path_set::RoutePath;
 

@@ -6,9 +6,9 @@ use std::cell::OnceCell;
 use idempotency::config::PathMatcher;
 use regex_syntax::escape;
 
-use super::automaton::{Automaton, TooComplex};
 use super::outline::{self, Outline};
 use super::trie::Trie;
+use crate::automaton::{Automaton, TooComplex};
 
 /// How a route matches the path.
 #[derive(Debug, Default, Clone, Copy)]

@@ -5,9 +5,9 @@ use std::collections::{BTreeSet, HashMap};
 use idempotency::config::Config;
 use regex_syntax::escape;
 
-use super::automaton::Automaton;
 use super::overlap::{Requests, RoutePath};
 use super::path_set::PathSet;
+use crate::automaton::Automaton;
 use crate::envoy::{HeaderCondition, RouteCondition};
 
 pub(crate) struct MatchReader<'a> {

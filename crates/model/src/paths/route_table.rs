@@ -5,12 +5,12 @@ use std::collections::HashSet;
 
 use idempotency::config::{Config, Rule};
 
-use super::automaton::TooComplex;
 use super::outline::Outline;
 use super::overlap::{Overlap, Precedence, Requests, RuleSet};
 use super::path_set::{PathSet, Shared};
 use super::route_match::{MatchReader, TakenMethods};
 use super::trie::{Hosts, Trie};
+use crate::automaton::TooComplex;
 use crate::envoy::{HttpFilter, Levels, Route, RouteLevel, RouteTable, VirtualHost};
 
 /// A route in its table.

@@ -7,7 +7,7 @@ use percent_encoding::percent_encode_byte;
 use regex_automata::util::primitives::StateID;
 use regex_syntax::escape;
 
-use super::automaton::{Automaton, TooComplex};
+use crate::automaton::{Automaton, TooComplex};
 
 /// The state limit when comparing two automata.
 pub const MAX_STATES: usize = 50_000;

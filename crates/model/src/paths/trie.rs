@@ -5,8 +5,8 @@ use std::cell::Cell;
 use idempotency::config::HostPattern;
 use idempotency::http::authority::split_port;
 
-use super::automaton::TooComplex;
 use super::outline::{Outline, REST, SEGMENT};
+use crate::automaton::TooComplex;
 
 /// All searches together may take this many steps, and [`STEPS_PER_SEARCH`] more for each. That
 /// keeps their time linear.

@@ -3,9 +3,10 @@
 use idempotency_model::meaning::Change;
 use serde_json::{Value, json};
 
-use super::front::{FrontFilter, items, may_be_on, remove_field, text};
+use super::front::FrontFilter;
 use super::mutations::add_formats;
 use super::needs::{ADDRESS, AUTHORITY, BODY, CLAIMS, Dependence, Needs, PATH, SERVER_NAME, STATE};
+use super::settings::{items, may_be_on, remove_field, text};
 
 /// The settings that shape only a refusal, a response or a statistic.
 const WITHOUT_EFFECT: [&str; 9] = [

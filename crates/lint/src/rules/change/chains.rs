@@ -7,7 +7,7 @@ use idempotency_manifest::Node;
 use idempotency_model::envoy::spelling::{as_in_dump, with_proto_names};
 use serde_json::{Value, json};
 
-use super::front::items;
+use super::settings::items;
 
 /// The chains of a listener, in their order, and last its default chain.
 pub struct Chains {

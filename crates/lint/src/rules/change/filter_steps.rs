@@ -7,13 +7,14 @@ use idempotency_model::envoy::Cluster;
 use idempotency_model::meaning::{Area, Change};
 use serde_json::{Value, json};
 
-use super::front::{FrontFilter, items, may_be_on, remove_field};
+use super::front::FrontFilter;
 use super::mutations::NeededMutations;
 use super::needs::{
     ADDRESS, AUTHORITY, BODY, CLAIMS, Dependence, HOST, Needs, PATH, ROUTE, SCHEME, SERVER_NAME,
     STATE,
 };
-use super::steps::{Step, discovered_settings};
+use super::settings::{items, may_be_on, remove_field};
+use super::step::{Step, discovered_settings};
 use super::{authorization, token_providers};
 
 /// The packages of the filters that pass a request as it is, or refuse it.

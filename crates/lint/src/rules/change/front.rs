@@ -3,12 +3,12 @@
 use idempotency::config::Config;
 use idempotency_manifest::{Node, Placed};
 use idempotency_model::envoy::spelling::with_proto_names;
-use idempotency_model::envoy::{HttpFilter, Route, Site, find_all};
+use idempotency_model::envoy::{HttpFilter, Route, Site};
 use idempotency_model::meaning::{Change, Effects};
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table::{self, VisitedRoute};
-use serde_json::{Value, json};
+use serde_json::Value;
 
+use super::route_settings::RouteSettings;
+use super::settings::{fields, remove_field};
 use super::tokens::Verifier;
 
 /// What a listener has in front of the filter.
@@ -28,14 +28,6 @@ pub struct FrontFilter<'m> {
     pub of_routes: RouteSettings,
     /// `None` unless it is a `jwt_authn` whose requirements can be read.
     pub verifier: Option<Verifier>,
-}
-
-/// What the covered routes set for a filter.
-pub enum RouteSettings {
-    /// All have these, so it doesn't matter which of them takes a request.
-    Alike(Vec<Value>),
-    /// Each route's condition with its settings, in their order.
-    Different(Vec<Value>),
 }
 
 impl<'m> Front<'m> {
@@ -119,100 +111,4 @@ fn entry_without_name(filter: HttpFilter<'_>) -> Value {
         remove_field(&mut entry, "/name");
     }
     entry
-}
-
-impl RouteSettings {
-    fn new(filter: HttpFilter<'_>, config: &Config, tables: &[Placed]) -> Self {
-        let Some(name) = filter.name() else {
-            return Self::Alike(Vec::new());
-        };
-        let names_filter = |table: &Placed| table.node.any(&|node| node.get(name).is_some());
-        if !tables.iter().any(names_filter) {
-            return Self::Alike(Vec::new());
-        }
-
-        let rules = RuleSet::enforced(config);
-        let mut routes = Vec::new();
-        for table in tables {
-            route_table::walk(&table.node, config, |visited| {
-                if visited.overlap(&rules) != Overlap::No {
-                    let domains: Vec<&str> = visited.host().domains().collect();
-                    let condition = visited.route().node().get("match").map(with_proto_names);
-                    let requests = json!([domains, condition]);
-                    routes.push((requests, settings_of_route(name, visited)));
-                }
-            });
-        }
-
-        let first = routes.first().map(|(_, settings)| settings.clone());
-        let first = first.unwrap_or_default();
-        if routes.iter().all(|(_, settings)| *settings == first) {
-            return Self::Alike(first);
-        }
-
-        Self::Different(routes.into_iter().map(|route| json!(route)).collect())
-    }
-
-    pub fn values(&self) -> &[Value] {
-        match self {
-            Self::Alike(values) | Self::Different(values) => values,
-        }
-    }
-}
-
-/// What a route sets or inherits for the filter with this name, the most specific first.
-fn settings_of_route(name: &str, visited: &VisitedRoute<'_, '_>) -> Vec<Value> {
-    let [route, host, table] = visited.levels;
-    let path = ["typed_per_filter_config", name];
-
-    // A route's weighted clusters have such settings too.
-    let mut nodes = find_all([route], |level| level.at(&path));
-    nodes.extend(host.at(&path));
-    nodes.extend(table.at(&path));
-
-    let mut settings: Vec<Value> = nodes.into_iter().map(with_proto_names).collect();
-    if let Some(metadata) = route.at(&["metadata", "filter_metadata", name]) {
-        settings.push(json!({ "metadata": metadata.to_json() }));
-    }
-    settings
-}
-
-/// The values of the fields with this name, at any depth.
-pub fn fields<'v>(settings: &'v Value, name: &str) -> Vec<&'v Value> {
-    let mut found = Vec::from_iter(settings.get(name));
-
-    if let Some(members) = settings.as_object() {
-        found.extend(members.values().flat_map(|member| fields(member, name)));
-    }
-    if let Some(items) = settings.as_array() {
-        found.extend(items.iter().flat_map(|item| fields(item, name)));
-    }
-    found
-}
-
-/// The items of the list at a JSON pointer. Envoy takes a single value for a list of one.
-pub fn items<'v>(settings: &'v Value, pointer: &str) -> &'v [Value] {
-    match settings.pointer(pointer) {
-        Some(Value::Array(items)) => items,
-        Some(single) => std::slice::from_ref(single),
-        None => &[],
-    }
-}
-
-pub fn text<'v>(settings: &'v Value, pointer: &str) -> Option<&'v str> {
-    settings.pointer(pointer)?.as_str()
-}
-
-/// Whether the switch at a JSON pointer is set to anything but `false`, such as a variable.
-pub fn may_be_on(settings: &Value, pointer: &str) -> bool {
-    settings
-        .pointer(pointer)
-        .is_some_and(|switch| *switch != false)
-}
-
-/// Removes the field at a JSON pointer, and returns its value.
-pub fn remove_field(settings: &mut Value, pointer: &str) -> Option<Value> {
-    let (parent, name) = pointer.rsplit_once('/')?;
-
-    settings.pointer_mut(parent)?.as_object_mut()?.remove(name)
 }

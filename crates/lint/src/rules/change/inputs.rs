@@ -10,7 +10,8 @@ use idempotency_model::envoy::Site;
 
 use super::front::Front;
 use super::needs::{Dependence, Input};
-use super::steps::{self, Step};
+use super::step::Step;
+use super::steps;
 use super::{describe_life, pause_advice, record_life, sources};
 use crate::codes::Code;
 use crate::report::{Finding, Report, Severity};

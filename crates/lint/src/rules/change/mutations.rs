@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use super::front::{fields, text};
 use super::needs::{Dependence, Needs};
+use super::settings::{fields, text};
 
 /// A piece of a format such as `eu-%REQ(x-user)%`.
 pub enum FormatPiece<'f> {

@@ -2,21 +2,14 @@
 
 use idempotency::config::{Config, Mode, Rule};
 use idempotency_manifest::Node;
-use idempotency_model::envoy::{Levels, Route, Site};
+use idempotency_model::envoy::{Route, Site};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table;
 
-use super::{Kind, describe_life, pause_advice, route_moves, rule};
+use super::choice::{Choice, choice, keeps_records};
+use super::{describe_life, pause_advice, route_moves};
 use crate::codes::Code;
 use crate::report::{Finding, Severity};
-
-/// What a route does in place of leaving the choice to the rules' `match`.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Choice<'m> {
-    /// It switches the filter off, by its metadata or its `typed_per_filter_config`.
-    NoRule,
-    Rule(&'m str),
-}
 
 /// Returns an error for each new route whose choice loses the records of an old rule.
 ///
@@ -80,20 +73,6 @@ fn has_choice(site: Site<'_>, table: &Node, rules: &RuleSet<'_>) -> bool {
     has_choice
 }
 
-pub fn choice<'m>(site: Site<'_>, levels: &Levels<'m>) -> Option<Choice<'m>> {
-    let route = Route::from(levels[0]);
-    let runs = site.entry().is_none_or(|entry| entry.is_enabled(levels));
-    let obeys_metadata = site.config.route_metadata;
-
-    if !runs || (obeys_metadata && route.is_off()) {
-        return Some(Choice::NoRule);
-    }
-    route
-        .named_rule()
-        .filter(|_| obeys_metadata)
-        .map(Choice::Rule)
-}
-
 /// What the route does, and how to undo it. `None` if a retry still finds its record.
 fn harm(choice: &Choice<'_>, old: &Rule, config: &Config) -> Option<(String, &'static str)> {
     let Choice::Rule(name) = choice else {
@@ -107,13 +86,4 @@ fn harm(choice: &Choice<'_>, old: &Rule, config: &Config) -> Option<(String, &'s
     // A change of the rule itself has its own finding.
     let undo = "enforce that rule, with the same scope, namespace and key";
     (is_harmful && named.name != old.name).then(|| (format!("names the rule {name}"), undo))
-}
-
-/// Whether `new` may find the records of `old`.
-pub fn keeps_records(old: &Rule, new: &Rule) -> bool {
-    let loses_records = |kind: Kind| matches!(kind, Kind::Scope | Kind::Namespace | Kind::Key);
-
-    !rule::compare(old, Some(new))
-        .iter()
-        .any(|change| change.is_certain && loses_records(change.kind))
 }

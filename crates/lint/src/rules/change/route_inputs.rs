@@ -7,10 +7,10 @@ use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table;
 use serde_json::json;
 
+use super::choice::choice;
 use super::front::Front;
 use super::needs::{AUTHORITY, CLAIMS, Dependence, Needs, PATH, STATE};
-use super::route_choices::choice;
-use super::steps::Step;
+use super::step::Step;
 
 /// The conditions of a route besides its headers, each with the parts that it reads.
 const CONDITIONS: [(&str, &[&str]); 4] = [

@@ -15,7 +15,7 @@ use idempotency_model::paths::router::{ListedRoute, Router, RulePaths, sample_ho
 use idempotency_model::paths::trie::Hosts;
 use serde_json::{Value, json};
 
-use super::route_choices::{Choice, choice, keeps_records};
+use super::choice::{Choice, choice, keeps_records};
 use super::{describe_life, pause_advice};
 use crate::codes::Code;
 use crate::report::{Finding, Severity};

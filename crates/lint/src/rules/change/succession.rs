@@ -13,7 +13,7 @@ use std::rc::Rc;
 use idempotency::config::{HostPattern, Mode, PathMatcher, Rule};
 use idempotency::http::authority::{Authority, split_port};
 use idempotency::request::policy::{Coverage, RouteOverride, decide_coverage};
-use idempotency_model::paths::automaton::TooComplex;
+use idempotency_model::automaton::TooComplex;
 use idempotency_model::paths::combinations::{self, Budget, Pattern};
 
 use super::{Change, Kind, Version, rule};

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use idempotency_manifest::has_variable;
 use serde_json::{Map, Value, json};
 
-use super::front::{fields, items, may_be_on, remove_field, text};
 use super::needs::{CLAIMS, Needs, STATE};
+use super::settings::{fields, items, may_be_on, remove_field, text};
 
 /// The settings of a provider that only decide whether it accepts a token.
 #[rustfmt::skip]
@@ -90,7 +90,8 @@ impl Providers {
         }
 
         let alternatives = items(requirement, "/requires_any/requirements").iter();
-        let (allowances, others): (Vec<_>, Vec<_>) = alternatives.partition(|it| is_allowance(it));
+        let (allowances, others): (Vec<_>, Vec<_>) =
+            alternatives.partition(|part| is_allowance(part));
         if !others.is_empty() {
             let others: Value = others.into_iter().map(resolve).collect();
             return json!({ "any": [others, allowances] });
@@ -133,7 +134,7 @@ impl Providers {
         // `allow_missing` refuses a token that fails.
         for alternative in alternatives
             .iter()
-            .filter(|it| it.get(ALLOW_MISSING).is_none())
+            .filter(|part| part.get(ALLOW_MISSING).is_none())
         {
             let Some(provider) = self.single(alternative) else {
                 return true;

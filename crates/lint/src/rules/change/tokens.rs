@@ -10,8 +10,9 @@ use idempotency_model::envoy::spelling::with_proto_names;
 use idempotency_model::paths::first_match::{TakenRules, reached_entries};
 use serde_json::{Value, json};
 
-use super::front::{RouteSettings, fields, items, may_be_on, text};
 use super::needs::{Dependence, Needs, PATH};
+use super::route_settings::RouteSettings;
+use super::settings::{fields, items, may_be_on, text};
 use super::token_providers::{Providers, claims_by_header, needed_claims, token_headers};
 
 /// The settings of the filter that `Verifier` reads, and those that change no covered request.

@@ -2,8 +2,8 @@
 
 use idempotency::metrics::{Counter, Gauge, Histogram};
 use idempotency_manifest::{Filter, Manifest, Span};
+use idempotency_model::automaton::Automaton;
 use idempotency_model::envoy::{KeptStats, ModuleSettings, StatsMatcher};
-use idempotency_model::paths::automaton::Automaton;
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -8,8 +8,8 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use idempotency::config::{Config, Rule};
 use idempotency_manifest::{Filter, Span};
+use idempotency_model::automaton::{Automaton, TooComplex};
 use idempotency_model::envoy::{ConditionId, Matcher, OnMatch, Predicate, PredicateKind};
-use idempotency_model::paths::automaton::{Automaton, TooComplex};
 use idempotency_model::paths::search::{MAX_STATES, rule_pattern};
 use regex_automata::util::primitives::StateID;
 

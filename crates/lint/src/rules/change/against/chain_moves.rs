@@ -65,8 +65,12 @@ pub(super) fn report(
 ) -> BTreeSet<Pair> {
     let mut successors = BTreeMap::new();
     for pair in pairs {
-        if let Some(before) = old.get(pair.old).and_then(|it| it.chain.as_ref())
-            && let Some(after) = new.get(pair.new).and_then(|it| it.chain.as_ref())
+        if let Some(before) = old
+            .get(pair.old)
+            .and_then(|instance| instance.chain.as_ref())
+            && let Some(after) = new
+                .get(pair.new)
+                .and_then(|instance| instance.chain.as_ref())
         {
             successors.entry(before.id).or_insert(after);
         }
@@ -91,7 +95,7 @@ pub(super) fn report(
         {
             for chain in from.chains.destinations(from.index, &to.chains) {
                 let filters = by_chain.get(&(to.id, chain)).into_iter().flatten();
-                let partner = filters.min_by_key(|(_, it)| it.name() != instance.name());
+                let partner = filters.min_by_key(|(_, other)| other.name() != instance.name());
                 let pair = partner.map(|&(new, _)| Pair { old: index, new });
                 if pair.is_some_and(|pair| pairs.contains(&pair)) {
                     continue;

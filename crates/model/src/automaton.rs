@@ -1,4 +1,4 @@
-//! A path's regular expression as an automaton of bounded size.
+//! A regular expression as an automaton of bounded size.
 
 use regex_automata::Anchored;
 use regex_automata::dfa::{Automaton as _, StartKind, dense};

@@ -436,7 +436,10 @@ fn report_changes(
 
         // An error takes the place of the warnings with its code.
         let of_routes = route_choices::compare(old, new);
-        if of_routes.iter().any(|it| it.severity == Severity::Error) {
+        if of_routes
+            .iter()
+            .any(|finding| finding.severity == Severity::Error)
+        {
             findings.retain(|finding| finding.code != Code::ChangedRoute);
         }
         findings.extend(of_routes);
