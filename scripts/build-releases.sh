@@ -39,7 +39,8 @@ build() {
         cd /
         local cargo=(cargo --config "$out/source/.cargo/config.toml" build --locked --manifest-path "$out/source/Cargo.toml")
         "${cargo[@]}" --profile "$profile" --lib --target wasm32-wasip1
-        "$out/source/scripts/install-wasm.sh" "$built/wasm32-wasip1/$profile/idempotency.wasm" "$out/idempotency.wasm"
+        # From 0.8.0, this script runs a tool of its own workspace.
+        env --chdir="$out/source" scripts/install-wasm.sh "$built/wasm32-wasip1/$profile/idempotency.wasm" "$out/idempotency.wasm"
         IDEMPOTENCY_MODULE="$out/idempotency.wasm" "${cargo[@]}" --config profile.dev.debug=false --config 'profile.dev.lto="off"' --lib --bins "$@"
     )
     cp "$built/debug/idempotency" "$built/debug/libidempotency.rlib" "$out"
