@@ -127,7 +127,7 @@ fn no_subcommand_is_imported_by_another_or_by_what_they_share() {
             .filter_map(|module| subcommand(&module.path))
             .collect::<BTreeSet<_>>()
             .len(),
-        20
+        21
     );
     for module in &modules {
         for imported in module.imports.iter().filter_map(subcommand) {

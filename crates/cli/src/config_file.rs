@@ -3,6 +3,8 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use idempotency_manifest::File;
+
 use crate::exit::Failure;
 use crate::output::Output;
 
@@ -15,7 +17,7 @@ pub fn find(missing: &str, output: &Output) -> Result<PathBuf, Failure> {
     let path = PathBuf::from(NAME);
     let Ok(entry) = path.symlink_metadata() else {
         return Err(Failure::usage(format!(
-            "{missing} is missing, and this folder has no {NAME}: give it, or write that file with `idempotency init --upstream URL`"
+            "{missing} is missing, and this folder has no {NAME}: give it, or write that file with `idempotency init --upstream URL` or `init --envoy FILE`"
         )));
     };
 
@@ -29,6 +31,14 @@ pub fn find(missing: &str, output: &Output) -> Result<PathBuf, Failure> {
 
     output.print_error(&format!("using {NAME} in this folder"));
     Ok(path)
+}
+
+/// Whether the current folder has a file with the section `envoy`.
+pub fn is_for_protect() -> bool {
+    let path = Path::new(NAME);
+    let plugin = || File::read(path).ok()?.plugin(None).ok();
+
+    path.is_file() && plugin().is_some_and(|plugin| plugin.envoy().is_some())
 }
 
 /// Whether `path` is standard input, a pipe or anything else that can't be read again.

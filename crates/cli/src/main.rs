@@ -5,10 +5,13 @@
 //! and the other modules what several share. Libraries do the work. The core interprets
 //! settings, keys and records, so the command and the filter can't disagree.
 
+mod capacity;
 mod commands;
 mod config_file;
 mod confirm;
 mod exit;
+mod generated;
+mod last_output;
 mod output;
 mod progress;
 mod records;
@@ -25,7 +28,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::commands::{
     completions, console, drain, envoy_snippet, explain, forget, init, inspect, list, man, module,
-    resolve, run, schema, serve_store, settle, shadow, validate, verify, wait_for_proxies,
+    protect, resolve, run, schema, serve_store, settle, shadow, validate, verify, wait_for_proxies,
 };
 use crate::output::{Color, Output};
 
@@ -61,6 +64,7 @@ struct Cli {
 enum Command {
     Run(run::Args),
     Init(init::Args),
+    Protect(protect::Args),
     Validate(validate::Args),
     Explain(explain::Args),
     List(list::Args),
@@ -91,6 +95,7 @@ fn main() -> ExitCode {
     let result = match &cli.command {
         Command::Run(args) => run::run(args, &output),
         Command::Init(args) => init::run(args, &output),
+        Command::Protect(args) => protect::run(args, &output),
         Command::Validate(args) => validate::run(args, &output),
         Command::EnvoySnippet(args) => envoy_snippet::run(args, &output),
         Command::Module(args) => module::run(args, &output),

@@ -5,14 +5,33 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
+use tempfile::NamedTempFile;
+
 /// As many as Linux follows.
 const MAX_LINKS: usize = 40;
 const OTHERS_READ: u32 = 0o004;
 
-/// Writes `content` to `path`, or to where its symbolic links lead. An existing file keeps its
+/// A complete file beside the one that it is to replace. Dropping it leaves nothing.
+pub struct Staged {
+    new: NamedTempFile,
+    target: PathBuf,
+}
+
+impl Staged {
+    pub const fn new(new: NamedTempFile, target: PathBuf) -> Self {
+        Self { new, target }
+    }
+
+    pub fn commit(self) -> io::Result<()> {
+        self.new.persist(&self.target)?;
+        Ok(())
+    }
+}
+
+/// Prepares to write `content` to `path`, or to where its symbolic links lead. An existing file keeps its
 /// mode, its owner and its group. A new one is created as the shell would, unless one of the
 /// `sources` of the content is closed to others: then it is no more open than they are.
-pub fn replace(path: &Path, content: &[u8], sources: &[Metadata]) -> io::Result<()> {
+pub fn stage(path: &Path, content: &[u8], sources: &[Metadata]) -> io::Result<Staged> {
     let target = follow_links(path)?;
     let old = target.metadata().ok();
     if old.as_ref().is_some_and(|old| !old.is_file()) {
@@ -42,8 +61,7 @@ pub fn replace(path: &Path, content: &[u8], sources: &[Metadata]) -> io::Result<
 
     new.as_file_mut().write_all(content)?;
     new.as_file().sync_all()?;
-    new.persist(&target)?;
-    Ok(())
+    Ok(Staged::new(new, target))
 }
 
 /// Returns the absolute path to which the links at `path` lead, also if no file is there yet.

@@ -1,4 +1,4 @@
-//! Completes a bare plugin configuration as `run` would, for the commands that check or compare
+//! Completes a bare plugin configuration as `run` or `protect` would, for the commands that check or compare
 //! one.
 
 use std::collections::BTreeSet;
@@ -7,7 +7,7 @@ use idempotency::config::{ConfigError, ConfigWarning};
 use idempotency_lint::LoadedConfig;
 use idempotency_manifest::{File, InputError, Plugin};
 use idempotency_options::{
-    Client, Completed, Given, InvalidOption, RunSection, Settings, StoreArgs,
+    Client, Completed, EnvoySection, Given, InvalidOption, RunSection, Settings, StoreArgs,
 };
 
 #[derive(Default)]
@@ -31,9 +31,14 @@ impl<'a> RunLoader<'a> {
         }
     }
 
-    /// Returns `None` unless the file has the field `run`, or a flag names a store.
+    /// Returns `None` unless the file has the field `run` or `envoy`, or a flag names a store.
     pub fn complete(&mut self, file: &File, plugin: &Plugin) -> Option<LoadedConfig> {
         self.is_used = true;
+
+        if let Some(section) = EnvoySection::read(plugin, &file.name).transpose() {
+            let completed = section.and_then(|section| section.load(plugin));
+            return Some(completed.map(|completed| (completed.json, completed.warnings)));
+        }
 
         let loaded = match RunSection::read(plugin, &file.name) {
             Ok(None) => self.load(plugin, self.flag_settings?),

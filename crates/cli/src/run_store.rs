@@ -1,10 +1,10 @@
-//! Compares the stores that two files name under `run`, for `validate --against`.
+//! Compares the stores that two files name under `run` or `envoy`, for `validate --against`.
 
 use idempotency_lint::{RunFile, RunStoreChange};
 use idempotency_manifest::Plugin;
-use idempotency_options::{RunSection, Store};
+use idempotency_options::{Client, EnvoySection, RunSection, Store, StoreArgs};
 
-/// Says whether the store under `run` has moved between two versions of a file. Returns `None`
+/// Says whether the store has moved between two versions of a file. Returns `None`
 /// unless both files name a valid store.
 pub fn compare(old: RunFile<'_>, new: RunFile<'_>) -> Option<RunStoreChange> {
     let after = named_store(new.plugin, new.name)?;
@@ -24,8 +24,16 @@ pub fn compare(old: RunFile<'_>, new: RunFile<'_>) -> Option<RunStoreChange> {
     Some(RunStoreChange::Moved { setting })
 }
 
-/// The store under `run`, with paths that are relative to the file of this name.
+/// The store under `run` or `envoy`, with paths that are relative to the file of this name.
 fn named_store(plugin: &Plugin, file_name: &str) -> Option<Store> {
+    if let Some(section) = EnvoySection::read(plugin, file_name).ok()? {
+        let no_flags = StoreArgs::default();
+        let settings = section
+            .store
+            .resolve(&section.folder, &no_flags, Client::Service);
+        return Some(settings.ok()?.store).filter(Store::is_named);
+    }
+
     let run = RunSection::read(plugin, file_name).ok()??;
     run.store().ok().filter(Store::is_named)
 }

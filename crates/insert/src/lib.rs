@@ -1,5 +1,5 @@
 //! Adds the filter to a user's bootstrap. This is the library under
-//! `idempotency envoy-snippet --into`.
+//! `idempotency protect` and `envoy-snippet --into`.
 //!
 //! [`insert`] reads the file twice: as the checks of `validate` see it, to decide, and as a text to
 //! change. `protector` takes each connection manager of the chosen listeners through these steps:
@@ -13,8 +13,9 @@
 //! 4. `execution` makes an execution listener, with the copies of routes from `pinning`.
 //!    `access_log` and `tracing` keep its requests in the user's logs and traces.
 //!
-//! `direction` then marks the listener for a drain, and `resources` adds the listeners and clusters.
-//! Last, `validation` checks the result: an error there is a refusal, with the line of the user's
+//! `direction` then marks the listener for a drain, `resources` adds the listeners and clusters, and
+//! `admin` what is asked for the admin interface. Last,
+//! `validation` checks the result: an error there is a refusal, with the line of the user's
 //! file. `warnings` orders all that is no error.
 //!
 //! The first reading is the *manifest*, and a node of the editable text is a `Part`. The manifest
@@ -23,6 +24,7 @@
 #![forbid(unsafe_code)]
 
 mod access_log;
+mod admin;
 mod advice;
 mod chain;
 mod cors;
@@ -58,6 +60,7 @@ use idempotency_manifest::edit::Document;
 use idempotency_manifest::{File, Loaded, Node};
 use idempotency_model::envoy::{ConnectionManager, Site};
 
+pub use self::admin::AdminSettings;
 use self::detachment::{Detachment, Inputs};
 pub use self::diagnostic::{Diagnostic, Error};
 use self::execution::Executions;
@@ -71,6 +74,9 @@ pub struct Insertion<'a> {
     /// The user's settings, whose order the result keeps.
     pub written_settings: &'a Node,
     pub store: Option<Store>,
+    /// A YAML map to note in the cluster of the store, for the commands that read the result.
+    pub store_notes: Option<&'a str>,
+    pub admin: AdminSettings,
     /// Each by its name or its port. Without any, the file must have one listener for HTTP.
     pub listeners: &'a [String],
     /// The names of the unknown settings that the user says keep their meaning.
@@ -130,13 +136,15 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
     };
     let executions = protector.protect(&managers, &mut document.root)?;
     direction::mark(&manifest, &managers, &mut document.root, &mut notices)?;
+    let store = insertion.store.as_ref();
     resources::add(
         &manifest,
         &mut document.root,
         executions,
-        insertion.store.as_ref(),
+        store.map(|store| (store, insertion.store_notes)),
         &mut notices,
     )?;
+    admin::add(&source, insertion.admin, &mut document.root, &mut notices)?;
 
     let Notices {
         mut changes,

@@ -2,11 +2,12 @@
 
 mod breakers;
 mod overload;
-mod runtime;
+pub mod runtime;
 
 use envoy_config::blocks::{INTERNAL_LISTENERS, Store};
-use idempotency_manifest::edit::{Document, Part};
+use idempotency_manifest::edit::{Document, EditError, Part};
 use idempotency_manifest::{Manifest, Placed, Span};
+use idempotency_model::envoy::PROTECT_NOTES;
 
 use crate::diagnostic::{Diagnostic, Error, require_editable};
 use crate::execution::ExecutionParts;
@@ -24,7 +25,7 @@ pub fn add(
     manifest: &Manifest,
     root: &mut Part,
     executions: ExecutionParts,
-    store: Option<&Store>,
+    store: Option<(&Store, Option<&str>)>,
     notices: &mut Notices,
 ) -> Result<(), Error> {
     let ExecutionParts {
@@ -37,12 +38,12 @@ pub fn add(
         overload::count_only_clients(manifest, root, notices)?;
     }
 
-    if let Some(Store::Link(link)) = store {
+    if let Some((Store::Link(link), _)) = store {
         listeners.push(Document::parse(&link.listener().to_string())?);
         runtime::keep_link_open(manifest, root, notices)?;
     }
-    if let Some(store) = store {
-        clusters.extend(Part::parse_items(&store.to_string())?);
+    if let Some((store, notes)) = store {
+        clusters.extend(clusters_of_store(store, notes)?);
     }
 
     let has_internal = listeners
@@ -67,6 +68,20 @@ pub fn add(
     }
 
     Ok(())
+}
+
+/// The last one has the addresses of Redis or of the store service, and gets the notes.
+fn clusters_of_store(store: &Store, notes: Option<&str>) -> Result<Vec<Part>, EditError> {
+    let mut text = store.to_string();
+
+    if let Some(notes) = notes {
+        text.truncate(text.trim_end().len());
+        text += &format!("\n  metadata:\n    filter_metadata:\n      {PROTECT_NOTES}:");
+        for line in notes.lines() {
+            text += &format!("\n        {line}");
+        }
+    }
+    Part::parse_items(&text)
 }
 
 fn check_name_is_free(part: &Part, existing: &[Placed]) -> Result<(), Diagnostic> {

@@ -31,6 +31,7 @@ pub struct Plugin {
 pub const PLUGIN_FIELDS: [&str; 4] = ["store", "rules", "defaults", "role"];
 
 const RUN: &str = "run";
+const ENVOY: &str = "envoy";
 /// The settings that `envoy-snippet --into` writes for each listener. No record depends on them.
 const PER_LISTENER: [&str; 2] = ["execute_cluster", "execute_if"];
 /// The path of an error about the configuration as a whole.
@@ -88,14 +89,15 @@ impl Plugin {
         shared_settings(self).is_some_and(|own| Some(own) == shared_settings(other))
     }
 
-    /// Marks the configuration as a whole file, and removes the field `run` from its JSON, because
-    /// that is for the CLI.
+    /// Marks the configuration as a whole file, and removes the fields `run` and `envoy` from its
+    /// JSON, because those are for the CLI.
     pub(super) fn into_bare(mut self) -> Self {
         self.is_bare = true;
-        if self.run().is_some()
+        if (self.run().is_some() || self.envoy().is_some())
             && let Ok(serde_json::Value::Object(mut members)) = serde_json::from_slice(&self.json)
         {
             members.remove(RUN);
+            members.remove(ENVOY);
             self.json = serde_json::Value::Object(members).to_string().into_bytes();
         }
         self
@@ -104,10 +106,20 @@ impl Plugin {
     /// The member `run` of a bare configuration: the settings of `idempotency run`, as they are
     /// written.
     pub fn run(&self) -> Option<&Node> {
+        self.section(RUN)
+    }
+
+    /// The member `envoy` of a bare configuration: the settings of `idempotency protect`, as they are
+    /// written.
+    pub fn envoy(&self) -> Option<&Node> {
+        self.section(ENVOY)
+    }
+
+    fn section(&self, name: &str) -> Option<&Node> {
         if !self.is_bare {
             return None;
         }
-        self.tree.as_ref()?.get(RUN)
+        self.tree.as_ref()?.get(name)
     }
 
     /// Converts a configuration that is a string of YAML, which the filter would not accept, to

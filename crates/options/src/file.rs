@@ -1,4 +1,4 @@
-//! A file with a plugin configuration, which may also have the options of `run`.
+//! A file with a plugin configuration, which may also have the field `run` or `envoy`.
 
 use std::path::{Path, PathBuf};
 
@@ -6,15 +6,18 @@ use idempotency::config::{ConfigError, ConfigWarning};
 use idempotency_manifest::{File, InputError, Node, Plugin};
 
 use crate::completion::unused_memory;
+use crate::envoy_section::EnvoySection;
 use crate::options::{Handling, ProxyOptions, StoreArgs, StoreOptions};
-use crate::reader::Reader;
-use crate::store::{Client, Store};
+use crate::reader::{Reader, Section};
+use crate::store::{Client, FileOptions, Store};
 
 pub struct ConfigFile {
     pub file: File,
     pub plugin: Plugin,
     /// `None` if the file has no field `run`.
     pub run: Option<RunSection>,
+    /// `None` if the file has no field `envoy`.
+    pub envoy: Option<EnvoySection>,
 }
 
 /// The options under `run`.
@@ -28,7 +31,7 @@ pub struct RunSection {
 }
 
 impl ConfigFile {
-    /// Reads a file, and the options under its `run`. `filter` selects a configuration if the file
+    /// Reads a file, and its field `run` or `envoy`. `filter` selects a configuration if the file
     /// has several.
     pub fn read(path: &Path, filter: Option<&str>) -> Result<Self, InputError> {
         Self::parse(File::read(path)?, filter)
@@ -36,9 +39,16 @@ impl ConfigFile {
 
     pub fn parse(file: File, filter: Option<&str>) -> Result<Self, InputError> {
         let plugin = file.plugin(filter)?;
-        let run = RunSection::read(&plugin, &file.name)
-            .map_err(|errors| file.describe_errors(&plugin, &errors))?;
-        Ok(Self { file, plugin, run })
+        let describe = |errors: Vec<ConfigError>| file.describe_errors(&plugin, &errors);
+        let envoy = EnvoySection::read(&plugin, &file.name).map_err(describe)?;
+        let run = RunSection::read(&plugin, &file.name).map_err(describe)?;
+
+        Ok(Self {
+            file,
+            plugin,
+            run,
+            envoy,
+        })
     }
 
     pub fn describe_errors(&self, errors: &[ConfigError]) -> InputError {
@@ -59,14 +69,15 @@ impl RunSection {
             return Ok(None);
         };
 
-        let mut reader = Reader::new(node, Path::new(file_name).parent().unwrap_or("".as_ref()));
+        let folder = Path::new(file_name).parent().unwrap_or("".as_ref());
+        let mut reader = Reader::new(Section::Run, node, folder);
         let options = Self::from_reader(&mut reader);
         reader.finish().map(|()| Some(options))
     }
 
     /// The names that `run` may have, each with the comment that `init` writes above it.
     pub fn names() -> Vec<(&'static str, &'static str)> {
-        let mut reader = Reader::new(&Node::NULL, "".as_ref());
+        let mut reader = Reader::new(Section::Run, &Node::NULL, "".as_ref());
         // Reading an option registers its name, also if there is no value.
         Self::from_reader(&mut reader);
         reader.known
@@ -74,9 +85,17 @@ impl RunSection {
 
     /// The store that the file names, whatever a flag or a variable says.
     pub fn store(&self) -> Result<Store, InputError> {
-        let file = (&self.store, self.folder.as_path());
+        let file = self.store_options();
         let (store, _warnings) = Store::choose(&StoreArgs::default(), Some(file), Client::Envoy)?;
         Ok(store)
+    }
+
+    pub(crate) fn store_options(&self) -> FileOptions<'_> {
+        FileOptions {
+            section: Section::Run,
+            options: &self.store,
+            folder: &self.folder,
+        }
     }
 
     fn from_reader(reader: &mut Reader<'_>) -> Self {

@@ -9,6 +9,8 @@
 //!    which [`Store`] is meant.
 //! 4. `completion/` adds to the rules what the command provides, such as that store.
 //!
+//! A file for the user's own Envoy has the field `envoy` in place of `run`: see [`EnvoySection`].
+//!
 //! The crate prints nothing and asks no server.
 
 #![forbid(unsafe_code)]
@@ -17,6 +19,7 @@ mod address;
 mod completion;
 mod credentials;
 mod endpoint;
+mod envoy_section;
 mod file;
 mod invalid_option;
 mod options;
@@ -28,9 +31,10 @@ mod values;
 mod write;
 
 pub use self::address::envoy_address;
-pub use self::completion::{Completed, metadata_key};
+pub use self::completion::{Completed, NOT_FOR_RUN, SERVICE_TOKEN, metadata_key};
 pub use self::credentials::{check_pair, read_key_set};
 pub use self::endpoint::Endpoint;
+pub use self::envoy_section::{EnvoySection, SeenByEnvoy, StoreSettings};
 pub use self::file::{ConfigFile, RunSection};
 pub use self::invalid_option::InvalidOption;
 pub use self::options::{

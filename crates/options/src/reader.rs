@@ -1,4 +1,5 @@
-//! Reads options from the field `run` of a file. Each has the name of its flag, with underscores.
+//! Reads options from the field `run` or `envoy` of a file. Each has the name of its flag, with
+//! underscores.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -11,8 +12,42 @@ use crate::invalid_option::invalid;
 /// The least similarity at which a name is taken for a typo.
 const MIN_SIMILARITY: f64 = 0.8;
 
-/// Hands out the values under `run`, and collects their errors.
+/// A field of a file that is for the command, and not for the filter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Section {
+    Run,
+    Envoy,
+    SeenByEnvoy,
+}
+
+impl Section {
+    /// The path of one of its options, for messages.
+    pub fn path(self, option: &str) -> String {
+        format!("{}.{option}", self.name())
+    }
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Run => "run",
+            Self::Envoy => "envoy",
+            Self::SeenByEnvoy => "envoy.seen_by_envoy",
+        }
+    }
+
+    const fn expected(self) -> &'static str {
+        match self {
+            Self::Run => "expected the options of `idempotency run`, such as `upstream: URL`",
+            Self::Envoy => {
+                "expected the settings of `idempotency protect`, such as `file: envoy.yaml`"
+            }
+            Self::SeenByEnvoy => "expected settings such as `module: /etc/envoy/idempotency.wasm`",
+        }
+    }
+}
+
+/// Hands out the values of a section, and collects their errors.
 pub struct Reader<'a> {
+    section: Section,
     node: &'a Node,
     /// The folder of the file, to which paths are relative.
     folder: &'a Path,
@@ -22,8 +57,9 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub fn new(node: &'a Node, folder: &'a Path) -> Self {
+    pub fn new(section: Section, node: &'a Node, folder: &'a Path) -> Self {
         Self {
+            section,
             node,
             folder,
             known: Vec::new(),
@@ -67,6 +103,40 @@ impl<'a> Reader<'a> {
         self.value(name, str::parse)
     }
 
+    /// Reads a list of texts, which may be empty.
+    pub fn texts(&mut self, name: &'static str) -> Vec<String> {
+        if self.node.get(name).is_some_and(Node::is_empty_list) {
+            self.register_and_get(name);
+            return Vec::new();
+        }
+
+        self.list(name, str::parse)
+    }
+
+    /// Reads the option `name` as a section of its own.
+    pub fn map<T>(
+        &mut self,
+        name: &'static str,
+        section: Section,
+        read: impl FnOnce(&mut Reader<'_>) -> T,
+    ) -> T {
+        let node = self.register_and_get(name).unwrap_or(&Node::NULL);
+        let mut reader = Reader::new(section, node, self.folder);
+        let value = read(&mut reader);
+
+        self.errors
+            .extend(reader.finish().err().unwrap_or_default());
+        value
+    }
+
+    /// Notes an error if the option is absent.
+    pub fn require(&mut self, name: &str, advice: &str) {
+        if !self.has(name) {
+            let why = format!("missing: {advice}");
+            self.errors.push(invalid(&self.section.path(name), why));
+        }
+    }
+
     pub fn has(&self, name: &str) -> bool {
         self.node.get(name).is_some()
     }
@@ -95,12 +165,10 @@ impl<'a> Reader<'a> {
     /// or given twice. No message repeats a value, which may be a secret.
     pub fn finish(mut self) -> Result<(), Vec<ConfigError>> {
         let fields = self.node.members();
-        // `run` must be a mapping, or empty.
+        // A section must be a mapping, or empty.
         if fields.is_empty() && !self.node.is_null() && !self.node.to_json().is_object() {
-            self.errors.push(invalid(
-                "run",
-                "expected the options of `idempotency run`, such as `upstream: URL`",
-            ));
+            self.errors
+                .push(invalid(self.section.name(), self.section.expected()));
         }
 
         for (name, _) in fields {
@@ -109,7 +177,7 @@ impl<'a> Reader<'a> {
                 Some(known) => format!("{known} is given twice"),
                 None => self.unknown_field_message(name),
             };
-            self.errors.push(invalid(&format!("run.{name}"), why));
+            self.errors.push(invalid(&self.section.path(name), why));
         }
 
         if self.errors.is_empty() {
@@ -168,7 +236,7 @@ impl<'a> Reader<'a> {
         match parsed {
             Ok(value) => Some(value),
             Err(why) => {
-                self.errors.push(invalid(&format!("run.{name}"), why));
+                self.errors.push(invalid(&self.section.path(name), why));
                 None
             }
         }

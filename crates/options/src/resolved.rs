@@ -34,7 +34,7 @@ impl Settings {
         file: Option<&RunSection>,
         client: Client,
     ) -> Result<Self, InputError> {
-        let in_file = file.map(|file| (&file.store, file.folder.as_path()));
+        let in_file = file.map(RunSection::store_options);
         let (store, warnings) = Store::choose(&given.store, in_file, client)?;
         Ok(Self {
             store,
@@ -167,6 +167,11 @@ impl Settings {
     pub fn load(&self, file: &ConfigFile) -> Result<Loaded, InputError> {
         if self.completes(file) {
             self.complete(file)
+        } else if let Some(section) = &file.envoy {
+            let Completed { json, config, .. } = section
+                .load(&file.plugin)
+                .map_err(|errors| file.describe_errors(&errors))?;
+            Ok(Loaded { json, config })
         } else {
             Loaded::new(&file.file, &file.plugin)
         }
@@ -219,6 +224,7 @@ impl Settings {
     fn provided(&self) -> Provided<'_> {
         Provided {
             store: &self.store,
+            service: None,
             timeouts: self.handling.timeouts(),
             is_upstream_tls: false,
             verifies_tokens: self.options.jwks.is_some(),

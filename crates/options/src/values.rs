@@ -19,6 +19,15 @@ pub fn parse_local(text: &str) -> Result<SocketAddr, String> {
     address.ok_or_else(|| "expected HOST:PORT, such as 127.0.0.1:10000 or 0.0.0.0:10000".to_owned())
 }
 
+/// Parses an address that a file has for a server of its own. It asks no name server, so every
+/// machine reads the same one.
+pub fn parse_listen_address(text: &str) -> Result<SocketAddr, &'static str> {
+    let address = text.parse().ok();
+    address
+        .filter(|address: &SocketAddr| address.port() != 0)
+        .ok_or("expected an IP address and a port, such as 127.0.0.1:9000")
+}
+
 /// Parses a duration in the format of the configuration.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     idempotency::config::parse_duration(text)

@@ -40,8 +40,9 @@ mod signals;
 mod supervisor;
 mod watch;
 
+use idempotency::config::Config;
 use idempotency_admin::Admin;
-use idempotency_options::{Settings, Store};
+use idempotency_options::{RedisLogin, Settings, Store};
 
 pub use crate::access_log::{Contact, Request};
 use crate::console::ReservedConsole;
@@ -67,6 +68,13 @@ struct Setup<'a> {
     redis: Option<Redis>,
     database: Option<Database>,
     probes: Option<Probes>,
+}
+
+/// Makes the checks of Redis with which [`run`] begins, for an Envoy that someone else starts.
+pub fn check_redis(login: RedisLogin, config: &Config) -> Result<Redis, Error> {
+    let redis = Redis::connect(login)?;
+    acl::check(Some(&redis), config)?;
+    Ok(redis)
 }
 
 /// Starts Envoy with the filter, and supervises it until it has ended. Call it on the main thread,

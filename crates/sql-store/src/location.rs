@@ -109,6 +109,14 @@ impl Location {
         }
     }
 
+    /// Whether a store has been created there. It connects to a server, and changes nothing.
+    pub fn has_table(&self, timeout: Duration) -> Result<bool, Error> {
+        match self {
+            Self::File(path) => Ok(path.is_file()),
+            Self::Postgres(server) => postgres::has_table(server, timeout),
+        }
+    }
+
     /// Starts the engine. A file is served by one process at a time. Beyond `size_limit` bytes, no
     /// new key is claimed.
     pub fn serve(&self, purpose: Purpose, size_limit: Option<u64>) -> Result<Opened, Error> {

@@ -45,7 +45,8 @@ pub struct Args {
     /// The address of the pages; port 0 is any free port.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:0", value_parser = parse_local)]
     listen: SocketAddr,
-    /// Envoy's admin interface, as a URL or `unix:PATH`, for a chart of executions, replays and refusals.
+    /// Envoy's admin interface, as a URL or `unix:PATH`, for a chart of executions, replays and refusals
+    /// [default: that of the last output of `protect`].
     // No parser of clap's, whose error would repeat a password.
     #[arg(long, value_name = "URL")]
     admin: Option<String>,
@@ -67,7 +68,7 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let stats = args.admin.as_deref().map(stats_reader).transpose()?;
+    let mut stats = args.admin.as_deref().map(stats_reader).transpose()?;
     if args
         .config
         .as_deref()
@@ -84,6 +85,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         is_needed: false,
     };
     let source = args.source.load_source(wanted, output)?;
+    if stats.is_none() {
+        stats = source.admin.as_deref().map(stats_reader).transpose()?;
+    }
     let key_prefix = args
         .key_prefix
         .as_deref()

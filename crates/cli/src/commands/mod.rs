@@ -11,6 +11,7 @@ pub mod inspect;
 pub mod list;
 pub mod man;
 pub mod module;
+pub mod protect;
 pub mod resolve;
 pub mod run;
 pub mod schema;

@@ -1,16 +1,15 @@
 //! `idempotency module`: writes the Wasm module that is inside the command.
 
-use std::fs::{self, Permissions};
-use std::io::{self, IsTerminal as _, Read as _, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::io::{self, IsTerminal as _, Write as _};
+use std::path::PathBuf;
 
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::wasm::MODULE;
+use crate::replace_file::Staged;
+use crate::wasm::{self, MODULE};
 
 /// Write the Wasm module to a file, for an Envoy that you configure yourself.
 #[derive(Debug, clap::Args)]
@@ -28,7 +27,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if name == "-" {
         return print().map(|()| Exit::Ok).map_err(failed);
     }
-    write(&args.file).map_err(failed)?;
+    wasm::stage(&args.file)
+        .and_then(Staged::commit)
+        .map_err(failed)?;
 
     let version = env!("CARGO_PKG_VERSION");
     let sha256 = hex::encode(Sha256::digest(MODULE));
@@ -52,34 +53,4 @@ fn print() -> io::Result<()> {
         ));
     }
     stdout.write_all(MODULE).and_then(|()| stdout.flush())
-}
-
-/// Writes the module to `file`, unless that holds something else. The file is replaced in one step,
-/// so that an Envoy that starts meanwhile never reads half a module.
-fn write(file: &Path) -> io::Result<()> {
-    let file = fs::canonicalize(file).or_else(|_| std::path::absolute(file))?;
-    if file.exists() && !is_replaceable(&file)? {
-        return Err(io::Error::other(
-            "it exists and is not a Wasm module; name another file",
-        ));
-    }
-
-    let mut new = tempfile::NamedTempFile::new_in(file.parent().unwrap_or(&file))
-        .map_err(|error| io::Error::from(error.kind()))?;
-    new.write_all(MODULE)?;
-    // Envoy often runs as another user.
-    new.as_file()
-        .set_permissions(Permissions::from_mode(0o644))?;
-    new.persist(&file)?;
-    Ok(())
-}
-
-fn is_replaceable(file: &Path) -> io::Result<bool> {
-    if !file.is_file() {
-        return Ok(false);
-    }
-
-    let mut beginning = Vec::new();
-    fs::File::open(file)?.take(4).read_to_end(&mut beginning)?;
-    Ok(beginning.is_empty() || beginning == b"\0asm")
 }

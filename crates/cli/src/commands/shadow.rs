@@ -7,6 +7,7 @@ use idempotency_records::time::span;
 use serde_json::json;
 
 use crate::exit::{Exit, Failure};
+use crate::last_output::LastOutput;
 use crate::output::{ERROR, GOOD, Output, STRONG};
 
 /// It is no condition of a pass, because the metrics don't show whether the service has restarted.
@@ -22,8 +23,9 @@ const UNKNOWN: &str = "unknown";
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: idempotency shadow http://127.0.0.1:9901")]
 pub struct Args {
-    /// The admin interface or the metrics of each proxy, as a URL or `unix:PATH`, or - for one proxy's metrics on standard input.
-    #[arg(value_name = "URL", required = true)]
+    /// The admin interface or the metrics of each proxy, as a URL or `unix:PATH`, or - for one proxy's metrics on standard input
+    /// [default: the admin interface of the last output of `protect`].
+    #[arg(value_name = "URL")]
     proxies: Vec<String>,
 
     /// Pass although this counter isn't 0, because you accept its effect. Can be repeated.
@@ -32,7 +34,11 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let sources = Source::parse_all(&args.proxies)?;
+    let sources = if args.proxies.is_empty() {
+        Source::parse_all(&[LastOutput::in_this_folder("URL", output)?.admin()?])?
+    } else {
+        Source::parse_all(&args.proxies)?
+    };
     let accepted = Accepted::parse(&args.accept)?;
     let reports: Vec<Report> = sources
         .iter()

@@ -2,11 +2,13 @@
 
 use std::path::PathBuf;
 
-use idempotency_lint::{Options, Styles, explain, validate_with};
+use idempotency_lint::{Options, Styles, allowed_by_comments, explain, validate_with};
+use idempotency_manifest::File;
 use idempotency_options::{Client, Given, Settings, StoreArgs};
 
 use crate::config_file;
 use crate::exit::{Exit, Failure};
+use crate::last_output::LastOutput;
 use crate::output::{DIM, ERROR, GOOD, Output, STRONG, WARNING};
 use crate::run_file::RunLoader;
 
@@ -35,7 +37,7 @@ const STYLES: Styles = Styles {
     The codes in brackets are explained by --explain CODE, and in docs/reference/findings.md."
 )]
 pub struct Args {
-    /// The files and folders to check; - is standard input [default: idempotency.yaml].
+    /// The files and folders to check; - is standard input [default: idempotency.yaml, or the last output of `protect`].
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Also report the changes since this file or folder that make retries of earlier requests run
@@ -94,12 +96,8 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let flag_settings = Settings::resolve(&Given::from(&store), None, Client::Envoy)?;
     flag_settings.store.check_files()?;
 
-    let options = Options {
-        files: if args.files.is_empty() {
-            vec![config_file::find("FILE", output)?]
-        } else {
-            args.files.clone()
-        },
+    let mut options = Options {
+        files: args.files.clone(),
         against: args.against.clone(),
         strict: args.strict,
         allow: args.allow.clone(),
@@ -108,6 +106,10 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
         // A flag replaces the store under `run`, in the old files and in the new ones.
         compare_run_stores: (!store.is_named()).then_some(crate::run_store::compare),
     };
+
+    if options.files.is_empty() {
+        choose_files_of_folder(&mut options, output)?;
+    }
 
     let mut loader = RunLoader::with_store(store, &flag_settings);
     let validation = validate_with(&options, &mut |file, plugin| loader.complete(file, plugin))?;
@@ -133,4 +135,32 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
     } else {
         Exit::Findings
     })
+}
+
+/// Chooses `idempotency.yaml`. With the section `envoy`, it chooses the last output, in which the
+/// rules can be checked together with their Envoy, and both if that may lack edits.
+fn choose_files_of_folder(options: &mut Options, output: &Output) -> Result<(), Failure> {
+    let path = config_file::find("FILE", output)?;
+    let settings = File::read(&path)?;
+    options.files.push(path);
+
+    let last = match LastOutput::named_by(&settings) {
+        Ok(Some(last)) => last,
+        Ok(None) => return Ok(()),
+        Err(failure) => {
+            output.warn(&format!("only the rules are checked: {failure}"));
+            return Ok(());
+        }
+    };
+
+    output.warn_of(last.warning());
+    options.allow.extend(allowed_by_comments(&settings.bytes));
+    // Old files can be compared with only one of the two.
+    if last.is_current() || !options.against.is_empty() {
+        options.files.clear();
+    } else {
+        options.separately = true;
+    }
+    options.files.push(last.path);
+    Ok(())
 }

@@ -4,7 +4,7 @@
 //! What it can't follow exactly is an error: a guess could change the records of another server, or
 //! send a password without TLS.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use idempotency::config::{RedisConfig, ServerConfig};
 use idempotency_manifest::{File, Loaded, Manifest, Node};
@@ -12,6 +12,7 @@ use idempotency_model::envoy::{Address, Cluster, DataSource, Listener};
 use idempotency_options::{Client, ConfigFile, Given, Settings, Store, StoreArgs, StoreOptions};
 
 use crate::exit::Failure;
+use crate::last_output::notes::Notes;
 
 /// What a message asks for if no store can be found.
 pub const STORE_OPTION: &str = "--store FILE|URL or --redis URL";
@@ -30,7 +31,7 @@ enum Secret {
     Variable(String),
 }
 
-/// Returns the settings for the Redis of `file`, or `None` if its filter has no Redis. `flags` name
+/// Returns the settings for the store of `file`, or `None` if that is the embedded one. `flags` name
 /// no store, and replace the file's login and TLS files.
 pub fn settings(file: &ConfigFile, flags: &StoreOptions) -> Result<Option<Settings>, Failure> {
     // A file of rules has no store of its own, and may not load without one.
@@ -44,6 +45,14 @@ pub fn settings(file: &ConfigFile, flags: &StoreOptions) -> Result<Option<Settin
     };
 
     let manifest = file.file.manifest()?;
+    if redis.service.is_some()
+        && let Some(notes) = Notes::read(&file.file, &manifest)?
+    {
+        let folder = Path::new(&file.file.name).parent().unwrap_or("".as_ref());
+        let flags = StoreArgs::from_flags(flags.clone());
+        return Ok(Some(notes.store.resolve(folder, &flags, Client::Reader)?));
+    }
+
     let way = follow(&redis, &manifest, &file.file, flags).map_err(|why| {
         let name = &file.file.name;
         Failure::usage(format!("{STORE_OPTION} is missing, and in {name}, {why}"))

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use idempotency::config::{Config, ConfigWarning, DEFAULT_KEY_PREFIX, RedisConfig};
 use idempotency::record::encryption::Protection;
+use idempotency_manifest::File;
 use idempotency_options::{
     Client, ConfigFile, Given, Settings, StoreArgs, for_reading, parse_duration,
 };
@@ -17,6 +18,7 @@ use super::envoy_file::{self, STORE_OPTION};
 use super::name::RecordName;
 use crate::config_file;
 use crate::exit::Failure;
+use crate::last_output::LastOutput;
 use crate::output::Output;
 
 /// The way to the store, and how long to wait for it.
@@ -47,6 +49,10 @@ pub struct Source {
     pub rules: Option<Rules>,
     /// Whether the store is the one to which the configuration leads Envoy.
     pub is_of_envoy: bool,
+    /// The admin interface of the last output of `protect`, if the configuration is that.
+    pub admin: Option<String>,
+    /// Says that this output lacks edits.
+    pub unapplied: Option<String>,
 }
 
 /// A configuration whose records are outside Envoy.
@@ -78,6 +84,7 @@ impl Args {
         let follows_envoy = wanted.path.is_some();
         let source = self.read_source(path.as_deref(), wanted.filter, follows_envoy)?;
 
+        output.warn_of(&source.unapplied);
         output.warn_of(&source.settings.warnings);
         if let Some(rules) = &source.rules {
             output.warn_of(&rules.warning);
@@ -115,8 +122,18 @@ impl Args {
         filter: Option<&str>,
         follows_envoy: bool,
     ) -> Result<Source, Failure> {
-        let file = path
-            .map(|path| ConfigFile::read(path, filter))
+        let file = path.map(File::read).transpose()?;
+        if let Some(last) = file
+            .as_ref()
+            .map(LastOutput::named_by)
+            .transpose()?
+            .flatten()
+        {
+            return self.source_of_output(&last);
+        }
+
+        let file = file
+            .map(|file| ConfigFile::parse(file, filter))
             .transpose()?;
         let run = file.as_ref().and_then(|file| file.run.as_ref());
 
@@ -145,6 +162,40 @@ impl Args {
             store,
             rules,
             is_of_envoy,
+            admin: None,
+            unapplied: None,
+        })
+    }
+
+    /// The rules of the last output of `protect`, and its store unless a flag names one.
+    fn source_of_output(&self, last: &LastOutput) -> Result<Source, Failure> {
+        let is_of_envoy = !self.store.is_named();
+        let settings = match &last.store {
+            Some(store) => Some(store.resolve(&last.folder, &self.store, Client::Reader)?),
+            None if is_of_envoy => envoy_file::settings(&last.file, &self.store.options)?,
+            None => Some(Settings::resolve(
+                &Given::from(&self.store),
+                None,
+                Client::Reader,
+            )?),
+        };
+        let settings = settings.unwrap_or_default();
+
+        let Some(store) = settings.store.records(self.timeout)? else {
+            return Err(Failure::usage(format!(
+                "{} has the embedded store, and records in Envoy's memory can't be read from outside: give envoy.store the URL of \
+                 Redis or PostgreSQL",
+                last.path.display()
+            )));
+        };
+
+        Ok(Source {
+            rules: Some(Rules::new(last.path.clone(), &last.file, &settings)?),
+            settings,
+            store,
+            is_of_envoy,
+            admin: last.admin().ok(),
+            unapplied: last.warning(),
         })
     }
 }

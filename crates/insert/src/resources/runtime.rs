@@ -109,19 +109,47 @@ fn add_layer(root: &mut Part) -> Result<(), EditError> {
         runtime.push(LAYERS, Part::parse(ADMIN_LAYER)?.copy());
     }
 
-    // Envoy refuses two layers of one name.
+    let mut layer = require_editable(ours.list_mut(LAYERS).first(), Span::NONE)?.copy();
+    rename_if_taken(&mut layer, runtime, "link");
+    runtime.insert(LAYERS, 0, layer);
+    Ok(())
+}
+
+/// Puts an admin layer last, where it overrides the others. Returns `false` if there is one already.
+pub fn add_admin_layer(root: &mut Part) -> Result<bool, EditError> {
+    let Some(runtime) = root.get_mut(RUNTIME) else {
+        root.set(
+            RUNTIME,
+            Part::parse(&format!("{LAYERS}:\n- {ADMIN_LAYER}\n"))?,
+        );
+        return Ok(true);
+    };
+
+    let layers = runtime.list_mut(LAYERS);
+    if layers
+        .iter()
+        .any(|layer| layer.get("admin_layer").is_some())
+    {
+        return Ok(false);
+    }
+
+    let mut layer = Part::parse(ADMIN_LAYER)?.copy();
+    rename_if_taken(&mut layer, runtime, "layer");
+    runtime.push(LAYERS, layer);
+    Ok(true)
+}
+
+/// Envoy refuses two layers of one name.
+fn rename_if_taken(layer: &mut Part, runtime: &mut Part, suffix: &str) {
     let taken: Vec<String> = runtime
         .list_mut(LAYERS)
         .iter()
         .filter_map(|layer| name_of(layer))
         .collect();
-    let mut layer = require_editable(ours.list_mut(LAYERS).first(), Span::NONE)?.copy();
-    while let Some(name) = name_of(&layer).filter(|name| taken.contains(name)) {
-        layer.set("name", Part::from_text(&format!("{name}-link")));
-    }
 
-    runtime.insert(LAYERS, 0, layer);
-    Ok(())
+    while let Some(name) = name_of(layer).filter(|name| taken.contains(name)) {
+        layer.set("name", Part::from_text(&format!("{name}-{suffix}")));
+    }
 }
 
 fn name_of(layer: &Part) -> Option<String> {

@@ -1,7 +1,7 @@
 //! A small bootstrap, and a way to protect it.
 
 use envoy_config::snippet::Entries;
-use idempotency_insert::{Error, Inserted, Insertion, insert};
+use idempotency_insert::{AdminSettings, Error, Inserted, Insertion, insert};
 use idempotency_lint::{Finding, findings};
 use idempotency_manifest::{File, Node};
 use serde_json::{Value, json};
@@ -73,6 +73,8 @@ pub fn protect_file(file: &File, mut rule: Value, names: &[&str]) -> Result<Inse
             filter,
             written_settings: &Node::NULL,
             store: None,
+            store_notes: None,
+            admin: AdminSettings::default(),
             vouched: &vouched,
             allowed: &[],
             listeners: &[],

@@ -33,7 +33,7 @@ impl<'m> Address<'m> {
     }
 
     /// `None` unless it is an IP address with a port.
-    pub(super) fn to_socket(self) -> Option<SocketAddr> {
+    pub fn to_socket(self) -> Option<SocketAddr> {
         let socket = self.socket()?;
         let ip = socket.text_field("address")?.parse().ok()?;
         let port = port(socket)?.integer()?.try_into().ok()?;

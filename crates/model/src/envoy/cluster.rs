@@ -10,6 +10,8 @@ use super::redis::{self, DataSource};
 use super::route::{RetryPolicy, RouteLevel};
 use super::{Field, enabled_settings, find_all, members, typed_config};
 
+/// The key under `filter_metadata` of [`Cluster::protect_notes`].
+pub const PROTECT_NOTES: &str = "idempotency.protect";
 const PROTOCOL_OPTIONS: &str = "typed_extension_protocol_options";
 const EXPLICIT: &str = "explicit_http_config";
 const HTTP2: &str = "http2_protocol_options";
@@ -51,6 +53,13 @@ impl<'m> Cluster<'m> {
 
     pub const fn span(self) -> Span {
         self.0.node.span()
+    }
+
+    /// What `idempotency protect` has noted in the cluster of the store: its `settings`, which say
+    /// where the records are, and digests of its inputs.
+    pub fn protect_notes(self) -> Option<&'m Node> {
+        self.node()
+            .at(&["metadata", "filter_metadata", PROTECT_NOTES])
     }
 
     pub fn endpoints(self) -> impl Iterator<Item = Address<'m>> {

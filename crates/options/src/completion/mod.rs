@@ -13,13 +13,16 @@ use idempotency_manifest::{self as manifest, Plugin};
 use serde_json::{Map, Value, json};
 
 pub use self::scopes::metadata_key;
-pub use self::store::unused_memory;
+pub use self::store::{SERVICE_TOKEN, ServiceAccess, server_setting, unused_memory};
 use self::store::{complete_store, raise_store_timeout};
 use crate::invalid_option::invalid;
 use crate::store::Store;
 
 /// The name that the parts of Envoy's configuration give to this cluster.
 const EXECUTE_CLUSTER: &str = "idempotency-execute";
+/// Why `run` refuses a file with the field `envoy`.
+pub const NOT_FOR_RUN: &str =
+    "this file is for your own Envoy: use `idempotency protect`, and start Envoy with its output";
 
 type Object = Map<String, Value>;
 
@@ -27,6 +30,8 @@ type Object = Map<String, Value>;
 #[derive(Clone, Copy)]
 pub struct Provided<'a> {
     pub store: &'a Store,
+    /// How the filter calls a `serve-store` that runs on its own.
+    pub service: Option<ServiceAccess>,
     pub timeouts: Timeouts,
     pub is_upstream_tls: bool,
     pub verifies_tokens: bool,
@@ -46,7 +51,7 @@ impl Provided<'_> {
     /// Completes the configuration of a file, and loads it as the filter would.
     pub fn complete(self, source: &Plugin) -> Result<Completed, Vec<ConfigError>> {
         let mut top = parse_and_check(source)?;
-        complete_store(&mut top, self.store).map_err(|error| vec![error])?;
+        complete_store(&mut top, self.store, self.service).map_err(|error| vec![error])?;
         complete_execution(&mut top, self.timeouts, self.is_upstream_tls)
             .map_err(|error| vec![error])?;
         if self.verifies_tokens {
@@ -75,6 +80,10 @@ impl Provided<'_> {
     /// Like [`Self::complete`], and also checks that the configuration can work under `run`. It
     /// looks at nothing but the text.
     pub fn check_for_run(self, source: &Plugin) -> Result<Completed, Vec<ConfigError>> {
+        if source.envoy().is_some() {
+            return Err(vec![invalid("envoy", NOT_FOR_RUN)]);
+        }
+
         let Completed {
             json,
             config,

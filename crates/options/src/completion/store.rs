@@ -28,20 +28,31 @@ const PAGE_BYTES: u64 = 4096;
 const RECORDS: RangeInclusive<u64> = 1..=1 << 24;
 const BYTES: RangeInclusive<u64> = 1 << 20..=64 << 30;
 
+/// The variable with the token that filters send to `serve-store`.
+pub const SERVICE_TOKEN: &str = "IDEMPOTENCY_STORE_TOKEN";
+
+/// What a filter needs to call `serve-store`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ServiceAccess {
+    Open,
+    WithToken,
+}
+
 /// Fills in the configuration's `store` for the store that the options name. Without one, the
 /// default is Envoy's memory. A database also goes under `store.redis`, since the filter reaches it
 /// through the store service. Fails if the file names a server itself.
-pub fn complete_store(top: &mut Object, store: &Store) -> Result<(), ConfigError> {
+pub fn complete_store(
+    top: &mut Object,
+    store: &Store,
+    service: Option<ServiceAccess>,
+) -> Result<(), ConfigError> {
     let written = top
         .get("store")
         .and_then(|store| store.get("redis"))
         .and_then(Value::as_object);
     let mut settings = written.cloned().unwrap_or_default();
 
-    if let Some(name) = SERVER_SETTINGS
-        .iter()
-        .find(|name| get(&settings, name).is_some())
-    {
+    if let Some(name) = server_setting(|name| get(&settings, name).is_some()) {
         let why = "not for `run`: remove it, and name the server with --redis URL";
         return Err(invalid(&format!("store.redis.{name}"), why));
     }
@@ -56,6 +67,7 @@ pub fn complete_store(top: &mut Object, store: &Store) -> Result<(), ConfigError
                 .or_insert_with(|| json!({ "shared_data": size }));
             return Ok(());
         }
+        Store::Redis(_) if service.is_some() => lead_to_service(&mut settings, service),
         Store::Redis(redis) => {
             settings.insert("cluster".to_owned(), json!(LINK_CLUSTER));
             if redis.is_cluster {
@@ -63,8 +75,7 @@ pub fn complete_store(top: &mut Object, store: &Store) -> Result<(), ConfigError
             }
         }
         Store::Database(database) => {
-            settings.insert("cluster".to_owned(), json!(SERVICE_CLUSTER));
-            settings.insert("service".to_owned(), json!({}));
+            lead_to_service(&mut settings, service);
             if let Some(limit) = database.size_limit {
                 add_quotas(&mut settings, limit);
             }
@@ -74,6 +85,24 @@ pub fn complete_store(top: &mut Object, store: &Store) -> Result<(), ConfigError
     settings.entry("format").or_insert(json!("compact"));
     top.insert("store".to_owned(), json!({ "redis": settings }));
     Ok(())
+}
+
+/// The first setting of `store.redis` that names a server, of those that `is_given`.
+pub fn server_setting(is_given: impl Fn(&str) -> bool) -> Option<&'static str> {
+    SERVER_SETTINGS.into_iter().find(|name| is_given(name))
+}
+
+/// Makes the filter call the store service. Without `access`, that is the one inside `run`, to which
+/// the file's settings of a service don't apply.
+fn lead_to_service(settings: &mut Object, access: Option<ServiceAccess>) {
+    let written = settings.get("service").and_then(Value::as_object);
+    let mut service = access.and(written).cloned().unwrap_or_default();
+    if access == Some(ServiceAccess::WithToken) && get(&service, "token_env").is_none() {
+        service.insert("token_env".to_owned(), json!(SERVICE_TOKEN));
+    }
+
+    settings.insert("cluster".to_owned(), json!(SERVICE_CLUSTER));
+    settings.insert("service".to_owned(), Value::Object(service));
 }
 
 /// Derives `max_records` and `max_bytes` from the database's size limit, so that one caller can't

@@ -9,7 +9,7 @@ mod store;
 pub use self::codec::RebasePath;
 pub use self::handling::Handling;
 pub use self::proxy::{LISTEN, Peers, ProxyOptions};
-pub use self::store::{StoreArgs, StoreOptions, for_envoy, for_reading};
+pub use self::store::{StoreArgs, StoreOptions, for_envoy, for_reading, parse_limit};
 
 /// Where an option was given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

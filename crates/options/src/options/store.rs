@@ -255,7 +255,7 @@ fn one_redis() -> Codec<Vec<String>> {
     )
 }
 
-fn parse_limit(text: &str) -> Result<String, &'static str> {
+pub fn parse_limit(text: &str) -> Result<String, &'static str> {
     if parse_size(text)? < MIN_LIMIT_BYTES {
         Err("expected at least 1MiB")
     } else {

@@ -11,6 +11,7 @@ use super::{Database, RedisStore, Store};
 use crate::address::is_redis;
 use crate::invalid_option::{flag_name, usage};
 use crate::options::{Origin, StoreArgs, StoreOptions};
+use crate::reader::Section;
 
 const ADDRESSES: [&str; 2] = ["store", "redis"];
 
@@ -25,33 +26,45 @@ pub enum Client {
     Reader,
 }
 
+/// The options of the store that a file has.
+#[derive(Clone, Copy)]
+pub struct FileOptions<'a> {
+    pub section: Section,
+    pub options: &'a StoreOptions,
+    /// The folder to which its paths are relative.
+    pub folder: &'a Path,
+}
+
 /// The options and warnings that are collected while the store is chosen.
 struct Choice<'a> {
     given: &'a StoreArgs,
     /// The given options, and those of the file that apply.
     options: StoreOptions,
+    /// The section of the file, for messages.
+    section: Section,
     client: Client,
     warnings: Vec<ConfigWarning>,
 }
 
 impl Store {
     /// Decides which store the flags, the variables and the file mean. Returns it with a warning
-    /// for each option without effect. `file` has the options under `run`, and their folder.
+    /// for each option without effect.
     pub(crate) fn choose(
         given: &StoreArgs,
-        file: Option<(&StoreOptions, &Path)>,
+        file: Option<FileOptions<'_>>,
         client: Client,
     ) -> Result<(Self, Vec<ConfigWarning>), InputError> {
         let mut choice = Choice {
             given,
             options: given.options.clone(),
+            section: file.map_or(Section::Run, |file| file.section),
             client,
             warnings: Vec::new(),
         };
 
-        let address = choice.merge_file(file.map(|(options, _)| options))?;
+        let address = choice.merge_file(file.map(|file| file.options))?;
         let folder = match file {
-            Some((_, folder)) if !given.is_named() => folder,
+            Some(file) if !given.is_named() => file.folder,
             _ => Path::new(""),
         };
 
@@ -122,14 +135,14 @@ impl Choice<'_> {
     fn warn_of_ignored_file_options(&mut self, file: &StoreOptions, address: &str) {
         let why = format!(
             "has no effect, because {} names the store",
-            self.given.named_by(address)
+            self.named_by(address)
         );
 
         for name in file.given() {
             let is_for_writers = name == "store_limit" && self.client == Client::Reader;
             if !ADDRESSES.contains(&name) && !is_for_writers && self.given.origin(name).is_none() {
                 self.warnings.push(ConfigWarning {
-                    path: format!("run.{name}"),
+                    path: self.section.path(name),
                     message: why.clone(),
                 });
             }
@@ -143,7 +156,7 @@ impl Choice<'_> {
         let redis = RedisStore::new(
             urls,
             &self.options,
-            self.given.named_by(address),
+            self.named_by(address),
             is_in_arguments,
             self.client,
         )?;
@@ -181,7 +194,7 @@ impl Choice<'_> {
     fn build_database(&mut self, text: &str, folder: &Path) -> Result<Store, InputError> {
         self.refuse_redis_options()?;
 
-        let named_by = self.given.named_by("store");
+        let named_by = self.named_by("store");
         let mut location =
             Location::parse(text, folder).map_err(|error| usage(format!("{named_by}: {error}")))?;
 
@@ -249,12 +262,21 @@ impl Choice<'_> {
         Ok(())
     }
 
+    /// The flag, variable or setting that has given `store` or `redis`, for messages.
+    fn named_by(&self, address: &str) -> &'static str {
+        if self.section == Section::Envoy && self.given.origin(address).is_none() {
+            return "envoy.store";
+        }
+
+        self.given.named_by(address)
+    }
+
     /// Adds a warning about an option, under its flag or its name in the file, whichever gave it.
     fn warn(&mut self, name: &str, message: &str) {
         let path = if self.given.origin(name).is_some() {
             flag_name(name)
         } else {
-            format!("run.{name}")
+            self.section.path(name)
         };
         self.warnings.push(ConfigWarning {
             path,

@@ -11,7 +11,7 @@ use idempotency_manifest::InputError;
 use idempotency_records::store::Store as Records;
 use idempotency_sql_store::Location;
 
-pub use self::choice::Client;
+pub use self::choice::{Client, FileOptions};
 pub use self::envoy::RedisLogin;
 pub use self::redis::RedisStore;
 use crate::invalid_option::usage;

@@ -124,6 +124,10 @@ impl Connector {
     }
 }
 
+pub fn has_table(server: &Postgres, timeout: Duration) -> Result<bool, Error> {
+    setup::has_table(&Session::open(server, timeout)?)
+}
+
 impl Connection {
     pub fn open(server: &Postgres, timeout: Duration, may_create: bool) -> Result<Self, Error> {
         let session = Session::open(server, timeout)?;

@@ -39,6 +39,10 @@ const STALLED: &str = "SELECT lower(wait_event) FROM pg_stat_activity
     WHERE usename = current_user AND datname = current_database() AND application_name = current_setting('application_name')
     AND lower(wait_event) IN ('syncrep', 'walsync', 'walwrite', 'relation') AND query_start < now() - $1 * interval '1 second'";
 
+pub fn has_table(session: &Session) -> Result<bool, Error> {
+    column(first(&session.query(INSPECT, &[])?)?, 0)
+}
+
 /// Checks that the database has this version's tables, and creates them if they are missing and
 /// `may_create` is set. That flag marks the start of a process that will serve them, so it also
 /// refuses a standby, a table without a primary key, and a clock without its row. Returns whether

@@ -14,6 +14,7 @@ use idempotency_admin::drain::{Drain, Options};
 use self::progress::Progress;
 use self::verdict::Verdict;
 use crate::exit::{Exit, Failure};
+use crate::last_output::LastOutput;
 use crate::output::Output;
 
 /// Let the requests in your own Envoy finish, before you stop it.
@@ -36,7 +37,11 @@ pub struct Args {
     /// Any `allow_paths` needs a `prefix` for `/server_info`, `/config_dump`, `/clusters`, `/stats`,
     /// `/drain_listeners` and `/quitquitquit`. The health check also needs `/healthcheck/fail` and
     /// `/runtime`.
-    url: String,
+    ///
+    /// Only --dry-run can do without it, in the folder of `protect`, so that nobody closes a port by
+    /// accident.
+    #[arg(required_unless_present = "dry_run")]
+    url: Option<String>,
     /// How long to wait for connections to close, and then again for running requests.
     ///
     /// Keep it above your longest `execute_timeout` and route `timeout`. A WebSocket counts as an
@@ -63,7 +68,11 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let address = Address::parse(&args.url).map_err(Failure::usage)?;
+    let url = match &args.url {
+        Some(url) => url.clone(),
+        None => LastOutput::in_this_folder("URL", output)?.admin()?,
+    };
+    let address = Address::parse(&url).map_err(Failure::usage)?;
     let options = Options {
         keep_open: &args.keep_open,
         timeout: args.timeout,

@@ -2,14 +2,14 @@
 
 use std::path::PathBuf;
 
-const DEFAULT_CA: &str = "/etc/ssl/certs/ca-certificates.crt";
+use crate::generated::link::DEFAULT_CA;
 
 /// Print the Envoy configuration that the filter's settings need.
 ///
 /// With --into: your own bootstrap with the filter added; standard error lists the other changes.
 /// With --whole: a new bootstrap in front of one service. Without either: one YAML document with
 /// the parts to paste, under http_filters, bootstrap_extensions, layered_runtime, listeners and
-/// clusters.
+/// clusters. For your own Envoy, `protect` does the same from a file, without flags.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     idempotency envoy-snippet idempotency.yaml --into envoy.yaml --against protected.yaml --output protected.yaml\n  \

@@ -1,22 +1,19 @@
 //! Where `envoy-snippet` puts its result: standard output, or the file of `--output`.
 
 use std::fs::Metadata;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use idempotency_manifest::edit::Document;
-use idempotency_manifest::is_json;
+use idempotency_lint::{Code, Finding, Severity};
+use idempotency_manifest::{File, FileKind, Span};
 use serde_json::{Map, Value};
 
 use super::args::Args;
-use super::comparison::Comparison;
 use super::heading;
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, error_line};
-use crate::replace_file::replace;
-
-const NOT_WRITTEN: &str =
-    "nothing is written. Once you have taken the safe way, pass the code in brackets to --allow";
+use crate::generated::comparison::{Baseline, Comparison, NOT_WRITTEN};
+use crate::generated::text::{self, has_content, is_one_file};
+use crate::output::Output;
+use crate::replace_file::{self, Staged};
 
 /// A result on its way to the user.
 pub struct Delivery<'a> {
@@ -39,12 +36,9 @@ pub fn check(args: &Args) -> Result<(), Failure> {
         ));
     }
 
-    let Some(destination) = file_id(output_file(args).unwrap_or("/dev/stdout".as_ref())) else {
-        return Ok(());
-    };
-
+    let destination = output_file(args).unwrap_or("/dev/stdout".as_ref());
     for input in named_files(args) {
-        if file_id(input_path(input)) == Some(destination) {
+        if is_one_file(input_path(input), destination) {
             return Err(Failure::usage(format!(
                 "{} is also the output: it is still needed, so write to another file",
                 input.display()
@@ -59,26 +53,21 @@ impl<'a> Delivery<'a> {
     /// Gives the generated text its final form, and compares that with what it replaces.
     pub fn new(args: &'a Args, generated: &str) -> Result<Self, Failure> {
         let file = output_file(args);
+        let text = text::finish(generated, file, &heading::lines(args))?;
 
-        // Envoy reads a file by its extension, and JSON has no comments.
-        let wants_json = file
-            .and_then(Path::extension)
-            .is_some_and(|end| end == "json");
-        let text = if is_json(generated) {
-            generated.to_owned()
-        } else if wants_json {
-            let document =
-                Document::parse(generated).map_err(|error| Failure::usage(error.to_string()))?;
-            document.to_json()
-        } else {
-            heading::prepend(args, generated)
+        let baseline = Baseline {
+            replaced: file,
+            against: &args.against,
+            allow: &args.allow,
         };
+        let lost_listeners = file.and_then(|replaced| lost_listeners(args, replaced));
+        let comparison = Comparison::new(baseline, &text, lost_listeners)?;
 
-        let comparison = Comparison::new(args, file, &text)?;
+        let inputs = std::iter::once(&args.file).chain(&args.into);
         Ok(Self {
             file,
             text,
-            sources: sources(args),
+            sources: text::sources(inputs.map(|input| input_path(input))),
             comparison,
         })
     }
@@ -89,7 +78,8 @@ impl<'a> Delivery<'a> {
         let is_refused = self.comparison.has_error();
 
         if let Some(path) = self.file.filter(|_| !is_refused) {
-            replace(path, self.text.as_bytes(), &self.sources)
+            replace_file::stage(path, self.text.as_bytes(), &self.sources)
+                .and_then(Staged::commit)
                 .map_err(|error| Failure::usage(format!("--output {}: {error}", path.display())))?;
         }
 
@@ -109,16 +99,29 @@ impl<'a> Delivery<'a> {
 
     /// Prints the findings of the comparison, which come after all other messages.
     pub fn finish(self, output: &Output) -> Exit {
-        self.comparison.print(output);
-        if !self.comparison.has_error() {
-            return Exit::Ok;
-        }
-
-        if !output.json {
-            output.print_error(&error_line(NOT_WRITTEN));
-        }
-        Exit::Findings
+        self.comparison.conclude(output)
     }
+}
+
+/// The finding for a bootstrap that gives way to another form, as when `--into` is forgotten.
+fn lost_listeners(args: &Args, replaced: &Path) -> Option<Finding> {
+    if args.into.is_some() || !has_content(replaced) {
+        return None;
+    }
+
+    let old = File::read(replaced).ok()?;
+    let is_bootstrap = matches!(old.manifest().ok()?.kind, FileKind::Bootstrap);
+    if !is_bootstrap || (args.whole && !heading::is_of_users_file(&old.bytes)) {
+        return None;
+    }
+
+    Some(Finding::new(
+        Severity::Error,
+        Code::ChangedRoute,
+        ("", Span::NONE),
+        "the new file lacks the listeners and routes of the old one, so its requests and their retries fail".to_owned(),
+        "give --into or --whole as before".to_owned(),
+    ))
 }
 
 /// The files that the arguments name, but for the output.
@@ -129,15 +132,6 @@ fn named_files(args: &Args) -> Vec<&Path> {
     let for_envoy = [&args.module, &args.password_file, &args.ca];
     files.extend(for_envoy.into_iter().flatten().map(Path::new));
     files
-}
-
-/// The metadata of the rules and of the file of `--into`. The mode of a pipe says nothing.
-fn sources(args: &Args) -> Vec<Metadata> {
-    let inputs = std::iter::once(&args.file).chain(&args.into);
-    inputs
-        .filter_map(|input| input_path(input).metadata().ok())
-        .filter(Metadata::is_file)
-        .collect()
 }
 
 /// The path of an input, of which `-` is standard input.
@@ -151,10 +145,4 @@ fn input_path(input: &Path) -> &Path {
 
 fn output_file(args: &Args) -> Option<&Path> {
     args.output.as_deref().filter(|path| *path != "-")
-}
-
-/// The device and inode of a regular file.
-fn file_id(path: &Path) -> Option<(u64, u64)> {
-    let metadata = path.metadata().ok()?;
-    metadata.is_file().then(|| (metadata.dev(), metadata.ino()))
 }

@@ -5,40 +5,27 @@ use std::path::Path;
 use clap::ValueEnum;
 
 use super::args::Args;
+use crate::generated::text::PROTECT_HEADING;
 
-/// Puts the heading in front of a YAML text, with the line endings of that text.
-pub fn prepend(args: &Args, text: &str) -> String {
+pub fn lines(args: &Args) -> [String; 2] {
     let mut sources = vec![file_name(&args.file)];
     sources.extend(args.into.as_deref().map(file_name));
 
-    let lines = [
+    [
         format!(
             "Generated from {}. Make your changes there, and run this again with --against and --output:",
             sources.join(" and ")
         ),
         format!("  idempotency envoy-snippet {}", arguments(args).join(" ")),
-    ];
-    let line_end = if text.contains("\r\n") { "\r\n" } else { "\n" };
-
-    let mut heading = String::new();
-    for line in lines {
-        // A line break in a file's name would end the comment.
-        let line = line.replace(
-            |c: char| c.is_control() || (c.is_whitespace() && c != ' '),
-            "?",
-        );
-        heading += &format!("# {line}{line_end}");
-    }
-    heading + text
+    ]
 }
 
-/// Whether a generated file says that it was made with `--into`.
-pub fn names_into(file: &[u8]) -> bool {
+/// Whether a generated file says that it was made with `--into`, or by `protect`.
+pub fn is_of_users_file(file: &[u8]) -> bool {
     let text = String::from_utf8_lossy(file);
+    let mut heading = text.lines().take(2);
 
-    text.lines()
-        .nth(1)
-        .is_some_and(|command| command.contains(" --into "))
+    heading.any(|line| line.contains(" --into ") || line.contains(PROTECT_HEADING))
 }
 
 fn file_name(path: &Path) -> String {

@@ -1,15 +1,15 @@
-//! `envoy-snippet --into`: prints a user's bootstrap with the filter, and says what else is
-//! different in it.
+//! `envoy-snippet --into`: prints a user's bootstrap with the filter.
 
 use std::path::Path;
 
-use idempotency_insert::{Diagnostic, Error, Inserted, Insertion, insert};
+use idempotency_insert::{Inserted, Insertion};
 use idempotency_manifest::File;
 use serde_json::{Map, json};
 
 use super::args::Args;
 use super::destination::Delivery;
 use crate::exit::{Exit, Failure};
+use crate::generated::insertion::{insert, print_change, print_warnings};
 use crate::output::Output;
 
 /// Prints the bootstrap at `path` with the filter inserted. Without `--json`, the changes and
@@ -21,21 +21,11 @@ pub fn print(
     output: &Output,
 ) -> Result<Exit, Failure> {
     let file = File::read(path)?;
-    let name = &file.name;
-
-    let in_file = |diagnostic: &Diagnostic| format!("{name}: {diagnostic}");
     let Inserted {
         text,
         changes,
         warnings,
-    } = insert(&file, insertion).map_err(|error| match error {
-        Error::Input(error) => error.into(),
-        Error::Choice(message) => Failure::usage(format!("{name}: {message}")),
-        Error::Refused(diagnostics) => {
-            let lines: Vec<_> = diagnostics.iter().map(in_file).collect();
-            Failure::refused(lines.join("\n"))
-        }
-    })?;
+    } = insert(&file, insertion)?;
 
     let delivery = Delivery::new(args, &text)?;
     let mut report = Map::new();
@@ -45,25 +35,9 @@ pub fn print(
 
     if !output.json {
         for change in &changes {
-            output.print_error(&describe_change(change, name));
+            print_change(change, &file.name, output);
         }
-        for warning in &warnings {
-            if warning.line.is_some() {
-                output.warn(&in_file(warning));
-            } else {
-                output.warn(&warning.to_string());
-            }
-        }
+        print_warnings(&warnings, &file.name, output);
     }
     Ok(delivery.finish(output))
-}
-
-/// Says how the result differs. The line is one of the user's file, which stays as it is.
-fn describe_change(change: &Diagnostic, file: &str) -> String {
-    let message = &change.message;
-
-    match change.line {
-        Some(line) => format!("in the result: {message} (compare line {line} of {file})"),
-        None => format!("in the result: {message}"),
-    }
 }

@@ -1,7 +1,6 @@
 //! `idempotency envoy-snippet`: the filter, the links and the clusters for a plugin configuration.
 
 mod args;
-mod comparison;
 mod destination;
 mod heading;
 mod into;
@@ -13,7 +12,7 @@ use std::path::Path;
 use envoy_config::address::{Address, Protocol};
 use envoy_config::snippet::{Entries, Snippet};
 use idempotency::config::Config;
-use idempotency_insert::Insertion;
+use idempotency_insert::{AdminSettings, Insertion};
 use idempotency_lint::{NEEDS_URL, NEEDS_URL_ADVICE, allowed_by_comments};
 use idempotency_manifest::Loaded;
 use idempotency_options::{
@@ -29,7 +28,8 @@ use crate::output::Output;
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     destination::check(args)?;
 
-    let file = ConfigFile::read(&args.file, args.filter.as_deref())?;
+    let mut file = ConfigFile::read(&args.file, args.filter.as_deref())?;
+    leave_out_envoy_section(args, &mut file)?;
     let Loaded { json, config } = load(args, &file, output)?;
     if !config.execute_else.is_empty() {
         return Err(Failure::usage(format!(
@@ -59,6 +59,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             filter,
             written_settings: file.plugin.as_written(),
             store,
+            store_notes: None,
+            admin: AdminSettings::default(),
             listeners: &args.listener,
             vouched: &args.vouch_for,
             allowed: &allowed,
@@ -85,6 +87,21 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let delivery = Delivery::new(args, &text)?;
     delivery.send(serde_json::Map::new(), output)?;
     Ok(delivery.finish(output))
+}
+
+/// The flags take the place of the section `envoy`, so they must name a store if it does.
+fn leave_out_envoy_section(args: &Args, file: &mut ConfigFile) -> Result<(), Failure> {
+    let Some(section) = file.envoy.take() else {
+        return Ok(());
+    };
+
+    if !section.store.is_embedded() && args.redis.is_empty() && args.store_service.is_none() {
+        return Err(Failure::usage(
+            "the store under `envoy` is for `idempotency protect`: use that command, or give --redis or --store-service",
+        ));
+    }
+    eprintln!("note: the field `envoy` is left out: only `idempotency protect` reads it");
+    Ok(())
 }
 
 /// Whether the snippet is for the native module. Fails if that build can't use the configured

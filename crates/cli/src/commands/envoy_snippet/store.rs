@@ -3,16 +3,13 @@
 use std::path::Path;
 
 use envoy_config::address::{Address, Protocol};
-use envoy_config::blocks::{
-    self, Endpoints, Link, Login, Nodes, Password, Peer, Platform, Scalar, Store, Tls,
-};
+use envoy_config::blocks::{Endpoints, Nodes, Platform, Store};
 use idempotency::config::{Config, RedisConfig, StoreConfig};
-use idempotency_manifest as manifest;
 use idempotency_options::envoy_address;
-use idempotency_transport::{password_flaw, read_password};
 
 use super::args::{Args, Topology};
 use crate::exit::Failure;
+use crate::generated::link::{self, Connection};
 use crate::output::Output;
 
 const DEFAULT_REDIS: &str = "127.0.0.1:6379";
@@ -55,39 +52,33 @@ fn redis_store(
 ) -> Result<Store, Failure> {
     let has_gateway = redis.gateway.is_some();
     let addresses = store_addresses(args, has_gateway)?;
-    let login = login(args, &addresses, output)?;
-
     let is_tls = args.tls || addresses.iter().any(|address| address.is_tls);
-    let nodes = Nodes::new(&addresses);
-    let tls = is_tls.then(|| Tls::new(Peer::Store, &nodes.sockets, Scalar::quoted(args.ca_file())));
+    let connection = Connection {
+        addresses: &addresses,
+        is_cluster: topology == Topology::RedisCluster,
+        ca_file: is_tls.then(|| args.ca_file()),
+        user: args.user.as_deref(),
+        password_file: args.password_file.as_deref(),
+    };
+    check_login(args, &connection, output)?;
+
     if has_gateway {
         return Ok(Store::Gateway {
             name: redis.cluster.clone(),
-            nodes,
-            tls,
+            nodes: Nodes::new(&addresses),
+            tls: connection.tls(),
         });
     }
 
-    let is_cluster = topology == Topology::RedisCluster;
-    if !is_cluster && addresses.len() > 1 {
+    if !connection.is_cluster && addresses.len() > 1 {
         output.warn("--topology redis: Envoy sends each command to any of these addresses, so retries run again unless all lead to one Redis");
     }
-    let topology = if is_cluster {
-        blocks::Topology::CLUSTER
-    } else {
-        blocks::Topology::Single
-    };
     let platform = if args.into.is_some() {
         Platform::OwnEnvoy
     } else {
         Platform::Envoy
     };
-    Ok(Store::Link(Link {
-        platform,
-        login,
-        tls,
-        ..Link::from_config(redis, topology, nodes)
-    }))
+    Ok(Store::Link(connection.link(redis, platform)))
 }
 
 /// Parses the addresses of `--redis`, or the default one. Fails if one contains a password.
@@ -109,45 +100,21 @@ fn store_addresses(args: &Args, has_gateway: bool) -> Result<Vec<Address>, Failu
     Ok(addresses)
 }
 
-/// Builds the login from `--password-file`, and the user of `--user` or of an address.
-fn login(args: &Args, addresses: &[Address], output: &Output) -> Result<Option<Login>, Failure> {
-    let user = args
-        .user
-        .as_deref()
-        .or_else(|| addresses.iter().find_map(|address| address.user.as_deref()));
+/// Fails for a user without a password, and warns of likely mistakes in the password file.
+fn check_login(args: &Args, connection: &Connection<'_>, output: &Output) -> Result<(), Failure> {
+    if connection.user().is_some() && connection.password_file.is_none() {
+        return Err(Failure::usage("--redis has a user: add --password-file"));
+    }
 
-    let Some(file) = &args.password_file else {
-        if user.is_some() {
-            return Err(Failure::usage("--redis has a user: add --password-file"));
+    let file = connection.password_file.map(Path::new);
+    if let Some(file) = file.filter(|file| file.is_file()) {
+        output.warn_of(link::describe_password_flaw(file));
+        // `--into` validates its result, where a line break is an error.
+        if args.into.is_none() {
+            output.warn_of(link::describe_line_break(file));
         }
-        return Ok(None);
-    };
-
-    warn_of_flaws(file, output);
-    Ok(Some(Login {
-        user: user.map(Scalar::quoted),
-        password: Password::File(Scalar::quoted(file)),
-    }))
-}
-
-/// Warns of likely mistakes in the password file. Envoy sends the whole file as the password, and
-/// has no setting to trim it.
-fn warn_of_flaws(file: &str, output: &Output) {
-    let path = Path::new(file);
-    if !path.is_file() {
-        return;
     }
-
-    if let Ok(password) = read_password(path)
-        && let Some(flaw) = password_flaw(&password, Some(path))
-    {
-        output.warn(&format!("{flaw}, and Envoy sends it to Redis as it is. Unless that is the password, correct the file"));
-    }
-    if manifest::limits::read(path).is_ok_and(|password| password.ends_with(b"\n")) {
-        let quoted = shlex::try_quote(file).unwrap_or(file.into());
-        output.warn(&format!("{file} ends with a line break, which Envoy sends as a part of the password, so Redis will refuse it: \
-             run `password=$(tr -d '\\r\\n' < {quoted}) && printf %s \"$password\" > {quoted}`"));
-    }
+    Ok(())
 }
 
 /// Returns the value of `--topology`, or infers it. Fails if it contradicts the configuration.
@@ -184,7 +151,7 @@ fn store_service(given: Option<&str>, config: &Config) -> Result<Option<Address>
     };
     if !has_service {
         return Err(Failure::usage(format!(
-            "{OPTION} needs a configuration with store.redis.service"
+            "{OPTION} needs a configuration with store.redis.service: add `service: {{}}` under store.redis, or let `idempotency protect` do it"
         )));
     }
 

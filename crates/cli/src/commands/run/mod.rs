@@ -11,7 +11,7 @@ use envoy_config::defaults::{RATE, RECORD_TTL, Size};
 use envoy_config::starter::{Caller, Memory, Preamble};
 use idempotency_manifest::File;
 use idempotency_options::{
-    Client, ConfigFile, Given, ProxyOptions, Settings, StoreArgs, for_envoy,
+    Client, ConfigFile, Given, NOT_FOR_RUN, ProxyOptions, Settings, StoreArgs, for_envoy,
 };
 use idempotency_runner::{Event, Options, Reporter as _};
 
@@ -121,6 +121,9 @@ fn configuration(args: &Args, output: &Output) -> Result<(Option<PathBuf>, Confi
     };
 
     let file = ConfigFile::read(&path, None)?;
+    if file.envoy.is_some() {
+        return Err(Failure::usage(format!("{}: {NOT_FOR_RUN}", path.display())));
+    }
     Ok((Some(path), file))
 }
 

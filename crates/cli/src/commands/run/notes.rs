@@ -1,13 +1,11 @@
 //! What the start lines say about the store and the rules.
 
-use envoy_config::defaults::RATE;
-use idempotency::config::{Config, OnAbandoned, OnFailure, RecordFormat, RedisConfig, StoreConfig};
+use idempotency::config::{Config, OnAbandoned, OnFailure, StoreConfig};
 use idempotency_runner::{Database, Started};
 use idempotency_sql_store::Location;
 
+use crate::capacity::{self, Server};
 use crate::output::WARNING_LABEL;
-
-const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
 
 /// Returns the store's name for the JSON output, and the line that says where the records are.
 pub fn store(started: &Started<'_>) -> (&'static str, String) {
@@ -72,86 +70,18 @@ pub fn risks(started: &Started<'_>) -> Vec<String> {
     lines
 }
 
-/// What a record takes in Redis with a response of 1 KiB that doesn't compress: see
-/// docs/reference/benchmarks.md.
-const fn redis_record_bytes(format: RecordFormat) -> f64 {
-    match format {
-        RecordFormat::Hash => 2300.0,
-        RecordFormat::Compact => 1450.0,
-    }
-}
-
-/// Estimates how many new keys per second the store sustains, from its tightest limit and the
-/// longest `record_ttl`. Returns the rate and a sentence about it. For a Redis without a known
-/// limit, there is only a sentence, which says how much memory the default rate needs.
-pub fn capacity(Started { redis, config, .. }: &Started<'_>) -> (Option<f64>, Option<String>) {
-    let Some(store) = config.redis() else {
-        return embedded_capacity(config);
-    };
-    let Some(record_ttl) = config.active_rules().map(|rule| rule.record_ttl).max() else {
-        return (None, None);
+/// How many new keys per second the store sustains, and a sentence about it.
+pub fn capacity(started: &Started<'_>) -> (Option<f64>, Option<String>) {
+    let server = match started.redis {
+        Some(redis) => Server::Redis {
+            max_memory: redis.max_bytes,
+        },
+        None => Server::Database {
+            limit_option: Some("--store-limit"),
+        },
     };
 
-    let rate_of = |records: f64| records / record_ttl.as_secs_f64();
-    let record_bytes = redis_record_bytes(store.format);
-
-    let max_memory = redis.and_then(|redis| redis.max_bytes);
-    let by_maxmemory = max_memory.map(|bytes| bytes as f64 / record_bytes);
-    let tightest = record_limits(store, by_maxmemory)
-        .into_iter()
-        .filter_map(|(records, note)| Some((rate_of(records?), note)))
-        .min_by(|(a, _), (b, _)| a.total_cmp(b));
-    if let Some((rate, note)) = tightest {
-        // The quotas of a database follow from its limit.
-        let note = if redis.is_some() {
-            note
-        } else {
-            "with responses of 1 KiB (--store-limit)"
-        };
-        return (Some(rate), Some(capacity_sentence(rate, note)));
-    }
-
-    if redis.is_none() {
-        return (None, None);
-    }
-    let rate = f64::from(RATE);
-    let needed_gib = rate / rate_of(GIBIBYTE / record_bytes);
-    let note =
-        format!("for each {needed_gib:.2} GiB of memory that Redis has, with responses of 1 KiB");
-    (None, Some(capacity_sentence(rate, &note)))
-}
-
-/// [`capacity`] for the embedded store.
-fn embedded_capacity(config: &Config) -> (Option<f64>, Option<String>) {
-    let rate = config
-        .sustained_keys_per_100_seconds()
-        .map(|keys| keys as f64 / 100.0);
-    let sentence = rate
-        .zip(config.capacity_note())
-        .map(|(rate, note)| capacity_sentence(rate, &note));
-    (rate, sentence)
-}
-
-/// How many records each limit of the store allows, if it is set, with the note that names it.
-fn record_limits(
-    store: &RedisConfig,
-    by_maxmemory: Option<f64>,
-) -> [(Option<f64>, &'static str); 3] {
-    let by_max_bytes = store.max_bytes.map(|bytes| bytes as f64 / 1024.0);
-    let by_max_records = store.max_records.map(f64::from);
-    [
-        (by_maxmemory, "with responses of 1 KiB (maxmemory of Redis)"),
-        (
-            by_max_bytes,
-            "with responses of 1 KiB (store.redis.max_bytes)",
-        ),
-        (by_max_records, "(store.redis.max_records)"),
-    ]
-}
-
-fn capacity_sentence(rate: f64, note: &str) -> String {
-    let digits = if rate < 0.1 { 3 } else { 1 };
-    format!("the store sustains {rate:.digits$} new keys per second {note}")
+    capacity::estimate(started.config, server)
 }
 
 /// Returns the note on what a retry gets after Envoy has crashed, unless no rule is enforced.

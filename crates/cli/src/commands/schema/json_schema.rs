@@ -8,7 +8,7 @@ use idempotency::config::{
     Kind, Members, OBSOLETE_REDIS_SETTINGS, Setting, camel_case, duration_pattern, in_any_case,
     settings, size_pattern,
 };
-use idempotency_options::RunSection;
+use idempotency_options::{EnvoySection, RunSection};
 use serde_json::{Map, Value, json};
 
 use super::allowed::describe_allowed;
@@ -37,10 +37,10 @@ pub fn schema() -> Value {
             "$schema": "https://json-schema.org/draft/2020-12/schema",
             "title": "envoy-idempotency plugin configuration",
             "$comment": "A pattern can't express bounds, so durations, and numbers in strings, are checked for their form only.",
-            "patternProperties": { "^\\$schema$": { "description": "Where an editor finds this schema." }, "^run$": run_section() },
-            // `idempotency run` provides a store.
+            "patternProperties": { "^\\$schema$": { "description": "Where an editor finds this schema." }, "^run$": run_section(), "^envoy$": envoy_section() },
+            // `idempotency run` and `protect` provide a store.
             "required": ["rules"],
-            "if": { "not": { "required": ["run"] } },
+            "if": { "not": { "anyOf": [{ "required": ["run"] }, { "required": ["envoy"] }] } },
             "then": { "required": ["store"] },
             "anyOf": [in_defaults, everywhere],
         }),
@@ -63,6 +63,23 @@ fn run_section() -> Value {
         "description": "The options of `idempotency run`, by the names of its flags. The filter doesn't get them.",
         "type": "object",
         "properties": properties,
+        "additionalProperties": false,
+    })
+}
+
+fn envoy_section() -> Value {
+    let mut properties = Map::new();
+    for (name, description) in EnvoySection::names() {
+        let schema = json!({ "description": description });
+        properties.insert(name.to_owned(), schema.clone());
+        properties.insert(camel_case(name), schema);
+    }
+
+    json!({
+        "description": "The settings of `idempotency protect`. The filter doesn't get them.",
+        "type": "object",
+        "properties": properties,
+        "required": ["file", "store"],
         "additionalProperties": false,
     })
 }

@@ -31,15 +31,15 @@ pub struct Args {
     )]
     pub curl: String,
     /// The filter's configuration, or a file that contains it. The checks then take the key's place
-    /// from the request's rule, and expect what that rule promises.
+    /// from the request's rule, and expect what that rule promises [default: the last output of `protect`, in its folder].
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// The filter to use, if the file has several.
-    #[arg(long, value_name = "NAME", requires = "config")]
+    #[arg(long, value_name = "NAME")]
     pub filter: Option<String>,
     /// The rule, if the route names it, or if the proxy rewrites the request in front of the
     /// filter.
-    #[arg(long, value_name = "NAME", requires = "config")]
+    #[arg(long, value_name = "NAME")]
     pub rule: Option<String>,
     /// The header that carries the key [default: Idempotency-Key, or one of the request such as
     /// X-Idempotency-Token].

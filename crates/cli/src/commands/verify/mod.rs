@@ -5,22 +5,24 @@ mod text;
 
 use std::path::Path;
 
-use idempotency_manifest::Loaded;
+use idempotency_manifest::{File, Loaded};
 use idempotency_options::{ConfigFile, Settings, StoreArgs};
 use idempotency_verify::{Progress, Verification, VerificationReport};
 
+use crate::config_file;
 use crate::confirm::confirm;
 use crate::exit::{Exit, Failure};
+use crate::last_output::LastOutput;
 use crate::output::Output;
 use crate::progress;
 
 pub use self::args::Args;
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let loaded = match &args.config {
-        Some(path) => Some(load_rules(path, args.filter.as_deref())?),
-        None => None,
-    };
+    let loaded = find_config(args, output)?
+        .as_ref()
+        .map(load_rules)
+        .transpose()?;
     let config = loaded.as_ref().map(|loaded| &loaded.config);
     let verification = Verification::plan(&args.options(), config)?;
 
@@ -56,15 +58,34 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     })
 }
 
-/// Loads the rules of `--config`. No check depends on the store, so they may leave it out.
-fn load_rules(path: &Path, filter: Option<&str>) -> Result<Loaded, Failure> {
-    let file = ConfigFile::read(path, filter)?;
-    let settings = Settings::for_rules(&StoreArgs::default(), &file)?;
+/// Reads the file of `--config`, or the last output of `protect` that belongs to it or to this folder.
+fn find_config(args: &Args, output: &Output) -> Result<Option<ConfigFile>, Failure> {
+    let Some(path) = &args.config else {
+        if config_file::is_for_protect() {
+            return Ok(Some(LastOutput::in_this_folder("--config", output)?.file));
+        }
+        if args.filter.is_some() || args.rule.is_some() {
+            return Err(Failure::usage("--filter and --rule need --config FILE"));
+        }
+        return Ok(None);
+    };
+
+    let file = File::read(path)?;
+    if let Some(last) = LastOutput::named_by(&file)? {
+        output.warn_of(last.warning());
+        return Ok(Some(last.file));
+    }
+    Ok(Some(ConfigFile::parse(file, args.filter.as_deref())?))
+}
+
+/// No check depends on the store, so the rules may leave it out.
+fn load_rules(file: &ConfigFile) -> Result<Loaded, Failure> {
+    let settings = Settings::for_rules(&StoreArgs::default(), file)?;
 
     if file.plugin.lacks_store() {
-        return Ok(settings.complete(&file)?);
+        return Ok(settings.complete(file)?);
     }
-    Ok(settings.load(&file)?)
+    Ok(settings.load(file)?)
 }
 
 /// Whether an option reads standard input, which is then not available for the confirmation.

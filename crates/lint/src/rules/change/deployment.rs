@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use idempotency::config::Config;
-use idempotency_manifest::{Filter, Host, Manifest, filter_name, namespace};
+use idempotency_manifest::{Filter, Host, Manifest, Node, filter_name, namespace};
 use idempotency_model::envoy::spelling::{as_in_dump, with_proto_names};
 use idempotency_model::envoy::{
     Cluster, ConnectionManager, Listener, ModuleSettings, RouteCondition, RouteTable,
@@ -92,9 +92,8 @@ impl Deployment {
         if let Some(redis) = config.redis() {
             deployment.endpoints = endpoints(manifest, &redis.cluster);
             if redis.service.is_some() {
-                let words = words_of_service(manifest);
-                deployment.redis = redis_behind_service(&words);
-                deployment.postgres = words.into_iter().find_map(postgres_location);
+                (deployment.redis, deployment.postgres) =
+                    store_behind_service(manifest, &redis.cluster);
             } else {
                 deployment.redis = redis_behind_link(manifest, &redis.cluster);
             }
@@ -298,6 +297,22 @@ fn redis_behind_link(manifest: &Manifest, cluster: &str) -> Option<Server> {
         database: 0,
         sentinel: None,
     })
+}
+
+/// The Redis or the PostgreSQL that the store service has: as `protect` has noted it in `cluster`,
+/// or else as its containers are started.
+fn store_behind_service(manifest: &Manifest, cluster: &str) -> (Option<Server>, Option<String>) {
+    let notes = Cluster::named(manifest, cluster).and_then(Cluster::protect_notes);
+
+    let Some(settings) = notes.and_then(|notes| notes.get("settings")) else {
+        let words = words_of_service(manifest);
+        let redis = redis_behind_service(&words);
+        return (redis, words.into_iter().find_map(postgres_location));
+    };
+
+    let mut urls = settings.list("store").iter().filter_map(Node::text);
+    let redis = Server::from_urls(urls.clone(), settings.text_field("sentinel"));
+    (redis, urls.find_map(postgres_location))
 }
 
 /// The arguments and variables of the containers that run `serve-store`.

@@ -1,20 +1,33 @@
-//! Compares the result of `envoy-snippet` with the files of `--against`, and with the one that it
-//! replaces.
+//! Compares a generated file with the one that it replaces, and with those of `--against`.
 
+use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 
 use idempotency_lint::{Code, Finding, Severity, compare_file, is_allowed};
-use idempotency_manifest::{File, FileKind, InputError, Span};
+use idempotency_manifest::{File, InputError, Span};
 use serde_json::{Map, Value, json};
 
-use super::args::Args;
-use super::heading;
-use crate::exit::Failure;
+use super::text::{has_content, is_same_place};
+use crate::exit::{Exit, Failure};
 use crate::output::{Output, error_line};
 use crate::run_file::RunLoader;
 
+pub const NOT_WRITTEN: &str =
+    "nothing is written. Once you have taken the safe way, pass the code in brackets to --allow";
+
+/// What a generated file is compared with.
+#[derive(Clone, Copy)]
+pub struct Baseline<'a> {
+    /// `None` for standard output.
+    pub replaced: Option<&'a Path>,
+    pub against: &'a [PathBuf],
+    pub allow: &'a [String],
+}
+
 #[derive(Default)]
 pub struct Comparison {
+    /// The name of the generated file.
+    name: String,
     /// The most harmful one last.
     findings: Vec<Finding>,
     notes: Vec<String>,
@@ -27,45 +40,53 @@ enum OldFile<'a> {
     Absent,
     /// It is missing or empty, as at a script's first run.
     NamedButEmpty(&'a Path),
-    Named(&'a Path),
+    Named,
     /// Nobody asked for the comparison, so its failure is only a warning.
     Unnamed(&'a Path),
 }
 
 impl Comparison {
     /// There are errors only with `--against`: a script without it relies on the exit code and on
-    /// the new file.
-    pub fn new(args: &Args, replaced: Option<&Path>, text: &str) -> Result<Self, Failure> {
+    /// the new file. `of_replaced` is a finding that the caller has about the replaced file.
+    pub fn new(
+        baseline: Baseline<'_>,
+        text: &str,
+        of_replaced: Option<Finding>,
+    ) -> Result<Self, Failure> {
+        let Baseline {
+            replaced, allow, ..
+        } = baseline;
         let name = replaced.unwrap_or("-".as_ref()).display().to_string();
         let new = || File {
             name: name.clone(),
             bytes: text.as_bytes().to_vec(),
         };
-        let mut comparison = Self::default();
-        let old_file = OldFile::of(replaced, &args.against);
+        let mut comparison = Self {
+            name: name.clone(),
+            ..Self::default()
+        };
+        let old_file = OldFile::of(replaced, baseline.against);
 
-        let mut against = args.against.clone();
+        let mut against = baseline.against.to_vec();
         if let OldFile::NamedButEmpty(old) = old_file {
-            against.retain(|path| !is_same_file(path, old));
+            against.retain(|path| !is_same_place(path, old));
             let note = format!("{name} is missing or empty, so nothing is compared with it");
             comparison.notes.push(note);
         }
-        comparison.add(compare(new(), &against, args)?);
+        comparison.add(compare(new(), &against, allow)?);
 
         if let OldFile::Unnamed(old) = old_file {
-            match compare(new(), &[old.to_owned()], args) {
+            match compare(new(), &[old.to_owned()], allow) {
                 Ok(found) => comparison.add(found),
-                Err(error) => comparison.add_unless_allowed(not_compared(&error), &name, args),
+                Err(error) => comparison.add_unless_allowed(not_compared(&error), allow),
             }
         }
 
-        if let OldFile::Named(old) | OldFile::Unnamed(old) = old_file
-            && let Some(finding) = lost_listeners(args, old)
-        {
-            comparison.add_unless_allowed(finding, &name, args);
+        if let Some(finding) = of_replaced {
+            comparison.add_unless_allowed(finding, allow);
         }
 
-        if args.against.is_empty() {
+        if baseline.against.is_empty() {
             for finding in &mut comparison.findings {
                 finding.severity = Severity::Warning;
             }
@@ -75,14 +96,42 @@ impl Comparison {
         Ok(comparison)
     }
 
+    pub fn treat_as_error(&mut self, code: Code) {
+        for finding in &mut self.findings {
+            if finding.code == code {
+                finding.severity = Severity::Error;
+            }
+        }
+
+        self.findings
+            .sort_by_key(|finding| Reverse(finding.severity));
+    }
+
+    pub fn note(&mut self, note: String) {
+        self.notes.push(note);
+    }
+
     pub fn has_error(&self) -> bool {
         self.findings
             .iter()
             .any(|finding| finding.severity == Severity::Error)
     }
 
+    /// Prints the findings, which come after all other messages, and returns the exit code.
+    pub fn conclude(&self, output: &Output) -> Exit {
+        self.print(output);
+        if !self.has_error() {
+            return Exit::Ok;
+        }
+
+        if !output.json {
+            output.print_error(&error_line(NOT_WRITTEN));
+        }
+        Exit::Findings
+    }
+
     /// Prints the notes, and without `--json` the findings.
-    pub fn print(&self, output: &Output) {
+    fn print(&self, output: &Output) {
         for note in &self.notes {
             output.print_error(&format!("note: {note}"));
         }
@@ -110,8 +159,8 @@ impl Comparison {
         report.insert("findings".to_owned(), json!(self.findings));
     }
 
-    fn add_unless_allowed(&mut self, finding: Finding, file: &str, args: &Args) {
-        if !is_allowed(&finding, file, &args.allow) {
+    pub fn add_unless_allowed(&mut self, finding: Finding, allow: &[String]) {
+        if !is_allowed(&finding, &self.name, allow) {
             self.findings.push(finding);
         }
     }
@@ -137,10 +186,10 @@ impl<'a> OldFile<'a> {
         let Some(old) = replaced else {
             return Self::Absent;
         };
-        let is_named = against.iter().any(|path| is_same_file(path, old));
+        let is_named = against.iter().any(|path| is_same_place(path, old));
 
         match (is_named, has_content(old)) {
-            (true, true) => Self::Named(old),
+            (true, true) => Self::Named,
             (true, false) => Self::NamedButEmpty(old),
             (false, true) => Self::Unnamed(old),
             (false, false) => Self::Absent,
@@ -151,11 +200,11 @@ impl<'a> OldFile<'a> {
 fn compare(
     new: File,
     old: &[PathBuf],
-    args: &Args,
+    allow: &[String],
 ) -> Result<idempotency_lint::Comparison, InputError> {
     let mut loader = RunLoader::default();
 
-    compare_file(new, old, &args.allow, &mut |file, plugin| {
+    compare_file(new, old, allow, &mut |file, plugin| {
         loader.complete(file, plugin)
     })
 }
@@ -172,42 +221,9 @@ fn not_compared(error: &InputError) -> Finding {
     )
 }
 
-/// The finding for a bootstrap that gives way to another form, as when `--into` is forgotten.
-fn lost_listeners(args: &Args, replaced: &Path) -> Option<Finding> {
-    if args.into.is_some() {
-        return None;
-    }
-
-    let old = File::read(replaced).ok()?;
-    let is_bootstrap = matches!(old.manifest().ok()?.kind, FileKind::Bootstrap);
-    if !is_bootstrap || (args.whole && !heading::names_into(&old.bytes)) {
-        return None;
-    }
-
-    Some(Finding::new(
-        Severity::Error,
-        Code::ChangedRoute,
-        ("", Span::NONE),
-        "the new file lacks the listeners and routes of the old one, so its requests and their retries fail".to_owned(),
-        "give --into or --whole as before".to_owned(),
-    ))
-}
-
 fn describe(finding: &Finding) -> String {
     format!(
         "{} [{}]\n  -> {}",
         finding.message, finding.code, finding.advice
     )
-}
-
-fn has_content(path: &Path) -> bool {
-    path.metadata()
-        .is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0)
-}
-
-/// Whether both paths lead to one file, which need not exist.
-fn is_same_file(left: &Path, right: &Path) -> bool {
-    let resolve = |path: &Path| path.canonicalize().or_else(|_| std::path::absolute(path));
-
-    matches!((resolve(left), resolve(right)), (Ok(left), Ok(right)) if left == right)
 }

@@ -1,11 +1,15 @@
 //! `idempotency serve-store`: the arguments, the log and the signals of the store service.
 
+mod target;
+
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-use idempotency::config::DEFAULT_KEY_PREFIX;
-use idempotency_options::{self as resolved, Client, Database, Given, StoreArgs, parse_duration};
+use idempotency_options::{
+    self as resolved, Database, SERVICE_TOKEN as TOKEN, StoreArgs, parse_duration,
+};
 use idempotency_redis_client::Redis;
 use idempotency_sql_store::Purpose;
 use idempotency_store_service::{Limits, Settings, Store, Token, block_on, serve};
@@ -15,10 +19,10 @@ use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
+use self::target::{Flags, Target};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
-const TOKEN: &str = "IDEMPOTENCY_STORE_TOKEN";
 const SECOND_TOKEN: &str = "IDEMPOTENCY_STORE_SECOND_TOKEN";
 
 /// Serve PostgreSQL or Redis to filters over HTTP/2, as in a mesh.
@@ -26,17 +30,23 @@ const SECOND_TOKEN: &str = "IDEMPOTENCY_STORE_SECOND_TOKEN";
 /// The service keeps no state, and carries out only the filter's operations. Filters must send the
 /// token in IDEMPOTENCY_STORE_TOKEN, or during a rotation the one in
 /// IDEMPOTENCY_STORE_SECOND_TOKEN. Only on a loopback address is a token optional.
+///
+/// In the folder of `protect` it needs no flag, and serves the store that the last output names.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The IP address and port for the filters, such as 0.0.0.0:9000. Port 0 takes a free one.
     #[arg(long, value_name = "ADDRESS")]
-    listen: SocketAddr,
+    listen: Option<SocketAddr>,
+    /// The settings with the section `envoy`, or the output of `protect`, in place of --listen and
+    /// --store [default: idempotency.yaml, without those].
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
     /// The IP address and port for /healthz, /readyz and /metrics, which need no token.
     #[arg(long, value_name = "ADDRESS")]
     admin_listen: Option<SocketAddr>,
-    /// Refuse keys that don't begin with this: the value of `store.redis.key_prefix`.
-    #[arg(long, value_name = "PREFIX", default_value = DEFAULT_KEY_PREFIX)]
-    key_prefix: String,
+    /// Refuse keys that don't begin with this: the value of `store.redis.key_prefix` [default: idem:].
+    #[arg(long, value_name = "PREFIX")]
+    key_prefix: Option<String>,
     /// Answer a claim or a result only when this many replicas of Redis have it. It must cover
     /// every replica that can be promoted.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=64))]
@@ -56,9 +66,17 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    let flags = Flags {
+        config: args.config.as_deref(),
+        listen: args.listen,
+        key_prefix: args.key_prefix.as_deref(),
+        store: &args.store,
+    };
+    let target = Target::find(flags, output)?;
+    let listen = target.listen;
     let settings = Settings {
-        key_prefix: args.key_prefix.clone(),
-        tokens: args.tokens()?,
+        key_prefix: target.key_prefix.clone(),
+        tokens: args.tokens(&target)?,
         drain_time: args.drain_time,
         max_connection_age: args.max_connection_age,
         limits: Limits::default(),
@@ -68,7 +86,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         log::set_max_level(LevelFilter::Info);
     }
     raise_open_file_limit();
-    let store = args.open(output)?;
+    let store = args.open(target.settings, output)?;
 
     let cannot_start = |error: io::Error| Failure::usage(format!("can't start: {error}"));
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -78,7 +96,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let service = runtime.block_on(async {
         let mut terminate = signal(SignalKind::terminate()).map_err(cannot_start)?;
         let mut interrupt = signal(SignalKind::interrupt()).map_err(cannot_start)?;
-        let listener = bind_and_announce("listen", args.listen, output).await?;
+        let listener = bind_and_announce("listen", listen, output).await?;
         let admin = match args.admin_listen {
             Some(address) => Some(bind_and_announce("admin-listen", address, output).await?),
             None => None,
@@ -105,10 +123,8 @@ fn raise_open_file_limit() {
 }
 
 impl Args {
-    /// Opens the Redis or the database that the options name, and logs a database's risks.
-    fn open(&self, output: &Output) -> Result<Store, Failure> {
-        let settings =
-            resolved::Settings::resolve(&Given::from(&self.store), None, Client::Service)?;
+    /// Opens the Redis or the database that the settings name, and logs a database's risks.
+    fn open(&self, settings: resolved::Settings, output: &Output) -> Result<Store, Failure> {
         output.warn_of(&settings.warnings);
 
         let Database {
@@ -152,7 +168,7 @@ impl Args {
 
     /// Reads the accepted tokens from the environment. Fails if there is none for an address that
     /// other machines reach, unless `--no-token` is given.
-    fn tokens(&self) -> Result<Vec<Token>, Failure> {
+    fn tokens(&self, target: &Target) -> Result<Vec<Token>, Failure> {
         let mut tokens = Vec::new();
         for name in [TOKEN, SECOND_TOKEN] {
             let Some(text) = std::env::var_os(name).filter(|text| !text.is_empty()) else {
@@ -171,10 +187,18 @@ impl Args {
             tokens.push(token);
         }
 
-        if tokens.is_empty() && !self.no_token && !self.listen.ip().to_canonical().is_loopback() {
+        if tokens.is_empty() && !self.no_token && !target.listen.ip().to_canonical().is_loopback() {
             return Err(Failure::usage(format!(
                 "--listen {} is no loopback address: set {TOKEN}, or give --no-token if a mesh's mTLS and policy protect it",
-                self.listen
+                target.listen
+            )));
+        }
+        if let Some(output) = &target.tokenless_output
+            && !tokens.is_empty()
+        {
+            return Err(Failure::usage(format!(
+                "{TOKEN} is set, but the Envoy of {output} sends no token, so each covered request would get 503: unset it, or add \
+                 `service: {{ token_env: {TOKEN} }}` under store.redis, and run `idempotency protect`"
             )));
         }
         Ok(tokens)

@@ -1,0 +1,101 @@
+//! Estimates how many new keys per second a store sustains.
+
+use envoy_config::defaults::RATE;
+use idempotency::config::{Config, RecordFormat, RedisConfig};
+
+const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
+
+/// What has the records of a configuration with `store.redis`.
+#[derive(Clone, Copy)]
+pub enum Server {
+    Redis {
+        /// `None` if it has no limit, or that is not known.
+        max_memory: Option<u64>,
+    },
+    Database {
+        /// The option from which its quotas follow, unless the file has its own.
+        limit_option: Option<&'static str>,
+    },
+}
+
+/// Estimates the rate from the store's tightest limit and the longest `record_ttl`. Returns it with a
+/// sentence about it. For a Redis without a known limit, there is only a sentence, which says how much
+/// memory the default rate needs.
+pub fn estimate(config: &Config, server: Server) -> (Option<f64>, Option<String>) {
+    let Some(store) = config.redis() else {
+        return estimate_embedded(config);
+    };
+    let Some(record_ttl) = config.active_rules().map(|rule| rule.record_ttl).max() else {
+        return (None, None);
+    };
+
+    let rate_of = |records: f64| records / record_ttl.as_secs_f64();
+    let record_bytes = redis_record_bytes(store.format);
+
+    let (max_memory, limit_option) = match server {
+        Server::Redis { max_memory } => (max_memory, None),
+        Server::Database { limit_option } => (None, limit_option),
+    };
+    let by_maxmemory = max_memory.map(|bytes| bytes as f64 / record_bytes);
+    let tightest = record_limits(store, by_maxmemory)
+        .into_iter()
+        .filter_map(|(records, note)| Some((rate_of(records?), note)))
+        .min_by(|(a, _), (b, _)| a.total_cmp(b));
+    if let Some((rate, note)) = tightest {
+        let note = match limit_option {
+            Some(option) => format!("with responses of 1 KiB ({option})"),
+            None => note.to_owned(),
+        };
+        return (Some(rate), Some(sentence(rate, &note)));
+    }
+
+    if matches!(server, Server::Database { .. }) {
+        return (None, None);
+    }
+    let rate = f64::from(RATE);
+    let needed_gib = rate / rate_of(GIBIBYTE / record_bytes);
+    let note =
+        format!("for each {needed_gib:.2} GiB of memory that Redis has, with responses of 1 KiB");
+    (None, Some(sentence(rate, &note)))
+}
+
+fn estimate_embedded(config: &Config) -> (Option<f64>, Option<String>) {
+    let rate = config
+        .sustained_keys_per_100_seconds()
+        .map(|keys| keys as f64 / 100.0);
+    let sentence = rate
+        .zip(config.capacity_note())
+        .map(|(rate, note)| sentence(rate, &note));
+    (rate, sentence)
+}
+
+/// What a record takes in Redis with a response of 1 KiB that doesn't compress: see
+/// docs/reference/benchmarks.md.
+const fn redis_record_bytes(format: RecordFormat) -> f64 {
+    match format {
+        RecordFormat::Hash => 2300.0,
+        RecordFormat::Compact => 1450.0,
+    }
+}
+
+/// How many records each limit of the store allows, if it is set, with the note that names it.
+fn record_limits(
+    store: &RedisConfig,
+    by_maxmemory: Option<f64>,
+) -> [(Option<f64>, &'static str); 3] {
+    let by_max_bytes = store.max_bytes.map(|bytes| bytes as f64 / 1024.0);
+    let by_max_records = store.max_records.map(f64::from);
+    [
+        (by_maxmemory, "with responses of 1 KiB (maxmemory of Redis)"),
+        (
+            by_max_bytes,
+            "with responses of 1 KiB (store.redis.max_bytes)",
+        ),
+        (by_max_records, "(store.redis.max_records)"),
+    ]
+}
+
+fn sentence(rate: f64, note: &str) -> String {
+    let digits = if rate < 0.1 { 3 } else { 1 };
+    format!("the store sustains {rate:.digits$} new keys per second {note}")
+}

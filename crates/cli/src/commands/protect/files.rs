@@ -1,0 +1,140 @@
+//! The files that `protect` reads and writes.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use idempotency_manifest::{File, InputError, Loaded, limits};
+use idempotency_options::EnvoySection;
+
+use crate::exit::Failure;
+use crate::generated::text::{has_content, is_one_file, is_same_place, sources};
+use crate::last_output::notes::Notes;
+use crate::replace_file;
+use crate::wasm::{self, MODULE};
+
+pub struct Files {
+    settings: PathBuf,
+    /// The user's own file.
+    pub bootstrap: File,
+    pub output: PathBuf,
+    pub module: PathBuf,
+    /// What `output` has before this run; `None` at a first run.
+    pub last: Option<Last>,
+    /// Whether `module` is missing before this run, or of another version.
+    pub is_module_new: bool,
+}
+
+pub struct Last {
+    pub file: File,
+    /// Whether it calls a store service without saying which store that has, as a file of
+    /// `envoy-snippet` does.
+    pub hides_store: bool,
+    pub enforces: bool,
+}
+
+impl Files {
+    /// Reads the inputs and the last output. Fails if a file that is needed would be replaced.
+    pub fn find(settings: &Path, section: &EnvoySection) -> Result<Self, Failure> {
+        check_destinations(settings, section)?;
+
+        let bootstrap = File::read(&section.path(&section.file)).map_err(|InputError(why)| {
+            Failure::usage(format!(
+                "envoy.file: {why}: name the file with which your Envoy starts"
+            ))
+        })?;
+        let output = section.path(&section.output);
+        let module = section.path(&section.module);
+        let has_module =
+            module.is_file() && limits::read(&module).is_ok_and(|bytes| bytes == MODULE);
+
+        Ok(Self {
+            settings: settings.to_owned(),
+            bootstrap,
+            last: Last::read(&output)?,
+            output,
+            module,
+            is_module_new: !has_module,
+        })
+    }
+
+    /// Writes the module and the output. Both are complete beside their places before either is
+    /// replaced, so a full disk or a closed folder changes neither.
+    pub fn write(&self, text: &str) -> Result<(), Failure> {
+        let failed = |setting: &str, path: &Path, error: io::Error| {
+            Failure::usage(format!("envoy.{setting}: {}: {error}", path.display()))
+        };
+        let module_failed = |error| failed("module", &self.module, error);
+        let output_failed = |error| failed("output", &self.output, error);
+
+        let module = self.is_module_new.then(|| wasm::stage(&self.module));
+        let module = module.transpose().map_err(module_failed)?;
+        let sources = sources([self.settings.as_path(), Path::new(&self.bootstrap.name)]);
+        let output =
+            replace_file::stage(&self.output, text.as_bytes(), &sources).map_err(output_failed)?;
+
+        // A new module loads an old output, but not always the other way round.
+        if let Some(module) = module {
+            module.commit().map_err(module_failed)?;
+        }
+        output.commit().map_err(output_failed)
+    }
+}
+
+impl Last {
+    /// Fails for a file that can't be compared with: it may be the user's own, or hide a change.
+    fn read(path: &Path) -> Result<Option<Self>, Failure> {
+        if !has_content(path) {
+            return Ok(None);
+        }
+
+        let unusable = |InputError(why)| {
+            Failure::usage(format!(
+                "envoy.output: {why}\n  -> `protect` replaces only a file with the filter, and compares with it. Restore the \
+                 one that Envoy runs with, or name another output"
+            ))
+        };
+        let file = File::read(path).map_err(unusable)?;
+        let plugin = file.plugin(None).map_err(unusable)?;
+        if plugin.is_bare {
+            let why = format!("{} is no file of Envoy", file.name);
+            return Err(unusable(InputError(why)));
+        }
+        let config = Loaded::new(&file, &plugin).map_err(unusable)?.config;
+
+        let has_service = config.redis().is_some_and(|redis| redis.service.is_some());
+        let has_notes = Notes::read(&file, &file.manifest()?)?.is_some();
+        let enforces = config.enforced_rules().next().is_some();
+        Ok(Some(Self {
+            file,
+            hides_store: has_service && !has_notes,
+            enforces,
+        }))
+    }
+}
+
+/// Fails if the output or the module is one of the other files.
+fn check_destinations(settings: &Path, section: &EnvoySection) -> Result<(), Failure> {
+    let store = &section.store;
+    let inputs = [
+        Some(&section.file),
+        store.password_file.as_ref(),
+        store.ca_file.as_ref(),
+    ];
+
+    let mut taken = vec![settings.to_owned()];
+    taken.extend(inputs.into_iter().flatten().map(|path| section.path(path)));
+
+    for (setting, written) in [("module", &section.module), ("output", &section.output)] {
+        let path = section.path(written);
+        let is_taken = |other: &PathBuf| is_same_place(other, &path) || is_one_file(other, &path);
+
+        if let Some(other) = taken.iter().find(|other| is_taken(other)) {
+            return Err(Failure::usage(format!(
+                "envoy.{setting}: it would replace {}, which is still needed: name another file",
+                other.display()
+            )));
+        }
+        taken.push(path);
+    }
+    Ok(())
+}

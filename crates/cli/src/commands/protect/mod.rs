@@ -1,0 +1,179 @@
+//! `idempotency protect`: adds the filter to the user's own Envoy, as the section `envoy` says.
+
+mod files;
+mod probe;
+mod report;
+mod reported;
+mod store;
+
+use std::path::{Path, PathBuf};
+
+use envoy_config::snippet::Entries;
+use idempotency_insert::{AdminSettings, Inserted, Insertion};
+use idempotency_lint::{Code, allowed_by_comments};
+use idempotency_manifest::File;
+use idempotency_options::{Completed, ConfigFile, EnvoySection};
+
+use self::files::Files;
+use self::probe::Probe;
+use self::report::Report;
+use crate::config_file;
+use crate::exit::{Exit, Failure};
+use crate::generated::comparison::{Baseline, Comparison};
+use crate::generated::insertion::insert;
+use crate::generated::text::{self, PROTECT_HEADING};
+use crate::last_output::notes::Notes;
+use crate::output::Output;
+
+/// Add the filter to your own Envoy.
+///
+/// Writes the Wasm module, and a copy of your Envoy's file with the filter, as the section `envoy`
+/// of idempotency.yaml says. `init --envoy` writes that section. Run it after each change, and then
+/// restart Envoy.
+///
+/// It compares the result with its last output. If a retry of an earlier request could run again, it
+/// writes neither file.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example: idempotency protect\n\n\
+    Exit code 0: written; 1: the change affects retries; 2: a file or a setting is wrong; 3: the store can't be used; \
+    4: a request could run twice with your Envoy's file.")]
+pub struct Args {
+    /// The filter's settings, with the section `envoy` [default: idempotency.yaml].
+    file: Option<PathBuf>,
+    /// Accept the finding with this code, for this one run. May be repeated.
+    #[arg(long, value_name = "CODE")]
+    allow: Vec<String>,
+    /// Print all differences from your Envoy's file, and not only the new ones.
+    #[arg(long)]
+    all_changes: bool,
+    /// Don't connect to the store: in CI, during its outage, or if only Envoy can reach it.
+    #[arg(long)]
+    offline: bool,
+}
+
+pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    let path = match &args.file {
+        Some(path) => path.clone(),
+        None => config_file::find("FILE", output)?,
+    };
+    let settings = ConfigFile::read(&path, None)?;
+    let section = settings
+        .envoy
+        .as_ref()
+        .ok_or_else(|| no_section(&settings))?;
+    let completed = section
+        .load(&settings.plugin)
+        .map_err(|errors| settings.describe_errors(&errors))?;
+
+    let files = Files::find(&path, section)?;
+    store::check_password_file(section, output)?;
+    let inserted = add_filter(args, &settings, section, &completed, &files.bootstrap)?;
+    let heading = heading(&path, section, &inserted);
+    let text = text::finish(&inserted.text, Some(&files.output), &heading)?;
+
+    let mut comparison = compare(args, &files, &text)?;
+    // A change that is refused anyway needs no server.
+    let probe = if args.offline || comparison.has_error() {
+        Probe::without_asking(section, &settings.plugin)?
+    } else {
+        Probe::ask(section, &settings.plugin, &completed.config)?
+    };
+    if let Some(finding) = store::check_unnamed_database(&files, &probe, &mut comparison) {
+        comparison.add_unless_allowed(finding, &args.allow);
+    }
+
+    if !comparison.has_error() {
+        files.write(&text)?;
+    }
+
+    let report = Report {
+        section,
+        config: &completed.config,
+        files: &files,
+        inserted: &inserted,
+        comparison: &comparison,
+        probe: &probe,
+        has_all_changes: args.all_changes,
+    };
+    Ok(report.print(output))
+}
+
+fn no_section(settings: &ConfigFile) -> Failure {
+    let name = &settings.file.name;
+
+    Failure::usage(if !settings.plugin.is_bare {
+        format!(
+            "{name} is not the filter's settings: name idempotency.yaml, which `idempotency init --envoy FILE` writes"
+        )
+    } else if settings.run.is_some() {
+        format!(
+            "{name} has the section `run`, so it is for `idempotency run`. For your own Envoy, write one with `idempotency init --envoy FILE`"
+        )
+    } else {
+        format!(
+            "{name} has no section `envoy`: add `envoy: {{ file: envoy.yaml, store: URL }}`, as in docs/reference/envoy.md"
+        )
+    })
+}
+
+fn add_filter(
+    args: &Args,
+    settings: &ConfigFile,
+    section: &EnvoySection,
+    completed: &Completed,
+    bootstrap: &File,
+) -> Result<Inserted, Failure> {
+    let mut allowed = allowed_by_comments(&settings.file.bytes);
+    allowed.extend_from_slice(&args.allow);
+    let notes = Notes::new(&section.store, &settings.plugin, bootstrap).to_yaml();
+
+    let insertion = Insertion {
+        filter: Entries {
+            config: &completed.config,
+            json: &completed.json,
+            is_native: false,
+            module: section.module_for_envoy(),
+            skips_uncovered: false,
+        },
+        written_settings: settings.plugin.as_written(),
+        store: store::for_envoy(section, &completed.config)?,
+        store_notes: Some(&notes),
+        admin: AdminSettings {
+            address: section.admin,
+            has_layer: section.admin_layer,
+        },
+        listeners: &section.listeners,
+        vouched: &section.vouch_for,
+        allowed: &allowed,
+    };
+    insert(bootstrap, &insertion)
+}
+
+/// It has no folder, so that the output is the same from wherever the command runs.
+fn heading(settings: &Path, section: &EnvoySection, inserted: &Inserted) -> Vec<String> {
+    let name = settings.file_name().unwrap_or_default().display();
+
+    vec![
+        format!(
+            "{PROTECT_HEADING} from {name} and {}. Make your changes there, and run it again.",
+            section.file
+        ),
+        reported::heading_line(&inserted.changes),
+    ]
+}
+
+fn compare(args: &Args, files: &Files, text: &str) -> Result<Comparison, Failure> {
+    let baseline = Baseline {
+        replaced: Some(&files.output),
+        against: match files.last {
+            Some(_) => std::slice::from_ref(&files.output),
+            None => &[],
+        },
+        allow: &args.allow,
+    };
+    let mut comparison = Comparison::new(baseline, text, None)?;
+
+    // Two addresses may lead to the same data, but only the user knows, and a warning shows once.
+    comparison.treat_as_error(Code::ChangedStore);
+    Ok(comparison)
+}

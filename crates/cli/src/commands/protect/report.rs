@@ -1,0 +1,171 @@
+//! What `protect` prints: the differences and the warnings on standard error, and what it has written
+//! on standard output.
+
+use std::path::Path;
+
+use idempotency::config::Config;
+use idempotency_insert::{Diagnostic, Inserted};
+use idempotency_options::{EnvoySection, SERVICE_TOKEN};
+use serde_json::{Map, Value, json};
+
+use super::files::Files;
+use super::probe::Probe;
+use super::reported;
+use crate::capacity;
+use crate::exit::Exit;
+use crate::generated::comparison::{Comparison, NOT_WRITTEN};
+use crate::generated::insertion::{print_change, print_warnings};
+use crate::output::Output;
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+pub struct Report<'a> {
+    pub section: &'a EnvoySection,
+    pub config: &'a Config,
+    pub files: &'a Files,
+    pub inserted: &'a Inserted,
+    pub comparison: &'a Comparison,
+    pub probe: &'a Probe,
+    pub has_all_changes: bool,
+}
+
+impl Report<'_> {
+    pub fn print(&self, output: &Output) -> Exit {
+        if self.files.last.is_none() {
+            output.print_error(&format!(
+                "note: {} is missing or empty, so this is a first run, and nothing is compared",
+                self.files.output.display()
+            ));
+        }
+
+        if output.json {
+            output.print_json(&self.to_json());
+            return self.comparison.conclude(output);
+        }
+
+        self.print_changes(output);
+        print_warnings(&self.warnings(), &self.files.bootstrap.name, output);
+        let exit = self.comparison.conclude(output);
+        if exit == Exit::Ok {
+            output.print(&self.summary());
+        }
+        exit
+    }
+
+    fn to_json(&self) -> Value {
+        let (rate, _) = capacity::estimate(self.config, self.probe.server);
+        let mut report = Map::new();
+        let mut add = |name: &str, value: Value| report.insert(name.to_owned(), value);
+
+        add("first_run", json!(self.files.last.is_none()));
+        add("changes", json!(self.inserted.changes));
+        add("warnings", json!(self.warnings()));
+        if self.comparison.has_error() {
+            add("error", json!(NOT_WRITTEN));
+        } else {
+            add("output", json!(self.files.output.to_string_lossy()));
+            add("module", json!(self.files.module.to_string_lossy()));
+            add("new_module", json!(self.files.is_module_new));
+            add("sustained_keys_per_second", json!(rate));
+        }
+
+        self.comparison.add_to(&mut report);
+        Value::Object(report)
+    }
+
+    fn print_changes(&self, output: &Output) {
+        let all = &self.inserted.changes;
+        let shown = match &self.files.last {
+            Some(last) if !self.has_all_changes => reported::new_changes(all, &last.file),
+            Some(_) | None => all.iter().collect(),
+        };
+
+        for change in &shown {
+            print_change(change, &self.files.bootstrap.name, output);
+        }
+        if shown.len() < all.len() {
+            output.print_error(&format!(
+                "note: --all-changes also shows the differences from {} that an earlier run has reported ({})",
+                self.files.bootstrap.name,
+                all.len() - shown.len()
+            ));
+        }
+    }
+
+    /// Those of the file come last, with the most harmful one at the end.
+    fn warnings(&self) -> Vec<Diagnostic> {
+        let mut messages = self.probe.warnings.clone();
+
+        if self.section.store.is_embedded() {
+            messages.push("the records are in Envoy's memory, so a retry after a restart, or on another Envoy, runs again\n  -> give envoy.store the URL of Redis or PostgreSQL before real payments".to_owned());
+        }
+        if self.replaces_module() && self.section.store.service.is_some() {
+            messages.push(format!(
+                "the module is now of version {VERSION}, and an older store service may refuse its requests\n  -> upgrade and restart \
+                 every `serve-store` before you restart Envoy"
+            ));
+        }
+
+        let general = messages.into_iter().map(|message| Diagnostic {
+            line: None,
+            message,
+        });
+        general.chain(self.inserted.warnings.clone()).collect()
+    }
+
+    /// A missing module counts too, since the one that Envoy runs may be of any version.
+    fn replaces_module(&self) -> bool {
+        self.files.is_module_new && self.files.last.is_some() && !self.comparison.has_error()
+    }
+
+    fn summary(&self) -> String {
+        let files = self.files;
+        let mut lines = Vec::new();
+
+        if files.is_module_new {
+            let what = if self.replaces_module() {
+                "a new module, of version"
+            } else {
+                "version"
+            };
+            lines.push(format!(
+                "wrote {}: {what} {VERSION}",
+                files.module.display()
+            ));
+        }
+        lines.push(format!("wrote {}", files.output.display()));
+        lines.extend(capacity::estimate(self.config, self.probe.server).1);
+
+        if files.last.is_none() {
+            lines.extend(self.first_steps());
+        } else {
+            lines.push("next: drain and restart each Envoy, one at a time".to_owned());
+        }
+        lines.join("\n") + "\n"
+    }
+
+    fn first_steps(&self) -> Vec<String> {
+        let section = self.section;
+        let mut steps = Vec::new();
+
+        if section.store.needs_token() {
+            steps.push(format!(
+                "next: give `serve-store` and Envoy the same secret in {SERVICE_TOKEN}"
+            ));
+        }
+        if section.store.service.is_some() {
+            steps.push("next: idempotency serve-store".to_owned());
+        }
+
+        let output = shlex::try_quote(&section.output).unwrap_or_default();
+        let place = if section.folder == Path::new("") {
+            String::new()
+        } else {
+            format!(", in {}", section.folder.display())
+        };
+        steps.push(format!(
+            "next{place}: envoy -c {output} --disable-hot-restart --drain-strategy immediate"
+        ));
+        steps
+    }
+}

@@ -1,0 +1,48 @@
+//! Remembers which differences from the user's file a run has printed, so that the next run prints
+//! only the new ones. The output's heading has a short digest of each. One in JSON has no heading,
+//! so all its differences are printed each time.
+
+use idempotency_insert::Diagnostic;
+use idempotency_manifest::File;
+use sha2::{Digest as _, Sha256};
+
+const LABEL: &str = "Reported:";
+const DIGEST_DIGITS: usize = 8;
+
+pub fn heading_line(changes: &[Diagnostic]) -> String {
+    let mut words = vec![LABEL.to_owned()];
+    words.extend(changes.iter().map(digest));
+    words.join(" ")
+}
+
+/// The changes that the run which wrote `last` has not reported.
+pub fn new_changes<'c>(changes: &'c [Diagnostic], last: &File) -> Vec<&'c Diagnostic> {
+    let text = String::from_utf8_lossy(&last.bytes);
+    let line = text.lines().nth(1).unwrap_or_default();
+    let digests = line
+        .strip_prefix("# ")
+        .and_then(|line| line.strip_prefix(LABEL));
+    let reported: Vec<&str> = digests.unwrap_or_default().split_whitespace().collect();
+    let current: Vec<String> = changes.iter().map(digest).collect();
+
+    // If one more place has the same change, nothing tells which is the new one.
+    let is_new = |digest: &String| {
+        let before = reported.iter().filter(|other| *other == digest).count();
+        let now = current.iter().filter(|other| *other == digest).count();
+        now > before
+    };
+
+    changes
+        .iter()
+        .zip(&current)
+        .filter(|(_, digest)| is_new(digest))
+        .map(|(change, _)| change)
+        .collect()
+}
+
+/// The line doesn't count, because any edit above it changes it.
+fn digest(change: &Diagnostic) -> String {
+    let mut digits = hex::encode(Sha256::digest(&change.message));
+    digits.truncate(DIGEST_DIGITS);
+    digits
+}

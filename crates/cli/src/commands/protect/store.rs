@@ -1,0 +1,120 @@
+//! Envoy's way to the records, from the section `envoy`.
+
+use envoy_config::address::{Address, Protocol};
+use envoy_config::blocks::{Endpoints, Nodes, Platform, Store};
+use idempotency::config::Config;
+use idempotency_lint::{Code, Finding, Severity};
+use idempotency_manifest::Span;
+use idempotency_options::{EnvoySection, envoy_address};
+
+use super::files::Files;
+use super::probe::Probe;
+use crate::exit::Failure;
+use crate::generated::comparison::Comparison;
+use crate::generated::link::{self, Connection, DEFAULT_CA};
+use crate::output::Output;
+
+/// Returns `None` for the embedded store.
+pub fn for_envoy(section: &EnvoySection, config: &Config) -> Result<Option<Store>, Failure> {
+    let Some(redis) = config.redis() else {
+        return Ok(None);
+    };
+    let seen_address = section.seen_by_envoy.address.as_deref();
+
+    if let Some(service) = section.store.service {
+        let address = verbatim(seen_address.unwrap_or(&service.to_string()), Protocol::Http)?;
+        return Ok(Some(Store::Service {
+            name: redis.cluster.clone(),
+            nodes: Endpoints::Nodes(Nodes::new([&address])),
+        }));
+    }
+
+    let mut addresses = Vec::new();
+    for url in &section.store.urls {
+        let address =
+            envoy_address(url).map_err(|why| Failure::usage(format!("envoy.store: {why}")));
+        addresses.push(address?);
+    }
+    if let Some(seen) = seen_address {
+        let seen = verbatim(seen, Protocol::Redis)?;
+        addresses.truncate(1);
+        for address in &mut addresses {
+            address.host.clone_from(&seen.host);
+            address.port = seen.port;
+        }
+    }
+
+    let is_tls = addresses.iter().any(|address| address.is_tls);
+    let connection = Connection {
+        addresses: &addresses,
+        is_cluster: section.store.is_redis_cluster(),
+        ca_file: is_tls.then(|| section.ca_file_for_envoy().unwrap_or(DEFAULT_CA)),
+        user: section.store.user.as_deref(),
+        password_file: section.password_file_for_envoy(),
+    };
+    if connection.user().is_some() && connection.password_file.is_none() {
+        return Err(Failure::usage(
+            "the user of Redis needs a password: name its file as envoy.store_password_file",
+        ));
+    }
+
+    let link = connection.link(redis, Platform::OwnEnvoy);
+    Ok(Some(Store::Link(link)))
+}
+
+/// Fails for a password file that the command could log in with, but Envoy could not.
+pub fn check_password_file(section: &EnvoySection, output: &Output) -> Result<(), Failure> {
+    let store = &section.store;
+    let Some(written) = store
+        .password_file
+        .as_ref()
+        .filter(|_| store.is_reached_directly())
+    else {
+        return Ok(());
+    };
+    let file = section.path(written);
+    if !file.is_file() {
+        return Ok(());
+    }
+
+    output.warn_of(link::describe_password_flaw(&file));
+    match link::describe_line_break(&file) {
+        Some(why) => Err(Failure::usage(format!("envoy.store_password_file: {why}"))),
+        None => Ok(()),
+    }
+}
+
+/// The comparison can't see a change of the store if the last output doesn't name it. But a database
+/// without the table can't be the one that has been served.
+pub fn check_unnamed_database(
+    files: &Files,
+    probe: &Probe,
+    comparison: &mut Comparison,
+) -> Option<Finding> {
+    let last = files.last.as_ref()?;
+    if !last.hides_store || !last.enforces {
+        return None;
+    }
+
+    if !probe.lacks_table {
+        comparison.note(format!(
+            "{} doesn't name the store behind the store service, so make sure that envoy.store is the one that it serves. \
+             From now on, a change is compared",
+            last.file.name
+        ));
+        return None;
+    }
+
+    Some(Finding::new(
+        Severity::Error,
+        Code::ChangedStore,
+        ("", Span::NONE),
+        "envoy.store has no table of records, so it is not what the store service has served, and retries of earlier requests would run again".to_owned(),
+        "give it the URL of `serve-store --store`".to_owned(),
+    ))
+}
+
+fn verbatim(text: &str, protocol: Protocol) -> Result<Address, Failure> {
+    Address::verbatim(text, protocol)
+        .ok_or_else(|| Failure::usage("envoy.seen_by_envoy.address: expected HOST:PORT"))
+}

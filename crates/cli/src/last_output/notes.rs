@@ -1,0 +1,88 @@
+//! What `protect` notes in its output, for the commands that go by it.
+//!
+//! The notes are metadata of the store's cluster, because a file of JSON has no comments, and the
+//! module reads no metadata of a cluster. An output for the embedded store has none.
+
+use idempotency_manifest::{File, Manifest, Node, Plugin};
+use idempotency_model::envoy::Cluster;
+use idempotency_options::StoreSettings;
+use sha2::{Digest as _, Sha256};
+
+use crate::exit::Failure;
+
+const SETTINGS: &str = "settings";
+const SETTINGS_DIGEST: &str = "settings_digest";
+const BOOTSTRAP_DIGEST: &str = "bootstrap_digest";
+/// Enough to tell an edit; nothing relies on a digest against forgery.
+const DIGEST_DIGITS: usize = 16;
+
+pub struct Notes {
+    pub store: StoreSettings,
+    settings_digest: String,
+    bootstrap_digest: String,
+}
+
+impl Notes {
+    pub fn new(store: &StoreSettings, settings: &Plugin, bootstrap: &File) -> Self {
+        Self {
+            store: store.clone(),
+            settings_digest: digest_of_settings(settings),
+            bootstrap_digest: digest(&bootstrap.bytes),
+        }
+    }
+
+    /// Reads the notes of `file`. `None` if it has none, as a file of `envoy-snippet`.
+    pub fn read(file: &File, manifest: &Manifest) -> Result<Option<Self>, Failure> {
+        let Some(notes) = Cluster::all(manifest).find_map(Cluster::protect_notes) else {
+            return Ok(None);
+        };
+
+        let settings = notes.get(SETTINGS).unwrap_or(&Node::NULL);
+        let store = StoreSettings::from_output(settings).map_err(|error| {
+            Failure::usage(format!(
+                "{}: its notes on the store can't be read: {}. Use the version of this command that wrote it",
+                file.name, error.0
+            ))
+        })?;
+
+        let text = |name| notes.text_field(name).unwrap_or_default().to_owned();
+        Ok(Some(Self {
+            store,
+            settings_digest: text(SETTINGS_DIGEST),
+            bootstrap_digest: text(BOOTSTRAP_DIGEST),
+        }))
+    }
+
+    pub fn to_yaml(&self) -> String {
+        let mut lines = vec![format!("{SETTINGS}:")];
+        for (name, value) in self.store.to_json() {
+            lines.push(format!("  {name}: {value}"));
+        }
+
+        lines.push(format!("{SETTINGS_DIGEST}: \"{}\"", self.settings_digest));
+        lines.push(format!("{BOOTSTRAP_DIGEST}: \"{}\"", self.bootstrap_digest));
+        lines.join("\n")
+    }
+
+    pub fn is_of_settings(&self, settings: &Plugin) -> bool {
+        self.settings_digest == digest_of_settings(settings)
+    }
+
+    pub fn is_of_bootstrap(&self, bootstrap: &File) -> bool {
+        self.bootstrap_digest == digest(&bootstrap.bytes)
+    }
+}
+
+/// Comments and layout don't count.
+fn digest_of_settings(settings: &Plugin) -> String {
+    let mut written = settings.as_written().to_json();
+    written.sort_all_objects();
+
+    digest(written.to_string().as_bytes())
+}
+
+fn digest(bytes: &[u8]) -> String {
+    let mut digits = hex::encode(Sha256::digest(bytes));
+    digits.truncate(DIGEST_DIGITS);
+    digits
+}

@@ -1,0 +1,103 @@
+//! Adds the admin interface and the admin layer of the runtime, where they are asked for.
+
+use std::net::SocketAddr;
+
+use idempotency_manifest::edit::{EditError, Part};
+use idempotency_manifest::{File, Node};
+use idempotency_model::envoy::{Address, Bootstrap};
+
+use crate::diagnostic::Diagnostic;
+use crate::notices::Notices;
+use crate::resources::runtime;
+use crate::warnings::Harm;
+
+/// The settings `envoy.admin` and `envoy.admin_layer`. The default adds nothing.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct AdminSettings {
+    /// For a file without an admin interface.
+    pub address: Option<SocketAddr>,
+    pub has_layer: bool,
+}
+
+pub fn add(
+    source: &File,
+    settings: AdminSettings,
+    root: &mut Part,
+    notices: &mut Notices,
+) -> Result<(), EditError> {
+    if settings.address.is_none() && !settings.has_layer {
+        return Ok(());
+    }
+
+    let documents = Node::parse_all(&String::from_utf8_lossy(&source.bytes)).unwrap_or_default();
+    let bootstrap = Bootstrap::from(documents.first().unwrap_or(&Node::NULL));
+    let own_address = bootstrap.admin_address();
+
+    let is_local = match (own_address, settings.address) {
+        (Some(own), asked) => {
+            if asked.is_some() {
+                let message = "envoy.admin has no effect, because the file has an admin interface: remove the setting";
+                let warning = Diagnostic::at(own.span().line, message);
+                notices.warnings.add(Harm::Minor, [warning]);
+            }
+            is_on_this_machine(own)
+        }
+        (None, Some(asked)) => {
+            add_interface(asked, root, notices)?;
+            asked.ip().is_loopback()
+        }
+        (None, None) => {
+            let message = "envoy.admin_layer has no effect without an admin interface: add `admin: 127.0.0.1:9901` beside it";
+            notices
+                .warnings
+                .add(Harm::Minor, [Diagnostic::general(message)]);
+            return Ok(());
+        }
+    };
+
+    let has_added_layer = settings.has_layer && runtime::add_admin_layer(root)?;
+    if has_added_layer {
+        notices.changes.push(Diagnostic::general(
+            "layered_runtime has an admin layer, so that a restart of your service can pause payments",
+        ));
+    }
+
+    let has_added_power = has_added_layer || own_address.is_none();
+    if has_added_power && !is_local {
+        let message = "other machines may reach the admin interface, and can then stop Envoy or change it\n  -> keep it on \
+                       loopback, or behind a firewall";
+        notices
+            .warnings
+            .add(Harm::ChosenRisk, [Diagnostic::general(message)]);
+    }
+    Ok(())
+}
+
+fn add_interface(
+    address: SocketAddr,
+    root: &mut Part,
+    notices: &mut Notices,
+) -> Result<(), EditError> {
+    let socket = format!(
+        "{{ socket_address: {{ address: \"{}\", port_value: {} }} }}",
+        address.ip(),
+        address.port()
+    );
+
+    // An `admin` without an address opens no port, and may have other settings.
+    match root.get_mut("admin") {
+        Some(admin) => admin.set("address", Part::parse(&socket)?.copy()),
+        None => root.set("admin", Part::parse(&format!("address: {socket}\n"))?),
+    }
+
+    notices.changes.push(Diagnostic::general(format!(
+        "the admin interface is at {address}, for the metrics and for a drain. Whoever reaches it can stop Envoy"
+    )));
+    Ok(())
+}
+
+fn is_on_this_machine(address: Address<'_>) -> bool {
+    let is_loopback = |socket: SocketAddr| socket.ip().is_loopback();
+
+    address.pipe_path().is_some() || address.to_socket().is_some_and(is_loopback)
+}
