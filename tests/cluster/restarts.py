@@ -35,7 +35,7 @@ class Restarts(Namespace):
 
         # Whether a payment meets the moment is chance, so this only shows what the guide's step is for.
         self.roll_out_service("without the guide's patch", 1, also=[NEVER_RAN])
-        self.run(self.guide("service").replace("-n default ", ""))
+        self.run(self.guide("service", CHART_PAGE).replace("-n default ", ""))
         self.settle(SERVICE)
 
         if with_sidecar:

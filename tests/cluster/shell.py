@@ -3,6 +3,7 @@
 import json
 import os
 import pathlib
+import posixpath
 import re
 import subprocess
 import time
@@ -29,16 +30,21 @@ def until(what, probe, seconds=120):
 
 
 def read_page(page, commit):
+    path = posixpath.normpath(f"docs/{page}")
     if not commit:
-        return (ROOT / "docs" / page).read_text()
-    shown = subprocess.run(["git", "show", f"{commit}:docs/{page}"], cwd=ROOT, capture_output=True, text=True, check=False)
+        return (ROOT / path).read_text()
+    shown = subprocess.run(["git", "show", f"{commit}:{path}"], cwd=ROOT, capture_output=True, text=True, check=False)
     expect(shown.returncode == 0, shown.stderr)
     return shown.stdout
 
 
 def block(page, name, commit=None):
-    """The block of code that follows `<!-- cluster: NAME -->`, today or in `commit`."""
-    found = re.search(rf"<!-- cluster: {name} -->\n(?:<!--.*-->\n)?```\w+\n((?:.*\n)*?)```", read_page(page, commit))
+    """The block of code that follows `<!-- cluster: NAME -->`, or the file that the next line links to, today or in `commit`."""
+    text = read_page(page, commit)
+    if linked := re.search(rf"<!-- cluster: {name} -->\n.*\]\((\S+\.yaml)\)", text):
+        return read_page(posixpath.join(posixpath.dirname(page), linked[1]), commit)
+
+    found = re.search(rf"<!-- cluster: {name} -->\n(?:<!--.*-->\n)?```\w+\n((?:.*\n)*?)```", text)
     expect(found, f"docs/{page} has no block {name}")
     return found[1]
 

@@ -16,3 +16,4 @@ mod german;
 mod links;
 mod names;
 mod page;
+mod payment_rule;

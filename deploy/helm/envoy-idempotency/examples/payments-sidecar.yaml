@@ -1,0 +1,22 @@
+# The rule for payments in shadow mode, as docs/deploy/istio.md uses it.
+# Install it in the namespace of the service's pods.
+target: istio-sidecar
+registry: registry.example
+selector: { app: payments }
+serviceAccounts: [ payments ]
+paths: [ /payments ]
+scope: [ { header: x-account-id } ]
+detached: true
+redis:
+  url: rediss://redis.example.com:6379
+  passwordSecret: { name: redis }
+module:
+  url: file:///module/plugin.wasm
+filter:
+  store: { redis: { key_prefix: "idem:payments:" } }    # only for a first install
+  defaults:
+    labels: [ method, path, key, { name: order, from: { body: /order_id } } ]
+    fingerprint: { authority: host }
+    failed_ttl: 7d
+    mode: shadow
+verify: { secret: test-request, args: [ --distinct=/id ] }

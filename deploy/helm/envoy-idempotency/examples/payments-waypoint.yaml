@@ -1,0 +1,22 @@
+# The rule for payments in shadow mode, as docs/deploy/istio.md uses it.
+# Install it in the namespace of the services and their waypoint.
+target: istio-waypoint
+registry: registry.example
+gateway: waypoint
+services: [ payments ]
+paths: [ /payments ]
+scope: [ { header: x-account-id } ]
+detached: true
+redis:
+  url: rediss://redis.example.com:6379
+  passwordSecret: { name: redis }
+module:
+  url: file:///module/idempotency.wasm
+filter:
+  store: { redis: { key_prefix: "idem:waypoint:" } }    # only for a first install
+  defaults:
+    labels: [ method, path, key, { name: order, from: { body: /order_id } } ]
+    fingerprint: { authority: host }
+    failed_ttl: 7d
+    mode: shadow
+verify: { secret: test-request, args: [ --distinct=/id ] }
