@@ -31,7 +31,6 @@ macro_rules! pages {
 }
 
 pages! {
-    readme: "README.md",
     quick_start: "docs/start/quick-start.md",
     encryption: "docs/deploy/encryption.md",
     envoy_gateway: "docs/deploy/envoy-gateway.md",
