@@ -16,6 +16,20 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const REMEDY: &str = "start the store, or correct envoy.store and envoy.store_password_file. If it can't be reached from \
                       here, as in CI or during an outage, pass --offline";
 
+/// The clients of the stores give advice for a command with flags.
+#[rustfmt::skip]
+const ADVICE_FOR_SETTINGS: [(&str, &str); 9] = [
+    (LOGIN_ADVICE, "check envoy.store_password_file and envoy.redis_user"),
+    ("set REDIS_PASSWORD, or name a file with --redis-password-file", "name its file as envoy.store_password_file"),
+    ("--redis or IDEMPOTENCY_REDIS_URL", "envoy.store"),
+    ("--redis-ca, --redis-client-cert", "envoy.redis_ca"),
+    ("--redis-ca", "envoy.redis_ca"),
+    ("in --redis", "in envoy.store"),
+    ("--cluster", "envoy.cluster"),
+    ("--store-password-file", "envoy.store_password_file"),
+    ("in a file for --config", "in idempotency.yaml"),
+];
+
 /// What is known about the store.
 pub struct Probe {
     pub server: Server,
@@ -109,12 +123,10 @@ fn ask_as_envoy(
 }
 
 fn with_remedy(error: impl Into<Failure>) -> Failure {
-    let Failure { exit, message } = error.into();
-    // That advice is for a command with flags.
-    let message = message.replace(
-        LOGIN_ADVICE,
-        "check envoy.store_password_file and envoy.redis_user",
-    );
+    let Failure { exit, mut message } = error.into();
+    for (with_flags, with_settings) in ADVICE_FOR_SETTINGS {
+        message = message.replace(with_flags, with_settings);
+    }
 
     Failure {
         exit,

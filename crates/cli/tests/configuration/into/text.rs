@@ -93,10 +93,18 @@ fn a_route_is_split_only_where_the_guard_is_not_certain_and_the_message_says_why
         let shop = needing_guard(&shop);
         let line = line_of(&shop, "- match: { prefix: / }");
 
-        insert(rules, &shop, &[])
-            .expect(0, "the route is split: its PATCH and POST")
-            .expect(0, &format!("(compare line {line} of envoy.yaml)"))
-            .expect(0, &format!("these retries, because {reason}"));
+        let ended = insert(rules, &shop, &[]).expect(0, "");
+
+        let parts = [
+            "the route is split: its PATCH and POST".to_owned(),
+            format!("these retries, because {reason}"),
+            format!("(compare line {line} of envoy.yaml)"),
+        ];
+        let has_all_parts = |told: &str| parts.iter().all(|part| told.contains(part));
+        assert!(
+            ended.err.lines().any(has_all_parts),
+            "{parts:?}: {ended:#?}"
+        );
     }
 
     insert(RULES, &with_try_limit(SHOP), &[])

@@ -78,7 +78,8 @@ fn exclude_each_other(first: &Value, second: &Value) -> bool {
     let fields = ["/destination_port", "/server_names", "/transport_protocol"];
 
     fields.into_iter().any(|field| {
-        let (ours, theirs) = (items(first, field), items(second, field));
+        let ours = items(first, field);
+        let theirs = items(second, field);
         let is_pattern =
             |value: &Value| value.as_str().is_some_and(|text| text.contains(['*', '$']));
 

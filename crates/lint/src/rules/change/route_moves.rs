@@ -297,7 +297,8 @@ impl Request<'_> {
             None => RouteOverride::None,
         };
         let authority = Authority::parse(self.host.as_bytes(), b"http");
-        let (method, path) = (self.method.as_bytes(), self.path.as_bytes());
+        let method = self.method.as_bytes();
+        let path = self.path.as_bytes();
 
         match decide_coverage(&config.rules, method, &authority, path, &of_route) {
             Coverage::Covered(rule) if rule.mode == Mode::Enforce => Some(rule),

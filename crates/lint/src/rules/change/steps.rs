@@ -64,8 +64,11 @@ pub fn list(front: &Front<'_>) -> Vec<Step> {
 
     let mut route_inputs = RouteInputs::new(front);
     if route_inputs.decide_rule {
-        let (input, is_shown) = (Input::Rule, true);
-        route_inputs.add_to(&mut needs, Dependence { input, is_shown });
+        let dependence = Dependence {
+            input: Input::Rule,
+            is_shown: true,
+        };
+        route_inputs.add_to(&mut needs, dependence);
     }
 
     for filter in front.filters.iter().rev() {

@@ -1,0 +1,146 @@
+//! `protect` compares with its last output, and a change that harms retries is not written.
+
+use super::{Folder, POSTGRES, REDIS, RULES, without_writing};
+
+#[test]
+fn a_missing_output_is_a_first_run_and_says_so() {
+    let folder = Folder::new(&[REDIS]);
+
+    folder
+        .protect_offline()
+        .expect(0, "this is a first run, and nothing is compared");
+
+    let second = without_writing(&folder, || folder.protect_offline()).expect(0, "");
+    assert!(!second.err.contains("first run"), "{second:?}");
+}
+
+#[test]
+fn a_change_that_would_charge_again_writes_neither_file_until_it_is_allowed() {
+    let folder = Folder::protected(&[REDIS]);
+    folder
+        .0
+        .put("idempotency.wasm", "\0asm of an older version");
+    folder.edit(
+        "idempotency.yaml",
+        "scope: shared",
+        "scope: [{ authorization: true }]",
+    );
+
+    for _ in 0..2 {
+        without_writing(&folder, || folder.protect_offline()).expect(1, "[changed-scope]");
+    }
+
+    folder
+        .run("protect --offline --allow changed-scope")
+        .expect(0, "wrote protected.yaml");
+    folder.protect_offline().expect(0, "");
+}
+
+#[test]
+fn each_change_of_the_store_is_an_error() {
+    let behind_service = "store: redis://127.0.0.1:1\n  store_service: 127.0.0.1:9000";
+    let moved_behind_service = behind_service.replace(":1\n", ":2\n");
+
+    for (old, new) in [
+        (REDIS, "store: redis://127.0.0.1:2"),
+        (REDIS, POSTGRES),
+        (REDIS, "store: embedded"),
+        (POSTGRES, "store: postgres://shop@127.0.0.1:1/other"),
+        (POSTGRES, "store: postgres://shop@127.0.0.2:1/payments"),
+        (POSTGRES, "store: postgres://other@127.0.0.1:1/payments"),
+        (POSTGRES, behind_service),
+        (behind_service, &moved_behind_service),
+        (behind_service, POSTGRES),
+    ] {
+        let folder = Folder::protected(&[old]);
+        folder.edit("idempotency.yaml", old, new);
+
+        without_writing(&folder, || folder.protect_offline()).expect(1, "[changed-store]");
+        folder
+            .run("protect --offline --allow changed-store")
+            .expect(0, "");
+    }
+}
+
+#[test]
+fn another_way_to_the_same_store_is_quiet() {
+    for (old, addition) in [
+        (POSTGRES, "store_service: 127.0.0.1:9100"),
+        (POSTGRES, "store_password_file: password"),
+        (POSTGRES, "store_limit: 20GiB"),
+        (REDIS, "store_service: 127.0.0.1:9000"),
+    ] {
+        let folder = Folder::protected(&[old]);
+        folder.edit("idempotency.yaml", old, &format!("{old}\n  {addition}"));
+
+        let ended = folder.protect_offline().expect(0, "");
+
+        assert!(!ended.err.contains("[changed-"), "{addition}: {ended:?}");
+    }
+}
+
+#[test]
+fn validate_sees_another_database_in_the_outputs_and_in_the_settings() {
+    let folder = Folder::protected(&[POSTGRES]);
+    folder
+        .0
+        .put("old-output.yaml", &folder.text("protected.yaml"));
+    folder
+        .0
+        .put("old-settings.yaml", &folder.text("idempotency.yaml"));
+
+    folder.edit("idempotency.yaml", "1/payments", "1/other");
+    folder
+        .run("protect --offline --allow changed-store")
+        .expect(0, "");
+
+    for files in [
+        "--against old-output.yaml",
+        "idempotency.yaml --against old-settings.yaml",
+    ] {
+        folder
+            .run(&format!("validate --strict {files}"))
+            .expect(1, "changed-store");
+    }
+}
+
+#[test]
+fn a_file_of_envoy_snippet_gets_only_a_heading_and_notes() {
+    let settings = "store: { redis: { cluster: own-link, key_prefix: 'shop:' } }\nexecute_cluster: idempotency-execute\n";
+    let rules = RULES.replace("mode:", "execute_timeout: 1m\n  mode:");
+    let folder = Folder::new(&[]);
+    folder
+        .0
+        .put("idempotency.yaml", &format!("{settings}{rules}"));
+    let script = "envoy-snippet idempotency.yaml --into envoy.yaml --module idempotency.wasm --redis 127.0.0.1:1 \
+                  --user shop --password-file password --against protected.yaml --output protected.yaml";
+    folder.run(script).expect(0, "");
+    let of_script = folder.output();
+
+    let section = format!(
+        "envoy:\n  file: envoy.yaml\n  {REDIS}\n  redis_user: shop\n  store_password_file: password\n"
+    );
+    folder
+        .0
+        .put("idempotency.yaml", &format!("{section}{settings}{rules}"));
+    let report = folder.run("protect --offline --json").expect(0, "").json();
+
+    assert_eq!(report["findings"], serde_json::json!([]));
+    let mut of_protect = folder.output();
+    let clusters = of_protect["static_resources"]["clusters"]
+        .as_array_mut()
+        .unwrap();
+    clusters
+        .last_mut()
+        .unwrap()
+        .as_object_mut()
+        .unwrap()
+        .remove("metadata");
+    assert_eq!(of_protect, of_script);
+
+    // The script works on with the section in its file.
+    folder
+        .run(script)
+        .expect(0, "the field `envoy` is left out");
+    assert_eq!(folder.output(), of_script);
+}

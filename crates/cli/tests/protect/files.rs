@@ -1,0 +1,86 @@
+//! The two files that `protect` writes: both, or neither.
+
+use testkit::cli::run;
+use testkit::merge::value_of;
+
+use super::{Folder, POSTGRES, REDIS, SHOP, without_writing};
+
+#[test]
+fn one_file_that_cannot_be_written_keeps_the_other_from_being_written() {
+    for (setting, message) in [
+        (
+            "output: nowhere/protected.yaml",
+            "envoy.output: nowhere/protected.yaml",
+        ),
+        (
+            "module: nowhere/filter.wasm",
+            "envoy.module: nowhere/filter.wasm",
+        ),
+        ("module: notes.txt", "it exists and is not a Wasm module"),
+    ] {
+        let folder = Folder::new(&[REDIS, setting]);
+        folder.0.put("notes.txt", "mine");
+
+        without_writing(&folder, || folder.protect_offline()).expect(2, message);
+    }
+}
+
+#[test]
+fn an_output_that_cannot_be_compared_is_not_replaced() {
+    for content in [SHOP, "static_resources: [", "rules: []"] {
+        let folder = Folder::new(&[REDIS]);
+        folder.0.put("protected.yaml", content);
+
+        without_writing(&folder, || folder.protect_offline())
+            .expect(2, "Restore the one that Envoy runs with");
+    }
+}
+
+#[test]
+fn a_module_of_another_version_is_replaced_and_the_store_service_must_go_first() {
+    for (store, has_service) in [(REDIS, false), (POSTGRES, true)] {
+        let folder = Folder::protected(&[store]);
+        let protected = folder.snapshot();
+        folder
+            .0
+            .put("idempotency.wasm", "\0asm of an older version");
+
+        let upgrade = folder
+            .protect_offline()
+            .expect(0, "wrote idempotency.wasm: a new module");
+        let next = folder.protect_offline().expect(0, "");
+
+        assert!(folder.snapshot() == protected);
+        assert_eq!(
+            upgrade
+                .err
+                .contains("upgrade and restart every `serve-store`"),
+            has_service
+        );
+        assert!(!next.out.contains("idempotency.wasm") && !next.err.contains("upgrade"));
+    }
+}
+
+#[test]
+fn the_output_is_the_same_from_any_folder() {
+    let folder = Folder::protected(&[REDIS, "store_password_file: password"]);
+    let settings = folder.0.path().join("idempotency.yaml");
+
+    without_writing(&folder, || {
+        run(&["protect", "--offline", settings.to_str().unwrap()])
+    })
+    .expect(0, "wrote");
+}
+
+#[test]
+fn a_bootstrap_in_json_gives_json_that_is_compared_as_well() {
+    let folder = Folder::new(&[POSTGRES, "admin: 127.0.0.1:9901", "admin_layer: true"]);
+    folder.0.put("envoy.json", &format!("{:#}", value_of(SHOP)));
+    folder.edit("idempotency.yaml", "envoy.yaml", "envoy.json");
+
+    folder.protect_offline().expect(0, "wrote protected.json");
+
+    serde_json::from_str::<serde_json::Value>(&folder.text("protected.json")).unwrap();
+    folder.edit("idempotency.yaml", "1/payments", "1/other");
+    folder.protect_offline().expect(1, "[changed-store]");
+}

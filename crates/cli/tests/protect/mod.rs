@@ -1,0 +1,113 @@
+//! `idempotency protect`, and the commands that go by its last output.
+
+mod comparison;
+mod files;
+mod operators;
+mod postgres;
+mod report;
+mod section;
+mod stores;
+
+use std::fs;
+
+use serde_json::Value;
+use testkit::cli::{Ended, run_in};
+use testkit::manifests::edit;
+use testkit::merge::value_of;
+use testkit::scratch::Scratch;
+use testkit::{Envoy, Origin, move_cluster};
+
+const SHOP: &str = include_str!("../released/0.5.0/into-source.yaml");
+const RULES: &str = "rules:
+- name: payments
+  match: { path: { prefix: /payments } }
+  scope: shared
+  execution: detached
+  mode: enforce
+";
+
+/// No server listens on these ports, so the tests that name them pass `--offline`.
+const REDIS: &str = "store: redis://127.0.0.1:1";
+const POSTGRES: &str = "store: postgres://shop@127.0.0.1:1/payments";
+
+/// A folder with `envoy.yaml` and `idempotency.yaml`.
+struct Folder(Scratch);
+
+impl Folder {
+    /// `settings` are the lines of the section `envoy`, but for `file`.
+    fn new(settings: &[&str]) -> Self {
+        let section = settings.join("\n  ");
+        let file = format!("envoy:\n  file: envoy.yaml\n  {section}\n{RULES}");
+
+        Self(Scratch::with_files(&[
+            ("envoy.yaml", SHOP),
+            ("idempotency.yaml", &file),
+        ]))
+    }
+
+    /// A folder in which `protect` has run once.
+    fn protected(settings: &[&str]) -> Self {
+        let folder = Self::new(settings);
+        folder.protect_offline().expect(0, "wrote protected.yaml");
+        folder
+    }
+
+    fn run(&self, line: &str) -> Ended {
+        let arguments = shlex::split(line).unwrap();
+        let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+
+        run_in(self.0.path(), &arguments)
+    }
+
+    fn protect_offline(&self) -> Ended {
+        self.run("protect --offline")
+    }
+
+    fn edit(&self, name: &str, from: &str, to: &str) {
+        self.0.put(name, &edit(&self.text(name), from, to));
+    }
+
+    fn text(&self, name: &str) -> String {
+        fs::read_to_string(self.0.path().join(name)).unwrap()
+    }
+
+    fn output(&self) -> Value {
+        value_of(&self.text("protected.yaml"))
+    }
+
+    /// The name and the content of each file.
+    fn snapshot(&self) -> Vec<(String, Vec<u8>)> {
+        let mut files = Vec::new();
+        for entry in fs::read_dir(self.0.path()).unwrap() {
+            let path = entry.unwrap().path();
+            files.push((
+                path.display().to_string(),
+                fs::read(path).unwrap_or_default(),
+            ));
+        }
+
+        files.sort();
+        files
+    }
+
+    /// Starts Envoy with the last output, in front of `service`.
+    async fn start_envoy(&self, service: &Origin) -> Envoy {
+        // The test's Envoy doesn't start in this folder.
+        let module = self.0.path().join("idempotency.wasm");
+        let text = self.text("protected.yaml");
+        let mut bootstrap = value_of(&edit(&text, "idempotency.wasm", module.to_str().unwrap()));
+        move_cluster(&mut bootstrap, "shop", service.addr());
+
+        Envoy::shipped(bootstrap).native(false).start().await
+    }
+}
+
+/// Fails unless `run` leaves each file of the folder as it is, and adds none.
+#[track_caller]
+fn without_writing(folder: &Folder, run: impl FnOnce() -> Ended) -> Ended {
+    let before = folder.snapshot();
+    let ended = run();
+
+    assert!(before == folder.snapshot(), "it has written: {ended:#?}");
+    ended
+}

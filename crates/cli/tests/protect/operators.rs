@@ -1,0 +1,144 @@
+//! In the folder of `protect`, the commands of an operator need no flags, and go by the last output.
+
+use testkit::cli::run;
+use testkit::{Origin, Protocol, Redis, RedisServer, Reply, ask, eventually, new_payment};
+
+use super::{Folder, REDIS};
+
+const UNAPPLIED: &str =
+    "has not applied the edits of idempotency.yaml, so this command goes by protected.yaml";
+
+#[test]
+fn before_the_first_run_they_ask_for_it() {
+    let folder = Folder::new(&[REDIS]);
+
+    for command in [
+        "list",
+        "inspect 0123456789abcdef",
+        "forget 0123456789abcdef",
+        "console",
+        "serve-store",
+        "shadow",
+        "drain --dry-run",
+        "verify --dry-run --curl 'curl http://127.0.0.1:1/payments -d a'",
+    ] {
+        folder
+            .run(command)
+            .expect(2, "run `idempotency protect` first");
+    }
+
+    folder
+        .run("validate")
+        .expect(0, "only the rules are checked");
+    folder
+        .run("explain --path /payments --header 'idempotency-key: order-1'")
+        .expect(0, "payments");
+}
+
+#[test]
+fn a_real_drain_needs_its_url() {
+    let folder = Folder::protected(&[REDIS, "admin: 127.0.0.1:1"]);
+
+    folder.run("drain --stop").expect(2, "<URL>");
+    folder
+        .run("drain --stop --dry-run")
+        .expect(3, "127.0.0.1:1");
+}
+
+#[test]
+fn without_an_admin_interface_they_say_how_to_get_one() {
+    let folder = Folder::protected(&[REDIS]);
+
+    folder
+        .run("shadow")
+        .expect(2, "add `admin: 127.0.0.1:9901` under `envoy`");
+}
+
+#[test]
+fn edits_that_nobody_has_applied_are_named_and_not_followed() {
+    let redis = RedisServer::start();
+    let store = format!("store: {}", redis.url());
+    let applied = format!(
+        "using Redis at {}, which protected.yaml names",
+        redis.addr()
+    );
+
+    for edited in [REDIS, "stoer: a typo", "store: embedded"] {
+        let folder = Folder::protected(&[&store]);
+        folder.edit("idempotency.yaml", &store, edited);
+
+        folder.run("list").expect(0, UNAPPLIED).expect(0, &applied);
+    }
+
+    let folder = Folder::protected(&[&store]);
+    folder.edit(
+        "idempotency.yaml",
+        "rules:",
+        "# A comment is no edit.\nrules:",
+    );
+    let ended = folder.run("list").expect(0, &applied);
+    assert!(!ended.err.contains("warning"), "{ended:?}");
+
+    folder.edit("envoy.yaml", "num_retries: 2", "num_retries: 3");
+    folder
+        .run("list")
+        .expect(0, "has not applied the edits of envoy.yaml");
+}
+
+#[test]
+fn validate_checks_the_output_and_the_settings_once_they_differ() {
+    let folder = Folder::protected(&[REDIS]);
+
+    folder
+        .run("validate")
+        .expect(0, "Checked 1 file, 1 filter, 3 listeners");
+
+    folder.edit("idempotency.yaml", "scope:", "scoep:");
+    folder
+        .run("validate")
+        .expect(1, UNAPPLIED)
+        .expect(1, "scoep");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_blocked_payment_is_found_and_resolved_without_flags() {
+    let redis = Redis::start().await;
+    let service = Origin::start().await;
+    service.respond("/payments/failing", Reply::status(500));
+    let folder = Folder::new(&[&format!("store: redis://{}", redis.addr())]);
+    folder.edit(
+        "idempotency.yaml",
+        "rules:",
+        "store: { redis: { key_prefix: 'shop:' } }\nrules:",
+    );
+    folder.run("protect").expect(0, "");
+    let envoy = folder.start_envoy(&service).await;
+
+    let (key, payment) = new_payment("/payments/failing");
+    assert_eq!(ask(&envoy, Protocol::Http1, &payment).await.status, 500);
+    let list = || folder.run("list --state failed").expect(0, "").out;
+    eventually("the record has failed", async || list().contains("shop:")).await;
+    assert_eq!(ask(&envoy, Protocol::Http1, &payment).await.status, 424);
+
+    // Under these rules, the commands would look for other records.
+    folder.edit("idempotency.yaml", "'shop:'", "'other:'");
+    let listed = list();
+    let record = listed
+        .split_whitespace()
+        .find(|word| word.starts_with("shop:"))
+        .unwrap();
+    let settings = folder.0.path().join("idempotency.yaml");
+    run(&["inspect", record, "--config", settings.to_str().unwrap()]).expect(0, "failed");
+    folder
+        .run(&format!("resolve {record} --status 201 --data paid --yes"))
+        .expect(0, UNAPPLIED);
+
+    let retry = ask(&envoy, Protocol::Http1, &payment).await;
+    assert_eq!((retry.status, retry.text().as_str()), (201, "paid"));
+    assert_eq!(service.executions_of(&key), 1);
+
+    let curl = format!("curl http://{}/payments -d amount=1", envoy.addr());
+    folder
+        .run(&format!("verify --dry-run --rule payments --curl '{curl}'"))
+        .expect(0, UNAPPLIED);
+}

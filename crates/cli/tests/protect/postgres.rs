@@ -1,0 +1,114 @@
+//! `protect` and `serve-store` with PostgreSQL.
+
+use testkit::cli::{Cli, command};
+use testkit::{
+    Origin, Port, Postgres, Protocol, StoreService, ask, assert_replayed, eventually, new_payment,
+};
+
+use super::{Folder, POSTGRES, RULES, without_writing};
+
+async fn serve_store(folder: &Folder) -> StoreService {
+    let mut command = command(&[
+        "serve-store",
+        "--admin-listen=127.0.0.1:0",
+        "--drain-time=0s",
+    ]);
+    command.current_dir(folder.0.path());
+
+    StoreService::ready(command).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_refused_edit_a_restarted_store_service_has_the_same_records() {
+    let postgres = Postgres::start();
+    let applied = postgres.create_database("applied");
+    let empty = postgres.create_database("empty");
+    let port = Port::new();
+    let folder = Folder::new(&[
+        &format!("store: {applied}"),
+        &format!("store_service: {}", port.addr()),
+    ]);
+    folder.edit(
+        "idempotency.yaml",
+        "rules:",
+        "store: { redis: { key_prefix: 'shop:' } }\nrules:",
+    );
+    folder
+        .run("protect")
+        .expect(0, "next: idempotency serve-store");
+
+    let mut store_service = serve_store(&folder).await;
+    let service = Origin::start().await;
+    let envoy = folder.start_envoy(&service).await;
+    let (_, payment) = new_payment("/payments");
+    let first = ask(&envoy, Protocol::Http1, &payment).await;
+    assert!(first.ran(), "{first:?}");
+    let is_stored = || folder.run("list --state completed").out.contains("shop:");
+    eventually("the response is stored", async || is_stored()).await;
+
+    folder.edit("idempotency.yaml", &applied, &empty);
+    folder.run("protect").expect(1, "[changed-store]");
+    store_service.stop().await;
+    let store_service = serve_store(&folder).await;
+
+    assert!(
+        store_service
+            .log_text()
+            .contains("has not applied the edits")
+    );
+    let is_back = async || ask(&envoy, Protocol::Http1, &payment).await.status != 503;
+    eventually("Envoy reaches the store service", is_back).await;
+    assert_replayed(&envoy, &service, Protocol::Http1, &payment, &first).await;
+    folder
+        .run("list --config protected.yaml")
+        .expect(0, "shop:");
+}
+
+#[test]
+fn the_store_service_refuses_what_contradicts_the_last_output() {
+    let folder = Folder::protected(&[POSTGRES]);
+    let with_variable = |name, value| {
+        let serve_store = Cli::new(&["serve-store"]).current_dir(folder.0.path());
+        serve_store.env(name, value).run()
+    };
+
+    with_variable("IDEMPOTENCY_STORE_URL", "postgres://shop@127.0.0.1:1/other").expect(
+        4,
+        "IDEMPOTENCY_STORE_URL names another store than protected.yaml",
+    );
+    with_variable("IDEMPOTENCY_STORE_TOKEN", "s3cret")
+        .expect(2, "the Envoy of protected.yaml sends no token");
+}
+
+#[tokio::test]
+async fn the_first_run_after_envoy_snippet_refuses_a_database_that_was_never_served() {
+    let postgres = Postgres::start();
+    let served = postgres.create_database("served");
+    let empty = postgres.create_database("empty");
+    let _store_service = StoreService::ready(StoreService::command_on(&served)).await;
+
+    let folder = Folder::new(&[]);
+    let rules = RULES.replace("  execution: detached\n", "");
+    let settings =
+        format!("store: {{ redis: {{ cluster: own, service: {{}}, timeout: 1s }} }}\n{rules}");
+    folder.0.put("idempotency.yaml", &settings);
+    let script = "envoy-snippet idempotency.yaml --into envoy.yaml --module idempotency.wasm \
+                  --store-service 127.0.0.1:9000 --output protected.yaml";
+    folder.run(script).expect(0, "");
+
+    let section = format!("envoy: {{ file: envoy.yaml, store: '{empty}' }}\n");
+    folder
+        .0
+        .put("idempotency.yaml", &format!("{section}{settings}"));
+    folder
+        .run("serve-store")
+        .expect(2, "doesn't name the store");
+    without_writing(&folder, || folder.run("protect")).expect(1, "has no table of records");
+
+    folder.edit("idempotency.yaml", &empty, &served);
+    let report = folder
+        .run("protect --json")
+        .expect(0, "make sure that envoy.store")
+        .json();
+    assert_eq!(report["findings"], serde_json::json!([]));
+}

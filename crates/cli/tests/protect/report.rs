@@ -1,0 +1,97 @@
+//! What `protect` prints.
+
+use serde_json::json;
+use testkit::cli::Ended;
+
+use super::{Folder, POSTGRES, REDIS};
+
+fn changes(ended: &Ended) -> Vec<&str> {
+    let lines = ended.err.lines();
+    lines
+        .filter(|line| line.starts_with("in the result:"))
+        .collect()
+}
+
+#[test]
+fn a_later_run_prints_the_new_differences_and_all_warnings() {
+    let folder = Folder::new(&[REDIS]);
+    folder.edit(
+        "idempotency.yaml",
+        "scope: shared",
+        "scope: [{ header: x-account-id }]",
+    );
+    let first = folder.protect_offline().expect(0, "[scope-forgeable]");
+    assert!(changes(&first).len() > 3, "{first:?}");
+
+    // Every line of the user's file moves.
+    folder.edit(
+        "envoy.yaml",
+        "static_resources:",
+        "# Ours.\nstatic_resources:",
+    );
+    let second = folder.protect_offline().expect(0, "[scope-forgeable]");
+    assert_eq!(changes(&second), [""; 0]);
+
+    folder.edit(
+        "idempotency.yaml",
+        REDIS,
+        &format!("{REDIS}\n  admin: 127.0.0.1:9901"),
+    );
+    let third = folder
+        .protect_offline()
+        .expect(0, "the admin interface is at");
+    assert_eq!(changes(&third).len(), 1, "{third:?}");
+
+    let asked = folder.run("protect --offline --all-changes").expect(0, "");
+    assert_eq!(changes(&asked).len(), changes(&first).len() + 1);
+}
+
+#[test]
+fn it_says_what_the_store_sustains() {
+    // Ten keys a second for a day, with responses of 1 KiB.
+    const BYTES: u64 = 10 * 24 * 60 * 60 * 1024;
+
+    let redis = Folder::new(&[REDIS]);
+    let quota = format!("store: {{ redis: {{ max_bytes: {BYTES} }} }}\nrules:");
+    redis.edit("idempotency.yaml", "rules:", &quota);
+    redis.protect_offline().expect(
+        0,
+        "sustains 10.0 new keys per second with responses of 1 KiB (store.redis.max_bytes)",
+    );
+
+    // Responses may fill a third of a table.
+    let postgres = Folder::new(&[POSTGRES, &format!("store_limit: {}", 3 * BYTES)]);
+    postgres.protect_offline().expect(
+        0,
+        "sustains 10.0 new keys per second with responses of 1 KiB (envoy.store_limit)",
+    );
+}
+
+#[test]
+fn the_embedded_store_gets_a_warning_at_each_run() {
+    let folder = Folder::protected(&["store: embedded"]);
+
+    folder
+        .run("protect")
+        .expect(0, "warning: the records are in Envoy's memory");
+    folder
+        .run("list")
+        .expect(2, "give envoy.store the URL of Redis or PostgreSQL");
+}
+
+#[test]
+fn json_says_what_was_written_or_why_not() {
+    let folder = Folder::new(&[REDIS]);
+
+    let first = folder.run("protect --offline --json").expect(0, "").json();
+    assert_eq!(first["output"], "protected.yaml");
+    assert_eq!(
+        [&first["first_run"], &first["new_module"]],
+        [&json!(true); 2]
+    );
+
+    folder.edit("idempotency.yaml", "mode: enforce", "mode: shadow");
+    let refused = folder.run("protect --offline --json").expect(1, "").json();
+    assert_eq!(refused["findings"][0]["code"], "changed-coverage");
+    assert!(refused["error"].is_string() && refused.get("output").is_none());
+}

@@ -1,0 +1,81 @@
+//! `protect` asks Redis what Envoy would otherwise find out with payments.
+
+use testkit::cli::Cli;
+use testkit::{Port, RedisCluster, RedisServer};
+
+use super::{Folder, without_writing};
+
+#[test]
+fn a_store_that_does_not_answer_is_an_error_whose_remedy_works() {
+    let closed = Port::new();
+    let address = closed.addr();
+
+    for settings in [
+        format!("store: redis://{address}"),
+        format!("store: redis://{address}\n  store_service: 127.0.0.1:9000"),
+        format!("store: postgres://shop@{address}/payments"),
+    ] {
+        let folder = Folder::new(&[&settings]);
+
+        let ended = without_writing(&folder, || folder.run("protect")).expect(3, "pass --offline");
+
+        assert!(!ended.err.contains("--redis"), "{ended:?}");
+        folder.protect_offline().expect(0, "wrote protected.yaml");
+    }
+}
+
+#[test]
+fn it_logs_in_with_no_more_than_envoy_has() {
+    let redis = RedisServer::start_with(&["--requirepass", "s3cret", "--maxmemory", "100mb"]);
+    let store = format!("store: {}", redis.url());
+    let folder = Folder::new(&[&store]);
+
+    // Envoy doesn't read the variable.
+    Cli::new(&["protect"])
+        .current_dir(folder.0.path())
+        .env("REDIS_PASSWORD", "s3cret")
+        .run()
+        .expect(3, "name its file as envoy.store_password_file");
+
+    folder.edit(
+        "idempotency.yaml",
+        &store,
+        &format!("{store}\n  store_password_file: password"),
+    );
+    folder.run("protect").expect(2, "password: ");
+    folder.0.put("password", "wrong");
+    folder
+        .run("protect")
+        .expect(3, "the user or the password is refused");
+    // Envoy would send the line break too.
+    folder.0.put("password", "s3cret\n");
+    folder
+        .run("protect")
+        .expect(2, "password ends with a line break");
+
+    folder.0.put("password", "s3cret");
+    folder.run("protect").expect(0, "(maxmemory of Redis)");
+    assert!(!folder.text("protected.yaml").contains("s3cret"));
+}
+
+#[tokio::test]
+async fn a_redis_cluster_must_be_called_one() {
+    let cluster = RedisCluster::start(&[]).await;
+    let store = format!("store: redis://{}", cluster.addrs()[0]);
+    let folder = Folder::new(&[&store]);
+
+    folder.run("protect").expect(2, "add `cluster: true`");
+
+    folder.edit(
+        "idempotency.yaml",
+        &store,
+        &format!("{store}\n  cluster: true"),
+    );
+    folder.run("protect").expect(0, "");
+    assert!(
+        folder
+            .text("protected.yaml")
+            .contains("envoy.clusters.redis")
+    );
+    folder.run("list").expect(0, "0 of 0 records");
+}
