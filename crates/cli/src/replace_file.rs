@@ -52,7 +52,7 @@ pub fn stage(path: &Path, content: &[u8], sources: &[Metadata]) -> io::Result<St
     let mut new = tempfile::Builder::new()
         .permissions(Permissions::from_mode(first_mode))
         .tempfile_in(target.parent().unwrap_or(&target))
-        .map_err(|error| failed("no file can be created in its folder", &error))?;
+        .map_err(|error| no_new_file(&error))?;
     if let Some(old) = &old {
         copy_access(old, new.as_file())?;
     } else if !private_sources.is_empty() {
@@ -105,6 +105,10 @@ fn inherit_access(sources: &[&Metadata], new: &fs::File) -> io::Result<()> {
     }
 
     new.set_permissions(Permissions::from_mode(mode))
+}
+
+pub fn no_new_file(error: &io::Error) -> io::Error {
+    failed("no file can be created in its folder", error)
 }
 
 /// Words an error by its kind, because its own text would name the temporary file.

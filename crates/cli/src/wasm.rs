@@ -5,7 +5,7 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use crate::replace_file::Staged;
+use crate::replace_file::{Staged, no_new_file};
 
 /// The filter, built from the same source as the command (see build.rs).
 pub static MODULE: &[u8] = include_bytes!(env!("EMBEDDED_MODULE"));
@@ -20,7 +20,7 @@ pub fn stage(file: &Path) -> io::Result<Staged> {
     }
 
     let mut new = tempfile::NamedTempFile::new_in(file.parent().unwrap_or(&file))
-        .map_err(|error| io::Error::from(error.kind()))?;
+        .map_err(|error| no_new_file(&error))?;
     new.write_all(MODULE)?;
     // Envoy often runs as another user.
     new.as_file()

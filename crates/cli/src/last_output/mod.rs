@@ -5,11 +5,12 @@
 //! refused, and retries would run again.
 
 pub mod notes;
+pub mod search;
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use idempotency_manifest::{File, Node, Plugin};
+use idempotency_manifest::{File, Node};
 use idempotency_model::envoy::Bootstrap;
 use idempotency_options::{ConfigFile, EnvoySection, StoreSettings};
 
@@ -34,59 +35,66 @@ impl LastOutput {
     /// Reads the output of the current folder. `missing` is the argument that the command line lacks.
     pub fn in_this_folder(missing: &str, output: &Output) -> Result<Self, Failure> {
         let settings = File::read(&config_file::find(missing, output)?)?;
-        // A file that can't be parsed has its own error.
-        settings.plugin(None)?;
 
-        let last = Self::named_by(&settings)?.ok_or_else(|| {
-            Failure::usage(format!(
+        let Some(last) = Self::of(&settings)? else {
+            // A file that can't be parsed has its own error.
+            settings.plugin(None)?;
+            return Err(Failure::usage(format!(
                 "{missing} is missing, and {} has no section `envoy` that would tell it",
                 settings.name
-            ))
-        })?;
+            )));
+        };
         output.warn_of(last.warning());
         Ok(last)
     }
 
-    /// Reads the output that the section `envoy` of `settings` names. `None` if it has no such
-    /// section. Errors in its other settings don't matter: they are edits that nobody has applied.
-    pub fn named_by(settings: &File) -> Result<Option<Self>, Failure> {
-        let Ok(plugin) = settings.plugin(None) else {
+    /// Reads the output of `settings`. `None` if they are not for `protect`. Errors in them don't
+    /// matter: they are edits that nobody has applied.
+    pub fn of(settings: &File) -> Result<Option<Self>, Failure> {
+        let plugin = settings.plugin(None).ok();
+        let paths = plugin
+            .as_ref()
+            .and_then(|plugin| EnvoySection::paths_despite_errors(plugin, &settings.name));
+
+        let is_for_other_command = plugin
+            .as_ref()
+            .is_some_and(|plugin| !plugin.is_bare || plugin.run().is_some());
+        if is_for_other_command && paths.is_none() {
             return Ok(None);
-        };
-        let Some((bootstrap, path)) = EnvoySection::paths_despite_errors(&plugin, &settings.name)
-        else {
+        }
+        let (bootstrap, named) = paths.unzip();
+        let Some(path) = locate(settings, named)? else {
             return Ok(None);
         };
 
-        if !has_content(&path) {
-            return Err(Failure::usage(format!(
-                "{} is missing or empty, and this command goes by what Envoy loads: run `idempotency protect` first",
-                path.display()
-            )));
-        }
         let file = ConfigFile::read(&path, None)?;
         let notes = Notes::read(&file.file, &file.file.manifest()?)?;
+        let mut edited = Vec::new();
+        if let Some(notes) = &notes {
+            if !plugin.is_some_and(|plugin| notes.is_of_settings(&plugin)) {
+                edited.push(settings.name.clone());
+            }
+            edited.extend(bootstrap.and_then(|path| edited_bootstrap(notes, &path)));
+        }
 
-        let edited = match &notes {
-            Some(notes) => edited_inputs(notes, settings, &plugin, &bootstrap),
-            None => Vec::new(),
-        };
+        let folder = Path::new(&settings.name).parent();
         Ok(Some(Self {
             path,
             file,
-            folder: folder_of(settings),
+            folder: folder.map(Path::to_owned).unwrap_or_default(),
             store: notes.map(|notes| notes.store),
             edited,
         }))
     }
 
-    /// Takes a file that the user has named for an output. Its paths are looked for beside it.
+    /// Takes a file that the user has named for an output.
     pub fn from_file(file: ConfigFile) -> Result<Self, Failure> {
         let notes = Notes::read(&file.file, &file.file.manifest()?)?;
+        let folder = notes.as_ref().map(|notes| notes.folder(&file.file));
 
         Ok(Self {
             path: PathBuf::from(&file.file.name),
-            folder: folder_of(&file.file),
+            folder: folder.unwrap_or_default(),
             file,
             store: notes.map(|notes| notes.store),
             edited: Vec::new(),
@@ -137,25 +145,32 @@ impl LastOutput {
     }
 }
 
-/// The user's bootstrap counts only if it is there: the commands don't need it.
-fn edited_inputs(notes: &Notes, settings: &File, plugin: &Plugin, bootstrap: &Path) -> Vec<String> {
-    let mut edited = Vec::new();
+/// Returns the output that the settings have `named`. If an edit has changed or broken that name, the
+/// only output of these settings in their folder takes its place.
+fn locate(settings: &File, named: Option<PathBuf>) -> Result<Option<PathBuf>, Failure> {
+    if named.as_deref().is_some_and(has_content) {
+        return Ok(named);
+    }
 
-    if !notes.is_of_settings(plugin) {
-        edited.push(settings.name.clone());
+    let mut found = search::outputs_of_protect(settings.name.as_ref(), &[]);
+    if found.len() == 1 {
+        return Ok(found.pop());
     }
-    if bootstrap.is_file()
-        && let Ok(bootstrap) = File::read(bootstrap)
-        && !notes.is_of_bootstrap(&bootstrap)
-    {
-        edited.push(bootstrap.name);
+
+    match named {
+        Some(path) => Err(Failure::usage(format!(
+            "{} is missing or empty, and this command goes by what Envoy loads: run `idempotency protect` first",
+            path.display()
+        ))),
+        None => Ok(None),
     }
-    edited
 }
 
-fn folder_of(file: &File) -> PathBuf {
-    let folder = Path::new(&file.name).parent();
-    folder.map(Path::to_owned).unwrap_or_default()
+/// The name of the user's bootstrap, if it has changed. It may be absent: the commands don't need it.
+fn edited_bootstrap(notes: &Notes, path: &Path) -> Option<String> {
+    let bootstrap = File::read(path).ok()?;
+
+    (!notes.is_of_bootstrap(&bootstrap)).then_some(bootstrap.name)
 }
 
 /// Replaces the address of all interfaces with that of loopback.

@@ -3,13 +3,17 @@
 //! The notes are metadata of the store's cluster, because a file of JSON has no comments, and the
 //! module reads no metadata of a cluster. An output for the embedded store has none.
 
+use std::path::{Path, PathBuf};
+
 use idempotency_manifest::{File, Manifest, Node, Plugin};
 use idempotency_model::envoy::Cluster;
-use idempotency_options::StoreSettings;
+use idempotency_options::{ConfigFile, StoreSettings};
+use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use crate::exit::Failure;
 
+const SOURCE: &str = "source";
 const SETTINGS: &str = "settings";
 const SETTINGS_DIGEST: &str = "settings_digest";
 const BOOTSTRAP_DIGEST: &str = "bootstrap_digest";
@@ -17,16 +21,21 @@ const BOOTSTRAP_DIGEST: &str = "bootstrap_digest";
 const DIGEST_DIGITS: usize = 16;
 
 pub struct Notes {
+    /// The name of the file of settings, without its folder.
+    pub source: String,
     pub store: StoreSettings,
     settings_digest: String,
     bootstrap_digest: String,
 }
 
 impl Notes {
-    pub fn new(store: &StoreSettings, settings: &Plugin, bootstrap: &File) -> Self {
+    pub fn new(store: &StoreSettings, settings: &ConfigFile, bootstrap: &File) -> Self {
+        let source = Path::new(&settings.file.name).file_name();
+
         Self {
+            source: source.unwrap_or_default().to_string_lossy().into_owned(),
             store: store.clone(),
-            settings_digest: digest_of_settings(settings),
+            settings_digest: digest_of_settings(&settings.plugin),
             bootstrap_digest: digest(&bootstrap.bytes),
         }
     }
@@ -47,6 +56,7 @@ impl Notes {
 
         let text = |name| notes.text_field(name).unwrap_or_default().to_owned();
         Ok(Some(Self {
+            source: text(SOURCE),
             store,
             settings_digest: text(SETTINGS_DIGEST),
             bootstrap_digest: text(BOOTSTRAP_DIGEST),
@@ -54,7 +64,10 @@ impl Notes {
     }
 
     pub fn to_yaml(&self) -> String {
-        let mut lines = vec![format!("{SETTINGS}:")];
+        let mut lines = vec![
+            format!("{SOURCE}: {}", json!(self.source)),
+            format!("{SETTINGS}:"),
+        ];
         for (name, value) in self.store.to_json() {
             lines.push(format!("  {name}: {value}"));
         }
@@ -62,6 +75,15 @@ impl Notes {
         lines.push(format!("{SETTINGS_DIGEST}: \"{}\"", self.settings_digest));
         lines.push(format!("{BOOTSTRAP_DIGEST}: \"{}\"", self.bootstrap_digest));
         lines.join("\n")
+    }
+
+    /// The folder to which the paths of `store` are relative, for one who has only the `output`. That
+    /// is where the settings are, or for a copy on another machine, the folder of the copy.
+    pub fn folder(&self, output: &File) -> PathBuf {
+        let neighbour = output.beside(&self.source);
+        let neighbour = neighbour.as_deref().unwrap_or(output.name.as_ref());
+
+        neighbour.parent().map(Path::to_owned).unwrap_or_default()
     }
 
     pub fn is_of_settings(&self, settings: &Plugin) -> bool {

@@ -4,7 +4,7 @@
 //! What it can't follow exactly is an error: a guess could change the records of another server, or
 //! send a password without TLS.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use idempotency::config::{RedisConfig, ServerConfig};
 use idempotency_manifest::{File, Loaded, Manifest, Node};
@@ -48,9 +48,13 @@ pub fn settings(file: &ConfigFile, flags: &StoreOptions) -> Result<Option<Settin
     if redis.service.is_some()
         && let Some(notes) = Notes::read(&file.file, &manifest)?
     {
-        let folder = Path::new(&file.file.name).parent().unwrap_or("".as_ref());
+        let folder = notes.folder(&file.file);
         let flags = StoreArgs::from_flags(flags.clone());
-        return Ok(Some(notes.store.resolve(folder, &flags, Client::Reader)?));
+        return Ok(Some(notes.store.resolve(
+            &folder,
+            &flags,
+            Client::Reader,
+        )?));
     }
 
     let way = follow(&redis, &manifest, &file.file, flags).map_err(|why| {

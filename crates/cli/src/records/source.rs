@@ -123,12 +123,7 @@ impl Args {
         follows_envoy: bool,
     ) -> Result<Source, Failure> {
         let file = path.map(File::read).transpose()?;
-        if let Some(last) = file
-            .as_ref()
-            .map(LastOutput::named_by)
-            .transpose()?
-            .flatten()
-        {
+        if let Some(last) = file.as_ref().map(LastOutput::of).transpose()?.flatten() {
             return self.source_of_output(&last);
         }
 

@@ -40,6 +40,8 @@ fn a_change_that_would_charge_again_writes_neither_file_until_it_is_allowed() {
 fn each_change_of_the_store_is_an_error() {
     let behind_service = "store: redis://127.0.0.1:1\n  store_service: 127.0.0.1:9000";
     let moved_behind_service = behind_service.replace(":1\n", ":2\n");
+    let in_container = "store: redis://127.0.0.1:1\n  seen_by_envoy: { address: 127.0.0.2:6379 }";
+    let moved_in_container = in_container.replace(":1\n", ":2\n");
 
     for (old, new) in [
         (REDIS, "store: redis://127.0.0.1:2"),
@@ -51,6 +53,7 @@ fn each_change_of_the_store_is_an_error() {
         (POSTGRES, behind_service),
         (behind_service, &moved_behind_service),
         (behind_service, POSTGRES),
+        (in_container, &moved_in_container),
     ] {
         let folder = Folder::protected(&[old]);
         folder.edit("idempotency.yaml", old, new);
@@ -59,6 +62,43 @@ fn each_change_of_the_store_is_an_error() {
         folder
             .run("protect --offline --allow changed-store")
             .expect(0, "");
+    }
+}
+
+#[test]
+fn no_comment_accepts_another_store() {
+    for file in ["envoy.yaml", "idempotency.yaml"] {
+        let folder = Folder::new(&[POSTGRES]);
+        let comment = "# validate --allow changed-store\n";
+        folder
+            .0
+            .put(file, &format!("{comment}{}", folder.text(file)));
+        folder.protect_offline().expect(0, "");
+
+        folder.edit("idempotency.yaml", "1/payments", "1/other");
+
+        folder.protect_offline().expect(1, "[changed-store]");
+    }
+}
+
+#[test]
+fn a_new_name_of_the_output_makes_no_first_run() {
+    let of_protect = Folder::protected(&[REDIS]);
+    let of_script = Folder::new(&[REDIS]);
+    let script = "envoy-snippet idempotency.yaml --into envoy.yaml --module idempotency.wasm --redis 127.0.0.1:1 \
+                  --output protected.yaml";
+    of_script.run(script).expect(0, "");
+
+    for folder in [of_protect, of_script] {
+        let edited = "store: redis://127.0.0.1:2\n  output: new.yaml";
+        folder.edit("idempotency.yaml", REDIS, edited);
+
+        without_writing(&folder, || folder.protect_offline())
+            .expect(1, "rename protected.yaml to new.yaml");
+
+        let path = |name| folder.0.path().join(name);
+        std::fs::rename(path("protected.yaml"), path("new.yaml")).unwrap();
+        folder.protect_offline().expect(1, "[changed-store]");
     }
 }
 

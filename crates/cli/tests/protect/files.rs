@@ -26,6 +26,19 @@ fn one_file_that_cannot_be_written_keeps_the_other_from_being_written() {
 }
 
 #[test]
+fn a_module_of_the_user_is_not_replaced() {
+    let folder = Folder::new(&[REDIS, "module: auth.wasm"]);
+    folder.0.put("auth.wasm", "\0asm of their own");
+    folder.edit(
+        "envoy.yaml",
+        "# Searches",
+        "# A filter loads auth.wasm. Searches",
+    );
+
+    without_writing(&folder, || folder.protect_offline()).expect(2, "which envoy.yaml needs");
+}
+
+#[test]
 fn an_output_that_cannot_be_compared_is_not_replaced() {
     for content in [SHOP, "static_resources: [", "rules: []"] {
         let folder = Folder::new(&[REDIS]);

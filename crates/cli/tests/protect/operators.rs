@@ -63,7 +63,12 @@ fn edits_that_nobody_has_applied_are_named_and_not_followed() {
         redis.addr()
     );
 
-    for edited in [REDIS, "stoer: a typo", "store: embedded"] {
+    for edited in [
+        REDIS,
+        "stoer: a typo",
+        "store: [no YAML",
+        "output: new.yaml",
+    ] {
         let folder = Folder::protected(&[&store]);
         folder.edit("idempotency.yaml", &store, edited);
 
@@ -83,6 +88,42 @@ fn edits_that_nobody_has_applied_are_named_and_not_followed() {
     folder
         .run("list")
         .expect(0, "has not applied the edits of envoy.yaml");
+}
+
+#[test]
+fn explain_goes_by_the_output_unless_the_settings_are_named() {
+    let folder = Folder::protected(&[REDIS]);
+    folder.edit(
+        "idempotency.yaml",
+        "scope: shared",
+        "scope: [{ header: x-account-id }]",
+    );
+    let request = "--path /payments --header 'idempotency-key: order-1'";
+
+    folder
+        .run(&format!("explain {request}"))
+        .expect(0, UNAPPLIED);
+    folder
+        .run(&format!("explain idempotency.yaml {request}"))
+        .expect(1, "invalid-scope");
+}
+
+#[test]
+fn an_output_in_another_folder_leads_to_the_password_beside_the_settings() {
+    let redis = RedisServer::start_with(&["--requirepass", "s3cret"]);
+    let folder = Folder::new(&[
+        &format!("store: {}", redis.url()),
+        "store_password_file: password",
+        "store_service: 127.0.0.1:9000",
+        "output: generated/envoy.yaml",
+    ]);
+    folder.0.put("password", "s3cret");
+    folder.0.put("generated/envoy.yaml", "");
+    folder.run("protect").expect(0, "");
+
+    folder
+        .run("list --config generated/envoy.yaml")
+        .expect(0, "0 of 0 records");
 }
 
 #[test]

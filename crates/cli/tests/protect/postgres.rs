@@ -2,7 +2,8 @@
 
 use testkit::cli::{Cli, command};
 use testkit::{
-    Origin, Port, Postgres, Protocol, StoreService, ask, assert_replayed, eventually, new_payment,
+    Origin, Port, Postgres, Protocol, Redis, StoreService, ask, assert_replayed, eventually,
+    new_payment,
 };
 
 use super::{Folder, POSTGRES, RULES, without_writing};
@@ -81,7 +82,7 @@ fn the_store_service_refuses_what_contradicts_the_last_output() {
 }
 
 #[tokio::test]
-async fn the_first_run_after_envoy_snippet_refuses_a_database_that_was_never_served() {
+async fn the_first_run_after_envoy_snippet_refuses_a_store_that_was_never_served() {
     let postgres = Postgres::start();
     let served = postgres.create_database("served");
     let empty = postgres.create_database("empty");
@@ -103,9 +104,19 @@ async fn the_first_run_after_envoy_snippet_refuses_a_database_that_was_never_ser
     folder
         .run("serve-store")
         .expect(2, "doesn't name the store");
-    without_writing(&folder, || folder.run("protect")).expect(1, "has no table of records");
+    without_writing(&folder, || folder.run("protect")).expect(1, "envoy.store has no records");
+    folder
+        .protect_offline()
+        .expect(1, "run this once without --offline");
 
-    folder.edit("idempotency.yaml", &empty, &served);
+    let redis = Redis::start().await;
+    let behind_service = format!("redis://{}', store_service: '127.0.0.1:9000", redis.addr());
+    folder.edit("idempotency.yaml", &empty, &behind_service);
+    folder
+        .run("protect")
+        .expect(1, "envoy.store has no records");
+
+    folder.edit("idempotency.yaml", &behind_service, &served);
     let report = folder
         .run("protect --json")
         .expect(0, "make sure that envoy.store")

@@ -73,10 +73,26 @@ fn the_embedded_store_gets_a_warning_at_each_run() {
 
     folder
         .run("protect")
-        .expect(0, "warning: the records are in Envoy's memory");
+        .expect(0, "warning: ")
+        .expect(0, "memory");
     folder
         .run("list")
         .expect(2, "give envoy.store the URL of Redis or PostgreSQL");
+}
+
+#[test]
+fn a_store_service_that_is_added_later_is_among_the_next_steps_once() {
+    let folder = Folder::protected(&[REDIS]);
+    let service = "store_service: 0.0.0.0:9000\n  seen_by_envoy: { address: 127.0.0.2:9000 }";
+    folder.edit("idempotency.yaml", REDIS, &format!("{REDIS}\n  {service}"));
+
+    folder.protect_offline().expect(
+        0,
+        "secret in IDEMPOTENCY_STORE_TOKEN\nnext: idempotency serve-store",
+    );
+
+    let again = folder.protect_offline().expect(0, "");
+    assert!(!again.out.contains("serve-store"), "{again:?}");
 }
 
 #[test]

@@ -13,7 +13,7 @@ const OWN_ADMIN: &str = "admin:
 #[test]
 fn a_wrong_setting_gets_its_line_and_a_remedy() {
     #[rustfmt::skip]
-    let rows: [(&[&str], &str); 19] = [
+    let rows: [(&[&str], &str); 20] = [
         (&["admin_layer: true"], "envoy.store: missing: expected a URL with redis://"),
         (&[REDIS, "lisseners: [ingress]"], "line 4: envoy.lisseners: unknown field, did you mean listeners?"),
         (&[REDIS, "allow: [changed-scope]"], "envoy.allow: unknown field"),
@@ -31,6 +31,7 @@ fn a_wrong_setting_gets_its_line_and_a_remedy() {
         (&["store: embedded", "store_service: 127.0.0.1:9000"], "not for the embedded store"),
         (&["store: [redis://127.0.0.1:1, embedded]"], "only Redis can have several URLs"),
         (&[REDIS, "listeners: [egress]"], "the listeners for HTTP are ingress"),
+        (&[REDIS, "output: protected"], "end the name with .yaml or .json"),
         (&[REDIS, "output: envoy.yaml"], "it would replace envoy.yaml"),
         (&[REDIS, "module: idempotency.yaml"], "it would replace idempotency.yaml"),
     ];

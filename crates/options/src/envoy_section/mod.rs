@@ -118,7 +118,9 @@ impl EnvoySection {
         Self {
             folder: reader.folder().to_owned(),
             file,
-            output: reader.text("output").unwrap_or(default_output.to_owned()),
+            output: reader
+                .value("output", parse_output)
+                .unwrap_or(default_output.to_owned()),
             module: reader.text("module").unwrap_or(DEFAULT_MODULE.to_owned()),
             store: StoreSettings::from_reader(reader),
             listeners: reader.texts("listeners"),
@@ -177,6 +179,15 @@ impl SeenByEnvoy {
             address: reader.value("address", parse_address),
         }
     }
+}
+
+fn parse_output(text: &str) -> Result<String, &'static str> {
+    let extension = Path::new(text).extension().unwrap_or_default();
+    if !["yaml", "yml", "json"].iter().any(|end| extension == *end) {
+        return Err("Envoy reads a file by its extension: end the name with .yaml or .json");
+    }
+
+    Ok(text.to_owned())
 }
 
 fn folder_of(file_name: &str) -> &Path {

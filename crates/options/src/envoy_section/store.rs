@@ -243,6 +243,8 @@ fn parse_store(text: &str, folder: &Path) -> Result<String, String> {
             Location::Postgres(server) => server.has_password(),
             Location::File(_) => return Err(EXPECTED.to_owned()),
         }
+    } else if text.contains(':') {
+        return Err(EXPECTED.to_owned());
     } else {
         return Err(format!(
             "{EXPECTED}. Only `idempotency run` can keep an SQLite file"

@@ -16,7 +16,7 @@ use std::path::PathBuf;
     -H 'Idempotency-Key: order-1' --body call.bin\n\n\
     Exit code 0: the request would be forwarded; 1: it would be refused; 2: wrong usage, or a configuration with errors.")]
 pub struct Args {
-    /// The filter's settings, or an Envoy or mesh file with them [default: idempotency.yaml].
+    /// The filter's settings, or an Envoy or mesh file with them [default: idempotency.yaml, or the last output of `protect`].
     pub file: Option<PathBuf>,
     /// The filter to use, if the file has several.
     #[arg(long, value_name = "NAME")]

@@ -31,6 +31,7 @@ use idempotency::store::{Claim, ClaimReply, StoreError, WriteReply};
 use idempotency::worker::Worker;
 use idempotency::worker::host::StreamId;
 use idempotency_grpc as grpc;
+use idempotency_manifest::File;
 use idempotency_options::{ConfigFile, Settings, Store, StoreArgs};
 
 use self::covered::Covered;
@@ -42,16 +43,13 @@ use self::request::Request;
 use self::rules::{check_rules, why_bypassed};
 use crate::config_file;
 use crate::exit::{Exit, Failure};
+use crate::last_output::LastOutput;
 use crate::output::Output;
 
 pub use self::args::Args;
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let path = match &args.file {
-        Some(path) => path.clone(),
-        None => config_file::find("FILE", output)?,
-    };
-    let file = ConfigFile::read(&path, args.filter.as_deref())?;
+    let file = read_file(args, output)?;
     let flags = StoreArgs::from_addresses(args.store.clone(), args.redis.clone());
     let settings = Settings::for_rules(&flags, &file)?;
 
@@ -85,6 +83,21 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     } else {
         Exit::Ok
     })
+}
+
+/// Without FILE, the last output of `protect` comes before its settings, which Envoy may not have yet.
+fn read_file(args: &Args, output: &Output) -> Result<ConfigFile, Failure> {
+    let filter = args.filter.as_deref();
+    if let Some(path) = &args.file {
+        return Ok(ConfigFile::read(path, filter)?);
+    }
+
+    let settings = File::read(&config_file::find("FILE", output)?)?;
+    if let Ok(Some(last)) = LastOutput::of(&settings) {
+        output.warn_of(last.warning());
+        return Ok(last.file);
+    }
+    Ok(ConfigFile::parse(settings, filter)?)
 }
 
 /// Warns of a flag or a variable that names a store to no effect.

@@ -4,11 +4,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use idempotency_manifest::{File, InputError, Loaded, limits};
-use idempotency_options::EnvoySection;
+use idempotency_options::{EnvoySection, StoreSettings};
 
 use crate::exit::Failure;
 use crate::generated::text::{has_content, is_one_file, is_same_place, sources};
 use crate::last_output::notes::Notes;
+use crate::last_output::search;
 use crate::replace_file;
 use crate::wasm::{self, MODULE};
 
@@ -20,16 +21,18 @@ pub struct Files {
     pub module: PathBuf,
     /// What `output` has before this run; `None` at a first run.
     pub last: Option<Last>,
+    /// An output of the same settings under another name, if `output` is missing.
+    pub earlier_output: Option<PathBuf>,
     /// Whether `module` is missing before this run, or of another version.
     pub is_module_new: bool,
 }
 
 pub struct Last {
     pub file: File,
-    /// Whether it calls a store service without saying which store that has, as a file of
-    /// `envoy-snippet` does.
+    /// `None` for a file of `envoy-snippet`, and for the embedded store.
+    pub store: Option<StoreSettings>,
+    /// Whether it enforces a rule, and calls a store service without saying which store that has.
     pub hides_store: bool,
-    pub enforces: bool,
 }
 
 impl Files {
@@ -44,16 +47,22 @@ impl Files {
         })?;
         let output = section.path(&section.output);
         let module = section.path(&section.module);
-        let has_module =
-            module.is_file() && limits::read(&module).is_ok_and(|bytes| bytes == MODULE);
+        let is_module_new = !has_module(&module, &bootstrap)?;
+
+        let last = Last::read(&output)?;
+        let earlier_output = match last {
+            Some(_) => None,
+            None => search::all_outputs(settings, &[&output, bootstrap.name.as_ref()]).pop(),
+        };
 
         Ok(Self {
             settings: settings.to_owned(),
             bootstrap,
-            last: Last::read(&output)?,
+            last,
+            earlier_output,
             output,
             module,
-            is_module_new: !has_module,
+            is_module_new,
         })
     }
 
@@ -102,14 +111,34 @@ impl Last {
         let config = Loaded::new(&file, &plugin).map_err(unusable)?.config;
 
         let has_service = config.redis().is_some_and(|redis| redis.service.is_some());
-        let has_notes = Notes::read(&file, &file.manifest()?)?.is_some();
         let enforces = config.enforced_rules().next().is_some();
+        let store = Notes::read(&file, &file.manifest()?)?.map(|notes| notes.store);
         Ok(Some(Self {
             file,
-            hides_store: has_service && !has_notes,
-            enforces,
+            hides_store: enforces && has_service && store.is_none(),
+            store,
         }))
     }
+}
+
+/// Whether the module's place has a module, and that is today's. Fails for one that the user's own
+/// filters load.
+fn has_module(path: &Path, bootstrap: &File) -> Result<bool, Failure> {
+    if !path.is_file() {
+        return Ok(false);
+    }
+    let content = limits::read(path).unwrap_or_default();
+
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let is_named_by_user = String::from_utf8_lossy(&bootstrap.bytes).contains(&*name);
+    if is_named_by_user && !String::from_utf8_lossy(&content).contains("idempotency") {
+        return Err(Failure::usage(format!(
+            "envoy.module: it would replace {}, which {} needs: name another file",
+            path.display(),
+            bootstrap.name
+        )));
+    }
+    Ok(content == MODULE)
 }
 
 /// Fails if the output or the module is one of the other files.

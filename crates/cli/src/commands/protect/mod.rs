@@ -1,5 +1,6 @@
 //! `idempotency protect`: adds the filter to the user's own Envoy, as the section `envoy` says.
 
+mod comparison;
 mod files;
 mod probe;
 mod report;
@@ -10,16 +11,16 @@ use std::path::{Path, PathBuf};
 
 use envoy_config::snippet::Entries;
 use idempotency_insert::{AdminSettings, Inserted, Insertion};
-use idempotency_lint::{Code, allowed_by_comments};
+use idempotency_lint::allowed_by_comments;
 use idempotency_manifest::File;
 use idempotency_options::{Completed, ConfigFile, EnvoySection};
 
+use self::comparison::{check_unnamed_store, compare};
 use self::files::Files;
 use self::probe::Probe;
 use self::report::Report;
 use crate::config_file;
 use crate::exit::{Exit, Failure};
-use crate::generated::comparison::{Baseline, Comparison};
 use crate::generated::insertion::insert;
 use crate::generated::text::{self, PROTECT_HEADING};
 use crate::last_output::notes::Notes;
@@ -71,15 +72,19 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let heading = heading(&path, section, &inserted);
     let text = text::finish(&inserted.text, Some(&files.output), &heading)?;
 
-    let mut comparison = compare(args, &files, &text)?;
+    let mut comparison = compare(&files, &text, &args.allow)?;
+    let mut probe = Probe::new(section, &settings.plugin)?;
     // A change that is refused anyway needs no server.
-    let probe = if args.offline || comparison.has_error() {
-        Probe::without_asking(section, &settings.plugin)?
-    } else {
-        Probe::ask(section, &settings.plugin, &completed.config)?
-    };
-    if let Some(finding) = store::check_unnamed_database(&files, &probe, &mut comparison) {
-        comparison.add_unless_allowed(finding, &args.allow);
+    if !comparison.has_error() {
+        if !args.offline {
+            probe.ask(&completed.config)?;
+        }
+
+        if let Some(last) = files.last.as_ref().filter(|last| last.hides_store) {
+            let was_served = (!args.offline).then(|| probe.was_served(&completed.config));
+            let was_served = was_served.transpose()?;
+            check_unnamed_store(&mut comparison, &last.file.name, was_served, &args.allow);
+        }
     }
 
     if !comparison.has_error() {
@@ -125,7 +130,7 @@ fn add_filter(
 ) -> Result<Inserted, Failure> {
     let mut allowed = allowed_by_comments(&settings.file.bytes);
     allowed.extend_from_slice(&args.allow);
-    let notes = Notes::new(&section.store, &settings.plugin, bootstrap).to_yaml();
+    let notes = Notes::new(&section.store, settings, bootstrap).to_yaml();
 
     let insertion = Insertion {
         filter: Entries {
@@ -160,20 +165,4 @@ fn heading(settings: &Path, section: &EnvoySection, inserted: &Inserted) -> Vec<
         ),
         reported::heading_line(&inserted.changes),
     ]
-}
-
-fn compare(args: &Args, files: &Files, text: &str) -> Result<Comparison, Failure> {
-    let baseline = Baseline {
-        replaced: Some(&files.output),
-        against: match files.last {
-            Some(_) => std::slice::from_ref(&files.output),
-            None => &[],
-        },
-        allow: &args.allow,
-    };
-    let mut comparison = Comparison::new(baseline, text, None)?;
-
-    // Two addresses may lead to the same data, but only the user knows, and a warning shows once.
-    comparison.treat_as_error(Code::ChangedStore);
-    Ok(comparison)
 }

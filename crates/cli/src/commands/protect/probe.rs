@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use idempotency::config::Config;
 use idempotency_manifest::{InputError, Plugin};
-use idempotency_options::{Client, EnvoySection, RedisStore, Store, StoreArgs};
+use idempotency_options::{Client, Database, EnvoySection, RedisStore, Store, StoreArgs};
+use idempotency_records::scan::Selection;
 use idempotency_records::session::LOGIN_ADVICE;
+use idempotency_records::store::Records;
 use idempotency_runner::Redis;
 
 use crate::capacity::Server;
@@ -13,8 +15,8 @@ use crate::exit::Failure;
 
 /// As long as the commands on records wait without `--timeout`.
 const TIMEOUT: Duration = Duration::from_secs(5);
-const REMEDY: &str = "start the store, or correct envoy.store and envoy.store_password_file. If it can't be reached from \
-                      here, as in CI or during an outage, pass --offline";
+const REMEDY: &str = "correct envoy.store and its login, or start the store. If this machine can't use it, as in CI or \
+                      during an outage, pass --offline";
 
 /// The clients of the stores give advice for a command with flags.
 #[rustfmt::skip]
@@ -30,52 +32,18 @@ const ADVICE_FOR_SETTINGS: [(&str, &str); 9] = [
     ("in a file for --config", "in idempotency.yaml"),
 ];
 
-/// What is known about the store.
-pub struct Probe {
+/// The store, and what is known about it.
+pub struct Probe<'a> {
+    section: &'a EnvoySection,
+    store: Store,
     pub server: Server,
     /// Its ways to lose records, and the variables that have no effect on it.
     pub warnings: Vec<String>,
-    /// Whether it is a database that has never been served.
-    pub lacks_table: bool,
 }
 
-impl Probe {
-    pub fn without_asking(section: &EnvoySection, settings: &Plugin) -> Result<Self, Failure> {
-        Ok(Self::resolve(section, settings)?.0)
-    }
-
-    pub fn ask(
-        section: &EnvoySection,
-        settings: &Plugin,
-        config: &Config,
-    ) -> Result<Self, Failure> {
-        let (mut probe, store) = Self::resolve(section, settings)?;
-
-        match store {
-            Store::Unnamed => {}
-            Store::Redis(redis) if section.store.is_reached_directly() => {
-                let redis = ask_as_envoy(*redis, section, config)?;
-                probe.server = Server::Redis {
-                    max_memory: redis.max_bytes,
-                };
-                let risks = redis.risks.iter().map(|risk| format!("Redis: {risk}"));
-                probe.warnings.extend(risks);
-            }
-            Store::Redis(_) => {
-                if let Some(records) = store.records(TIMEOUT).map_err(with_remedy)? {
-                    records.open().map_err(with_remedy)?;
-                }
-            }
-            Store::Database(database) => {
-                let has_table = database.location.has_table(TIMEOUT);
-                let has_table = has_table.map_err(idempotency_runner::Error::from);
-                probe.lacks_table = !has_table.map_err(with_remedy)?;
-            }
-        }
-        Ok(probe)
-    }
-
-    fn resolve(section: &EnvoySection, settings: &Plugin) -> Result<(Self, Store), InputError> {
+impl<'a> Probe<'a> {
+    /// Knows only what the settings say.
+    pub fn new(section: &'a EnvoySection, settings: &Plugin) -> Result<Self, InputError> {
         let no_flags = StoreArgs::default();
         let resolved = section
             .store
@@ -92,13 +60,67 @@ impl Probe {
             Store::Redis(_) | Store::Unnamed => Server::Redis { max_memory: None },
         };
 
-        let probe = Self {
+        Ok(Self {
+            section,
+            store: resolved.store,
             server,
             warnings: resolved.warnings.iter().map(ToString::to_string).collect(),
-            lacks_table: false,
-        };
-        Ok((probe, resolved.store))
+        })
     }
+
+    /// Fails unless the store answers, and accepts the login.
+    pub fn ask(&mut self, config: &Config) -> Result<(), Failure> {
+        match &self.store {
+            Store::Unnamed => {}
+            Store::Redis(redis) if self.section.store.is_reached_directly() => {
+                let redis = ask_as_envoy((**redis).clone(), self.section, config)?;
+                self.server = Server::Redis {
+                    max_memory: redis.max_bytes,
+                };
+                let risks = redis.risks.iter().map(|risk| format!("Redis: {risk}"));
+                self.warnings.extend(risks);
+            }
+            Store::Redis(_) => {
+                self.open()?;
+            }
+            Store::Database(database) => {
+                has_table(database)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a database has the table of records, or a Redis has a record.
+    pub fn was_served(&self, config: &Config) -> Result<bool, Failure> {
+        if let Store::Database(database) = &self.store {
+            return has_table(database);
+        }
+        let Some((records, redis)) = self.open()?.zip(config.redis()) else {
+            return Ok(false);
+        };
+
+        for mut scan in records.scans(Selection::all(&redis.key_prefix))? {
+            while !scan.is_done() {
+                if !scan.step(&mut |_| true)?.found.is_empty() {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    fn open(&self) -> Result<Option<Box<dyn Records>>, Failure> {
+        let store = self.store.records(TIMEOUT).map_err(with_remedy)?;
+        let records = store.map(|store| store.open());
+
+        records.transpose().map_err(with_remedy)
+    }
+}
+
+fn has_table(database: &Database) -> Result<bool, Failure> {
+    let answer = database.location.has_table(TIMEOUT);
+
+    answer.map_err(|error| with_remedy(idempotency_runner::Error::from(error)))
 }
 
 /// Logs in with no more than Envoy has.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use idempotency::config::Config;
 use idempotency_insert::{Diagnostic, Inserted};
-use idempotency_options::{EnvoySection, SERVICE_TOKEN};
+use idempotency_options::{EnvoySection, SERVICE_TOKEN, StoreSettings};
 use serde_json::{Map, Value, json};
 
 use super::files::Files;
@@ -18,6 +18,8 @@ use crate::generated::insertion::{print_change, print_warnings};
 use crate::output::Output;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+const NO_LIMIT: &str =
+    "the store has no limit, so one caller can fill its disk: set envoy.store_limit";
 
 pub struct Report<'a> {
     pub section: &'a EnvoySection,
@@ -25,13 +27,13 @@ pub struct Report<'a> {
     pub files: &'a Files,
     pub inserted: &'a Inserted,
     pub comparison: &'a Comparison,
-    pub probe: &'a Probe,
+    pub probe: &'a Probe<'a>,
     pub has_all_changes: bool,
 }
 
 impl Report<'_> {
     pub fn print(&self, output: &Output) -> Exit {
-        if self.files.last.is_none() {
+        if self.files.last.is_none() && self.files.earlier_output.is_none() {
             output.print_error(&format!(
                 "note: {} is missing or empty, so this is a first run, and nothing is compared",
                 self.files.output.display()
@@ -96,9 +98,6 @@ impl Report<'_> {
     fn warnings(&self) -> Vec<Diagnostic> {
         let mut messages = self.probe.warnings.clone();
 
-        if self.section.store.is_embedded() {
-            messages.push("the records are in Envoy's memory, so a retry after a restart, or on another Envoy, runs again\n  -> give envoy.store the URL of Redis or PostgreSQL before real payments".to_owned());
-        }
         if self.replaces_module() && self.section.store.service.is_some() {
             messages.push(format!(
                 "the module is now of version {VERSION}, and an older store service may refuse its requests\n  -> upgrade and restart \
@@ -134,38 +133,48 @@ impl Report<'_> {
             ));
         }
         lines.push(format!("wrote {}", files.output.display()));
-        lines.extend(capacity::estimate(self.config, self.probe.server).1);
+        let (_, capacity) = capacity::estimate(self.config, self.probe.server);
+        let has_active_rule = self.config.active_rules().next().is_some();
+        lines.extend(capacity.or(has_active_rule.then(|| NO_LIMIT.to_owned())));
 
-        if files.last.is_none() {
-            lines.extend(self.first_steps());
-        } else {
-            lines.push("next: drain and restart each Envoy, one at a time".to_owned());
-        }
+        lines.extend(self.steps_for_store_service());
+        lines.push(self.step_for_envoy());
         lines.join("\n") + "\n"
     }
 
-    fn first_steps(&self) -> Vec<String> {
-        let section = self.section;
-        let mut steps = Vec::new();
+    fn steps_for_store_service(&self) -> Vec<String> {
+        let store = &self.section.store;
+        let last = self.files.last.as_ref();
+        let last_store = last.and_then(|last| last.store.as_ref());
+        if store.service.is_none() || last_store == Some(store) {
+            return Vec::new();
+        }
 
-        if section.store.needs_token() {
+        let mut steps = Vec::new();
+        if store.needs_token() && !last_store.is_some_and(StoreSettings::needs_token) {
             steps.push(format!(
                 "next: give `serve-store` and Envoy the same secret in {SERVICE_TOKEN}"
             ));
         }
-        if section.store.service.is_some() {
-            steps.push("next: idempotency serve-store".to_owned());
+
+        let was_served = last_store.is_some_and(|store| store.service.is_some());
+        let verb = if was_served { "restart " } else { "" };
+        steps.push(format!("next: {verb}idempotency serve-store"));
+        steps
+    }
+
+    fn step_for_envoy(&self) -> String {
+        if self.files.last.is_some() {
+            return "next: drain and restart each Envoy, one at a time".to_owned();
         }
 
+        let section = self.section;
         let output = shlex::try_quote(&section.output).unwrap_or_default();
         let place = if section.folder == Path::new("") {
             String::new()
         } else {
             format!(", in {}", section.folder.display())
         };
-        steps.push(format!(
-            "next{place}: envoy -c {output} --disable-hot-restart --drain-strategy immediate"
-        ));
-        steps
+        format!("next{place}: envoy -c {output} --disable-hot-restart --drain-strategy immediate")
     }
 }

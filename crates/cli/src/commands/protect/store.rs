@@ -3,14 +3,9 @@
 use envoy_config::address::{Address, Protocol};
 use envoy_config::blocks::{Endpoints, Nodes, Platform, Store};
 use idempotency::config::Config;
-use idempotency_lint::{Code, Finding, Severity};
-use idempotency_manifest::Span;
 use idempotency_options::{EnvoySection, envoy_address};
 
-use super::files::Files;
-use super::probe::Probe;
 use crate::exit::Failure;
-use crate::generated::comparison::Comparison;
 use crate::generated::link::{self, Connection, DEFAULT_CA};
 use crate::output::Output;
 
@@ -82,36 +77,6 @@ pub fn check_password_file(section: &EnvoySection, output: &Output) -> Result<()
         Some(why) => Err(Failure::usage(format!("envoy.store_password_file: {why}"))),
         None => Ok(()),
     }
-}
-
-/// The comparison can't see a change of the store if the last output doesn't name it. But a database
-/// without the table can't be the one that has been served.
-pub fn check_unnamed_database(
-    files: &Files,
-    probe: &Probe,
-    comparison: &mut Comparison,
-) -> Option<Finding> {
-    let last = files.last.as_ref()?;
-    if !last.hides_store || !last.enforces {
-        return None;
-    }
-
-    if !probe.lacks_table {
-        comparison.note(format!(
-            "{} doesn't name the store behind the store service, so make sure that envoy.store is the one that it serves. \
-             From now on, a change is compared",
-            last.file.name
-        ));
-        return None;
-    }
-
-    Some(Finding::new(
-        Severity::Error,
-        Code::ChangedStore,
-        ("", Span::NONE),
-        "envoy.store has no table of records, so it is not what the store service has served, and retries of earlier requests would run again".to_owned(),
-        "give it the URL of `serve-store --store`".to_owned(),
-    ))
 }
 
 fn verbatim(text: &str, protocol: Protocol) -> Result<Address, Failure> {

@@ -71,7 +71,7 @@ fn find_config(args: &Args, output: &Output) -> Result<Option<ConfigFile>, Failu
     };
 
     let file = File::read(path)?;
-    if let Some(last) = LastOutput::named_by(&file)? {
+    if let Some(last) = LastOutput::of(&file)? {
         output.warn_of(last.warning());
         return Ok(Some(last.file));
     }

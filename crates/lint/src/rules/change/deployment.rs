@@ -23,6 +23,8 @@ pub struct Deployment {
     /// The Redis behind the store service, or behind the link: the cluster and internal listener by
     /// which the Wasm module reaches Redis.
     pub(super) redis: Option<Server>,
+    /// The Redis that `protect` has noted for the commands on records.
+    pub(super) noted_redis: Option<Server>,
     /// The URL of the PostgreSQL behind the store service, without its scheme and options for TLS.
     pub(super) postgres: Option<String>,
     /// How the store of `idempotency run` differs from that of the old version. Only the new
@@ -99,6 +101,7 @@ impl Deployment {
             }
 
             let link = cluster_behind_link(manifest, &redis.cluster);
+            deployment.noted_redis = link.and_then(noted_settings).and_then(noted_redis);
             deployment.link_options = link.map(link_options);
         }
 
@@ -302,17 +305,24 @@ fn redis_behind_link(manifest: &Manifest, cluster: &str) -> Option<Server> {
 /// The Redis or the PostgreSQL that the store service has: as `protect` has noted it in `cluster`,
 /// or else as its containers are started.
 fn store_behind_service(manifest: &Manifest, cluster: &str) -> (Option<Server>, Option<String>) {
-    let notes = Cluster::named(manifest, cluster).and_then(Cluster::protect_notes);
-
-    let Some(settings) = notes.and_then(|notes| notes.get("settings")) else {
+    let Some(settings) = Cluster::named(manifest, cluster).and_then(noted_settings) else {
         let words = words_of_service(manifest);
         let redis = redis_behind_service(&words);
         return (redis, words.into_iter().find_map(postgres_location));
     };
 
     let mut urls = settings.list("store").iter().filter_map(Node::text);
-    let redis = Server::from_urls(urls.clone(), settings.text_field("sentinel"));
-    (redis, urls.find_map(postgres_location))
+    (noted_redis(settings), urls.find_map(postgres_location))
+}
+
+fn noted_settings(cluster: Cluster<'_>) -> Option<&Node> {
+    cluster.protect_notes()?.get("settings")
+}
+
+fn noted_redis(settings: &Node) -> Option<Server> {
+    let urls = settings.list("store").iter().filter_map(Node::text);
+
+    Server::from_urls(urls, settings.text_field("sentinel"))
 }
 
 /// The arguments and variables of the containers that run `serve-store`.

@@ -110,7 +110,7 @@ fn link_change(old: Version<'_>, new: Version<'_>) -> Option<Change> {
             "the cluster of Redis no longer has {}: if Redis needs that, all covered requests and their retries get 503",
             lost.join(" and ")
         ),
-        "keep it: `envoy-snippet` needs its options for Redis each time",
+        "keep it: `protect` needs its settings, and `envoy-snippet` needs its options for Redis each time",
     ))
 }
 
@@ -247,6 +247,13 @@ fn redis_loss(
         Some(RunStoreChange::Same) => return None,
         Some(RunStoreChange::Moved { setting }) => return Some(Loss::unless_same_data(setting)),
         None => {}
+    }
+
+    // Envoy may reach Redis by another address than the commands on records do.
+    if let (Some(old), Some(new)) = (&old.deployment.noted_redis, &new.deployment.noted_redis)
+        && old.addresses != new.addresses
+    {
+        return Some(Loss::unless_same_data("address of Redis"));
     }
 
     let old_server = redis_server(old, before);

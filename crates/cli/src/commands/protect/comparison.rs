@@ -1,0 +1,81 @@
+//! Compares the result with the last output. Unlike `envoy-snippet`, it takes each change of the store
+//! for an error: two addresses may lead to the same data, but only the user knows, and a warning would
+//! show only once.
+
+use idempotency_lint::{Code, Finding, Severity};
+use idempotency_manifest::Span;
+
+use super::files::Files;
+use crate::exit::Failure;
+use crate::generated::comparison::{Baseline, Comparison};
+
+pub fn compare(files: &Files, text: &str, allow: &[String]) -> Result<Comparison, Failure> {
+    let baseline = Baseline {
+        replaced: Some(&files.output),
+        against: match files.last {
+            Some(_) => std::slice::from_ref(&files.output),
+            None => &[],
+        },
+        allow,
+    };
+
+    // A comment allows a warning for good, and this one may be accepted only for one run.
+    let comment = format!("--allow {}", Code::ChangedStore);
+    let mut comparison = Comparison::new(baseline, &text.replace(&comment, ""), None)?;
+    comparison.treat_as_error(Code::ChangedStore);
+
+    if let Some(finding) = output_under_another_name(files) {
+        comparison.add_unless_allowed(finding, allow);
+    }
+    Ok(comparison)
+}
+
+/// Adds what takes the place of the comparison of stores if the last output doesn't name its store.
+/// `was_served` is `None` if the new store has not been asked.
+pub fn check_unnamed_store(
+    comparison: &mut Comparison,
+    last_output: &str,
+    was_served: Option<bool>,
+    allow: &[String],
+) {
+    let unnamed = format!("{last_output} doesn't name the store behind the store service");
+
+    let (doubt, advice) = match was_served {
+        Some(true) => {
+            return comparison.note(format!(
+                "{unnamed}, so make sure that envoy.store is the one that it serves. From now on, a change is compared"
+            ));
+        }
+        Some(false) => (
+            "envoy.store has no records",
+            "give envoy.store the URL with which `serve-store` runs",
+        ),
+        None => (
+            "envoy.store was not asked for its records",
+            "run this once without --offline",
+        ),
+    };
+
+    let message = format!(
+        "{unnamed}, and {doubt}. If it is another store, retries of earlier requests would run again"
+    );
+    comparison.add_unless_allowed(error(Code::ChangedStore, message, advice.to_owned()), allow);
+}
+
+/// Without this, a new name of the output would make any change pass for a first run.
+fn output_under_another_name(files: &Files) -> Option<Finding> {
+    let earlier = files.earlier_output.as_ref()?.display();
+    let output = files.output.display();
+
+    Some(error(
+        Code::NotCompared,
+        format!(
+            "{output} is missing, but {earlier} was generated from the same settings, so this is no first run"
+        ),
+        format!("rename {earlier} to {output}, or name it as envoy.output, so that it is compared"),
+    ))
+}
+
+fn error(code: Code, message: String, advice: String) -> Finding {
+    Finding::new(Severity::Error, code, ("", Span::NONE), message, advice)
+}
