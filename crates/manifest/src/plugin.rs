@@ -34,6 +34,13 @@ const RUN: &str = "run";
 const ENVOY: &str = "envoy";
 /// The settings that `envoy-snippet --into` writes for each listener. No record depends on them.
 const PER_LISTENER: [&str; 2] = ["execute_cluster", "execute_if"];
+/// What users write for a database, which only the command reaches.
+const SQL_STORES: [&str; 4] = [
+    "store.postgres",
+    "store.postgresql",
+    "store.sql",
+    "store.sqlite",
+];
 /// The path of an error about the configuration as a whole.
 const ROOT_PATH: &str = "configuration";
 /// A map with more members is searched through `wide_maps`.
@@ -163,6 +170,10 @@ impl Plugin {
     pub fn advice(&self, error: &ConfigError) -> &'static str {
         if error.path == "store" && self.lacks_store() {
             return "if the records are in Redis, leave `store` out, and add --redis HOST:PORT to this command";
+        }
+        if SQL_STORES.contains(&error.path.as_str()) {
+            return "the filter has no such store: remove it, and give the database's address as envoy.store or run.store \
+                    (docs/deploy/sql.md)";
         }
         if error.path != ROOT_PATH {
             return "";
