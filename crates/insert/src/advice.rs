@@ -17,7 +17,7 @@ pub fn warn_of_rules(config: &Config, is_native: bool, warnings: &mut Warnings) 
         let remedy = if is_native {
             "replace the store by store.redis.url, such as redis://10.0.0.1:6379. A detached rule then needs execute_cluster"
         } else {
-            "add --redis HOST:PORT"
+            "add --redis HOST:PORT (for `protect`: a URL in envoy.store, in place of store.shared_data)"
         };
         risks.push(Diagnostic::general(format!(
             "the embedded store forgets its records at a restart, and each Envoy has its own, so retries then run again. It takes {}.{:02} \

@@ -18,6 +18,8 @@ use crate::settings;
 
 pub const FILTERS: &str = "http_filters";
 const PAYLOAD: &str = "payload_in_metadata";
+/// The other settings of a provider that name a key in the same metadata.
+const OTHER_METADATA: [&str; 2] = ["header_in_metadata", "failed_status_in_metadata"];
 
 /// Chooses the filter's index in `http_filters`: as late as possible, since any filter may
 /// authenticate, and those in front still see the client's connection. Only transcoders stay behind
@@ -147,8 +149,8 @@ pub fn plugin(
 }
 
 /// Sets `payload_in_metadata` on each `jwt_authn` provider, so that the scopes find their claims.
-/// Refuses the file if the providers use another key already, or if there are several and a scope
-/// lacks the issuer.
+/// Refuses the file if the providers use another key already, or that key for something else, or if
+/// there are several and a scope lacks the issuer.
 pub fn provide_claims(
     manager: ConnectionManager<'_>,
     config: &Config,
@@ -182,6 +184,18 @@ pub fn provide_claims(
             "jwt_authn leaves the claims under {provided}, and a scope reads {key}: set metadata_key: {provided} in that scope"
         );
         return Err(Diagnostic::at(first_provider.span_at(&[PAYLOAD]).line, message).into());
+    }
+
+    let other_use = providers.iter().find_map(|(_, provider)| {
+        let is_taken = |setting: &&str| provider.text_field(setting) == Some(key);
+        let setting = OTHER_METADATA.into_iter().find(is_taken)?;
+        Some((setting, provider.span_at(&[setting]).line))
+    });
+    if let Some((setting, line)) = other_use {
+        let message = format!(
+            "{setting} is {key} too, so the claims can't go there: give the scope another metadata_key"
+        );
+        return Err(Diagnostic::at(line, message).into());
     }
 
     if providers.len() > 1 && config.active_rules().any(has_claims_without_issuer) {

@@ -49,9 +49,9 @@ pub fn mark(
 
 fn warning(unmarked: &[Listener<'_>]) -> Diagnostic {
     Diagnostic::general(format!(
-        "a drain can't close these listeners, because they have no traffic_direction: {}\n  -> set it to INBOUND on each \
-         listener for clients, and on any that hands connections to one. If a listener is for your service's own calls, \
-         set OUTBOUND, and name it with `idempotency drain --keep-open`",
+        "a drain can't close these listeners, because they have no traffic_direction: {}\n  -> add `traffic_direction: \
+         INBOUND` beside the address of each listener for clients, and of any that hands connections to one. If a listener \
+         is for your service's own calls, which running payments need, add `traffic_direction: OUTBOUND`, and name it with `idempotency drain --keep-open`",
         describe_all(unmarked)
     ))
 }

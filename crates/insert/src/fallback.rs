@@ -19,6 +19,8 @@ const PRICE_WITH_RELEASE: &str =
     "If its client leaves, the request is cancelled, and a retry runs it again";
 /// With this in front of its name, `--vouch-for` takes a rule whose requests may run again.
 const RULE_PREFIX: &str = "rule:";
+/// Follows the flag `--vouch-for` in a message.
+const AS_SETTING: &str = "(for `protect`: envoy.vouch_for)";
 const DETACHED_ONLY: [&str; 2] = ["execute_timeout", "respond_timeout"];
 
 /// Words one warning for the fallbacks that have the same causes. Refuses those under which a retry
@@ -154,7 +156,7 @@ pub fn warn_of_unused_vouches(inputs: Inputs<'_>, used: &[String]) -> Vec<Diagno
         .map(|name| {
             Diagnostic::general(format!(
                 "--vouch-for {name} has no effect: no enforced rule meets a setting of this name, or the setting is known to \
-                 fail for a detached request\n  -> leave the flag out, unless a rule will need it once you enforce it"
+                 fail for a detached request\n  -> leave the flag out {AS_SETTING}, unless a rule will need it once you enforce it"
             ))
         })
         .collect()
@@ -226,7 +228,7 @@ fn vouching_remedy(names: &BTreeSet<&str>) -> Option<String> {
         .iter()
         .map(|name| format!("--vouch-for '{}'", name.replace('\'', r"'\''")));
     Some(format!(
-        "if you know that {condition}, add {}",
+        "if you know that {condition}, add {} {AS_SETTING}",
         join(flags, " ")
     ))
 }
@@ -234,7 +236,7 @@ fn vouching_remedy(names: &BTreeSet<&str>) -> Option<String> {
 fn refuse(mut description: Diagnostic, rules: &[&str]) -> Diagnostic {
     for rule in rules {
         description.message += &format!(
-            "\n  -> rule {rule} has on_unknown: release. If its service can take a request twice, add --vouch-for '{RULE_PREFIX}{rule}'"
+            "\n  -> rule {rule} has on_unknown: release. If its service can take a request twice, add --vouch-for '{RULE_PREFIX}{rule}' {AS_SETTING}"
         );
     }
     description

@@ -6,9 +6,23 @@ use idempotency_model::envoy::{ConnectionManager, Listener};
 
 use crate::diagnostic::{Diagnostic, Error};
 
+/// Follows the flag `--listener` in a message.
+const AS_SETTING: &str = "(for `protect`: envoy.listeners)";
+
+/// Like [`select`], for a command that may have the names from a setting.
+pub fn choose<'m>(
+    manifest: &'m Manifest,
+    wanted: &[String],
+) -> Result<Vec<ConnectionManager<'m>>, Error> {
+    select(manifest, wanted).map_err(|error| match error {
+        Error::Choice(message) => Error::Choice(format!("{message} {AS_SETTING}")),
+        Error::Input(_) | Error::Refused(_) => error,
+    })
+}
+
 /// Selects the connection managers of the listeners named in `wanted`, or of the only HTTP listener
 /// if none is named. Each filter chain of a listener has its own manager.
-pub fn choose<'m>(
+pub fn select<'m>(
     manifest: &'m Manifest,
     wanted: &[String],
 ) -> Result<Vec<ConnectionManager<'m>>, Error> {
@@ -54,7 +68,7 @@ pub fn left_out_warning(
         return None;
     }
     Some(Diagnostic::general(format!(
-        "these listeners stay unprotected: {}\n  -> add --listener for each that leads to the same service",
+        "these listeners stay unprotected: {}\n  -> add --listener for each that leads to the same service {AS_SETTING}",
         left_out.join(", ")
     )))
 }
@@ -87,8 +101,8 @@ fn check_filter_is_absent(manifest: &Manifest) -> Result<(), Diagnostic> {
 /// Checks that each wanted listener exists, or that there is exactly one if none is named.
 fn check_choice(listeners: &[Listener<'_>], wanted: &[String]) -> Result<(), Error> {
     if listeners.is_empty() {
-        let message = "it has no listener for HTTP under static_resources. For listeners from elsewhere, leave out \
-                       --into, and add the printed parts there";
+        let message = "it has no listener for HTTP under static_resources. For listeners from elsewhere, run \
+                       `envoy-snippet`, leave out --into, and add the printed parts there";
         return Err(Diagnostic::general(message).into());
     }
 

@@ -48,18 +48,18 @@ pub fn check_kind(file: &File, kind: &FileKind) -> Result<(), Error> {
         FileKind::Bootstrap => return Ok(()),
         FileKind::BrokenJson => return Ok(check_no_template(file)?),
         FileKind::ConfigMap(_) => {
-            "save that entry as a file, and give it to --into. `kubectl create configmap --from-file` takes the result"
+            "save that entry as a file, and give that file. `kubectl create configmap --from-file` takes the result"
         }
         FileKind::TemplateInConfigMap => {
-            "fill them in, save the bootstrap as a file, and give it to --into"
+            "fill them in, save the bootstrap as a file, and give that file"
         }
         FileKind::ConfigDump => {
             "give the file that this Envoy starts from. If Istio or Envoy Gateway configures it, use the Helm chart: \
              docs/deploy/choose.md"
         }
         FileKind::Listeners => {
-            "move the listener to static_resources.listeners of the bootstrap. Or leave out --into: then add the printed \
-             http_filters here, and the other parts to the bootstrap"
+            "move the listener to static_resources.listeners of the bootstrap. Or run `envoy-snippet`, and leave out --into: \
+             then add the printed http_filters here, and the other parts to the bootstrap"
         }
         FileKind::Routes | FileKind::Clusters => {
             "give the file that Envoy starts from, with the listener"
@@ -67,12 +67,15 @@ pub fn check_kind(file: &File, kind: &FileKind) -> Result<(), Error> {
         FileKind::MeshResource(_) => {
             "in Istio and Envoy Gateway, the Helm chart adds the filter: docs/deploy/choose.md"
         }
-        FileKind::Secret => "if it holds one, decode that entry, and give it to --into as a file",
-        FileKind::Rules => "the rules come first: idempotency envoy-snippet RULES --into BOOTSTRAP",
+        FileKind::Secret => "if it holds one, decode that entry, and give it as a file",
+        FileKind::Rules => {
+            "give the file that Envoy gets with -c. For `envoy-snippet`, the order is: idempotency envoy-snippet RULES --into \
+             BOOTSTRAP"
+        }
         FileKind::Resource(_) | FileKind::Other => "give the file that Envoy gets with -c",
     };
 
-    let message = format!("it is {kind}, and --into needs a bootstrap of Envoy\n  -> {advice}");
+    let message = format!("it is {kind}, and the filter needs a bootstrap of Envoy\n  -> {advice}");
     Err(Diagnostic::general(message).into())
 }
 

@@ -134,7 +134,7 @@ codes! {
             where the retry of a client that gave up gets 424. Or `envoy-snippet` would replace a bootstrap without `--into`.",
         remedy: "Give the new rule the [same \
             settings](operate/upgrade.md#change-the-configuration) as the former one. For an \
-            inline route, follow the warning of `envoy-snippet --into`.",
+            inline route, follow the warning of `protect` or `envoy-snippet --into`.",
     }
     ChangedScope = "changed-scope" {
         meaning: "With `--against`: requests get another `scope`, its parts have another order, or the \
@@ -225,7 +225,7 @@ codes! {
             differently](reference/execution.md#what-keeps-its-meaning) in the execution listener, \
             so the request could run as another caller or reach another host. It is a warning if \
             `validate` can't tell how the setting works there.",
-        remedy: "Generate the file with `idempotency envoy-snippet --into`, which lets such a route run inline. Or let \
+        remedy: "Generate the file with `idempotency protect` or `envoy-snippet --into`, which lets such a route run inline. Or let \
             a filter in front put the value into a header, as `claim_to_headers` of `jwt_authn` and `header_mutation` do. \
             Or make the rule inline.",
     }
@@ -264,7 +264,7 @@ codes! {
             filter, so they can reach what that listener denies. Time limits and retries may differ. It is a \
             warning if the files don't have both tables, or if an edit of a generated file has left a route's ID \
             or a copied setting behind.",
-        remedy: "Generate the file again with `idempotency envoy-snippet --into`, or use one table for both, by a YAML \
+        remedy: "Generate the file again with `idempotency protect` or `envoy-snippet --into`, or use one table for both, by a YAML \
             alias or by RDS. A listener with other routes needs an \
             execution listener of its own.",
     }
@@ -338,8 +338,8 @@ codes! {
     IdleConnections = "idle-connections" {
         meaning: "The cluster of the service has no `idle_timeout`, so [the service closes idle connections \
             first](reference/limits.md#connections-to-the-service).",
-        remedy: "Set `common_http_protocol_options.idle_timeout` in the cluster's `HttpProtocolOptions`, below the \
-            service's own.",
+        remedy: "Add the lines that the finding shows, with a time below the service's own. They keep the cluster's \
+            protocol: new `HttpProtocolOptions` would override its deprecated `http2_protocol_options`.",
     }
     InternalListener = "internal-listener" {
         meaning: "The bootstrap extension for internal listeners is missing.",
@@ -429,7 +429,9 @@ codes! {
             all, so this is a note, unless `/static/../payments` may be treated otherwise than `/payments`: its \
             route has other settings or is not in the files, `jwt_authn` or `rbac` in front decides by the path, or a \
             scope or key has the path.",
-        remedy: "Set them in the connection manager, to the values that the finding gives.",
+        remedy: "Add the lines that the finding shows to the connection manager. **They change all paths**: \
+            `/a//b/../c` reaches your service as `/a/c`, and `/a%2Fb` gets a 307 to `/a/b`. Leave out `merge_slashes` \
+            if your API needs `//`, and `path_with_escaped_slashes_action` if it needs `%2F`.",
     }
     PolicyConflict = "policy-conflict" {
         meaning: "An older or more specific `EnvoyExtensionPolicy` replaces the filter's, or the filter's \
@@ -560,7 +562,7 @@ codes! {
             guard](reference/execution.md#the-retry-guard), an upstream filter, stops them. On a \
             mesh's gateway, that needs the chart with `detached` among the files. A per-try \
             timeout is always reported, and so is an `EnvoyFilter` that gives the service's sidecar unsafe retries.",
-        remedy: "Let `idempotency envoy-snippet --into` add the retry guard. Or, on covered \
+        remedy: "Let `idempotency protect` or `envoy-snippet --into` add the retry guard. Or, on covered \
             routes, retry only on `connect-failure`, `refused-stream` and `reset-before-request`, \
             and remove `per_try_timeout` and `per_try_idle_timeout`. Then set `trust_route_retries: true`. \
             To keep the retries of other methods, put a copy of the route for the rules' methods in \

@@ -1,10 +1,18 @@
-//! The shipped files close an idle connection before a service such as gunicorn does.
+//! The shipped files close an idle connection before a service such as gunicorn does, and so does a
+//! user's cluster with the lines that `validate` shows.
 
 use std::time::Duration;
 
+use serde_json::{Value, json};
+use testkit::cli::run;
 use testkit::files::read;
 use testkit::manifests::edit;
-use testkit::{Envoy, Port, Protocol, Request, Server, ask, shipped, unique_key};
+use testkit::merge::value_of;
+use testkit::scratch::Scratch;
+use testkit::shipped::manager;
+use testkit::{
+    Envoy, Origin, Port, Protocol, Request, Server, ask, eventually, shipped, unique_key,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
@@ -59,4 +67,131 @@ fn the_four_seconds_of_earlier_files_get_no_warning() {
     let mut cases = Cases::default();
     cases.add(edit(&file, "idle_timeout: 1s", "idle_timeout: 4s"), &[]);
     cases.check();
+}
+
+/// Clusters without an idle timeout, each with the protocol in which it forwards a request of
+/// HTTP/2.
+const CLUSTERS: [(&str, &str); 8] = [
+    ("{}", "http1"),
+    ("typed_extension_protocol_options: {}", "http1"),
+    ("http_protocol_options: { enable_trailers: true }", "http1"),
+    (
+        "{ protocol_selection: USE_DOWNSTREAM_PROTOCOL, http2_protocol_options: {} }",
+        "http2",
+    ),
+    (
+        "{ protocol_selection: USE_DOWNSTREAM_PROTOCOL, common_http_protocol_options: { max_headers_count: 50 } }",
+        "http2",
+    ),
+    (
+        "$TYPED use_downstream_protocol_config: { http2_protocol_options: {} } } }",
+        "http2",
+    ),
+    (
+        "$TYPED explicit_http_config: { http_protocol_options: {} }, common_http_protocol_options: { max_headers_count: 50 } } }",
+        "http1",
+    ),
+    (
+        "$TYPED use_downstream_protocol_config: {}, common_http_protocol_options: {} } }\ncommon_http_protocol_options: { idle_timeout: 1s }",
+        "http2",
+    ),
+];
+/// It needs TLS, so no request goes there.
+const NEGOTIATING: &str = "$TYPED auto_config: {} } }
+transport_socket: { name: tls, typed_config: { '@type': type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext } }";
+const TYPED: &str = "typed_extension_protocol_options: { envoy.extensions.upstreams.http.v3.HttpProtocolOptions: { \
+                     '@type': type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions,";
+
+/// A bootstrap with the filter, in which `/payments/N/` leads to the cluster `cN` with these settings.
+fn with_clusters(all_settings: &[&str], origin: &Origin) -> Value {
+    let mut bootstrap = shipped("envoy/minimal.yaml", &[("payments", &[origin.addr()])]);
+    let endpoints = bootstrap["static_resources"]["clusters"][0]["load_assignment"].clone();
+
+    let mut clusters = Vec::new();
+    let mut routes = Vec::new();
+    for (number, settings) in all_settings.iter().enumerate() {
+        let mut cluster = value_of(&settings.replace("$TYPED", TYPED));
+        cluster["name"] = json!(format!("c{number}"));
+        cluster["load_assignment"] = endpoints.clone();
+
+        let prefix = format!("/payments/{number}/");
+        routes.push(
+            json!({ "match": { "prefix": prefix }, "route": { "cluster": cluster["name"] } }),
+        );
+        clusters.push(cluster);
+    }
+
+    bootstrap["static_resources"]["clusters"] = json!(clusters);
+    manager(&mut bootstrap, 0)["route_config"]["virtual_hosts"][0]["routes"] = json!(routes);
+    bootstrap
+}
+
+fn advice_on_idle_connections(bootstrap: &Value) -> Vec<String> {
+    let scratch = Scratch::new();
+    let file = scratch.put("envoy.json", &format!("{bootstrap:#}"));
+    let report = run(&["--json", "validate", &file]).json();
+
+    let findings = report["files"][0]["findings"].as_array().unwrap().iter();
+    findings
+        .filter(|finding| finding["code"] == "idle-connections")
+        .map(|finding| finding["advice"].as_str().unwrap().to_owned())
+        .collect()
+}
+
+/// Pastes the lines at the place that the advice names. None may replace a setting.
+fn follow(advice: &str, bootstrap: &mut Value) {
+    let (sentence, lines) = advice.split_once('\n').unwrap();
+    let place = sentence.split_once("in the cluster ").unwrap().1;
+    let place = place
+        .split_once(", with a time")
+        .unwrap()
+        .0
+        .replace(", under ", " > ");
+    let mut keys = place.split(" > ");
+
+    let name = keys.next().unwrap();
+    let clusters = bootstrap["static_resources"]["clusters"]
+        .as_array_mut()
+        .unwrap();
+    let cluster = clusters
+        .iter_mut()
+        .find(|cluster| cluster["name"] == name)
+        .unwrap();
+    let parent = keys.fold(cluster, |parent, key| &mut parent[key]);
+
+    for (key, value) in value_of(lines).as_object().unwrap() {
+        let replaced = parent
+            .as_object_mut()
+            .unwrap()
+            .insert(key.clone(), value.clone());
+        assert_eq!(replaced, None, "{advice}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_lines_of_the_warning_close_idle_connections_and_keep_each_protocol() {
+    let origin = Origin::start().await;
+    let mut all_settings = CLUSTERS.map(|(settings, _)| settings).to_vec();
+    all_settings.push(NEGOTIATING);
+    let mut bootstrap = with_clusters(&all_settings, &origin);
+
+    let all_advice = advice_on_idle_connections(&bootstrap);
+    assert_eq!(all_advice.len(), all_settings.len(), "{all_advice:#?}");
+    for advice in all_advice {
+        follow(&advice, &mut bootstrap);
+    }
+    assert_eq!(advice_on_idle_connections(&bootstrap), [""; 0]);
+
+    let envoy = Envoy::shipped(bootstrap).start().await;
+    for (number, (settings, protocol)) in CLUSTERS.into_iter().enumerate() {
+        let request = Request::get(&format!("/payments/{number}/"));
+        ask(&envoy, Protocol::Http2, &request).await;
+
+        let connections = format!("cluster.c{number}.upstream_cx_{protocol}_total");
+        assert_eq!(envoy.stat(&connections).await, 1, "{settings}");
+    }
+    for number in 0..CLUSTERS.len() {
+        let closed = format!("cluster.c{number}.upstream_cx_idle_timeout");
+        eventually(&closed, async || envoy.stat(&closed).await == 1).await;
+    }
 }

@@ -140,3 +140,10 @@ impl Report {
         }
     }
 }
+
+/// An advice that ends with lines of YAML to copy.
+pub fn with_lines(advice: &str, lines: &[String]) -> String {
+    const NEW_LINE: &str = "\n       ";
+
+    format!("{advice}:{NEW_LINE}{}", lines.join(NEW_LINE))
+}

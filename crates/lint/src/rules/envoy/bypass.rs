@@ -14,8 +14,8 @@ use super::rewrites;
 use crate::codes::Code;
 use crate::report::Report;
 
-const ADVICE: &str = "give it the filter with the same rules and store, as `--into` does for each --listener, or keep \
-                      covered requests out of it";
+const ADVICE: &str = "give it the filter with the same rules and store, as `--into` does for each --listener (for `protect`: \
+                      envoy.listeners), or keep covered requests out of it";
 
 /// The clusters to which a listener may send covered requests.
 #[derive(Default)]

@@ -9,7 +9,7 @@ use idempotency_model::meaning::are_detours_harmless;
 
 use super::buffers;
 use crate::codes::Code;
-use crate::report::Report;
+use crate::report::{Report, with_lines};
 use crate::spelling::did_you_mean;
 
 /// Checks how the module is loaded, and the buffers, upgrades and path normalization around it.
@@ -50,6 +50,10 @@ fn check_path_normalization(
     site: Option<Site<'_>>,
     report: &mut Report,
 ) {
+    const NORMALIZE: &str = "normalize all paths, so that /a//b/../c reaches your service as /a/c, and /a%2Fb gets a 307 to \
+        /a/b. If your API needs // or %2F, leave out that line, and add the comment `# validate --allow \
+        path-normalization`. Set this in the connection manager, beside http_filters";
+
     let settings = [
         (manager.normalizes_path(), "true"),
         (manager.merges_slashes(), "true"),
@@ -69,7 +73,7 @@ fn check_path_normalization(
     let verb = if missing.len() == 1 { "is" } else { "are" };
     let unset = format!("{} {verb} not set", names.join(", "));
     let at = (manager.path(), first.span);
-    let advice = format!("set {} in the connection manager", assignments.join(", "));
+    let advice = with_lines(NORMALIZE, &assignments);
 
     if site.is_some_and(are_detours_harmless) {
         let message = format!(

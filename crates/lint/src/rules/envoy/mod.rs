@@ -6,6 +6,7 @@ pub mod changed_requests;
 pub mod client_choices;
 pub mod hidden_metrics;
 pub mod host_settings;
+mod idle_connections;
 pub mod matcher;
 pub mod native;
 pub mod order;

@@ -7,6 +7,7 @@ use idempotency_model::istio::{PatchContent, PatchedProxies, PatchedProxy};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table::{self, VisitedRoute};
 
+use super::idle_connections;
 use super::retries::RetryCheck;
 use crate::codes::Code;
 use crate::report::Report;
@@ -185,7 +186,7 @@ impl Check<'_> {
             .flat_map(|cluster| cluster.connecting_clusters(self.manifest))
             .flatten()
         {
-            check_idle_connections(cluster, report);
+            idle_connections::check(cluster, report);
         }
     }
 
@@ -219,41 +220,4 @@ impl Check<'_> {
             );
         }
     }
-}
-
-/// Warns of a cluster that may use HTTP/1.1, and leaves it to the service to close idle
-/// connections.
-fn check_idle_connections(cluster: Cluster<'_>, report: &mut Report) {
-    const SETTING: &str = "common_http_protocol_options: { idle_timeout: 1s }";
-    const OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
-
-    if cluster.speaks_only_http2() || cluster.shares_no_connection() {
-        return;
-    }
-    let duration = match cluster.idle_seconds() {
-        Some(seconds) if seconds > 0.0 => return,
-        Some(_) => "without a limit",
-        None => "for an hour",
-    };
-
-    let edit = if cluster.http_options().is_some() {
-        format!("set {SETTING} in the cluster's HttpProtocolOptions")
-    } else if cluster.has_legacy_http_options() {
-        format!("set {SETTING} in the cluster")
-    } else {
-        format!(
-            "give the cluster typed_extension_protocol_options: {{ {OPTIONS}: {{ \"@type\": type.googleapis.com/{OPTIONS}, \
-             explicit_http_config: {{ http_protocol_options: {{}} }}, {SETTING} }} }}"
-        )
-    };
-    report.warn(
-        Code::IdleConnections,
-        (cluster.path(), cluster.connection_options_span()),
-        format!(
-            "Envoy keeps idle connections to {} {duration}: if the service closes one as a request arrives, it is \
-             unknown whether the request ran",
-            cluster.name()
-        ),
-        format!("{edit}, with a time below the service's own (docs/reference/limits.md)"),
-    );
 }

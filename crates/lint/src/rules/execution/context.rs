@@ -10,7 +10,8 @@ use crate::report::Report;
 use crate::rules::listener_pair::ListenerPair;
 
 const INLINE: &str = "give the rule \"execution\": \"inline\"";
-const GENERATE: &str = "generate the file again with `idempotency envoy-snippet --into`";
+const GENERATE: &str =
+    "generate the file again with `idempotency envoy-snippet --into` or `protect`";
 
 pub fn check(pair: &ListenerPair<'_>, report: &mut Report) {
     check_forwarding(pair, report);

@@ -1,19 +1,24 @@
 # The findings that `--into` passes on from `validate`. row.rs has the format.
 - says: "[path-normalization]"
-  remedy: "set normalize_path: true, merge_slashes: true, path_with_escaped_slashes_action: UNESCAPE_AND_REDIRECT"
+  remedy: "beside http_filters:       normalize_path: true       merge_slashes: true       path_with_escaped_slashes_action: UNESCAPE_AND_REDIRECT"
   given: { paths: "", routes: "- { match: { prefix: /search }, route: { cluster: shop, timeout: 1s } }" }
   then: { manager: "normalize_path: true\nmerge_slashes: true\npath_with_escaped_slashes_action: UNESCAPE_AND_REDIRECT" }
+- says: "[path-normalization]"
+  remedy: "leave out that line, and add the comment `# validate --allow path-normalization`"
+  given: { paths: "", routes: "- { match: { prefix: /search }, route: { cluster: shop, timeout: 1s } }" }
+  then: { manager: "# validate --allow path-normalization\nnormalize_path: true\nmerge_slashes: true" }
 
+# idle_connections.rs follows the lines for each kind of cluster on a real Envoy.
 - says: "[idle-connections]"
-  remedy: &idle 'typed_extension_protocol_options: { envoy.extensions.upstreams.http.v3.HttpProtocolOptions: { "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions, explicit_http_config: { http_protocol_options: {} }, common_http_protocol_options: { idle_timeout: 1s } } }'
+  remedy: set this in the cluster shop, with a time
   given: { protocol: "" }
-  then: { protocol: *idle }
+  then: { protocol: &idle 'typed_extension_protocol_options: { envoy.extensions.upstreams.http.v3.HttpProtocolOptions: { "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions, explicit_http_config: { http_protocol_options: {} }, common_http_protocol_options: { idle_timeout: 1s } } }' }
 - says: "[idle-connections]"
-  remedy: "set common_http_protocol_options: { idle_timeout: 1s } in the cluster,"
+  remedy: "common_http_protocol_options: { idle_timeout: 1s }"
   given: { protocol: "http_protocol_options: { enable_trailers: true }" }
   then: { cluster: "common_http_protocol_options: { idle_timeout: 1s }" }
 - says: to shop without a limit
-  remedy: "set common_http_protocol_options: { idle_timeout: 1s } in the cluster's HttpProtocolOptions"
+  remedy: HttpProtocolOptions > common_http_protocol_options
   given: { protocol: "typed_extension_protocol_options: { $OPTIONS: { explicit_http_config: { http_protocol_options: {} }, common_http_protocol_options: { idle_timeout: 0s } } }" }
   then: { protocol: *idle }
 

@@ -65,6 +65,12 @@
     scope: *claim
     filters: "- { name: jwt, typed_config: { '@type': $HTTP.jwt_authn.v3.JwtAuthentication, providers: { login: { payload_in_metadata: own } } } }"
   then: { scope: "scope: [{ jwt_claim: sub, metadata_key: own }]" }
+- says: header_in_metadata is jwt too
+  remedy: give the scope another metadata_key
+  given:
+    scope: *claim
+    filters: "- { name: jwt, typed_config: { '@type': $HTTP.jwt_authn.v3.JwtAuthentication, providers: { login: { header_in_metadata: jwt } } } }"
+  then: { scope: "scope: [{ jwt_claim: sub, metadata_key: claims }]" }
 - says: jwt_authn has several providers
   remedy: "add { jwt_claim: iss, metadata_key: jwt } to the scope"
   given:
@@ -140,11 +146,11 @@
   given: { listeners: *second, flags: *first, target: "cluster: other" }
   then: { flags: *both }
 - says: a drain can't close these listeners
-  remedy: set it to INBOUND
+  remedy: "add `traffic_direction: INBOUND` beside the address"
   given: { listeners: *second, flags: *both, direction: "" }
   then: { direction: "traffic_direction: INBOUND" }
 - says: a drain can't close these listeners
-  remedy: set OUTBOUND
+  remedy: "add `traffic_direction: OUTBOUND`"
   given: { listeners: *second, flags: *both, direction: "" }
   then: { direction: "traffic_direction: OUTBOUND" }
 - says: the listeners from LDS get no filter

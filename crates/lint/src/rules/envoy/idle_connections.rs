@@ -1,0 +1,78 @@
+//! Checks that Envoy closes an idle connection before the service does.
+
+use idempotency_model::envoy::Cluster;
+
+use crate::codes::Code;
+use crate::report::{Report, with_lines};
+
+const EXTENSIONS: &str = "typed_extension_protocol_options";
+const OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
+const COMMON: &str = "common_http_protocol_options";
+const TIMEOUT: &str = "idle_timeout: 1s";
+
+/// Warns of a cluster that may use HTTP/1.1, and leaves it to the service to close idle
+/// connections.
+pub fn check(cluster: Cluster<'_>, report: &mut Report) {
+    if cluster.speaks_only_http2() || cluster.shares_no_connection() {
+        return;
+    }
+    let duration = match cluster.idle_seconds() {
+        Some(seconds) if seconds > 0.0 => return,
+        Some(_) => "without a limit",
+        None => "for an hour",
+    };
+
+    let name = cluster.name();
+    let (parents, lines) = missing_lines(cluster);
+    let place = if parents.is_empty() {
+        format!("in the cluster {name}")
+    } else {
+        format!("in the cluster {name}, under {}", parents.join(" > "))
+    };
+    let advice =
+        format!("set this {place}, with a time below the service's own (docs/reference/limits.md)");
+
+    report.warn(
+        Code::IdleConnections,
+        (cluster.path(), cluster.connection_options_span()),
+        format!(
+            "Envoy keeps idle connections to {name} {duration}: if the service closes one as a request arrives, it is \
+             unknown whether the request ran"
+        ),
+        with_lines(&advice, &lines),
+    );
+}
+
+/// Returns the keys that the cluster has already, from the outermost, and the lines that belong
+/// below them. So no line replaces a setting of the user, which could change the protocol.
+fn missing_lines(cluster: Cluster<'_>) -> (Vec<&'static str>, Vec<String>) {
+    let common = format!("{COMMON}: {{ {TIMEOUT} }}");
+
+    // Typed options would override all deprecated fields, such as `http2_protocol_options`.
+    let existing = match cluster.http_options() {
+        Some(options) => Some((options, vec![EXTENSIONS, OPTIONS])),
+        None if cluster.has_legacy_http_options() => Some((cluster.node(), Vec::new())),
+        None => None,
+    };
+    if let Some((options, mut parents)) = existing {
+        if options.get(COMMON).is_none() {
+            return (parents, vec![common]);
+        }
+        parents.push(COMMON);
+        return (parents, vec![TIMEOUT.to_owned()]);
+    }
+
+    let options = vec![
+        format!("{OPTIONS}:"),
+        format!("  \"@type\": type.googleapis.com/{OPTIONS}"),
+        "  explicit_http_config: { http_protocol_options: {} }".to_owned(),
+        format!("  {common}"),
+    ];
+    if cluster.node().get(EXTENSIONS).is_some() {
+        return (vec![EXTENSIONS], options);
+    }
+
+    let mut lines = vec![format!("{EXTENSIONS}:")];
+    lines.extend(options.iter().map(|line| format!("  {line}")));
+    (Vec::new(), lines)
+}
