@@ -31,14 +31,14 @@ pub struct RuleArgs {
     #[command(flatten)]
     pub handling: Handling,
     /// What a record says about its request until that has completed, separated by commas: method,
-    /// path, key, caller, error [default: none; method,path,key with init --upstream].
+    /// path, key, caller, error [default: none; method,path,key with init --upstream or --envoy].
     #[arg(long, value_name = "LABELS", value_delimiter = ',', value_parser = parse_label, help_heading = REQUESTS)]
     pub labels: Vec<LabelWord>,
     /// The longest body of a request, up to 16MiB [default: 1MiB].
     #[arg(long, value_name = "SIZE", value_parser = parse_max_body, help_heading = REQUESTS)]
     pub max_body: Option<String>,
     /// What a retry gets if Envoy crashed during the first attempt [default: takeover; retain with
-    /// init --upstream].
+    /// init --upstream or --envoy].
     #[arg(long, value_enum, value_name = "WHAT", help_heading = REQUESTS)]
     pub on_abandoned: Option<OnAbandoned>,
     /// Pass responses on as they arrive, for services that stream. A client that disconnects then
@@ -62,17 +62,17 @@ pub enum OnAbandoned {
 
 impl RuleArgs {
     /// Renders the YAML of a configuration with these options. `preamble` is what stands above the
-    /// rules: the field `run`, or the embedded store.
+    /// rules: the field `run` or `envoy`, and the store.
     pub fn render_yaml(&self, scope: &Caller, preamble: Preamble, record_ttl: Duration) -> String {
-        // The file of `init --upstream`, which has `run`, has other defaults than flags alone:
+        // A file with `run` or `envoy` has other defaults than flags alone:
         // docs/deploy/choose.md#defaults-of-each-set-up.
-        let has_run = !preamble.run.is_empty();
-        let default_on_abandoned = if has_run {
+        let has_section = preamble.has_section();
+        let default_on_abandoned = if has_section {
             OnAbandoned::Retain
         } else {
             OnAbandoned::Takeover
         };
-        let timeouts = if has_run && !self.inline {
+        let timeouts = if has_section && !self.inline {
             self.timeouts().with_late_answers()
         } else {
             self.timeouts()
@@ -101,10 +101,11 @@ impl RuleArgs {
         self.handling.timeouts()
     }
 
-    /// The labels of `--labels`, each once. Without that option, a file with the field `run` gets
-    /// the `defaults`. Any other gets none, because the embedded store keeps no labels.
+    /// The labels of `--labels`, each once. Without that option, a file whose section names a store
+    /// gets the `defaults`. Any other gets none, because the embedded store keeps no labels.
     pub fn labels_or(&self, preamble: &Preamble, defaults: &[LabelWord]) -> LabelList {
-        let mut words = if self.labels.is_empty() && !preamble.run.is_empty() {
+        let keeps_labels = preamble.has_section() && preamble.memory.is_none();
+        let mut words = if self.labels.is_empty() && keeps_labels {
             defaults.to_vec()
         } else {
             self.labels.clone()

@@ -5,7 +5,7 @@ use clap::{Arg, Command};
 /// The options that `-h` shows, for each subcommand that has more than fit on a screen.
 const USUAL_OPTIONS: [(&str, &str); 13] = [
     ("run", "upstream scope path config listen store"),
-    ("init", "upstream scope path recipe store"),
+    ("init", "upstream envoy scope path recipe store"),
     ("validate", "against strict allow redis explain"),
     ("explain", "method path curl header data claim redis"),
     ("list", "find state newest summary config store"),

@@ -15,13 +15,14 @@
 //! three steps. A template that names an unknown field or file doesn't compile.
 //!
 //! [`starter`] is the plugin configuration that `idempotency init` writes, [`recipe`] has the rules
-//! of `init --recipe`, [`defaults`] what `init` and `run` assume, and [`timeouts`] what their time
-//! limits mean.
+//! of `init --recipe`, [`defaults`] what `init` and `run` assume, [`quotas`] how much room a rate
+//! needs, and [`timeouts`] what their time limits mean.
 
 pub mod address;
 pub mod blocks;
 pub mod defaults;
 mod limits;
+pub mod quotas;
 pub mod recipe;
 pub mod recipe_rule;
 pub mod run;

@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::blocks::Scalar;
 use crate::defaults::{FAILED_TTL, Size};
+use crate::quotas::Quotas;
 use crate::timeouts::Timeouts;
 
 /// The range of `wait_timeout`.
@@ -57,14 +58,18 @@ pub struct LabelList {
     pub words: Vec<LabelWord>,
 }
 
-/// The top of the file, above the rules: the sections `run` and `store`.
-#[derive(Template)]
+/// The top of the file, above the rules: the sections `run` or `envoy`, and `store`.
+#[derive(Default, Template)]
 #[template(path = "starter/head.yaml", escape = "none")]
 pub struct Preamble {
     /// The section `run`; empty for none.
     pub run: Vec<RunSetting>,
-    /// `None` if `run` names the store.
+    /// The section `envoy`; empty for none. With it, the rules begin in shadow mode.
+    pub envoy: Vec<RunSetting>,
+    /// `None` if a section names another store.
     pub memory: Option<Memory>,
+    /// The quotas in Redis.
+    pub quotas: Option<Quotas>,
 }
 
 /// The embedded store.
@@ -89,6 +94,11 @@ pub enum Caller {
     Cookie(String),
     /// A claim of a token that `run` verifies.
     Jwt(String),
+    /// Claims that the user's own `jwt_authn` leaves under this key.
+    Claims {
+        names: Vec<String>,
+        metadata_key: String,
+    },
     Shared,
 }
 
@@ -106,6 +116,13 @@ pub const fn label_name(word: LabelWord) -> &'static str {
 impl LabelList {
     fn names(&self) -> Vec<&'static str> {
         self.words.iter().copied().map(label_name).collect()
+    }
+}
+
+impl Preamble {
+    /// Whether the file has `run` or `envoy`, whose command completes the settings.
+    pub const fn has_section(&self) -> bool {
+        !self.run.is_empty() || !self.envoy.is_empty()
     }
 }
 
@@ -150,6 +167,20 @@ impl Display for Caller {
                 "{{ jwt_claim: {}, metadata_key: jwt }}",
                 Scalar::json(claim)
             ),
+            Self::Claims {
+                names,
+                metadata_key,
+            } => {
+                let key = Scalar::json(metadata_key);
+                let part = |name: &String| {
+                    format!(
+                        "{{ jwt_claim: {}, metadata_key: {key} }}",
+                        Scalar::json(name)
+                    )
+                };
+                let parts: Vec<String> = names.iter().map(part).collect();
+                f.write_str(&parts.join(", "))
+            }
             Self::Shared => f.write_str("{ constant: shared }"),
         }
     }
@@ -165,8 +196,8 @@ impl Starter<'_> {
     /// The file's `failed_ttl`, if the default is too short. Below `record_ttl`, that would cause a
     /// warning.
     fn failed_ttl(&self) -> Option<Duration> {
-        // The field `run` names a store in which an operator can find and resolve a failure.
-        if !self.head.run.is_empty() {
+        // A section names a store in which an operator can find and resolve a failure.
+        if self.head.has_section() {
             return Some(self.record_ttl.max(TIME_TO_RESOLVE));
         }
 

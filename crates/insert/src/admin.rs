@@ -96,7 +96,7 @@ fn add_interface(
     Ok(())
 }
 
-fn is_on_this_machine(address: Address<'_>) -> bool {
+pub fn is_on_this_machine(address: Address<'_>) -> bool {
     let is_loopback = |socket: SocketAddr| socket.ip().is_loopback();
 
     address.pipe_path().is_some() || address.to_socket().is_some_and(is_loopback)

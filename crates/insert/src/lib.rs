@@ -49,6 +49,7 @@ mod safe_retries;
 mod settings;
 mod skipping;
 mod source;
+mod survey;
 mod tracing;
 mod validation;
 mod warnings;
@@ -66,6 +67,7 @@ pub use self::diagnostic::{Diagnostic, Error};
 use self::execution::Executions;
 use self::notices::Notices;
 use self::protector::Protector;
+pub use self::survey::{Admin, Survey, TokenChain, TokenProvider};
 use self::warnings::{Harm, Warnings};
 
 /// What to add, and where.

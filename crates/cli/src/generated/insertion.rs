@@ -7,9 +7,12 @@ use crate::exit::Failure;
 use crate::output::Output;
 
 pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Failure> {
-    let name = &file.name;
+    idempotency_insert::insert(file, insertion).map_err(|error| failure(error, &file.name))
+}
 
-    idempotency_insert::insert(file, insertion).map_err(|error| match error {
+/// Words an error about the user's bootstrap of this name.
+pub fn failure(error: Error, name: &str) -> Failure {
+    match error {
         Error::Input(error) => error.into(),
         Error::Choice(message) => Failure::usage(format!("{name}: {message}")),
         Error::Refused(diagnostics) => {
@@ -19,7 +22,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Failur
                 .collect();
             Failure::refused(lines.join("\n"))
         }
-    })
+    }
 }
 
 /// Says how the result differs. The line is one of the user's `file`, which stays as it is.

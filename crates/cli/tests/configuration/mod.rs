@@ -12,6 +12,7 @@ mod explain_grpc;
 mod files;
 mod grpc;
 mod idle_connections;
+mod init_envoy;
 mod into;
 mod limits;
 mod matcher;

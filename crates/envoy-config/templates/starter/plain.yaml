@@ -1,6 +1,9 @@
 {{ head }}
 
 defaults:
+  {%- if !head.envoy.is_empty() %}
+  {% include "starter/shadow.yaml" %}
+  {%- endif %}
   # Who the caller is: each has keys of its own. Clients must not be able to pose as another caller.
   scope: {% if let Caller::Shared = scope %}shared{% else %}[{{ scope }}]{% endif %}
   {%- if is_key_optional %}
@@ -62,7 +65,7 @@ rules:
   grpc: protect
   {%- endif %}
 {%- endfor %}
-{%- if !is_inline && head.run.is_empty() %}
+{%- if !is_inline && !head.has_section() %}
 
 {% include "starter/execute-cluster.yaml" %}
 {%- endif %}

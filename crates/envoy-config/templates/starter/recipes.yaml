@@ -1,7 +1,10 @@
 {{ head }}
-{%- if has_apis || !labels.words.is_empty() %}
+{%- if has_apis || !labels.words.is_empty() || !head.envoy.is_empty() %}
 
 defaults:
+  {%- if !head.envoy.is_empty() %}
+  {% include "starter/shadow.yaml" %}
+  {%- endif %}
   {#- A webhook's scope has the port, so its fingerprint makes no difference. #}
   {%- if has_apis %}
   # A retry of an API call may arrive on another port.
@@ -15,7 +18,7 @@ defaults:
 # The first rule that matches applies. Change the paths to those of your service.
 rules:
 {{ rules|join("\n\n") }}
-{%- if has_detached && head.run.is_empty() %}
+{%- if has_detached && !head.has_section() %}
 
 {% include "starter/execute-cluster.yaml" %}
 {%- endif %}

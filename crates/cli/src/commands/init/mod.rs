@@ -1,6 +1,7 @@
-//! `idempotency init`: the short configuration with which `run` starts, or that of recipes, as a
-//! file to edit.
+//! `idempotency init`: the short configuration with which `run` or `protect` starts, or that of
+//! recipes, as a file to edit.
 
+mod envoy;
 mod recipe;
 
 use std::fs::File;
@@ -37,6 +38,10 @@ const OWN_NAMESPACE: &str = "If several applications share this store, give each
 /// in its folder. The records are then in records.db beside it, unless you give --store. Without
 /// --upstream, the file is for `run --config` or `envoy-snippet`. The scope is header:x-account-id
 /// unless you give another.
+///
+/// With --envoy, the file is for `protect`, which adds the filter to your own Envoy. It has the rule
+/// for payments, in shadow mode. Give --scope, and --store: redis://HOST:PORT, postgres://…, or
+/// the word embedded for a trial.
 #[derive(Debug, clap::Args)]
 #[command(
     mut_args = for_envoy,
@@ -45,12 +50,20 @@ const OWN_NAMESPACE: &str = "If several applications share this store, give each
     after_help = "Examples:\n  \
     idempotency init --upstream http://127.0.0.1:8080 --scope header:x-account-id --path /api/\n  \
     idempotency init --upstream http://127.0.0.1:8080 --recipe stripe --path /hooks/stripe\n  \
+    idempotency init --envoy envoy.yaml --store redis://127.0.0.1:6379 --scope jwt:sub --path /payments\n  \
     idempotency init --scope header:x-account-id --rate 50"
 )]
 pub struct Args {
     /// The file to write; - is standard output.
     #[arg(default_value = NAME)]
     file: PathBuf,
+    /// The bootstrap of your own Envoy, for `protect`.
+    #[arg(long, value_name = "FILE", display_order = 0, conflicts_with_all = options_of_run())]
+    envoy: Option<PathBuf>,
+    /// With --envoy, the listener to protect, by its name or its port; repeat it for several
+    /// [default: the only one for HTTP].
+    #[arg(long, value_name = "NAME", requires = "envoy", display_order = 5)]
+    listener: Vec<String>,
     #[command(flatten)]
     rules: RuleArgs,
     /// Write the rule for this sender of webhooks or this API; repeat it for several.
@@ -63,9 +76,9 @@ pub struct Args {
     /// failure [default: 24h, or the recipe's].
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, help_heading = "Records")]
     record_ttl: Option<Duration>,
-    /// How many new keys per second the embedded store must sustain [default: 10, or less if a
-    /// recipe keeps them beyond a day].
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Records", conflicts_with_all = ["upstream", "store", "redis"])]
+    /// How many new keys per second the embedded store, or that of --envoy, must sustain [default:
+    /// 10, or less if a recipe keeps them beyond a day].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Records", conflicts_with = "upstream")]
     rate: Option<u32>,
     #[command(flatten)]
     store: StoreArgs,
@@ -73,15 +86,28 @@ pub struct Args {
     proxy: ProxyOptions,
 }
 
+/// The options that describe the proxy of `run`, and so don't fit a user's own Envoy.
+fn options_of_run() -> Vec<clap::Id> {
+    let command = <ProxyOptions as clap::Args>::augment_args(clap::Command::new("run"));
+    command
+        .get_arguments()
+        .map(|option| option.get_id().clone())
+        .collect()
+}
+
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    args.rules.check_scope(args.proxy.jwks.is_some())?;
+    if args.envoy.is_none() {
+        args.check_without_envoy()?;
+    }
     args.rules
         .handling
         .check()
         .map_err(|error| error.on_command_line())?;
 
     let mut rules = Rules::named(&args.recipe)?;
-    let yaml = if args.recipe.is_empty() {
+    let yaml = if let Some(bootstrap) = &args.envoy {
+        envoy::yaml(args, bootstrap, &mut rules, output)?
+    } else if args.recipe.is_empty() {
         starter_yaml(args)?
     } else {
         from_recipes(args, &mut rules)?
@@ -165,7 +191,7 @@ fn from_recipes(args: &Args, rules: &mut Rules) -> Result<String, Failure> {
     Ok(rules.render_yaml(&args.rules, preamble))
 }
 
-/// Checks the generated YAML by loading it as `run` would. The files that it names need not exist
+/// Checks the generated YAML by loading it as `run` or `protect` would. The files that it names need not exist
 /// yet.
 fn check(name: &str, yaml: &str, output: &Output) -> Result<Config, Failure> {
     let invalid = |why: String| {
@@ -179,6 +205,13 @@ fn check(name: &str, yaml: &str, output: &Output) -> Result<Config, Failure> {
         bytes: yaml.into(),
     };
     let file = ConfigFile::parse(file, None)?;
+    if let Some(section) = &file.envoy {
+        return section
+            .load(&file.plugin)
+            .map(|completed| completed.config)
+            .map_err(|errors| invalid(ConfigErrors(errors).to_string()));
+    }
+
     let settings = Settings::resolve(&Given::default(), file.run.as_ref(), Client::Envoy)?;
     output.warn_of(&settings.warnings);
 
@@ -196,6 +229,16 @@ fn check(name: &str, yaml: &str, output: &Output) -> Result<Config, Failure> {
 }
 
 impl Args {
+    /// Fails for options that only a user's own Envoy can serve.
+    fn check_without_envoy(&self) -> Result<(), Failure> {
+        if self.rate.is_some() && self.store.is_named() {
+            return Err(Failure::usage(
+                "--rate cannot be used with --store or --redis, unless you give --envoy: leave it out",
+            ));
+        }
+        self.rules.check_scope(self.proxy.jwks.is_some())
+    }
+
     /// Whether the file gets the field `run`, which names the store.
     fn has_run(&self) -> bool {
         self.proxy != ProxyOptions::default() || self.store != StoreArgs::default()
@@ -230,26 +273,15 @@ impl Args {
         Ok(Preamble {
             run: self.run_settings(is_inline)?,
             memory: (!self.has_run()).then_some(memory),
+            ..Preamble::default()
         })
     }
 
-    /// Turns the options into the settings under `run`. Paths become absolute if the file is
-    /// written to another folder, because they are read relative to the file.
+    /// Turns the options into the settings under `run`.
     fn run_settings(&self, is_inline: bool) -> Result<Vec<RunSetting>, Failure> {
         if !self.has_run() {
             return Ok(Vec::new());
         }
-
-        let is_here = self
-            .file
-            .parent()
-            .is_none_or(|folder| ["", "."].map(Path::new).contains(&folder));
-        let path_for_file = |path: &Path| {
-            if is_here {
-                return path.to_owned();
-            }
-            std::path::absolute(path).unwrap_or(path.to_owned())
-        };
 
         // Detached rules have their own time limits. Only inline rules need `run.timeout`.
         let timeout = if is_inline {
@@ -267,12 +299,27 @@ impl Args {
             store: self.store.clone(),
             handling,
         };
-        Ok(given.write(path_for_file)?)
+        Ok(given.write(|path| self.path_for_file(path))?)
+    }
+
+    /// A path becomes absolute if the file is written to another folder, because it is read
+    /// relative to the file.
+    fn path_for_file(&self, path: &Path) -> PathBuf {
+        let is_here = self
+            .file
+            .parent()
+            .is_none_or(|folder| ["", "."].map(Path::new).contains(&folder));
+        if is_here {
+            return path.to_owned();
+        }
+        std::path::absolute(path).unwrap_or(path.to_owned())
     }
 
     fn next_command(&self, name: &str) -> String {
         let quoted = shlex::try_quote(name).unwrap_or(name.into());
         match &self.proxy.upstream {
+            None if self.envoy.is_some() && name == NAME => "idempotency protect".to_owned(),
+            None if self.envoy.is_some() => format!("idempotency protect {quoted}"),
             Some(_) if name == NAME => "idempotency run".to_owned(),
             Some(_) => format!("idempotency run --config {quoted}"),
             None => format!("idempotency run --upstream http://127.0.0.1:8080 --config {quoted}"),

@@ -47,12 +47,22 @@ impl Rules {
         self.0.iter().any(Rule::is_webhook)
     }
 
+    /// Whether a recipe needs to be told who the caller is.
+    pub fn needs_caller(&self) -> bool {
+        let has_caller = |rule: &Rule| {
+            rule.0
+                .get("scope")
+                .is_some_and(|scope| scope.contains(CALLER))
+        };
+        self.0.iter().any(has_caller)
+    }
+
     pub fn has_detached(&self) -> bool {
         self.0.iter().any(Rule::is_detached)
     }
 
     /// Applies the options to the recipes' rules, and fails for one that contradicts a recipe.
-    /// `has_run` says that the file gets the field `run`.
+    /// `has_run` says that the file gets the field `run` or `envoy`.
     pub fn apply(&mut self, args: &RuleArgs, has_run: bool) -> Result<(), Failure> {
         if let Some(scope) = &args.scope {
             self.set_scope(scope)?;
@@ -230,7 +240,8 @@ impl Rules {
         .to_string()
     }
 
-    fn record_ttl(&self) -> Duration {
+    /// The longest of the rules.
+    pub fn record_ttl(&self) -> Duration {
         self.0
             .iter()
             .map(Rule::record_ttl)

@@ -132,8 +132,8 @@ fn generated_configuration(args: &Args, scope: &Caller) -> Result<ConfigFile, Fa
     args.rules.check_scope(args.proxy.jwks.is_some())?;
 
     let preamble = Preamble {
-        run: Vec::new(),
         memory: Some(Memory::plain(Size::sustaining(RATE, RECORD_TTL))),
+        ..Preamble::default()
     };
     let file = File {
         name: "--scope".to_owned(),

@@ -1,0 +1,120 @@
+//! The scope for `--scope jwt:CLAIM`, whose tokens the user's own `jwt_authn` verifies.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use envoy_config::starter::Caller;
+use idempotency_insert::{Survey, TokenProvider};
+
+use crate::exit::Failure;
+use crate::output::Output;
+
+/// The key that `protect` gives to providers that have none.
+const METADATA_KEY: &str = "jwt";
+const ISSUER: &str = "iss";
+
+/// The scope that tells the callers of all providers apart. The filter refuses a request without
+/// these claims, so one without a verified token shares no scope.
+pub fn caller(
+    claim: &str,
+    survey: &Survey,
+    bootstrap: &Path,
+    output: &Output,
+) -> Result<Caller, Failure> {
+    let file = bootstrap.display();
+    let at = |line: usize, message: &str| format!("{file}: line {line}: {message}");
+
+    if let Some(chain) = survey
+        .chains
+        .iter()
+        .find(|chain| chain.providers.is_empty())
+    {
+        return Err(Failure::usage(at(
+            chain.line,
+            "--scope jwt: no jwt_authn among these http_filters verifies a token\n  -> add envoy.filters.http.jwt_authn. If \
+             something else authenticates the caller, give the header that it sets: --scope header:NAME",
+        )));
+    }
+
+    let providers: Vec<&TokenProvider> = survey
+        .chains
+        .iter()
+        .flat_map(|chain| &chain.providers)
+        .collect();
+    check_providers(&providers).map_err(|(line, why)| Failure::usage(at(line, &why)))?;
+
+    let written_key = providers
+        .iter()
+        .find_map(|provider| provider.metadata_key.as_deref());
+    let metadata_key = written_key.unwrap_or(METADATA_KEY);
+    for provider in providers_left_out(survey) {
+        let message = format!(
+            "the provider {} has no payload_in_metadata, so an enforced rule answers its tokens with 400\n  -> if they are \
+             for covered requests, set payload_in_metadata: {metadata_key}",
+            provider.name
+        );
+        output.warn(&at(provider.line, &message));
+    }
+
+    let mut names = vec![claim.to_owned()];
+    if claim != ISSUER && !has_one_issuer(survey, &providers) {
+        names.push(ISSUER.to_owned());
+    }
+    Ok(Caller::Claims {
+        names,
+        metadata_key: metadata_key.to_owned(),
+    })
+}
+
+/// Fails, with a line, if no one scope can tell the callers of these providers apart.
+fn check_providers(providers: &[&TokenProvider]) -> Result<(), (usize, String)> {
+    let mut keyed = providers
+        .iter()
+        .filter_map(|provider| Some((provider.line, provider.metadata_key.as_deref()?)));
+    if let Some((_, first)) = keyed.next()
+        && let Some((line, other)) = keyed.find(|(_, key)| *key != first)
+    {
+        let why = format!(
+            "--scope jwt: the providers leave their claims under {first} and {other}, and a scope reads one place\n  -> \
+             give them the same payload_in_metadata"
+        );
+        return Err((line, why));
+    }
+
+    // Several filter chains may repeat one provider.
+    let names: BTreeSet<&str> = providers.iter().map(|provider| &*provider.name).collect();
+    let unbound = providers.iter().find(|provider| provider.issuer.is_none());
+    if let Some(provider) = unbound.filter(|_| names.len() > 1) {
+        let why = format!(
+            "--scope jwt: the provider {} has no issuer, so its tokens can pose as the callers of another provider\n  -> \
+             set its issuer",
+            provider.name
+        );
+        return Err((provider.line, why));
+    }
+
+    Ok(())
+}
+
+/// The providers to which `protect` adds no key, because another in their chain has it. Filters
+/// that read the key would begin to trust them.
+fn providers_left_out(survey: &Survey) -> impl Iterator<Item = &TokenProvider> {
+    let has_key = |provider: &TokenProvider| provider.metadata_key.is_some();
+
+    survey
+        .chains
+        .iter()
+        .filter(move |chain| chain.providers.iter().any(has_key))
+        .flat_map(|chain| &chain.providers)
+        .filter(move |provider| !has_key(provider))
+}
+
+/// Whether each chain has one provider, and all of them accept only the same issuer.
+fn has_one_issuer(survey: &Survey, providers: &[&TokenProvider]) -> bool {
+    let issuers: BTreeSet<Option<&str>> = providers
+        .iter()
+        .map(|provider| provider.issuer.as_deref())
+        .collect();
+
+    providers.len() == survey.chains.len() && issuers.len() == 1 && !issuers.contains(&None)
+}

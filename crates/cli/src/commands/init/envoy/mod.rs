@@ -1,0 +1,119 @@
+//! `idempotency init --envoy`: the file with which `protect` adds the filter to a user's own Envoy.
+
+mod claims;
+mod section;
+mod store;
+
+use std::path::Path;
+
+use envoy_config::defaults::{RATE, RECORD_TTL};
+use envoy_config::starter::{Caller, Preamble};
+use idempotency_insert::Survey;
+use idempotency_manifest::File;
+
+use self::store::Demand;
+use super::Args;
+use super::recipe::Rules;
+use crate::exit::Failure;
+use crate::generated::insertion;
+use crate::output::Output;
+
+/// Generates the YAML for the user's `bootstrap`, with the recipes' `rules` or else the rule for
+/// payments.
+pub fn yaml(
+    args: &Args,
+    bootstrap: &Path,
+    rules: &mut Rules,
+    output: &Output,
+) -> Result<String, Failure> {
+    let survey = read(args, bootstrap)?;
+
+    let mut options = args.rules.clone();
+    if let Some(Caller::Jwt(claim)) = &options.scope {
+        options.scope = Some(claims::caller(claim, &survey, bootstrap, output)?);
+    }
+
+    if args.recipe.is_empty() {
+        check_timeout(args, options.inline)?;
+        let scope = options.scope.as_ref().ok_or_else(missing_scope)?;
+        let record_ttl = args.record_ttl.unwrap_or(RECORD_TTL);
+        let demand = Demand {
+            rate: args.rate.unwrap_or(RATE),
+            span: record_ttl,
+            record_ttl,
+        };
+
+        let preamble = preamble(args, bootstrap, &survey, demand)?;
+        return Ok(options.render_yaml(scope, preamble, record_ttl));
+    }
+
+    if options.scope.is_none() && rules.needs_caller() {
+        return Err(missing_scope());
+    }
+    if let Some(record_ttl) = args.record_ttl {
+        rules.set_record_ttl(record_ttl)?;
+    }
+    rules.apply(&options, true)?;
+    check_timeout(args, !rules.has_detached())?;
+
+    // As for the embedded store, the default has room for the records of one day.
+    let record_ttl = rules.record_ttl();
+    let demand = Demand {
+        rate: args.rate.unwrap_or(RATE),
+        span: args.rate.map_or(record_ttl.min(RECORD_TTL), |_| record_ttl),
+        record_ttl,
+    };
+    Ok(rules.render_yaml(&options, preamble(args, bootstrap, &survey, demand)?))
+}
+
+fn read(args: &Args, bootstrap: &Path) -> Result<Survey, Failure> {
+    const REMEDY: &str = "give the file that Envoy gets with -c";
+
+    if bootstrap == Path::new("-") {
+        return Err(Failure::usage(format!(
+            "--envoy: `protect` reads the file again, so it can't be standard input: {REMEDY}"
+        )));
+    }
+    let file = File::read(bootstrap)
+        .map_err(|error| Failure::usage(format!("--envoy: {error}\n  -> {REMEDY}")))?;
+
+    let name = &file.name;
+    if args.file.canonicalize().ok() == bootstrap.canonicalize().ok() {
+        return Err(Failure::usage(format!(
+            "{name} is your bootstrap, which stays as it is: name another file to write"
+        )));
+    }
+
+    Survey::of(&file, &args.listener).map_err(|error| insertion::failure(error, name))
+}
+
+fn preamble(
+    args: &Args,
+    bootstrap: &Path,
+    survey: &Survey,
+    demand: Demand,
+) -> Result<Preamble, Failure> {
+    let mut preamble = store::preamble(args, survey, demand)?;
+
+    let of_store = std::mem::take(&mut preamble.envoy);
+    preamble.envoy = section::files(args, bootstrap);
+    preamble.envoy.extend(of_store);
+    preamble.envoy.extend(section::admin(survey));
+    Ok(preamble)
+}
+
+fn missing_scope() -> Failure {
+    Failure::usage(
+        "--envoy needs --scope, which says who the caller is: jwt:CLAIM, header:NAME, cookie:NAME, authorization or shared \
+         (docs/guides/payments.md#tell-callers-apart)",
+    )
+}
+
+fn check_timeout(args: &Args, is_inline: bool) -> Result<(), Failure> {
+    if is_inline && args.rules.handling.timeout.is_some() {
+        return Err(Failure::usage(
+            "--timeout: an inline request has the timeout of its route: set that in your bootstrap, and leave the option out",
+        ));
+    }
+    Ok(())
+}

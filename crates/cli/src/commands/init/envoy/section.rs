@@ -1,0 +1,66 @@
+//! The settings under `envoy` that follow from the user's bootstrap.
+
+use std::path::Path;
+
+use envoy_config::starter::RunSetting;
+use idempotency_insert::{Admin, Survey};
+use serde_json::{Value, json};
+
+use crate::commands::init::Args;
+
+const ADMIN_PORT: u16 = 9901;
+
+pub const fn setting(name: &'static str, value: Value, about: &'static str) -> RunSetting {
+    RunSetting { about, name, value }
+}
+
+/// What `protect` reads and writes.
+pub fn files(args: &Args, bootstrap: &Path) -> Vec<RunSetting> {
+    let is_json = bootstrap.extension().is_some_and(|ending| ending == "json");
+    let output = if is_json {
+        "protected.json"
+    } else {
+        "protected.yaml"
+    };
+
+    let mut settings = vec![
+        setting(
+            "file",
+            json!(args.path_for_file(bootstrap).to_string_lossy()),
+            "Your bootstrap, which stays as it is, and its copy with the filter, which Envoy loads.",
+        ),
+        setting("output", json!(output), ""),
+    ];
+    if !args.listener.is_empty() {
+        settings.push(setting("listeners", json!(args.listener), ""));
+    }
+    settings
+}
+
+/// The admin interface and its runtime layer, where the bootstrap lacks them.
+pub fn admin(survey: &Survey) -> Vec<RunSetting> {
+    let mut settings = Vec::new();
+
+    if survey.admin == Admin::Absent {
+        settings.push(setting(
+            "admin",
+            json!(unused_address(survey, ADMIN_PORT)),
+            "Envoy's admin interface, for metrics and for a drain. Whoever reaches it can stop Envoy.",
+        ));
+    }
+    if survey.admin != Admin::Exposed && !survey.has_admin_layer {
+        settings.push(setting(
+            "admin_layer",
+            json!(true),
+            "Lets the admin interface change Envoy's runtime, to restart your service: docs/operate/restart.md.",
+        ));
+    }
+
+    settings
+}
+
+/// An address on loopback, with the first port from `usual` on that the bootstrap doesn't name.
+pub fn unused_address(survey: &Survey, usual: u16) -> String {
+    let port = (usual..=u16::MAX).find(|port| !survey.ports.contains(port));
+    format!("127.0.0.1:{}", port.unwrap_or(usual))
+}

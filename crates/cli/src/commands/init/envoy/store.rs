@@ -1,0 +1,203 @@
+//! The store of `init --envoy`: its settings under `envoy`, and its size.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use envoy_config::defaults::Size;
+use envoy_config::quotas::Quotas;
+use envoy_config::starter::{Memory, Preamble, RunSetting};
+use idempotency_insert::Survey;
+use idempotency_options::StoreOptions;
+use serde_json::json;
+
+use super::section::{setting, unused_address};
+use crate::commands::init::{Args, MAX_RECORDS};
+use crate::exit::Failure;
+
+const EMBEDDED: &str = "embedded";
+const SERVICE_PORT: u16 = 9000;
+const CHOICES: &str = "redis://HOST:PORT or postgres://USER@HOST/DATABASE. For a trial, `--store embedded` keeps the records \
+                       in Envoy's memory";
+
+/// The store must hold `rate` new keys per second for the time `span`.
+#[derive(Clone, Copy)]
+pub struct Demand {
+    pub rate: u32,
+    pub span: Duration,
+    pub record_ttl: Duration,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Embedded,
+    Redis,
+    Postgres,
+}
+
+/// The top of the file, whose section `envoy` has only the settings of the store. Whether those fit
+/// together is for the reader of the section to say.
+pub fn preamble(args: &Args, survey: &Survey, demand: Demand) -> Result<Preamble, Failure> {
+    let options = &args.store.options;
+    let (kind, address) = address(options)?;
+
+    let mut preamble = Preamble::default();
+    preamble.envoy.push(address);
+    preamble.envoy.extend(access(args)?);
+
+    // Envoy can neither speak to PostgreSQL nor ask Sentinels.
+    if kind == Kind::Postgres || options.sentinel.is_some() {
+        preamble.envoy.push(setting(
+            "store_service",
+            json!(unused_address(survey, SERVICE_PORT)),
+            "Envoy reaches the store through `idempotency serve-store`, which listens here.",
+        ));
+    }
+
+    if let Some(limit) = &options.store_limit {
+        if args.rate.is_some() {
+            return Err(Failure::usage(
+                "--rate and --store-limit both say how large the store is: leave out one",
+            ));
+        }
+        let about = "Beyond this size, new keys get 503.";
+        preamble
+            .envoy
+            .push(setting("store_limit", json!(limit), about));
+        return Ok(preamble);
+    }
+
+    match kind {
+        Kind::Embedded => preamble.memory = Some(memory(demand)?),
+        Kind::Redis => preamble.quotas = Some(quotas(demand)?),
+        Kind::Postgres => preamble.envoy.push(setting(
+            "store_limit",
+            json!(format!("{}MiB", quotas(demand)?.database_mebibytes())),
+            "Beyond this size, new keys get 503. It is for one Envoy; `idempotency protect` says what it sustains.",
+        )),
+    }
+    Ok(preamble)
+}
+
+/// The setting `store`. No error repeats the address, because it may have a password.
+fn address(options: &StoreOptions) -> Result<(Kind, RunSetting), Failure> {
+    let urls = match (&options.store, options.redis.as_slice()) {
+        (None, []) => {
+            return Err(Failure::usage(format!("--envoy needs --store: {CHOICES}")));
+        }
+        (Some(_), [_, ..]) => {
+            return Err(Failure::usage(
+                "--store and --redis name a store each: leave out one",
+            ));
+        }
+        (Some(word), []) if word == EMBEDDED => {
+            let about =
+                "Only for a trial: after a restart, or in another Envoy, a retry runs again.";
+            return Ok((Kind::Embedded, setting("store", json!(word), about)));
+        }
+        (Some(file), []) if !file.contains("://") => {
+            return Err(Failure::usage(format!(
+                "--store: SQLite is not for --envoy, since only `run` creates its file: give {CHOICES}"
+            )));
+        }
+        (Some(url), []) => vec![url.clone()],
+        (None, lists) => redis_urls(lists),
+    };
+
+    let is_postgres = |url: &String| url.to_ascii_lowercase().starts_with("postgres");
+    let kind = if urls.iter().any(is_postgres) {
+        Kind::Postgres
+    } else {
+        Kind::Redis
+    };
+    let value = match urls.as_slice() {
+        [url] => json!(url),
+        several => json!(several),
+    };
+
+    let about =
+        "The records, which all your Envoys share. A password belongs in store_password_file.";
+    Ok((kind, setting("store", value, about)))
+}
+
+/// A value of `--redis` may have several addresses, and each may lack its scheme.
+fn redis_urls(lists: &[String]) -> Vec<String> {
+    let with_scheme = |address: &str| {
+        if address.contains("://") {
+            address.to_owned()
+        } else {
+            format!("redis://{address}")
+        }
+    };
+
+    let addresses = lists.iter().flat_map(|list| list.split(','));
+    addresses.map(str::trim).map(with_scheme).collect()
+}
+
+/// The settings for the login and for the kind of Redis.
+fn access(args: &Args) -> Result<Vec<RunSetting>, Failure> {
+    let options = &args.store.options;
+    if options.redis_client_cert.is_some() {
+        return Err(Failure::usage(
+            "--redis-client-cert: `protect` has no setting for a client certificate: log in with a password",
+        ));
+    }
+    if options.store_password_file.is_some() && options.redis_password_file.is_some() {
+        return Err(Failure::usage(
+            "--store-password-file and --redis-password-file name a password each: leave out one",
+        ));
+    }
+
+    let path = |path: &PathBuf| json!(args.path_for_file(path).to_string_lossy());
+    let password_file = options
+        .store_password_file
+        .as_ref()
+        .or(options.redis_password_file.as_ref());
+    let values = [
+        ("store_password_file", password_file.map(path)),
+        ("cluster", options.cluster.then_some(json!(true))),
+        (
+            "sentinel",
+            options.sentinel.as_ref().map(|name| json!(name)),
+        ),
+        (
+            "redis_user",
+            options.redis_user.as_ref().map(|name| json!(name)),
+        ),
+        ("redis_ca", options.redis_ca.as_ref().map(path)),
+    ];
+
+    Ok(values
+        .into_iter()
+        .filter_map(|(name, value)| Some(setting(name, value?, "")))
+        .collect())
+}
+
+fn memory(demand: Demand) -> Result<Memory, Failure> {
+    let size = Size::sustaining(demand.rate, demand.span);
+    check_records(size.max_records)?;
+
+    let per_day = size.keys_per_day(demand.record_ttl);
+    let notes = [
+        format!(
+            "In Envoy's memory. It takes {per_day} new keys a day, and up to max_bytes of memory."
+        ),
+        "Remove these lines when envoy.store names a server.".to_owned(),
+    ];
+    Ok(Memory { size, notes })
+}
+
+fn quotas(demand: Demand) -> Result<Quotas, Failure> {
+    let quotas = Quotas::holding(demand.rate, demand.span, demand.record_ttl);
+    check_records(quotas.max_records)?;
+    Ok(quotas)
+}
+
+fn check_records(records: u64) -> Result<(), Failure> {
+    if records > MAX_RECORDS {
+        return Err(Failure::usage(format!(
+            "--rate: that takes {records} records, and one Envoy can have {MAX_RECORDS}: give a lower --rate, which is for \
+             each Envoy, or shorten --record-ttl"
+        )));
+    }
+    Ok(())
+}

@@ -1,0 +1,101 @@
+//! Each mistake gets an error with its remedy, and no file.
+
+use super::{Folder, PAYMENTS, POSTGRES, REDIS, SHOP, with_second_listener};
+
+const USAGE: i32 = 2;
+const REFUSED: i32 = 4;
+
+#[track_caller]
+fn assert_refused(bootstrap: &str, line: &str, code: i32, remedy: &str) {
+    let folder = Folder::with(bootstrap);
+
+    let ended = folder.run(line).expect(code, remedy);
+
+    assert!(!ended.err.contains("hunter2"), "{ended:?}");
+    assert!(!folder.0.path().join("idempotency.yaml").exists(), "{line}");
+    assert_eq!(folder.text("envoy.yaml"), bootstrap);
+}
+
+#[test]
+fn wrong_options() {
+    #[rustfmt::skip]
+    let rows = [
+        (PAYMENTS.to_owned(), "--envoy needs --store: redis://"),
+        (REDIS.to_owned(), "--envoy needs --scope"),
+        (format!("{REDIS} --recipe openai"), "--envoy needs --scope"),
+        (format!("{PAYMENTS} --store records.db"), "only `run` creates its file"),
+        (format!("{PAYMENTS} --store mysql://127.0.0.1:1"), "expected a URL with redis://"),
+        (format!("{PAYMENTS} --store redis://:hunter2@127.0.0.1:1"), "put it into a file"),
+        (format!("{PAYMENTS} --store postgres://shop:hunter2@127.0.0.1:1/shop"), "put it into a file"),
+        (format!("{PAYMENTS} {REDIS} --redis 127.0.0.1:2"), "leave out one"),
+        (format!("{PAYMENTS} {REDIS} --store-limit 1GiB"), "not for Redis"),
+        (format!("{PAYMENTS} {POSTGRES} --store-limit 1GiB --rate 5"), "leave out one"),
+        (format!("{PAYMENTS} {REDIS} --rate 1000"), "give a lower --rate"),
+        (format!("{PAYMENTS} {REDIS} --inline --timeout 5s"), "the timeout of its route"),
+        (format!("{PAYMENTS} {REDIS} --redis-client-cert a --redis-client-key b"), "log in with a password"),
+        (format!("{PAYMENTS} {REDIS} --upstream http://127.0.0.1:1"), "cannot be used with '--upstream"),
+        (format!("{PAYMENTS} {REDIS} --listen 127.0.0.1:1"), "cannot be used with '--listen"),
+        (format!("{PAYMENTS} {REDIS} --jwks keys.json"), "cannot be used with '--jwks"),
+        (format!("{PAYMENTS} {REDIS} envoy.yaml --force"), "name another file to write"),
+    ];
+
+    for (options, remedy) in rows {
+        assert_refused(
+            SHOP,
+            &format!("init --envoy envoy.yaml {options}"),
+            USAGE,
+            remedy,
+        );
+    }
+    assert_refused(SHOP, "init --listener ingress", USAGE, "--envoy <FILE>");
+    assert_refused(
+        SHOP,
+        &format!("init {REDIS} --rate 5"),
+        USAGE,
+        "unless you give --envoy",
+    );
+}
+
+#[test]
+fn a_wrong_file_or_listener() {
+    let init = |more: &str| format!("init {REDIS} {PAYMENTS} --envoy {more}");
+    let two_listeners = with_second_listener();
+    let earlier = Folder::with(SHOP);
+    earlier.settings(&format!("{REDIS} {PAYMENTS}"));
+    earlier.protect();
+
+    #[rustfmt::skip]
+    let rows = [
+        (SHOP, "missing.yaml", USAGE, "give the file that Envoy gets with -c"),
+        (SHOP, "-", USAGE, "can't be standard input"),
+        ("services: { envoy: {} }", "envoy.yaml", REFUSED, "give the file that Envoy gets with -c"),
+        (&earlier.text("protected.yaml"), "envoy.yaml", REFUSED, "give the file without it"),
+        (&two_listeners, "envoy.yaml", USAGE, "choose with --listener, among ingress (line 4), public"),
+        (SHOP, "envoy.yaml --listener other", USAGE, "the listeners for HTTP are ingress"),
+    ];
+
+    for (bootstrap, more, code, remedy) in rows {
+        assert_refused(bootstrap, &init(more), code, remedy);
+    }
+}
+
+#[test]
+fn postgres_among_the_filters_settings_is_told_where_it_belongs() {
+    let folder = Folder::with(SHOP);
+    folder.settings(&format!("{POSTGRES} {PAYMENTS}"));
+    let right = folder.text("idempotency.yaml");
+    folder.0.put(
+        "idempotency.yaml",
+        &format!("{right}store: {{ postgres: {{ url: x }} }}\n"),
+    );
+
+    for line in ["protect --offline", "validate idempotency.yaml"] {
+        let ended = folder.run(line);
+
+        let told = format!("{}{}", ended.out, ended.err);
+        assert!(
+            ended.code != 0 && told.contains("envoy.store or run.store"),
+            "{told}"
+        );
+    }
+}

@@ -1,0 +1,203 @@
+//! What the file has, and that `protect` and Envoy take it.
+
+use idempotency::config::{Config, Mode, load};
+use serde_json::{Value, json};
+use testkit::manifests::edit;
+use testkit::merge::value_of;
+use testkit::process;
+
+use super::{Folder, PAYMENTS, POSTGRES, REDIS, SHOP, plugin_of, with_second_listener};
+use crate::configuration::envoy_on;
+
+fn config_of(bootstrap: &Value) -> Config {
+    load(plugin_of(bootstrap).to_string().as_bytes()).unwrap()
+}
+
+#[test]
+fn envoy_accepts_the_output_for_each_store_and_one_word_enforces_the_rule() {
+    for store in [REDIS, POSTGRES, "--store embedded"] {
+        let folder = Folder::with(SHOP);
+        folder.settings(&format!("{store} {PAYMENTS}"));
+
+        let shadowing = config_of(&folder.protect());
+        folder.enforce();
+        let enforcing = config_of(&folder.protect());
+
+        assert_eq!(shadowing.rules[0].mode, Mode::Shadow, "{store}");
+        assert_eq!(enforcing.rules[0].mode, Mode::Enforce, "{store}");
+        assert_eq!(folder.text("envoy.yaml"), SHOP);
+
+        let mut envoy = envoy_on("protected.yaml");
+        process::run(
+            envoy
+                .args(["--mode", "validate"])
+                .current_dir(folder.0.path()),
+        );
+    }
+}
+
+#[test]
+fn the_rule_is_the_one_for_payments() {
+    let options = format!("{REDIS} --scope header:x-account-id --path /payments");
+
+    let settings = Folder::with(SHOP).settings(&options);
+
+    let defaults = "
+        mode: shadow
+        scope: [{ header: x-account-id }]
+        fingerprint: { authority: host }
+        execution: detached
+        respond_timeout: 30s
+        execute_timeout: 2m
+        in_flight: wait
+        wait_timeout: 30s
+        on_abandoned: retain
+        record_ttl: 24h
+        failed_ttl: 168h
+        labels: [method, path, key]";
+    let rules =
+        "[{ name: payments, match: { methods: [POST, PATCH], path: { prefix: /payments } } }]";
+    assert_eq!(settings["defaults"], value_of(defaults));
+    assert_eq!(settings["rules"], value_of(rules));
+}
+
+#[test]
+fn each_recipe_begins_in_shadow_mode_and_one_word_enforces_them_all() {
+    let recipes: Vec<String> = envoy_config::recipe::all()
+        .map(|recipe| format!("--recipe {}", recipe.name))
+        .collect();
+
+    for (options, count) in [
+        (
+            format!("--scope jwt:sub {}", recipes.join(" ")),
+            recipes.len(),
+        ),
+        ("--recipe stripe".to_owned(), 1),
+    ] {
+        let folder = Folder::with(SHOP);
+        folder.settings(&format!("{REDIS} {options}"));
+        let modes = || {
+            Vec::from_iter(
+                config_of(&folder.protect())
+                    .rules
+                    .iter()
+                    .map(|rule| rule.mode),
+            )
+        };
+
+        assert_eq!(modes(), vec![Mode::Shadow; count]);
+        folder.enforce();
+        assert_eq!(modes(), vec![Mode::Enforce; count]);
+    }
+}
+
+#[test]
+fn the_quotas_hold_the_rate_for_one_caller_with_responses_of_a_kibibyte() {
+    const DAY: f64 = 86_400.0;
+    /// A caller's share, of records that count for a tenth longer than they live.
+    const USABLE: f64 = 0.75 / 1.1;
+    const RESPONSE_WITH_HEADERS: u64 = 1250;
+
+    for store in [REDIS, POSTGRES] {
+        for (options, keys) in [("", 10.0 * DAY), ("--rate 3 --record-ttl 2d", 6.0 * DAY)] {
+            let folder = Folder::with(SHOP);
+            folder.settings(&format!("{store} {PAYMENTS} {options}"));
+
+            let config = config_of(&folder.protect());
+
+            let redis = config.redis().unwrap();
+            let responses = redis.max_bytes.unwrap() / RESPONSE_WITH_HEADERS;
+            let records = responses.min(redis.max_records.unwrap().into());
+            let ratio = records as f64 * USABLE / keys;
+            assert!((0.9999..1.1).contains(&ratio), "{store} {options}: {ratio}");
+        }
+    }
+}
+
+#[test]
+fn the_admin_settings_fill_only_what_is_missing_and_safe() {
+    const LAYER: &str = "layered_runtime: { layers: [{ name: own, admin_layer: {} }] }";
+    let on = |host: &str| {
+        format!(
+            "admin: {{ address: {{ socket_address: {{ address: '{host}', port_value: 9000 }} }} }}"
+        )
+    };
+    let usual = json!("127.0.0.1:9901");
+
+    for (top, admin, has_layer) in [
+        (String::new(), &usual, true),
+        ("admin: { profile_path: profile }".to_owned(), &usual, true),
+        (LAYER.to_owned(), &usual, false),
+        (on("127.0.0.1"), &Value::Null, true),
+        (on("::1"), &Value::Null, true),
+        (
+            "admin: { address: { pipe: { path: admin.sock } } }".to_owned(),
+            &Value::Null,
+            true,
+        ),
+        (on("0.0.0.0"), &Value::Null, false),
+    ] {
+        let settings =
+            Folder::with(&format!("{top}\n{SHOP}")).settings(&format!("{REDIS} {PAYMENTS}"));
+
+        assert_eq!(&settings["envoy"]["admin"], admin, "{top}");
+        assert_eq!(settings["envoy"]["admin_layer"] == true, has_layer, "{top}");
+    }
+}
+
+#[test]
+fn no_new_port_is_one_of_a_listener_or_a_service() {
+    let folder = Folder::with(&edit(&with_second_listener(), "3000", "9000"));
+
+    let settings = folder.settings(&format!(
+        "{POSTGRES} {PAYMENTS} --listener ingress --listener 9901"
+    ));
+
+    assert_eq!(settings["envoy"]["admin"], "127.0.0.1:9902");
+    assert_eq!(settings["envoy"]["store_service"], "127.0.0.1:9001");
+    assert_eq!(settings["envoy"]["listeners"], json!(["ingress", "9901"]));
+    folder.protect();
+}
+
+#[test]
+fn the_options_of_the_store_become_settings() {
+    for (options, expected) in [
+        (
+            "--store rediss://127.0.0.1:1 --store-password-file secret --redis-user shop --redis-ca ca.pem --cluster",
+            "{ store: 'rediss://127.0.0.1:1', store_password_file: secret, redis_user: shop, redis_ca: ca.pem, cluster: true }",
+        ),
+        (
+            "--redis 127.0.0.1:1,127.0.0.1:2 --sentinel main --redis-password-file secret",
+            "{ store: ['redis://127.0.0.1:1', 'redis://127.0.0.1:2'], sentinel: main, store_password_file: secret, store_service: '127.0.0.1:9000' }",
+        ),
+        (
+            &format!("{POSTGRES} --store-limit 2GiB"),
+            "{ store_limit: 2GiB }",
+        ),
+    ] {
+        let settings = Folder::with(SHOP).settings(&format!("{options} {PAYMENTS}"));
+
+        for (name, value) in value_of(expected).as_object().unwrap() {
+            assert_eq!(&settings["envoy"][name], value, "{options}");
+        }
+    }
+}
+
+#[test]
+fn a_file_in_another_folder_finds_a_bootstrap_in_json() {
+    let folder = Folder::with(SHOP);
+    folder.0.put("envoy.json", &value_of(SHOP).to_string());
+    std::fs::create_dir(folder.0.path().join("other")).unwrap();
+
+    folder
+        .run(&format!(
+            "init other/rules.yaml --envoy envoy.json {REDIS} {PAYMENTS}"
+        ))
+        .expect(0, "next: idempotency protect other/rules.yaml");
+    folder
+        .run("protect other/rules.yaml --offline")
+        .expect(0, "");
+
+    let output: Value = serde_json::from_str(&folder.text("other/protected.json")).unwrap();
+    assert_eq!(plugin_of(&output)["rules"][0]["name"], "payments");
+}

@@ -1,0 +1,140 @@
+//! `--scope jwt:CLAIM` with the user's own `jwt_authn`.
+
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine as _};
+use ring::hmac;
+use serde_json::json;
+use testkit::manifests::edit;
+use testkit::{Envoy, Origin, Protocol, Redis, ask, move_cluster, new_payment};
+
+use super::{Folder, PAYMENTS, REDIS, SHOP};
+
+/// The key of the provider in `shop.yaml`.
+const SECRET: &[u8] = b"0123456789abcdef0123456789abcdef";
+const ISSUER: &str = "issuer: issuer";
+
+fn bearer(issuer: &str, subject: &str) -> String {
+    let claims = json!({ "iss": issuer, "sub": subject }).to_string();
+    let signed = format!(
+        "{}.{}",
+        BASE64.encode(r#"{"alg":"HS256"}"#),
+        BASE64.encode(claims)
+    );
+    let signature = hmac::sign(
+        &hmac::Key::new(hmac::HMAC_SHA256, SECRET),
+        signed.as_bytes(),
+    );
+
+    format!("Bearer {signed}.{}", BASE64.encode(signature))
+}
+
+/// Adds the provider `partner`, which has these settings.
+fn with_partner(shop: &str, settings: &str) -> String {
+    let keys = json!({ "keys": [{ "kty": "oct", "alg": "HS256", "k": BASE64.encode(SECRET) }] });
+    let partner = format!("partner: {{ local_jwks: {{ inline_string: '{keys}' }}, {settings} }}");
+
+    edit(
+        shop,
+        "providers:\n",
+        &format!("providers:\n                {partner}\n"),
+    )
+}
+
+fn with_metadata_key(key: &str) -> String {
+    edit(
+        SHOP,
+        ISSUER,
+        &format!("{ISSUER}\n                  payload_in_metadata: {key}"),
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_caller_runs_once_with_one_key_and_nobody_without_a_verified_token() {
+    let (origin, redis) = (Origin::start().await, Redis::start().await);
+    let lenient = "{ requires_any: { requirements: [{ provider_name: login }, { provider_name: partner }, { allow_missing_or_failed: {} }] } }";
+    let shop = with_partner(SHOP, "issuer: partner");
+    let folder = Folder::with(&edit(&shop, "{ provider_name: login }", lenient));
+    folder.settings(&format!("--store redis://{} {PAYMENTS}", redis.addr()));
+    folder.enforce();
+
+    let mut bootstrap = folder.protect();
+    let module = folder.0.path().join("idempotency.wasm");
+    testkit::replace_text(&mut bootstrap, "idempotency.wasm", module.to_str().unwrap());
+    move_cluster(&mut bootstrap, "shop", origin.addr());
+    let envoy = Envoy::shipped(bootstrap).native(false).start().await;
+
+    let (key, payment) = new_payment("/payments");
+    let callers = [("issuer", "alice"), ("issuer", "bob"), ("partner", "alice")];
+    for (earlier, (issuer, subject)) in callers.into_iter().enumerate() {
+        let request = payment
+            .clone()
+            .header("authorization", bearer(issuer, subject));
+
+        let first = ask(&envoy, Protocol::Http1, &request).await;
+        let retry = ask(&envoy, Protocol::Http1, &request).await;
+
+        assert!(retry.replays(&first), "{first:?} {retry:?}");
+        assert_eq!(origin.executions_of(&key), earlier + 1);
+    }
+
+    let alice = bearer("issuer", "alice");
+    let unsigned = format!("{}.AAAA", alice.rsplit_once('.').unwrap().0);
+    for request in [payment.clone(), payment.header("authorization", unsigned)] {
+        let refusal = ask(&envoy, Protocol::Http1, &request).await;
+
+        assert_eq!(
+            (refusal.status, origin.executions_of(&key)),
+            (400, callers.len())
+        );
+    }
+}
+
+#[test]
+fn the_scope_follows_the_providers() {
+    let own_key = with_metadata_key("claims");
+
+    #[rustfmt::skip]
+    let rows = [
+        (SHOP.to_owned(), &["sub"][..], "jwt"),
+        (own_key.clone(), &["sub"], "claims"),
+        (edit(SHOP, ISSUER, "forward: true"), &["sub", "iss"], "jwt"),
+        (with_partner(&own_key, "issuer: partner, payload_in_metadata: claims"), &["sub", "iss"], "claims"),
+    ];
+
+    for (bootstrap, claims, key) in rows {
+        let folder = Folder::with(&bootstrap);
+
+        let settings = folder.settings(&format!("{REDIS} {PAYMENTS}"));
+
+        let part = |claim| json!({ "jwt_claim": claim, "metadata_key": key });
+        assert_eq!(
+            settings["defaults"]["scope"],
+            json!(Vec::from_iter(claims.iter().map(part)))
+        );
+        folder.protect();
+    }
+}
+
+#[test]
+fn providers_that_no_scope_fits_are_named_with_a_remedy() {
+    let own_key = with_metadata_key("claims");
+    let start = SHOP
+        .find("          - name: envoy.filters.http.jwt_authn")
+        .unwrap();
+    let end = SHOP
+        .find("          - name: envoy.filters.http.router")
+        .unwrap();
+
+    #[rustfmt::skip]
+    let rows = [
+        (edit(SHOP, &SHOP[start..end], ""), 2, "add envoy.filters.http.jwt_authn"),
+        (with_partner(SHOP, "forward: true"), 2, "set its issuer"),
+        (with_partner(&own_key, "issuer: partner, payload_in_metadata: other"), 2, "give them the same payload_in_metadata"),
+        (with_partner(&own_key, "issuer: partner"), 0, "set payload_in_metadata: claims"),
+    ];
+
+    for (bootstrap, code, remedy) in rows {
+        Folder::with(&bootstrap)
+            .init(&format!("{REDIS} {PAYMENTS}"))
+            .expect(code, remedy);
+    }
+}
