@@ -1,9 +1,13 @@
 //! Estimates how many new keys per second a store sustains.
 
 use envoy_config::defaults::RATE;
+use envoy_config::quotas::RESPONSE_BYTES;
 use idempotency::config::{Config, RecordFormat, RedisConfig};
 
 const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
+/// A record counts against a quota for up to a tenth longer than it lives.
+const COUNTED_LIFE: f64 = 1.1;
+const SHARE: &str = "; one of several callers gets three quarters of the quotas";
 
 /// What has the records of a configuration with `store.redis`.
 #[derive(Clone, Copy)]
@@ -46,7 +50,9 @@ pub fn estimate(config: &Config, server: Server) -> (Option<f64>, Option<String>
             Some(option) => format!("with responses of 1 KiB ({option})"),
             None => note.to_owned(),
         };
-        return (Some(rate), Some(sentence(rate, &note)));
+        let has_quota = store.max_bytes.is_some() || store.max_records.is_some();
+        let share = if has_quota { SHARE } else { "" };
+        return (Some(rate), Some(sentence(rate, &note) + share));
     }
 
     if matches!(server, Server::Database { .. }) {
@@ -83,8 +89,13 @@ fn record_limits(
     store: &RedisConfig,
     by_maxmemory: Option<f64>,
 ) -> [(Option<f64>, &'static str); 3] {
-    let by_max_bytes = store.max_bytes.map(|bytes| bytes as f64 / 1024.0);
-    let by_max_records = store.max_records.map(f64::from);
+    let by_max_bytes = store
+        .max_bytes
+        .map(|bytes| bytes as f64 / RESPONSE_BYTES as f64 / COUNTED_LIFE);
+    let by_max_records = store
+        .max_records
+        .map(|records| f64::from(records) / COUNTED_LIFE);
+
     [
         (by_maxmemory, "with responses of 1 KiB (maxmemory of Redis)"),
         (

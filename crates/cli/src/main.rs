@@ -37,8 +37,7 @@ use crate::output::{Color, Output};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Runs Envoy with the envoy-idempotency filter, checks and explains its configurations, and
-/// manages its records.
+/// Runs Envoy with the envoy-idempotency filter, checks its configurations, and manages its records.
 #[derive(Debug, Parser)]
 #[command(
     name = "idempotency",

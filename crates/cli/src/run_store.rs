@@ -2,7 +2,7 @@
 
 use idempotency_lint::{RunFile, RunStoreChange};
 use idempotency_manifest::Plugin;
-use idempotency_options::{Client, EnvoySection, RunSection, Store, StoreArgs};
+use idempotency_options::{EnvoySection, RunSection, Store};
 
 /// Says whether the store has moved between two versions of a file. Returns `None`
 /// unless both files name a valid store.
@@ -27,11 +27,11 @@ pub fn compare(old: RunFile<'_>, new: RunFile<'_>) -> Option<RunStoreChange> {
 /// The store under `run` or `envoy`, with paths that are relative to the file of this name.
 fn named_store(plugin: &Plugin, file_name: &str) -> Option<Store> {
     if let Some(section) = EnvoySection::read(plugin, file_name).ok()? {
-        let no_flags = StoreArgs::default();
-        let settings = section
+        return section
             .store
-            .resolve(&section.folder, &no_flags, Client::Service);
-        return Some(settings.ok()?.store).filter(Store::is_named);
+            .store(&section.folder)
+            .ok()
+            .filter(Store::is_named);
     }
 
     let run = RunSection::read(plugin, file_name).ok()??;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// A body of 1 KiB, with its headers and what a stored response adds to them.
-const RESPONSE_BYTES: u64 = 1024 + 256;
+pub const RESPONSE_BYTES: u64 = 1024 + 256;
 /// What Redis needs for a record in the compact format, besides the response.
 const REDIS_RECORD_BYTES: u64 = 450;
 /// Responses may fill a third of a database's limit.
@@ -43,7 +43,10 @@ impl Quotas {
     /// The sustained rate, in words.
     pub fn capacity(&self) -> String {
         if self.keys_per_day.is_multiple_of(SECONDS_PER_DAY) {
-            format!("{} new keys a second", self.keys_per_day / SECONDS_PER_DAY)
+            match self.keys_per_day / SECONDS_PER_DAY {
+                1 => "1 new key a second".to_owned(),
+                rate => format!("{rate} new keys a second"),
+            }
         } else {
             format!("{} new keys a day", self.keys_per_day)
         }

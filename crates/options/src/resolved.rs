@@ -1,6 +1,7 @@
 //! The one value that every subcommand reads.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use envoy_config::address::Address;
 use envoy_config::run::ForwardedKey;
@@ -9,6 +10,7 @@ use idempotency_manifest::{InputError, Loaded, Plugin};
 
 use crate::completion::{Completed, Provided};
 use crate::credentials::check_files;
+use crate::envoy_section::StoreSettings;
 use crate::file::{ConfigFile, RunSection};
 use crate::invalid_option::InvalidOption;
 use crate::options::{Given, Handling, Origin, ProxyOptions, StoreArgs};
@@ -40,6 +42,22 @@ impl Settings {
             store,
             warnings,
             ..Self::without_store(given, file)
+        })
+    }
+
+    /// Like [`Self::resolve`], for the store of a section `envoy` whose paths are relative to `folder`.
+    pub fn for_envoy_store(
+        flags: &StoreArgs,
+        settings: &StoreSettings,
+        folder: &Path,
+        client: Client,
+    ) -> Result<Self, InputError> {
+        let (store, warnings) = settings.choose(folder, flags, client)?;
+
+        Ok(Self {
+            store,
+            warnings,
+            ..Self::default()
         })
     }
 

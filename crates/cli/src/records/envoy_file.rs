@@ -50,11 +50,8 @@ pub fn settings(file: &ConfigFile, flags: &StoreOptions) -> Result<Option<Settin
     {
         let folder = notes.folder(&file.file);
         let flags = StoreArgs::from_flags(flags.clone());
-        return Ok(Some(notes.store.resolve(
-            &folder,
-            &flags,
-            Client::Reader,
-        )?));
+        let settings = Settings::for_envoy_store(&flags, &notes.store, &folder, Client::Reader)?;
+        return Ok(Some(settings));
     }
 
     let way = follow(&redis, &manifest, &file.file, flags).map_err(|why| {

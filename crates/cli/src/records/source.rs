@@ -166,7 +166,12 @@ impl Args {
     fn source_of_output(&self, last: &LastOutput) -> Result<Source, Failure> {
         let is_of_envoy = !self.store.is_named();
         let settings = match &last.store {
-            Some(store) => Some(store.resolve(&last.folder, &self.store, Client::Reader)?),
+            Some(store) => Some(Settings::for_envoy_store(
+                &self.store,
+                store,
+                &last.folder,
+                Client::Reader,
+            )?),
             None if is_of_envoy => envoy_file::settings(&last.file, &self.store.options)?,
             None => Some(Settings::resolve(
                 &Given::from(&self.store),

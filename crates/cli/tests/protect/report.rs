@@ -48,8 +48,8 @@ fn a_later_run_prints_the_new_differences_and_all_warnings() {
 
 #[test]
 fn it_says_what_the_store_sustains() {
-    // Ten keys a second for a day, with responses of 1 KiB.
-    const BYTES: u64 = 10 * 24 * 60 * 60 * 1024;
+    // Ten keys a second for a day and a tenth, with responses of 1 KiB and their headers.
+    const BYTES: u64 = 11 * 24 * 60 * 60 * 1280;
 
     let redis = Folder::new(&[REDIS]);
     let quota = format!("store: {{ redis: {{ max_bytes: {BYTES} }} }}\nrules:");
@@ -73,8 +73,7 @@ fn the_embedded_store_gets_a_warning_at_each_run() {
 
     folder
         .run("protect")
-        .expect(0, "warning: ")
-        .expect(0, "memory");
+        .expect(0, "warning: the embedded store forgets its records");
     folder
         .run("list")
         .expect(2, "give envoy.store the URL of Redis or PostgreSQL");

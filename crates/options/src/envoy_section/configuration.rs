@@ -7,8 +7,6 @@ use idempotency_manifest::{self as manifest, InputError, Plugin};
 use super::EnvoySection;
 use crate::completion::{Completed, Provided, ServiceAccess, server_setting};
 use crate::invalid_option::invalid;
-use crate::options::StoreArgs;
-use crate::store::Client;
 
 impl EnvoySection {
     /// Loads the file's configuration, and completes it for the section's store. One that is
@@ -87,13 +85,13 @@ impl EnvoySection {
     }
 
     fn complete(&self, plugin: &Plugin) -> Result<Completed, Vec<ConfigError>> {
-        let settings = self
+        let store = self
             .store
-            .resolve(&self.folder, &StoreArgs::default(), Client::Service)
+            .store(&self.folder)
             .map_err(|InputError(why)| vec![invalid("envoy.store", why)])?;
 
         let provided = Provided {
-            store: &settings.store,
+            store: &store,
             service: self.service_access(),
             timeouts: Timeouts::default(),
             is_upstream_tls: false,

@@ -4,7 +4,7 @@
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::Path;
 
-use idempotency::config::{ConfigError, ConfigErrors};
+use idempotency::config::{ConfigError, ConfigErrors, ConfigWarning};
 use idempotency_manifest::{InputError, Node};
 use idempotency_redis_client::RedisUrl;
 use idempotency_sql_store::Location;
@@ -14,7 +14,6 @@ use crate::address::{is_redis, parse_for_envoy};
 use crate::invalid_option::{invalid, usage};
 use crate::options::{StoreArgs, StoreOptions, parse_limit};
 use crate::reader::{Reader, Section};
-use crate::resolved::Settings;
 use crate::store::{Client, FileOptions, Store};
 use crate::values::parse_listen_address;
 
@@ -68,24 +67,27 @@ impl StoreSettings {
             .collect()
     }
 
-    /// The store for a client of the command. `flags` may replace its login, and paths are relative
-    /// to `folder`.
-    pub fn resolve(
+    /// The store for a client of the command, with the warnings about it. `flags` may replace its
+    /// login, and paths are relative to `folder`.
+    pub fn choose(
         &self,
         folder: &Path,
         flags: &StoreArgs,
         client: Client,
-    ) -> Result<Settings, InputError> {
+    ) -> Result<(Store, Vec<ConfigWarning>), InputError> {
         let file = FileOptions {
             section: Section::Envoy,
             options: &self.as_options(folder),
             folder,
         };
-        let (store, warnings) = Store::choose(flags, Some(file), client)?;
 
-        let mut settings = Settings::default().with_store(store);
-        settings.warnings = warnings;
-        Ok(settings)
+        Store::choose(flags, Some(file), client)
+    }
+
+    /// The store as these settings alone describe it.
+    pub fn store(&self, folder: &Path) -> Result<Store, InputError> {
+        let (store, _warnings) = self.choose(folder, &StoreArgs::default(), Client::Service)?;
+        Ok(store)
     }
 
     pub const fn is_embedded(&self) -> bool {
@@ -170,7 +172,7 @@ impl StoreSettings {
         if self.is_redis() {
             self.check_redis()?;
         }
-        self.resolve(folder, &StoreArgs::default(), Client::Service)
+        self.store(folder)
             .map(drop)
             .or_else(|InputError(why)| refuse("store", &why))
     }

@@ -45,15 +45,16 @@ impl<'a> Probe<'a> {
     /// Knows only what the settings say.
     pub fn new(section: &'a EnvoySection, settings: &Plugin) -> Result<Self, InputError> {
         let no_flags = StoreArgs::default();
-        let resolved = section
-            .store
-            .resolve(&section.folder, &no_flags, Client::Service)?;
+        let (store, warnings) =
+            section
+                .store
+                .choose(&section.folder, &no_flags, Client::Service)?;
 
         let written = settings.as_written().at(&["store", "redis"]);
         let has_own_quota = written.is_some_and(|redis| {
             redis.get("max_records").is_some() || redis.get("max_bytes").is_some()
         });
-        let server = match resolved.store {
+        let server = match store {
             Store::Database(_) => Server::Database {
                 limit_option: (!has_own_quota).then_some("envoy.store_limit"),
             },
@@ -62,9 +63,9 @@ impl<'a> Probe<'a> {
 
         Ok(Self {
             section,
-            store: resolved.store,
+            store,
             server,
-            warnings: resolved.warnings.iter().map(ToString::to_string).collect(),
+            warnings: warnings.iter().map(ToString::to_string).collect(),
         })
     }
 

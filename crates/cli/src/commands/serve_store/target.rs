@@ -75,9 +75,10 @@ impl Target {
             )));
         };
 
-        let settings = store.resolve(&last.folder, flags.store, Client::Service)?;
-        let applied = store.resolve(&last.folder, &StoreArgs::default(), Client::Service)?;
-        if !settings.store.has_address_of(&applied.store) {
+        let settings =
+            Settings::for_envoy_store(flags.store, store, &last.folder, Client::Service)?;
+        let applied = store.store(&last.folder)?;
+        if !settings.store.has_address_of(&applied) {
             return Err(Failure::refused(format!(
                 "{} names another store than {name}, where retries of earlier requests would run again: leave it out, or change \
                  envoy.store and run `idempotency protect`",

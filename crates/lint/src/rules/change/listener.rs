@@ -63,7 +63,7 @@ pub fn report_removal(
                 "{} no longer has the filter, so retries of earlier requests run again",
                 listener.title()
             ),
-            "keep the filter there, also in --listener. If the requests need no protection any more, first let their clients \
+            "keep the filter there, also in --listener or envoy.listeners. If the requests need no protection any more, first let their clients \
              stop retrying",
         );
     }
@@ -112,7 +112,7 @@ fn report_route(route: &CoveredRoute<'_>, report: &mut Report) {
             "a route now runs requests of rule {name} inline, so {}",
             price_of_inline(route.rule)
         );
-        let advice = "follow the warning of `envoy-snippet --into` that says why it runs inline";
+        let advice = "follow the warning of `protect` or `envoy-snippet --into` that says why it runs inline";
         report.warn(Code::ChangedRoute, at, message, advice);
     }
 }
