@@ -12,6 +12,7 @@ mod drain_checks;
 mod drain_load;
 mod drain_shop;
 mod drain_verdicts;
+mod from_script;
 mod link;
 mod listener_update;
 mod manual;
