@@ -58,11 +58,27 @@ pub fn files(path: impl AsRef<Path>, extension: &str) -> Vec<PathBuf> {
         .collect()
 }
 
-/// The file of this name that the guide to Envoy tells its reader to save, with its rule enforced.
-pub fn saved(name: &str) -> String {
-    let guide = read("docs/deploy/envoy.md");
-    let mark = format!("<!-- test: save {name} -->\n```yaml\n");
-    let (_, rest) = guide.split_once(&mark).unwrap();
-    let (text, _) = rest.split_once("```").unwrap();
-    text.replace("mode: shadow", "mode: enforce")
+/// The sample bootstrap of the guide to one's own Envoy.
+pub fn sample_bootstrap() -> String {
+    yaml_after("docs/deploy/envoy.md", "<!-- test: save envoy.yaml -->")
+}
+
+/// The field `rules` with the manual's rule for payments, which is enforced.
+pub fn payment_rules() -> String {
+    let mark = "<!-- test: save idempotency.yaml -->";
+    let file = yaml_after("docs/guides/payments.md", mark);
+
+    file[file.find("rules:").unwrap()..].to_owned()
+}
+
+/// The first block of YAML after this text of a page.
+pub fn yaml_after(page: &str, text: &str) -> String {
+    let content = read(page);
+    let (_, rest) = content
+        .split_once(text)
+        .unwrap_or_else(|| panic!("{page} lacks {text}"));
+    let (_, rest) = rest.split_once("```yaml\n").unwrap();
+    let (block, _) = rest.split_once("```").unwrap();
+
+    block.to_owned()
 }

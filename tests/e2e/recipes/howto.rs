@@ -16,7 +16,7 @@ use testkit::*;
 fn recipe(heading: &str, language: &str) -> Value {
     let read = |page| std::fs::read_to_string(repository().join(page)).unwrap();
     let text = [
-        "docs/deploy/envoy.md",
+        "docs/reference/envoy.md",
         "docs/guides/uploads.md",
         "docs/reference/limits.md",
     ]

@@ -19,12 +19,12 @@ mod terminal;
 use testkit::files::{files, read};
 
 macro_rules! pages {
-    ($($name:ident: $page:literal,)*) => {
+    ($($name:ident: $page:literal $(with $variant:literal)?,)*) => {
         const PAGES: &[&str] = &[$($page),*];
         $(
             #[tokio::test]
             async fn $name() {
-                reader::follow($page).await;
+                reader::follow($page, &[$($variant)?]).await;
             }
         )*
     };
@@ -34,12 +34,12 @@ pages! {
     quick_start: "docs/start/quick-start.md",
     encryption: "docs/deploy/encryption.md",
     envoy_gateway: "docs/deploy/envoy-gateway.md",
-    envoy: "docs/deploy/envoy.md",
+    envoy_on_redis: "docs/deploy/envoy.md" with "redis",
+    envoy_on_postgres: "docs/deploy/envoy.md" with "postgres",
     istio: "docs/deploy/istio.md",
     redis: "docs/deploy/redis.md",
     run: "docs/deploy/run.md",
     sql: "docs/deploy/sql.md",
-    store_service: "docs/deploy/store-service.md",
     clients: "docs/guides/clients.md",
     grpc: "docs/guides/grpc.md",
     partially_applied_handlers: "docs/guides/partially-applied-handlers.md",
@@ -67,7 +67,7 @@ fn each_guide_and_each_page_with_marks_is_followed() {
     let pages = files("docs", "md")
         .into_iter()
         .map(|page| page.display().to_string());
-    for page in guides.chain(pages.filter(|page| !steps::steps(page).is_empty())) {
+    for page in guides.chain(pages.filter(|page| !steps::steps(page, &[]).is_empty())) {
         assert!(PAGES.contains(&page.as_str()), "{page} is not in the list");
     }
 }

@@ -22,9 +22,12 @@ const LISTEN: u16 = 10000;
 const POSTGRES: u16 = 5432;
 const SERVICE: u16 = 3000;
 
-/// The command, with a free port where it would take its default one.
+/// The command, with a free port where it would take its default one. The brackets keep a port from being replaced.
 const COMMAND: &str = r#"#!/usr/bin/env bash
 case " $* " in
+' init'*' --envoy'*)
+  "$REAL_COMMAND" "$@" || exit
+  exec sed -i 's/:990[1]/:9901/; s/:900[0]/:9000/' idempotency.yaml ;;
 *' --listen'*) ;;
 ' init'*' --upstream'*) set -- "$@" --listen 127.0.0.1:10000 ;;
 ' run '*) grep -qs '^ *listen:' idempotency.yaml -- "$@" || set -- "$@" --listen 127.0.0.1:10000 ;;
@@ -51,8 +54,8 @@ struct Reader {
     home: TempDir,
 }
 
-pub async fn follow(page: &str) {
-    let steps = steps(page);
+pub async fn follow(page: &str, variants: &[&str]) {
+    let steps = steps(page, variants);
     assert!(
         steps
             .iter()

@@ -1,8 +1,8 @@
-//! Reads the steps of a page from its marks, such as `<!-- test: run -->`.
+//! Reads the steps of a page from its marks, such as `<!-- test: run -->`, or `<!-- test/redis: run -->` for one variant.
 
 use testkit::files::read;
 
-const MARK: &str = "<!-- test: ";
+const MARK: &str = "<!-- test";
 const FENCE: &str = "```";
 
 #[derive(Debug, PartialEq, Eq)]
@@ -34,12 +34,17 @@ pub enum Step {
     Prints(String),
 }
 
-/// Each step has the number of its line.
-pub fn steps(page: &str) -> Vec<(usize, Step)> {
+/// The common steps and those of these variants, each with the number of its line.
+pub fn steps(page: &str, variants: &[&str]) -> Vec<(usize, Step)> {
     let text = read(page);
     let lines: Vec<&str> = text.lines().collect();
     let step = |(index, line): (usize, &&str)| {
-        let mark = line.trim().strip_prefix(MARK)?;
+        let (suffix, mark) = line.trim().strip_prefix(MARK)?.split_once(": ")?;
+        let variant = suffix.strip_prefix('/');
+        if variant.is_some_and(|variant| !variants.contains(&variant)) {
+            return None;
+        }
+
         let step = parse(mark, &lines[index + 1..]);
         Some((
             index + 1,

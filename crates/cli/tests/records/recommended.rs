@@ -1,16 +1,26 @@
-//! The record commands with the files that the guide for your own Envoy generates, and with those of `envoy/`.
+//! The record commands with the files that `--into` makes of the manual's samples, and with those of `envoy/`.
 
 use serde_json::Value;
 use testkit::cli::{run, run_in};
-use testkit::files::{files, read, saved};
+use testkit::files::{files, payment_rules, read, sample_bootstrap};
 use testkit::scratch::Scratch;
 use testkit::*;
 
-const GUIDE: &str = "docs/deploy/envoy.md";
+const GUIDE: &str = "docs/guides/payments.md";
+
+/// The rule for payments, on Redis.
+fn settings() -> String {
+    let store = "store: { redis: { cluster: redis-link, format: compact, timeout: 1s } }";
+
+    format!(
+        "{store}\nexecute_cluster: idempotency-execute\n{}",
+        payment_rules()
+    )
+}
 
 /// The output of `--into` for the guide's listener and a copy of it with this retry policy.
 fn with_two_listeners(retries: &str) -> String {
-    let source = saved("envoy.yaml");
+    let source = sample_bootstrap();
     let first =
         &source[source.find("  - name: ingress").unwrap()..source.find("  clusters:").unwrap()];
     let second = first
@@ -22,7 +32,7 @@ fn with_two_listeners(retries: &str) -> String {
             "envoy.yaml",
             &source.replace(first, &format!("{first}{second}")),
         ),
-        ("idempotency.yaml", &saved("idempotency.yaml")),
+        ("idempotency.yaml", &settings()),
     ]);
 
     let line = "envoy-snippet idempotency.yaml --json --into envoy.yaml --module a.wasm --redis 127.0.0.1:6390 \
@@ -69,7 +79,7 @@ fn claim(text: &str) -> Value {
 
 #[test]
 fn the_labels_of_the_payment_rules_change_no_store_key_and_no_fingerprint() {
-    let mut labelled = vec![(GUIDE.to_owned(), saved("idempotency.yaml"))];
+    let mut labelled = vec![(GUIDE.to_owned(), settings())];
     for path in ["envoy", "deploy/envoy.yaml"]
         .map(|path| files(path, "yaml"))
         .concat()

@@ -6,7 +6,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use testkit::cli::{Ended, Running, run_in};
-use testkit::files::{read, saved};
+use testkit::files::{payment_rules, read, sample_bootstrap, yaml_after};
 use testkit::merge::value_of;
 use testkit::{Envoy, Port, Protocol, Redis, Request, Response, Wasm, deep_merge, send_once};
 
@@ -32,7 +32,7 @@ impl Front {
         let folder = tempfile::tempdir().unwrap();
         let admin = Port::new();
 
-        let mut rule = value_of(&saved("idempotency.yaml"))["rules"][0].take();
+        let mut rule = value_of(&payment_rules())["rules"][0].take();
         deep_merge(&mut rule, rule_patch);
         let settings = json!({
             "run": {
@@ -114,9 +114,11 @@ pub fn payment(key: &str) -> Request {
     Request::post("/payments").key(key).body("amount=1")
 }
 
-/// Returns the guide's `envoy.yaml`, with these instances in its cluster `shop`.
+/// Returns the guide's `envoy.yaml`, with these instances and the advised `idle_timeout` in its cluster `shop`.
 pub fn guides_file(instances: &[SocketAddr]) -> Value {
-    let mut source = value_of(&saved("envoy.yaml"));
+    let mut source = value_of(&sample_bootstrap());
+    let idle_timeout = yaml_after("docs/reference/limits.md", "closes an idle connection");
+    deep_merge(shop_cluster(&mut source), &value_of(&idle_timeout));
 
     let endpoints = &mut shop_cluster(&mut source)["load_assignment"]["endpoints"][0];
     let sample = endpoints["lb_endpoints"][0].take();
@@ -144,15 +146,16 @@ pub fn shop_cluster(source: &mut Value) -> &mut Value {
 
 fn protect(folder: &Path, source: &Value, redis: SocketAddr) -> Value {
     std::fs::write(folder.join("envoy.json"), format!("{source:#}")).unwrap();
-    std::fs::write(folder.join("idempotency.yaml"), saved("idempotency.yaml")).unwrap();
 
-    let line = format!(
-        "envoy-snippet idempotency.yaml --into envoy.json --module {:?} --redis {redis} --output protected.yaml",
-        Wasm::Dist.path()
-    );
-    let words = shlex::split(&line).unwrap();
-    let arguments: Vec<&str> = words.iter().map(String::as_str).collect();
-    run_in(folder, &arguments).expect(0, "");
+    let mut settings = value_of(&payment_rules());
+    settings["envoy"] = json!({
+        "file": "envoy.json",
+        "store": format!("redis://{redis}"),
+        "admin": "127.0.0.1:9901",
+        "seen_by_envoy": {"module": Wasm::Dist.path()},
+    });
+    std::fs::write(folder.join("idempotency.yaml"), settings.to_string()).unwrap();
+    run_in(folder, &["protect"]).expect(0, "");
 
-    value_of(&read(folder.join("protected.yaml")))
+    value_of(&read(folder.join("protected.json")))
 }

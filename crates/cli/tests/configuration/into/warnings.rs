@@ -1,12 +1,14 @@
 //! Which warnings `--into` prints and in which order, and what the remedy for a rate limit does on a real Envoy.
 
-use testkit::files::saved;
+use testkit::files::{payment_rules, sample_bootstrap};
 use testkit::manifests::edit;
 use testkit::{Origin, new_payment};
 
 use super::insert;
 use super::protected::{DETACHED_RULE, Protected, detached_requests, send};
 
+/// The guide's sample with path normalization and an `idle_timeout`.
+const PREPARED: &str = include_str!("../../transitions/guide-0.8.0/envoy.yaml");
 const ROUTER: &str = "          - name: envoy.filters.http.router";
 const ACTION: &str = "                  cluster: shop";
 
@@ -14,9 +16,9 @@ const ACTION: &str = "                  cluster: shop";
 /// of the JSON.
 fn warnings(bootstrap: &str) -> Vec<String> {
     let store = "store: { shared_data: { max_records: 1152000, max_bytes: 1751121920 } }";
-    let guide = saved("idempotency.yaml");
-    let rule = &guide[guide.find("execute_cluster").unwrap()..guide.find("  failed_ttl").unwrap()];
-    let rules = format!("{store}\n{rule}");
+    let guide = payment_rules();
+    let (rule, _) = guide.split_once("  failed_ttl").unwrap();
+    let rules = format!("{store}\nexecute_cluster: idempotency-execute\n{rule}");
 
     let json = insert(&rules, bootstrap, &["--json"]).expect(0, "").json();
     let text = insert(&rules, bootstrap, &[]).err;
@@ -48,17 +50,18 @@ const SCOPE: &str = "no filter sets x-account-id";
 const STORE: &str = "the embedded store forgets";
 
 #[test]
-fn the_guides_file_has_only_the_warnings_of_its_scope_and_its_store() {
-    assert_warnings(&saved("envoy.yaml"), &[SCOPE, STORE]);
+fn the_guides_file_needs_no_edit_but_an_idle_timeout() {
+    assert_warnings(&sample_bootstrap(), &["[idle-connections]", SCOPE, STORE]);
+    assert_warnings(PREPARED, &[SCOPE, STORE]);
 }
 
 #[test]
 fn each_cause_comes_once_and_the_most_harmful_one_last() {
-    let mut source = saved("envoy.yaml");
+    let mut source = PREPARED.to_owned();
     for (from, to) in [
         ("normalize_path: true", "normalize_path: false"),
         ("merge_slashes: true", "merge_slashes: false"),
-        ("idle_timeout: 1s", "idle_timeout: 0s"),
+        ("idle_timeout: 4s", "idle_timeout: 0s"),
         (
             "    load_assignment:",
             "    lb_subset_config: {}\n    upstream_config: {}\n    load_assignment:",
@@ -91,7 +94,7 @@ fn a_route_without_a_time_limit_is_warned_of_unless_another_limit_is_short() {
             "{ACTION}\n                  {}",
             limits.replace('\n', "\n                  ")
         );
-        edit(&saved("envoy.yaml"), ACTION, &action)
+        edit(PREPARED, ACTION, &action)
     };
     let limited = with("timeout: 0s\nmax_stream_duration: { max_stream_duration: 30s }");
 
@@ -103,18 +106,17 @@ fn a_route_without_a_time_limit_is_warned_of_unless_another_limit_is_short() {
 
 #[test]
 fn a_cluster_without_idle_http1_connections_needs_no_idle_timeout() {
-    let source = saved("envoy.yaml");
-    let start = source
+    let start = PREPARED
         .find("    typed_extension_protocol_options:")
         .unwrap();
-    let options = &source[start..source.find("    load_assignment:").unwrap()];
+    let options = &PREPARED[start..PREPARED.find("    load_assignment:").unwrap()];
 
     for setting in [
         "http2_protocol_options: {}",
         "common_http_protocol_options: { max_requests_per_connection: 1 }",
     ] {
         let cluster = format!("    {setting}\n");
-        assert_warnings(&edit(&source, options, &cluster), &[SCOPE, STORE]);
+        assert_warnings(&edit(PREPARED, options, &cluster), &[SCOPE, STORE]);
     }
 }
 
@@ -127,7 +129,7 @@ async fn a_rate_limit_that_the_user_vouches_for_counts_new_keys_and_no_replays()
               token_bucket: { max_tokens: 2, fill_interval: 3600s }
               filter_enabled: { default_value: { numerator: 100 } }
               filter_enforced: { default_value: { numerator: 100 } }";
-    let source = edit(&saved("envoy.yaml"), ROUTER, &format!("{limit}\n{ROUTER}"));
+    let source = edit(PREPARED, ROUTER, &format!("{limit}\n{ROUTER}"));
     Protected::new(DETACHED_RULE, &source, &[]).assert_says("--vouch-for 'limit'");
 
     let service = Origin::start().await;

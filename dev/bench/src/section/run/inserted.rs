@@ -99,7 +99,7 @@ fn own_file() -> String {
     read(SHOP).replace("http_filters:", &format!("{ACCESS_LOG}http_filters:"))
 }
 
-/// The store is that of docs/deploy/envoy.md, without its quotas.
+/// The store is the one that `protect` writes for Redis, without quotas.
 fn rules(execution: &str) -> String {
     format!(
         "store: {{ redis: {{ cluster: redis-link, format: compact, timeout: 1s }} }}
