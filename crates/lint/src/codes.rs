@@ -292,7 +292,7 @@ codes! {
             authorization, the compressor or CORS. For Envoy Gateway, `filterOrder` is compared with the \
             `SecurityPolicy` resources.",
         remedy: "Put the filter behind authentication, authorization, the compressor and CORS, and in front \
-            of the upstream's rate limit and the router. With `--into`, [move a rate limit](deploy/envoy.md#limit-new-keys) \
+            of the upstream's rate limit and the router. With `--into`, [move a rate limit](reference/envoy.md#limit-new-keys) \
             as the finding says. A limit per caller may stay in front: then allow the finding.",
     }
     GrpcHttp2 = "grpc-http2" {

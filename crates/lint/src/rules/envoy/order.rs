@@ -88,7 +88,7 @@ fn rate_limit_advice(
     format!(
         "place it right before the router, and give --into the flag --vouch-for '{}' (for `protect`: envoy.vouch_for), \
          which puts the filter in front of it. \
-         Detached requests then pass a copy, so a local limit can let twice as many through (docs/deploy/envoy.md#limit-new-keys). A limit \
+         Detached requests then pass a copy, so a local limit can let twice as many through (docs/reference/envoy.md#limit-new-keys). A limit \
          per caller may stay in front: then {ACCEPT}",
         limit.name().unwrap_or(limit.kind())
     )
