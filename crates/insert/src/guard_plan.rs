@@ -1,5 +1,6 @@
 //! Decides which routers of a connection manager and its execution listener need the retry guard.
 
+use idempotency::config::Config;
 use idempotency_model::envoy::{Cluster, GuardNeed, RouteAction};
 use idempotency_model::paths::route_table;
 
@@ -43,8 +44,12 @@ impl Guarded {
     }
 
     /// Words the change for the user.
-    pub fn describe(&self) -> String {
+    pub fn describe(&self, config: &Config) -> String {
         const GUARD: &str = "the router has the retry guard, so that no retry sends a request of an enforced rule twice";
+
+        if config.enforced_rules().next().is_none() {
+            return "the router is prepared for enforced rules. There is none, so it retries every request as before".to_owned();
+        }
 
         match self {
             Self::Neither => "the router retries a request of an enforced rule only if it has not reached the service".to_owned(),

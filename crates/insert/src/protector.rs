@@ -203,7 +203,7 @@ impl Protector<'_> {
         }
 
         if let Some(router) = manager.http_filters().last() {
-            let change = Diagnostic::at(router.span().line, guarded.describe());
+            let change = Diagnostic::at(router.span().line, guarded.describe(self.inputs.config));
             self.notices.changes.push(change);
         }
 

@@ -298,7 +298,7 @@ impl Places {
                 .unwrap_or_default();
             format!(
                 "No key was found in the request.{added} A key in any other place{such} is sent as it is: name that place \
-                 with --key-header or --key-field, or in the rule of --config."
+                 with --key-header or --key-field, or in the rule of the configuration."
             )
         } else {
             format!(

@@ -47,6 +47,21 @@ fn a_later_run_prints_the_new_differences_and_all_warnings() {
 }
 
 #[test]
+fn the_run_that_enforces_says_what_becomes_of_the_routers_retries() {
+    let folder = Folder::new(&[REDIS]);
+    folder.edit("idempotency.yaml", "mode: enforce", "mode: shadow");
+    folder
+        .protect_offline()
+        .expect(0, "it retries every request as before");
+
+    folder.edit("idempotency.yaml", "mode: shadow", "mode: enforce");
+
+    folder
+        .protect_offline()
+        .expect(0, "only if it has not reached the service");
+}
+
+#[test]
 fn it_says_what_the_store_sustains() {
     // Ten keys a second for a day and a tenth, with responses of 1 KiB and their headers.
     const BYTES: u64 = 11 * 24 * 60 * 60 * 1280;

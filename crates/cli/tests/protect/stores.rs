@@ -42,7 +42,9 @@ fn it_logs_in_with_no_more_than_envoy_has() {
         &store,
         &format!("{store}\n  store_password_file: password"),
     );
-    folder.run("protect").expect(2, "password: ");
+    folder
+        .run("protect")
+        .expect(2, "write the password into that file");
     folder.0.put("password", "wrong");
     folder
         .run("protect")

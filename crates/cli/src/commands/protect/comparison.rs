@@ -19,9 +19,9 @@ pub fn compare(files: &Files, text: &str, allow: &[String]) -> Result<Comparison
         allow,
     };
 
-    // A comment allows a warning for good, and this one may be accepted only for one run.
-    let comment = format!("--allow {}", Code::ChangedStore);
-    let mut comparison = Comparison::new(baseline, &text.replace(&comment, ""), None)?;
+    // A comment would accept a change for good, and so hide each later one of its kind.
+    let without_comments = text.replace("--allow changed-", "");
+    let mut comparison = Comparison::new(baseline, &without_comments, None)?;
     comparison.treat_as_error(Code::ChangedStore);
 
     if let Some(finding) = output_under_another_name(files) {

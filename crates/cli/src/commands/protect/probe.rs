@@ -9,6 +9,7 @@ use idempotency_records::scan::Selection;
 use idempotency_records::session::LOGIN_ADVICE;
 use idempotency_records::store::Records;
 use idempotency_runner::Redis;
+use idempotency_transport::read_password;
 
 use crate::capacity::Server;
 use crate::exit::Failure;
@@ -71,6 +72,14 @@ impl<'a> Probe<'a> {
 
     /// Fails unless the store answers, and accepts the login.
     pub fn ask(&mut self, config: &Config) -> Result<(), Failure> {
+        if let Some(file) = &self.section.store.password_file {
+            read_password(&self.section.path(file)).map_err(|error| {
+                Failure::usage(format!(
+                    "envoy.store_password_file: {error}\n  -> write the password into that file. If only other machines have it, pass --offline"
+                ))
+            })?;
+        }
+
         match &self.store {
             Store::Unnamed => {}
             Store::Redis(redis) if self.section.store.is_reached_directly() => {

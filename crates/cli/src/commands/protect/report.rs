@@ -165,7 +165,7 @@ impl Report<'_> {
 
     fn step_for_envoy(&self) -> String {
         if self.files.last.is_some() {
-            return "next: drain and restart each Envoy, one at a time".to_owned();
+            return "next: restart one Envoy after the other, each after `idempotency drain URL --stop`".to_owned();
         }
 
         let section = self.section;
