@@ -40,7 +40,6 @@ pub struct Args {
     ///
     /// Only --dry-run can do without it, in the folder of `protect`, so that nobody closes a port by
     /// accident.
-    #[arg(required_unless_present = "dry_run")]
     url: Option<String>,
     /// How long to wait for connections to close, and then again for running requests.
     ///
@@ -70,7 +69,12 @@ pub struct Args {
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let url = match &args.url {
         Some(url) => url.clone(),
-        None => LastOutput::in_this_folder("URL", output)?.admin()?,
+        None if args.dry_run => LastOutput::in_this_folder("URL", output)?.admin()?,
+        None => {
+            return Err(Failure::usage(
+                "<URL> is missing: a drain closes Envoy's port, so name its admin interface, such as http://127.0.0.1:9901",
+            ));
+        }
     };
     let address = Address::parse(&url).map_err(Failure::usage)?;
     let options = Options {

@@ -164,10 +164,6 @@ impl Report<'_> {
     }
 
     fn step_for_envoy(&self) -> String {
-        if self.files.last.is_some() {
-            return "next: restart one Envoy after the other, each after `idempotency drain URL --stop`".to_owned();
-        }
-
         let section = self.section;
         let output = shlex::try_quote(&section.output).unwrap_or_default();
         let place = if section.folder == Path::new("") {
@@ -175,6 +171,18 @@ impl Report<'_> {
         } else {
             format!(", in {}", section.folder.display())
         };
-        format!("next{place}: envoy -c {output} --disable-hot-restart --drain-strategy immediate")
+        let start = format!(
+            "next{place}: envoy -c {output} --disable-hot-restart --drain-strategy immediate"
+        );
+
+        if self.files.last.is_none() {
+            return start;
+        }
+        let admin = section
+            .admin
+            .map_or("URL".to_owned(), |address| format!("http://{address}"));
+        format!(
+            "next, for one running Envoy after the other: idempotency drain {admin} --stop\n{start}"
+        )
     }
 }
