@@ -2,11 +2,12 @@
 //!
 //! Once any part of the request has gone on, a stream that closes leaves the outcome unknown.
 
+use std::rc::Rc;
+
 use super::lease::{Handover, Lease};
 use super::reading::reserve_chunk;
 use super::replying::Rejection;
 use super::request::Request;
-use super::saving::Delivery;
 use super::{ATTEMPT_HEADER, Effect, State, StepContext, Warning};
 use crate::clock::Timestamp;
 use crate::http::retry_guard::MAX_RETRIES_HEADER;
@@ -137,18 +138,13 @@ impl Forwarded {
         );
         cx.count(counter);
 
-        let mut saving = self
-            .lease
-            .end(Outcome::NotSent, None, Delivery::NoClient, cx);
-        cx.log_with_key(
-            &log_outcome,
-            &saving.rule,
-            saving.claim.attempt,
-            &saving.claim.key,
-        );
+        let claim = self.lease.claim;
+        let rule = Rc::clone(&self.lease.rule);
+        let write = self.lease.send_final_write(Outcome::NotSent, None, cx);
+        // The refusal takes the place of the release in the log.
+        cx.log_with_key(&log_outcome, &rule, claim.attempt, &claim.key);
 
-        saving.delivery = Delivery::Before(cx.send_keeping_head(reply));
-        State::Saving(Box::new(saving))
+        write.refuse_at_once(reply, cx)
     }
 
     /// Aborts a request whose body is not the one that was hashed, so that the upstream doesn't get
@@ -162,11 +158,11 @@ impl Forwarded {
     /// Ends a request of which the upstream may have a part, so the outcome is unknown.
     fn abort(self, reason: Reason, cx: &mut StepContext<'_>) -> State {
         let reply = self.lease.refusal(Problem::NoAnswer { reason }, cx);
-        let mut saving = self
+        let write = self
             .lease
-            .end(Outcome::Failed(reason), None, Delivery::NoClient, cx);
-        saving.delivery = Delivery::Before(cx.send_keeping_head(reply));
-        State::Saving(Box::new(saving))
+            .send_final_write(Outcome::Failed(reason), None, cx);
+
+        write.refuse_at_once(reply, cx)
     }
 
     /// Ends the claim of a stream that has closed without a response, or hands it over to the next

@@ -277,6 +277,13 @@ fn completion_write(
 }
 
 impl FinalWrite {
+    /// Sends the filter's refusal of an inline request, without waiting for the write.
+    pub fn refuse_at_once(self, refusal: LocalReply, cx: &mut StepContext<'_>) -> State {
+        let delivery = Delivery::Before(cx.send_keeping_head(refusal));
+
+        State::Saving(Box::new(self.into_saving(delivery, None)))
+    }
+
     /// Takes over the memory of a detached execution, and sends its `reply` now or after the write,
     /// as the rule's `commit` says. `reply` is `None` if no client waits.
     pub fn deliver_detached(
