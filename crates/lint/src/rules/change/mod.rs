@@ -2,33 +2,17 @@
 //! `validate --against`.
 
 pub mod against;
-mod authorization;
-mod browsers;
-mod chains;
 mod choice;
 mod deployment;
-mod filter_steps;
-mod front;
-mod inputs;
 mod key;
 mod key_age;
 mod listener;
-mod mutations;
-mod needs;
 mod protect;
 mod route_choices;
-mod route_inputs;
 mod route_moves;
-mod route_settings;
 mod rule;
-mod settings;
-mod sources;
-mod step;
-mod steps;
 mod store;
 mod succession;
-mod token_providers;
-mod tokens;
 
 use std::time::Duration;
 

@@ -12,7 +12,7 @@ use idempotency_manifest::{Filter, Host, InputError, Manifest, Set, Span};
 use idempotency_model::envoy::{ConnectionManager, HttpFilter, Site};
 
 use self::chain_moves::ChainPlace;
-use super::chains::Chains;
+use super::listener::chains::Chains;
 use super::{Change, Deployment, Kind, Version, listener, route_choices};
 use crate::codes::Code;
 use crate::report::{Finding, Report, Severity};

@@ -1,5 +1,22 @@
 //! Compares the listener around a filter: what it does to retries without any change of the rules.
 
+mod authorization;
+mod browsers;
+pub mod chains;
+mod filter_steps;
+mod front;
+mod inputs;
+mod mutations;
+mod needs;
+mod route_inputs;
+mod route_settings;
+mod settings;
+mod sources;
+mod step;
+mod steps;
+mod token_providers;
+mod tokens;
+
 use std::collections::BTreeMap;
 
 use idempotency::config::{Mode, Rule};
@@ -11,7 +28,6 @@ use idempotency_model::paths::route_table;
 use serde_json::{Value, json};
 
 use super::rule::price_of_inline;
-use super::{browsers, inputs};
 use crate::codes::Code;
 use crate::report::Report;
 

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use idempotency_manifest::{Manifest, Node};
 use idempotency_model::envoy::{ConnectionManager, Site, find_all, is_cors_policy};
 
-use super::rule::key_headers;
 use crate::codes::Code;
 use crate::report::Report;
+use crate::rules::change::rule::key_headers;
 
 /// Warns if a CORS policy of `manager` refuses the header of a key, which all of the old one allow.
 pub fn compare(

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use envoy_config::scope_parts;
 use idempotency::config::{AuthorityPart, Config, HostPattern, KeyPart, Rule, ScopePart};
 
-use super::key;
 use crate::codes::Code;
+use crate::rules::change::key;
 
 /// The host with its port.
 pub const AUTHORITY: &str = ":authority";

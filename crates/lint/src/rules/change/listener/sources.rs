@@ -20,8 +20,8 @@ use super::route_settings::RouteSettings;
 use super::settings::{items, may_be_on, text};
 use super::steps::{early_mutations, listed_mutations};
 use super::tokens::{Caller, Reader};
-use super::{describe_life, pause_advice, record_life};
 use crate::report::{Finding, Report, Severity};
+use crate::rules::change::{describe_life, pause_advice, record_life};
 
 /// How many headers the trace of one header may read. Formats can double that with each mutation.
 const MAX_READS: usize = 100;

@@ -10,11 +10,12 @@ use idempotency_model::envoy::Site;
 
 use super::front::Front;
 use super::needs::{Dependence, Input};
+use super::sources;
 use super::step::Step;
 use super::steps;
-use super::{describe_life, pause_advice, record_life, sources};
 use crate::codes::Code;
 use crate::report::{Finding, Report, Severity};
+use crate::rules::change::{describe_life, pause_advice, record_life};
 
 /// A switch of the connection manager that is known to rewrite some URLs.
 struct Rewrite {

@@ -7,10 +7,10 @@ use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table;
 use serde_json::json;
 
-use super::choice::choice;
 use super::front::Front;
 use super::needs::{AUTHORITY, CLAIMS, Dependence, Needs, PATH, STATE};
 use super::step::Step;
+use crate::rules::change::choice::choice;
 
 /// The conditions of a route besides its headers, each with the parts that it reads.
 const CONDITIONS: [(&str, &[&str]); 4] = [
