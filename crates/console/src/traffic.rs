@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use idempotency_admin::prometheus::{Sample, samples};
 use idempotency_records::clock;
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -167,7 +168,10 @@ impl Samples {
 /// Sums the filter's counters in the text of `/stats`, for each of `LINES`. Returns `None` if it
 /// has none, of either the Wasm or the native module.
 fn counts(stats: &str) -> Option<Counts> {
-    let counters: Vec<(&str, u64)> = stats.lines().filter_map(parse_counter).collect();
+    let counters: Vec<(&str, u64)> = samples(stats)
+        .into_iter()
+        .filter_map(as_own_counter)
+        .collect();
     if counters.is_empty() {
         return None;
     }
@@ -175,12 +179,11 @@ fn counts(stats: &str) -> Option<Counts> {
 }
 
 /// The name, without its prefixes, and the value of one of the filter's counters.
-fn parse_counter(line: &str) -> Option<(&str, u64)> {
-    let (name, value) = line.split_once(": ")?;
+fn as_own_counter(Sample { name, value }: Sample<'_>) -> Option<(&str, u64)> {
     let name = ["wasmcustom.", "dynamicmodulescustom."]
         .iter()
         .find_map(|build| name.strip_prefix(build))?;
-    Some((name.strip_prefix("idempotency.")?, value.parse().ok()?))
+    Some((name.strip_prefix("idempotency.")?, value))
 }
 
 /// The sum of the counters that `parts` name, as in [`LINES`].
