@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use idempotency_manifest::limits::{self, Limit, MAX_VALUES};
-use idempotency_records::store::Records;
 
 use super::name::RecordName;
 use super::row::{self, GivenName, LOGGED_DIGITS, Unreadable};
 use super::scan;
-use super::source::Source;
+use super::source::{Lookup, Source};
 use crate::exit::Failure;
 use crate::output::Output;
 
@@ -26,12 +25,12 @@ pub struct Batch {
 /// fits no record is kept, and gets its warning when it is read.
 pub fn read(text: &str, source: &Source, output: &Output) -> Result<Batch, Failure> {
     let key_prefix = source.key_prefix();
-    let mut records = None;
+    let mut lookup = source.lookup();
     let mut names = Vec::new();
     let mut skipped = 0;
     for (index, line) in lines(text)?.enumerate() {
         let number = index + 1;
-        match read_line(line, source, &mut records)? {
+        match read_line(line, source, &mut lookup)? {
             Ok(own) => names.extend(own),
             Err(Unreadable::NoName) => {
                 output.warn(&format!(
@@ -61,9 +60,7 @@ pub fn read(text: &str, source: &Source, output: &Output) -> Result<Batch, Failu
     for name in names {
         match name {
             GivenName::Whole(name) => whole.push(RecordName(name)),
-            GivenName::Digits(digits) => {
-                whole.extend(source.name_of_bare_digits(&digits, &mut records)?)
-            }
+            GivenName::Digits(digits) => whole.extend(lookup.name_of_bare_digits(&digits)?),
             GivenName::ShortId(digits) => {
                 let matches = completions.get(&[key_prefix, &digits].concat());
                 match matches.map(Vec::as_slice) {
@@ -114,12 +111,12 @@ fn lines(text: &str) -> Result<impl Iterator<Item = &str>, Failure> {
 fn read_line(
     line: &str,
     source: &Source,
-    records: &mut Option<Box<dyn Records>>,
+    lookup: &mut Lookup<'_>,
 ) -> Result<Result<Vec<GivenName>, Unreadable>, Failure> {
     let names = row::names(line, source.key_prefix());
     if names.is_err() {
         for (key, prefix) in row::keys_of_other_prefixes(line) {
-            if source.has_record(key, records)? {
+            if lookup.has_record(key)? {
                 return Ok(row::names(line, prefix));
             }
         }

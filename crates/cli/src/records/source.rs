@@ -55,6 +55,12 @@ pub struct Source {
     pub unapplied: Option<String>,
 }
 
+/// Asks a store about names. It connects only once that is needed.
+pub struct Lookup<'s> {
+    source: &'s Source,
+    records: Option<Box<dyn Records>>,
+}
+
 /// A configuration whose records are outside Envoy.
 pub struct Rules {
     pub path: PathBuf,
@@ -225,37 +231,11 @@ impl Source {
         )
     }
 
-    /// Adds the `key_prefix` to the 64 digits of a record. Returns `None` for any other text.
-    /// If it needs the store, it opens it into `records`, which further calls reuse.
-    pub fn name_of_bare_digits(
-        &self,
-        text: &str,
-        records: &mut Option<Box<dyn Records>>,
-    ) -> Result<Option<RecordName>, Failure> {
-        let Some(digits) = bare_digits(text) else {
-            return Ok(None);
-        };
-
-        // Without a configuration, the digits may be a whole name under an empty `key_prefix`.
-        if self.rules.is_none() && self.has_record(&digits, records)? {
-            return Ok(Some(RecordName(digits)));
+    pub fn lookup(&self) -> Lookup<'_> {
+        Lookup {
+            source: self,
+            records: None,
         }
-
-        Ok(Some(RecordName::new(self.key_prefix(), &digits)))
-    }
-
-    /// Whether the store has this key. It opens the store into `records`, which further calls
-    /// reuse.
-    pub fn has_record(
-        &self,
-        key: &str,
-        records: &mut Option<Box<dyn Records>>,
-    ) -> Result<bool, Failure> {
-        let records = match records {
-            Some(records) => records,
-            None => records.insert(self.open()?),
-        };
-        Ok(records.read(key)?.is_some())
     }
 
     /// Says on standard error which server or file has the records.
@@ -275,6 +255,31 @@ impl Source {
         self.rules
             .as_ref()
             .map_or(DEFAULT_KEY_PREFIX, |rules| &rules.redis.key_prefix)
+    }
+}
+
+impl Lookup<'_> {
+    /// Adds the `key_prefix` to the 64 digits of a record. Returns `None` for any other text.
+    pub fn name_of_bare_digits(&mut self, text: &str) -> Result<Option<RecordName>, Failure> {
+        let Some(digits) = bare_digits(text) else {
+            return Ok(None);
+        };
+
+        // Without a configuration, the digits may be a whole name under an empty `key_prefix`.
+        if self.source.rules.is_none() && self.has_record(&digits)? {
+            return Ok(Some(RecordName(digits)));
+        }
+
+        Ok(Some(RecordName::new(self.source.key_prefix(), &digits)))
+    }
+
+    pub fn has_record(&mut self, key: &str) -> Result<bool, Failure> {
+        let records = match &mut self.records {
+            Some(records) => records,
+            None => self.records.insert(self.source.open()?),
+        };
+
+        Ok(records.read(key)?.is_some())
     }
 }
 

@@ -143,38 +143,11 @@ impl Args {
     /// Returns the name of the selected record. This queries the store only to complete a name.
     pub fn record_name(&self, source: &Source) -> Result<RecordName, Failure> {
         let settings = self.settings(source)?;
-        let Some(text) = self.given_name() else {
-            return self.derive_name(settings);
-        };
 
-        let names = row::names(text, source.key_prefix());
-        let digits = match names.as_deref() {
-            Ok([GivenName::Whole(name)]) => return Ok(RecordName(name.clone())),
-            Ok([GivenName::Digits(digits) | GivenName::ShortId(digits)]) => digits,
-            Ok([_, _, ..]) => {
-                return Err(Failure::usage(
-                    "this names several records: give one, or pass - and name them on standard input",
-                ));
-            }
-            Ok([]) | Err(_) => text,
-        };
-
-        if let Some(whole) = complete_short_id(digits, source)? {
-            return Ok(whole);
+        match self.given_name() {
+            Some(text) => read_name(text, source),
+            None => self.derive_name(settings),
         }
-        if let Some(whole) = source.name_of_bare_digits(digits, &mut None)? {
-            return Ok(whole);
-        }
-
-        if let Some(settings) = &settings
-            && !text.starts_with(&settings.redis.key_prefix)
-        {
-            return Err(Failure::usage(format!(
-                "the record's name does not begin with the configuration's key_prefix {:?}. {HINT}",
-                settings.redis.key_prefix
-            )));
-        }
-        Ok(RecordName(text.to_owned()))
     }
 
     /// Derives the name from the rule, `--scope` and `--key`.
@@ -296,6 +269,47 @@ fn read_scope_file(path: &str) -> Result<Vec<u8>, Failure> {
         value.pop();
     }
     Ok(value)
+}
+
+/// Reads a name as a user has typed or pasted it: alone, or inside a line of a log or a table.
+fn read_name(text: &str, source: &Source) -> Result<RecordName, Failure> {
+    let names = row::names(text, source.key_prefix());
+    let digits = match names.as_deref() {
+        Ok([GivenName::Whole(name)]) => return Ok(RecordName(name.clone())),
+        Ok([GivenName::Digits(digits) | GivenName::ShortId(digits)]) => digits,
+        Ok([_, _, ..]) => {
+            return Err(Failure::usage(
+                "this names several records: give one, or pass - and name them on standard input",
+            ));
+        }
+        // An ID that is too short to be recognised in a line counts if it stands alone.
+        Ok([]) | Err(_) => text,
+    };
+
+    match complete_digits(digits, source)? {
+        Some(whole) => Ok(whole),
+        None => take_as_whole_name(text, source),
+    }
+}
+
+/// Makes a name of a record's digits, or of their beginning. `None` for any other text.
+fn complete_digits(digits: &str, source: &Source) -> Result<Option<RecordName>, Failure> {
+    match complete_short_id(digits, source)? {
+        Some(whole) => Ok(Some(whole)),
+        None => source.lookup().name_of_bare_digits(digits),
+    }
+}
+
+/// Without a configuration, the text may be a name under any `key_prefix`.
+fn take_as_whole_name(text: &str, source: &Source) -> Result<RecordName, Failure> {
+    let prefix = source.key_prefix();
+    if source.rules.is_some() && !text.starts_with(prefix) {
+        return Err(Failure::usage(format!(
+            "the record's name does not begin with the configuration's key_prefix {prefix:?}. {HINT}"
+        )));
+    }
+
+    Ok(RecordName(text.to_owned()))
 }
 
 /// Finds the record whose name begins with these digits; `None` if they are not shortened.
