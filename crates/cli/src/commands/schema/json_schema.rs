@@ -51,13 +51,7 @@ pub fn schema() -> Value {
 /// Builds the schema of the field `run`, with the help texts of the flags as descriptions.
 fn run_section() -> Value {
     let command = Cli::command();
-    let mut properties = Map::new();
-    for (name, comment) in RunSection::names() {
-        let description = flag_help(&command, name).unwrap_or_else(|| comment.to_owned());
-        let schema = json!({ "description": description });
-        properties.insert(name.to_owned(), schema.clone());
-        properties.insert(camel_case(name), schema);
-    }
+    let properties = section_properties(RunSection::names(), |name| flag_help(&command, name));
 
     json!({
         "description": "The options of `idempotency run`, by the names of its flags. The filter doesn't get them.",
@@ -68,20 +62,29 @@ fn run_section() -> Value {
 }
 
 fn envoy_section() -> Value {
+    json!({
+        "description": "The settings of `idempotency protect`. The filter doesn't get them.",
+        "type": "object",
+        "properties": section_properties(EnvoySection::names(), |_| None),
+        "required": ["file", "store"],
+        "additionalProperties": false,
+    })
+}
+
+/// Lists each name in both spellings, described by its `help` or else by its comment.
+fn section_properties(
+    names: Vec<(&str, &str)>,
+    help: impl Fn(&str) -> Option<String>,
+) -> Map<String, Value> {
     let mut properties = Map::new();
-    for (name, description) in EnvoySection::names() {
+
+    for (name, comment) in names {
+        let description = help(name).unwrap_or_else(|| comment.to_owned());
         let schema = json!({ "description": description });
         properties.insert(name.to_owned(), schema.clone());
         properties.insert(camel_case(name), schema);
     }
-
-    json!({
-        "description": "The settings of `idempotency protect`. The filter doesn't get them.",
-        "type": "object",
-        "properties": properties,
-        "required": ["file", "store"],
-        "additionalProperties": false,
-    })
+    properties
 }
 
 /// The help text of a flag of `run`.
