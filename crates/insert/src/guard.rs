@@ -16,7 +16,8 @@ const ROUTER_TYPE: &str = "type.googleapis.com/envoy.extensions.filters.http.rou
 /// Adds the guard to the router of a listener for clients, and in front of the router the filters
 /// that tell the idempotency filter how the attempts ended.
 pub fn add(manager: &mut Part) -> Result<(), EditError> {
-    if let Some(router) = manager.list_mut(FILTERS).pop() {
+    let mut filters = manager.list_mut(FILTERS);
+    if let Some(router) = filters.last_mut() {
         add_to_router(router, RetryGuard::IN_ROUTER.map(gated))?;
     }
 

@@ -269,22 +269,56 @@ impl Trie {
     }
 }
 
+/// What a byte of a key or of an edge stands for. No host or path has the bytes of the wildcards.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Symbol {
+    AllHosts,
+    RestOfSegment,
+    RestOfPath,
+    Literal(u8),
+}
+
+impl From<u8> for Symbol {
+    fn from(byte: u8) -> Self {
+        match byte {
+            ALL_HOSTS => Self::AllHosts,
+            SEGMENT => Self::RestOfSegment,
+            REST => Self::RestOfPath,
+            _ => Self::Literal(byte),
+        }
+    }
+}
+
 /// What is left of a search key beyond an edge of the trie; `None` if the key can't take that edge.
 fn follow_edge(edge: u8, key: &[u8]) -> Option<&[u8]> {
-    match (edge, key) {
-        (REST, _) => Some(&[]),
-        (ALL_HOSTS, [ALL_HOSTS, rest @ ..]) => Some(rest),
-        (ALL_HOSTS, _) | (_, [] | [ALL_HOSTS, ..]) | (b'/', [SEGMENT, ..]) => None,
-        // A wildcard in the key takes the edge, and may take more.
-        (_, [REST] | [SEGMENT, ..]) => Some(key),
-        // A wildcard on the edge takes the rest of the key's segment.
-        (SEGMENT, _) => {
-            let end = key.iter().position(|byte| matches!(*byte, b'/' | REST));
-            Some(end.and_then(|end| key.get(end..)).unwrap_or_default())
-        }
-        (_, [first, rest @ ..]) if *first == edge => Some(rest),
-        _ => None,
+    use Symbol::{AllHosts, Literal, RestOfPath, RestOfSegment};
+
+    let edge = Symbol::from(edge);
+    if edge == RestOfPath {
+        return Some(&[]);
     }
+    let (first, rest) = key.split_first()?;
+
+    match (edge, Symbol::from(*first)) {
+        // Each entry has a branch of its own for the searches that take any host.
+        (AllHosts, AllHosts) => Some(rest),
+        (AllHosts, _) | (_, AllHosts) => None,
+
+        // A wildcard in the key takes the edge, and may take more. That of a segment ends at a slash.
+        (Literal(b'/'), RestOfSegment) => None,
+        (_, RestOfSegment) => Some(key),
+        (_, RestOfPath) if rest.is_empty() => Some(key),
+
+        (RestOfSegment, _) => Some(after_segment(key)),
+        (_, symbol) => (symbol == edge).then_some(rest),
+    }
+}
+
+/// The key from the end of its first segment on.
+fn after_segment(key: &[u8]) -> &[u8] {
+    let end = key.iter().position(|byte| matches!(*byte, b'/' | REST));
+
+    end.and_then(|end| key.get(end..)).unwrap_or_default()
 }
 
 /// One key for each host and outline of a search.

@@ -6,7 +6,7 @@ use idempotency_manifest::Filter;
 use crate::codes::Code;
 use crate::report::Report;
 
-const LARGEST_HASH_BYTES: u64 = 1 << 20;
+const MAX_HASH_BYTES: u64 = 1 << 20;
 
 pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
     let Some(redis) = config.redis() else {
@@ -17,9 +17,9 @@ pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
     }
 
     let mut rules = config.rules.iter().enumerate();
-    let Some((index, rule)) = rules.find(|(_, rule)| {
-        rule.mode != Mode::Off && rule.max_response_body_bytes > LARGEST_HASH_BYTES
-    }) else {
+    let Some((index, rule)) = rules
+        .find(|(_, rule)| rule.mode != Mode::Off && rule.max_response_body_bytes > MAX_HASH_BYTES)
+    else {
         return;
     };
 

@@ -228,39 +228,57 @@ impl<'m> Mapping<'m> {
     /// Lists the clients' paths that may become those of the rule.
     fn client_paths(&self, rule: &Rule, all: &[Self]) -> Vec<Paths> {
         let target = Paths::from_rule(rule);
-        let keeps_rest = matches!(self.rewrite, Rewrite::Prefix(_));
 
+        // The rule covers the path that the rewrite writes.
         if target.has(&self.to) {
-            let is_prefix = self.from.is_prefix && (target.is_prefix || !keeps_rest);
+            // A longer path stays covered if the rule is for a prefix, or the rewrite drops its rest.
+            let is_prefix = self.from.is_prefix && (target.is_prefix || !self.keeps_rest());
             return vec![Paths {
                 is_prefix,
                 ..self.from.clone()
             }];
         }
 
-        let Some(rest) = target.text.strip_prefix(&self.to) else {
-            return Vec::new();
-        };
-        if matches!(self.rewrite, Rewrite::Full(_))
-            || (self.is_by_segments && !rest.starts_with('/'))
-            || self.is_only_for_clients(&target, all)
-        {
-            return Vec::new();
+        // Or it covers a path below that one, whose rest must come from the client.
+        match self.rest_of(&target) {
+            Some(rest) if !self.is_only_for_clients(&target, all) => {
+                self.paths_with_rest(rest, target.is_prefix)
+            }
+            Some(_) | None => Vec::new(),
         }
-        if !keeps_rest {
+    }
+
+    /// What must follow the rewritten beginning to make `target`; `None` if nothing can.
+    fn rest_of<'t>(&self, target: &'t Paths) -> Option<&'t str> {
+        let rest = target.text.strip_prefix(&self.to)?;
+        let replaces_whole_path = matches!(self.rewrite, Rewrite::Full(_));
+        let splits_segment = self.is_by_segments && !rest.starts_with('/');
+
+        (!replaces_whole_path && !splits_segment).then_some(rest)
+    }
+
+    /// The clients' paths that are rewritten to ones with this rest.
+    fn paths_with_rest(&self, rest: &str, is_prefix: bool) -> Vec<Paths> {
+        // What a regex makes of a path is not known, so any path of the route may become it.
+        if !self.keeps_rest() {
             return vec![self.from.clone()];
         }
 
         let joined = |separator: &str| Paths {
             text: format!("{}{separator}{rest}", self.from.text),
-            is_prefix: target.is_prefix,
+            is_prefix,
         };
         // Istio joins the texts as they are, and a service may take two slashes for one.
         if self.to.ends_with('/') && !self.from.text.ends_with('/') {
-            return vec![joined("/"), joined("")];
+            vec![joined("/"), joined("")]
+        } else {
+            vec![joined("")]
         }
+    }
 
-        vec![joined("")]
+    /// Whether the rewrite replaces only the beginning of a path.
+    const fn keeps_rest(&self) -> bool {
+        matches!(self.rewrite, Rewrite::Prefix(_))
     }
 
     /// Whether a route takes a rule's path away before it reaches this one's backend. If `/api` is
