@@ -28,6 +28,7 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
     let ran = |key: &str, path: &str| {
         origin.executions(|seen| seen.key() == Some(key.as_bytes()) && seen.path == path)
     };
+
     let mut expected_handovers = 0;
     for (status, path, target) in [
         (302, "/from302", "/to302"),
@@ -45,11 +46,13 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
             if status == 303 && body.is_empty() && envoy::binary_version() < [1, 38, 3] {
                 continue;
             }
+
             let what = format!("{status} {path} {proto:?} {body:?}");
             let barrier = origin.hold(target);
             let key = unique_key();
             let request = Request::post(path).key(&key).body(body);
             let running = begin(&envoy, proto, &request).await;
+
             // The claim blocks duplicates, but not its own second pass.
             barrier.wait_arrived(1, PATIENCE).await;
             for duplicate in burst(envoy.addr(), proto, vec![request.clone(); 2]).await {
@@ -61,6 +64,7 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
                 );
             }
             assert_eq!(envoy.metric("in_flight").await, 1, "{what}");
+
             barrier.open();
             let answer = running.finish().await.unwrap();
             let replay = ask(&envoy, proto, &request).await;
@@ -69,6 +73,7 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
                 "{what}: {answer:?}, then {replay:?}"
             );
             assert_eq!((ran(&key, path), ran(&key, target)), (1, 1), "{what}");
+
             let seen = origin.requests().pop().expect("the second pass");
             assert_eq!(seen.path, target, "{what}");
             assert_eq!(
@@ -79,6 +84,7 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
             if status != 303 {
                 assert_eq!(seen.body, body.as_bytes(), "{what}");
             }
+
             expected_handovers += 1;
             assert_eq!(
                 envoy.metric("handed_over").await,
@@ -87,6 +93,7 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
             );
         }
     }
+
     assert_eq!(envoy.metric("in_flight").await, 0);
     assert_eq!(envoy.metric("executed").await, expected_handovers);
     assert_eq!(envoy.metric("retained.redirected").await, 0);
@@ -110,6 +117,7 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
         .filters_after(vec![second.to_json()]);
     let (envoy, origin) = builder.with_origin().await;
     origin.respond("/fails", Reply::status(500));
+
     for (proto, round) in Protocol::BOTH.into_iter().zip(1..) {
         let barrier = origin.hold("/held");
         let key = unique_key();
@@ -121,10 +129,12 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
         };
         let send =
             async |path: &str, account: &str| ask(&envoy, proto, &request(path, account)).await;
+
         let running = begin(&envoy, proto, &request("/held", "alice")).await;
         barrier.wait_arrived(1, PATIENCE).await;
         let by_the_outer = send("/held", "alice").await;
         assert_eq!(by_the_outer.problem_type().as_deref(), Some("in-flight"));
+
         // The outer filter has a claim for bob, the inner one refuses: twice, so nothing was stored.
         for _ in 0..2 {
             let by_the_inner = send("/held", "bob").await;
@@ -139,6 +149,7 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
             );
         }
         assert_eq!(envoy.metric("released.not_sent").await, 5 * round - 3);
+
         barrier.open();
         let first = running.finish().await.unwrap();
         assert_eq!(first.status, 200);
@@ -161,6 +172,7 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
         assert_eq!(origin.executions_of(&key), 1);
         assert_eq!(envoy.metric("released.not_sent").await, 5 * round);
     }
+
     envoy
         .wait_access_log(
             |line| line.starts_with("409 idempotency_in_flight"),
@@ -221,6 +233,7 @@ async fn a_second_hop_that_sees_the_same_key_runs_it_once() {
                 );
             }
             assert_eq!(outer.metric("released.status").await, 2 * round, "{what}");
+
             let (_, request, first) = running.finish().await;
             // The inner hop's mark is not part of the record.
             for replayed_by_outer in [2 * round - 1, 2 * round] {

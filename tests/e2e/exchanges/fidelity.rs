@@ -64,6 +64,7 @@ fn assert_replay(response: &Response, what: &str) {
         [b""; 0],
         "{what}: {response:?}"
     );
+
     let length = response.body.len().to_string();
     match response.header_lines("content-length").as_slice() {
         [] => assert!(response.body.is_empty(), "{what}: {response:?}"),
@@ -87,12 +88,14 @@ async fn first_and_replay(
     let what = format!("{path} {proto:?}");
     let request = Request::post(path).key(key).body("amount=1");
     let mut client = Client::connect(envoy, proto).await;
+
     let first = client.send(&request).await.expect(&what);
     assert_eq!(
         first.header("idempotent-replayed"),
         None,
         "{what}: {first:?}"
     );
+
     let replay = client.send(&request).await.expect(&what);
     assert_replay(&replay, &what);
     assert_eq!(replay.status, first.status, "{what}: {replay:?}");
@@ -107,6 +110,7 @@ async fn first_and_replay(
         kept_lines(&first, proto),
         "{what}"
     );
+
     // The connection is still usable.
     let after = client
         .send(&Request::post("/after").key(unique_key()).body("b"))
@@ -155,6 +159,7 @@ async fn bodies_are_replayed_byte_for_byte() {
         ("crlf", b"\r\n\r\nHTTP/1.1 200 OK\r\n\r\n".to_vec()),
         ("empty", vec![]),
     ];
+
     let origin = Origin::start().await;
     for upstream in UPSTREAMS {
         for (name, body) in &bodies {
@@ -173,10 +178,12 @@ async fn bodies_are_replayed_byte_for_byte() {
             );
         }
     }
+
     let rule = plugin_with(json!({"max_response_body_bytes": 1 << 20}));
     let envoy = both_upstreams(Envoy::builder().plugin(rule), origin.addr())
         .start()
         .await;
+
     for proto in Protocol::BOTH {
         for upstream in UPSTREAMS {
             for framing in ["length", "stream"] {
@@ -184,6 +191,7 @@ async fn bodies_are_replayed_byte_for_byte() {
                     let key = unique_key();
                     let path = format!("{upstream}{framing}/{name}");
                     let (first, _) = first_and_replay(envoy.addr(), proto, &path, &key).await;
+
                     assert!(
                         first.body == *body,
                         "{path} {proto:?}: {} bytes",
@@ -195,6 +203,7 @@ async fn bodies_are_replayed_byte_for_byte() {
             }
         }
     }
+
     assert_eq!(envoy.metric("tombstones").await, 0);
     envoy.assert_sound().await;
 }
@@ -246,12 +255,14 @@ async fn heads_are_replayed_line_by_line() {
     })
     .await;
     let envoy = Envoy::builder().origin_addr(origin.addr()).start().await;
+
     for proto in Protocol::BOTH {
         for (row, (sent, body)) in RAW.iter().enumerate() {
             let (what, key) = (format!("{sent:?} {proto:?}"), unique_key());
             let (first, replay) =
                 first_and_replay(envoy.addr(), proto, &format!("/{row}"), &key).await;
             assert_eq!(origin.executions_of(&key), 1, "{what}");
+
             let status: u16 = sent.rsplit("HTTP/1.1 ").next().unwrap()[..3]
                 .parse()
                 .unwrap();
@@ -271,6 +282,7 @@ async fn heads_are_replayed_line_by_line() {
                     "{what}: {response:?}"
                 );
             }
+
             if *sent == MANY_LINES {
                 assert_eq!(
                     replay.header_lines("link"),
@@ -293,6 +305,7 @@ async fn heads_are_replayed_line_by_line() {
             }
         }
     }
+
     assert_eq!(envoy.metric("tombstones").await, 0);
     envoy.assert_sound().await;
 }
@@ -312,11 +325,13 @@ async fn trailers_end_a_request_and_are_replayed_with_a_response() {
         .chunk("body")
         .trailer("x-sum", "1");
     origin.respond("/2/announced", announced);
+
     let builder = both_upstreams(Envoy::builder(), origin.addr());
     let envoy = builder
         .hcm_patch(json!({"http_protocol_options": {"enable_trailers": true}}))
         .start()
         .await;
+
     for proto in Protocol::BOTH {
         for (path, status, body) in [
             ("/2/trailers", 201, "body"),
@@ -339,6 +354,7 @@ async fn trailers_end_a_request_and_are_replayed_with_a_response() {
                     "{path} {proto:?}"
                 );
             }
+
             let replay = ask(&envoy, proto, &request).await;
             if body.is_empty() {
                 // Envoy loses trailers that follow no body.
@@ -369,6 +385,7 @@ async fn trailers_end_a_request_and_are_replayed_with_a_response() {
             }
             assert_eq!(origin.executions_of(&key), 1, "{path} {proto:?}");
         }
+
         // Request trailers: the claim is made at their end, with and without a body before them.
         for body in ["amount=1", ""] {
             for upstream in UPSTREAMS {
@@ -379,6 +396,7 @@ async fn trailers_end_a_request_and_are_replayed_with_a_response() {
                     .body(body)
                     .chunked(&[3])
                     .trailer("x-check", "abc");
+
                 let first = ask(&envoy, proto, &request).await;
                 let replay = ask(&envoy, proto, &request).await;
                 assert_replay(&replay, &path);
@@ -388,6 +406,7 @@ async fn trailers_end_a_request_and_are_replayed_with_a_response() {
                     "{path} {proto:?}"
                 );
                 assert_eq!(origin.executions_of(&key), 1, "{path} {proto:?}");
+
                 let seen = origin
                     .requests()
                     .into_iter()
@@ -404,6 +423,7 @@ async fn trailers_end_a_request_and_are_replayed_with_a_response() {
             }
         }
     }
+
     assert_eq!(envoy.metric("not_kept_replies").await, 2);
     envoy.assert_sound().await;
 }
@@ -415,6 +435,7 @@ async fn a_slow_response_is_not_delayed() {
     let envoy = both_upstreams(Envoy::builder(), origin.addr())
         .start()
         .await;
+
     for proto in Protocol::BOTH {
         for upstream in UPSTREAMS {
             for with_length in [true, false] {
@@ -432,6 +453,7 @@ async fn a_slow_response_is_not_delayed() {
                     reply.no_content_length()
                 };
                 origin.respond(&path, reply);
+
                 let (key, request) = new_payment(&path);
                 let mut pending = begin(&envoy, proto, &request).await;
                 pending.head().await.unwrap();
@@ -445,11 +467,13 @@ async fn a_slow_response_is_not_delayed() {
                     barrier.wait_arrived(1, PATIENCE).await;
                     barrier.open();
                 }
+
                 assert_eq!(
                     pending.finish().await.unwrap().text(),
                     "onetwothree",
                     "{path}"
                 );
+
                 let replay = ask(&envoy, proto, &request).await;
                 assert_replay(&replay, &path);
                 assert_eq!(
@@ -460,6 +484,7 @@ async fn a_slow_response_is_not_delayed() {
             }
         }
     }
+
     envoy.assert_sound().await;
 }
 
@@ -480,6 +505,7 @@ async fn a_response_that_was_seen_whole_is_replayable_at_once() {
     let envoy = both_upstreams(Envoy::builder().workers(4), origin.addr())
         .start()
         .await;
+
     for round in 0..ROUNDS {
         let proto = Protocol::BOTH[round % 2];
         let path = format!(
@@ -488,6 +514,7 @@ async fn a_response_that_was_seen_whole_is_replayable_at_once() {
             ["length", "stream", "head"][round % 3]
         );
         let (key, request) = new_payment(&path);
+
         // Connect in advance, so that the retry follows immediately.
         let mut other = Client::connect(envoy.addr(), proto).await;
         let first = ask(&envoy, proto, &request).await;
@@ -499,6 +526,7 @@ async fn a_response_that_was_seen_whole_is_replayable_at_once() {
         );
         assert_eq!(origin.executions_of(&key), 1, "{path}");
     }
+
     assert!(envoy.workers_that_served().await >= 2);
     envoy.assert_sound().await;
 }
@@ -526,10 +554,12 @@ async fn a_compressor_in_front_works_on_replays_as_on_first_responses() {
         "/",
         Reply::ok(text.clone()).header("content-type", "text/plain"),
     );
+
     for proto in Protocol::BOTH {
         let (key, plain) = new_payment("/pay");
         let packed = plain.clone().header("accept-encoding", "gzip");
         let mut client = Client::connect(envoy.addr(), proto).await;
+
         let first = client.send(&packed).await.unwrap();
         let replay = client.send(&packed).await.unwrap();
         for response in [&first, &replay] {
@@ -545,11 +575,14 @@ async fn a_compressor_in_front_works_on_replays_as_on_first_responses() {
         }
         assert!(first.body == replay.body);
         assert_eq!(replay.header_lines("idempotent-replayed"), [b"true"]);
+
+        // A client that doesn't accept gzip gets the plain text from the same record.
         let replay = client.send(&plain).await.unwrap();
         assert_replay(&replay, "plain");
         assert!(replay.text() == text && replay.header("content-encoding").is_none());
         assert_eq!(origin.executions_of(&key), 1);
     }
+
     envoy.assert_sound().await;
 }
 
@@ -568,6 +601,7 @@ async fn a_wrong_content_length_over_http2_is_not_kept() {
     let envoy = both_upstreams(Envoy::builder(), origin.addr())
         .start()
         .await;
+
     for proto in Protocol::BOTH {
         for path in ["/2/long", "/2/short"] {
             let (key, request) = new_payment(path);
@@ -584,6 +618,7 @@ async fn a_wrong_content_length_over_http2_is_not_kept() {
             assert_eq!(origin.executions_of(&key), 1, "{path} {proto:?}");
         }
     }
+
     envoy.assert_sound().await;
 }
 
@@ -598,6 +633,7 @@ async fn a_replays_names_have_the_case_that_the_connection_manager_sets() {
             .origin_addr(origin.addr())
             .start()
             .await;
+
         let (key, request) = new_payment("/");
         for is_replay in [false, true] {
             let answer = ask(&envoy, Protocol::Http1, &request).await;
@@ -642,17 +678,20 @@ mod wasm_only {
             .main(|main| main.virtual_host = host)
             .with_origin()
             .await;
+
         origin.respond(
             "/",
             Reply::ok("hi")
                 .header("x-both", "upstream")
                 .header("cache-control", "public"),
         );
+
         for proto in Protocol::BOTH {
             let (key, request) = new_payment("/pay");
             let first = ask(&envoy, proto, &request.clone().header("x-cookie", "1")).await;
             let replay = ask(&envoy, proto, &request.clone().header("x-cookie", "2")).await;
             assert_replay(&replay, "route");
+
             for response in [&first, &replay] {
                 assert_eq!(response.header_lines("x-route"), [b"route"], "{response:?}");
                 assert_eq!(response.header_lines("x-host"), [b"host"], "{response:?}");
@@ -666,10 +705,12 @@ mod wasm_only {
             // This header is not stored, so the route adds a fresh value.
             assert_eq!(replay.header_lines("set-cookie"), [b"a=2"], "{replay:?}");
             assert_eq!(origin.executions_of(&key), 1);
+
             let mismatch = ask(&envoy, proto, &request.body("amount=2")).await;
             assert_eq!(mismatch.kind(), refusal(422, "mismatch"));
             assert_eq!(mismatch.header_lines("x-route"), [b"route"], "{mismatch:?}");
         }
+
         envoy.assert_sound().await;
     }
 }

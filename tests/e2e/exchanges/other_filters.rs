@@ -46,6 +46,7 @@ async fn a_request_rewritten_below_the_filter_keeps_the_record_of_its_claim() {
         .filters_after(vec![rewrite])
         .with_origin()
         .await;
+
     for proto in Protocol::BOTH {
         let what = format!("{proto:?}");
         let id = unique_key();
@@ -58,6 +59,7 @@ async fn a_request_rewritten_below_the_filter_keeps_the_record_of_its_claim() {
                 .body("amount=1")
         };
         let runs = || origin.executions(|seen| seen.path == format!("/internal/{id}?rewritten=1"));
+
         let first = ask(&envoy, proto, &request("alice")).await;
         assert!(first.ran(), "{what}: {first:?}");
         let seen = origin.requests().pop().unwrap();
@@ -73,12 +75,14 @@ async fn a_request_rewritten_below_the_filter_keeps_the_record_of_its_claim() {
             ),
             (None, None, None)
         );
+
         let replay = ask(&envoy, proto, &request("alice")).await;
         assert_eq!(
             (replay.is_replay(), &replay.body, runs()),
             (true, &first.body, 1),
             "{what}: {replay:?}"
         );
+
         // Requests that the rewrite makes equal remain distinct here.
         let mismatch = ask(&envoy, proto, &request("alice").body("amount=2")).await;
         assert_eq!(
@@ -86,9 +90,11 @@ async fn a_request_rewritten_below_the_filter_keeps_the_record_of_its_claim() {
             (refusal(422, "mismatch"), 1),
             "{what}"
         );
+
         let bob = ask(&envoy, proto, &request("bob")).await;
         assert_eq!((bob.ran(), runs()), (true, 2), "{what}: {bob:?}");
     }
+
     envoy.assert_sound().await;
 }
 
@@ -157,6 +163,7 @@ async fn a_verified_subject_is_one_caller_whatever_its_token() {
             .header("x-sub", "alice")
             .body("amount=1");
         let request = |token: &str| plain.clone().header("authorization", token);
+
         let alices = ask(&envoy, proto, &request(ALICE)).await;
         assert!(alices.ran(), "{what}: {alices:?}");
         let renewed = ask(&envoy, proto, &request(ALICE_ANEW)).await;
@@ -165,8 +172,10 @@ async fn a_verified_subject_is_one_caller_whatever_its_token() {
             (true, &alices.body),
             "{what}: {renewed:?}"
         );
+
         let bobs = ask(&envoy, proto, &request(BOB)).await;
         assert!(bobs.ran() && bobs.body != alices.body, "{what}: {bobs:?}");
+
         for forged in FORGED.map(&request).into_iter().chain([plain.clone()]) {
             let refused = ask(&envoy, proto, &forged).await;
             assert_eq!(
@@ -176,6 +185,7 @@ async fn a_verified_subject_is_one_caller_whatever_its_token() {
             );
             assert!(!refused.text().contains("execution"), "{what}: {refused:?}");
         }
+
         assert_eq!(origin.executions_of(&key), 2, "{what}");
     }
     envoy.assert_sound().await;
@@ -212,12 +222,14 @@ async fn a_claim_that_is_an_object_or_a_large_number_is_refused() {
     let plugin =
         plugin_with(json!({"scope": [{"jwt_claim": "account", "metadata_key": "payload"}]}));
     let (envoy, origin) = authenticating(plugin).with_origin().await;
+
     for (token, is_accepted) in ACCOUNTS {
         let key = unique_key();
         let request = Request::post("/pay")
             .key(&key)
             .header("authorization", token)
             .body("amount=1");
+
         for nth in 0..4 {
             let answer = ask(&envoy, Protocol::Http1, &request).await;
             assert_eq!(
@@ -229,12 +241,14 @@ async fn a_claim_that_is_an_object_or_a_large_number_is_refused() {
                 }
             );
         }
+
         assert_eq!(
             origin.executions_of(&key),
             usize::from(is_accepted),
             "{token}"
         );
     }
+
     assert!(envoy.log_contains("rule payments, jwt claim account: not a string"));
 }
 
@@ -244,6 +258,7 @@ async fn a_claim_that_is_an_object_or_a_large_number_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replay_does_not_outlive_a_revoked_grant() {
     let (mut envoy, origin) = authenticating(by_subject()).with_origin().await;
+
     let mut done = Vec::new();
     for proto in Protocol::BOTH {
         let key = unique_key();
@@ -258,6 +273,8 @@ async fn a_replay_does_not_outlive_a_revoked_grant() {
         assert!(ask(&envoy, proto, &alices).await.is_replay());
         done.push((proto, key, alices, bobs));
     }
+
+    // Alice's grant is revoked, and Bob's is not.
     envoy
         .reload(|main| main.filters_before = vec![authentication(), revocation()])
         .await
@@ -279,6 +296,8 @@ async fn a_replay_does_not_outlive_a_revoked_grant() {
         assert!(ask(&envoy, *proto, bobs).await.is_replay());
         assert_eq!(origin.executions_of(key), 2);
     }
+
+    // With her grant back, Alice gets the replay again.
     envoy
         .reload(|main| main.filters_before = vec![authentication()])
         .await
@@ -308,6 +327,7 @@ async fn a_browsers_preflight_is_answered_and_its_replay_is_readable() {
         .main(|main| main.virtual_host = policy)
         .with_origin()
         .await;
+
     for proto in Protocol::BOTH {
         let preflight = Request::get("/pay")
             .method("OPTIONS")
@@ -320,6 +340,7 @@ async fn a_browsers_preflight_is_answered_and_its_replay_is_readable() {
             (answer.status, answer.header("access-control-allow-headers")),
             (200, Some("idempotency-key"))
         );
+
         let key = unique_key();
         let request = |from: &str| {
             Request::post("/pay")
@@ -329,6 +350,7 @@ async fn a_browsers_preflight_is_answered_and_its_replay_is_readable() {
         };
         let first = ask(&envoy, proto, &request("https://a.example")).await;
         assert!(first.ran(), "{first:?}");
+
         for from in ["https://a.example", "https://b.example"] {
             let replay = ask(&envoy, proto, &request(from)).await;
             assert_eq!((replay.is_replay(), &replay.body), (true, &first.body));
@@ -340,6 +362,7 @@ async fn a_browsers_preflight_is_answered_and_its_replay_is_readable() {
             let exposed = replay.header_lines("access-control-expose-headers");
             assert_eq!(exposed, [b"idempotent-replayed, retry-after"], "{replay:?}");
         }
+
         let refused = ask(
             &envoy,
             proto,
@@ -377,6 +400,7 @@ async fn a_body_that_a_later_filter_changed_is_replayed_as_it_was_delivered() {
          end");
     let hello: &[u8] =
         b"\x1f\x8b\x08\0\0\0\0\0\0\x03\xcbH\xcd\xc9\xc9\x07\0\x86\xa6\x106\x05\0\0\0";
+
     let (envoy, origin) = Envoy::builder()
         .filters_after(vec![rewrite, decompressor])
         .with_origin()
@@ -384,6 +408,7 @@ async fn a_body_that_a_later_filter_changed_is_replayed_as_it_was_delivered() {
     let packed = Reply::ok(hello).header("content-encoding", "gzip");
     origin.respond("/packed", packed);
     origin.respond("/rewritten", Reply::ok("short").header("x-rewrite", "1"));
+
     for proto in Protocol::BOTH {
         for (path, text) in [
             ("/packed", "hello"),
@@ -393,6 +418,7 @@ async fn a_body_that_a_later_filter_changed_is_replayed_as_it_was_delivered() {
             let (key, request) = new_payment(path);
             let mut client = Client::connect(envoy.addr(), proto).await;
             let first = ask(&envoy, proto, &request).await;
+
             // Replay twice to check that the connection stays usable.
             for _ in 0..2 {
                 let replay = client.send(&request).await.unwrap();
@@ -414,9 +440,11 @@ async fn a_body_that_a_later_filter_changed_is_replayed_as_it_was_delivered() {
                     "{what}: {replay:?}"
                 );
             }
+
             assert_eq!(origin.executions_of(&key), 1, "{what}");
         }
     }
+
     envoy.assert_sound().await;
 }
 
@@ -438,6 +466,7 @@ async fn route_retries_of_answers_run_a_request_again_and_safe_ones_do_not() {
     ];
     let (envoy, origin) = Envoy::builder().routes(routes(&named)).with_origin().await;
     origin.respond("/busy", Reply::status(503));
+
     for proto in Protocol::BOTH {
         // The request runs three times under one claim. The first two outcomes are unknown, so the claim is
         // kept.
@@ -463,6 +492,7 @@ async fn route_retries_of_answers_run_a_request_again_and_safe_ones_do_not() {
             assert_eq!(origin.executions_of(&key), runs, "{proto:?}");
         }
     }
+
     envoy.assert_sound().await;
 }
 
@@ -475,6 +505,7 @@ async fn hedging_and_mirroring_send_more_than_one_request_for_one_claim() {
         ("hedged", json!({"route": { "retry_policy": {"retry_on": "5xx", "num_retries": 1, "per_try_timeout": "0.2s"}, "hedge_policy": {"hedge_on_per_try_timeout": true} }})),
         ("mirrored", json!({"route": {"request_mirror_policies": [{"cluster": "mirror"}]}})),
     ];
+
     let mirror = Origin::start().await;
     let builder = Envoy::builder().routes(routes(&named));
     let (envoy, origin) = builder
@@ -483,6 +514,7 @@ async fn hedging_and_mirroring_send_more_than_one_request_for_one_claim() {
         .await;
     let slow = Barrier::new();
     origin.on("/slow", Behaviour::first_waits(&slow));
+
     for proto in Protocol::BOTH {
         let key = unique_key();
         let request = Request::post("/slow")
@@ -492,6 +524,7 @@ async fn hedging_and_mirroring_send_more_than_one_request_for_one_claim() {
         let first = ask(&envoy, proto, &request).await;
         assert!(first.ran(), "{proto:?}: {first:?}");
         assert_eq!(origin.executions_of(&key), 2, "{proto:?}");
+
         let replay = ask(&envoy, proto, &request).await;
         assert_eq!(
             (replay.is_replay(), replay.body),
@@ -518,6 +551,7 @@ async fn hedging_and_mirroring_send_more_than_one_request_for_one_claim() {
             (1, 1)
         );
     }
+
     slow.open();
     envoy.assert_sound().await;
 }

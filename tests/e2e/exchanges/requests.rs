@@ -30,6 +30,7 @@ async fn websocket_upgrades_and_connect_pass_promptly() {
         }))
         .start()
         .await;
+
     for method in ["GET", "POST"] {
         let key = unique_key();
         for _ in 0..2 {
@@ -66,8 +67,10 @@ async fn websocket_upgrades_and_connect_pass_promptly() {
     let connect = format!(
         "CONNECT api.example.com:443 HTTP/1.1\r\nhost: api.example.com:443\r\nidempotency-key: {key}\r\n\r\n"
     );
+
     client.write_raw(connect.as_bytes()).await.unwrap();
     assert_eq!(client.read_head().await.unwrap().status, 200);
+
     client
         .write_raw(b"GET /through HTTP/1.1\r\nhost: a\r\n\r\n")
         .await
@@ -80,11 +83,13 @@ async fn websocket_upgrades_and_connect_pass_promptly() {
             .unwrap()
             .starts_with(b"HTTP/1.1 101")
     );
+
     assert_eq!(origin.executions(|seen| seen.path == "/through"), 1);
     assert_eq!(origin.executions(|_| true) - before, 1);
     assert_eq!(envoy.metric("executed").await, 0);
 }
 
+/// Opens a WebSocket tunnel over HTTP/2, and returns its two directions.
 async fn extended_connect(
     addr: SocketAddr,
     key: &str,
@@ -98,6 +103,7 @@ async fn extended_connect(
         sender.is_extended_connect_protocol_enabled()
     })
     .await;
+
     let request = http::Request::builder()
         .method("CONNECT")
         .uri("http://api.example.com/ws")
@@ -106,6 +112,7 @@ async fn extended_connect(
         .extension(::h2::ext::Protocol::from_static("websocket"))
         .body(())
         .unwrap();
+
     let (answer, send) = sender.send_request(request, false).unwrap();
     let answer = answer.await.unwrap();
     assert_eq!(answer.status(), 200);
@@ -127,6 +134,7 @@ async fn the_routes_metadata_overrides_the_rules_matchers() {
         (json!({"rule": 5}), 0, ""),
         (json!({"rule": ""}), 0, ""),
     ];
+
     let routes = cases.iter().enumerate().map(|(at, (metadata, ..))| {
         json!({"match": {"prefix": format!("/{at}/")}, "route": {"cluster": "origin"},
                "metadata": {"filter_metadata": {"idempotency": metadata}}})
@@ -138,12 +146,14 @@ async fn the_routes_metadata_overrides_the_rules_matchers() {
     }));
     let builder = Envoy::builder().plugin(plugin).routes(routes.collect());
     let (envoy, origin) = builder.with_origin().await;
+
     for proto in Protocol::BOTH {
         for (at, (metadata, runs, mark)) in cases.iter().enumerate() {
             let key = unique_key();
             let request = Request::post(&format!("/{at}/")).key(&key).body("b");
             ask(&envoy, proto, &request).await;
             let answer = ask(&envoy, proto, &request).await;
+
             let kind = if *runs == 0 {
                 refusal(500, "misconfigured")
             } else {
@@ -167,6 +177,7 @@ async fn envoys_own_limit_claims_nothing_either() {
         .workers(1)
         .per_connection_buffer_limit_bytes(32 << 10);
     let (envoy, origin) = options.with_origin().await;
+
     for proto in Protocol::BOTH {
         let key = unique_key();
         let path = format!("/{key}");
@@ -178,6 +189,7 @@ async fn envoys_own_limit_claims_nothing_either() {
         } else {
             large
         };
+
         let answer = ask(&envoy, proto, &large).await;
         assert_eq!(answer.status, 413, "{proto:?}: {answer:?}");
         if proto == Protocol::Http1 {
@@ -193,6 +205,7 @@ async fn envoys_own_limit_claims_nothing_either() {
                 )
                 .await;
         }
+
         assert_eq!(
             origin
                 .requests()
@@ -202,9 +215,11 @@ async fn envoys_own_limit_claims_nothing_either() {
             0,
             "{proto:?}"
         );
+
         let first = ask(&envoy, proto, &small).await;
         assert_replayed(&envoy, &origin, proto, &small, &first).await;
     }
+
     envoy.assert_sound().await;
 }
 
@@ -218,6 +233,7 @@ async fn every_encoding_of_no_body_is_one_request() {
         .into_iter()
         .flat_map(|proto| framings.clone().map(|framing| (proto, framing)));
     let ways: Vec<_> = ways.collect();
+
     for first in &ways {
         let key = unique_key();
         let send = async |(proto, framing): &(Protocol, Framing)| {
@@ -232,6 +248,7 @@ async fn every_encoding_of_no_body_is_one_request() {
             )
             .await
         };
+
         let executed = send(first).await;
         for again in &ways {
             let replay = send(again).await;
@@ -240,6 +257,7 @@ async fn every_encoding_of_no_body_is_one_request() {
                 "{first:?}, then {again:?}: {replay:?}"
             );
         }
+
         let seen = origin.requests().pop().unwrap();
         assert_eq!(
             (origin.executions_of(&key), seen.body.len()),
@@ -257,6 +275,7 @@ async fn large_bodies_arrive_whole_and_duplicates_never_do() {
     let (envoy, origin) = Envoy::builder().with_origin().await;
     let barrier = origin.hold("/held");
     let mut rng = Rng::new(6);
+
     for proto in Protocol::BOTH {
         for (length, framing) in [
             (900 << 10, Framing::Length),
@@ -270,6 +289,7 @@ async fn large_bodies_arrive_whole_and_duplicates_never_do() {
                 framing: framing.clone(),
                 ..Request::post("/large").key(&key).body(&body)
             };
+
             let first = ask(&envoy, proto, &request).await;
             assert_eq!(
                 first.status, 200,
@@ -280,9 +300,11 @@ async fn large_bodies_arrive_whole_and_duplicates_never_do() {
                 origin.requests().pop().unwrap().body == body,
                 "{proto:?} {length} {framing:?}"
             );
+
             // Different chunking is still the same request.
             let again = request.clone().chunked(&[8192]);
             assert_replayed(&envoy, &origin, proto, &again, &first).await;
+
             // Only the last byte differs.
             let mut other = body.clone();
             *other.last_mut().unwrap() ^= 1;
@@ -299,10 +321,13 @@ async fn large_bodies_arrive_whole_and_duplicates_never_do() {
             assert_eq!(origin.executions_of(&key), 1);
         }
     }
+
+    // While a large request runs, neither its duplicate nor a shorter body reaches the service.
     let key = unique_key();
     let held = Request::post("/held").key(&key).body(rng.bytes(900 << 10));
     let first = begin(&envoy, Protocol::Http1, &held).await;
     barrier.wait_arrived(1, PATIENCE).await;
+
     let before = envoy.stat("cluster.origin.upstream_rq_total").await;
     for proto in Protocol::BOTH {
         for length in [900 << 10, 160_000] {
@@ -318,6 +343,7 @@ async fn large_bodies_arrive_whole_and_duplicates_never_do() {
         }
     }
     assert_eq!(envoy.stat("cluster.origin.upstream_rq_total").await, before);
+
     barrier.open();
     assert_replayed(
         &envoy,
@@ -346,26 +372,31 @@ async fn expect_100_continue_does_not_deadlock() {
             .write_all(whole.strip_suffix(body.as_bytes()).unwrap())
             .await
             .unwrap();
+
         let mut interim = [0; 25];
         stream.read_exact(&mut interim).await.unwrap();
         assert_eq!(
             String::from_utf8_lossy(&interim),
             "HTTP/1.1 100 Continue\r\n\r\n"
         );
+
         stream.write_all(body.as_bytes()).await.unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.unwrap();
         answer
     };
     let within = |work| tokio::time::timeout(PATIENCE, work);
+
     let first = within(exchange("b")).await.unwrap();
     assert!(first.starts_with("HTTP/1.1 200 "), "{first}");
     assert_eq!(origin.executions_of(&key), 1);
+
     let again = within(exchange("b")).await.unwrap();
     assert!(
         again.starts_with("HTTP/1.1 200 ") && again.contains("idempotent-replayed: true"),
         "{again}"
     );
+
     let other = within(exchange("c")).await.unwrap();
     assert!(other.starts_with("HTTP/1.1 422 "), "{other}");
     assert_eq!(origin.executions_of(&key), 1);
@@ -376,6 +407,7 @@ async fn expect_100_continue_does_not_deadlock() {
 async fn a_shadow_knows_a_body_that_it_does_not_hold() {
     let plugin = plugin_with(json!({"mode": "shadow"}));
     let (envoy, origin) = Envoy::builder().plugin(plugin).with_origin().await;
+
     for (round, proto) in (1..).zip(Protocol::BOTH) {
         let body = Rng::new(round).bytes(100_000);
         let request = Request::post("/pay")
@@ -384,10 +416,12 @@ async fn a_shadow_knows_a_body_that_it_does_not_hold() {
             .chunked(&[1, 8191, 16_000]);
         let mut other = request.clone();
         *other.body.last_mut().unwrap() ^= 1;
+
         for request in [&request, &request, &other] {
             assert!(ask(&envoy, proto, request).await.ran());
             assert!(origin.requests().pop().unwrap().body == request.body);
         }
+
         envoy.wait_metric("shadow.replayed", round, PATIENCE).await;
         envoy
             .wait_metric("shadow.mismatches", round, PATIENCE)

@@ -33,6 +33,7 @@ fn listener(name: &str, bound: Option<usize>, store: Store, commit: &str) -> Lis
     };
     let mut filter = FilterSpec::new(&format!("{store:?}-{commit}"), plugin);
     filter.vm_id = Some("sizes".to_owned());
+
     let mut listener = ListenerSpec::new(name, Some(filter));
     if let Some(bound) = bound {
         listener.per_connection_buffer_limit_bytes = Some(u32::try_from(bound).unwrap());
@@ -61,6 +62,7 @@ async fn try_every_length(
             let request = Request::post(&format!("/{writes}/{length}"))
                 .key(&key)
                 .body("amount=1");
+
             let first = client
                 .send(&request)
                 .await
@@ -70,6 +72,7 @@ async fn try_every_length(
                 "{what}: {}",
                 first.body.len()
             );
+
             let retry = client
                 .send(&request)
                 .await
@@ -99,6 +102,7 @@ async fn every_first_answer_arrives_whole() {
             origin.respond(&format!("/{writes}/{length}"), reply);
         }
     }
+
     // This sets the size of Envoy's upstream reads.
     let large_reads: Value = json!({"per_connection_buffer_limit_bytes": 8 * KIB * KIB});
     let mut builder = Envoy::builder()
@@ -115,6 +119,7 @@ async fn every_first_answer_arrives_whole() {
         }
     }
     let envoy = linked(builder, redis.addr(), Pace::PATIENT).start().await;
+
     let clients = names
         .iter()
         .flat_map(|name| Protocol::BOTH.map(|proto| (name, proto)));
@@ -129,6 +134,7 @@ async fn every_first_answer_arrives_whole() {
             ))
         })
         .collect();
+
     for client in clients {
         for key in client.await.unwrap() {
             assert_eq!(origin.executions_of(&key), 1);

@@ -20,6 +20,7 @@ async fn without_the_setting_the_head_alone_still_protects() {
     let rule = json!({"fingerprint": {"body": false, "headers": ["content-digest"]}});
     let (envoy, origin) = envoy(rule).await;
     let mut rng = Rng::new(3);
+
     for proto in Protocol::BOTH {
         for (length, sizes) in [
             (0, None),
@@ -35,16 +36,19 @@ async fn without_the_setting_the_head_alone_still_protects() {
                 .body(&body);
             let request = sizes.map_or(request.clone(), |sizes| request.chunked(sizes));
             let what = format!("{proto:?} {length} {sizes:?}");
+
             let first = ask(&envoy, proto, &request).await;
             assert!(
                 first.ran() && origin.requests().pop().unwrap().body == body,
                 "{what}: {first:?}"
             );
+
             let again = ask(&envoy, proto, &request).await;
             assert!(
                 again.is_replay() && again.body == first.body,
                 "{what}: {again:?}"
             );
+
             let other = request
                 .without("content-digest")
                 .header("content-digest", "sha-256=:Yg==:");
@@ -56,6 +60,7 @@ async fn without_the_setting_the_head_alone_still_protects() {
             assert_eq!(origin.executions_of(&key), 1, "{what}");
         }
     }
+
     assert_eq!(envoy.metric("headers_stop_iteration_missing").await, 0);
 }
 
@@ -77,6 +82,7 @@ mod wasm_only {
                 let request = Request::post("/pay").key(&key).body(vec![b'x'; length]);
                 let request = sizes.map_or(request.clone(), |sizes| request.chunked(sizes));
                 let what = format!("{proto:?} {length} {sizes:?}");
+
                 let began = Instant::now();
                 let answer = ask(&envoy, proto, &request).await;
                 let took = began.elapsed();
@@ -89,6 +95,7 @@ mod wasm_only {
                     took >= Duration::from_millis(250) && took < Duration::from_secs(5),
                     "{what}: {took:?}"
                 );
+
                 refused += 1;
                 assert_eq!(
                     envoy.metric("headers_stop_iteration_missing").await,
@@ -96,12 +103,14 @@ mod wasm_only {
                     "{what}"
                 );
                 assert_eq!(origin.executions_of(&key), 0, "{what}");
+
                 // Nothing was claimed: the same key without a body is no mismatch, and runs.
                 let bodyless = Request::post("/pay").key(&key);
                 assert!(ask(&envoy, proto, &bodyless).await.ran(), "{what}");
                 assert!(ask(&envoy, proto, &bodyless).await.is_replay(), "{what}");
             }
         }
+
         assert!(
             envoy.log_contains("allow_on_headers_stop_iteration"),
             "{}",

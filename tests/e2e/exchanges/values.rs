@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use crate::execution::detached::detached_plugin;
 use testkit::*;
 
+/// One payment in three spellings, each with its own `sent_at`.
 const WRITTEN: [&str; 3] = [
     r#"{"amount": 100, "to": {"iban": "DE1", "name": "\u00e4"}, "sent_at": 1}"#,
     r#"{"to":{"name":"ä","iban":"DE1"},"amount":1e2,"sent_at":2}"#,
@@ -42,6 +43,7 @@ async fn a_recipe_changes_under_load_and_only_other_requests_get_422() {
         envoy(json!({"previous": [{"body": body()}]})),
         envoy(json!({"body": body(), "previous": [{}]}))
     );
+
     for pair in [[&old, &changing], [&changing, &new]] {
         let lanes = (0..4).map(async |lane| {
             let (addrs, new) = (pair.map(Envoy::addr), new.addr());
@@ -54,6 +56,7 @@ async fn a_recipe_changes_under_load_and_only_other_requests_get_422() {
                         .await
                         .unwrap()
                 };
+
                 // Only records of the new recipe match a re-encoded body.
                 let retried = WRITTEN[usize::from(first == new)];
                 for (addr, body, is_replay) in [
@@ -68,12 +71,14 @@ async fn a_recipe_changes_under_load_and_only_other_requests_get_422() {
                         "{answer:?}"
                     );
                 }
+
                 assert_eq!(send(other, OTHER).await.kind(), refusal(422, "mismatch"));
                 assert_eq!(origin.executions_of(&key), 1, "{key}");
             }
         });
         all_at_once(lanes).await;
     }
+
     for envoy in [&old, &changing, &new] {
         assert_eq!(envoy.metric("mismatches.recipe").await, 0);
     }
@@ -99,12 +104,14 @@ mod also_native {
                             .await
                             .unwrap()
                     };
+
                     let first = send(&pay(&key, WRITTEN[0])).await;
                     assert_eq!((first.status, first.is_replay()), (200, false), "{first:?}");
                     assert_eq!(
                         setup.origin.requests().pop().unwrap().body,
                         WRITTEN[0].as_bytes()
                     );
+
                     for written in WRITTEN {
                         for request in [
                             pay(&key, written),
@@ -114,6 +121,7 @@ mod also_native {
                             assert!(send(&request).await.is_replay(), "{request:?}");
                         }
                     }
+
                     assert_eq!(
                         send(&pay(&key, OTHER)).await.kind(),
                         refusal(422, "mismatch")

@@ -67,6 +67,7 @@ impl Kind {
         let path = format!("/held/{key}");
         origin.on(&path, Behaviour::first_waits(&barrier));
         let request = self.of(Request::post(&path).key(&key).body("amount=1"));
+
         let pending = begin(envoy, proto, &request).await;
         barrier.wait_arrived(1, PATIENCE).await;
         pending.abort();
@@ -118,11 +119,13 @@ async fn a_detached_request_is_executed_once_answered_and_replayed() {
                 .header("x-idempotency-execution-details", "idempotency_in_flight")
         }),
     );
+
     for (store, envoy, _redis) in on_each_store(&origin, json!({}), |builder| builder).await {
         for (kind, proto) in Kind::with_each_protocol() {
             let what = format!("{store} {kind:?} {proto:?}");
             let key = unique_key();
             let request = kind.of(Request::payment(&key));
+
             let first = ask(&envoy, proto, &request).await;
             assert_eq!(
                 (first.status, first.header("x-made")),
@@ -133,6 +136,7 @@ async fn a_detached_request_is_executed_once_answered_and_replayed() {
                 first.header_lines("idempotent-replayed").is_empty(),
                 "{what}"
             );
+
             let again = ask(&envoy, proto, &request).await;
             assert_eq!(
                 (again.status, &again.body, again.is_replay()),
@@ -144,10 +148,12 @@ async fn a_detached_request_is_executed_once_answered_and_replayed() {
                 !lines.any(|(name, _)| name.starts_with(b"x-idempotency")),
                 "{what}: {first:?} {again:?}"
             );
+
             let other = ask(&envoy, proto, &request.body("amount=2")).await;
             assert_eq!(other.kind(), refusal(422, "mismatch"), "{what}");
             assert_eq!(origin.executions_of(&key), 1, "{what}");
         }
+
         assert_eq!(envoy.metric("detached").await, 4, "{store}");
         assert_eq!(envoy.metric("executed").await, 4, "{store}");
         assert_eq!(
@@ -158,6 +164,7 @@ async fn a_detached_request_is_executed_once_answered_and_replayed() {
             "{store}"
         );
         assert_eq!(envoy.metric("unexpected_events").await, 0, "{store}");
+
         let line = envoy
             .wait_access_log(|line| line.contains(" executed rule=payments"), PATIENCE)
             .await;
@@ -173,6 +180,7 @@ async fn a_detached_request_is_executed_once_answered_and_replayed() {
             )),
             "{line}"
         );
+
         envoy.settled().await;
     }
 }
@@ -185,6 +193,7 @@ async fn a_client_that_leaves_gets_its_result_on_retry() {
         let mut gone = 0;
         for (kind, proto) in Kind::with_each_protocol() {
             let what = format!("{store} {kind:?} {proto:?}");
+
             // Before: half of the body was sent, nothing is claimed, and the retry is the first execution.
             let (key, request) = kind.payment("/before");
             Client::connect(envoy.addr(), proto)
@@ -243,6 +252,7 @@ async fn a_client_that_leaves_gets_its_result_on_retry() {
             );
             assert_eq!(origin.executions_of(&key), 1, "{what}");
         }
+
         envoy.settled().await;
         assert_eq!(envoy.metric("unexpected_events").await, 0, "{store}");
         assert_eq!(envoy.metric("retained.client_gone").await, 0, "{store}");
@@ -274,12 +284,14 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
         {"max_connections": 100_000, "max_pending_requests": 100_000, "max_requests": 100_000}]}});
     let routes =
         vec![json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "300s"}})];
+
     let builder = Envoy::builder()
         .workers(4)
         .plugin(plugin)
         .origin_addr(origin.addr())
         .cluster_patch(patient);
     let envoy = with_execution(builder, &routes).start().await;
+
     let keys: Vec<String> = (0..CLIENTS).map(|_| unique_key()).collect();
     let request = |key: &String| Request::post("/held").key(key).body("amount=1");
     ask(&envoy, Protocol::Http1, &Request::payment(unique_key())).await;
@@ -297,6 +309,7 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
         }
         pending.push((client, streams));
     }
+
     let settled_clients = poll_until(PATIENCE, "every request runs or is refused", async || {
         let refused =
             envoy.metric("execution_unavailable").await + envoy.metric("over_share").await;
@@ -311,6 +324,7 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
         envoy.metric("detached_bytes").await <= 4 * room,
         "{running} run"
     );
+
     for (_client, streams) in pending {
         streams.into_iter().for_each(H2Stream::reset);
     }
@@ -323,6 +337,7 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
         gone == running
     })
     .await;
+
     barrier.open();
     envoy.settled().await;
     assert_eq!(
@@ -349,6 +364,7 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
     for key in &keys {
         assert_eq!(origin.executions_of(key), 1);
     }
+
     assert!(envoy.workers_that_served().await >= 2);
     envoy.settled().await;
     let grown = envoy.rss_bytes().saturating_sub(before) / 1024 / 1024;
@@ -370,6 +386,7 @@ async fn a_listener_update_lets_executions_end_or_marks_them_as_failed() {
             for kind in Kind::BOTH {
                 running.push((kind, kind.leave(&envoy, &origin, Protocol::Http1).await));
             }
+
             let mut changed =
                 with_direct_rule(detached_plugin(json!({"replay_header": "x-replayed"})));
             if store == "redis" {
@@ -379,6 +396,7 @@ async fn a_listener_update_lets_executions_end_or_marks_them_as_failed() {
             if !ends_in_time {
                 envoy.wait_drained(PATIENCE).await;
             }
+
             for (kind, (key, request, barrier)) in running {
                 let what = format!("{store} {kind:?}, drain {drain_time_s} s");
                 if ends_in_time || !native::is_asked_for(0) {
@@ -395,6 +413,7 @@ async fn a_listener_update_lets_executions_end_or_marks_them_as_failed() {
                     assert_eq!(failed.json()["reason"], "reset", "{what}");
                     barrier.open();
                 }
+
                 assert_eq!(
                     origin.executions(|seen| seen.key() == Some(key.as_bytes())),
                     1,
@@ -419,10 +438,12 @@ async fn a_drained_envoy_ends_what_it_executes() {
     let other = linked(builder(&origin, plugin()), redis.addr(), Pace::PATIENT)
         .start()
         .await;
+
     let mut running = Vec::new();
     for kind in Kind::BOTH {
         running.push(kind.leave(&drained, &origin, Protocol::Http1).await);
     }
+
     drained.admin_post("/drain_listeners?inboundonly").await;
     eventually("nothing new is taken", async || {
         Client::try_connect(drained.addr(), Protocol::Http1)
@@ -430,6 +451,7 @@ async fn a_drained_envoy_ends_what_it_executes() {
             .is_err()
     })
     .await;
+
     for (key, request, barrier) in running {
         assert_eq!(
             ask(&other, Protocol::Http1, &request).await.kind(),
@@ -456,6 +478,7 @@ async fn a_missing_unknown_or_looping_execution_listener_is_refused_and_named() 
             .plugin(plugin)
             .origin_addr(origin.addr())
     };
+
     let missing = plain(detached_plugin(json!({})))
         .extra_cluster(execution_cluster())
         .internal_listeners();
@@ -472,6 +495,7 @@ async fn a_missing_unknown_or_looping_execution_listener_is_refused_and_named() 
             }
         },
     );
+
     #[rustfmt::skip]
     let cases = [
         ("missing", missing, "execute_cluster can't be reached"),
@@ -479,6 +503,7 @@ async fn a_missing_unknown_or_looping_execution_listener_is_refused_and_named() 
         ("nobody", nobody, "execute_cluster can't be reached"),
         ("looping", looping, "the execution listener leads back into this filter"),
     ];
+
     for (name, builder, text) in cases {
         let envoy = builder.start().await;
         for proto in Protocol::BOTH {
@@ -500,6 +525,7 @@ async fn a_missing_unknown_or_looping_execution_listener_is_refused_and_named() 
             }
             assert_eq!(origin.executions_of(&key), 0, "{name} {proto:?}");
         }
+
         envoy.wait_log(text, PATIENCE).await;
         assert_eq!(envoy.metric("execution_unavailable").await, 4, "{name}");
         assert_eq!(envoy.metric("released.not_sent").await, 4, "{name}");
@@ -520,6 +546,7 @@ async fn a_large_answer_is_delivered_and_not_kept() {
             .header("location", "/pay/1")
             .chunk(body.clone()),
     );
+
     for (store, envoy, _redis) in on_each_store(&origin, json!({}), |builder| builder).await {
         for kind in Kind::BOTH {
             let (key, request) = kind.payment("/large");
@@ -530,11 +557,13 @@ async fn a_large_answer_is_delivered_and_not_kept() {
                 "{store}: {} bytes",
                 first.body.len()
             );
+
             let retry = ask(&envoy, Protocol::Http1, &request).await;
             assert_eq!(retry.kind(), refusal(409, "response-not-kept"), "{store}");
             assert_eq!(retry.header("location"), Some("/pay/1"), "{store}");
             assert_eq!(origin.executions_of(&key), 1, "{store} {kind:?}");
         }
+
         envoy.settled().await;
     }
 }
@@ -551,6 +580,7 @@ async fn an_execution_without_a_whole_answer_is_unknown() {
         .plugin(with_direct_rule(detached_plugin(rule)))
         .origin_addr(origin.addr());
     let envoy = with_execution(builder, &routes).start().await;
+
     for (reply, status, reason) in [
         (RawReply::hang(), 504, "timeout"),
         (RawReply::reset_before_response(), 503, "reset"),
@@ -574,6 +604,7 @@ async fn an_execution_without_a_whole_answer_is_unknown() {
             } else {
                 status
             };
+
             let key = unique_key();
             let request = kind.of(Request::payment(&key));
             let pending = begin(&envoy, Protocol::Http1, &request).await;
@@ -587,6 +618,7 @@ async fn an_execution_without_a_whole_answer_is_unknown() {
             } else {
                 pending.abort();
             }
+
             let retry = ask_until_decided(&envoy, Protocol::Http1, &request).await.0;
             assert_eq!(retry.kind(), refusal(424, "failed"), "{what}");
             assert_eq!(
@@ -597,6 +629,7 @@ async fn an_execution_without_a_whole_answer_is_unknown() {
             assert_eq!(origin.executions_of(&key), 1, "{what}");
         }
     }
+
     envoy.settled().await;
 }
 
@@ -618,6 +651,7 @@ async fn a_redirect_inside_the_execution_is_followed_and_never_released() {
         .plugin(detached_plugin(json!({})))
         .origin_addr(origin.addr());
     let envoy = with_execution(builder, &routes).start().await;
+
     let (key, request) = new_payment("/first");
     let first = ask(&envoy, Protocol::Http1, &request).await;
     assert_eq!(
@@ -625,6 +659,7 @@ async fn a_redirect_inside_the_execution_is_followed_and_never_released() {
         (503, &b"busy"[..]),
         "{first:?}"
     );
+
     let retry = ask(&envoy, Protocol::Http1, &request).await;
     assert_eq!(retry.kind(), refusal(424, "failed"));
     assert_eq!(retry.json()["reason"], "redirected");
@@ -646,6 +681,7 @@ async fn a_client_that_has_waited_for_respond_timeout_gets_its_result_on_retry()
             let path = format!("/slow/{key}");
             origin.on(&path, Behaviour::first_waits(&barrier));
             let request = kind.of(Request::post(&path).key(&key).body("amount=1"));
+
             assert_eq!(
                 ask(&envoy, proto, &request).await.kind(),
                 refusal(504, "in-flight"),
@@ -656,6 +692,7 @@ async fn a_client_that_has_waited_for_respond_timeout_gets_its_result_on_retry()
                 refusal(409, "in-flight"),
                 "{what}"
             );
+
             barrier.open();
             let replay = ask_until_decided(&envoy, proto, &request).await.0;
             assert_eq!(
@@ -665,6 +702,7 @@ async fn a_client_that_has_waited_for_respond_timeout_gets_its_result_on_retry()
             );
             assert_eq!(origin.executions_of(&key), 1, "{what}");
         }
+
         envoy.settled().await;
         assert_eq!(envoy.metric("respond_timeouts").await, 4, "{store}");
         assert_eq!(envoy.metric("unexpected_events").await, 0, "{store}");

@@ -172,6 +172,7 @@ fn cases() -> Vec<Case> {
             Reply::ok(every_byte(600_000)),
         ),
     ];
+
     for status in [400, 401, 404, 409, 429, 500, 503] {
         let path = format!("/status/{status}");
         cases.push(case(
@@ -180,6 +181,7 @@ fn cases() -> Vec<Case> {
             Reply::status(status).header("x-why", "z").chunk("why"),
         ));
     }
+
     let slow = Reply::echo(200).after(std::time::Duration::from_millis(300));
     cases.push(case("slow", post("/slow"), slow));
     cases.push(unanswered("connect failure", "/refused", 503, 0));
@@ -194,6 +196,7 @@ fn cases() -> Vec<Case> {
     cases
 }
 
+/// Groups header values by name, without the headers that may differ.
 fn by_name(
     lines: &[(Vec<u8>, Vec<u8>)],
     differences: &[(&str, &str)],
@@ -230,6 +233,7 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
             origin.respond(&path, reply);
         }
     }
+
     let route = |prefix: &str, action: serde_json::Value| json!({"match": {"prefix": prefix}, "route": action});
     let routes = vec![
         route("/refused", json!({"cluster": "refused"})),
@@ -249,6 +253,7 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
             "request_headers_to_add": [{"header": {"key": "x-from-route", "value": "yes"}}],
         }),
     ];
+
     let mut half = envoy::config::cluster("half", refused.addr(), false);
     half["load_assignment"]["endpoints"] =
         envoy::config::endpoints(&[refused.addr(), origin.addr()]);
@@ -284,6 +289,7 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
                 "{} ({}), {kind:?} over {proto:?}",
                 case.name, case.request.path
             );
+
             let mut sides = Vec::new();
             for listener in ["inline", "main"] {
                 let key = unique_key();
@@ -292,6 +298,7 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
                     .await
                     .unwrap();
                 assert_eq!(answer.status, case.status, "{what}, {listener}: {answer:?}");
+
                 eventually(&what, async || {
                     origin.executions_of(&key) == case.executions
                 })
@@ -301,11 +308,13 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
                     .into_iter()
                     .filter(|seen| seen.key() == Some(key.as_bytes()))
                     .collect();
+
                 let retry = send_once(envoy.addr_of(listener), proto, &request)
                     .await
                     .unwrap();
                 sides.push((key, answer, seen.pop(), retry));
             }
+
             let [
                 (inline_key, inline, inline_seen, inline_retry),
                 (key, detached, seen, retry),
@@ -314,6 +323,7 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
                 |response: &Response| by_name(&response.headers, &RESPONSE_DIFFERENCES, kind);
             assert_eq!(lines(&inline), lines(&detached), "{what}");
             assert!(inline.body == detached.body, "{what}: the body");
+
             // Retries also get the same response.
             assert_eq!(inline_retry.kind(), retry.kind(), "{what}");
             assert_eq!(lines(&inline_retry), lines(&retry), "{what}: the retry");
@@ -322,6 +332,7 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
                 origin.executions_of(&key),
                 "{what}"
             );
+
             match (inline_seen, seen) {
                 (None, None) => assert_eq!(case.executions, 0, "{what}"),
                 (Some(inline), Some(detached)) => {
@@ -337,6 +348,7 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
                         inline.body == detached.body,
                         "{what}: the body at the upstream"
                     );
+
                     let lines = |seen: &Seen, key: &str| {
                         let lines: Vec<_> = seen
                             .headers
@@ -360,6 +372,7 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
             }
         }
     }
+
     hanging.open();
     assert!(envoy.metric("detached").await >= 120);
     // The two cases without a cluster, each with its retry, on both protocols.

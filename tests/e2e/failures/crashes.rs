@@ -32,6 +32,7 @@ async fn reloads(envoy: &Envoy) -> u64 {
         .sum()
 }
 
+/// How many injected traps Envoy has logged.
 pub fn traps(envoy: &Envoy) -> usize {
     envoy.log_text().matches("test fault: trap").count()
 }
@@ -78,6 +79,7 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
         Crash::BeforeForwarding => (request.clone().header(TRAP.0, TRAP.1), 0),
         Crash::AtTheResponse => (request.clone(), 1),
     };
+
     all_alive(envoy).await;
     let before = traps(envoy);
     let claimed = Instant::now();
@@ -110,6 +112,7 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
     );
     assert_eq!(origin.executions_of(&key), ran, "{what}");
 
+    // The refusals end with the lease, and not before.
     let healed = poll_until(PATIENCE, "the lease to run out", async || {
         let answer = ask(envoy, proto, &request).await;
         (answer.problem_type().as_deref() != Some("in-flight")).then_some(answer)
@@ -125,12 +128,14 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
         "{what}: healed after {:?}",
         claimed.elapsed()
     );
+
     // The crashed request gets no response, or a bare 503.
     let crashed = tokio::time::timeout(Duration::from_millis(50), crashed.finish()).await;
     assert!(
         !matches!(&crashed, Ok(Ok(answer)) if answer.status != 503),
         "{what}: {crashed:?}"
     );
+
     let again = ask(envoy, proto, &request).await;
     if path.starts_with("/retain") {
         for answer in [healed, again] {
@@ -144,6 +149,7 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
         assert_eq!(origin.executions_of(&key), ran, "{what}");
         return;
     }
+
     assert_eq!(
         (healed.status, healed.header("idempotent-replayed")),
         (200, None),
@@ -190,6 +196,7 @@ mod wasm_only {
             };
             origin.on(&format!("{path}/response"), Behaviour::func(first_traps));
         }
+
         // One crash after the other: two at the same time could be in the same VM.
         for (proto, crash, path) in [
             (Protocol::Http1, Crash::AtTheResponse, "/takeover/response"),
@@ -203,6 +210,7 @@ mod wasm_only {
         ] {
             crash_and_heal(&envoy, &origin, proto, crash, path).await;
         }
+
         assert!(envoy.workers_that_served().await >= 2);
         all_alive(&envoy).await;
         assert_eq!((traps(&envoy), reloads(&envoy).await), (4, 4));
@@ -246,6 +254,7 @@ mod wasm_only {
                 .keys()
                 .find(|name| before[*name] < after[*name])
                 .expect("a worker");
+
             let traps_before = traps(&envoy);
             let fault = Request::post("/retain/victim")
                 .key(unique_key())
@@ -276,6 +285,7 @@ mod wasm_only {
                 answered.fetch_add(usize::from(answer.status == 200), Ordering::Relaxed);
                 Some(answer)
             });
+
             let mut finished = Vec::new();
             for (key, answer) in keys.iter().zip(all_at_once(answers).await) {
                 match answer {
@@ -290,6 +300,7 @@ mod wasm_only {
                 survivors,
                 "{proto:?}: {before:?}, {trapped} trapped"
             );
+
             // Earlier records and those of other workers survive.
             for (key, answer) in finished {
                 let replay = ask(&envoy, proto, &Request::post(&path).key(key)).await;
@@ -303,6 +314,7 @@ mod wasm_only {
                 1
             );
         }
+
         assert!(envoy.workers_that_served().await >= 2);
     }
 
@@ -319,6 +331,7 @@ mod wasm_only {
                 ..FilterSpec::new(name, plugin)
             }
         };
+
         let [pay, upload] = ["pay", "upload"].map(filter);
         let filters = [
             pay.reader(true),
@@ -331,6 +344,7 @@ mod wasm_only {
             .without_filter()
             .filters_before(filters.to_vec());
         let (envoy, origin) = builder.with_origin().await;
+
         // Envoy handles the streams of one connection in their order.
         let client = H2::connect(envoy.addr()).await.unwrap();
         let mut upload = client.open(&new_payment("/upload").1, true).await.unwrap();
@@ -348,9 +362,12 @@ mod wasm_only {
         let (key, request) = new_payment("/pay");
         let _running = begin(&envoy, Protocol::Http2, &request).await;
         barrier.wait_arrived(1, PATIENCE).await;
+
+        // The upload from before the trap ends while the payment runs.
         upload.send_data(b"amount=1", true).await.unwrap();
         client.send(&Request::get("/other")).await.unwrap();
         barrier.open();
+
         let retry = poll_until(PATIENCE, "the payment's end", async || {
             Some(ask(&envoy, Protocol::Http2, &request).await).filter(|answer| answer.status != 409)
         })

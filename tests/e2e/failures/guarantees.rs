@@ -31,6 +31,7 @@ async fn on(
         .await
 }
 
+/// The `x-idempotency-attempt` header of each request that the service got with this key.
 pub fn attempts(origin: &Origin, key: &str) -> Vec<Option<String>> {
     let seen = origin
         .requests()
@@ -106,8 +107,10 @@ async fn two_hundred_duplicates_wait_for_one_execution_and_share_its_end() {
                 Behaviour::Barrier(barrier.clone(), Reply::status(status).chunk("the end")),
             );
             let (key, request) = new_payment(&path);
+
             let first = begin(world.first(), Protocol::Http1, &request).await;
             barrier.wait_arrived(1, PATIENCE).await;
+
             let mut waiting = Vec::new();
             for envoy in [world.first(), world.other()] {
                 for _ in 0..2 {
@@ -120,6 +123,7 @@ async fn two_hundred_duplicates_wait_for_one_execution_and_share_its_end() {
             }
             world.wait_metric("waited", round * WAITERS as u64).await;
             assert_eq!(world.origin.executions_of(&key), 1, "{what}");
+
             barrier.open();
             assert_eq!(first.finish().await.unwrap().status, status, "{what}");
             for answer in waiting {
@@ -137,6 +141,7 @@ async fn two_hundred_duplicates_wait_for_one_execution_and_share_its_end() {
             }
             assert_eq!(world.origin.executions_of(&key), 1, "{what}");
         }
+
         world.settled().await;
     }
 }
@@ -153,6 +158,7 @@ async fn a_claim_whose_envoy_died_before_it_forwarded_heals_after_its_lease() {
         on(relay.addr(), 0, &origin, &plugin, Pace::STEADY),
         on(redis.addr(), 1, &origin, &plugin, Pace::STEADY)
     );
+
     // A claim is one command once Redis knows the scripts, and the connection's worker knows Redis's clock.
     let mut clients =
         all_at_once(Protocol::BOTH.map(|proto| Client::connect(doomed.addr(), proto))).await;
@@ -162,6 +168,8 @@ async fn a_claim_whose_envoy_died_before_it_forwarded_heals_after_its_lease() {
         })
         .await;
     }
+
+    // Redis takes the next two claims, but its replies are lost.
     redis.command("FLUSHDB").await;
     relay.mute(redis.addr());
     let mut claimed = Vec::new();
@@ -175,6 +183,7 @@ async fn a_claim_whose_envoy_died_before_it_forwarded_heals_after_its_lease() {
     }
     redis.wait_reply("DBSIZE", ":2").await;
     doomed.kill9();
+
     let mut seen_alive = 0;
     for (rule, key, request, pending) in claimed {
         pending.finish().await.unwrap_err();
@@ -186,6 +195,7 @@ async fn a_claim_whose_envoy_died_before_it_forwarded_heals_after_its_lease() {
             assert_replayed(&envoy, &origin, Protocol::Http2, &request, &healed).await;
         }
     }
+
     assert!(seen_alive > 0, "the leases were never seen alive");
 }
 
@@ -206,6 +216,7 @@ async fn a_silent_owner(silence: Silence) {
         on(relay.addr(), 0, &origin, &plugin, Pace::BRISK),
         on(redis.addr(), 1, &origin, &plugin, Pace::BRISK)
     );
+
     let running = run_each(&silent, &origin).await;
     match silence {
         Silence::Asleep => silent.pause(),
@@ -219,6 +230,7 @@ async fn a_silent_owner(silence: Silence) {
             );
         }
     }
+
     let mut seen_alive = 0;
     let mut decided = Vec::new();
     for (proto, rule, owner) in running {
@@ -231,9 +243,12 @@ async fn a_silent_owner(silence: Silence) {
         seen_alive > 0,
         "{silence:?}: the leases were never seen alive"
     );
+
+    // The owner comes back after its leases have ended.
     if silence == Silence::Asleep {
         silent.resume();
     }
+
     // The first client still gets its own response.
     let mut ended = Vec::new();
     for (what, proto, rule, owner, answer) in decided {
@@ -246,6 +261,8 @@ async fn a_silent_owner(silence: Silence) {
     }
     silent.wait_metric("stale_writes", 2, PATIENCE).await;
     silent.settled().await;
+
+    // A takeover's response is kept. Where nobody took over, the owner's late one is.
     for (what, proto, rule, key, request, first, answer) in ended {
         let (kept, runs) = if rule == "/takeover" {
             (answer, 2)
@@ -263,6 +280,7 @@ async fn a_silent_owner(silence: Silence) {
         );
         assert_eq!(origin.executions_of(&key), runs, "{what}");
     }
+
     assert_eq!(envoy.metric("takeovers").await, 2);
 }
 
@@ -288,6 +306,7 @@ async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
         HeldRequest::start(&doomed, &origin, Protocol::Http1, "/takeover").await,
         HeldRequest::start(&doomed, &origin, Protocol::Http2, "/retain").await,
     ];
+
     redis.pause();
     for proto in Protocol::BOTH {
         let duplicate = ask(&envoy, proto, &running.request).await;
@@ -297,10 +316,13 @@ async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
             "{duplicate:?}"
         );
     }
+
+    // During the outage one client leaves, and the other Envoy dies.
     let (gone_key, gone) = leaving.leave();
     envoy.wait_metric("outbox_queued", 1, PATIENCE).await;
     doomed.kill9();
     assert_eq!(origin.requests().len(), 4);
+
     redis.resume();
     assert_failed(&envoy, Protocol::Http2, &gone, "client_gone").await;
     assert_eq!(origin.executions_of(&gone_key), 1);
@@ -308,12 +330,14 @@ async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
         ask(&envoy, Protocol::Http2, &running.request).await.kind(),
         refusal(409, "in-flight")
     );
+
     let (key, request, first) = running.finish().await;
     let (replay, _) = ask_until_decided(&envoy, Protocol::Http2, &request).await;
     assert_eq!(
         (replay.is_replay(), replay.body, origin.executions_of(&key)),
         (true, first.body, 1)
     );
+
     for orphan in orphans {
         assert_abandoned(&envoy, &origin, Protocol::Http1, &orphan.request, 1).await;
     }
@@ -331,6 +355,7 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
     redis
         .command("CONFIG SET maxmemory-policy noeviction")
         .await;
+
     let done = Request::payment(unique_key());
     let first = ask(&envoy, Protocol::Http1, &done).await;
     let (fails_key, fails) = new_payment("/fails");
@@ -351,6 +376,7 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
         (names.len(), redis.command("DBSIZE").await.lines().next()),
         (4, Some(":4"))
     );
+
     for name in names {
         let hash = name.trim().strip_prefix("idem:").unwrap();
         assert!(
@@ -409,6 +435,7 @@ async fn a_restart_of_envoy_forgets_the_embedded_store() {
     envoy
         .wait_log("records live in this Envoy process only", PATIENCE)
         .await;
+
     let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/pay").await;
     let (gone_key, gone) = HeldRequest::start(&envoy, &origin, Protocol::Http2, "/pay")
         .await
@@ -417,12 +444,14 @@ async fn a_restart_of_envoy_forgets_the_embedded_store() {
         .await
         .finish()
         .await;
+
     assert_failed(&envoy, Protocol::Http1, &gone, "client_gone").await;
     assert_eq!(
         ask(&envoy, Protocol::Http2, &running.request).await.kind(),
         refusal(409, "in-flight")
     );
     assert!(ask(&envoy, Protocol::Http1, &done).await.is_replay());
+
     envoy.restart().await;
     for (key, request) in [
         (&running.key, &running.request),
@@ -447,6 +476,7 @@ async fn push_without_requests(is_renamed: bool) {
         .plugin(plugin.clone());
     let builder = with_direct_link(builder, "renamed", redis.addr());
     let mut envoy = linked(builder, redis.addr(), Pace::BRISK).start().await;
+
     let mut running = Vec::new();
     for proto in Protocol::BOTH {
         // The first retry wakes a worker. Under `takeover` it would get 409 until a late result is written.
@@ -454,6 +484,7 @@ async fn push_without_requests(is_renamed: bool) {
             running.push(HeldRequest::start(&envoy, &origin, proto, rule).await);
         }
     }
+
     plugin["rules"][2]["replay_header"] = json!("x-new");
     if is_renamed && native::is_asked_for(0) {
         let url = format!("redis://{}/0", redis.addr());
@@ -466,6 +497,7 @@ async fn push_without_requests(is_renamed: bool) {
     envoy.reload_listener(plugin).await.unwrap();
     // The drain ends by closing the connections and destroying the old configuration.
     envoy.wait_drained(PATIENCE).await;
+
     eventually("the results are spilled", async || {
         envoy.metric("outbox_spilled").await >= 4
     })
@@ -476,6 +508,7 @@ async fn push_without_requests(is_renamed: bool) {
         drained.elapsed().as_millis() > 3200
     })
     .await;
+
     for owner in running {
         let (key, request) = owner.leave();
         assert_failed(&envoy, Protocol::Http1, &request, "client_gone").await;
@@ -500,13 +533,16 @@ mod also_native {
                 builder = linked(builder, redis.addr(), Pace::BRISK);
             }
             let mut envoy = builder.plugin(plugin.clone()).start().await;
+
             let (gone_key, gone) = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/pay")
                 .await
                 .leave();
             assert_failed(&envoy, Protocol::Http1, &gone, "client_gone").await;
+
             let running = run_each(&envoy, &origin).await;
             plugin["rules"][2]["replay_header"] = json!("x-new");
             envoy.reload_listener(plugin).await.unwrap();
+
             let updated = std::time::Instant::now();
             let mut refused = 0;
             eventually("a lease and a half", async || {
@@ -523,6 +559,7 @@ mod also_native {
             })
             .await;
             assert!(refused > 8, "{store:?}: {refused}");
+
             for (.., owner) in running {
                 let (key, request, first) = owner.finish().await;
                 let (replay, _) = ask_until_decided(&envoy, Protocol::Http2, &request).await;
@@ -533,6 +570,7 @@ mod also_native {
                 );
                 assert_eq!(origin.executions_of(&key), 1, "{store:?}");
             }
+
             assert_failed(&envoy, Protocol::Http2, &gone, "client_gone").await;
             assert_eq!(origin.executions_of(&gone_key), 1, "{store:?}");
             assert_eq!(envoy.metric("takeovers").await, 0, "{store:?}");
@@ -575,6 +613,7 @@ mod both_builds {
                 "/busy",
                 Behaviour::Sequence(vec![Reply::status(503), Reply::echo(200)]),
             );
+
             for proto in Protocol::BOTH {
                 let what = format!("{store:?} {proto:?}");
                 let (first, other) = (world.first(), world.other());
@@ -664,6 +703,7 @@ mod both_builds {
                         format!("{salt}{key}")
                     }
                 });
+
                 let mut bodies = std::collections::BTreeSet::new();
                 for key in &keys {
                     let request = Request::post("/keys")
@@ -678,6 +718,7 @@ mod both_builds {
                     );
                     assert!(bodies.insert(first_answer.body), "{what} {key}");
                 }
+
                 for key in &keys {
                     let request = Request::post("/keys")
                         .account(&salt)
@@ -689,12 +730,14 @@ mod both_builds {
                         "{what} {key}: {replay:?}"
                     );
                 }
+
                 assert_eq!(
                     origin.executions(|seen| seen.header("x-account-id") == Some(&salt)),
                     keys.len(),
                     "{what}"
                 );
             }
+
             world.settled().await;
         }
     }

@@ -20,6 +20,7 @@ async fn sidecar(service: &RawOrigin, nowhere: &Port) -> Envoy {
         let path = json!({"name": ":path", "string_match": {"prefix": prefix}});
         json!({"filter": {"header_filter": {"header": path}}, "body_format_override": format})
     });
+
     let compressor = json!({"name": "compressor", "typed_config": {
         "@type": "type.googleapis.com/envoy.extensions.filters.http.compressor.v3.Compressor",
         "compressor_library": {"name": "gzip", "typed_config": {
@@ -28,6 +29,7 @@ async fn sidecar(service: &RawOrigin, nowhere: &Port) -> Envoy {
     }});
     let closed =
         json!({"match": {"safe_regex": {"regex": ".*/closed"}}, "route": {"cluster": "closed"}});
+
     Envoy::builder()
         .without_filter()
         .origin_addr(service.addr())
@@ -54,6 +56,7 @@ async fn a_request_that_a_second_envoy_lost_runs_once_whatever_the_format_of_its
         Port::new(),
     );
     let sidecar = sidecar(&service, &nowhere).await;
+
     for plugin in plugins() {
         let builder = Envoy::builder()
             .plugin(plugin.clone())
@@ -73,6 +76,7 @@ async fn a_request_that_a_second_envoy_lost_runs_once_whatever_the_format_of_its
                 );
                 let (key, request) = new_payment(&format!("{path}{suffix}"));
                 let request = request.header("accept-encoding", encoding.unwrap_or("identity"));
+
                 let first = ask(&envoy, Protocol::Http1, &request).await;
                 assert_eq!(
                     (first.status, first.header("content-encoding")),
@@ -80,6 +84,7 @@ async fn a_request_that_a_second_envoy_lost_runs_once_whatever_the_format_of_its
                     "{what}"
                 );
                 assert_ne!(first.header("content-type"), Some("text/plain"), "{what}");
+
                 let (retry, _) = ask_until_decided(&envoy, Protocol::Http1, &request).await;
                 assert_eq!(
                     (retry.status, service.executions_of(&key)),
@@ -88,6 +93,7 @@ async fn a_request_that_a_second_envoy_lost_runs_once_whatever_the_format_of_its
                 );
             }
         }
+
         assert_eq!(envoy.metric("retained.intermediary").await, 4);
     }
 }
@@ -103,10 +109,12 @@ async fn a_timeout_in_the_connection_pool_is_an_unknown_outcome() {
         .cluster_patch(json!({"circuit_breakers": {"thresholds": [{"max_connections": 1}]}}))
         .with_origin()
         .await;
+
     let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/held").await;
     let (key, request) = new_payment("/queued");
     assert_eq!(ask(&envoy, Protocol::Http1, &request).await.status, 504);
     running.finish().await;
+
     assert_eq!(
         ask(&envoy, Protocol::Http1, &request).await.kind(),
         refusal(424, "failed")

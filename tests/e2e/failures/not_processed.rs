@@ -60,15 +60,18 @@ async fn a_refused_stream_runs_at_the_retry() {
             refusing.push((name, executions, service));
         }
         let envoy = with_execution(builder, &routes).start().await;
+
         for (path, executions, _service) in refusing {
             let what = format!("{path} {}", plugin["rules"][0]["execution"]);
             let request = Request::post(&path).key(unique_key()).body("amount=1");
+
             let refused = ask(&envoy, Protocol::Http1, &request).await;
             assert_eq!(
                 (refused.status, executions.load(Ordering::SeqCst)),
                 (503, 0),
                 "{what}: {refused:?}"
             );
+
             for replayed in [None, Some("true")] {
                 let answer = ask(&envoy, Protocol::Http1, &request).await;
                 assert_eq!(
@@ -92,12 +95,14 @@ async fn a_client_that_follows_a_307_or_308_runs_once() {
             .on(path, Behaviour::Respond(there))
             .on(&format!("{path}/"), Behaviour::Echo);
     }
+
     let redirect = |path: &str, code: &str| json!({"match": {"path": path}, "redirect": {"path_redirect": format!("{path}/"), "response_code": code}});
     let mut routes = vec![
         redirect("/route307", "TEMPORARY_REDIRECT"),
         redirect("/route308", "PERMANENT_REDIRECT"),
     ];
     routes.extend(default_routes());
+
     for plugin in plugins() {
         let builder = Envoy::builder()
             .plugin(plugin)
@@ -113,16 +118,19 @@ async fn a_client_that_follows_a_307_or_308_runs_once() {
             ] {
                 let key = unique_key();
                 let request = |path: &str| Request::post(path).key(&key).body("amount=1");
+
                 let first = send_once(envoy.addr(), proto, &request(path))
                     .await
                     .unwrap();
                 assert_eq!(first.status, status, "{path}: {first:?}");
+
                 let target = first.header("location").unwrap();
                 let target = &target[target.rfind(path).unwrap()..];
                 let answer = send_once(envoy.addr(), proto, &request(target))
                     .await
                     .unwrap();
                 assert_eq!(answer.status, 200, "{path}: {answer:?}");
+
                 let retry = send_once(envoy.addr(), proto, &request(target))
                     .await
                     .unwrap();
@@ -131,6 +139,7 @@ async fn a_client_that_follows_a_307_or_308_runs_once() {
                     (200, &answer.body),
                     "{path}: {retry:?}"
                 );
+
                 // The redirect is stored asynchronously.
                 let again = poll_until(
                     PATIENCE / 10,
@@ -152,6 +161,7 @@ async fn a_client_that_follows_a_307_or_308_runs_once() {
                     Some("true"),
                     "{path}: {again:?}"
                 );
+
                 let ran = origin.executions(|seen| seen.key() == Some(key.as_bytes()));
                 assert_eq!(
                     ran,

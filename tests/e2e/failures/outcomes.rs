@@ -211,6 +211,7 @@ fn fault_routes() -> Vec<Value> {
     let retrying = |name: &str, cluster: &str, policy: Value| {
         to(name, cluster, json!({"retry_policy": policy}))
     };
+
     let mut routes = vec![
         to(
             "no_cluster",
@@ -249,6 +250,7 @@ fn fault_routes() -> Vec<Value> {
             json!({"timeout": "0s"}),
         ),
     ];
+
     // The first route that matches is taken.
     let others = FAULTS.iter().filter(|fault| fault.name != "no_route");
     routes.extend(others.map(|fault| to(fault.name, "raw", json!({}))));
@@ -288,6 +290,7 @@ impl Faulty {
         let raw = RawOrigin::start_with(|seen, _| raw_answer(seen)).await;
         let refused = Port::new();
         let unanswering = unanswering().await;
+
         let mut no_host = cluster("no_host", raw.addr(), false);
         no_host["load_assignment"]["endpoints"] = json!([]);
         let mut drop_overload = cluster("drop_overload", raw.addr(), false);
@@ -303,6 +306,7 @@ impl Faulty {
         });
         let mut silent = cluster("unanswering", unanswering.0.local_addr().unwrap(), false);
         silent["connect_timeout"] = json!("0.25s");
+
         let mut builder = builder
             .origin_addr(origin.addr())
             .routes(fault_routes())
@@ -344,6 +348,7 @@ impl Faulty {
             .clone()
             .header("x-fault", fault.name)
             .header("x-cluster", "nowhere");
+
         let first = send_once(self.envoy.addr(), proto, &faulty).await;
         let line = self
             .envoy
@@ -354,6 +359,7 @@ impl Faulty {
             fault.status,
             "{what}: {line}"
         );
+
         // Envoy sends its reply for a response that is too large past all filters.
         if let Ok(response) = &first
             && fault.details != "response_payload_too_large"
@@ -361,6 +367,7 @@ impl Faulty {
             let is_marked = response.header("idempotent-outcome").is_some();
             assert_eq!(is_marked, fault.reason.is_some(), "{what}: {line}");
         }
+
         let details = line.split(' ').nth(2).unwrap();
         assert!(details.starts_with(fault.details), "{what}: {line}");
         let attempts = line.split(' ').nth(4).unwrap();
@@ -374,6 +381,7 @@ impl Faulty {
             fault.ran,
             "{what}: the fault happened another way: {line}"
         );
+
         let word = fault
             .reason
             .map_or("released.not_sent".to_owned(), |reason| {
@@ -383,6 +391,7 @@ impl Faulty {
             line.contains(&format!(" {word} rule=payments attempt=1 key=")),
             "{what}: {line}"
         );
+
         let retries = [
             ask(&self.envoy, proto, &clean).await,
             ask(&self.envoy, proto, &clean).await,
@@ -435,6 +444,7 @@ async fn ended_claims(envoy: &Envoy) -> BTreeMap<String, u64> {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_not_sent_is_released_and_what_may_have_run_is_retained() {
     let faulty = Faulty::start(Envoy::builder()).await;
+
     let mut plays = vec![];
     let mut expected = BTreeMap::<String, u64>::new();
     for fault in FAULTS {
@@ -446,6 +456,7 @@ async fn what_was_not_sent_is_released_and_what_may_have_run_is_retained() {
         *expected.entry(ended).or_default() += 2;
         plays.extend(Protocol::BOTH.map(|proto| faulty.play(fault, proto)));
     }
+
     all_at_once(plays).await;
     assert_eq!(ended_claims(&faulty.envoy).await, expected);
     faulty.envoy.assert_sound().await;
@@ -481,6 +492,7 @@ async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
             .access_log_format(LOG)
             .start()
             .await;
+
         for proto in Protocol::BOTH {
             let plays = CASES.map(async |(fault, status, keeps, ran)| {
                 let what = format!("{fault} {proto:?} on_failure: {on_failure}");
@@ -489,6 +501,7 @@ async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
                     .clone()
                     .header("x-fault", fault)
                     .header("x-cluster", "nowhere");
+
                 let first = ask(&outer, proto, &faulty).await;
                 assert_eq!(first.status, status, "{what}");
                 let line = inner
@@ -500,10 +513,12 @@ async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
                     line.split(' ').nth(2).unwrap().starts_with(expected),
                     "{what}: {line}"
                 );
+
                 let line = outer
                     .wait_access_log(|line| line.starts_with(&key), PATIENCE)
                     .await;
                 assert!(line.contains("via_upstream"), "{what}: {line}");
+
                 let retry = ask(&outer, proto, &clean).await;
                 if keeps {
                     assert_failed(&retry, "intermediary", &what);
@@ -514,6 +529,7 @@ async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
             });
             all_at_once(plays).await;
         }
+
         let kept = 2 * CASES.iter().filter(|case| case.2).count() as u64;
         let released = 2 * CASES.len() as u64 - kept;
         assert_eq!(
@@ -548,10 +564,13 @@ async fn an_overflow_is_released() {
         .access_log_format(LOG)
         .start()
         .await;
+
     for proto in Protocol::BOTH {
         for (path, cluster, fillers) in [("/http1", "origin", 2), ("/http2", "http2", 1)] {
             let path = format!("{path}/{proto:?}");
             let barrier = origin.hold(&path);
+
+            // These requests use up what the circuit breaker allows.
             let mut filling = vec![];
             for nth in 1..=fillers {
                 filling.push(
@@ -572,6 +591,7 @@ async fn an_overflow_is_released() {
                     .await;
             }
             barrier.wait_arrived(1, PATIENCE).await;
+
             let key = unique_key();
             let request = Request::post(&path).key(&key).body("a");
             let refused = ask(&envoy, proto, &request).await;
@@ -586,6 +606,7 @@ async fn an_overflow_is_released() {
                 "{line}"
             );
             assert_eq!(origin.executions_of(&key), 0);
+
             barrier.open();
             for filler in filling {
                 assert_eq!(filler.finish().await.unwrap().status, 200);
@@ -595,6 +616,7 @@ async fn an_overflow_is_released() {
             assert_replayed(&envoy, &origin, proto, &request, &retry).await;
         }
     }
+
     assert_eq!(
         ended_claims(&envoy).await,
         BTreeMap::from([("released.not_sent".to_owned(), 4)])
@@ -625,6 +647,7 @@ async fn a_client_that_leaves_is_an_unknown_outcome_unless_the_status_had_decide
         (Some(429), "released.status", 2),
     ];
     let mut expected = BTreeMap::<String, u64>::new();
+
     for proto in Protocol::BOTH {
         for how in [Leaving::Reset, Leaving::Close] {
             for (status, word, ran) in cases {
@@ -641,6 +664,7 @@ async fn a_client_that_leaves_is_an_unknown_outcome_unless_the_status_had_decide
                     Behaviour::first_waits_and_gets(&head, move || reply.clone()),
                 );
                 let (key, request) = new_payment(&path);
+
                 let client = Client::connect(envoy.addr(), proto).await;
                 let connection = if let Client::Http2(h2) = &client {
                     Some(h2.clone())
@@ -654,12 +678,14 @@ async fn a_client_that_leaves_is_an_unknown_outcome_unless_the_status_had_decide
                 } else {
                     head.wait_arrived(1, PATIENCE).await;
                 }
+
                 if how == Leaving::Reset {
                     pending.abort();
                 } else {
                     connection.into_iter().for_each(H2::abort);
                     drop(pending);
                 }
+
                 let line = envoy
                     .wait_access_log(|line| line.starts_with(&key), PATIENCE)
                     .await;
@@ -677,6 +703,7 @@ async fn a_client_that_leaves_is_an_unknown_outcome_unless_the_status_had_decide
                     }
                 };
                 assert!(left.contains(&details), "{what}: {line}");
+
                 let retry = ask(&envoy, proto, &request).await;
                 match word.strip_prefix("failed.") {
                     Some(reason) => assert_failed(&retry, reason, &what),
@@ -691,6 +718,7 @@ async fn a_client_that_leaves_is_an_unknown_outcome_unless_the_status_had_decide
                     None => assert_eq!(retry.status, 200, "{what}"),
                 }
                 assert_eq!(origin.executions_of(&key), ran, "{what}");
+
                 if word != "executed" {
                     *expected
                         .entry(word.replace("failed.", "retained."))
@@ -701,6 +729,7 @@ async fn a_client_that_leaves_is_an_unknown_outcome_unless_the_status_had_decide
             }
         }
     }
+
     assert_eq!(ended_claims(&envoy).await, expected);
     envoy.assert_sound().await;
 }

@@ -37,6 +37,7 @@ fn requests() -> Vec<(Request, Outcome)> {
             request.header(name, value)
         })
     };
+
     let mut requests: Vec<_> = [
         "/pay/charges?a=b",
         "/pay/charges/",
@@ -59,6 +60,7 @@ fn requests() -> Vec<(Request, Outcome)> {
     ]
     .map(|path| (post(path), Once))
     .into();
+
     let hosts = [
         ("API.example.com", Once),
         ("api.example.com.", Once),
@@ -68,6 +70,7 @@ fn requests() -> Vec<(Request, Outcome)> {
         ("api.example.com:http", Never),
     ];
     requests.extend(hosts.map(|(host, outcome)| (post(PATH).authority(host), outcome)));
+
     let methods = ["post", "Post", "pOST"];
     requests.extend(methods.map(|method| (post(PATH).method(method), Never)));
     requests.extend(["TRACE", "PURGE"].map(|method| (post(PATH).method(method), Uncovered)));
@@ -79,6 +82,7 @@ fn requests() -> Vec<(Request, Outcome)> {
     ));
     // No route allows a tunnel.
     requests.push((post(PATH).method("CONNECT"), Never));
+
     #[rustfmt::skip]
     let lines: &[(&[(&str, &str)], Outcome)] = &[
         (&[("content-type", "application/grpc")], Never),
@@ -110,6 +114,7 @@ fn requests() -> Vec<(Request, Outcome)> {
         (&[("if-none-match", "*"), ("if-match", "*")], Once),
     ];
     requests.extend(lines.iter().map(|(lines, outcome)| (with(lines), *outcome)));
+
     requests.push((
         post(PATH)
             .chunked(&[3])
@@ -172,6 +177,7 @@ async fn no_way_of_writing_a_request_runs_it_twice() {
         .hcm_patch(permissive)
         .with_origin()
         .await;
+
     let mut wrong = vec![];
     let mut judge =
         |what: String, answers: [Option<Response>; 2], runs: usize, expected: Outcome| {
@@ -189,6 +195,7 @@ async fn no_way_of_writing_a_request_runs_it_twice() {
                 ));
             }
         };
+
     for proto in Protocol::BOTH {
         for (request, expected) in requests() {
             // Count all requests, because an attack may change any header, including the key.
@@ -198,6 +205,7 @@ async fn no_way_of_writing_a_request_runs_it_twice() {
             for answer in &mut answers {
                 *answer = send_once(envoy.addr(), proto, &request).await.ok();
             }
+
             let runs = origin.requests().len() - before;
             let lines: Vec<_> = request
                 .headers
@@ -215,6 +223,7 @@ async fn no_way_of_writing_a_request_runs_it_twice() {
             );
         }
     }
+
     for (head, expected) in HTTP1 {
         let before = origin.requests().len();
         let key = unique_key();
@@ -222,12 +231,14 @@ async fn no_way_of_writing_a_request_runs_it_twice() {
             "{head}x-account-id: alice\r\nidempotency-key: {key}\r\ncontent-length: {}\r\n\r\n{BODY}",
             BODY.len()
         );
+
         let mut answers = [None, None];
         for answer in &mut answers {
             let mut client = H1::connect(envoy.addr()).await.unwrap();
             client.write_raw(raw.as_bytes()).await.unwrap();
             *answer = client.read_response().await.ok();
         }
+
         judge(
             format!("{head:?}"),
             answers,
@@ -235,6 +246,7 @@ async fn no_way_of_writing_a_request_runs_it_twice() {
             *expected,
         );
     }
+
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 
     // Control: a clearly different path is not covered.

@@ -41,6 +41,7 @@ async fn a_detached_call_runs_once_and_its_answer_outlives_its_client() {
         .extra_cluster(cluster("down", down.addr(), true))
         .extra_cluster(cluster("http1", origin.addr(), false));
     let envoy = with_execution(builder, &routes).start().await;
+
     for kind in Kind::BOTH {
         answers_are_passed_on_and_replayed(&envoy, &origin, kind).await;
         a_client_cancels(&envoy, &origin, kind).await;
@@ -52,12 +53,14 @@ async fn a_detached_call_runs_once_and_its_answer_outlives_its_client() {
             PATIENCE,
         )
         .await;
+
     let never = origin.hold("/slow");
     tokio::join!(
         time_runs_out(&envoy, &origin, Kind::Listener),
         time_runs_out(&envoy, &origin, Kind::Direct)
     );
     never.open();
+
     envoy.settled().await;
     assert_eq!(
         (
@@ -80,6 +83,7 @@ async fn answers_are_passed_on_and_replayed(envoy: &Envoy, origin: &Origin, kind
     for (path, reply, code, messages) in cases {
         origin.respond(path, reply);
         let request = new_call_of(kind, path).1;
+
         let first = call(envoy, &request).await;
         assert_eq!(
             (first.grpc_status(), first.trailer("x-sum")),
@@ -116,6 +120,7 @@ async fn answers_are_passed_on_and_replayed(envoy: &Envoy, origin: &Origin, kind
 async fn a_client_cancels(envoy: &Envoy, origin: &Origin, kind: Kind) {
     let path = format!("/held/{kind:?}");
     let (barrier, (key, request)) = (origin.hold(&path), new_call_of(kind, &path));
+
     let pending = begin(
         envoy,
         Protocol::Http2,
@@ -130,11 +135,13 @@ async fn a_client_cancels(envoy: &Envoy, origin: &Origin, kind: Kind) {
             PATIENCE,
         )
         .await;
+
     assert_eq!(
         call(envoy, &request).await.grpc_kind(),
         refusal(14, "in-flight"),
         "{kind:?}"
     );
+
     barrier.open();
     let replay = call_until_decided(envoy, &request).await;
     assert_eq!(
@@ -147,6 +154,7 @@ async fn a_client_cancels(envoy: &Envoy, origin: &Origin, kind: Kind) {
         "{replay:?}"
     );
     assert_eq!(origin.executions_of(&key), 1, "{kind:?}");
+
     let seen = origin
         .requests()
         .into_iter()
@@ -185,6 +193,7 @@ async fn failures_free_only_a_call_that_never_left(envoy: &Envoy, origin: &Origi
     ] {
         origin.respond(path, reply);
         let (key, request) = new_call_of(kind, path);
+
         let first = call(envoy, &request).await;
         assert!(
             first.grpc_status().is_some_and(|code| code != 0),
@@ -210,6 +219,7 @@ async fn time_runs_out(envoy: &Envoy, origin: &Origin, kind: Kind) {
             "{kind:?}: {answer:?}"
         );
     }
+
     envoy
         .wait_access_log(
             |line| line.contains(&path) && line.contains(" failed.timeout "),

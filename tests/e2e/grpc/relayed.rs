@@ -14,6 +14,7 @@ async fn a_handler_that_passes_on_no_healthy_upstream_runs_once() {
     origin
         .respond("/", relayed.clone())
         .respond("/named", relayed.header("server", "Kestrel"));
+
     let route = |prefix: &str, cluster: &str| json!({"match": {"prefix": prefix}, "route": {"cluster": cluster}});
     let sidecar = Envoy::builder()
         .without_filter()
@@ -23,6 +24,7 @@ async fn a_handler_that_passes_on_no_healthy_upstream_runs_once() {
         .extra_cluster(json!({"name": "down", "load_assignment": {"cluster_name": "down"}}))
         .start()
         .await;
+
     let mut plugin = with_direct_rule(detached_plugin(json!({"grpc": "protect"})));
     let mut inline = plugin_with(
         json!({"name": "inline", "grpc": "protect", "match": {"hosts": ["inline.example.com"]}}),
@@ -43,6 +45,7 @@ async fn a_handler_that_passes_on_no_healthy_upstream_runs_once() {
     )
     .start()
     .await;
+
     for kind in [Some(Kind::Listener), Some(Kind::Direct), None] {
         for (path, retried, runs) in [
             ("/pay", refusal(9, "failed"), 1),
@@ -55,6 +58,7 @@ async fn a_handler_that_passes_on_no_healthy_upstream_runs_once() {
                 || request.clone().authority("inline.example.com"),
                 |it| it.of(request.clone()),
             );
+
             let (first, retry) = (call(&envoy, &request).await, call(&envoy, &request).await);
             assert_eq!(
                 first.trailer("grpc-message"),

@@ -50,18 +50,22 @@ fn listener(name: &str, connection: u32, window: u32) -> ListenerSpec {
 fn listeners() -> [ListenerSpec; 8] {
     let mut reader = listener("reader", 32 * KIB, MIN_WINDOW);
     reader.filter_mut().body_way = BodyWay::Reader;
+
     // This filter holds the head and the body until it has seen the trailers.
     let mut buffered = listener("buffered", 2 * LARGEST, 2 * LARGEST);
     buffered.filters_before = vec![lua("function envoy_on_response(h) h:body() end")];
     let mut tight = listener("tight", 16 * KIB, MIN_WINDOW);
     tight.filters_before = buffered.filters_before.clone();
+
     // This one holds the head until a call of its own is answered.
     let mut paused = listener("paused", 16 * KIB, MIN_WINDOW);
     let call = r#"h:httpCall("origin", {[":method"] = "GET", [":path"] = "/", [":authority"] = "a"}, "", 60000)"#;
     paused.filters_before = vec![lua(&format!("function envoy_on_response(h) {call} end"))];
+
     let mut formatted = listener("formatted", 16 * KIB, MIN_WINDOW);
     formatted.hcm_patch["local_reply_config"] =
         json!({"body_format": {"json_format": {"error": "%LOCAL_REPLY_BODY%"}}});
+
     let no_lua = ListenerSpec {
         grpc_lua: false,
         ..listener("no_lua", 16 * KIB, MIN_WINDOW)
@@ -74,6 +78,7 @@ fn listeners() -> [ListenerSpec; 8] {
         "name": "envoy.filters.http.grpc_web",
         "typed_config": {"@type": "type.googleapis.com/envoy.extensions.filters.http.grpc_web.v3.GrpcWeb"},
     })];
+
     [
         listener("large", 1024 * KIB, 1024 * KIB),
         reader,
@@ -144,6 +149,7 @@ impl Case {
                 .trailer("x-sum", "1")
                 .trailer("x-sum", "2"),
         );
+
         let request = request.key(testkit::unique_key());
         // The service's marker makes Lua buffer the response.
         let first = send_once(envoy.addr_of("buffered"), Protocol::Http2, &request)
@@ -256,6 +262,7 @@ impl Case {
             &connection.send(&self.request).await.unwrap(),
             "a new connection",
         );
+
         let mut answers = JoinSet::new();
         envoy.pause();
         for at in 0..count {
@@ -271,6 +278,7 @@ impl Case {
             });
         }
         envoy.resume();
+
         let answers = tokio::time::timeout(PATIENCE, answers.join_all())
             .await
             .expect("all answers");
@@ -291,6 +299,7 @@ async fn assert_web_replay(envoy: &Envoy, case: &Case) {
     let retry = send_once(envoy.addr_of("web"), Protocol::Http1, &request)
         .await
         .unwrap();
+
     let rest = retry
         .body
         .strip_prefix(case.first.body.as_slice())
@@ -310,6 +319,7 @@ async fn assert_fallback_without_lua(envoy: &Envoy, case: &Case) {
             .replay(envoy.addr_of("no_lua"), Protocol::Http2, "no_lua")
             .await;
     }
+
     let replayed = envoy.metric("replayed").await;
     let retry = send_once(envoy.addr_of("no_lua"), Protocol::Http2, &case.request)
         .await
@@ -412,6 +422,7 @@ async fn local_reply_config_changes_the_message_of_no_replay_or_refusal_that_is_
             .await
             .unwrap()
     };
+
     send("large", "pay").await;
     let retry = send("formatted", "pay").await;
     assert_eq!(
@@ -422,6 +433,7 @@ async fn local_reply_config_changes_the_message_of_no_replay_or_refusal_that_is_
         ),
         (true, Some(5), None)
     );
+
     let (plain, formatted) = (
         send("large", "other").await,
         send("formatted", "other").await,

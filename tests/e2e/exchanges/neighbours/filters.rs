@@ -25,6 +25,7 @@ pub fn all() -> Vec<(&'static str, Value)> {
     let gzip = json!({"@type": "type.googleapis.com/envoy.extensions.compression.gzip.compressor.v3.Gzip"});
     let added = json!([{"append": {"header": {"key": "x-added", "value": "1"}}}]);
     let always = json!({"numerator": 100});
+
     vec![
         (
             "ext_authz",

@@ -64,6 +64,7 @@ fn plugin(commit: &str) -> Value {
         }
         rule
     });
+
     let limits = json!({"detached_bytes": 1 << 29});
     json!({"store": {"shared_data": {}}, "execute_cluster": "idempotency-execute", "limits": limits, "rules": rules})
 }
@@ -101,6 +102,7 @@ impl Chain {
             }
             Store::Redis => on_redis(plugin("before_response_end"), Pace::PATIENT),
         };
+
         let name = format!("{name}-{is_behind}-{has_small_buffers}-{store:?}");
         let mut without = ListenerSpec::new(&format!("{name}-without"), None);
         without.hcm_patch = json!({"http_protocol_options": {"enable_trailers": true}});
@@ -115,6 +117,7 @@ impl Chain {
             &mut without.filters_before
         };
         side.push(neighbour.clone());
+
         let filter = FilterSpec {
             body_way,
             ..FilterSpec::new("idempotency", plugin)
@@ -126,6 +129,7 @@ impl Chain {
         };
         // Even a neighbour between the module and its Lua filter must do no harm.
         with.filters_after.push(grpc_lua());
+
         Self {
             label,
             with,
@@ -204,9 +208,11 @@ async fn compare(
         Request::post(path).body("amount=1")
     };
     let (key, request) = (unique_key(), request.header("accept-encoding", "gzip"));
+
     let expected = send(without, proto, &request)
         .await
         .map(|response| Content::of(&response));
+
     let request = request.key(&key);
     let first = send(with, proto, &request).await;
     // Not every response waits for its record.
@@ -219,10 +225,12 @@ async fn compare(
     {
         retry = send(with, proto, &request).await;
     }
+
     let runs = origin.executions_of(&key);
     if runs != 1 {
         return Err(format!("it ran {runs} times"));
     }
+
     // A neighbour that buffers fails by itself if a response exceeds its buffer.
     let is_passed = |content: &Content| {
         content.status < 300
@@ -233,6 +241,7 @@ async fn compare(
     let Some(expected) = expected.ok().filter(is_passed) else {
         return Ok(false);
     };
+
     let (first, retry) = (
         first.map_err(|error| format!("first: {error}"))?,
         retry.map_err(|error| format!("retry: {error}"))?,
@@ -243,6 +252,7 @@ async fn compare(
             Content::of(&first)
         ));
     }
+
     let is_never_kept = path.ends_with("only-trailers")
         || (path.ends_with("events") && !path.starts_with("/inline"));
     let is_refused = retry.header(REFUSAL) == Some("response-not-kept");
@@ -281,6 +291,7 @@ async fn check(chains: Vec<Chain>) {
     let (origin, authorizer, redis) =
         tokio::join!(Origin::start(), Origin::start(), Redis::start());
     let (processor, cases) = (processor::start(), cases(&origin));
+
     let builder = linked(Envoy::builder(), redis.addr(), Pace::PATIENT)
         .workers(1)
         .without_filter()
@@ -297,6 +308,7 @@ async fn check(chains: Vec<Chain>) {
     )
     .start()
     .await;
+
     let mut tasks = JoinSet::new();
     for Chain {
         label,
@@ -321,6 +333,7 @@ async fn check(chains: Vec<Chain>) {
             faults
         });
     }
+
     let faults = tasks.join_all().await.concat();
     assert!(
         envoy.is_running() && !envoy.has_trapped(),
@@ -343,6 +356,7 @@ async fn no_neighbour_changes_what_clients_get_or_how_often_the_service_runs() {
         (minor, patch),
         (37, 6..) | (38, 4..) | (39, 1..) | (40.., _)
     );
+
     let mut chains = Vec::new();
     for (at, (name, neighbour)) in filters::all().iter().enumerate() {
         for (is_behind, has_small_buffers) in
@@ -352,6 +366,7 @@ async fn no_neighbour_changes_what_clients_get_or_how_often_the_service_runs() {
                 println!("no full-duplex ext_proc in front: this Envoy has the bug envoy#45355");
                 continue;
             }
+
             let is_odd = has_small_buffers ^ (at % 2 == 1);
             let body_way = if is_odd ^ is_behind {
                 BodyWay::Reader
@@ -363,6 +378,7 @@ async fn no_neighbour_changes_what_clients_get_or_how_often_the_service_runs() {
             } else {
                 Store::SharedData
             };
+
             let setting = Setting {
                 is_behind,
                 has_small_buffers,
@@ -372,6 +388,7 @@ async fn no_neighbour_changes_what_clients_get_or_how_often_the_service_runs() {
             chains.push(Chain::new(name, neighbour, setting));
         }
     }
+
     check(chains).await;
 }
 

@@ -57,6 +57,7 @@ async fn serve(
         .body(())
         .unwrap();
     let mut answers = response.send_response(head, false).ok()?;
+
     let (mut questions, mut unread) = (request.into_body(), BytesMut::new());
     while let Some(data) = questions.data().await {
         let data = data.ok()?;
@@ -73,6 +74,7 @@ async fn serve(
                 .ok()?;
         }
     }
+
     answers
         .send_trailers(
             [("grpc-status".parse().unwrap(), 0.into())]
@@ -91,6 +93,7 @@ fn answer(question: Question, is_duplex: bool) -> Vec<u8> {
             vec![]
         }
     };
+
     let kinds = [
         question.request_headers.map(|_| vec![]),
         question.response_headers.map(|_| vec![]),

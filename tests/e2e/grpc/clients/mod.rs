@@ -18,6 +18,7 @@ async fn real_clients_get_the_answer_of_one_execution() {
     let pairs = libraries
         .into_iter()
         .flat_map(|library| site.listeners().map(|listener| (library, listener)));
+
     all_at_once(pairs.map(async |(library, (store, address))| {
         let mut user = User {
             site: &site,
@@ -34,6 +35,7 @@ async fn real_clients_get_the_answer_of_one_execution() {
                 user.hedges(rule).await;
             }
         }
+
         user.retries_after_its_deadline(retry_policy()).await;
         user.retries_after_its_deadline(policy_that_needs_the_pushback())
             .await;
@@ -41,6 +43,7 @@ async fn real_clients_get_the_answer_of_one_execution() {
         user.has_the_key_in_a_field().await;
     }))
     .await;
+
     site.envoy.assert_sound().await;
 }
 
@@ -141,6 +144,7 @@ impl User<'_> {
             (&first.code, &first.text, &first.messages),
             "{about}"
         );
+
         for name in ["x-head", "grpc-status-details-bin"] {
             assert_eq!(retry.metadata(name), first.metadata(name), "{about}");
         }
@@ -149,6 +153,7 @@ impl User<'_> {
                 ["x-tail", "x-tail-bin"].map(|name| outcome.trailers.get(name).map(String::as_str));
             assert_eq!(trailers, [Some("1, 2"), Some("00ff")], "{about}");
         }
+
         assert_eq!(retry.reason, first.reason, "{about}");
         self.assert_executions(call, 1).await;
     }
@@ -158,6 +163,7 @@ impl User<'_> {
             gzip: true,
             ..self.new_call(rule, "Create").asking("gzip")
         };
+
         for (call, messages) in [
             (self.new_call(rule, "Create"), 1),
             (compressed, 1),
@@ -178,6 +184,7 @@ impl User<'_> {
             );
             self.assert_replayed(&call, &first).await;
         }
+
         let call = self.new_call(rule, "Create").asking("decline");
         let first = self.driver.call(&call).await;
         assert_eq!(
@@ -220,6 +227,7 @@ impl User<'_> {
         );
         self.assert_refused(&call, "FAILED_PRECONDITION", "failed")
             .await;
+
         let other = Call {
             messages: vec![message(&[(1, "amount=2")])],
             ..call.clone()
@@ -352,6 +360,7 @@ impl User<'_> {
             let key = call.metadata.remove("idempotency-key").unwrap();
             self.assert_refused(&call, "INVALID_ARGUMENT", "missing-key")
                 .await;
+
             call.messages = vec![message(&[(1, &"amount=1 ".repeat(12)), (2, &key)])];
             let first = self.driver.call(&call).await;
             assert_eq!(first.code, "OK", "{}: {first:?}", self.about(&call));

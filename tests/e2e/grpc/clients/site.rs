@@ -28,6 +28,7 @@ impl Site {
             tempfile::tempdir().unwrap(),
             Redis::start().await,
         );
+
         let mut python = Command::new("python3");
         python
             .arg(repository().join(FOLDER).join("service.py"))
@@ -35,6 +36,7 @@ impl Site {
         python.env("PYTHONPATH", provided::installed("grpcio-status").await);
         let service = Process::serving(python, logs.path().join("service.log"), port.addr());
         let (service, envoy) = tokio::join!(service, envoy(port.addr(), &redis));
+
         Site {
             envoy,
             port,
@@ -97,11 +99,13 @@ async fn envoy(service: SocketAddr, redis: &Redis) -> Envoy {
         rules.push(rule_for(name, settings));
     }
     let plugin = json!({"store": {"shared_data": {}}, "execute_cluster": "idempotency-execute", "rules": rules});
+
     let mut sealed = on_redis(plugin.clone(), Pace::PATIENT);
     sealed["protect"] =
         json!({"keys": [{"id": "a", "env": "KEY"}], "seal_with": "a", "hash_key_env": "HASH_KEY"});
     let secrets =
         [("KEY", "1"), ("HASH_KEY", "2")].map(|(name, digit)| (name.to_owned(), digit.repeat(64)));
+
     let routes =
         vec![json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "60s"}})];
     let filter = FilterSpec {
@@ -115,6 +119,7 @@ async fn envoy(service: SocketAddr, redis: &Redis) -> Envoy {
         access_log_format: LOG.to_owned(),
         ..ListenerSpec::new(SEALED, Some(filter))
     };
+
     let builder = Envoy::builder()
         .workers(1)
         .plugin(plugin)
