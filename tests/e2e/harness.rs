@@ -9,6 +9,7 @@ use testkit::*;
 #[tokio::test(flavor = "multi_thread")]
 async fn broken_off_request_is_no_execution() {
     let (envoy, origin) = Envoy::builder().without_filter().with_origin().await;
+
     let mut client = H1::connect(envoy.addr()).await.unwrap();
     client
         .write_raw(b"POST /h1 HTTP/1.1\r\nhost: a\r\ncontent-length: 10\r\n\r\nabc")
@@ -18,6 +19,7 @@ async fn broken_off_request_is_no_execution() {
         .wait_stat("cluster.origin.upstream_rq_active", 1, PATIENCE)
         .await;
     client.abort();
+
     let client = H2::connect(envoy.addr()).await.unwrap();
     let mut stream = client
         .open(&Request::post("/h2").no_content_length(), true)
@@ -28,11 +30,13 @@ async fn broken_off_request_is_no_execution() {
         .wait_stat("cluster.origin.upstream_rq_total", 2, PATIENCE)
         .await;
     stream.reset();
+
     // The connection outlives its stream.
     assert_eq!(
         client.send(&Request::post("/whole")).await.unwrap().status,
         200
     );
+
     eventually("both broken-off requests", async || {
         origin.requests().len() == 3
     })
@@ -54,11 +58,13 @@ const CHILD: &str = "IDEMPOTENCY_E2E_DOOMED";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn envoy_dies_with_the_test_process() {
+    // This branch is the process that the test starts below, and then kills.
     if std::env::var_os(CHILD).is_some() {
         let envoy = Envoy::builder().without_filter().start().await;
         println!("pid={}", envoy.pid());
         return std::future::pending().await;
     }
+
     let left_behind = tempfile::tempdir().unwrap();
     let mut child = tokio::process::Command::new(std::env::current_exe().unwrap())
         .args([
@@ -72,6 +78,7 @@ async fn envoy_dies_with_the_test_process() {
         .kill_on_drop(true)
         .spawn()
         .unwrap();
+
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let pid: u32 = loop {
         let line = lines
@@ -84,6 +91,7 @@ async fn envoy_dies_with_the_test_process() {
         }
     };
     assert!(is_alive(pid));
+
     child.kill().await.unwrap();
     poll_until(
         Duration::from_secs(5),

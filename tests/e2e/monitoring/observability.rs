@@ -129,6 +129,7 @@ fn each_alert_fires_when_it_should_and_not_else() {
     run(Command::new(&promtool)
         .args(["test", "rules", "alerts_test.yaml"])
         .current_dir(repository().join("observability")));
+
     // Each alert has a test of each kind.
     let (rules, tests) = (
         read("observability/alerts.yaml"),
@@ -187,6 +188,7 @@ mod wasm_only {
             (lines.len() >= asked.len()).then_some(lines)
         })
         .await;
+
         let key = lines[0]["idempotency"]
             .as_str()
             .and_then(|line| line.rsplit_once("key="))
@@ -197,6 +199,7 @@ mod wasm_only {
             key.len() == 8 && key.bytes().all(|byte| byte.is_ascii_hexdigit()),
             "{key}"
         );
+
         let expected = [
             json!({"status": 200, "details": "via_upstream", "replayed": null, "refusal": null,
                "idempotency": format!("executed rule=payments attempt=1 key={key}"), "path": "/pay"}),
@@ -220,6 +223,7 @@ mod wasm_only {
             "{failure}"
         );
         assert_eq!(origin.executions_of(&paid), 1);
+
         // The log contains no key, caller or query.
         for secret in [paid.as_str(), failed.as_str(), "alice", "1234"] {
             assert!(
@@ -241,6 +245,7 @@ mod wasm_only {
             .await;
         let reloads = "envoy_wasm_idempotency_vm_reload_success{}";
         assert_eq!(value_of(&scrape(&envoy).await, reloads), Some(0.0));
+
         let trapped = Request::post("/pay")
             .key(unique_key())
             .header("x-test-fault", "trap");
@@ -269,6 +274,7 @@ mod wasm_only {
             assert_eq!(ask(&pay("/pay", key)).await, 200);
         }
         let answered = Instant::now();
+
         for nth in 0..11 {
             assert_eq!(ask(&pay("/pay", &keys[nth % 7])).await, 200);
         }
@@ -278,6 +284,7 @@ mod wasm_only {
         for _ in 0..6 {
             assert_eq!(ask(&Request::post("/pay").body("amount=1")).await, 400);
         }
+
         origin.on("/fails", Behaviour::Respond(Reply::status(500)));
         origin.on("/busy", Behaviour::Respond(Reply::status(503)));
         for _ in 0..4 {
@@ -306,6 +313,7 @@ mod wasm_only {
         let mut running = vec![start(&lost)];
         barrier.wait_arrived(1, PATIENCE).await;
         abandon(&redis, 1, &known).await;
+
         // With an 8 s store timeout, takeovers start 5.5 s after Redis first replies.
         tokio::time::sleep_until((answered + Duration::from_secs(6)).into()).await;
         // The lease has expired, so the second request takes over and the first completion is stale.
@@ -315,6 +323,7 @@ mod wasm_only {
         for nth in 0..5 {
             assert_eq!(ask(&pay("/held", &held[nth % 2])).await, 409);
         }
+
         let at_held = scrape(&envoy).await;
         history.add(&at_held, "a", HELD);
         barrier.open();
@@ -333,6 +342,7 @@ mod wasm_only {
             );
         }
         envoy.wait_metric("outbox", 3, PATIENCE).await;
+
         let before = value_of(&at_held, "idempotency_store_ms_count{}").expect("store_ms");
         let at_end = poll_until(PATIENCE, "the histograms' flush", async || {
             let scrape = scrape(&envoy).await;
@@ -352,6 +362,7 @@ mod wasm_only {
         let errors =
             value_of(&at_end, "idempotency_store_errors{}").expect("store_errors") as usize;
         assert!(errors >= 6, "{errors}");
+
         let expected: &[(&str, &str, u64, usize)] = &[
             ("Executed", "Executed", 1, forwarded),
             ("Replayed", "Replayed", 1, 11),
@@ -381,6 +392,7 @@ mod wasm_only {
             ("Store errors", "no answer", WINDOW, errors),
             ("Outbox flow", "queued", WINDOW, 3),
         ];
+
         let prometheus = Prometheus::start(&history, &[envoy.admin_addr()]).await;
         let mut left: BTreeMap<(&str, &str), (u64, usize)> = expected
             .iter()
@@ -397,6 +409,7 @@ mod wasm_only {
                 _ => series.len() == 1,
             };
             assert!(is_right, "{panel}, {legend}: {expr} gave {series:?}");
+
             let value = series[0].1;
             assert!(value.is_finite(), "{panel}, {legend}: {expr} gave {value}");
             if let Some((times, count)) = left.remove(&(panel.as_str(), legend.as_str())) {
@@ -406,6 +419,7 @@ mod wasm_only {
                     "{panel}, {legend}: {counted}, not {count}"
                 );
             }
+
             // The gauges, while requests were held.
             for gauge in ["In flight", "Claims held"] {
                 if panel == gauge {
@@ -435,6 +449,7 @@ mod wasm_only {
             .query("idempotency_executed{job=\"live\"}", None)
             .await;
         assert_eq!(live[0].1, forwarded as f64);
+
         // Each alert is evaluated without an error.
         poll_until(PATIENCE, "all alert rules evaluated", async || {
             let data = prometheus.get("/api/v1/rules").await;
@@ -458,6 +473,7 @@ mod wasm_only {
         for rule in rules["groups"][0]["rules"].as_array().unwrap() {
             asked.extend(names_in(rule["query"].as_str().unwrap()));
         }
+
         assert!(
             asked.remove("idempotency_panics"),
             "the native module's own"
@@ -467,6 +483,7 @@ mod wasm_only {
             absent.is_empty(),
             "not in Envoy's /stats/prometheus: {absent:?}"
         );
+
         let types = |kind: &str, names: Vec<&'static str>| {
             for name in names {
                 let line = format!("# TYPE idempotency_{} {kind}\n", name.replace('.', "_"));
@@ -507,10 +524,12 @@ mod wasm_only {
         envoy
             .wait_stat("wasm.remote_load_fetch_failures", 1, PATIENCE)
             .await;
+
         let answer = send_once(envoy.addr(), Protocol::Http1, &pay("/pay", &unique_key()))
             .await
             .unwrap();
         assert_eq!((answer.status, origin.executions(|_| true)), (503, 0));
+
         let mut history = History::default();
         history.add(&scrape(&envoy).await, "a", START);
         let prometheus = Prometheus::start(&history, &[]).await;

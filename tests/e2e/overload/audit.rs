@@ -60,6 +60,7 @@ impl Site {
             );
             self.clients.report("memory grew beyond its bounds", seen);
         }
+
         let payments: Vec<Payment> = self
             .clients
             .log()
@@ -68,6 +69,7 @@ impl Site {
             .map(|it| it.payment.clone())
             .collect();
         self.check_records(&payments).await;
+
         // The wire stays slow while the second Envoy is asked, unless that uses it too: missing writes get no help.
         if self.storage.nodes.len() > 1 {
             self.wire.set_speed(Speed::UNLIMITED);
@@ -102,11 +104,13 @@ impl Site {
                 return Err(format!("the gauge {gauge} is {value}"));
             }
         }
+
         // No gauge counts the writes that a replaced configuration has left for its successor.
         let in_flight = self.storage.in_flight().await.len();
         if in_flight > 0 {
             return Err(format!("{in_flight} records are in flight"));
         }
+
         let payment = Payment::new("newcomer", SMALL);
         for expected in [Outcome::Ran, Outcome::Replayed] {
             let outcome = self.clients.pay(self.front.addr(), &payment).await;
@@ -128,6 +132,7 @@ impl Site {
             tokio::time::sleep(Duration::from_millis(50)).await;
             in_flight = self.storage.in_flight().await;
         }
+
         if in_flight.is_empty() {
             return;
         }
@@ -204,6 +209,7 @@ async fn retry(clients: Clients, envoy: SocketAddr, mut payments: Vec<Payment>) 
                 last_progress = Instant::now();
             }
         }
+
         payments = undecided;
         if payments.is_empty()
             || Instant::now() > *deadline.get_or_insert(last_progress + RETRY_TIME)
@@ -212,6 +218,7 @@ async fn retry(clients: Clients, envoy: SocketAddr, mut payments: Vec<Payment>) 
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+
     for payment in payments {
         let wedged = Some(millis(RETRY_TIME));
         clients.ledger.key(&payment.key, |it| it.wedged = wedged);

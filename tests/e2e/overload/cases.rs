@@ -62,6 +62,7 @@ async fn hundreds_of_claims_that_fail_together_get_503_and_a_running_payment_run
         leases.iter().any(|left| left.abs() < 60_000),
         "the audit sees a compact claim: {leases:?}"
     );
+
     site.wire.stall();
     // Envoy finds all requests at once, so their timeouts end together.
     site.front.pause();
@@ -71,6 +72,7 @@ async fn hundreds_of_claims_that_fail_together_get_503_and_a_running_payment_run
     site.wire.resume();
     site.service.release_all();
     running.finish().await;
+
     assert_unharmed(&site, Instant::now(), Allowance::default()).await;
     assert_eq!(outcomes, [(Outcome::StoreUnavailable, CROWD)].into());
 }
@@ -83,15 +85,18 @@ async fn hundreds_of_waiters_get_their_replay_together() {
         .prepare(with_flaw(Flaw::None, vec![first.clone(); CROWD]))
         .await;
     let running = site.begin(&[first]).await;
+
     let crowd = burst.send(&site.clients).await;
     site.front
         .wait_metric("waited", CROWD as u64, PATIENCE)
         .await;
+
     site.service.release_all();
     // All waiters are due in the tick after the pause.
     running.finish().await;
     pause_for(&site.front, Duration::from_millis(300)).await;
     let outcomes = crowd.finish().await;
+
     assert_unharmed(&site, Instant::now(), Allowance::default()).await;
     assert_eq!(outcomes, [(Outcome::Replayed, CROWD)].into());
 }
@@ -115,15 +120,18 @@ async fn hundreds_of_waiters_and_unfinished_bodies_time_out_in_one_tick() {
             .concat(),
         )
         .await;
+
     let running = site.begin(&[first]).await;
     let crowd = burst.send(&site.clients).await;
     site.front
         .wait_metric("waited", CROWD as u64, PATIENCE)
         .await;
+
     pause_for(&site.front, Duration::from_secs(1)).await;
     let outcomes = crowd.finish().await;
     site.service.release_all();
     running.finish().await;
+
     assert_unharmed(&site, Instant::now(), Allowance::default()).await;
     assert_eq!(
         outcomes,
@@ -144,6 +152,7 @@ async fn pay_beside_backlog(site: &Site, direction: Direction, bytes: usize, due
     while site.wire.carried(direction) - before < bytes && Instant::now() < due + RECOVERY {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+
     let answered = site
         .clients
         .log()
@@ -152,6 +161,7 @@ async fn pay_beside_backlog(site: &Site, direction: Direction, bytes: usize, due
         .filter(|it| it.payment.account == "light")
         .count();
     println!("light caller: {}", light.stop(&[]).await);
+
     if answered < 3 {
         site.clients.report(
             "a light caller waited behind the backlog",
@@ -174,6 +184,7 @@ async fn large_responses_that_end_together_are_stored_over_a_slow_path() {
     );
     let heavy = payments(100, |_| Payment::new("heavy", LARGE).held());
     let running = site.begin(&heavy).await;
+
     site.wire.set_speed(speed);
     let due = Instant::now() + speed.time_for(heavy.len() * LARGE);
     tokio::join!(
@@ -183,6 +194,7 @@ async fn large_responses_that_end_together_are_stored_over_a_slow_path() {
         }
     );
     let outcomes = running.finish().await;
+
     assert_unharmed(&site, due, Allowance::default()).await;
     assert_eq!(outcomes, [(Outcome::Ran, heavy.len())].into());
 }
@@ -195,6 +207,7 @@ async fn large_replays_that_begin_together_arrive_over_a_slow_path() {
     );
     let heavy = payments(100, |_| Payment::new("heavy", LARGE));
     site.complete(&heavy).await;
+
     site.wire.set_speed(speed);
     let sending_time = speed.time_for(heavy.len() * LARGE);
     let due = Instant::now() + sending_time;
@@ -207,6 +220,7 @@ async fn large_replays_that_begin_together_arrive_over_a_slow_path() {
                 .await
         }
     );
+
     assert_unharmed(&site, due, Allowance::default()).await;
     assert_eq!(outcomes, [(Outcome::Replayed, heavy.len())].into());
 }
@@ -227,8 +241,10 @@ async fn payments_that_ended_while_their_shard_hung_are_not_taken_over_when_it_r
     };
     let hung = payments(12, |_| on_shard(1).held());
     let running = site.begin(&hung).await;
+
     site.storage.nodes[1].pause();
     site.service.release_all();
+
     // The other Envoy sees nothing but successful writes, for longer than the 3 s in which it distrusts a new store.
     let end = Instant::now() + Duration::from_millis(3200);
     while Instant::now() < end {
@@ -240,6 +256,7 @@ async fn payments_that_ended_while_their_shard_hung_are_not_taken_over_when_it_r
         site.front.metric("outbox").await >= hung.len() as u64,
         "the results could not be written"
     );
+
     // The retries reach the shard before the owners' writes.
     site.front.pause();
     // By then, the writes that wait in the shard's socket are too late.
@@ -251,6 +268,7 @@ async fn payments_that_ended_while_their_shard_hung_are_not_taken_over_when_it_r
         .finish()
         .await;
     site.front.resume();
+
     assert_unharmed(&site, Instant::now(), Allowance::default()).await;
     assert!(!outcomes.contains_key(&Outcome::Ran), "{outcomes:?}");
 }
@@ -261,6 +279,7 @@ async fn requests_that_were_refused_in_an_outage_leave_an_idle_envoy_idle() {
     const EACH: usize = 8;
     let mut site = Site::start(Kind::Server, Inline, json!({})).await;
     site.storage.nodes[0].kill();
+
     all_at_once((0..CONNECTIONS).map(async |number| {
         let mut connection = Connection::to(site.front.addr()).await;
         for _ in 0..EACH {
@@ -272,12 +291,14 @@ async fn requests_that_were_refused_in_an_outage_leave_an_idle_envoy_idle() {
         }
     }))
     .await;
+
     // The first tries of the last releases still belong to the load.
     tokio::time::sleep(Duration::from_millis(500)).await;
     // Each write of the outbox is due again within a second.
     let before = site.front.metric("store_errors").await;
     tokio::time::sleep(Duration::from_millis(1500)).await;
     let retries = site.front.metric("store_errors").await - before;
+
     let seen = format!(
         "{retries} operations in 1.5 s, outbox {}",
         site.front.metric("outbox").await
@@ -289,6 +310,7 @@ async fn requests_that_were_refused_in_an_outage_leave_an_idle_envoy_idle() {
             seen,
         );
     }
+
     site.storage.nodes[0].restart().await;
     assert_unharmed(&site, Instant::now(), Allowance::default()).await;
 }
@@ -301,6 +323,7 @@ async fn huge_responses_stay_within_the_budgets_while_redis_stands_still() {
     // More than twice `limits.captured_bytes`.
     let huge = payments(20, |it| Payment::new(it, MAX_LENGTH).held());
     let running = site.begin(&huge).await;
+
     site.storage.nodes[0].pause();
     // Two at a time, so that Envoy's own buffers stay small.
     for released in (2..=huge.len()).step_by(2) {
@@ -310,12 +333,14 @@ async fn huge_responses_stay_within_the_budgets_while_redis_stands_still() {
         })
         .await;
     }
+
     let errors = site.front.metric("store_errors").await;
     site.front
         .wait_metric("store_errors", errors + 1, PATIENCE)
         .await;
     site.storage.nodes[0].resume();
     let outcomes = running.finish().await;
+
     let due = Instant::now() + Speed::new(100, 0).time_for(64 * MIB);
     assert_unharmed(
         &site,
@@ -327,6 +352,7 @@ async fn huge_responses_stay_within_the_budgets_while_redis_stands_still() {
     )
     .await;
     assert_eq!(outcomes, [(Outcome::Ran, huge.len())].into());
+
     let log = site.clients.log();
     let is_kept = |payment: &&Payment| {
         log.payments[&payment.key]

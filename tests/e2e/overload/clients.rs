@@ -226,6 +226,7 @@ impl Clients {
             begun,
             ..
         } = request;
+
         let response =
             tokio::time::timeout(CLIENT_TIMEOUT, connection.stream.read_response()).await;
         let response = response.unwrap_or(Err(ClientError::TimedOut));

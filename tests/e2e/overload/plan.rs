@@ -74,6 +74,7 @@ impl Round {
                 faults,
             }
         };
+
         let hang = [(0, Stall(millis(100))), (300, Hang(1, millis(1000)))];
         vec![
             round(1, Kind::Server, Inline, Speed::new(10, 20), MIB, &[]),
@@ -106,6 +107,7 @@ impl Round {
         } else {
             speed
         };
+
         let mut volume = || match kind {
             Kind::Embedded => rng.pick(&[0, 8, 8, 24]) * MIB,
             Kind::Server | Kind::Cluster => speed
@@ -117,6 +119,7 @@ impl Round {
         if speed.megabits >= 100 && execution == Execution::Inline && rng.one_in(4) {
             writes = 96 * MIB;
         }
+
         let mut faults = Vec::new();
         let length = |rng: &mut Rng| millis(rng.pick(&[100, 200, 500, 1000, 2000, 5000]));
         if kind != Kind::Embedded && !rng.one_in(3) {
@@ -129,6 +132,7 @@ impl Round {
         let mut moment = || millis(rng.pick(&[0, 100, 500, 2000]) + rng.below(100) as u64);
         let mut faults: Vec<_> = faults.into_iter().map(|fault| (moment(), fault)).collect();
         faults.sort_by_key(|(at, _)| *at);
+
         Round {
             seed,
             kind,
@@ -168,6 +172,7 @@ impl Round {
         let awaited: Vec<_> = (0..20).map(|_| running(&mut rng).awaited()).collect();
         let guarded: Vec<_> = (0..10).map(|_| running(&mut rng)).collect();
         let (writes, replays) = (heavy(&mut rng, self.writes), heavy(&mut rng, self.replays));
+
         let mut burst: Vec<_> = replays
             .iter()
             .map(|payment| (payment.clone(), Flaw::None))
@@ -184,6 +189,7 @@ impl Round {
             };
             burst.insert(rng.below(burst.len() + 1), request);
         }
+
         let held = writes
             .into_iter()
             .map(Payment::held)
@@ -212,6 +218,7 @@ impl fmt::Display for Round {
                 self.speed.megabits, self.speed.round_trip
             )?;
         }
+
         write!(
             f,
             ", {} KiB end at {:?}, {} KiB replayed",

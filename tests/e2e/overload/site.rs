@@ -56,6 +56,7 @@ impl Site {
         let service = Service::start(clients.ledger.clone()).await;
         let mut wire = Wire::new(Speed::UNLIMITED);
         let storage = Storage::start(kind, &mut wire).await;
+
         let mut plugin = plugin(kind, execution);
         deep_merge(&mut plugin, &settings);
         let start = |number: usize, redis: &[SocketAddr]| {
@@ -76,6 +77,7 @@ impl Site {
                 Some(start(1, &direct).await)
             }
         });
+
         for node in storage.nodes.iter().filter(|_| kind == Kind::Cluster) {
             node.wait_reply("CLUSTER INFO", "cluster_state:ok").await;
         }
@@ -83,6 +85,7 @@ impl Site {
         all_at_once(envoys.map(|envoy| warm_up(envoy, &clients))).await;
         clients.forget();
         let idle_bytes = front.rss_bytes();
+
         Site {
             front,
             second,
@@ -200,6 +203,7 @@ fn envoy(service: &Service, execution: Execution) -> Builder {
     let window = json!({"envoy.extensions.upstreams.http.v3.HttpProtocolOptions": {
         "explicit_http_config": {"http2_protocol_options": {"initial_stream_window_size": 256 * 1024}},
     }});
+
     let builder = Envoy::builder()
         .workers(1)
         .drain_time_s(DRAIN_TIME.as_secs() as u32)

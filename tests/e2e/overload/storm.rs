@@ -50,6 +50,7 @@ async fn a_storm_runs_nothing_twice_and_service_returns() {
             run(&round, &mut summary).await;
         }
     }
+
     let Summary {
         rounds,
         outcomes,
@@ -63,6 +64,7 @@ async fn a_storm_runs_nothing_twice_and_service_returns() {
         outcomes.values().sum::<usize>(),
     );
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+
     // A single round may refuse its whole burst.
     if minutes != Some(0) {
         use Outcome::{InFlight, Mismatch, MissingKey, Ran, Replayed, StoreUnavailable};
@@ -96,6 +98,7 @@ async fn run(round: &Round, summary: &mut Summary) {
         settings
     };
     let mut site = Site::start(round.kind, round.execution, settings).await;
+
     let load = round.load();
     let (allowance, sending_time) = (allowance(round, &load), sending_time(round, &load));
     site.complete(&load.completed).await;
@@ -117,6 +120,7 @@ async fn run(round: &Round, summary: &mut Summary) {
         &impatient.collect::<Vec<_>>(),
         sending_time + RECOVERY,
     );
+
     let clients = site.clients.clone();
     let ((burst, answered), (outages, calm)) = tokio::join!(
         async {
@@ -126,12 +130,14 @@ async fn run(round: &Round, summary: &mut Summary) {
         },
         disturb(&mut site, round),
     );
+
     let due = answered.max(calm + sending_time);
     // The light caller goes on for as long as the heavy one has a backlog.
     while Instant::now() < due && site.front.metric("outbox").await > 1 {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let light = light.stop(&outages).await;
+
     let late = site.recover(due).await;
     impatient.finish().await;
     let growth = site.audit(allowance).await;
@@ -144,6 +150,7 @@ async fn run(round: &Round, summary: &mut Summary) {
         started.elapsed(),
     );
     print!("{findings}");
+
     summary.rounds += 1;
     summary.waiters += site.front.metric("waited").await;
     for (outcome, count) in &site.clients.log().outcomes {
@@ -166,6 +173,7 @@ async fn disturb(site: &mut Site, round: &Round) -> (Vec<Range<Instant>>, Instan
         ..
     } = site;
     let begin = tokio::time::Instant::now();
+
     let outage = async |(at, fault): &(Duration, Fault)| {
         sleep_until(begin + *at).await;
         let start = Instant::now();
@@ -188,6 +196,7 @@ async fn disturb(site: &mut Site, round: &Round) -> (Vec<Range<Instant>>, Instan
         }
         Some(start..Instant::now() + RECOVERY)
     };
+
     let pushes = async {
         let mut drained = begin;
         for (at, _) in round
@@ -202,16 +211,19 @@ async fn disturb(site: &mut Site, round: &Round) -> (Vec<Range<Instant>>, Instan
         sleep_until(drained).await;
         front.wait_drained(PATIENCE).await;
     };
+
     let release = async {
         sleep_until(begin + round.release).await;
         service.release_all();
     };
+
     let (outages, (), ()) = tokio::join!(
         all_at_once(round.faults.iter().map(outage)),
         pushes,
         release
     );
     let calm = Instant::now();
+
     if round
         .faults
         .iter()

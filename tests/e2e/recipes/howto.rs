@@ -85,6 +85,7 @@ async fn a_transcoded_response_is_replayed() {
         .filters_after(filters)
         .start()
         .await;
+
     // A message of two bytes: field 1 is 7.
     let frame = [0, 0, 0, 0, 2, 0x08, 7];
     for (grpc_status, reply, status, json) in [
@@ -101,6 +102,7 @@ async fn a_transcoded_response_is_replayed() {
             .trailer("grpc-status", grpc_status)
             .trailer("grpc-message", if status == 200 { "" } else { "gone" });
         origin.respond(PATH, reply);
+
         for proto in Protocol::BOTH {
             let key = unique_key();
             let request = Request::post(PATH).key(&key).json(&json!({"amount": 7}));
@@ -110,6 +112,7 @@ async fn a_transcoded_response_is_replayed() {
                 (status, json.clone()),
                 "{first:?}"
             );
+
             let retry = ask(&envoy, proto, &request).await;
             assert!(retry.is_replay(), "{retry:?}");
             assert_eq!((retry.status, &retry.body), (status, &first.body));
@@ -123,6 +126,7 @@ async fn a_large_upload_is_known_by_its_digest() {
     let plugin = recipe("Protect large uploads", "json");
     let (envoy, origin) = Envoy::builder().plugin(plugin).with_origin().await;
     let body = vec![b'x'; 12 << 20];
+
     for proto in Protocol::BOTH {
         let key = unique_key();
         let upload = |digest: &str| {
@@ -131,14 +135,17 @@ async fn a_large_upload_is_known_by_its_digest() {
                 .header("content-digest", digest)
                 .body(&body)
         };
+
         let first = ask(&envoy, proto, &upload("sha-256=:YQ==:")).await;
         assert_eq!((first.status, first.is_replay()), (200, false), "{first:?}");
         assert!(origin.requests().pop().unwrap().body == body);
+
         assert!(
             ask(&envoy, proto, &upload("sha-256=:YQ==:"))
                 .await
                 .is_replay()
         );
+
         let other = ask(&envoy, proto, &upload("sha-256=:Yg==:")).await;
         assert_eq!(other.kind(), refusal(422, "mismatch"));
         assert_eq!(origin.executions_of(&key), 1);
@@ -151,6 +158,7 @@ async fn a_request_runs_after_a_402_or_419_that_the_rule_lists() {
         json!({"release_statuses": [401, 402, 407, 408, 419, 421, 425, 429, 501, 503]}),
     );
     let (envoy, origin) = Envoy::builder().plugin(plugin).with_origin().await;
+
     let (key, request) = new_payment("/purchases");
     for (status, runs) in [(402, 1), (419, 2), (201, 3), (201, 3)] {
         origin.respond("/purchases", Reply::status(status));
@@ -169,6 +177,7 @@ async fn a_routes_buffer_limit_admits_a_body_beyond_the_http2_window() {
         .hcm_patch(window)
         .with_origin()
         .await;
+
     for (path, runs) in [
         ("/default", 0),
         (
@@ -210,6 +219,7 @@ async fn an_idle_timeout_keeps_requests_off_connections_that_the_service_closes(
             tokio::spawn(async move { stream.read_u8().await });
         }
     });
+
     for (timeout, closed, statuses, runs) in [("3600s", 0, [503, 424], 1), ("1s", 1, [204, 204], 2)]
     {
         let options = recipe("Connections to the service", "yaml")
@@ -224,10 +234,12 @@ async fn an_idle_timeout_keeps_requests_off_connections_that_the_service_closes(
                 .await
                 .status
         };
+
         assert_eq!(send("first").await, 204);
         envoy
             .wait_stat("cluster.origin.upstream_cx_idle_timeout", closed, PATIENCE)
             .await;
+
         let answers = [send("second").await, send("second").await];
         assert_eq!(
             (answers, executions.try_iter().count()),
@@ -249,6 +261,7 @@ async fn a_limit_behind_the_filter_counts_new_keys_only() {
             .key(key)
             .body("amount=1")
     };
+
     let keys: Vec<String> = (0..NEW_KEYS).map(|_| unique_key()).collect();
     for is_retry in [false, true, true] {
         for key in &keys {
@@ -260,6 +273,7 @@ async fn a_limit_behind_the_filter_counts_new_keys_only() {
             );
         }
     }
+
     // The limit refills more slowly than the test sends.
     let mut late = unique_key();
     for more in 0.. {
@@ -269,6 +283,7 @@ async fn a_limit_behind_the_filter_counts_new_keys_only() {
         assert!(more < NEW_KEYS, "there is no limit");
         late = unique_key();
     }
+
     assert_eq!(
         client
             .send(&pay("bob", &unique_key()))
@@ -296,6 +311,7 @@ async fn a_key_can_come_from_the_filter_state_of_another_filter() {
         .filters_before(vec![filter])
         .with_origin()
         .await;
+
     for (call, is_replay) in [("a", false), ("a", true), ("b", false)] {
         let answer = ask(
             &envoy,

@@ -62,8 +62,10 @@ pub async fn a_stream_runs_once_and_is_kept_if_it_is_whole(envoy: &Envoy, origin
     let keys: Vec<String> = repeated
         .chain(["long", "cut", "error", ""].map(str::to_owned))
         .collect();
+
     let calls = stream_twice(envoy, &keys).await;
     assert_eq!(calls.len(), keys.len());
+
     for (key, [first, retry]) in keys.iter().zip(calls) {
         let chunks = first["chunks"].as_array().map(Vec::len);
         match key.as_str() {

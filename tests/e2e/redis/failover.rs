@@ -19,11 +19,13 @@ fn plugin(rule: Value) -> Value {
 }
 
 impl Pair {
+    /// Starts the primary with these arguments, and one Envoy for each plugin.
     async fn start(primary: &[&str], plugins: Vec<Value>) -> Pair {
         let arguments = [&["--repl-diskless-sync-delay", "0"], primary].concat();
         let (primary, origin) = (Redis::start_with(&arguments).await, Origin::start().await);
         let replication = Relay::to(primary.addr()).await;
         let replica = Redis::replica_of(replication.addr()).await;
+
         let (mut roads, mut envoys) = (Vec::new(), Vec::new());
         for plugin in plugins {
             let road = Relay::to(primary.addr()).await;
@@ -35,6 +37,7 @@ impl Pair {
             envoys.push(linked(builder, road.addr(), Pace::STEADY).start().await);
             roads.push(road);
         }
+
         Pair {
             primary,
             replica,
@@ -91,6 +94,7 @@ async fn states(redis: &Redis) -> String {
 async fn a_failover_that_loses_nothing_changes_nothing() {
     let mut pair = Pair::start(&[], vec![plugin(json!({}))]).await;
     pair.origin.respond("/fails", Reply::status(500));
+
     let (done_key, done) = new_payment("/pay");
     let first = ask(&pair.envoys[0], Protocol::Http1, &done).await;
     let (key, fails) = new_payment("/fails");
@@ -99,9 +103,11 @@ async fn a_failover_that_loses_nothing_changes_nothing() {
         500
     );
     let running = HeldRequest::start(&pair.envoys[0], &pair.origin, Protocol::Http2, "/held").await;
+
     pair.replicated().await;
     pair.fail_over().await;
     let envoy = &pair.envoys[0];
+
     let replay = ask(envoy, Protocol::Http2, &done).await;
     assert_eq!((replay.is_replay(), replay.body), (true, first.body));
     assert_eq!(
@@ -112,9 +118,11 @@ async fn a_failover_that_loses_nothing_changes_nothing() {
         ask(envoy, Protocol::Http1, &running.request).await.kind(),
         refusal(409, "in-flight")
     );
+
     let (held_key, held, first) = running.finish().await;
     let (replay, _) = ask_until_decided(envoy, Protocol::Http1, &held).await;
     assert_eq!((replay.is_replay(), replay.body), (true, first.body));
+
     for key in [done_key, key, held_key] {
         assert_eq!(pair.origin.executions_of(&key), 1);
     }
@@ -129,6 +137,7 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
     let mut pair = Pair::start(&[], vec![plugin(json!({})); 3]).await;
     let kept = Request::payment(unique_key());
     let kept_answer = ask(&pair.envoys[1], Protocol::Http1, &kept).await;
+
     for envoy in &pair.envoys {
         first_payment(envoy).await;
     }
@@ -151,12 +160,14 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
             );
         }
     }
+
     let running = HeldRequest::start(other, &origin, Protocol::Http1, "/held").await;
     let (gone_key, gone) = HeldRequest::start(other, &origin, Protocol::Http2, "/held")
         .await
         .leave();
     let (failed, _) = ask_until_decided(one, Protocol::Http1, &gone).await;
     assert_eq!(failed.kind(), refusal(424, "failed"));
+
     // One Envoy dies with a running execution and an unanswered claim.
     let crashed = HeldRequest::start(doomed, &origin, Protocol::Http1, "/held").await;
     let (claimed_key, claimed) = new_payment("/pay");
@@ -176,6 +187,7 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
     assert_replayed(other, &origin, Protocol::Http2, &kept, &kept_answer).await;
     assert!(ask(other, Protocol::Http1, &done).await.ran());
     assert_eq!(origin.executions_of(&done_key), 2);
+
     // A duplicate runs concurrently with the original.
     let second = ask(one, Protocol::Http1, &running.request).await;
     assert!(second.ran(), "{second:?}");
@@ -191,6 +203,7 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
         ),
         (true, second.body, 2)
     );
+
     for (key, request, runs) in [
         (&gone_key, &gone, 2),
         (&crashed.key, &crashed.request, 2),
@@ -201,6 +214,7 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
         assert!(ask(one, Protocol::Http2, request).await.is_replay());
         assert_eq!(origin.executions_of(key), runs);
     }
+
     // Nothing tells the upstream that these are second runs.
     assert!(
         origin
@@ -215,6 +229,7 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
 async fn a_running_claim_that_a_failover_lost_is_made_again_by_its_renewal() {
     let rule = json!({"lock_ttl": "4800ms"});
     let mut pair = Pair::start(&[], vec![plugin(rule)]).await;
+
     pair.stop_replication().await;
     let running = HeldRequest::start(&pair.envoys[0], &pair.origin, Protocol::Http1, "/held").await;
     let name = pair
@@ -227,15 +242,18 @@ async fn a_running_claim_that_a_failover_lost_is_made_again_by_its_renewal() {
         .trim()
         .to_owned();
     assert!(name.starts_with("idem:"), "{name}");
+
     pair.fail_over().await;
     assert_eq!(pair.origin.executions_of(&running.key), 1);
     pair.replica
         .wait_reply(&format!("EXISTS {name}"), ":1")
         .await;
+
     for proto in Protocol::BOTH {
         let duplicate = ask(&pair.envoys[0], proto, &running.request).await;
         assert_eq!(duplicate.kind(), refusal(409, "in-flight"), "{duplicate:?}");
     }
+
     let (key, request, first) = running.finish().await;
     let (replay, _) = ask_until_decided(&pair.envoys[0], Protocol::Http2, &request).await;
     assert_eq!(
@@ -261,6 +279,7 @@ async fn min_replicas_to_write_refuses_claims_that_a_failover_would_lose() {
     let mut pair = Pair::start(&primary, vec![plugin(json!({}))]).await;
     first_payment(&pair.envoys[0]).await;
     let running = HeldRequest::start(&pair.envoys[0], &pair.origin, Protocol::Http1, "/held").await;
+
     pair.replicated().await;
     pair.stop_replication().await;
     let (new_key, new) = new_payment("/pay");
@@ -278,11 +297,13 @@ async fn min_replicas_to_write_refuses_claims_that_a_failover_would_lose() {
     }
     assert_eq!(pair.origin.executions_of(&new_key), 0);
     pair.envoys[0].wait_log("no_replicas", PATIENCE).await;
+
     let (held_key, held, first) = running.finish().await;
     assert_eq!(
         ask(&pair.envoys[0], Protocol::Http1, &held).await.kind(),
         refusal(409, "in-flight")
     );
+
     pair.fail_over().await;
     let (replay, _) = ask_until_decided(&pair.envoys[0], Protocol::Http2, &held).await;
     assert_eq!(
@@ -328,6 +349,7 @@ async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
         let envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
         first_payment(&envoy).await;
         redis.command("FLUSHDB").await;
+
         let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/held").await;
         let name = redis
             .command("KEYS *")
@@ -337,6 +359,7 @@ async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
             .unwrap()
             .trim()
             .to_owned();
+
         let used = redis.command("INFO memory").await;
         let used: u64 = used
             .lines()
@@ -361,6 +384,7 @@ async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
             redis.command("CONFIG SET maxmemory 0").await;
             first_payment(&envoy).await;
         }
+
         let duplicate = ask(&envoy, Protocol::Http2, &running.request).await;
         if policy != "noeviction" {
             assert!(duplicate.ran(), "{policy}: {duplicate:?}");
@@ -372,6 +396,7 @@ async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
             );
             continue;
         }
+
         assert_eq!(duplicate.kind(), refusal(409, "in-flight"), "{duplicate:?}");
         // The flood's own connections take memory too; without them there would be a little room again.
         redis
@@ -383,11 +408,13 @@ async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
             refusal(503, "store-unavailable")
         );
         assert_eq!(origin.executions_of(&new_key), 0);
+
         let (key, request, first) = running.finish().await;
         assert_eq!(
             ask(&envoy, Protocol::Http1, &request).await.kind(),
             refusal(409, "in-flight")
         );
+
         redis.command("CONFIG SET maxmemory 0").await;
         let (replay, _) = ask_until_decided(&envoy, Protocol::Http1, &request).await;
         assert_eq!(

@@ -47,6 +47,7 @@ async fn runs_each_key_once(dialect: &str) {
     let writing = |format| envoy(gateway, &origin, plugin(dialect, format), TOKEN);
     let (one, two) = tokio::join!(writing("hash"), writing("compact"));
     let keys: Vec<String> = (0..KEYS).map(|_| unique_key()).collect();
+
     // One Envoy may win every race, so each gets a key of its own first.
     for (envoy, key, kind) in [(&one, &keys[0], "hash"), (&two, &keys[1], "string")] {
         assert_eq!(
@@ -61,6 +62,7 @@ async fn runs_each_key_once(dialect: &str) {
             .await;
         assert_eq!(records.matches("idem:").count(), 1, "{kind}: {records}");
     }
+
     let racers = keys
         .iter()
         .flat_map(|key| (0..DUPLICATES).map(move |nth| (key, nth)));
@@ -80,6 +82,7 @@ async fn runs_each_key_once(dialect: &str) {
             one.log_text()
         );
     }
+
     for key in &keys {
         for envoy in [&one, &two] {
             let (replay, _) =
@@ -101,6 +104,7 @@ async fn runs_each_key_once(dialect: &str) {
         }
         assert_eq!(origin.executions_of(key), 1, "{key}");
     }
+
     assert!(
         redis
             .command("DBSIZE")
@@ -142,6 +146,7 @@ mod wasm_only {
             let (mut redis, origin) = (Redis::start().await, Origin::start().await);
             let (gateway, _running) = gateway(dialect, &redis).await;
             let envoy = envoy(gateway, &origin, plugin(dialect, "compact"), token).await;
+
             redis.kill();
             let key = unique_key();
             let refused = ask(&envoy, Protocol::Http1, &Request::payment(&key)).await;
@@ -153,6 +158,7 @@ mod wasm_only {
             assert_eq!(origin.executions_of(&key), 0);
             envoy.wait_log(says, PATIENCE).await;
             assert!(!envoy.log_contains(token));
+
             redis.restart().await;
             if token == TOKEN {
                 eventually("the store is back", async || {

@@ -78,9 +78,11 @@ async fn an_address_that_follows_the_primary_gets_a_new_connection() {
             linked(builder, address.addr(), Pace::STEADY).start().await
         };
         first_payment(&envoy).await;
+
         let (barrier, (key, request)) = (origin.hold("/held"), new_payment("/held"));
         let running = begin(&envoy, Protocol::Http1, &request).await;
         barrier.wait_arrived(1, PATIENCE).await;
+
         if is_demoted {
             old.fail_over_to(&new).await;
         } else {
@@ -127,6 +129,7 @@ mod wasm_only {
         old.wait_reply("INFO replication", "min_slaves_good_slaves:2")
             .await;
         let _sentinel = redis::Sentinel::of(&old).await;
+
         let origin = Origin::start().await;
         let plugin = on_redis(plugin_with(json!({"lock_ttl": "5s"})), Pace::STEADY);
         let builder = Envoy::builder()
@@ -147,6 +150,7 @@ mod wasm_only {
             },
         });
         let envoy = with_link(builder, old.addr(), &patch).start().await;
+
         let mut firsts = vec![first_payment(&envoy).await];
         for _ in 0..15 {
             firsts.push(pay(&envoy).await);
@@ -160,6 +164,7 @@ mod wasm_only {
             sizes[0] == sizes[2] && sizes[1] == sizes[2]
         })
         .await;
+
         old.kill();
         let killed = Instant::now();
         first_payment(&envoy).await;
@@ -172,6 +177,7 @@ mod wasm_only {
             "{:?}",
             killed.elapsed()
         );
+
         // No new key goes to a replica either.
         for _ in 0..12 {
             firsts.push(pay(&envoy).await);
@@ -188,6 +194,7 @@ mod wasm_only {
                 (true, &first.body, 1)
             );
         }
+
         let runs = origin
             .requests()
             .into_iter()
@@ -211,6 +218,7 @@ mod wasm_only {
             let _road = Relay::at(([127, 0, 0, 2], old.addr().port()).into(), new.addr()).await;
             let last = Arc::new(AtomicU8::new(1));
             let (dns, origin) = (dns(Arc::clone(&last)).await, Origin::start().await);
+
             let plugin = on_redis(plugin_with(json!({"lock_ttl": "5s"})), Pace::STEADY);
             let builder = Envoy::builder()
                 .workers(1)
@@ -229,11 +237,13 @@ mod wasm_only {
                 },
             });
             let envoy = with_link(builder, old.addr(), &patch).start().await;
+
             let (key, first) = first_payment(&envoy).await;
             eventually("the replica has it", async || {
                 new.command("DBSIZE").await == old.command("DBSIZE").await
             })
             .await;
+
             assert!(new.command("REPLICAOF NO ONE").await.starts_with("+OK"));
             if dies {
                 old.kill();
@@ -249,6 +259,7 @@ mod wasm_only {
                 "{dies}: {answer:?}"
             );
             assert_eq!(origin.executions_of(&refused), 0);
+
             last.store(2, Ordering::Relaxed);
             first_payment(&envoy).await;
             println!(

@@ -92,6 +92,7 @@ impl Load {
             shots,
             clients: Vec::new(),
         };
+
         for number in 0..clients {
             let (stop, shots, keys) = (
                 Arc::clone(&load.stop),
@@ -133,6 +134,7 @@ impl Load {
             .count()
     }
 
+    /// Waits until `count` shots satisfy `which`.
     async fn wait(&self, count: usize, what: &str, which: impl Fn(&Shot) -> bool) {
         eventually(what, async || self.count(&which) >= count).await;
     }
@@ -159,6 +161,7 @@ async fn audit(envoy: &Envoy, origin: &Origin, keys: BTreeSet<String>) -> BTreeM
         }
     });
     all_at_once(probes).await;
+
     let mut runs: BTreeMap<String, usize> = all.into_iter().map(|key| (key, 0)).collect();
     for seen in origin.requests().iter().filter(|seen| seen.complete) {
         let key = String::from_utf8(seen.key().unwrap_or_default().to_vec()).unwrap();
@@ -182,6 +185,7 @@ fn summary<'a>(shots: impl Iterator<Item = &'a Shot>) -> (BTreeMap<String, usize
         *kinds.entry(format!("{} {kind}", shot.status)).or_default() += 1;
         times.push(shot.took);
     }
+
     times.sort();
     let share = |of: usize| {
         times
@@ -205,8 +209,10 @@ async fn a_dead_shard_fails_its_own_keys_only() {
     let cluster = RedisCluster::start(&["--cluster-replica-no-failover", "yes"]).await;
     let (origin, slots) = (Origin::start().await, slots_of_keys());
     let envoy = envoy(&cluster, &origin, Pace::CLUSTER, 1).await;
+
     let load = Load::start(&[&envoy], 48, 2, unique_key);
     load.wait(200, "load", |shot| shot.is_replay).await;
+
     cluster.nodes[0].pause();
     let dead = Instant::now();
     load.wait(100, "a dead shard", |shot| {
@@ -215,6 +221,7 @@ async fn a_dead_shard_fails_its_own_keys_only() {
     .await;
     // By now the filter knows which slots don't answer.
     let known = Instant::now();
+
     // The live slots in the dead shard's last range wait with its keys. Few random keys are among them.
     let range_of = |slot: usize| range_of_slot(slot.try_into().unwrap());
     let apart = (0..SLOTS)
@@ -224,6 +231,7 @@ async fn a_dead_shard_fails_its_own_keys_only() {
     let at_border = Load::start(&[&envoy], 4, 1, move || {
         keys.key_in(&(SLOTS / SHARDS..apart))
     });
+
     load.wait(500, "load beside it", |shot| {
         shot.at > known && shot.status == 200
     })
@@ -231,6 +239,7 @@ async fn a_dead_shard_fails_its_own_keys_only() {
     at_border.wait(12, "load at its border", |_| true).await;
     let end = Instant::now();
     let (shots, of_border) = tokio::join!(load.end(), at_border.end());
+
     let within = |from: Instant| {
         shots
             .iter()
@@ -251,6 +260,7 @@ async fn a_dead_shard_fails_its_own_keys_only() {
         summary(within(dead).filter(|shot| !is_live(shot)))
     );
     println!("border      {:?}", summary(of_border.iter()));
+
     let failed: BTreeSet<String> = shots
         .iter()
         .filter(|shot| shot.at > dead && shot.status == 503 && !is_live(shot))
@@ -264,6 +274,7 @@ async fn a_dead_shard_fails_its_own_keys_only() {
     for key in failed.difference(&before) {
         assert_eq!(origin.executions_of(key), 0, "{key}");
     }
+
     let of_live: Vec<&Shot> = within(known)
         .filter(|shot| slots.of(&shot.key) >= apart)
         .collect();
@@ -275,6 +286,7 @@ async fn a_dead_shard_fails_its_own_keys_only() {
     let [half, ..] = summary(of_live.iter().copied()).1;
     let [of_dead, ..] = summary(within(known).filter(|shot| !is_live(shot))).1;
     assert!(half < of_dead / 4, "{half:?} beside {of_dead:?}");
+
     // A claim and a write, where a dead key has only the claim. docs/dev/flow-control.md bounds a wait by 8 timeouts.
     let (kinds, [half, _, longest]) = summary(of_border.iter());
     let timeout = parse_duration(Pace::CLUSTER.timeout).unwrap();
@@ -295,6 +307,7 @@ async fn a_dead_shard_fails_its_own_keys_only() {
             "{shot:?}"
         );
     }
+
     cluster.nodes[0].resume();
     let runs = audit(&envoy, &origin, keys_of(&[shots, of_border].concat())).await;
     assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
@@ -313,6 +326,7 @@ mod wasm_only {
             envoy(&cluster, &origin, Pace::PATIENT, 2),
             envoy(&cluster, &origin, Pace::PATIENT, 2)
         );
+
         // Send the same keys through both Envoys at once.
         let lanes: Vec<Vec<String>> = (0..16)
             .map(|_| (0..20).map(|_| unique_key()).collect())
@@ -328,9 +342,11 @@ mod wasm_only {
             }
         };
         all_at_once((0..lanes.len()).flat_map(|nth| [race(&one, nth), race(&two, nth)])).await;
+
         let runs = audit(&two, &origin, lanes.into_iter().flatten().collect()).await;
         assert_eq!(runs.len(), 320);
         assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
+
         for envoy in [&one, &two] {
             assert_eq!(
                 (redirects(envoy).await, envoy.metric("store_errors").await),
@@ -345,6 +361,7 @@ mod wasm_only {
                 "{operations} operations on {streams} streams"
             );
         }
+
         let keys = cluster.keys().await;
         assert!(keys[..SHARDS].iter().all(|keys| *keys > 60), "{keys:?}");
         assert_eq!(keys[..SHARDS].iter().sum::<usize>(), 320);
@@ -365,10 +382,12 @@ mod wasm_only {
             envoy(&cluster, &origin, Pace::PATIENT, 2),
             envoy(&cluster, &origin, Pace::PATIENT, 2)
         );
+
         let slots = slots_of_keys();
         let some_move = move || slots.key_in(&if fastrand::bool() { MOVED } else { 0..SLOTS });
         let load = Load::start(&[&one, &two], 16, usize::MAX, some_move);
         load.wait(200, "load", |shot| shot.is_replay).await;
+
         for slot in MOVED {
             cluster.begin_move(slot, 0, 1).await;
         }
@@ -379,6 +398,7 @@ mod wasm_only {
             |shot| shot.is_replay,
         )
         .await;
+
         for slot in MOVED {
             cluster.end_move(slot, 0, 1).await;
         }
@@ -386,6 +406,7 @@ mod wasm_only {
         load.wait(end + 200, "load after it", |shot| shot.is_replay)
             .await;
         let shots = load.end().await;
+
         let redirected = redirects(&one).await + redirects(&two).await;
         println!(
             "moved 60 slots: {:?}, {redirected} redirects",
@@ -418,6 +439,7 @@ mod wasm_only {
                 envoy.log_text()
             );
         }
+
         assert!(
             shots.iter().all(|shot| shot.status == 200),
             "{:?}",
@@ -425,6 +447,7 @@ mod wasm_only {
         );
         let runs = audit(&one, &origin, keys_of(&shots)).await;
         assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
+
         // Envoy refreshes its slot map and uses the new owner directly.
         let (slots, mut client) = (
             slots_of_keys(),
@@ -462,14 +485,17 @@ mod storms {
             envoy(&cluster, &origin, Pace::CLUSTER, 2),
             envoy(&cluster, &origin, Pace::CLUSTER, 2)
         );
+
         let mut round = 0;
         while round < 2 || Instant::now() < end {
             let (shard, dies) = (round % SHARDS, round % 2 == 0);
             let range = shard * SLOTS / SHARDS..(shard + 1) * SLOTS / SHARDS;
             let old = cluster.owner_of(range.start).await;
             let new = (old + SHARDS) % (2 * SHARDS);
+
             let load = Load::start(&[&one, &two], 16, 400, unique_key);
             load.wait(300, "load", |shot| shot.is_replay).await;
+
             let fault = Instant::now();
             if dies {
                 cluster.nodes[old].kill();
@@ -502,6 +528,7 @@ mod storms {
             }
             cluster.wait_replicas().await;
             let shots = load.end().await;
+
             let after = |shot: &&Shot| shot.at > fault;
             let back = shots
                 .iter()
@@ -520,6 +547,7 @@ mod storms {
                 "  other shards {:?}",
                 summary(shots.iter().filter(after).filter(|shot| !is_hit(shot)))
             );
+
             assert!(back < Duration::from_secs(10), "{back:?}");
             let refused = shots
                 .iter()
@@ -527,6 +555,7 @@ mod storms {
                 .filter(|shot| is_hit(shot) && shot.status == 503)
                 .count();
             assert!(refused > 0, "nobody noticed");
+
             let runs = audit(&one, &origin, keys_of(&shots)).await;
             let again: Vec<&String> = runs
                 .iter()
@@ -545,8 +574,10 @@ mod storms {
                     runs[*key]
                 );
             }
+
             round += 1;
         }
+
         for envoy in [&one, &two] {
             println!("{:?}", envoy.stats("redis.redis.command.evalsha").await);
             envoy.settled().await;

@@ -31,15 +31,18 @@ async fn a_redis_that_evicts_is_told_of_with_what_to_set() {
     let redis =
         Redis::start_with(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]).await;
     let (origin, envoy) = world(&redis, Wasm::Dist).await;
+
     assert_runs_once(&envoy, &origin, "/pay").await;
     envoy.wait_metric("redis.evicting", 1, PATIENCE).await;
     envoy.wait_metric("redis.without_aof", 1, PATIENCE).await;
     envoy.wait_log(TOLD, PATIENCE).await;
+
     let log = envoy.log_text();
     let line = log.lines().find(|line| line.contains(TOLD)).unwrap();
     assert!(line.contains("[warning]"), "{line}");
     assert!(line.contains("maxmemory-policy allkeys-lru"), "{line}");
     assert!(line.contains("set maxmemory-policy noeviction"), "{line}");
+
     // Requests neither wait for the check nor repeat it.
     assert_runs_once(&envoy, &origin, "/pay").await;
     assert!(
@@ -55,6 +58,7 @@ async fn a_redis_that_evicts_is_told_of_with_what_to_set() {
         ),
         (1, 0)
     );
+
     // The check writes no key.
     assert_eq!(redis.command("DBSIZE").await.lines().next(), Some(":2"));
 }
@@ -63,6 +67,7 @@ async fn a_redis_that_evicts_is_told_of_with_what_to_set() {
 async fn a_redis_that_hides_its_policy_is_warned_of_and_so_is_a_loss() {
     let redis = Redis::start_with(&["--rename-command", "INFO", ""]).await;
     let (origin, envoy) = world(&redis, Wasm::Dist).await;
+
     let (key, request) = new_payment("/pay");
     assert!(ask(&envoy, Protocol::Http1, &request).await.ran());
     envoy
@@ -100,6 +105,7 @@ mod wasm_only {
         let reply = redis.command("ACL SETUSER default -info").await;
         assert!(reply.starts_with("+OK"), "{reply}");
         let (origin, envoy) = world(&redis, Wasm::TestHooks).await;
+
         assert_runs_once(&envoy, &origin, "/pay").await;
         envoy
             .wait_log("Redis: whether it evicts records is unknown", PATIENCE)
@@ -120,6 +126,7 @@ mod wasm_only {
             envoy.metric("redis.evicting").await == 1
         })
         .await;
+
         redis.kill();
         let gone = ask(
             &envoy,

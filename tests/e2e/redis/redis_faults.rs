@@ -104,6 +104,7 @@ async fn send_until_ok(envoy: &Envoy, request: &Request) -> Response {
 async fn a_dead_redis_refuses_requests_until_it_is_back() {
     for link in Wiring::BOTH {
         let (mut redis, origin, envoy) = world(link, json!({})).await;
+
         redis.kill();
         let (key, request) = new_payment("/pay");
         for _ in 0..8 {
@@ -112,6 +113,7 @@ async fn a_dead_redis_refuses_requests_until_it_is_back() {
         assert_eq!(origin.requests().len(), 0);
         envoy.wait_metric("store_errors", 8, PATIENCE).await;
         envoy.wait_log("Redis: operations failed: ", PATIENCE).await;
+
         redis.restart().await;
         let first = send_until_ok(&envoy, &request).await;
         assert_kept(&envoy, &origin, &key, &request, &first).await;
@@ -123,10 +125,12 @@ async fn a_redis_that_dies_during_an_execution_and_comes_back_empty_gets_its_res
     for link in Wiring::BOTH {
         let (mut redis, origin, envoy) = world(link, json!({})).await;
         let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/held").await;
+
         redis.kill();
         let (key, request, first) = finish(running).await;
         envoy.wait_metric("outbox_queued", 1, PATIENCE).await;
         assert_unavailable(&send(&envoy, &request).await);
+
         redis.restart().await;
         envoy.settled().await;
         assert!(redis.command("DBSIZE").await.starts_with(":1\r"));
@@ -140,12 +144,14 @@ async fn a_redis_that_hangs_during_a_claim_costs_a_timeout_and_leaves_the_key_us
         let (redis, origin, envoy) = world(link, json!({})).await;
         // With the scripts cached, Redis applies the timed-out claim when it resumes.
         assert_eq!(send(&envoy, &new_payment("/pay").1).await.status, 200);
+
         redis.pause();
         let (key, request) = new_payment("/pay");
         assert_unavailable(&send(&envoy, &request).await);
         assert_eq!(origin.executions_of(&key), 0);
         envoy.wait_metric("store_errors", 1, PATIENCE).await;
         envoy.wait_log("Redis: operations failed: ", PATIENCE).await;
+
         redis.resume();
         let first = send_until_ok(&envoy, &request).await;
         assert_kept(&envoy, &origin, &key, &request, &first).await;
@@ -159,6 +165,7 @@ async fn a_redis_that_hangs_during_a_completion_costs_a_timeout_and_the_result_i
     for link in Wiring::BOTH {
         let (redis, origin, envoy) = world(link, json!({})).await;
         let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/held").await;
+
         redis.pause();
         let start = Instant::now();
         let (key, request, first) = finish(running).await;
@@ -168,6 +175,7 @@ async fn a_redis_that_hangs_during_a_completion_costs_a_timeout_and_the_result_i
         );
         envoy.wait_metric("outbox_queued", 1, PATIENCE).await;
         assert_unavailable(&send(&envoy, &request).await);
+
         redis.resume();
         envoy.settled().await;
         assert_kept(&envoy, &origin, &key, &request, &first).await;
@@ -180,6 +188,7 @@ async fn the_lease_of_a_long_execution_is_renewed_in_redis() {
     let (redis, origin, envoy) = world(Wiring::Proxied, json!({"lock_ttl": "1s"})).await;
     let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/held").await;
     let claimed = Instant::now();
+
     let record = redis.ask(&["KEYS", "*"]).await;
     let lease_until = async || {
         redis
@@ -189,6 +198,7 @@ async fn the_lease_of_a_long_execution_is_renewed_in_redis() {
             .unwrap()
     };
     let first_lease = lease_until().await;
+
     eventually("more than three leases", async || {
         let duplicate = send(&envoy, &running.request).await;
         assert_eq!(
@@ -201,6 +211,7 @@ async fn the_lease_of_a_long_execution_is_renewed_in_redis() {
     })
     .await;
     assert!(lease_until().await >= first_lease + 2000);
+
     let (key, request, first) = finish(running).await;
     assert_kept(&envoy, &origin, &key, &request, &first).await;
     assert_eq!(envoy.metric("stale_writes").await, 0);
@@ -214,6 +225,7 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
     let relay = Relay::to(redis.addr()).await;
     let rule = json!({"lock_ttl": "4800ms", "on_abandoned": "retain"});
     let envoy = envoy(Wiring::Proxied, relay.addr(), &origin, rule).await;
+
     let mut late_claims = 0;
     for delay in [3_000, 10_000].map(Duration::from_millis) {
         let busy = Barrier::new();
@@ -222,6 +234,7 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
             "/busy",
             Behaviour::first_waits_and_gets(&busy, || Reply::status(503)),
         );
+
         let mut keys = Vec::new();
         let mut running = Vec::new();
         // No lease is renewed before this, however long the payments take to arrive.
@@ -232,6 +245,7 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
             keys.push((key, request, 2));
         }
         busy.wait_arrived(4, PATIENCE).await;
+
         tokio::time::sleep_until(first_renewal - Duration::from_millis(50)).await;
         let late = relay.late();
         assert!(relay.delay(delay) > 0);
@@ -244,13 +258,16 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
         }
         leaving.into_iter().for_each(Pending::abort);
         tokio::time::sleep(Duration::from_millis(100)).await;
+
         busy.open();
         for pending in running {
             assert_eq!(pending.finish().await.unwrap().status, 503);
         }
+
         tokio::time::sleep(delay).await;
         envoy.settled().await;
         assert!(relay.late() > late, "nothing arrived {delay:?} late");
+
         for (key, request, runs) in keys {
             if origin.executions_of(&key) == runs {
                 // Its claim took a new connection, and its client left during or after the execution.
@@ -262,18 +279,21 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
                 assert_eq!(origin.executions_of(&key), runs, "{delay:?}");
                 continue;
             }
+
             let answer = send(&envoy, &request).await;
             if runs == 1 && answer.status == 424 && answer.json()["reason"] == "client_gone" {
                 // Its client left after the filter had forwarded it, and before the service got it.
                 assert_eq!(origin.executions_of(&key), 0, "{delay:?}");
                 continue;
             }
+
             late_claims += runs % 2;
             assert_eq!(answer.status, 200, "{delay:?}: {answer:?}");
             assert_eq!(origin.executions_of(&key), runs, "{delay:?}");
             assert!(send(&envoy, &request).await.is_replay());
         }
     }
+
     assert!(late_claims > 0, "every client left during its execution");
     assert!(
         origin
@@ -300,6 +320,7 @@ async fn the_link_recovers_from_a_lost_reply_under_steady_load() {
             .status,
         200
     );
+
     relay.damage_next_reply(Some(Damage::Dropped));
     // Requests arrive at a fixed rate, however slow the answers are.
     let (mut arrivals, mut payments) = (
@@ -311,6 +332,7 @@ async fn the_link_recovers_from_a_lost_reply_under_steady_load() {
         assert!(Instant::now() < deadline, "the link stays out of step");
         arrivals.tick().await;
         let ((key, request), is_after_loss) = (new_payment("/pay"), relay.damaged() > 0);
+
         payments.spawn(async move {
             (
                 key,
@@ -321,6 +343,7 @@ async fn the_link_recovers_from_a_lost_reply_under_steady_load() {
                 is_after_loss,
             )
         });
+
         while let Some((key, status, is_after_loss)) = payments.try_join_next().map(Result::unwrap)
         {
             assert_eq!(

@@ -20,6 +20,7 @@ async fn is_named(cluster: &str, says: &[&str], change: impl Fn(&str, &mut Value
     let envoy = with_changed_link(builder, redis.addr(), change)
         .start()
         .await;
+
     for proto in Protocol::BOTH {
         let key = unique_key();
         let answer = ask(&envoy, proto, &Request::payment(&key)).await;
@@ -31,6 +32,7 @@ async fn is_named(cluster: &str, says: &[&str], change: impl Fn(&str, &mut Value
         );
         assert_eq!(origin.executions_of(&key), 0, "{says:?}");
     }
+
     eventually("the log names the mistake", async || {
         says.iter().any(|says| envoy.log_contains(says))
     })
@@ -97,6 +99,7 @@ mod both_builds {
                 )
             };
             let mut racers = all_at_once((0..RACERS).map(connect)).await;
+
             for _ in 0..KEYS_OF_A_LANE {
                 let (key, request) = new_payment("/pay");
                 let answers =
@@ -119,6 +122,7 @@ mod both_builds {
             }
         });
         all_at_once(lanes).await;
+
         assert!(world.metric("conflicts").await > 0, "no race at all");
         assert!(
             world
@@ -129,6 +133,7 @@ mod both_builds {
                 .await
                 .starts_with(":200\r")
         );
+
         world.settled().await;
         assert_eq!(world.metric("executed").await, 200);
         assert_eq!(

@@ -47,6 +47,7 @@ async fn envoys_own_time_out_while_a_claim_is_asked_for_is_the_only_answer() {
     })
     .await;
     warm(&envoy).await;
+
     for (nth, proto) in (1..).zip(Protocol::BOTH) {
         redis.pause();
         let (key, other_key) = (unique_key(), unique_key());
@@ -57,6 +58,7 @@ async fn envoys_own_time_out_while_a_claim_is_asked_for_is_the_only_answer() {
             [408, 504].contains(&answer.status) && answer.problem_type().is_none(),
             "{answer:?}"
         );
+
         let timed_out = |line: &str| line.contains("stream_idle_timeout");
         eventually("the time-out in the access log", async || {
             envoy
@@ -68,6 +70,7 @@ async fn envoys_own_time_out_while_a_claim_is_asked_for_is_the_only_answer() {
         })
         .await;
         assert_eq!(origin.executions_of(&key), 0);
+
         redis.resume();
         // If the connection is still open, it must be usable.
         if answer.header("connection") != Some("close") && proto == Protocol::Http2 {
@@ -79,6 +82,7 @@ async fn envoys_own_time_out_while_a_claim_is_asked_for_is_the_only_answer() {
                     .ran()
             );
         }
+
         let (retry, _) = ask_until_decided(&envoy, proto, &request).await;
         assert!(retry.ran(), "{retry:?}");
         assert_eq!(origin.executions_of(&key), 1);
@@ -97,12 +101,14 @@ fn patient_processor() -> Server {
             .initial_window_size(16 << 20)
             .initial_connection_window_size(16 << 20);
         let mut connection = server.handshake::<_, bytes::Bytes>(socket).await.unwrap();
+
         while let Some(Ok((request, mut respond))) = connection.accept().await {
             tokio::spawn(async move {
                 let head = http::Response::builder().header("content-type", "application/grpc");
                 let mut replies = respond
                     .send_response(head.body(()).unwrap(), false)
                     .unwrap();
+
                 let (mut body, mut unread) = (request.into_body(), Vec::new());
                 while let Some(Ok(data)) = body.data().await {
                     let _ = body.flow_control().release_capacity(data.len());
@@ -116,6 +122,7 @@ fn patient_processor() -> Server {
                         let _ = replies.send_data(bytes::Bytes::from_static(MESSAGE), false);
                     }
                 }
+
                 let mut trailers = http::HeaderMap::new();
                 trailers.insert("grpc-status", http::HeaderValue::from_static("0"));
                 let _ = replies.send_trailers(trailers);
@@ -134,6 +141,7 @@ async fn claims_answered_between_the_pieces_of_a_body_lose_none_of_them() {
     let plugin =
         plugin_with(json!({"fingerprint": {"body": false, "headers": ["content-digest"]}}));
     let envoy = envoy(&redis, plugin, |builder| builder.origin_addr(origin.addr())).await;
+
     let pieces: [&[u8]; 4] = [&[b'a'; 1500], b"b", &[b'c'; 9000], b"end"];
     let lanes = (0..LANES).map(async |lane| {
         let mut client = Client::connect(envoy.addr(), Protocol::BOTH[lane % 2]).await;
@@ -145,6 +153,7 @@ async fn claims_answered_between_the_pieces_of_a_body_lose_none_of_them() {
                     tokio::task::yield_now().await;
                 }
             };
+
             let answer = match &mut client {
                 Client::Http1(client) => {
                     // Strip the final chunk, which is sent later.
@@ -174,6 +183,7 @@ async fn claims_answered_between_the_pieces_of_a_body_lose_none_of_them() {
                     stream.response().await.unwrap()
                 }
             };
+
             assert!(answer.ran(), "lane {lane}, round {round}: {answer:?}");
             assert_eq!(origin.executions_of(&key), 1);
         }
@@ -181,6 +191,7 @@ async fn claims_answered_between_the_pieces_of_a_body_lose_none_of_them() {
     tokio::time::timeout(PATIENCE * 2, all_at_once(lanes))
         .await
         .expect("no lane hangs");
+
     assert_eq!(origin.requests().len(), LANES * ROUNDS);
     let body = pieces.concat();
     assert!(
@@ -202,6 +213,7 @@ async fn records_of_every_size_come_back_from_redis_whole() {
     let plugin = plugin_with(json!({"max_response_body_bytes": 2 << 20}));
     let world = Deployment::start(Store::Redis, plugin, |builder| builder).await;
     let mut rng = Rng::new(4);
+
     for length in [0, 1, 4 << 10, 20_000, 64 << 10, 1_100_000] {
         let body = rng.bytes(length);
         let path = format!("/size/{length}/");
@@ -215,6 +227,7 @@ async fn records_of_every_size_come_back_from_redis_whole() {
             assert_replayed(world.other(), &world.origin, proto, &request, &first).await;
         }
     }
+
     assert_eq!(
         (
             world.metric("tombstones").await,
@@ -255,6 +268,7 @@ mod wasm_only {
             })
             .start()
             .await;
+
             for proto in Protocol::BOTH {
                 let what = format!("{empty} {on_store_error} {proto:?}");
                 let (key, request) = new_payment("/pay");
@@ -278,6 +292,7 @@ mod wasm_only {
                     }
                 }
             }
+
             assert!(!envoy.has_trapped(), "{empty}: {}", envoy.log_text());
         }))
         .await;
@@ -312,6 +327,7 @@ mod wasm_only {
         })
         .await;
         warm(&envoy).await;
+
         let mut rng = Rng::new(6);
         for proto in Protocol::BOTH {
             for (length, chunk) in [(1_600_000, 16_384), (900 << 10, 8192), (160_000, 1000)] {
@@ -324,6 +340,7 @@ mod wasm_only {
                     .chunked(&[chunk]);
                 let mut other = request.clone();
                 *other.body.last_mut().unwrap() ^= 1;
+
                 let mut first: Option<Response> = None;
                 for (request, duplicate) in [(&request, false), (&request, true), (&other, true)] {
                     let (asked, sent) = (envoy.stat(ASKED).await, envoy.stat(SENT).await);
@@ -334,6 +351,7 @@ mod wasm_only {
                     });
                     envoy.wait_stat(ASKED, asked + 1, PATIENCE).await;
                     assert_eq!(envoy.stat(SENT).await, sent, "{what}");
+
                     redis.resume();
                     let answer = pending.await.unwrap().unwrap();
                     assert_eq!(
@@ -341,6 +359,7 @@ mod wasm_only {
                         sent + u64::from(!duplicate),
                         "{what}"
                     );
+
                     match &first {
                         None => {
                             assert!(answer.ran(), "{what}: {answer:?}");
@@ -365,6 +384,7 @@ mod wasm_only {
                 }
             }
         }
+
         assert!(!envoy.has_trapped(), "{}", envoy.log_text());
     }
 }

@@ -107,6 +107,7 @@ where
             calls.collect::<Vec<std::thread::Result<T>>>()
         }
     };
+
     std::thread::scope(|scope| {
         let threads: Vec<_> = (0..2 * CALLERS)
             .map(|number| scope.spawn(lane(number / CALLERS, number % CALLERS)))
@@ -122,6 +123,7 @@ where
                     .collect()
             })
             .collect();
+
         let of_key = |key: usize| {
             let lane = key % 2 * CALLERS;
             replies[lane..lane + CALLERS]
@@ -171,6 +173,7 @@ mod wasm_only {
         })
         .await
         .unwrap();
+
         assert!(envoy.workers_that_served().await >= 2);
         assert_eq!(envoy.stat("http.main.downstream_rq_5xx").await, 0);
     }
@@ -186,12 +189,14 @@ mod wasm_only {
             key: StoreKey::from_bytes(Rng::new(key as u64).bytes(32).try_into().unwrap()),
             ..record::claim_ref(0, u8::try_from(round * CALLERS + caller).unwrap())
         };
+
         tokio::task::spawn_blocking(move || {
         let first = winners(&fire(addr, |key, caller| {
             record::claim(&hold(key, 1, caller))
         }));
         let different: std::collections::BTreeSet<_> = first.iter().collect();
         assert!(different.len() >= 2, "no race at all: {first:?}");
+
         // All callers release, but only the winner's release applies.
         let released = fire::<WriteReply>(addr, |key, caller| {
             Operation::Write(hold(key, 1, caller), Write::Release)
@@ -199,9 +204,11 @@ mod wasm_only {
         for (replies, winner) in released.iter().zip(&first) {
             assert_eq!(replies[*winner], WriteReply::Applied, "{replies:?}");
         }
+
         let second = winners(&fire(addr, |key, caller| {
             record::claim(&hold(key, 2, caller))
         }));
+
         // The winners of both rounds complete at the same time: the first round's are stale.
         let response = record::response(b"done");
         let completed = fire::<WriteReply>(addr, |key, caller| {
@@ -218,6 +225,7 @@ mod wasm_only {
                 [WriteReply::Stale, WriteReply::Applied].repeat(CALLERS / 2)
             );
         }
+
         let found = fire(addr, |key, caller| record::claim(&hold(key, 3, caller)));
         for reply in found.iter().flatten() {
             assert!(
@@ -227,6 +235,7 @@ mod wasm_only {
     })
     .await
     .unwrap();
+
         assert!(envoy.workers_that_served().await >= 2);
         assert_eq!(envoy.stat("http.main.downstream_rq_5xx").await, 0);
     }

@@ -21,6 +21,7 @@ async fn flood(addr: SocketAddr, salt: &str, count: u64) -> (u64, Duration) {
             .account(format!("a{}", key % 16))
             .key(format!("{salt}{key}"))
     };
+
     let connections = keys
         .chunks(keys.len().div_ceil(CONNECTIONS))
         .map(async |keys| {
@@ -41,6 +42,7 @@ async fn flood(addr: SocketAddr, salt: &str, count: u64) -> (u64, Duration) {
             }
             fine
         });
+
     (
         all_at_once(connections).await.into_iter().sum(),
         started.elapsed(),
@@ -83,6 +85,7 @@ mod longest {
             json!({"max_records": MAX_RECORDS, "when_full": "evict_completed"});
         let answering = frames::start(|stream| frames::ok(stream, BODY.as_bytes()));
         let (envoy, origin) = flooded(plugin, &answering).await;
+
         let barrier = origin.hold("/held");
         let mut live = Vec::new();
         for proto in Protocol::BOTH {
@@ -101,6 +104,7 @@ mod longest {
                 "{name}: every request is answered by the upstream"
             );
             sent += count;
+
             let rss = envoy.rss_bytes();
             println!(
                 "{name}: {count} keys in {took:.1?}, {:.0}/s; evictions {}, RSS {:.1} MiB",
@@ -109,6 +113,7 @@ mod longest {
                 rss as f64 / f64::from(1 << 20)
             );
             memory.push(rss);
+
             for (proto, key, request, _) in &live {
                 let duplicate = ask(&envoy, *proto, request).await;
                 assert_eq!(
@@ -119,6 +124,7 @@ mod longest {
                 assert_eq!(origin.executions_of(key), 1);
             }
         }
+
         assert_eq!(envoy.metric("executed").await, sent + 2);
         assert_eq!(envoy.metric("store_full").await, 0);
         assert_eq!(envoy.metric("stale_writes").await, 0);

@@ -21,6 +21,7 @@ async fn race(envoy: &Envoy, origin: &Origin, proto: Protocol, keys: usize, time
     let mut clients = Vec::new();
     let executed = envoy.metric("executed").await;
     let conflicts = envoy.metric("conflicts").await;
+
     let shared = if proto == Protocol::Http2 { times } else { 0 };
     let shared =
         all_at_once((0..shared).map(async |_| H2::connect(envoy.addr()).await.unwrap())).await;
@@ -37,6 +38,7 @@ async fn race(envoy: &Envoy, origin: &Origin, proto: Protocol, keys: usize, time
             ));
         }
     }
+
     let racing = clients.into_iter().map(|(key, request, mut client)| {
         tokio::spawn(async move { (key, client.send(&request).await.unwrap()) })
     });
@@ -51,6 +53,7 @@ async fn race(envoy: &Envoy, origin: &Origin, proto: Protocol, keys: usize, time
         keys.len() as u64,
         "{proto:?}"
     );
+
     barrier.open();
     let mut won = BTreeMap::new();
     let mut refused = 0;
@@ -70,10 +73,12 @@ async fn race(envoy: &Envoy, origin: &Origin, proto: Protocol, keys: usize, time
             refused += 1;
         }
     }
+
     assert_eq!((won.len(), refused), (keys.len(), losers), "{proto:?}");
     for key in &keys {
         assert_eq!(origin.executions_of(key), 1, "{proto:?}");
     }
+
     for key in keys.iter().step_by(10) {
         let replay = ask(
             envoy,
@@ -84,6 +89,7 @@ async fn race(envoy: &Envoy, origin: &Origin, proto: Protocol, keys: usize, time
         assert!(replay.is_replay());
         assert_eq!(&replay.body, &won[key]);
     }
+
     assert_eq!(envoy.metric("executed").await, executed + keys.len() as u64);
     envoy.settled().await;
 }
@@ -112,6 +118,7 @@ mod wasm_only {
             .plugin(with_store(json!({"max_records": 1000})))
             .with_origin()
             .await;
+
         let payments = Protocol::BOTH.map(|proto| (proto, new_payment("/pay")));
         let pay = async |envoy: &Envoy, is_replay: bool, runs: usize| {
             for (proto, (key, request)) in &payments {
@@ -123,6 +130,7 @@ mod wasm_only {
             }
         };
         pay(&envoy, false, 1).await;
+
         let why = envoy
             .reload_listener(with_store(json!({"max_records": 5000})))
             .await
@@ -132,6 +140,7 @@ mod wasm_only {
         }
         assert_eq!(envoy.stat("listener_manager.lds.update_rejected").await, 1);
         pay(&envoy, true, 1).await;
+
         // These settings do not affect the geometry.
         let other_bounds =
             json!({"max_records": 1000, "max_bytes": 67_108_864, "when_full": "evict_completed"});
@@ -140,6 +149,7 @@ mod wasm_only {
             .await
             .unwrap();
         pay(&envoy, true, 1).await;
+
         envoy
             .reload_listener(with_store(
                 json!({"max_records": 5000, "namespace": "larger"}),
@@ -148,6 +158,7 @@ mod wasm_only {
             .unwrap();
         pay(&envoy, false, 2).await;
         pay(&envoy, true, 2).await;
+
         // The original table still exists.
         envoy
             .reload_listener(with_store(json!({"max_records": 1000})))
@@ -164,6 +175,7 @@ mod wasm_only {
         let builder = || Envoy::builder().workers(4).origin_addr(origin.addr());
         let active = "wasm.envoy.wasm.runtime.v8.active";
         let alone = builder().start().await.stat(active).await;
+
         let mut builder = builder();
         #[rustfmt::skip]
         let cases = [
@@ -178,12 +190,14 @@ mod wasm_only {
             builder = builder.listener(ListenerSpec::new(listener, Some(filter)));
         }
         let envoy = builder.start().await;
+
         assert!(alone > 0);
         assert_eq!(
             envoy.stat(active).await,
             alone,
             "the listeners share their VMs"
         );
+
         for proto in Protocol::BOTH {
             let (key, request) = new_payment("/pay");
             let mut runs = 0;
@@ -209,6 +223,7 @@ mod wasm_only {
                 runs += usize::from(!shared);
                 assert_eq!(origin.executions_of(&key), runs, "{proto:?} {name}");
             }
+
             // A key in flight in one namespace is free in another.
             let barrier = origin.hold("/held");
             let (key, request) = new_payment("/held");
@@ -221,6 +236,7 @@ mod wasm_only {
             };
             let running = all_at_once(names.map(start)).await;
             barrier.wait_arrived(names.len(), PATIENCE).await;
+
             for name in names.into_iter().chain(["joined_too"]) {
                 let refused = send_once(envoy.addr_of(name), proto, &request)
                     .await
@@ -231,12 +247,14 @@ mod wasm_only {
                     "{proto:?} {name}"
                 );
             }
+
             barrier.open();
             for answer in running {
                 assert_eq!(answer.unwrap().finish().await.unwrap().status, 200);
             }
             assert_eq!(origin.executions_of(&key), names.len());
         }
+
         envoy.settled().await;
     }
 }

@@ -8,6 +8,7 @@ const SECRET: &str = "card 4111 1111 1111 1111";
 const LANES: usize = 4;
 const KEYS_OF_A_LANE: usize = 40;
 
+/// Starts an Envoy that lists the keys with these IDs, and seals with one of them.
 async fn envoy(redis: &Redis, origin: &Origin, keys: &[&str], seal_with: &str) -> Envoy {
     let mut plugin = on_redis(default_plugin(), Pace::PATIENT);
     let listed: Vec<_> = keys
@@ -39,6 +40,7 @@ async fn keys_change_under_load_and_redis_shows_nothing() {
         envoy(&redis, &origin, &["1", "2"], "1"),
         envoy(&redis, &origin, &["1", "2"], "2")
     );
+
     // The last step comes after the first Envoy has its second key.
     for pair in [[&old, &changing], [&changing, &new]] {
         let lanes = (0..LANES).map(async |lane| {
@@ -51,6 +53,7 @@ async fn keys_change_under_load_and_redis_shows_nothing() {
                     !is_conflict(&one) || !is_conflict(&other),
                     "{one:?} {other:?}"
                 );
+
                 let retry = send(pair[number % 2]).await;
                 assert_eq!(
                     (retry.status, retry.text().as_str()),
@@ -64,6 +67,7 @@ async fn keys_change_under_load_and_redis_shows_nothing() {
         });
         all_at_once(lanes).await;
     }
+
     let script = "local all = '' for _, k in ipairs(redis.call('KEYS', '*')) do \
         all = all .. table.concat(redis.call('HGETALL', k), ' ') .. ' ' end return all";
     let all = redis.command(&format!("EVAL \"{script}\" 0")).await;
