@@ -57,6 +57,7 @@ fn series() -> BTreeSet<String> {
     );
     // Made by Envoy as observability/by-rule.yaml says.
     names.insert("idempotency_by_rule".to_owned());
+
     for (name, kind) in metrics() {
         if kind == "histogram" {
             names.extend(
@@ -122,6 +123,7 @@ fn every_alert_has_its_runbook_and_its_row_and_asks_for_metrics_that_exist() {
             runbook,
             text,
         } = &alert;
+
         let page = read(&format!("docs/runbooks/{runbook}"));
         assert!(
             page.contains(&format!("`{name}`")),
@@ -142,6 +144,7 @@ fn every_alert_has_its_runbook_and_its_row_and_asks_for_metrics_that_exist() {
                 "{runbook}: {section}"
             );
         }
+
         let command = page.split("```sh\n").nth(1).unwrap();
         assert!(
             ["idempotency ", "redis-cli ", "helm "]
@@ -149,6 +152,7 @@ fn every_alert_has_its_runbook_and_its_row_and_asks_for_metrics_that_exist() {
                 .any(|name| command.starts_with(name)),
             "{runbook}"
         );
+
         let row = index
             .lines()
             .find(|line| line.starts_with(&format!("| `{name}` | {severity} |")));
@@ -160,10 +164,12 @@ fn every_alert_has_its_runbook_and_its_row_and_asks_for_metrics_that_exist() {
             ["critical", "warning"].contains(&severity.as_str()),
             "{name}: {severity}"
         );
+
         let unknown: Vec<_> = names_in(text).difference(&known).cloned().collect();
         assert!(unknown.is_empty(), "{name}: {unknown:?}");
         pages.insert(runbook.clone());
     }
+
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/runbooks");
     let there = std::fs::read_dir(folder)
         .unwrap()
@@ -259,12 +265,14 @@ fn the_dashboard_is_tied_to_no_data_source_and_shows_every_metric() {
             "{variable}"
         );
     }
+
     let panels = dashboard["panels"].as_array().unwrap();
     let ids: BTreeSet<u64> = panels
         .iter()
         .map(|panel| panel["id"].as_u64().unwrap())
         .collect();
     assert_eq!(ids.len(), panels.len());
+
     let mut cells = BTreeSet::new();
     let (known, mut shown) = (series(), BTreeSet::new());
     for panel in panels {
@@ -276,6 +284,7 @@ fn the_dashboard_is_tied_to_no_data_source_and_shows_every_metric() {
                 assert!(cells.insert((x, y)), "{title} lies on another panel");
             }
         }
+
         for target in panel["targets"].as_array().into_iter().flatten() {
             let expr = target["expr"].as_str().unwrap();
             let names = names_in(expr);
@@ -295,6 +304,7 @@ fn the_dashboard_is_tied_to_no_data_source_and_shows_every_metric() {
             );
             shown.extend(names);
         }
+
         if panel["type"] != "row" {
             let runbook = panel["links"][0]["url"].as_str().unwrap();
             assert!(
@@ -305,6 +315,7 @@ fn the_dashboard_is_tied_to_no_data_source_and_shows_every_metric() {
             );
         }
     }
+
     for (name, kind) in metrics() {
         let name = in_prometheus(name);
         let name = if kind == "histogram" {

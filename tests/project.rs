@@ -26,6 +26,7 @@ fn make_names_all_missing_programs_before_it_builds_anything() {
             .find(|it| it.is_file());
         std::os::unix::fs::symlink(found.unwrap(), bin.path().join(program)).unwrap();
     }
+
     for (target, missing) in [
         ("run", "cargo cc ar python3 pip\n"),
         (
@@ -55,6 +56,7 @@ fn make_names_all_missing_programs_before_it_builds_anything() {
             .env("PATH", bin.path())
             .output()
             .unwrap();
+
         let said = String::from_utf8(ended.stderr).unwrap();
         assert!(
             !ended.status.success() && ended.stdout.is_empty(),
@@ -94,6 +96,7 @@ fn each_file_with_a_test_is_a_target_or_a_module() {
     let sources = ["src", "crates", "dev", "tests"]
         .map(|folder| files(folder, "rs"))
         .concat();
+
     let mut declared = BTreeSet::new();
     for path in &sources {
         let (folder, text) = (path.parent().unwrap(), read(path));
@@ -104,6 +107,7 @@ fn each_file_with_a_test_is_a_target_or_a_module() {
             }
         }
     }
+
     let is_target = |path: &Path| {
         let (folder, name) = (
             path.parent().unwrap(),
@@ -122,6 +126,7 @@ fn each_file_with_a_test_is_a_target_or_a_module() {
             || ["main.rs", "lib.rs"].contains(&name)
             || manifest.contains(&format!("{name}\""))
     };
+
     let with_tests: Vec<_> = sources
         .iter()
         .filter(|path| read(path).contains("test]") || read(path).contains("::test("))

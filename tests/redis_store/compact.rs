@@ -73,6 +73,7 @@ fn a_compact_record_has_the_fields_of_a_hash() {
         fail(Reason::Status(502)),
         fail(Reason::Reset),
     ];
+
     for (end, is_lost) in ends.iter().flat_map(|end| [(end, false), (end, true)]) {
         let holder = claim_ref(1, 0xcd);
         let [hash, compact] = [SCRIPTS, COMPACT_SCRIPTS].map(|form| {
@@ -89,6 +90,7 @@ fn a_compact_record_has_the_fields_of_a_hash() {
                     .unwrap()
                     > 0
             );
+
             let mut found = fields_of(&redis, &name(&holder));
             found.retain(|field, value| field != "v" && !value.is_empty());
             for moment in ["created", "lease_until"] {
@@ -134,6 +136,7 @@ fn a_record_keeps_its_form_whoever_writes_to_it(form: &Scripts) {
     };
     let redis = RedisServer::start();
     let (mut first, mut second) = (writer(&redis, form), writer(&redis, &other));
+
     for (key, response) in [(1, vec![7; 10]), (2, vec![7; 300_000])] {
         let (holder, heir) = (claim_ref(key, 1), claim_ref(key, 2));
         assert_eq!(
@@ -144,7 +147,10 @@ fn a_record_keeps_its_form_whoever_writes_to_it(form: &Scripts) {
             second.claim(claim(&heir)),
             Ok(ClaimReply::InFlight { .. })
         ));
+
         assert_eq!(second.write(&holder, RENEW), APPLIED);
+
+        // The lease has ended, so the other writer takes over.
         set_field(&redis, &name(&holder), "lease_until", "1");
         assert_eq!(
             second.claim(claim(&heir)),
@@ -156,6 +162,7 @@ fn a_record_keeps_its_form_whoever_writes_to_it(form: &Scripts) {
         );
         assert_eq!(second.write(&heir, completion(&response)), APPLIED);
         assert_eq!(redis.command(&["TYPE", &name(&holder)]), kind);
+
         for worker in [&mut first, &mut second] {
             assert!(worker.claim(claim(&claim_ref(key, 3))) == replay(&response));
         }
@@ -173,6 +180,7 @@ fn a_foreign_or_truncated_string_is_unreadable_and_stays(form: &Scripts) {
         damaged.push([&whole[..], b"x"].concat());
         damaged.extend([1, 2].map(|at| [&whole[..at], &[3], &whole[at + 1..]].concat()));
     }
+
     let mut worker = writer(&redis, form);
     for value in damaged {
         set_string(&redis, &key, &value);
@@ -205,6 +213,7 @@ fn a_redis_that_refuses_writes_still_answers_from_both_forms(form: &Scripts) {
             writer(&redis, &form).run(operation);
         }
     }
+
     for setting in ["maxmemory", "min-replicas-to-write"] {
         redis.command(&["CONFIG", "SET", setting, "1"]);
         let retry = |key| writer(&redis, form).claim(claim(&claim_ref(key, 2)));
@@ -229,6 +238,7 @@ fn a_record_that_an_acl_hides_is_unreadable_and_the_other_form_works() {
     writer(&redis, &SCRIPTS).run(complete(&claim_ref(1, 1), b"hash"));
     writer(&redis, &COMPACT_SCRIPTS).run(complete(&claim_ref(2, 1), b"compact"));
     let retries = |form| [1, 2].map(|key| writer(&redis, &form).claim(claim(&claim_ref(key, 2))));
+
     for form in [SCRIPTS, COMPACT_SCRIPTS] {
         allow(&redis, RELEASED_RIGHTS);
         assert_eq!(
@@ -241,6 +251,7 @@ fn a_record_that_an_acl_hides_is_unreadable_and_the_other_form_works() {
             [Err(StoreError::Unreadable), replay(b"compact")]
         );
     }
+
     allow(&redis, RELEASED_RIGHTS);
     let new = |form| writer(&redis, &form).claim(claim(&claim_ref(3, 1)));
     assert_eq!(new(COMPACT_SCRIPTS), Err(StoreError::Unavailable));

@@ -26,6 +26,7 @@ fn servers_that_may_be_shards() -> [RedisServer; 2] {
         &bus.number().to_string(),
     ]);
     shard.command(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+
     let began = std::time::Instant::now();
     while !shard
         .command(&["CLUSTER", "INFO"])
@@ -37,11 +38,13 @@ fn servers_that_may_be_shards() -> [RedisServer; 2] {
         );
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
+
     let silent = RedisServer::start();
     silent.command(&["ACL", "SETUSER", "default", "-info"]);
     [shard, silent]
 }
 
+/// Claims key 1 as a second owner, from a new worker.
 fn retry(redis: &RedisServer, form: &Scripts, suspects_outage: bool) -> ClaimReply {
     let mut worker = writer(redis, form);
     let command = Command::Operation {
@@ -72,6 +75,7 @@ fn on_a_shard_each_expired_lease_has_a_grace_of_its_own(form: &Scripts) {
         let holder = claim_ref(1, 1);
         let set = |field, value| set_field(redis, &name(&holder), field, value);
         writer(redis, form).claim(claim(&holder)).unwrap();
+
         for lease_until in ["1", "2"] {
             set("lease_until", lease_until);
             for _ in 0..2 {
@@ -92,8 +96,10 @@ fn on_a_shard_each_expired_lease_has_a_grace_of_its_own(form: &Scripts) {
                 );
             }
         }
+
         // The failures of other shards don't matter.
         assert_eq!(retry(redis, form, is_known), TAKEN_OVER);
+
         assert_eq!(
             writer(redis, form).write(&claim_ref(1, 2), Write::Release),
             Ok(WriteReply::Applied)

@@ -19,6 +19,7 @@ fn each_script_has_the_name_that_redis_gives_it() {
         [RecordFormat::Hash, RecordFormat::Compact].map(Scripts::writing)
             == [SCRIPTS, COMPACT_SCRIPTS]
     );
+
     for Scripts {
         claim,
         renew,
@@ -46,11 +47,13 @@ fn of_many_jobs_that_miss_a_script_only_one_sends_its_text() {
     let redis = RedisServer::start();
     let mut worker = Worker::of(&redis);
     worker.claim(claim(&claim_ref(0, 1))).unwrap();
+
     redis.command(&["SCRIPT", "FLUSH"]);
     redis.command(&["CONFIG", "RESETSTAT"]);
     for key in 1..=20 {
         worker.submit(claim(&claim_ref(key, 1)));
     }
+
     assert!(
         worker
             .run_all()
@@ -72,6 +75,7 @@ fn a_record_is_a_hash_that_an_operator_can_read() {
     let mut worker = Worker::of(&redis);
     let holder = claim_ref(1, 0xcd);
     let fields = |names: &[&str]| redis.command(&[&["HMGET", &name(&holder)], names].concat());
+
     worker.claim(claim(&holder)).unwrap();
     assert_eq!(redis.command(&["KEYS", "*"]), name(&holder));
     assert_eq!(
@@ -94,6 +98,7 @@ fn a_record_is_a_hash_that_an_operator_can_read() {
             "01".repeat(32)
         )
     );
+
     let times = fields(&["created", "lease_until"]);
     let [created, lease_until] =
         [0, 1].map(|at| times.lines().nth(at).unwrap().parse::<u128>().unwrap());
@@ -152,10 +157,12 @@ fn every_write_sets_the_records_end() {
         );
     };
     let second = Duration::from_secs(1);
+
     worker.claim(claim(&claim_ref(1, 1))).unwrap();
     lives(1, LIFE);
     worker.claim(claim_for(&claim_ref(2, 1), 2 * LIFE)).unwrap();
     lives(2, 2 * LIFE);
+
     for (lock_ttl, record_ttl, life) in [(LEASE, 50 * second, LEASE), (LEASE, 5 * LIFE, 5 * LIFE)] {
         // The first renewal creates the record, and the second updates it.
         for _ in 0..2 {
@@ -173,6 +180,7 @@ fn every_write_sets_the_records_end() {
         }
         worker.write(&claim_ref(3, 1), Write::Release).unwrap();
     }
+
     let complete = Write::Complete {
         response: (*b"kept").into(),
         record_ttl: 90 * second,
@@ -199,12 +207,14 @@ fn a_lease_runs_out_in_redis_own_time() {
     const SHORT: Duration = Duration::from_millis(200);
     let redis = RedisServer::start();
     let mut worker = Worker::of(&redis);
+
     let began = Instant::now();
     assert_eq!(
         worker.claim(claim_for(&claim_ref(1, 1), SHORT)),
         Ok(ClaimReply::Claimed { attempt: 1 })
     );
     let claimed = Instant::now();
+
     let mut reply = worker.claim(claim(&claim_ref(1, 2))).unwrap();
     while let ClaimReply::InFlight {
         elapsed, remaining, ..
@@ -218,6 +228,7 @@ fn a_lease_runs_out_in_redis_own_time() {
         std::thread::sleep(Duration::from_millis(5));
         reply = worker.claim(claim(&claim_ref(1, 2))).unwrap();
     }
+
     assert_eq!(reply, ClaimReply::Claimed { attempt: 2 });
     assert!(began.elapsed() >= SHORT);
     assert_eq!(
@@ -273,6 +284,7 @@ fn what_is_unreadable_is_never_absent() {
             Write::Release,
         ]
     };
+
     // Whether there is a claim first, and the command that damages its key.
     for (is_claimed, what) in [
         (false, "SET KEY 1"),
@@ -292,6 +304,7 @@ fn what_is_unreadable_is_never_absent() {
         }
         redis.command(&what.replace("KEY", &key).split(' ').collect::<Vec<_>>());
         let before = dump(&redis, &key);
+
         for owner in [1, 2] {
             assert_eq!(
                 worker.claim(claim(&claim_ref(1, owner))),
@@ -306,6 +319,7 @@ fn what_is_unreadable_is_never_absent() {
                 );
             }
         }
+
         assert_eq!(dump(&redis, &key), before, "{what}");
     }
 }
@@ -327,11 +341,13 @@ fn fingerprints_of_another_version_are_not_compared() {
     let mut worker = Worker::of(&redis);
     let holder = claim_ref(1, 1);
     worker.claim(claim(&holder)).unwrap();
+
     redis.command(&["HSET", &name(&holder), "fingerprint_version", "9"]);
     assert_eq!(
         worker.claim(claim(&claim_ref(1, 2))),
         Err(StoreError::Unreadable)
     );
+
     // Fencing works across versions.
     assert_eq!(
         worker.write(&claim_ref(1, 2), Write::Release),
@@ -341,6 +357,7 @@ fn fingerprints_of_another_version_are_not_compared() {
         worker.write(&holder, Write::Release),
         Ok(WriteReply::Applied)
     );
+
     worker.run(complete(&holder, b"kept"));
     redis.command(&["HDEL", &name(&holder), "response"]);
     assert_eq!(
@@ -393,6 +410,7 @@ fn the_documented_commands_are_all_an_acl_has_to_allow() {
     redis.command(&user.split_whitespace().collect::<Vec<_>>());
     let holder = claim_ref(1, 1);
     let mut worker = Worker::of(&redis);
+
     #[rustfmt::skip]
     let steps = [
         claim(&holder),
@@ -407,6 +425,7 @@ fn the_documented_commands_are_all_an_acl_has_to_allow() {
     for operation in steps {
         worker.submit(operation);
     }
+
     let mut answers = Vec::new();
     while !worker.pipeline.is_idle() {
         let mut message = Vec::new();
@@ -422,6 +441,7 @@ fn the_documented_commands_are_all_an_acl_has_to_allow() {
             .unwrap_or_else(|| panic!("{}", replies.escape_ascii()));
         answers.extend(worker.receive(replies));
     }
+
     assert_eq!(answers.len(), 8);
     for (_, answer) in answers {
         assert!(

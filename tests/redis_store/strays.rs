@@ -87,6 +87,7 @@ proptest! {
         let mut fates = fates.into_iter().cycle();
         let mut pauses = pauses.into_iter();
         let (mut next_claim, mut replied_at) = (now, now);
+
         while asked.is_empty() || !pipeline.is_idle() || pauses.len() > 0 {
             let mut settled = Vec::new();
             if now >= next_claim && let Some(pause) = pauses.next() {
@@ -96,6 +97,7 @@ proptest! {
                 pipeline.submit(PendingCommand::new(command, now, &context));
                 next_claim = now.after(Duration::from_millis(pause));
             }
+
             // Answer each command and apply its fault.
             let message = pipeline.next_message(&mut context, now);
             let mut rest = message.as_slice();
@@ -122,6 +124,7 @@ proptest! {
                 };
                 stream.on_the_way.extend(replies);
             }
+
             let (due, later): (Vec<_>, Vec<_>) =
                 std::mem::take(&mut stream.on_the_way).into_iter().partition(|(due, _)| now >= *due);
             stream.on_the_way = later;
@@ -137,6 +140,7 @@ proptest! {
                 pipeline.on_end(Cause::NoAnswer, &mut context, now, &mut settled);
                 stream = Stream { on_the_way: Vec::new(), ends: false };
             }
+
             for settled in settled {
                 let Settled::Answered(ticket, answer, _) = settled else { panic!("{settled:?}") };
                 // A last attempt gets its whole time, which is half the timeout.
@@ -154,11 +158,13 @@ proptest! {
                 }
                 prop_assert!(answered.insert(ticket, answer).is_none(), "{} was answered twice", ticket);
             }
+
             if data.windows(7).any(|word| word == b"claimed" || word == b"NOSCRIP") {
                 replied_at = now;
             }
             now = now.after(Duration::from_millis(1));
         }
+
         prop_assert_eq!(answered.len(), asked.len());
     }
 }

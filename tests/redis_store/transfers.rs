@@ -25,6 +25,7 @@ in_both_forms![
     a_retry_right_after_the_outcome_is_replayed_on_a_free_path,
 ];
 
+/// An encoded response whose body has `size` bytes.
 fn large(size: usize) -> Vec<u8> {
     let mut encoder =
         ResponseEncoder::begin(201, [(&b"location"[..], &b"/payments/1"[..])], None).unwrap();
@@ -79,6 +80,7 @@ fn an_uploaded_record_is_the_same_as_one_written_at_once(form: &Scripts) {
                 > 0
         );
     }
+
     assert_eq!(
         fields(&redis, &claim_ref(1, 1)),
         fields(&redis, &claim_ref(2, 1))
@@ -110,6 +112,7 @@ fn a_renewal_keeps_retries_waiting_until_one_has_got_the_tombstone(form: &Script
             },
         )
     };
+
     begin_upload(&redis, form, &holder, &large(300_000));
     set_field(&redis, &name(&holder), "response_until", "1");
     assert_eq!(renew(), Ok(WriteReply::Applied));
@@ -162,6 +165,7 @@ fn only_the_owner_goes_on_with_an_upload_or_ends_it(form: &Scripts) {
         failed_ttl: LIFE,
         error: None,
     };
+
     for (end, size) in [
         (write(300_000), Some(300_000)),
         (write(200_000), Some(200_000)),
@@ -170,10 +174,12 @@ fn only_the_owner_goes_on_with_an_upload_or_ends_it(form: &Scripts) {
     ] {
         let redis = RedisServer::start();
         begin_upload(&redis, form, &holder, &large(300_000));
+
         let mut worker = writer(&redis, form);
         assert_eq!(worker.write(&stranger, end.clone()), Ok(WriteReply::Stale));
         assert_eq!(worker.write(&holder, Write::Release), Ok(WriteReply::Stale));
         assert_eq!(worker.write(&holder, end), Ok(WriteReply::Applied));
+
         assert!(
             fields(&redis, &holder)
                 .iter()
@@ -202,12 +208,14 @@ fn an_upload_survives_a_lost_reply_or_an_emptied_redis_at_any_step(form: &Script
                 let replies = worker.send();
                 assert_eq!(worker.receive(&replies), []);
             }
+
             if is_emptied {
                 redis.command(&["FLUSHALL"]);
             } else {
                 worker.send();
                 assert_eq!(worker.lose(), []);
             }
+
             assert_eq!(
                 only(worker.run_all(), ticket),
                 Answer::Write(Ok(WriteReply::Applied))
@@ -221,6 +229,7 @@ fn a_response_that_changes_while_it_is_read_is_not_replayed(form: &Scripts) {
     let redis = RedisServer::start();
     let mut worker = writer(&redis, form);
     worker.run(complete(&claim_ref(1, 1), &large(300_000)));
+
     let mut reader = writer(&redis, form);
     let ticket = reader.submit(claim(&claim_ref(1, 9)));
     let mut replies = Vec::new();
@@ -228,6 +237,7 @@ fn a_response_that_changes_while_it_is_read_is_not_replayed(form: &Scripts) {
         replies = reader.send();
         assert_eq!(reader.receive(&replies), []);
     }
+
     redis.command(&["FLUSHALL"]);
     worker.run(complete(&claim_ref(1, 2), &large(300_000)));
     assert_eq!(
@@ -257,6 +267,7 @@ fn redis_reads_a_huge_response_twice_however_many_parts_it_sends() {
             .contains("cmdstat_hget:calls=2,")
     );
     assert_eq!(redis.command(&["DBSIZE"]), "1");
+
     // A Redis that takes no copy still replays.
     redis.command(&["CONFIG", "SET", "maxmemory", "1"]);
     assert!(stored(&redis) == large(3_000_000));
@@ -267,18 +278,21 @@ async fn replicas_get_no_copy_of_a_huge_response_and_replay_it_after_a_failover(
     let redis = Replicated::start(&[]).await;
     let (primary, replica) = (redis.primary.blocking(), redis.replica.blocking());
     Worker::of(primary).run(complete(&claim_ref(1, 1), &large(1_000_000)));
+
     let mut reader = Worker::of(primary);
     let ticket = reader.submit(claim(&claim_ref(1, 9)));
     while primary.command(&["DBSIZE"]) == "1" {
         let replies = reader.send();
         assert_eq!(reader.receive(&replies), []);
     }
+
     redis.catch_up().await;
     assert_eq!(replica.command(&["DBSIZE"]), "1");
     assert!(matches!(
         claim_reply(only(reader.run_all(), ticket)),
         Ok(ClaimReply::Completed { .. })
     ));
+
     replica.command(&["REPLICAOF", "NO", "ONE"]);
     assert!(stored(replica) == large(1_000_000));
 }
@@ -288,6 +302,7 @@ fn a_retry_right_after_the_outcome_is_replayed_on_a_free_path(form: &Scripts) {
     let mut worker = writer(&redis, form);
     worker.run(complete(&claim_ref(2, 1), &large(100_000)));
     worker.claim(claim(&claim_ref(1, 1))).unwrap();
+
     worker.now = worker.now.after(LEASE);
     worker.submit(complete(&claim_ref(1, 1), &large(250_000)));
     let ticket = worker.submit(claim(&claim_ref(1, 9)));
@@ -296,6 +311,7 @@ fn a_retry_right_after_the_outcome_is_replayed_on_a_free_path(form: &Scripts) {
         .into_iter()
         .find(|(answered, _)| *answered == ticket)
         .unwrap();
+
     assert!(matches!(
         claim_reply(answer),
         Ok(ClaimReply::Completed { .. })

@@ -34,7 +34,9 @@ fn a_full_table_refuses_and_runs_nothing_again() {
     for number in 0..4 {
         assert_eq!(claim(number, number).run(&mut store, at(0)), CLAIMED);
     }
+
     assert_eq!(claim(4, 4).run(&mut store, at(1)), FULL);
+
     // Existing records can still be read and finished.
     assert!(matches!(
         claim(0, 9).run(&mut store, at(1)),
@@ -50,11 +52,13 @@ fn a_full_table_refuses_and_runs_nothing_again() {
         complete(5, 5, &kept).run(&mut store, at(1)),
         Reply::Write(Err(StoreError::Full))
     );
+
     assert_eq!(
         write(1, 1, Write::Release).run(&mut store, at(1)),
         Reply::Write(Ok(WriteReply::Applied))
     );
     assert_eq!(claim(4, 4).run(&mut store, at(1)), CLAIMED);
+
     // Expired records make room.
     assert_eq!(claim(6, 6).run(&mut store, at(LIFE.as_secs())), CLAIMED);
 }
@@ -68,12 +72,14 @@ fn the_oldest_completed_record_makes_room_and_no_other() {
     for number in 0..6 {
         assert_eq!(claim(number, number).run(&mut store, at(number)), CLAIMED);
     }
+
     // 0 will be abandoned, 1 has failed, 5 is alive. Of the others, the oldest is the one that was claimed first.
     let bare: Rc<[u8]> = ResponseEncoder::tombstone(204, []).unwrap().into();
     write(1, 1, fail()).run(&mut store, at(6));
     complete(4, 4, &response(4, 10)).run(&mut store, at(6));
     complete(3, 3, &bare).run(&mut store, at(7));
     complete(2, 2, &response(2, 10)).run(&mut store, at(8));
+
     let now = at(LEASE.as_secs() + 2);
     for (new, left) in [(12, vec![3, 4]), (13, vec![4]), (14, vec![])] {
         assert_eq!(claim(new, new).run(&mut store, now), CLAIMED);
@@ -88,6 +94,8 @@ fn the_oldest_completed_record_makes_room_and_no_other() {
             replayed(&claim(key, 9).run(&mut store, now));
         }
     }
+
+    // Only live, failed and abandoned records are left, and none of them is evicted.
     assert_eq!(claim(15, 15).run(&mut store, now), FULL);
     assert!(matches!(
         claim(1, 9).run(&mut store, now),
@@ -110,6 +118,7 @@ fn a_response_without_room_is_a_tombstone_with_its_location() {
         &FakeCas::default(),
         &config(8, index + 1_000, WhenFull::Reject),
     );
+
     for (key, length, expected) in [
         (1, 700, WriteReply::Applied),
         (2, 700, WriteReply::AppliedAsTombstone),
@@ -120,6 +129,7 @@ fn a_response_without_room_is_a_tombstone_with_its_location() {
             Reply::Write(Ok(expected))
         );
     }
+
     assert_eq!(
         replayed(&claim(1, 9).run(&mut store, at(1))).1,
         Some(vec![1; 700])
@@ -135,6 +145,7 @@ fn a_response_without_room_is_a_tombstone_with_its_location() {
             ..StoreEvents::default()
         }
     );
+
     // If even that does not fit, only the status is kept.
     let mut bare = 0;
     for key in 3..8 {
@@ -145,6 +156,7 @@ fn a_response_without_room_is_a_tombstone_with_its_location() {
         bare += usize::from(location.is_none());
     }
     assert!(bare > 0);
+
     // The first body expires and frees space for the next.
     let now = at(LIFE.as_secs());
     claim(11, 11).run(&mut store, now);
@@ -159,12 +171,14 @@ fn the_oldest_bodies_make_room_and_their_keys_are_not_run_again() {
     let cas = FakeCas::default();
     let mut store = open(&cas, &config);
     assert!(store.geometry().buckets() > 30);
+
     for key in 0..200 {
         claim(key, key).run(&mut store, at(key));
         let reply = complete(key, key, &response(key, 1_000)).run(&mut store, at(key));
         assert_eq!(reply, Reply::Write(Ok(WriteReply::Applied)), "{key}");
         assert!(cas.bytes() <= config.max_bytes);
     }
+
     let mut bodies = 0;
     for key in 0..200 {
         let (status, body, _) = replayed(&claim(key, 999).run(&mut store, at(200)));
@@ -175,6 +189,7 @@ fn the_oldest_bodies_make_room_and_their_keys_are_not_run_again() {
     let events = store.take_events();
     assert_eq!((events.evictions, events.tombstones), (0, 0));
     assert_eq!(events.evicted_bodies, 200 - bodies as u64);
+
     // A response that can never fit evicts nothing.
     claim(300, 300).run(&mut store, at(201));
     let reply = complete(300, 300, &response(1, 20_000)).run(&mut store, at(201));
@@ -212,6 +227,7 @@ mod large {
             let cas = FakeCas::default();
             let mut stores = [open(&cas, &config), open(&cas, &config)];
             let mut random = Rng::new(1);
+
             let mut least = BUDGET;
             for key in 0..12_000 {
                 let store = &mut stores[random.below(2)];
@@ -222,12 +238,14 @@ mod large {
                 };
                 wanted.terms.record_ttl = std::time::Duration::from_secs(10);
                 assert_eq!(Operation::Claim(wanted).run(store, now), CLAIMED);
+
                 let response = response(key, 200 + random.below(2_600));
                 let write_down = Write::Complete {
                     response,
                     record_ttl: std::time::Duration::from_secs(10),
                 };
                 write(key, key, write_down).run(store, now);
+
                 if key > 4_000 && key.is_multiple_of(50) {
                     let names = cas.names().into_iter().filter(|name| name.contains(":s"));
                     least = least.min(
@@ -237,6 +255,7 @@ mod large {
                     );
                 }
             }
+
             assert!(
                 least >= BUDGET / 100 * 95,
                 "{when_full:?}: {least} of {BUDGET}"
@@ -256,6 +275,7 @@ mod large {
             response(7, 500),
             ResponseEncoder::tombstone(204, []).unwrap().into(),
         );
+
         let day = std::time::Duration::from_secs(1 << 20);
         let keeping = |key: u64| {
             let Operation::Claim(mut keeping) = claim(key, key) else {
@@ -264,6 +284,7 @@ mod large {
             keeping.terms.record_ttl = day;
             keeping
         };
+
         // Alive, abandoned, and failed.
         let mut alive = keeping(u64::MAX);
         alive.terms.lock_ttl = day;
@@ -276,6 +297,7 @@ mod large {
             error: None,
         };
         write(u64::MAX - 2, u64::MAX - 2, failure).run(&mut store, at(0));
+
         let mut flood = |from: u64, keys: u64| {
             for key in from..from + keys {
                 assert_eq!(claim(key, key).run(&mut store, at(key / 1_000)), CLAIMED);
@@ -285,14 +307,17 @@ mod large {
             }
             (cas.keys(), cas.bytes(), store.take_events())
         };
+
         let (keys, bytes, events) = flood(0, 30_000);
         println!("after the first flood: {keys} host keys, {bytes} bytes, {events:?}");
         assert!(events.evictions > 28_000);
         assert!(keys as u64 <= geometry.host_keys() && cas.peak_bytes() <= config.max_bytes);
+
         let (keys_again, bytes_again, _) = flood(30_000, 12_000);
         println!("after a second flood: {keys_again} host keys, {bytes_again} bytes");
         assert_eq!(keys_again, keys);
         assert!(bytes_again.abs_diff(bytes) < bytes / 10 && cas.peak_bytes() <= config.max_bytes);
+
         let now = at(2_000);
         let beside = claim(u64::MAX, 1).run(&mut store, now);
         assert!(
@@ -323,6 +348,7 @@ mod large {
                     "{number} of {max_records}"
                 );
             }
+
             let geometry = *store.geometry();
             let ways = u64::from(geometry.buckets()) * u64::from(geometry.ways());
             println!(
@@ -355,6 +381,7 @@ mod large {
                 .iter()
                 .map(|handle| Rc::new(RefCell::new(worker_on(handle, &config))))
                 .collect();
+
             let (mut now, mut applied) = (1_000_000u64, 0);
             for _ in 0..1_500 {
                 now += random.next() % 40_000;
@@ -363,6 +390,7 @@ mod large {
                 let second = (first + 1 + random.below(3)) % 4;
                 let (operation, other) =
                     (random_operation(&mut random), random_operation(&mut random));
+
                 let handle = &handles[first];
                 handle.reset();
                 if random.one_in(8) {
@@ -373,6 +401,7 @@ mod large {
                 handle.after_steps(steps, move || {
                     drop(other.run(&mut *worker.borrow_mut(), moment))
                 });
+
                 let reply = operation.run(&mut *workers[first].borrow_mut(), moment);
                 applied += u64::from(reply == Reply::Write(Ok(WriteReply::Applied)));
                 let bytes = cas.peak_bytes();
@@ -383,6 +412,7 @@ mod large {
                 );
                 assert!(cas.keys() as u64 <= Geometry::for_records(max_records).host_keys());
             }
+
             assert!(applied > 100, "seed {seed}: {applied}");
         }
     }

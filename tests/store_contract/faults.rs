@@ -17,6 +17,7 @@ fn slot_bytes(length: usize) -> u64 {
     response(1, length).len() as u64 + 56
 }
 
+/// A table of eight records, with room for this many responses whose bodies have `length` bytes.
 fn table_with_room_for(bodies: u64, length: usize, when_full: WhenFull) -> SharedDataConfig {
     let index = Geometry::for_records(8).index_bytes();
     config(8, index + bodies * slot_bytes(length), when_full)
@@ -61,6 +62,7 @@ fn a_worker_that_dies_leaves_the_operation_done_or_not() {
             error: None,
         },
     );
+
     for operation in [
         complete(1, 1, &response(1, 100)),
         fail,
@@ -72,6 +74,7 @@ fn a_worker_that_dies_leaves_the_operation_done_or_not() {
             let mut other = open(&cas, &config);
             claim(1, 1).run(&mut other, at(0));
             let dies = dies_in(&cas, &config, &operation, at(1), step);
+
             let reply = claim(1, 2).run(&mut other, at(2));
             let done = !matches!(reply, Reply::Claim(Ok(ClaimReply::InFlight { .. })));
             if let Reply::Claim(Ok(ClaimReply::Completed { .. })) = &reply {
@@ -84,6 +87,7 @@ fn a_worker_that_dies_leaves_the_operation_done_or_not() {
                 break;
             }
         }
+
         assert!(last_was_done, "{operation:?}");
     }
 }
@@ -104,6 +108,7 @@ fn a_leaked_reservation_is_found_within_half_a_minute() {
             at(1),
             step,
         );
+
         let mut kept = 0;
         for key in 2..=7 {
             let now = at(5 * key);
@@ -112,6 +117,7 @@ fn a_leaked_reservation_is_found_within_half_a_minute() {
                 &complete(key, key, &response(key, 100)).run(&mut other, now),
             ));
         }
+
         let reply = claim(1, 9).run(&mut other, at(40));
         let first_is_kept = matches!(reply, Reply::Claim(Ok(ClaimReply::Completed { .. })));
         published += u64::from(first_is_kept);
@@ -126,6 +132,7 @@ fn a_leaked_reservation_is_found_within_half_a_minute() {
             break;
         }
     }
+
     assert!(published > 0);
 }
 
@@ -142,6 +149,7 @@ fn nothing_is_left_of_a_dead_worker_when_its_record_is_gone() {
         &[complete(1, 2, &idempotency::record::codec::ResponseEncoder::tombstone(204, []).unwrap().into())],
         &[complete(1, 2, &response(2, 50))],
     ];
+
     for end in ends {
         for step in 0.. {
             let cas = FakeCas::default();
@@ -150,10 +158,12 @@ fn nothing_is_left_of_a_dead_worker_when_its_record_is_gone() {
             if !dies_in(&cas, &config, &completion, at(1), step) {
                 break;
             }
+
             claim(1, 2).run(&mut other, at(LEASE.as_secs() + 1));
             for operation in end {
                 operation.run(&mut other, at(LEASE.as_secs() + 2));
             }
+
             // Another record's write drops what is expired.
             claim(2, 9).run(&mut other, at(3 * LIFE.as_secs()));
             assert_eq!(
@@ -174,15 +184,18 @@ fn a_stale_completion_takes_its_bytes_and_its_reservation_back() {
         let mut other = open(&cas, &config);
         let now = at(LEASE.as_secs());
         claim(1, 1).run(&mut other, at(0));
+
         let handle = cas.another_worker();
         let mut worker = worker_on(&handle, &config);
         let mut taker = open(&cas, &config);
         handle.after_steps(step, move || drop(claim(1, 2).run(&mut taker, now)));
+
         if complete(1, 1, &response(1, 100)).run(&mut worker, now)
             != Reply::Write(Ok(WriteReply::Stale))
         {
             continue;
         }
+
         stale += 1;
         assert_eq!(slots_in_use(&cas), Vec::<String>::new(), "step {step}");
         assert!(
@@ -191,6 +204,7 @@ fn a_stale_completion_takes_its_bytes_and_its_reservation_back() {
         );
         assert!(cas.peak_bytes() <= config.max_bytes);
     }
+
     assert!(stale > 4, "{stale}");
 }
 
@@ -205,12 +219,14 @@ fn a_slot_with_other_bytes_answers_a_tombstone_with_the_status() {
             &complete(key, key, &response(key, 100)).run(&mut store, at(0))
         ));
     }
+
     let [first, second] = &slots_in_use(&cas)[..] else {
         panic!("two slots")
     };
     let (one, other) = (cas.get(first).unwrap(), cas.get(second).unwrap());
     let mut torn = one.clone();
     torn[40] ^= 1;
+
     for value in [&other[..], &torn, &one[1..], &one[..50], b"x", b""] {
         cas.overwrite(first, value);
         let replays = [1, 2].map(|key| replayed(&claim(key, 9).run(&mut store, at(1))).1);
@@ -223,6 +239,7 @@ fn a_slot_with_other_bytes_answers_a_tombstone_with_the_status() {
     for key in [1, 2] {
         assert_eq!(replayed(&claim(key, 9).run(&mut store, at(1))).0, 201);
     }
+
     cas.overwrite(first, &one);
     for key in [1, 2] {
         assert_eq!(
@@ -237,6 +254,7 @@ fn a_reused_slot_replays_its_own_record_only() {
     let config = table_with_room_for(8, 100, WhenFull::Reject);
     let cas = FakeCas::default();
     let mut store = open(&cas, &config);
+
     for round in 0..50 {
         let now = at(round * LIFE.as_secs());
         for key in 1..=8 {
@@ -249,6 +267,7 @@ fn a_reused_slot_replays_its_own_record_only() {
                 &complete(number, number, &response(number, 100)).run(&mut store, now)
             ));
         }
+
         for key in 1..=8 {
             let number = round * 8 + key;
             assert_eq!(
@@ -258,6 +277,7 @@ fn a_reused_slot_replays_its_own_record_only() {
         }
         assert_eq!(slots_in_use(&cas).len(), 8);
     }
+
     // The geometry, a bucket, a ledger, and a name for each way.
     assert_eq!(cas.keys(), 11);
 }
@@ -275,6 +295,7 @@ fn a_ledger_that_cannot_be_read_gives_no_room() {
         .into_iter()
         .find(|name| name.contains(":l"))
         .unwrap();
+
     for (key, foreign) in [(2, &b""[..]), (3, b"x"), (4, &[0; 24])] {
         cas.overwrite(&ledger, foreign);
         claim(key, key).run(&mut store, at(0));
