@@ -267,6 +267,10 @@ mod large {
     /// Claims and completes eighty times the capacity, one key in eight with a body.
     #[test]
     fn a_flood_of_keys_leaves_what_it_found() {
+        const ALIVE: u64 = u64::MAX;
+        const ABANDONED: u64 = u64::MAX - 1;
+        const FAILED: u64 = u64::MAX - 2;
+
         let config = config(512, 1 << 20, WhenFull::EvictCompleted);
         let cas = FakeCas::default();
         let mut store = open(&cas, &config);
@@ -276,27 +280,26 @@ mod large {
             ResponseEncoder::tombstone(204, []).unwrap().into(),
         );
 
-        let day = std::time::Duration::from_secs(1 << 20);
+        let beyond_the_test = std::time::Duration::from_secs(1 << 20);
         let keeping = |key: u64| {
             let Operation::Claim(mut keeping) = claim(key, key) else {
                 unreachable!()
             };
-            keeping.terms.record_ttl = day;
+            keeping.terms.record_ttl = beyond_the_test;
             keeping
         };
 
-        // Alive, abandoned, and failed.
-        let mut alive = keeping(u64::MAX);
-        alive.terms.lock_ttl = day;
-        for keeping in [alive, keeping(u64::MAX - 1), keeping(u64::MAX - 2)] {
+        let mut alive = keeping(ALIVE);
+        alive.terms.lock_ttl = beyond_the_test;
+        for keeping in [alive, keeping(ABANDONED), keeping(FAILED)] {
             assert_eq!(Operation::Claim(keeping).run(&mut store, at(0)), CLAIMED);
         }
         let failure = Write::Fail {
             reason: Reason::Reset,
-            failed_ttl: day,
+            failed_ttl: beyond_the_test,
             error: None,
         };
-        write(u64::MAX - 2, u64::MAX - 2, failure).run(&mut store, at(0));
+        write(FAILED, FAILED, failure).run(&mut store, at(0));
 
         let mut flood = |from: u64, keys: u64| {
             for key in from..from + keys {
@@ -319,17 +322,17 @@ mod large {
         assert!(bytes_again.abs_diff(bytes) < bytes / 10 && cas.peak_bytes() <= config.max_bytes);
 
         let now = at(2_000);
-        let beside = claim(u64::MAX, 1).run(&mut store, now);
+        let beside = claim(ALIVE, 1).run(&mut store, now);
         assert!(
             matches!(beside, Reply::Claim(Ok(ClaimReply::InFlight { .. }))),
             "{beside:?}"
         );
-        let failed = claim(u64::MAX - 2, 1).run(&mut store, now);
+        let failed = claim(FAILED, 1).run(&mut store, now);
         assert!(
             matches!(failed, Reply::Claim(Ok(ClaimReply::Failed { .. }))),
             "{failed:?}"
         );
-        let takeover = claim(u64::MAX - 1, 1).run(&mut store, now);
+        let takeover = claim(ABANDONED, 1).run(&mut store, now);
         assert_eq!(
             takeover,
             Reply::Claim(Ok(ClaimReply::Claimed { attempt: 2 }))

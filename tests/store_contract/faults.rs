@@ -14,7 +14,8 @@ use crate::{config, open, worker_on};
 
 /// A body's slot: the response and its mark.
 fn slot_bytes(length: usize) -> u64 {
-    response(1, length).len() as u64 + 56
+    const MARK_BYTES: u64 = 56;
+    response(1, length).len() as u64 + MARK_BYTES
 }
 
 /// A table of eight records, with room for this many responses whose bodies have `length` bytes.
