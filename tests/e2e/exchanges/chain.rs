@@ -118,7 +118,9 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
     let (envoy, origin) = builder.with_origin().await;
     origin.respond("/fails", Reply::status(500));
 
-    for (proto, round) in Protocol::BOTH.into_iter().zip(1..) {
+    // The inner filter answers each of bob's requests, so the outer one releases its claim for each.
+    let mut requests_of_bob = 0;
+    for proto in Protocol::BOTH {
         let barrier = origin.hold("/held");
         let key = unique_key();
         let request = |path: &str, account: &str| {
@@ -138,6 +140,7 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
         // The outer filter has a claim for bob, the inner one refuses: twice, so nothing was stored.
         for _ in 0..2 {
             let by_the_inner = send("/held", "bob").await;
+            requests_of_bob += 1;
             assert_eq!(
                 by_the_inner.problem_type().as_deref(),
                 Some("in-flight"),
@@ -148,13 +151,14 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
                 [b"in-flight"]
             );
         }
-        assert_eq!(envoy.metric("released.not_sent").await, 5 * round - 3);
+        assert_eq!(envoy.metric("released.not_sent").await, requests_of_bob);
 
         barrier.open();
         let first = running.finish().await.unwrap();
         assert_eq!(first.status, 200);
         for account in ["alice", "bob", "bob"] {
             assert_replayed(&envoy, &origin, proto, &request("/held", account), &first).await;
+            requests_of_bob += u64::from(account == "bob");
         }
 
         let key = unique_key();
@@ -168,9 +172,10 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
         for account in ["alice", "bob"] {
             let refused = ask(&envoy, proto, &request(account)).await;
             assert_eq!(refused.kind(), refusal(424, "failed"), "{account}");
+            requests_of_bob += u64::from(account == "bob");
         }
         assert_eq!(origin.executions_of(&key), 1);
-        assert_eq!(envoy.metric("released.not_sent").await, 5 * round);
+        assert_eq!(envoy.metric("released.not_sent").await, requests_of_bob);
     }
 
     envoy
@@ -202,6 +207,10 @@ async fn a_second_hop_that_sees_the_same_key_runs_it_once() {
             );
             let send = async |envoy: &Envoy, request: &Request| ask(envoy, proto, request).await;
 
+            // The outer hop replays twice in each round, and the inner hop once.
+            let outer_replays_before = 2 * (round - 1);
+            let inner_replays_before = round - 1;
+
             let request = Request::payment(unique_key());
             let first = send(&outer, &request).await;
             assert_eq!(
@@ -215,7 +224,7 @@ async fn a_second_hop_that_sees_the_same_key_runs_it_once() {
                     outer.metric("replayed").await,
                     inner.metric("replayed").await
                 ),
-                (2 * round - 1, round - 1)
+                (outer_replays_before + 1, inner_replays_before)
             );
 
             // In flight at the inner hop: "not processed" for the outer one.
@@ -236,11 +245,15 @@ async fn a_second_hop_that_sees_the_same_key_runs_it_once() {
 
             let (_, request, first) = running.finish().await;
             // The inner hop's mark is not part of the record.
-            for replayed_by_outer in [2 * round - 1, 2 * round] {
+            for replayed_by_outer in [outer_replays_before + 1, outer_replays_before + 2] {
                 assert_replayed(&outer, &origin, proto, &request, &first).await;
                 assert_eq!(outer.metric("replayed").await, replayed_by_outer, "{what}");
             }
-            assert_eq!(inner.metric("replayed").await, round, "{what}");
+            assert_eq!(
+                inner.metric("replayed").await,
+                inner_replays_before + 1,
+                "{what}"
+            );
 
             // Failed at the inner hop: it may have run, so the outer hop keeps that.
             let (key, request) = new_payment("/fails");

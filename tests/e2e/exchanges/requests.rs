@@ -360,6 +360,7 @@ async fn large_bodies_arrive_whole_and_duplicates_never_do() {
 /// See envoyproxy/envoy#2560 and lalinsky/dusty#163.
 #[tokio::test(flavor = "multi_thread")]
 async fn expect_100_continue_does_not_deadlock() {
+    const CONTINUE: &str = "HTTP/1.1 100 Continue\r\n\r\n";
     let (envoy, origin) = Envoy::builder().with_origin().await;
     let key = unique_key();
     let exchange = async |body: &'static str| {
@@ -373,12 +374,9 @@ async fn expect_100_continue_does_not_deadlock() {
             .await
             .unwrap();
 
-        let mut interim = [0; 25];
+        let mut interim = [0; CONTINUE.len()];
         stream.read_exact(&mut interim).await.unwrap();
-        assert_eq!(
-            String::from_utf8_lossy(&interim),
-            "HTTP/1.1 100 Continue\r\n\r\n"
-        );
+        assert_eq!(String::from_utf8_lossy(&interim), CONTINUE);
 
         stream.write_all(body.as_bytes()).await.unwrap();
         let mut answer = String::new();

@@ -310,7 +310,7 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
         pending.push((client, streams));
     }
 
-    let settled_clients = poll_until(PATIENCE, "every request runs or is refused", async || {
+    let refused_clients = poll_until(PATIENCE, "every request runs or is refused", async || {
         let refused =
             envoy.metric("execution_unavailable").await + envoy.metric("over_share").await;
         let refused = refused as usize;
@@ -360,7 +360,7 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
             replays += usize::from(answer.is_replay());
         }
     }
-    assert_eq!((replays, CLIENTS - replays), (running, settled_clients));
+    assert_eq!((replays, CLIENTS - replays), (running, refused_clients));
     for key in &keys {
         assert_eq!(origin.executions_of(key), 1);
     }

@@ -349,6 +349,8 @@ async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
 /// On a crash after the commit, see hyperb1iss/sibyl#349.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
+    const DAY_MS: u64 = 86_400_000;
+    const MINUTE_MS: u64 = 60_000;
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     origin.respond("/fails", Reply::status(500));
     let mut envoy = on(redis.addr(), 0, &origin, &leases("1600ms"), Pace::BRISK).await;
@@ -392,7 +394,7 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
             .parse()
             .unwrap();
         assert!(
-            (86_340_000..=86_400_000).contains(&life) || hash == "open" && life > 86_400_000,
+            (DAY_MS - MINUTE_MS..=DAY_MS).contains(&life) || hash == "open" && life > DAY_MS,
             "{name}: {life} ms"
         );
     }

@@ -20,15 +20,16 @@ enum Refusal {
 /// Starts an HTTP/2 service that refuses its first request. It executes and counts the others.
 fn refusing_service(refusal: Refusal, executions: Arc<AtomicUsize>) -> Server {
     const REFUSED_STREAM: [u8; 4] = [0, 0, 0, 7];
+    const GOAWAY: u8 = 7;
     let seen = Arc::<AtomicUsize>::default();
     frames::start(move |id| {
         if seen.fetch_add(1, Ordering::SeqCst) > 0 {
             executions.fetch_add(1, Ordering::SeqCst);
             frames::ok(id, b"")
         } else if refusal == Refusal::Reset {
-            frames::frame(3, 0, id, &REFUSED_STREAM)
+            frames::frame(frames::RST_STREAM, frames::NO_FLAGS, id, &REFUSED_STREAM)
         } else {
-            frames::frame(7, 0, 0, &[0; 8])
+            frames::frame(GOAWAY, frames::NO_FLAGS, 0, &[0; 8])
         }
     })
 }

@@ -7,7 +7,7 @@ use testkit::envoy::config::lua;
 use testkit::frames::{
     DATA, END_HEADERS, END_STREAM, HEADERS, NO_FLAGS, RST_STREAM, SETTINGS, frame,
 };
-use testkit::grpc::refusal;
+use testkit::grpc::{PREFIX, refusal};
 use testkit::{
     BodyWay, Envoy, FilterSpec, H2, ListenerSpec, Origin, PATIENCE, Protocol, Reply, Request,
     Response, plugin_with, send_once,
@@ -134,7 +134,7 @@ impl Case {
         let (request, reply) = if is_grpc {
             (
                 Request::grpc(&path, "pay"),
-                Reply::grpc_ok(bytes(size as usize - 5)),
+                Reply::grpc_ok(bytes(size as usize - PREFIX)),
             )
         } else {
             (
@@ -291,6 +291,7 @@ impl Case {
 
 /// Behind `grpc_web`, the trailers are the body's last frame.
 async fn assert_web_replay(envoy: &Envoy, case: &Case) {
+    const TRAILERS_FLAG: u8 = 0x80;
     let request = case
         .request
         .clone()
@@ -304,9 +305,9 @@ async fn assert_web_replay(envoy: &Envoy, case: &Case) {
         .body
         .strip_prefix(case.first.body.as_slice())
         .expect("the messages");
-    let trailers = String::from_utf8_lossy(&rest[5..]);
+    let trailers = String::from_utf8_lossy(&rest[PREFIX..]);
     assert!(
-        retry.is_replay() && rest[0] == 0x80 && trailers.contains("grpc-status:0\r\n"),
+        retry.is_replay() && rest[0] == TRAILERS_FLAG && trailers.contains("grpc-status:0\r\n"),
         "{trailers}"
     );
     assert_eq!(retry.header(MARKER), None);

@@ -178,10 +178,8 @@ async fn pay_beside_backlog(site: &Site, direction: Direction, bytes: usize, due
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_responses_that_end_together_are_stored_over_a_slow_path() {
-    let (site, speed) = (
-        Site::start(Kind::Server, Inline, compact(short_lease())).await,
-        Speed::new(100, 1),
-    );
+    let site = Site::start(Kind::Server, Inline, compact(short_lease())).await;
+    let speed = Speed::new(100, 1);
     let heavy = payments(100, |_| Payment::new("heavy", LARGE).held());
     let running = site.begin(&heavy).await;
 
@@ -201,10 +199,8 @@ async fn large_responses_that_end_together_are_stored_over_a_slow_path() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_replays_that_begin_together_arrive_over_a_slow_path() {
-    let (site, speed) = (
-        Site::start(Kind::Server, Inline, compact(json!({}))).await,
-        Speed::new(100, 1),
-    );
+    let site = Site::start(Kind::Server, Inline, compact(json!({}))).await;
+    let speed = Speed::new(100, 1);
     let heavy = payments(100, |_| Payment::new("heavy", LARGE));
     site.complete(&heavy).await;
 

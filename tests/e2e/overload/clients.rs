@@ -17,6 +17,11 @@ use super::service::Payment;
 /// After this time Envoy closes the connections of a replaced listener.
 pub const DRAIN_TIME: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The Envoy of every try in the ledger. None dies, so the audit need not tell them apart.
+const ANY_ENVOY: usize = 0;
+/// The ledger's numbers for the two bodies of a key.
+const OWN_BODY: u8 = 0;
+const OTHER_BODY: u8 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
@@ -204,11 +209,16 @@ impl Clients {
     }
 
     fn prepare(&self, payment: Payment, flaw: Flaw) -> Prepared {
-        // No Envoy dies, so the audit may allow no takeover, and need not tell the Envoys apart.
+        // No Envoy dies, so the audit may allow no takeover.
         let history = KeyHistory::new(Rule::Retain);
         let key = payment.key.clone();
         self.ledger.keys().entry(key).or_insert(history);
-        let begun = self.ledger.begin_try(0, u8::from(flaw == Flaw::OtherBody));
+
+        let body = match flaw {
+            Flaw::OtherBody => OTHER_BODY,
+            Flaw::None | Flaw::NoKey | Flaw::Unfinished => OWN_BODY,
+        };
+        let begun = self.ledger.begin_try(ANY_ENVOY, body);
 
         let request = payment.request().header(TRY_HEADER, begun.id.to_string());
         Prepared {
@@ -281,7 +291,9 @@ fn encode(request: Request, flaw: Flaw) -> Vec<u8> {
         Flaw::OtherBody => request.body("amount=2"),
         Flaw::NoKey => request.without("idempotency-key"),
     });
-    bytes.truncate(bytes.len() - usize::from(flaw == Flaw::Unfinished));
+    if flaw == Flaw::Unfinished {
+        bytes.pop();
+    }
     bytes
 }
 

@@ -41,9 +41,18 @@ async fn dns(last: Arc<AtomicU8>) -> u16 {
 
 /// RFC 1035 section 4: the question again, and one A record for it.
 fn answer(query: &[u8], last: u8) -> Vec<u8> {
-    let name = 12 + query[12..].iter().position(|byte| *byte == 0).unwrap() + 1;
-    let question = &query[12..name + 4];
-    let is_ipv4 = question[question.len() - 4..] == [0, 1, 0, 1];
+    const HEADER_BYTES: usize = 12;
+    /// The type A and the class IN, which follow the name.
+    const A_IN: [u8; 4] = [0, 1, 0, 1];
+
+    let name_bytes = query[HEADER_BYTES..]
+        .iter()
+        .position(|byte| *byte == 0)
+        .unwrap()
+        + 1;
+    let question = &query[HEADER_BYTES..HEADER_BYTES + name_bytes + A_IN.len()];
+    let is_ipv4 = question.ends_with(&A_IN);
+
     let mut answer = [
         &query[..2],
         &[0x81, 0x80, 0, 1, 0, u8::from(is_ipv4), 0, 0, 0, 0],

@@ -283,16 +283,19 @@ async fn a_dead_shard_fails_its_own_keys_only() {
         "{:?}",
         summary(of_live.iter().copied())
     );
-    let [half, ..] = summary(of_live.iter().copied()).1;
-    let [of_dead, ..] = summary(within(known).filter(|shot| !is_live(shot))).1;
-    assert!(half < of_dead / 4, "{half:?} beside {of_dead:?}");
+    let [live_median, ..] = summary(of_live.iter().copied()).1;
+    let [dead_median, ..] = summary(within(known).filter(|shot| !is_live(shot))).1;
+    assert!(
+        live_median < dead_median / 4,
+        "{live_median:?} beside {dead_median:?}"
+    );
 
     // A claim and a write, where a dead key has only the claim. docs/dev/flow-control.md bounds a wait by 8 timeouts.
-    let (kinds, [half, _, longest]) = summary(of_border.iter());
+    let (kinds, [border_median, _, longest]) = summary(of_border.iter());
     let timeout = parse_duration(Pace::CLUSTER.timeout).unwrap();
     assert!(
-        half < 4 * of_dead && longest < 8 * timeout,
-        "{half:?}, {longest:?} beside {of_dead:?}"
+        border_median < 4 * dead_median && longest < 8 * timeout,
+        "{border_median:?}, {longest:?} beside {dead_median:?}"
     );
     assert!(kinds.contains_key("200 first"), "{kinds:?}");
     for shot in &of_border {
@@ -321,6 +324,8 @@ mod wasm_only {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn keys_are_spread_over_the_shards_and_each_runs_once() {
+        const LANES: usize = 16;
+        const KEYS_OF_A_LANE: usize = 20;
         let (cluster, origin) = (RedisCluster::start(&[]).await, Origin::start().await);
         let (one, two) = tokio::join!(
             envoy(&cluster, &origin, Pace::PATIENT, 2),
@@ -328,8 +333,8 @@ mod wasm_only {
         );
 
         // Send the same keys through both Envoys at once.
-        let lanes: Vec<Vec<String>> = (0..16)
-            .map(|_| (0..20).map(|_| unique_key()).collect())
+        let lanes: Vec<Vec<String>> = (0..LANES)
+            .map(|_| (0..KEYS_OF_A_LANE).map(|_| unique_key()).collect())
             .collect();
         let race = async |envoy: &Envoy, nth: usize| {
             let mut client = Client::connect(envoy.addr(), Protocol::BOTH[nth % 2]).await;
@@ -344,7 +349,7 @@ mod wasm_only {
         all_at_once((0..lanes.len()).flat_map(|nth| [race(&one, nth), race(&two, nth)])).await;
 
         let runs = audit(&two, &origin, lanes.into_iter().flatten().collect()).await;
-        assert_eq!(runs.len(), 320);
+        assert_eq!(runs.len(), LANES * KEYS_OF_A_LANE);
         assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
 
         for envoy in [&one, &two] {
@@ -364,7 +369,7 @@ mod wasm_only {
 
         let keys = cluster.keys().await;
         assert!(keys[..SHARDS].iter().all(|keys| *keys > 60), "{keys:?}");
-        assert_eq!(keys[..SHARDS].iter().sum::<usize>(), 320);
+        assert_eq!(keys[..SHARDS].iter().sum::<usize>(), LANES * KEYS_OF_A_LANE);
     }
 
     /// Nodes name themselves by a host name, so a redirect has to be resolved.

@@ -287,7 +287,7 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
                 continue;
             }
 
-            late_claims += runs % 2;
+            late_claims += usize::from(runs == 1);
             assert_eq!(answer.status, 200, "{delay:?}: {answer:?}");
             assert_eq!(origin.executions_of(&key), runs, "{delay:?}");
             assert!(send(&envoy, &request).await.is_replay());
@@ -323,15 +323,16 @@ async fn the_link_recovers_from_a_lost_reply_under_steady_load() {
 
     relay.damage_next_reply(Some(Damage::Dropped));
     // Requests arrive at a fixed rate, however slow the answers are.
-    let (mut arrivals, mut payments) = (
-        tokio::time::interval(Duration::from_millis(20)),
-        JoinSet::new(),
-    );
-    let (addr, deadline, mut paid_since) = (envoy.addr(), Instant::now() + PATIENCE, 0);
-    while paid_since < 20 {
+    let mut arrivals = tokio::time::interval(Duration::from_millis(20));
+    let mut payments = JoinSet::new();
+    let addr = envoy.addr();
+    let deadline = Instant::now() + PATIENCE;
+    let mut paid_after_loss = 0;
+    while paid_after_loss < 20 {
         assert!(Instant::now() < deadline, "the link stays out of step");
         arrivals.tick().await;
-        let ((key, request), is_after_loss) = (new_payment("/pay"), relay.damaged() > 0);
+        let (key, request) = new_payment("/pay");
+        let is_after_loss = relay.damaged() > 0;
 
         payments.spawn(async move {
             (
@@ -351,7 +352,7 @@ async fn the_link_recovers_from_a_lost_reply_under_steady_load() {
                 usize::from(status == 200),
                 "{status}"
             );
-            paid_since += usize::from(status == 200 && is_after_loss);
+            paid_after_loss += usize::from(status == 200 && is_after_loss);
         }
     }
 }

@@ -6,6 +6,7 @@ use testkit::*;
 
 const LANES: usize = 8;
 const KEYS_OF_A_LANE: usize = 25;
+const KEYS: usize = LANES * KEYS_OF_A_LANE;
 const RACERS: usize = 20;
 
 /// Asserts that a misconfigured link refuses in time, executes nothing, and logs the cause.
@@ -131,11 +132,11 @@ mod both_builds {
                 .unwrap()
                 .command("DBSIZE")
                 .await
-                .starts_with(":200\r")
+                .starts_with(&format!(":{KEYS}\r"))
         );
 
         world.settled().await;
-        assert_eq!(world.metric("executed").await, 200);
+        assert_eq!(world.metric("executed").await, KEYS as u64);
         assert_eq!(
             (
                 world.metric("store_errors").await,

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use testkit::grpc::PREFIX;
 use testkit::*;
 
 /// How many commands `redis_proxy` was given.
@@ -113,12 +114,13 @@ fn patient_processor() -> Server {
                 while let Some(Ok(data)) = body.data().await {
                     let _ = body.flow_control().release_capacity(data.len());
                     unread.extend_from_slice(&data);
-                    while unread.len() >= 5 {
-                        let length = u32::from_be_bytes(unread[1..5].try_into().unwrap()) as usize;
-                        if unread.len() < 5 + length {
+                    while unread.len() >= PREFIX {
+                        let length =
+                            u32::from_be_bytes(unread[1..PREFIX].try_into().unwrap()) as usize;
+                        if unread.len() < PREFIX + length {
                             break;
                         }
-                        unread.drain(..5 + length);
+                        unread.drain(..PREFIX + length);
                         let _ = replies.send_data(bytes::Bytes::from_static(MESSAGE), false);
                     }
                 }

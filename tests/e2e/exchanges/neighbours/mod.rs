@@ -13,8 +13,10 @@ use self::filters::{AUTHORIZER, DELAYING, PROCESSOR};
 use testkit::envoy::config::{cluster, grpc_lua};
 use testkit::*;
 
-/// The least that Envoy recommends for a connection, and the least that HTTP/2 allows for a stream.
-const SMALL_BUFFERS: (u32, u32) = (32 << 10, 65_535);
+/// The least that Envoy recommends for a connection.
+const SMALL_BUFFER: u32 = 32 << 10;
+/// The least that HTTP/2 allows for a stream.
+const SMALL_WINDOW: u32 = 65_535;
 const REFUSAL: &str = "x-idempotency-refusal";
 const LARGE: usize = 100_000;
 const EXECUTIONS: [&str; 3] = ["inline", "detached", "detached_direct"];
@@ -107,9 +109,9 @@ impl Chain {
         let mut without = ListenerSpec::new(&format!("{name}-without"), None);
         without.hcm_patch = json!({"http_protocol_options": {"enable_trailers": true}});
         if has_small_buffers {
-            without.per_connection_buffer_limit_bytes = Some(SMALL_BUFFERS.0);
+            without.per_connection_buffer_limit_bytes = Some(SMALL_BUFFER);
             without.hcm_patch["http2_protocol_options"] =
-                json!({"initial_stream_window_size": SMALL_BUFFERS.1});
+                json!({"initial_stream_window_size": SMALL_WINDOW});
         }
         let side = if is_behind {
             &mut without.filters_after
@@ -207,12 +209,13 @@ async fn compare(
     } else {
         Request::post(path).body("amount=1")
     };
-    let (key, request) = (unique_key(), request.header("accept-encoding", "gzip"));
+    let request = request.header("accept-encoding", "gzip");
 
     let expected = send(without, proto, &request)
         .await
         .map(|response| Content::of(&response));
 
+    let key = unique_key();
     let request = request.key(&key);
     let first = send(with, proto, &request).await;
     // Not every response waits for its record.
