@@ -22,6 +22,8 @@ async fn bad_input_ends_only_its_own_stream_after_the_replies_that_are_owed() {
     let redis = Redis::start().await;
     let instance = Instance::start(redis.addr(), patient()).await;
     let mut bystander = ServiceStream::greeted(instance.addr).await;
+
+    // The frames in turn: compressed, no array, cut short, a number for a word, and too large.
     let cases: [(&[u8], u32); 5] = [
         (b"\x01\0\0\0\0", status::INVALID_ARGUMENT),
         (b"\0\0\0\0\x06PING\r\n", status::INVALID_ARGUMENT),
@@ -36,6 +38,7 @@ async fn bad_input_ends_only_its_own_stream_after_the_replies_that_are_owed() {
         assert_claimed(&stream.reply().await.unwrap(), number);
         assert_eq!(stream.reply().await, Err(status), "{number}");
     }
+
     let refusal = async |path, timeout| {
         ServiceStream::open(instance.addr, path, &[(TIMEOUT_METADATA, timeout)])
             .await
@@ -43,12 +46,14 @@ async fn bad_input_ends_only_its_own_stream_after_the_replies_that_are_owed() {
     };
     assert_eq!(refusal(PATH, "soon").await, Some(status::INVALID_ARGUMENT));
     assert_eq!(refusal("/metrics", "1").await, Some(status::UNIMPLEMENTED));
+
     let mut http1 = TcpStream::connect(instance.addr).await.unwrap();
     http1
         .write_all(b"POST /idempotency/redis HTTP/1.1\r\n\r\n")
         .await
         .unwrap();
     assert_closed(http1).await;
+
     assert_claimed(&bystander.ask(&claim(9)).await, 9);
     for (reason, count) in [
         ("malformed", 5),
@@ -72,11 +77,13 @@ async fn streams_and_connections_above_their_bounds_are_refused_until_one_leaves
         },
     )
     .await;
+
     let first = ServiceStream::greeted(instance.addr).await;
     assert_eq!(
         ServiceStream::open(instance.addr, PATH, &[]).await.err(),
         Some(status::RESOURCE_EXHAUSTED)
     );
+
     instance.wait_metric("connections", 1).await;
     let idle = TcpStream::connect(instance.addr).await.unwrap();
     assert_closed(TcpStream::connect(instance.addr).await.unwrap()).await;
@@ -87,6 +94,7 @@ async fn streams_and_connections_above_their_bounds_are_refused_until_one_leaves
         ),
         (1, 1)
     );
+
     drop((first, idle));
     instance.wait_metric("connections", 0).await;
     instance.wait_metric("streams", 0).await;
@@ -110,10 +118,12 @@ async fn commands_above_the_bounds_wait_and_keep_their_order() {
         ..patient()
     };
     let instance = Instance::start(redis.addr(), limits).await;
+
     let mut streams = [
         ServiceStream::greeted(instance.addr).await,
         ServiceStream::greeted(instance.addr).await,
     ];
+
     (0..200).for_each(|number| streams[number % 2].send(&claim(number)));
     for number in 0..200 {
         assert_claimed(&streams[number % 2].reply().await.unwrap(), number);
@@ -129,6 +139,8 @@ async fn peers_that_stall_lose_what_they_hold() {
         ..patient()
     };
     let instance = Instance::start(redis.addr(), limits).await;
+
+    // One peer sends nothing, one opens no stream, and one stops within a message.
     let silent = TcpStream::connect(instance.addr).await.unwrap();
     let mut without_stream = TcpStream::connect(instance.addr).await.unwrap();
     without_stream
@@ -137,6 +149,8 @@ async fn peers_that_stall_lose_what_they_hold() {
         .unwrap();
     let mut unfinished = ServiceStream::greeted(instance.addr).await;
     unfinished.send_raw(b"\0\0\0\x10\0*1");
+
+    // The fourth asks for a large response again and again, and reads none of the replies.
     let mut deaf = ServiceStream::greeted(instance.addr).await;
     assert!(
         deaf.ask(&complete(1, &"x".repeat(100_000)))
@@ -154,6 +168,8 @@ async fn peers_that_stall_lose_what_they_hold() {
     .await;
     instance.wait_metric("streams", 0).await;
     assert!(instance.refusals("replies_too_large").await >= 20);
+
+    // A peer that reads still gets the large response.
     assert!(
         ServiceStream::greeted(instance.addr)
             .await

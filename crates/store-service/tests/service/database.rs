@@ -15,6 +15,7 @@ async fn each_digest_since_0_3_0_has_a_decoder_and_older_ones_are_refused() {
         .unwrap();
     let instance = Instance::on(Store::Database(opened.engine), patient()).await;
     let mut stream = ServiceStream::greeted(instance.addr).await;
+
     let (owner, fingerprint, never) = ("ab".repeat(16), "cd".repeat(32), u64::MAX.to_string());
     let lines = include_str!("../../src/scripts.txt")
         .lines()
@@ -23,6 +24,7 @@ async fn each_digest_since_0_3_0_has_a_decoder_and_older_ones_are_refused() {
         let [version, name, digest] = line.split(' ').collect::<Vec<_>>()[..] else {
             panic!("{line}")
         };
+
         // As docs/dev/store-protocol.md has them. A digest keeps its arguments for ever.
         let (arguments, expected) = match name.trim_start_matches("compact-") {
             "claim" => (
@@ -44,12 +46,14 @@ async fn each_digest_since_0_3_0_has_a_decoder_and_older_ones_are_refused() {
                 "{line}: give it a decoder in crates/sql-store/src/wire.rs, and its arguments here"
             ),
         };
+
         let arguments = arguments
             .replace("OWNER", &owner)
             .replace("PRINT", &fingerprint);
         let key = format!("idem:{number:064}");
         let mut words = vec!["EVALSHA", digest, "1", &key, "7", &never];
         words.extend(arguments.split_whitespace());
+
         let is_older = ["0.1.0", "0.2.0"].contains(&version);
         let reply = stream.ask(&words).await;
         assert!(
@@ -60,6 +64,7 @@ async fn each_digest_since_0_3_0_has_a_decoder_and_older_ones_are_refused() {
             }),
             "{line}: {reply}"
         );
+
         if !is_older {
             let reply = stream.ask(&words[..words.len() - 1]).await;
             assert!(

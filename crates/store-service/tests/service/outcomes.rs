@@ -45,6 +45,8 @@ async fn a_command_without_a_reply_may_have_run_and_one_that_waited_behind_it_ne
     .await;
     instance.wait_metric("redis_up", 1).await;
     let mut stream = ServiceStream::greeted_with(instance.addr, "2000").await;
+
+    // Only one command may be at Redis, so the second claim waits behind the first.
     redis.pause();
     let mut message = Vec::new();
     for number in [1, 2] {
@@ -59,6 +61,8 @@ async fn a_command_without_a_reply_may_have_run_and_one_that_waited_behind_it_ne
         fault(&mut stream).await,
         Fault::Unavailable(Cause::NoUpstreamHost)
     );
+
+    // A later claim runs, but the one that waited has never reached Redis.
     redis.resume();
     instance.wait_metric("redis_up", 1).await;
     assert_claimed(
@@ -92,12 +96,15 @@ async fn a_command_that_waits_for_memory_past_its_timeout_is_not_sent() {
     instance.wait_metric("redis_up", 1).await;
     let mut holder = ServiceStream::greeted(instance.addr).await;
     let mut hasty = ServiceStream::greeted_with(instance.addr, "125").await;
+
+    // The holder's claim gets no reply, so it keeps the memory that the next claim needs.
     relay.mute(redis.addr());
     holder.send(&claim(1));
     redis.wait_reply("EXISTS idem:1", ":1").await;
     hasty.send(&claim(2));
     // The farewell takes a failed probe, which is far longer than the timeout.
     assert_eq!(hasty.reply().await.as_deref(), Ok(FAREWELL));
+
     relay.cut();
     assert_eq!(
         fault(&mut hasty).await,

@@ -25,6 +25,7 @@ fn scripts() -> Vec<(String, String)> {
     let mut check = PendingCommand::new(Command::Eviction(0), Timestamp::default(), &context);
     let eviction =
         String::from_utf8(check.argv(&mut context, Timestamp::default())[1].to_vec()).unwrap();
+
     let names = [
         "claim", "renew", "complete", "fail", "release", "upload", "download", "eviction",
     ];
@@ -35,6 +36,7 @@ fn scripts() -> Vec<(String, String)> {
         .into_iter()
         .zip(sources.into_iter().chain([eviction]))
         .collect();
+
     let compact = [
         ("claim", COMPACT_SCRIPTS.claim),
         ("renew", COMPACT_SCRIPTS.renew),
@@ -82,6 +84,7 @@ async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_dig
     let mut stream = ServiceStream::open(instance.addr, PATH, &[]).await.unwrap();
     // Every script answers at once for a key of another type.
     redis.command("SET idem:text text").await;
+
     let scripts = scripts();
     assert!(scripts.len() >= 20);
     for (name, source) in scripts {
@@ -91,6 +94,7 @@ async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_dig
             listed,
             "add this line to src/scripts.txt, and keep the others:\n{name} {digest}"
         );
+
         // The scripts of 0.1.0 have no nonce and no deadline.
         let digits = "0".repeat(64);
         let claim = [
@@ -111,6 +115,7 @@ async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_dig
         } else {
             &claim
         };
+
         for call in [["EVALSHA", &digest], ["EVAL", &source]] {
             let reply = stream
                 .ask(&[&call[..], &["1", "idem:text"], arguments].concat())
@@ -144,6 +149,7 @@ fn no_script_takes_a_key_from_its_arguments() {
                 "{name}: {command} {key}"
             );
         }
+
         for line in source
             .lines()
             .filter(|line| line.contains(" key =") || line.contains(" copy ="))
@@ -165,6 +171,7 @@ async fn anything_else_is_refused_in_its_place_and_never_reaches_redis() {
     let redis = Redis::start().await;
     let instance = Instance::start(redis.addr(), patient()).await;
     let mut stream = ServiceStream::greeted(instance.addr).await;
+
     let own = "return redis.call('SET', KEYS[1], 1)";
     let cached = redis.ask(&["SCRIPT", "LOAD", own]).await;
     let (source, appended) = (
@@ -183,15 +190,18 @@ async fn anything_else_is_refused_in_its_place_and_never_reaches_redis() {
         (&["EVAL", source, "1", "other:idem:k"], "-WRONGPREFIX"),
         (&["EVALSHA", SCRIPTS.release.sha1, "1", "idem"], "-WRONGPREFIX"),
     ];
+
     for (number, (words, _)) in refused.iter().enumerate() {
         stream.send(&claim(number));
         stream.send(words);
     }
+
     for (number, (_, error)) in refused.iter().enumerate() {
         assert_claimed(&stream.reply().await.unwrap(), number);
         let reply = stream.reply().await.unwrap();
         assert!(reply.contains(error), "{number}: {reply}");
     }
+
     assert_eq!(redis.ask(&["DBSIZE"]).await, refused.len().to_string());
     for (reason, count) in [
         ("unknown_command", 4),

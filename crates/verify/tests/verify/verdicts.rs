@@ -15,11 +15,13 @@ async fn a_server_of_another_make_passes_and_each_of_its_faults_is_found() {
     let service = Service::start(in_process).await;
     let front = mock::start(&service).await;
     let at = |path| curl(front.addr(), path);
+
     service
         .verify_timed(&at("/slow"), &[MARKER])
         .has("race", "pass", "overlapped")
         .has("hang-up", "pass", "got the result")
         .ended(0, 6);
+
     for evidence in [MARKER, "COUNT", "--distinct=/execution"] {
         service
             .verify_timed(
@@ -32,6 +34,7 @@ async fn a_server_of_another_make_passes_and_each_of_its_faults_is_found() {
             .fails("other-body", "ran under the same key")
             .ended(1, 3);
     }
+
     service
         .verify(&at("/queryless"), &[MARKER, UNTIMED])
         .fails("other-query", "leaves out the query")
@@ -44,6 +47,7 @@ async fn a_server_of_another_make_passes_and_each_of_its_faults_is_found() {
         .verify(&at("/keyless"), &[MARKER])
         .fails("new-key", "something else than this key")
         .ended(1, 1);
+
     let optional = service.verify(&at("/optional"), &[MARKER]);
     optional
         .has("missing-key", "fail", "optional")
@@ -56,10 +60,12 @@ async fn nothing_passes_without_evidence() {
     let service = Service::start(in_process).await;
     let front = mock::start(&service).await;
     let at = |path| curl(front.addr(), path);
+
     service
         .verify(&at("/"), &[])
         .has("retry", "not-testable", "--distinct")
         .ended(1, 1);
+
     for useless in ["--distinct=x-constant", "--distinct=/absent"] {
         let run = service.verify(&at("/"), &[useless]);
         assert!(
@@ -69,10 +75,12 @@ async fn nothing_passes_without_evidence() {
                 .contains("--distinct was given up")
         );
     }
+
     service
         .verify(&at("/validating"), &[MARKER, UNTIMED])
         .has("other-body", "not-testable", "new key either")
         .ended(0, 3);
+
     let opaque = format!(
         "curl http://{}/ -H 'content-type: text/plain' -d 100",
         front.addr()
@@ -107,6 +115,7 @@ async fn nothing_passes_without_evidence() {
         }),
     );
     counter.respond("/stuck", Reply::ok("7\n"));
+
     for (path, says) in [("noisy", "changes while"), ("stuck", "did not count")] {
         let run = service.verify(
             &at("/"),
@@ -133,6 +142,7 @@ async fn a_refusal_of_the_filter_is_known_by_its_header_whatever_its_status() {
             .on(path, Behaviour::Sequence(vec![Reply::ok("paid"), retry]));
         service.verify(&curl(service.origin.addr(), path), &[])
     };
+
     after("/hook", refusal(200, "response-not-kept")).fails("retry", "not stored");
     after("/own", refusal(500, "response-not-kept")).fails("retry", "not stored");
     after("/full", refusal(400, "store-full")).has("retry", "not-testable", "400");
@@ -148,6 +158,7 @@ async fn a_race_without_overlap_and_a_late_hang_up_are_not_testable() {
     service
         .origin
         .on("/", Behaviour::Sequence(vec![Reply::ok("paid"), replay]));
+
     let run = service.verify(
         &curl(service.origin.addr(), "/"),
         &["--skip=other-body,other-query,missing-key,malformed-key"],
