@@ -86,6 +86,7 @@ fn run() -> Fallible<()> {
         Some(names) => names.split(',').map(str::trim).collect(),
         None => section::ALL.iter().map(|(name, _)| *name).collect(),
     };
+
     // Thousands of connections need more than the usual 1,024 files. Envoy and Redis inherit the limit.
     let files = getrlimit(Resource::Nofile);
     setrlimit(
@@ -95,6 +96,7 @@ fn run() -> Fallible<()> {
             ..files
         },
     )?;
+
     let bench = Bench {
         upstream: upstream::start()?,
         effort,
@@ -106,9 +108,11 @@ fn run() -> Fallible<()> {
             .chain([&section::TRAINING])
             .find(|(candidate, _)| *candidate == name);
         let (_, measure) = known.ok_or_else(|| format!("SECTIONS: no section {name}"))?;
+
         println!("\n=== {name}");
         let start = Instant::now();
         let result = measure(&bench).map_err(|error| format!("{name}: {error}"))?;
+
         // A check saves no results, or the baseline would drift upwards.
         if std::env::var_os("CHECK").is_some()
             || text("SUBJECTS").or(text("OTHER_COMMAND")).is_some()
@@ -121,10 +125,12 @@ fn run() -> Fallible<()> {
     Ok(())
 }
 
+/// An environment variable that is set and not empty.
 fn text(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|text| !text.is_empty())
 }
 
+/// The number in an environment variable, or `default`.
 fn number(name: &str, default: u32) -> Fallible<u32> {
     match text(name) {
         Some(text) => text

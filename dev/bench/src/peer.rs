@@ -180,6 +180,7 @@ fn install(name: &str) -> Fallible<PathBuf> {
             String::from_utf8_lossy(&output.stdout).trim(),
         ));
     }
+
     let text = String::from_utf8_lossy(&output.stderr);
     let last: Vec<&str> = text.lines().rev().take(5).collect();
     Err(format!(
@@ -206,6 +207,7 @@ fn start(
     ))?)
 }
 
+/// A peer that counts its own executions, as a subject. `against` names its baseline.
 fn service(name: &str, against: &str, port: &Port, path: &str, process: &Process) -> Subject {
     Subject {
         name: name.to_owned(),
@@ -236,6 +238,7 @@ fn node(redis: SocketAddr, name: &str, replay_mark: Option<&'static str>) -> Fal
         ("REDIS_URL", &url),
     ];
     let process = start(name, &port, command, &environment)?;
+
     let bare_name = format!("{name}:bare");
     let bare = service(&bare_name, &bare_name, &port, "/bare", &process);
     let first = Subject {
@@ -262,10 +265,12 @@ fn axum(redis: SocketAddr, store: &str) -> Fallible<Running> {
         ("REDIS_URL", &url),
     ];
     let process = start(&name, &port, Command::new(program), &environment)?;
+
     let (cookie, other_caller) = (
         begin_session(&port, store)?,
         Some(begin_session(&port, store)?),
     );
+
     let bare_name = format!("{name}:bare");
     let bare = service(&bare_name, &bare_name, &port, "/bare", &process);
     let first = Subject {
@@ -306,6 +311,7 @@ fn idempotent_proxy(setup: Setup, name: &str, redis: Option<SocketAddr>) -> Fall
     std::fs::create_dir_all(&folder)?;
     // The peer requires this file.
     std::fs::write(folder.join(".env"), "")?;
+
     let mut command = Command::new(program);
     command.current_dir(&folder);
     command
@@ -323,6 +329,7 @@ fn idempotent_proxy(setup: Setup, name: &str, redis: Option<SocketAddr>) -> Fall
         ("URL_PAY", &upstream),
     ];
     let process = start(name, &port, command, &environment)?;
+
     let first = Subject {
         counter: Counter::Upstream,
         ..service(name, "plain", &port, "/URL_PAY", &process)

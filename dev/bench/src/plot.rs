@@ -72,6 +72,7 @@ pub fn chart(title: &str, x_name: &str, y_name: &str, series: &[Series]) -> Stri
     let y_axis = Axis::over(points().map(|(_, y)| *y));
     let x_at = |value| LEFT + x_axis.place(value) * (WIDTH - LEFT - RIGHT);
     let y_at = |value| HEIGHT - BOTTOM - y_axis.place(value) * (HEIGHT - TOP - BOTTOM);
+
     let mut svg = begin(title, HEIGHT);
     let (bottom, right) = (HEIGHT - BOTTOM, WIDTH - RIGHT);
     for value in x_axis.decades() {
@@ -93,6 +94,7 @@ pub fn chart(title: &str, x_name: &str, y_name: &str, series: &[Series]) -> Stri
             short(value)
         );
     }
+
     let _ = writeln!(
         svg,
         "<text x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"middle\">{x_name}</text>\
@@ -101,6 +103,7 @@ pub fn chart(title: &str, x_name: &str, y_name: &str, series: &[Series]) -> Stri
         HEIGHT - 12.0,
         f64::midpoint(TOP, bottom)
     );
+
     let mut legend = TOP + 8.0;
     for (series, colour) in series.iter().zip(COLOURS.iter().cycle()) {
         let line: Vec<String> = series
@@ -121,6 +124,7 @@ pub fn chart(title: &str, x_name: &str, y_name: &str, series: &[Series]) -> Stri
                 y_at(*y)
             );
         }
+
         let _ = writeln!(
             svg,
             "<path d=\"M{:.1} {legend}h18\" stroke=\"{colour}\" stroke-width=\"2\"/><text x=\"{:.1}\" y=\"{:.1}\">{}</text>",
@@ -146,6 +150,7 @@ pub fn bar_chart(title: &str, part_names: &[&str], bars: &[Bar]) -> String {
     const ROW: f64 = 24.0;
     let length = |bar: &Bar| bar.parts.iter().map(|part| part.max(0.0)).sum::<f64>();
     let scale = (WIDTH - NAMES - 50.0) / bars.iter().map(length).fold(1.0, f64::max);
+
     let block = |x: f64, y: f64, width: f64, colour: &str| {
         format!(
             "<rect x=\"{x:.1}\" y=\"{y}\" width=\"{width:.1}\" height=\"16\" fill=\"{colour}\"/>"
@@ -157,6 +162,7 @@ pub fn bar_chart(title: &str, part_names: &[&str], bars: &[Bar]) -> String {
             y + 12.0
         )
     };
+
     let mut svg = begin(title, TOP + ROW * (bars.len() as f64 + 1.5));
     let mut y = TOP;
     for bar in bars {
@@ -175,6 +181,7 @@ pub fn bar_chart(title: &str, part_names: &[&str], bars: &[Bar]) -> String {
         );
         y += ROW;
     }
+
     let mut x = NAMES;
     for (name, colour) in part_names.iter().zip(COLOURS) {
         svg += &block(x, y + 8.0, 16.0, colour);

@@ -20,6 +20,7 @@ pub fn write(bench: &Bench, name: &str, result: Value) -> Fallible<PathBuf> {
     });
     let file = folder.join(format!("{name}.json"));
     fs::write(&file, format!("{section:#}\n"))?;
+
     let mut all = BTreeMap::new();
     for (other, _) in crate::section::ALL {
         if let Ok(text) = fs::read_to_string(folder.join(format!("{other}.json"))) {
@@ -61,6 +62,7 @@ fn table(settings: &[Value]) -> String {
         );
     }
     text += &format!("\n|---|{}\n", "---|".repeat(settings.len()));
+
     let rows = settings
         .first()
         .and_then(|setting| setting["subjects"].as_array())
@@ -73,6 +75,7 @@ fn table(settings: &[Value]) -> String {
             as_text(&first["name"]),
             as_text(&first["share_of"])
         );
+
         for subject in settings.iter().map(of) {
             let servers = subject["servers_cpu_us"].as_object().into_iter().flatten();
             let servers: Vec<String> = servers

@@ -34,6 +34,7 @@ pub fn take_turns(subjects: &[Subject], setting: Setting, effort: Effort) -> Fal
             .rate
             .map_or_else(String::new, |rate| format!(", {rate} arrivals/s"))
     );
+
     let subjects = &chosen(subjects);
     let mut samples: Vec<Vec<Sample>> = subjects.iter().map(|_| Vec::new()).collect();
     subjects
@@ -44,6 +45,7 @@ pub fn take_turns(subjects: &[Subject], setting: Setting, effort: Effort) -> Fal
         .map(|subject| Load::connect(subject, setting))
         .collect();
     let mut order: Vec<usize> = (0..loads.len()).collect();
+
     // The speed of a shared machine changes within a second, so the turns are short. Each connection still sends several requests.
     let turn = Duration::from_millis(
         setting
@@ -51,6 +53,7 @@ pub fn take_turns(subjects: &[Subject], setting: Setting, effort: Effort) -> Fal
             .max(if setting.rate.is_some() { 100 } else { 32 })
             .into(),
     );
+
     for round in 0..=effort.rounds {
         let end = Instant::now() + effort.time * u32::try_from(loads.len())?;
         while Instant::now() < end {
@@ -62,6 +65,7 @@ pub fn take_turns(subjects: &[Subject], setting: Setting, effort: Effort) -> Fal
             samples.extend(Some(load.take_sample()).filter(|_| round > 0));
         }
     }
+
     let rows = subjects
         .iter()
         .cloned()
@@ -207,6 +211,7 @@ impl Measured {
                 row
             })
             .collect();
+
         json!({
             "workers": self.setting.workers, "connections": self.setting.connections, "body_bytes": self.setting.body,
             "protocol": format!("{:?}", self.setting.protocol), "arrivals_per_second": self.setting.rate,

@@ -23,6 +23,7 @@ pub async fn tell(story: &mut Story, cluster: &mut RedisCluster) {
         .iter()
         .all(|first| first.status == 201 && !first.is_replay());
     check(story, PAYMENTS, all_ran, "expected 201 for every payment");
+
     let records = cluster.keys().await;
     let is_spread = records[..SHARDS].iter().all(|records| *records > 0)
         && records[..SHARDS].iter().sum::<usize>() == PAYMENTS;
@@ -39,6 +40,7 @@ pub async fn tell(story: &mut Story, cluster: &mut RedisCluster) {
     })
     .await;
     kill_a_primary(story, cluster).await;
+
     story
         .page
         .chapter("The replica has everything that the killed primary had acknowledged");
@@ -51,6 +53,7 @@ async fn kill_a_primary(story: &mut Story, cluster: &mut RedisCluster) {
     );
     cluster.nodes[0].kill();
     let killed = Instant::now();
+
     let mut refused = Vec::new();
     for (nth, order) in (101..=100 + PAYMENTS).map(order).enumerate() {
         let response = story.envoys[nth % 2].ask(&order).await;
@@ -61,6 +64,7 @@ async fn kill_a_primary(story: &mut Story, cluster: &mut RedisCluster) {
     if let Some((via, order, response)) = refused.first() {
         show(story, *via, order, response);
     }
+
     let ran = PAYMENTS - refused.len();
     story
         .page
@@ -74,6 +78,8 @@ async fn kill_a_primary(story: &mut Story, cluster: &mut RedisCluster) {
         as_expected,
         "expected 201 for some payments and 503 for the others",
     );
+
+    // Each refused payment is retried until the replica has taken over.
     for (via, order, _) in &refused {
         while story.envoys[*via].ask(order).await.status != 201 {
             assert!(killed.elapsed() < PATIENCE, "a refused payment never ran");
@@ -110,6 +116,7 @@ async fn replay(story: &mut Story, orders: &[Request], firsts: &[Response], runs
     );
 }
 
+/// Prints a request through the Envoy number `via`, and its response.
 fn show(story: &Story, via: usize, order: &Request, response: &Response) {
     story.show_request(via, order);
     story.page.response("", response);

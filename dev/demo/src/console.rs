@@ -80,6 +80,7 @@ impl Case {
             self.payment.to_string(),
         );
         let record = operator.find(&self.refusal.text()).await;
+
         let fields = [
             ("action", "resolve"),
             ("by", "demo"),
@@ -94,6 +95,7 @@ impl Case {
             &format!("audit lines: {}", json!(console.audit_lines())),
             difference.as_slice(),
         );
+
         let entered = Response {
             status: 201,
             body: body.into_bytes(),
@@ -123,6 +125,7 @@ impl Case {
                 ]
             })
             .collect();
+
         format!(
             "1. Open the console:\n\n  {url}\n\n\
              2. Paste this client's 424 into the search field, which opens its record:\n\n  {refusal}\n\n\
@@ -154,11 +157,15 @@ pub async fn trickle(envoy: Proxy, console: Console) {
             );
         }
         let key = format!("trickle-{round}");
+
+        // Each round pays. Every third also retries, and every seventh reuses the key for another
+        // amount.
         for (amount, every) in [(100, 1), (100, 3), (999, 7)] {
             if round.is_multiple_of(every) {
                 envoy.ask(&pay("/payments", &key, amount)).await;
             }
         }
+
         for line in console.audit_lines().iter().skip(printed) {
             println!("\n{line}");
             printed += 1;

@@ -43,6 +43,7 @@ async fn main() -> ExitCode {
     std::panic::set_hook(Box::new(|panic| {
         eprintln!("\ndemo: {}", panic.payload_as_str().unwrap_or("it failed"));
     }));
+
     let running = tokio::select! {
         running = play() => running,
         () = stopped() => return ExitCode::from(130),
@@ -50,6 +51,7 @@ async fn main() -> ExitCode {
     let Some(mut running) = running else {
         return ExitCode::FAILURE;
     };
+
     if !is_once() {
         println!("\n{}\n\nPress Ctrl-C to stop.", running.invitation);
         tokio::select! {
@@ -112,6 +114,7 @@ fn addresses() -> [SocketAddr; 2] {
         println!("Port {port} is in use, so Envoy takes another one.");
         0
     };
+
     let port = setting("PORT").map(|port| {
         port.parse()
             .unwrap_or_else(|_| panic!("PORT={port}: not a port"))
@@ -149,6 +152,7 @@ async fn in_front_of(upstream: &str) -> Running {
     let (service, addresses) = (listener_at(upstream), addresses());
     let mut command = command::in_front_of(&format!("http://{service}"), addresses);
     command.args(["--scope", "header:x-account-id", "--on-abandoned", "retain"]);
+
     if !is_once() {
         if ["IDEMPOTENCY_STORE_URL", "IDEMPOTENCY_REDIS_URL"]
             .into_iter()
@@ -162,6 +166,7 @@ async fn in_front_of(upstream: &str) -> Running {
         let error = command.exec();
         panic!("`idempotency run`: {error}");
     }
+
     let started = Started::start(command, addresses).await;
     print!("{}", started.proxy.log_text());
     Running::new(Envoys::OfTheCommand(started), String::new(), ())
@@ -171,6 +176,7 @@ async fn natively_in_front_of(upstream: &str) -> Running {
     let envoy = start_native("envoy/embedded.yaml", listener_at(upstream)).await;
     let url = format!("http://{}", envoy.addr());
     println!("Envoy with the filter listens on {url} and forwards to {upstream}.");
+
     let curl =
         format!("  curl -i {url}/ -H 'Idempotency-Key: first-try' -H 'x-account-id: me' -d '{{}}'");
     let invitation = format!(
@@ -191,6 +197,7 @@ async fn on_one_envoy() -> Option<Running> {
         Envoys::OfTheCommand(Started::with_rules_of(file, &service, addresses()).await)
     };
     let envoy = envoys.proxies().remove(0);
+
     let (url, admin) = (
         format!("http://{}", envoy.addr),
         format!("http://{}", envoy.admin),
@@ -206,8 +213,10 @@ async fn on_one_envoy() -> Option<Running> {
             ""
         }
     );
+
     let mut story = Story::new(service, envoys.proxies());
     single::tell(&mut story, &mut envoys).await;
+
     let mut lines =
         vec!["Envoy is still running. Try it yourself, and run each line twice:\n".to_owned()];
     let settled = [
@@ -222,6 +231,7 @@ async fn on_one_envoy() -> Option<Running> {
         ("/payments/charge-then-fail", "my-failing"),
         ("/atomic/payments", "my-atomic"),
     ];
+
     for (path, key) in tries
         .into_iter()
         .chain(settled.into_iter().filter(|_| settles))
@@ -231,6 +241,7 @@ async fn on_one_envoy() -> Option<Running> {
             "  curl -i '{url}{path}' {headers} -d '{{\"amount\":500}}'"
         ));
     }
+
     lines.push(format!(
         "\n  curl '{url}/runs'    how often the service ran for each key"
     ));
@@ -241,6 +252,7 @@ async fn on_one_envoy() -> Option<Running> {
         "  tail -f '{}'    a line for each request",
         envoy.log.display()
     ));
+
     conclude(story, envoys, lines.join("\n"), ()).await
 }
 
@@ -248,6 +260,7 @@ async fn on_redis() -> Option<Running> {
     let service = Service::start();
     // Redis syncs each write before acknowledging it.
     let mut redis = Redis::start_with(&["--appendonly", "yes", "--appendfsync", "always"]).await;
+
     let start = async || {
         let (service, redis) = ([service.origin().addr()], [redis.addr()]);
         let mut bootstrap = shipped(
@@ -259,6 +272,7 @@ async fn on_redis() -> Option<Running> {
         Envoy::shipped(bootstrap).workers(2).start().await
     };
     let mut envoys = vec![start().await, start().await];
+
     let mut story = introduce(service, &envoys);
     println!(
         "Redis             {}  (with appendfsync always)",
@@ -268,6 +282,7 @@ async fn on_redis() -> Option<Running> {
         "configuration     envoy/redis.yaml, with a lock_ttl of {} s",
         redis::LOCK_TTL.as_secs()
     );
+
     redis::tell(&mut story, &mut envoys[0], &mut redis).await;
     let inspect = format!("redis-cli -p {} KEYS 'idem:*'", redis.addr().port());
     let invitation = invitation(&story.envoys, &inspect);
@@ -278,6 +293,7 @@ async fn on_redis_cluster() -> Option<Running> {
     let service = Service::start();
     let mut cluster = RedisCluster::start(&[]).await;
     let nodes = cluster.addrs();
+
     let start = async || {
         let service = [service.origin().addr()];
         let bootstrap = shipped(
@@ -287,6 +303,7 @@ async fn on_redis_cluster() -> Option<Running> {
         Envoy::shipped(bootstrap).workers(2).start().await
     };
     let envoys = vec![start().await, start().await];
+
     let mut story = introduce(service, &envoys);
     println!(
         "Redis Cluster     primaries {:?}, replicas {:?}",
@@ -294,6 +311,7 @@ async fn on_redis_cluster() -> Option<Running> {
         &nodes[SHARDS..]
     );
     println!("configuration     envoy/redis-cluster.yaml");
+
     cluster::tell(&mut story, &mut cluster).await;
     let inspect = format!("redis-cli -p {} CLUSTER NODES", nodes[1].port());
     let invitation = invitation(&story.envoys, &inspect);
@@ -311,17 +329,20 @@ async fn with_the_console() -> Option<Running> {
             .start()
             .await,
     ];
+
     let (mut story, envoy) = (introduce(service, &envoys), Proxy::from(&envoys[0]));
     println!(
         "Redis             {}\nconfiguration     {}",
         redis.addr(),
         console::CONFIGURATION
     );
+
     let console = console::start(&redis, &envoy);
     let case = console::tell(&mut story).await;
     if is_once() {
         case.resolve(&mut story, &console).await;
     }
+
     let invitation = case.invitation(&envoy, &console);
     let mut running = conclude(story, Envoys::Own(envoys), invitation, redis).await?;
     running.meanwhile = Box::pin(console::trickle(envoy, console));

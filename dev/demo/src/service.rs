@@ -32,12 +32,14 @@ impl Service {
         };
         let origin = Origin::serve(port.listen());
         let (held, ledger) = (watch::Sender::new(false), Arc::<Ledger>::default());
+
         let (hold, books, payments) = (held.subscribe(), origin.clone(), Arc::clone(&ledger));
         let behaviour = Behaviour::func(move |seen, nth| {
             let (hold, books, payments) = (hold.clone(), books.clone(), Arc::clone(&payments));
             async move { answer(&seen, nth, hold, &books, &payments).await }
         });
         origin.on("/", behaviour);
+
         let back_office = Origin::serve(Port::new().listen());
         let (hold, payments) = (held.subscribe(), Arc::clone(&ledger));
         let behaviour = Behaviour::func(move |seen, _| {
@@ -45,6 +47,7 @@ impl Service {
             async move { answer_question(&seen, hold, &payments).await }
         });
         back_office.on("/", behaviour);
+
         Self {
             origin,
             back_office,
@@ -113,6 +116,7 @@ async fn answer(
             None => reply(404, &json!({"error": "this request charged nothing"})),
         };
     }
+
     let pay = || {
         let mut ledger = payments.lock().expect("the ledger");
         let id = format!("pay-{}", ledger.len() + 1);
@@ -124,6 +128,7 @@ async fn answer(
         ));
         reply(201, &payment).header("location", format!("/payments/{id}"))
     };
+
     match ["/settled", "/streams"]
         .iter()
         .find_map(|rule| path.strip_prefix(rule))
@@ -192,6 +197,7 @@ fn report(books: &Origin) -> Value {
             seen.header("x-idempotency-attempt").map(str::to_owned),
         );
     }
+
     let line = |((account, key), (runs, attempt))| json!({"account": account, "key": key, "runs": runs, "x-idempotency-attempt": attempt});
     runs.into_iter().map(line).collect()
 }

@@ -76,6 +76,7 @@ impl Story {
     ) -> Response {
         let start = Instant::now();
         self.show_request(via, request);
+
         let mut refusals = 0;
         let response = poll_until(PATIENCE, "the request is executed", async || {
             let response = self.envoys[via].ask(request).await;
@@ -92,6 +93,7 @@ impl Story {
             None
         })
         .await;
+
         if refusals > 0 {
             let seconds = start.elapsed().as_secs_f32();
             self.page.event(&format!(
@@ -107,6 +109,7 @@ impl Story {
     pub async fn play_duplicates(&mut self, request: &Request, count: usize) -> Response {
         self.page.request(request, count);
         self.service.hold();
+
         let (share, before) = (count / self.envoys.len(), self.metric("waited").await);
         let send = |envoy: &Proxy| burst(envoy.addr, Protocol::Http1, vec![request.clone(); share]);
         let overlap = async {
@@ -117,6 +120,7 @@ impl Story {
             self.service.let_go();
         };
         let (responses, ()) = tokio::join!(all_at_once(self.envoys.iter().map(send)), overlap);
+
         let mut groups = [Vec::new(), Vec::new(), Vec::new()];
         for response in responses.into_iter().flatten() {
             let response = response.expect("a response");
@@ -127,10 +131,12 @@ impl Story {
             }]
             .push(response);
         }
+
         for group in groups.iter().filter(|group| !group.is_empty()) {
             self.page
                 .response(&format!("{:>2} × ", group.len()), &group[0]);
         }
+
         let [mut executed, replayed, others] = groups;
         let mut differences = Vec::new();
         if executed.len() != 1 || !others.is_empty() {
@@ -168,6 +174,7 @@ impl Story {
             response.problem_type(),
             reason,
         );
+
         let (wanted, body) = match expected {
             Expected::Executed(status) => ((status, false, None, None), None),
             Expected::Replayed(first) => ((first.status, true, None, None), Some(&first.body)),
@@ -181,6 +188,7 @@ impl Story {
                 None,
             ),
         };
+
         let mut differences = Vec::new();
         if found != wanted {
             differences.push(format!(
@@ -199,6 +207,7 @@ impl Story {
         let caller = caller.map(|name| request.value(name).unwrap_or_default().to_owned());
         let (found, total) = (self.service.runs(request), self.service.total_runs());
         self.runs.insert(caller, found);
+
         if found != runs {
             differences.push(format!("expected {runs} executions for this key"));
         } else if total != self.runs.values().sum::<usize>() {
@@ -232,6 +241,7 @@ impl Story {
             .iter()
             .map(|(name, sum)| format!("{name} {sum}"))
             .collect();
+
         let met = self.page.conclude(&counters);
         if !met {
             for (via, envoy) in self.envoys.iter().enumerate() {

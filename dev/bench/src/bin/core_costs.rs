@@ -56,6 +56,7 @@ impl Core {
         };
         let store =
             SharedDataStore::open(MemoryCas::default(), "bench", settings, [0; 16]).unwrap();
+
         let headers = HeaderBlock::from_pairs([
             (":method", "POST"),
             (":authority", "api.example.com"),
@@ -69,6 +70,7 @@ impl Core {
             ("user-agent", "bench/1.0"),
             ("accept", "*/*"),
         ]);
+
         Self {
             config,
             store,
@@ -116,6 +118,7 @@ impl Core {
             mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
             bytes.copy_from_slice(&(mixed ^ (mixed >> 31)).to_be_bytes());
         }
+
         let mut owner = [7; 16];
         owner[..4].copy_from_slice(&number.to_be_bytes());
         ClaimRef {
@@ -134,6 +137,7 @@ impl Core {
             record_ttl: Duration::from_secs(86_400),
             on_abandoned: OnAbandoned::Takeover,
         };
+
         self.store
             .claim(
                 &Claim {
@@ -153,6 +157,7 @@ impl Core {
         ];
         let mut encoder = ResponseEncoder::begin(201, lines, None).unwrap();
         encoder.push(&[b'a'; 200]);
+
         let write = Write::Complete {
             response: Rc::from(encoder.finish()),
             record_ttl: Duration::from_secs(86_400),
@@ -171,6 +176,7 @@ fn main() {
         arguments.next().unwrap().parse::<u32>().unwrap(),
     );
     let mut core = Core::new();
+
     if let Some(size) = operation.strip_prefix("fingerprint-") {
         let body = vec![b'x'; size.parse().unwrap()];
         for _ in 0..times {
@@ -178,6 +184,7 @@ fn main() {
         }
         return;
     }
+
     match operation.as_str() {
         // The last of a hundred rules covers the request.
         "match" => {
@@ -194,6 +201,7 @@ fn main() {
             );
             let rules = config::load(text.as_bytes()).unwrap().rules;
             let index = RuleIndex::of(&rules);
+
             let authority = Authority::parse(b"api.example.com", b"https");
             for _ in 0..times {
                 let path = black_box(&b"/v100/payments/17?currency=EUR"[..]);
@@ -235,6 +243,7 @@ fn main() {
                 owner: Owner::from_bytes([9; 16]),
                 ..first
             };
+
             for _ in 0..times {
                 match core.claim(&again) {
                     ClaimReply::Completed { response, .. } => {

@@ -33,12 +33,14 @@ pub fn plugin(store: Value, rule: Value) -> Value {
     for (name, value) in rule.as_object().into_iter().flatten() {
         whole[name] = value.clone();
     }
+
     if whole["execution"] == "detached" || whole["execution"] == "detached_direct" {
         whole["execute_timeout"] = json!("20s");
     }
     if whole["execution"] == "detached" {
         plugin["execute_cluster"] = json!(EXECUTE_CLUSTER);
     }
+
     plugin["rules"] = json!([whole]);
     plugin
 }
@@ -165,6 +167,7 @@ fn builder(workers: u32, around: Around, variants: &[Variant]) -> Builder {
         .cluster_patch(
             json!({"circuit_breakers": {"thresholds": [many]}, "connect_timeout": "10s"}),
         );
+
     for variant in variants {
         builder = builder.listener(listener(variant, around.redis.addr()));
     }
@@ -223,6 +226,7 @@ pub fn listener(variant: &Variant, redis: SocketAddr) -> ListenerSpec {
                 body_way: variant.body_way,
                 ..filter
             };
+
             if variant.is_native {
                 let mut filter = filter.to_json();
                 native::convert(
@@ -260,6 +264,7 @@ pub fn listener(variant: &Variant, redis: SocketAddr) -> ListenerSpec {
                 "default_source_code": {"inline_string": script}}})];
         }
     }
+
     let answer = json!({"match": {"prefix": "/"}, "direct_response": {
         "status": 200, "body": {"inline_string": "a".repeat(ANSWER)}}});
     listener.routes = vec![match variant.action {
@@ -268,6 +273,7 @@ pub fn listener(variant: &Variant, redis: SocketAddr) -> ListenerSpec {
         Action::ForwardTwice => forward(EXECUTE_CLUSTER),
         Action::Answer => answer,
     }];
+
     listener.grpc_lua = variant.has_grpc_lua;
     listener.per_connection_buffer_limit_bytes = Some(4_194_304);
     // Disable features that would skew the measurement.

@@ -138,6 +138,7 @@ pub async fn shoot(
             (client, shots)
         }));
     }
+
     let mut shots = Vec::new();
     for task in all_at_once(tasks).await {
         let (client, own) = task?;
@@ -183,12 +184,14 @@ impl Subject {
         if self.keys != Keys::Executed {
             return Ok(());
         }
+
         let keys: Vec<String> = (0..EXECUTED_KEYS)
             .map(|number| format!("executed-{body}-{number}"))
             .collect();
         for key in &keys {
             send(self.port, &self.request(key, body))?;
         }
+
         let before = self.counter.read()?;
         for key in &keys {
             let answer = send(self.port, &self.request(key, body))?;
@@ -199,6 +202,7 @@ impl Subject {
                 return Err(format!("{}: no replay, but {answer:?}", self.name).into());
             }
         }
+
         let ran = self.counter.read()? - before;
         if ran == 0 {
             Ok(())
@@ -251,6 +255,7 @@ impl<'a> Load<'a> {
             expected,
             ..
         } = self.subject;
+
         let (request, keys, body) = (Arc::clone(&self.request), self.subject.keys, self.body);
         let next = move || {
             let (request, number) = (
@@ -267,12 +272,14 @@ impl<'a> Load<'a> {
                 )),
             }
         };
+
         let executed_before = counter.read()?;
         let shots = self.meter.measure(|| match self.rate {
             Some(rate) => paced::shoot(&mut self.clients, time, rate, next),
             None => wait(shoot(&mut self.clients, time, next)),
         })?;
         let (sent, executed) = (shots.len() as u64, counter.read()? - executed_before);
+
         let failed = shots.iter().filter(|shot| shot.status != Some(200)).count();
         if failed > 0
             || executed

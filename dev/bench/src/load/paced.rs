@@ -20,6 +20,7 @@ pub fn shoot(
     clients
         .drain(..)
         .try_for_each(|client| release.send(client).map_err(|_| "no receiver"))?;
+
     let (start, mut tasks) = (Instant::now(), Vec::new());
     let schedule = (0..).map(|number| start + Duration::from_secs(number) / rate);
     for due in schedule.take_while(|due| *due < start + time) {
@@ -37,6 +38,7 @@ pub fn shoot(
             shot
         }));
     }
+
     let shots = wait(all_at_once(tasks))
         .into_iter()
         .collect::<Result<_, _>>()?;

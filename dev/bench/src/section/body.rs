@@ -99,6 +99,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
             ]
         })
         .collect();
+
     let redis = RedisServer::start();
     let envoy = Proxy::start(
         1,
@@ -108,6 +109,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         },
         &variants,
     );
+
     let subjects = envoy.subjects(&variants);
     let measured = take_turns(
         &subjects,

@@ -41,6 +41,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         name: "lua_webdis",
         ..crate::peer::lua()
     };
+
     let mut variants = vec![
         Variant {
             name: "plain_get",
@@ -58,6 +59,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         redis_replay,
         Variant::first("sealed_first", sealed).against("first"),
     ];
+
     for (variant, old, native) in [
         (get, "old_get", "native_get"),
         (uncovered, "old_uncovered", "native_uncovered"),
@@ -68,6 +70,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         variants.extend(variant.old(old));
         variants.extend([variant.native(native), variant]);
     }
+
     let redis = RedisServer::start();
     let webdis = wait(Webdis::start(redis.addr()));
     let around = Around {
@@ -75,6 +78,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         redis: &redis,
     };
     let envoy = Proxy::start_with(1, around, &variants, &[("webdis", webdis.addr())]);
+
     let measured = take_turns(&envoy.subjects(&variants), Setting::USUAL, bench.effort)?;
     Ok(json!({"settings": [measured.json()]}))
 }

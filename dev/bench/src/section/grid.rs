@@ -31,11 +31,13 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         .chain(native)
         .chain(old)
         .collect();
+
     let redis = RedisServer::start();
     let around = Around {
         upstream: bench.upstream,
         redis: &redis,
     };
+
     let usual = Setting::USUAL;
     let connections = [1, 8, 32, 128, 256].map(|connections| Setting {
         connections,
@@ -52,6 +54,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
             ..usual
         },
     ];
+
     let mut settings = Vec::new();
     for workers in [1, 2] {
         let envoy = Proxy::start(workers, around, &variants);
@@ -62,6 +65,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
             }
         }
     }
+
     let by_connections = settings
         .get(..connections.len())
         .ok_or("a setting is missing")?;

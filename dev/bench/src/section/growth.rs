@@ -29,12 +29,14 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         Variant::replay("redis_replay", plugin(on_redis("bench:"), json!({})))
             .against("redis_first"),
     ];
+
     let redis = RedisServer::start();
     let around = Around {
         upstream: bench.upstream,
         redis: &redis,
     };
     let rules = with_rules(bench, around)?;
+
     let envoy = Proxy::start(1, around, &variants);
     let subject = |name: &str| {
         let variant = variants
@@ -43,6 +45,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
             .ok_or("no such variant")?;
         Ok::<_, crate::Error>(envoy.subject(variant))
     };
+
     // The order matters: only the last measurement writes many records.
     let body = with_body(
         bench,
@@ -54,10 +57,12 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         &redis,
         &[subject("redis_first")?, subject("redis_replay")?],
     )?;
+
     let (resident, begun) = (envoy.envoy.rss_bytes(), upstream::executed());
     let mut embedded = with_records(bench, &[subject("first")?, subject("replay")?])?;
     let grown = envoy.envoy.rss_bytes().saturating_sub(resident);
     embedded["resident_bytes_each"] = json!(grown / (upstream::executed() - begun));
+
     Ok(json!({
         "records_embedded": embedded, "records_redis": on_redis, "keys_in_flight": in_flight, "body": body,
         "rules": rules,
@@ -107,12 +112,14 @@ fn with_rules(bench: &Bench, around: Around) -> Fallible<Value> {
         let rules: Vec<Value> = (1..=size).rev().map(rule).collect();
         Variant::first(name, json!({"store": embedded(), "rules": rules})).against("1_rule")
     });
+
     let envoy = Proxy::start(1, around, &variants);
     let subjects = variants.map(|variant| Subject {
         path: "/v1/pay".to_owned(),
         ..envoy.subject(&variant)
     });
     let measured = take_turns(&subjects, Setting::USUAL, bench.effort)?;
+
     let point = |(name, size)| {
         Some(Point {
             size,
@@ -149,6 +156,7 @@ fn with_records(bench: &Bench, subjects: &[Subject; 2]) -> Fallible<Value> {
                 )?;
             }
         }
+
         points.push(point(
             bench,
             subjects,
@@ -157,6 +165,7 @@ fn with_records(bench: &Bench, subjects: &[Subject; 2]) -> Fallible<Value> {
             1,
         )?);
     }
+
     draw(
         "records-embedded",
         "Throughput against stored records, embedded store",
@@ -177,6 +186,7 @@ fn with_records_on_redis(
         subjects[0].port,
         &subjects[0].request("to-be-copied", Setting::USUAL.body),
     )?;
+
     let mut points = Vec::new();
     for size in [1_000, 10_000, 100_000, 1_000_000] {
         records::fill(redis, size)?;
@@ -188,6 +198,7 @@ fn with_records_on_redis(
             bench.effort.rounds.min(3),
         )?);
     }
+
     draw(
         "records-redis",
         "Throughput against stored records, Redis",
@@ -210,6 +221,7 @@ fn with_keys_in_flight(bench: &Bench, first: &Subject) -> Fallible<Value> {
             let addr = ([127, 0, 0, 1], first.port).into();
             held.push(RUNTIME.spawn(async move { H1::connect(addr).await?.send(&request).await }));
         }
+
         let wanted = u64::try_from(size)?;
         wait_until(PATIENCE, "the held requests arrive", || {
             (upstream::held() >= wanted).then_some(())
@@ -222,6 +234,7 @@ fn with_keys_in_flight(bench: &Bench, first: &Subject) -> Fallible<Value> {
             bench.effort.rounds.min(3),
         )?);
     }
+
     upstream::release();
     for answer in wait(all_at_once(held)) {
         let answer = answer?.map_err(|error| format!("a held request: {error:?}"))?;
@@ -229,6 +242,7 @@ fn with_keys_in_flight(bench: &Bench, first: &Subject) -> Fallible<Value> {
             return Err(format!("a held request: {answer:?}").into());
         }
     }
+
     draw(
         "keys-in-flight",
         "Throughput of first executions against keys in flight",
@@ -264,6 +278,7 @@ fn with_body(bench: &Bench, subjects: &[Subject; 3]) -> Fallible<Value> {
             bench.effort.rounds.min(3),
         )?);
     }
+
     draw(
         "body",
         "Latency against the request's body, 1 connection",
@@ -271,6 +286,7 @@ fn with_body(bench: &Bench, subjects: &[Subject; 3]) -> Fallible<Value> {
         &points,
         true,
     )?;
+
     let mut described = describe(&points);
     // `first` minus `head_only` is the cost of copying the body into the VM and hashing it.
     if let Some(point) = points.iter().find(|point| point.size == 512 << 10) {
@@ -292,6 +308,7 @@ fn with_body(bench: &Bench, subjects: &[Subject; 3]) -> Fallible<Value> {
     Ok(described)
 }
 
+/// The points as JSON, and how the processor time grows from the first to the last.
 fn describe(points: &[Point]) -> Value {
     let lines: Vec<Value> = points
         .iter()
@@ -301,6 +318,7 @@ fn describe(points: &[Point]) -> Value {
                 "p99_us": sample.p99, "cpu_us": round(sample.cpu, 1)})
         })
         .collect();
+
     let mut growth = json!({});
     if let (Some(least), Some(most)) = (points.first(), points.last()) {
         for ((name, from), (_, to)) in least.samples.iter().zip(&most.samples) {
@@ -335,6 +353,7 @@ fn draw(file: &str, title: &str, x_name: &str, points: &[Point], latency: bool) 
                 .collect(),
         })
         .collect();
+
     let y_name = if latency { "p50, µs" } else { "requests/s" };
     let folder = repository().join("docs/images");
     fs::create_dir_all(&folder)?;

@@ -34,6 +34,7 @@ pub fn variants() -> [Variant; 10] {
         json!({"record_ttl": "20s", "grpc": "protect"}),
     );
     let call = call.of(Content::Grpc).against("plain_grpc");
+
     let plain_call = Variant {
         name: "plain_grpc",
         ..plain.clone().of(Content::Grpc).against("plain_grpc")
@@ -42,6 +43,7 @@ pub fn variants() -> [Variant; 10] {
         action: Action::ForwardHttp2,
         ..Variant::floor("filter_that_reads")
     };
+
     [
         plain,
         http.native("native_first"),
@@ -76,6 +78,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     };
     let envoy = Proxy::start_with_clusters(1, around, &variants, vec![service]);
     let subjects = envoy.subjects(&variants);
+
     let setting = Setting {
         protocol: Protocol::Http2,
         ..Setting::USUAL
@@ -86,6 +89,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     {
         check_replay(subject, setting)?;
     }
+
     let measured = take_turns(&subjects, setting, bench.effort)?;
     Ok(
         json!({"settings": [measured.json()], "added": compare(&measured), "floor": floor(&measured)}),

@@ -27,6 +27,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     let slots = Slots::under(&plugin);
     let first = Variant::first("wasm", plugin);
     let variants = [first.native("native"), first];
+
     wait(async {
         let cluster = RedisCluster::start(&[]).await;
         let mut builder = Envoy::builder()
@@ -44,6 +45,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
             (nodes == u64::try_from(cluster.nodes.len()).unwrap_or(0)).then_some(())
         })
         .await;
+
         let mut result = json!({});
         for variant in &variants {
             let port = envoy.addr_of(variant.name).port();
@@ -63,6 +65,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
                     cluster.wait_replicas().await;
                 }
             }
+
             let [well, hanging] = turns.map(|turns| medians(&turns));
             println!(
                 "  {:<8} all well: {well}\n  {:<8} one hangs: {hanging}",
@@ -94,6 +97,7 @@ async fn load(port: u16, slots: &Slots, time: Duration) -> Fallible<Turn> {
             .await
         }
     };
+
     let healthy = u32::try_from(SHARDS - 1)? * CLIENTS;
     let (shots, others) =
         tokio::join!(clients(healthy, 0..border), clients(CLIENTS, border..SLOTS));

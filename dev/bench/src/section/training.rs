@@ -29,6 +29,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
             ..variant.native(variant.name)
         })
         .collect();
+
     let redis = RedisServer::start();
     let calls: Vec<Variant> = grpc::variants()
         .into_iter()
@@ -45,6 +46,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         &[variants.as_slice(), &calls].concat(),
         vec![service],
     );
+
     for connections in [1, 32] {
         let setting = Setting {
             connections,
@@ -60,6 +62,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
             bench.effort,
         )?;
     }
+
     // The module writes its counters when Envoy exits.
     proxy.envoy.expect_death();
     wait(async {

@@ -35,11 +35,13 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         Variant::first("redis_detached", detached),
         peer::lua(),
     ];
+
     let around = Around {
         upstream: bench.upstream,
         redis: &redis,
     };
     let envoy = Proxy::start_with(1, around, &variants, &[("webdis", webdis.addr())]);
+
     let mut subjects = Vec::new();
     for subject in envoy.subjects(&variants) {
         let checks = checks(bench, &subject, OTHER_CALLER)?;
@@ -47,6 +49,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
             json!({"name": subject.name, "version": env!("CARGO_PKG_VERSION"), "checks": checks}),
         );
     }
+
     let setup = Setup {
         upstream: bench.upstream,
         redis: redis.addr(),
@@ -66,6 +69,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         }
         subjects.push(subject);
     }
+
     let info = redis.command(&["INFO", "server"]);
     let redis_version = info
         .lines()
@@ -96,6 +100,7 @@ fn checks(bench: &Bench, subject: &Subject, other_caller: &str) -> Fallible<Valu
             .filter(|name| !BASIS.contains(name))
             .collect();
         let report = verify(bench, subject, other_caller, &skipped)?;
+
         let mut has_stopped = false;
         for check in report["checks"]
             .as_array()
@@ -108,6 +113,7 @@ fn checks(bench: &Bench, subject: &Subject, other_caller: &str) -> Fallible<Valu
             if BASIS.contains(&text("name")) && text("verdict") != "pass" {
                 return Err(format!("{}: no other check can run: {check:#}", subject.name).into());
             }
+
             println!(
                 "  {:14}{:14}{}",
                 text("name"),
@@ -119,6 +125,7 @@ fn checks(bench: &Bench, subject: &Subject, other_caller: &str) -> Fallible<Valu
                 .map(|member| (member, check[member].clone()));
             decided.insert(text("name").to_owned(), Value::from_iter(kept));
         }
+
         if !has_stopped {
             return Ok(json!(decided));
         }
@@ -142,6 +149,7 @@ fn verify(
         subject.path,
         upstream::WORK,
     );
+
     let service = match subject.counter {
         Counter::Upstream => bench.upstream,
         Counter::Own(port) => SocketAddr::from(([127, 0, 0, 1], port)),
@@ -159,6 +167,7 @@ fn verify(
     ]);
     command.args(["--count", &format!("http://{service}/count")]);
     command.args(skipped.iter().flat_map(|name| ["--skip", name]));
+
     let output = command
         .output()
         .map_err(|error| format!("{}: {error}", program.display()))?;

@@ -39,6 +39,7 @@ pub fn measure(_: &Bench) -> Fallible<Value> {
     if records < 1_000 {
         return Err("RECORDS: at least 1000, so that each state occurs".into());
     }
+
     let began = Instant::now();
     let stocks = [
         (
@@ -58,6 +59,7 @@ pub fn measure(_: &Bench) -> Fallible<Value> {
         "  {records} records in each store after {} s",
         began.elapsed().as_secs()
     );
+
     let figures = thread::scope(|scope| {
         stocks
             .each_ref()
@@ -68,6 +70,7 @@ pub fn measure(_: &Bench) -> Fallible<Value> {
     for ((name, _), figures) in stocks.iter().zip(figures) {
         stores[name] = figures.map_err(|error| format!("{name}: {error}"))?;
     }
+
     print(&stores);
     Ok(json!({"records": records, "window_seconds": share::WINDOW, "stores": stores}))
 }
@@ -138,6 +141,7 @@ fn search_for_refusal(operator: &Operator, number: u64) -> Fallible<Waits> {
         operator,
         &json!({"status": 424, "instance": instance}).to_string(),
     );
+
     let whole = tab.fill_in(|| false);
     if !tab.page.records("matches").contains(&key) {
         return Err(format!("the search does not find {key}").into());
@@ -155,6 +159,7 @@ fn all_at_once(operator: &Operator) -> Fallible<Waits> {
         Tab::overview(operator),
         Tab::search(operator, &unique_key()),
     ];
+
     let ended = OnceLock::<Instant>::new();
     let is_enough = || ended.get().is_some_and(|at| at.elapsed() > AFTERWARDS);
     thread::scope(|scope| {
@@ -182,6 +187,7 @@ fn print(stores: &Value) {
             .map(|(name, _)| format!("{name:>10}"))
             .collect::<String>()
     );
+
     for figure in stores()
         .take(1)
         .filter_map(|(_, figures)| figures.as_object())

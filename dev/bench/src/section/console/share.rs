@@ -23,6 +23,7 @@ pub fn largest_during<T>(
             processes.iter().map(|id| cpu_time(*id)).collect::<Vec<_>>(),
         )
     };
+
     let (working, ended) = mpsc::channel::<()>();
     let mut readings = vec![read()];
     let result = thread::scope(|scope| {
@@ -33,9 +34,12 @@ pub fn largest_during<T>(
             }
             readings.push(read());
         });
+
+        // Dropping the sender ends the readings.
         let _working = working;
         work()
     })?;
+
     let shares = readings
         .iter()
         .zip(&readings[WINDOW.min(readings.len() - 1)..])

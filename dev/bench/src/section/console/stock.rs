@@ -62,6 +62,7 @@ impl Stock {
             .zip(MIX)
             .map(|(number, (state, _))| original(&source, number, state));
         let originals = originals.collect::<Fallible<Vec<_>>>()?;
+
         let (primaries, life) = (servers.primaries(), LIFE.as_millis().to_string());
         for first in (0..records).step_by(usize::try_from(BATCH)?) {
             let mut pipelines = vec![Vec::new(); primaries.len()];
@@ -79,6 +80,7 @@ impl Stock {
                 ];
                 encode_command(&mut pipelines[owner], &command);
             }
+
             for (primary, pipeline) in primaries.iter().zip(pipelines) {
                 let replies = String::from_utf8(primary.call(&pipeline))?;
                 if let Some(error) = replies.lines().find(|reply| *reply != "+OK") {
@@ -140,6 +142,7 @@ fn original(redis: &RedisServer, number: u64, state: &str) -> Fallible<Vec<u8>> 
     redis
         .claim(&claim)
         .map_err(|fault| format!("{state}: {fault:?}"))?;
+
     let end = match state {
         "failed" => Some(record::failure()),
         "completed" => Some(record::completion(include_bytes!(
@@ -150,6 +153,7 @@ fn original(redis: &RedisServer, number: u64, state: &str) -> Fallible<Vec<u8>> 
     end.map(|end| redis.write(&claim_ref, end))
         .transpose()
         .map_err(|fault| format!("{state}: {fault:?}"))?;
+
     let mut command = Vec::new();
     encode_command(&mut command, &["DUMP", &record::name(&claim_ref)]);
     let reply = redis.call(&command);

@@ -30,6 +30,7 @@ pub fn measure(services: &[Service], effort: Effort) -> Fallible<Value> {
                 .command(&["SCRIPT", "LOAD", script.source]);
         }
     }
+
     let mut rows = Vec::new();
     for (streams, running) in SHAPES {
         println!("\nWithout Envoy: {streams} streams, {running} execution(s) on each");
@@ -44,6 +45,7 @@ pub fn measure(services: &[Service], effort: Effort) -> Fallible<Value> {
                 samples.push(meter.take_sample());
             }
         }
+
         for (service, samples) in services.iter().zip(&samples) {
             let sample = medians(&samples[1..]);
             let mut row = json!({
@@ -95,10 +97,12 @@ async fn drive(mut stream: ServiceStream, running: usize, end: Instant) -> Falli
         }) {
             return Err(format!("an execution got the reply {reply:?}").into());
         }
+
         if !execution.is_completing {
             waiting.push_back(execution.complete(&mut stream));
             continue;
         }
+
         shots.push(Shot {
             took: execution.start.elapsed(),
             status: Some(200),

@@ -56,6 +56,7 @@ impl Field {
             (wasm_embedded, Kind::Wasm, false),
             (peer::lua(), Kind::Proxy, true),
         ];
+
         let mut variants = vec![Variant::plain()];
         variants.extend(filters.iter().map(|(variant, ..)| variant.clone()));
         let around = Around {
@@ -64,17 +65,20 @@ impl Field {
         };
         let envoy = Proxy::start_with(1, around, &variants, &[("webdis", webdis.addr())]);
         self.baselines.push(envoy.subject(&Variant::plain()));
+
         for (variant, kind, has_redis) in filters {
             let (mut subject, is_lua) = (envoy.subject(&variant), kind == Kind::Proxy);
             subject.processes.extend(is_lua.then(|| webdis.pid()));
             subject
                 .servers
                 .extend(has_redis.then(|| ("Redis", redis.pid())));
+
             trial::check_replays(&subject)?;
             let race = trial::race(&subject)?;
             let redis_bytes = has_redis
                 .then(|| trial::bytes_per_record(&subject, &redis))
                 .transpose()?;
+
             let lacks = if is_lua { LUA_LACKS } else { "" };
             self.entrants.push(Entrant {
                 subject,
@@ -84,6 +88,7 @@ impl Field {
                 redis_bytes,
             });
         }
+
         self.processes.push(Processes {
             _envoy: Some(envoy),
             _webdis: Some(webdis),
@@ -105,6 +110,7 @@ impl Field {
             };
             Ok(((peer.start)(setup)?, redis))
         };
+
         let race = start().and_then(|(running, _redis)| {
             trial::check_replays(&running.first)?;
             trial::race(&running.first)
@@ -112,12 +118,14 @@ impl Field {
         let weigh =
             || start().and_then(|(running, redis)| trial::bytes_per_record(&running.first, &redis));
         let redis_bytes = peer.has_redis.then(weigh).transpose()?;
+
         let (running, redis) = start()?;
         let mut subject = running.first.clone();
         subject
             .servers
             .extend(peer.has_redis.then(|| ("Redis", redis.pid())));
         let envoy = (peer.kind == Kind::Proxy).then(|| put_behind_envoy(&mut subject, &redis));
+
         self.baselines.extend(running.bare.clone());
         self.entrants.push(Entrant {
             subject,

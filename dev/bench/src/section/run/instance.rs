@@ -62,11 +62,13 @@ impl Instance {
         command
             .args(["--listen", &port.addr().to_string()])
             .args(store);
+
         let (number, path) = (port.number(), log.path().join("log"));
         drop(port);
         let mut process = Process::start(command, &path);
         process
             .wait_ready(|| read_to_string(&path).is_ok_and(|text| text.contains("listening on")))?;
+
         let subject = Subject {
             name: name.to_owned(),
             against: "redis".to_owned(),

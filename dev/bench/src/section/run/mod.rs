@@ -88,11 +88,13 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         .chain(old.iter().map(|(it, _)| it))
         .chain(&durable)
         .collect();
+
     let (direct, _redis) = on_redis(
         "redis_direct",
         &command,
         &Rule::With(json!({"execution": "detached_direct"})),
     )?;
+
     // The floor of a detached execution: the filter and Redis, without the access logs and the handling of headers that `run` adds.
     let rule = json!({"execution": "detached", "lock_ttl": "60s"});
     let variants = [
@@ -115,6 +117,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         ..envoys[at].subject(&variants[at])
     });
     records::check_replay(&bare)?;
+
     // Only `run` creates a file.
     let unserved = new_databases();
     unserved
@@ -123,6 +126,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     let served = unserved
         .each_ref()
         .map(|it| Served::start(&command, &it.address(), it.server()));
+
     let (folder, server) = (Scratch::new(), Postgres::start());
     let by_hand = [
         ByHand::sqlite(&folder.path().join("keys.db"))?,
@@ -156,6 +160,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     contenders.extend(old.iter().map(|(old, _)| Contender::of_run(old, &[])));
     let busy = compare(contenders, bench.effort)?;
     drop(served);
+
     let subjects: Vec<Subject> = instances
         .iter()
         .map(|instance| instance.subject.clone())
@@ -199,11 +204,13 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         filled("sqlite_1e6", &large[0], SIZES[1])?,
         filled("postgres_1e6", &large[1], SIZES[1])?,
     ];
+
     let pairs = few
         .iter()
         .zip(&many)
         .flat_map(|(few, many)| [few, many].map(|it| Contender::of_run(it, &[&few.subject.name])));
     let growth = compare(pairs.collect(), bench.effort)?;
+
     Ok(
         json!({ "connections": BUSY.connections, "busy": busy, "alone": alone, "bytes_per_record": bytes, "growth": growth }),
     )
@@ -252,6 +259,7 @@ impl<'a> Contender<'a> {
             sum.set(sum.get() + cpu_time(std::process::id()) - before);
             count
         };
+
         let spent = move || Spent {
             engine: own.get(),
             server: server.map(with_children).unwrap_or_default(),
@@ -271,6 +279,7 @@ fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
     let mut rounds: Vec<Vec<Each>> = Vec::new();
     let mut rates: Vec<Vec<f64>> = vec![Vec::new(); contenders.len()];
     let mut order: Vec<usize> = (0..contenders.len()).collect();
+
     for round in 0..=effort.rounds {
         let before: Vec<Spent> = contenders.iter().map(|it| (it.spent)()).collect();
         let (mut counts, end) = (
@@ -286,6 +295,7 @@ fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
                 rates[at].push(f64::from(u32::try_from(count)?) / begin.elapsed().as_secs_f64());
             }
         }
+
         let is_warm_up = round == 0;
         if is_warm_up {
             rates.iter_mut().for_each(Vec::clear);
@@ -300,6 +310,7 @@ fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
                 .collect(),
         );
     }
+
     let middle = |figure: &dyn Fn(&[Each]) -> f64| {
         median(rounds.iter().map(|round| figure(round)).collect())
     };
@@ -308,6 +319,7 @@ fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
         "\n  {:<18}{heads}   the last three, times those of",
         "cpu µs"
     );
+
     let row = |(at, Contender { name, against, .. }): (usize, &Contender)| {
         let mut row =
             json!({ "name": name, "executions_per_second": median(rates[at].clone()).round() });
@@ -317,6 +329,7 @@ fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
             row["cpu_us"][word] = json!(round(time, 1));
             line += &format!("{time:>11.0}");
         }
+
         for (other, it) in contenders
             .iter()
             .enumerate()
@@ -330,6 +343,7 @@ fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
             }
             line += &format!(" {}", it.name);
         }
+
         println!("{line}");
         row
     };

@@ -33,6 +33,7 @@ pub fn measure(bench: &Bench, command: &Path) -> Fallible<Value> {
         &["--store", &database.address()],
         None,
     )?;
+
     let mut load = Load::connect(
         &instance.subject,
         Setting {
@@ -49,6 +50,7 @@ pub fn measure(bench: &Bench, command: &Path) -> Fallible<Value> {
     }
     drop(load);
     instance.stop();
+
     let records = median(weights.iter().map(|(records, _)| *records as f64).collect()).round();
     let bytes = median(
         weights
